@@ -1,17 +1,18 @@
-# make                  builds both programs; that takes some minutes
+# make                  builds both programs; this takes several minutes
 # sudo make install     copies them to /usr/local, with man pages, completions and a unit for systemd
-# sudo make uninstall   removes these files, and says what stays
-# make deb              makes a package for Debian and Ubuntu
+# sudo make uninstall   removes these files, and lists what remains
+# make deb              builds a package for Debian and Ubuntu
 #
-# PREFIX=/usr           another place than /usr/local
-# DESTDIR=DIR           stands before every path, for those who make packages
-# ARCH=arm64            for other machines, amd64 or arm64. Before it: rustup target add aarch64-unknown-linux-gnu, and
+# PREFIX=/usr           installs there instead of /usr/local
+# DESTDIR=DIR           is prepended to every path, for packaging
+# ARCH=arm64            cross-compiles for amd64 or arm64. First run
+#                       rustup target add aarch64-unknown-linux-gnu, and
 #                       apt install gcc-aarch64-linux-gnu
 # PROGRAMS=DIR          installs these programs, not those of the release build
 
 PREFIX = /usr/local
 
-# What Debian calls this machine and the one that the programs are for; and what Rust calls the latter, if it is another.
+# The Debian architectures of this machine and of the target, and the Rust target when they differ.
 own := $(shell dpkg --print-architecture 2>/dev/null)
 ARCH = $(own)
 triple_amd64 = x86_64-unknown-linux-gnu
@@ -20,17 +21,17 @@ TARGET = $(if $(filter-out $(own),$(ARCH)),$(or $(triple_$(ARCH)),$(error ARCH i
 
 built = $(or $(CARGO_TARGET_DIR),target)
 PROGRAMS = $(built)/$(if $(TARGET),$(TARGET)/)release
-# Programs that run on this machine: they write man pages and completions.
+# Native builds of the programs, which generate the man pages and completions.
 NATIVE = $(if $(TARGET),$(built)/debug,$(PROGRAMS))
 
 bin = $(DESTDIR)$(PREFIX)/bin
 man = $(DESTDIR)$(PREFIX)/share/man
 bash = $(DESTDIR)$(PREFIX)/share/bash-completion/completions/coffer
-# Debian's zsh reads another directory below /usr: see packaging/deb.
+# Debian's zsh uses a different directory under /usr; see packaging/deb.
 ZSHDIR = $(PREFIX)/share/zsh/site-functions
 zsh = $(DESTDIR)$(ZSHDIR)/_coffer
 fish = $(DESTDIR)$(PREFIX)/share/fish/vendor_completions.d/coffer.fish
-# systemd reads units and groups below these two, and below no other prefix.
+# systemd looks for units and groups only under these two prefixes.
 systemd = $(DESTDIR)$(if $(filter /usr /usr/local,$(PREFIX)),$(PREFIX)/lib,/etc)
 unit = $(systemd)/systemd/system/coffer.service
 group = $(systemd)/sysusers.d/coffer.conf
@@ -63,11 +64,11 @@ install:
 
 uninstall:
 	@if [ -z "$(DESTDIR)" ] && { systemctl -q is-active coffer || systemctl -q is-enabled coffer; } 2>/dev/null; then
-		echo "coffer is in use. End it, and the tasks of this node: systemctl disable --now coffer" >&2
+		echo "coffer is in use. Stop it and the tasks on this node first: systemctl disable --now coffer" >&2
 		exit 1
 	fi
 	rm -f "$(bin)/coffer" "$(bin)/cofferd" "$(man)/man8/cofferd.8" "$(bash)" "$(zsh)" "$(fish)" "$(unit)" "$(group)"
-	# Only those that are ours, from whatever version.
+	# Remove only the pages that some version of Coffer generated.
 	grep -lsZ '^.." Written by coffer man' "$(man)"/man1/coffer*.1 | xargs -0r rm -f
 	! cmp -s packaging/coffer.default "$(settings)" || rm "$(settings)"
 	[ ! -e "$(settings)" ] || echo "$(settings) stays: it has your settings"

@@ -1,4 +1,4 @@
-//! What can be typed, and nothing more: the commands take it from here, checked in form only.
+//! Command-line definitions. This module checks only syntax; `commands` does the work.
 
 mod access;
 mod amount;
@@ -71,19 +71,18 @@ pub(crate) use value::{ChangeArgs, CreateArgs, RotateArgs, ValueCommand};
 pub(crate) use volume::{CreateVolumeArgs, UpdateVolumeArgs, VolumeCommand};
 pub(crate) use words::{Words, parse as parse_words};
 
-/// A secrets vault for a cluster: secrets, services that read them, and the nodes that run them
+/// A clustered vault that delivers secrets to your services
 #[derive(Debug, Parser)]
 #[command(name = "coffer", version, max_term_width = 100)]
 #[command(
-    after_help = "Start here:\n  coffer dev             shows the whole way on a throw-away cluster\n  \
-                  coffer access --help   shows how to let a colleague or a CI pipeline in\n"
+    after_help = "Getting started:\n  coffer dev             Take a tour on a temporary cluster\n  coffer access --help   Learn how to give a colleague or a CI pipeline access\n"
 )]
 struct Cli {
     /// Daemon socket to connect to
     #[arg(short = 'H', long, global = true, value_name = "URL", env = "COFFER_HOST")]
     #[arg(default_value = host::DEFAULT, hide_default_value = false, display_order = 900)]
     host: String,
-    /// Cluster to connect to, instead of the one of 'coffer context use'
+    /// Context to use (overrides 'coffer context use')
     #[arg(long, global = true, value_name = "CONTEXT", env = "COFFER_CONTEXT")]
     #[arg(display_order = 901)]
     context: Option<String>,
@@ -93,23 +92,23 @@ struct Cli {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum Command {
-    /// Manage the swarm: the cluster of this node
+    /// Manage the swarm (this node's cluster)
     #[command(subcommand, visible_alias = "cluster")]
     Swarm(SwarmCommand),
-    /// Manage secrets: values for tasks, and for people with the right to read them
+    /// Manage secrets
     #[command(subcommand)]
     Secret(SecretCommand),
-    /// Manage configs: the same for values that are no secret
+    /// Manage configs (non-sensitive values)
     #[command(subcommand)]
     Config(ValueCommand),
-    /// Import secrets from .env files, directories, Docker Swarm, Vault and OpenBao
+    /// Import secrets from files, Docker Swarm, Vault or OpenBao
     #[command(subcommand)]
     Import(ImportCommand),
-    /// Write secrets to an encrypted archive
+    /// Export secrets to an encrypted archive
     Export(ExportArgs),
-    /// Run a command on this machine with secrets in its environment
+    /// Run a local command with secrets in its environment
     Exec(ExecArgs),
-    /// Manage who may do what: invite people, grant and revoke rights
+    /// Manage identities, groups and permissions
     #[command(subcommand, after_help = access::GUIDE)]
     Access(AccessCommand),
     #[command(flatten)]
@@ -117,45 +116,45 @@ pub(crate) enum Command {
     /// Manage nodes
     #[command(subcommand)]
     Node(NodeCommand),
-    /// Manage services: commands and containers that read secrets
+    /// Manage services (commands and containers that use secrets)
     #[command(subcommand)]
     Service(ServiceCommand),
-    /// Manage stacks: services with their secrets and configs, as a compose file describes them
+    /// Manage stacks defined in Compose files
     #[command(subcommand)]
     Stack(StackCommand),
-    /// Manage volumes: secrets for containers that Coffer does not run, as in a Docker Swarm
+    /// Manage secret volumes for containers run outside Coffer
     #[command(subcommand)]
     Volume(VolumeCommand),
-    /// Run one command on this node with secrets as files, and wait for its end
+    /// Run a one-off command with secrets mounted as files
     #[command(
-        after_help = "Exits with what the command exits with, and with 125 if it was not started. With a context, the node is the manager that answers.\n\nExample:\n  coffer run --secret db-password -- sh -c 'wc -c /run/secrets/db-password'"
+        after_help = "Runs the command on this node and waits for it to finish. With a remote context, it runs on the manager you are connected to.\nExits with the command's exit code, or with 125 if it could not be started.\n\nExample:\n  coffer run --secret db-password -- sh -c 'wc -c /run/secrets/db-password'"
     )]
     Run(Box<RunArgs>),
-    /// Show what happens to secrets, configs, services, nodes and the swarm, as it happens
+    /// Stream events from the cluster
     Events(EventsArgs),
-    /// Show who did what, and verify the audit log
+    /// Search and verify the audit log
     Audit(Box<AuditArgs>),
-    /// Save the cluster to an encrypted file, check it, and restore from it
+    /// Save, verify and restore encrypted backups
     #[command(subcommand)]
     Backup(BackupCommand),
-    /// Show the cluster's health, and what to do about problems
+    /// Show cluster health and how to fix any problems
     #[command(
-        after_help = "Exits with 0 if the cluster is healthy, with 2 if it is not.\n\nExample:\n  coffer status"
+        after_help = "Exits with 0 if the cluster is healthy, and with 2 otherwise.\n\nExample:\n  coffer status"
     )]
     Status {
-        /// Show the background controllers, and why one of them fails
+        /// Show the background controllers and their errors
         #[arg(long)]
         controllers: bool,
         /// Format output: 'json'
         #[arg(long)]
         format: Option<String>,
     },
-    /// Check this machine: kernel, FUSE, limits, swap, clock, disk, port, permissions
+    /// Check this machine for setup problems
     #[command(
-        after_help = "Exits with 0 if nothing is bad, with 1 if something is. Needs no daemon, shows what one says of its cluster, and sees more as root.\n\nExample:\n  coffer doctor"
+        after_help = "Checks the kernel, FUSE, resource limits, swap, clock, disk, port and file permissions. No daemon is required; if one is running, its cluster's health is shown too. Some checks require root.\nExits with 1 if a check fails, and with 0 otherwise.\n\nExample:\n  coffer doctor"
     )]
     Doctor(DoctorArgs),
-    /// Try everything on a temporary single-node cluster
+    /// Try Coffer on a temporary single-node cluster
     Dev(DevArgs),
     /// Print the completion script for a shell
     #[command(
@@ -164,13 +163,13 @@ pub(crate) enum Command {
                       coffer completion fish > ~/.config/fish/completions/coffer.fish"
     )]
     Completion { shell: Shell },
-    /// Print what could be typed next
+    /// Print completions for a partial command line
     #[command(hide = true, after_help = "Example:\n  coffer complete -- secret r")]
     Complete {
         #[arg(value_name = "WORD", last = true)]
         typed: Vec<String>,
     },
-    /// Write the manual page of each command into a directory
+    /// Write man pages for all commands to a directory
     #[command(hide = true, after_help = "Example:\n  coffer man /tmp/pages")]
     Man {
         #[arg(value_name = "DIR")]
@@ -200,7 +199,7 @@ impl JsonArgs {
     }
 }
 
-/// Shells that are helped.
+/// A shell that has a completion script.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Shell {
     Bash,
@@ -210,27 +209,28 @@ pub(crate) enum Shell {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum SwarmCommand {
-    /// Initialize a swarm: this node becomes its first manager
+    /// Initialize a swarm with this node as its first manager
     #[command(after_help = "Example:\n  coffer swarm init --advertise-addr 10.0.0.1")]
     Init {
-        /// Address that other nodes reach this one at (IP or IP:PORT)
+        /// Address advertised to other nodes (IP or IP:PORT)
         #[arg(long, value_name = "ADDR", default_value = "", hide_default_value = true)]
         advertise_addr: String,
-        /// Recover the cluster from this manager alone: the others are lost for good and will be refused
+        /// Recover the cluster from this manager when the others are permanently lost. They will be
+        /// rejected if they return
         #[arg(long, conflicts_with_all = ["autolock", "cert_expiry", "task_history_limit"])]
         force_new_cluster: bool,
-        /// Do not ask
+        /// Do not ask for confirmation
         #[arg(short, long)]
         yes: bool,
-        /// Lock managers: each needs the unlock key after a restart
+        /// Require the unlock key whenever a manager restarts
         #[arg(long)]
         autolock: bool,
-        /// Serve volumes of secrets to this node's Docker Engine, also after restarts
+        /// Serve secret volumes to this node's Docker Engine (persists across restarts)
         #[arg(long, conflicts_with = "force_new_cluster")]
         volumes: bool,
         #[command(flatten)]
         settings: SwarmSettingsArgs,
-        /// Who signs certificates: protocol=cfssl,url=URL,cacert=FILE. May be given more than once
+        /// External CA that signs certificates: protocol=cfssl,url=URL,cacert=FILE (repeatable)
         #[arg(long, value_name = "SPEC", value_parser = parse_external)]
         #[arg(conflicts_with = "force_new_cluster")]
         external_ca: Vec<ExternalCa>,
@@ -238,22 +238,20 @@ pub(crate) enum SwarmCommand {
     /// Join a swarm as a node
     #[command(after_help = "Example:\n  coffer swarm join --token SWMTKN-1-... 10.0.0.1:2377")]
     Join(JoinArgs),
-    /// Show the join token and the command to run on a new node, or create tokens that expire
+    /// Show, rotate or create join tokens
     #[command(after_help = "Examples:\n  coffer swarm join-token worker\n  \
                       coffer swarm join-token create --role manager --ttl 1h --uses 2")]
     JoinToken(JoinTokenArgs),
     /// Leave the swarm
     #[command(
-        after_help = "Deletes all that this node has of the cluster. In the state directory stay opens/ (which process opened which secret), \
-                      volumes/ (the names of volumes that a Docker Engine still has) and lock. To delete them, too, stop cofferd first.\n\n\
-                      Example:\n  coffer swarm leave --force"
+        after_help = "Deletes this node's cluster data. The state directory keeps opens/ (the log of which process opened which secret), volumes/ (the names of volumes that still exist in a Docker Engine) and lock. Stop cofferd before deleting those.\n\nExample:\n  coffer swarm leave --force"
     )]
     Leave {
-        /// Even if this node is a manager
+        /// Leave even if this node is a manager
         #[arg(short, long)]
         force: bool,
     },
-    /// Change settings of the whole swarm
+    /// Update swarm-wide settings
     #[command(arg_required_else_help = true)]
     #[command(after_help = "Examples:\n  coffer swarm update --autolock=true\n  \
                       coffer swarm update --backup-every 6h --backup-recipient age1... --backup-dir /var/backups/coffer")]
@@ -264,14 +262,14 @@ pub(crate) enum SwarmCommand {
         /// Only display the key
         #[arg(short, long)]
         quiet: bool,
-        /// Rotate the key: the old one only opens managers that were offline
+        /// Rotate the key. Only managers that were offline still use the old one
         #[arg(long)]
         rotate: bool,
     },
-    /// Unlock this manager; the key is asked for, or read from standard input
-    #[command(after_help = "Example:\n  coffer swarm unlock")]
+    /// Unlock this manager
+    #[command(after_help = "Prompts for the unlock key, or reads it from standard input.\n\nExample:\n  coffer swarm unlock")]
     Unlock,
-    /// Show or rotate the root CA; list issued and revoked certificates
+    /// Manage the root CA and list its certificates
     #[command(
         after_help = "Examples:\n  coffer swarm ca > root.pem\n  coffer swarm ca --rotate\n  \
                       coffer swarm ca log --verify\n  coffer swarm ca crl > crl.pem"
@@ -280,13 +278,13 @@ pub(crate) enum SwarmCommand {
     /// Rotate the data key and re-encrypt all values
     #[command(after_help = "Example:\n  coffer swarm rotate-keys")]
     RotateKeys {
-        /// Exit immediately instead of waiting until it is done
+        /// Exit immediately instead of waiting for the rotation to finish
         #[arg(short, long)]
         detach: bool,
     },
 }
 
-/// How a list is shown.
+/// Output options for list commands.
 #[derive(Debug, Args)]
 pub(crate) struct ListArgs {
     /// Only display IDs
@@ -297,15 +295,15 @@ pub(crate) struct ListArgs {
     pub(crate) format: Option<String>,
 }
 
-/// What of a list is shown.
+/// Filter options for list commands.
 #[derive(Debug, Args)]
 pub(crate) struct FilterArgs {
-    /// Filter output: KEY=VALUE; a wrong key is answered with those that are known
+    /// Filter the output (an unknown key prints the supported keys)
     #[arg(short, long = "filter", value_name = "KEY=VALUE", value_parser = parse_filter)]
     pub(crate) filters: Vec<(String, String)>,
 }
 
-/// How tasks are listed.
+/// Options for task lists.
 #[derive(Debug, Args)]
 pub(crate) struct TaskListArgs {
     #[command(flatten)]
@@ -317,13 +315,13 @@ pub(crate) struct TaskListArgs {
     pub(crate) no_trunc: bool,
 }
 
-/// How new an answer has to be.
+/// Read consistency options.
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct ReadArgs {
-    /// Read from this manager alone: works without a majority, and may be stale
+    /// Read this manager's local copy, which may be stale but needs no quorum
     #[arg(long)]
     pub(crate) stale: bool,
-    /// Show what this manager knows once it has followed the log to this index: no older than what you saw there
+    /// Read this manager's local copy once it has caught up to this log index
     #[arg(long, value_name = "INDEX", conflicts_with = "stale")]
     pub(crate) at_least: Option<u64>,
 }
@@ -340,10 +338,10 @@ impl From<ReadArgs> for Reading {
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Examples:\n  coffer dev\n  coffer dev --exit      ends by itself after the show"
+    after_help = "Examples:\n  coffer dev\n  coffer dev --exit      # exit after the demo"
 )]
 pub(crate) struct DevArgs {
-    /// End after the show instead of staying up until Ctrl-C
+    /// Exit after the demo instead of running until Ctrl-C
     #[arg(long, visible_alias = "once")]
     pub(crate) exit: bool,
 }
@@ -359,12 +357,12 @@ pub(crate) struct DoctorArgs {
     /// Format output: 'json'
     #[arg(long)]
     pub(crate) format: Option<String>,
-    /// Only measure how long the disk takes, line by line
+    /// Only measure disk flush latency, printing one sample per line
     #[arg(long, hide = true)]
     pub(crate) time_flushes: bool,
 }
 
-/// Why a value on the command line has no usable form.
+/// An error from parsing a command-line value.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum FormError {
     #[error("bad format of filter (expected name=value)")]
@@ -373,23 +371,23 @@ pub(crate) enum FormError {
     Label,
     #[error("expected a number of lines, or 'all'")]
     Tail,
-    #[error("expected a time such as 500ms, 10s, 1m30s or 2h")]
+    #[error("expected a duration such as 500ms, 10s, 1m30s or 2h")]
     Duration,
-    #[error("expected a moment such as 2026-01-02T15:04:05Z in UTC, or a time such as 42m")]
+    #[error("expected a UTC timestamp such as 2026-01-02T15:04:05Z, or a duration such as 42m")]
     Moment,
     #[error(
-        "expected an index, a moment such as 2026-01-02T15:04:05Z in UTC, or a time such as 42m"
+        "expected an index, a UTC timestamp such as 2026-01-02T15:04:05Z, or a duration such as 42m"
     )]
     Since,
-    #[error("expected a number from 0 to 1, with three digits behind the point at most")]
+    #[error("expected a number from 0 to 1 with at most three decimal places")]
     Share,
     #[error("invalid scale specifier: expected SERVICE=REPLICAS, as in web=3")]
     Scale,
-    #[error("a quote or a backslash is open at the end of the words")]
+    #[error("unterminated quote or trailing backslash")]
     Words,
-    #[error("expected an amount such as 512m, 1.5g or 1048576")]
+    #[error("expected a size such as 512m, 1.5g or 1048576")]
     Bytes,
-    #[error("expected a number of processors such as 0.5 or 2")]
+    #[error("expected a number of CPUs such as 0.5 or 2")]
     Cpus,
     #[error(
         "expected a length from {} to {}",
@@ -399,7 +397,7 @@ pub(crate) enum FormError {
     Length,
 }
 
-/// `key=value`, or a lone key with an empty value.
+/// Parses `key=value`. A bare key gets an empty value.
 fn parse_label(text: &str) -> Result<(String, String), FormError> {
     let (key, value) = text.split_once('=').unwrap_or((text, ""));
     if key.is_empty() { Err(FormError::Label) } else { Ok((key.to_owned(), value.to_owned())) }
@@ -410,7 +408,7 @@ fn parse_filter(text: &str) -> Result<(String, String), FormError> {
     Ok((key.trim().to_lowercase(), value.trim().to_owned()))
 }
 
-/// All that can be typed, with its help.
+/// Builds the full command tree, including its help text.
 pub(crate) fn command() -> clap::Command {
     let command = groups::group_commands(Cli::command());
     let command = command.mut_subcommand("config", value::speak_of_configs);
@@ -420,7 +418,7 @@ pub(crate) fn command() -> clap::Command {
     command.mut_subcommand("stack", refused::name_what_stacks_do_not)
 }
 
-/// An empty variable is as good as none.
+/// Returns a flag's value along with its source. An empty environment variable counts as unset.
 fn said(matches: &ArgMatches, flag: &str, word: String) -> Said {
     match matches.value_source(flag) {
         Some(ValueSource::CommandLine) => Said::Typed(word),
@@ -429,7 +427,8 @@ fn said(matches: &ArgMatches, flag: &str, word: String) -> Said {
     }
 }
 
-/// Reads the command line: what is to be done, and where. Asking for help is an error of clap's, too.
+/// Parses the command line into a command and the daemon to send it to. Clap also reports `--help`
+/// as an error.
 pub(crate) fn parse(
     typed: impl IntoIterator<Item = OsString>,
 ) -> Result<(Command, Choice), clap::Error> {
@@ -451,7 +450,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_command_line_is_sound() {
+    fn clap_definition_is_valid() {
         command().debug_assert();
     }
 
@@ -466,7 +465,7 @@ mod tests {
     }
 
     #[test]
-    fn the_help_of_configs_does_not_speak_of_secrets() {
+    fn config_help_does_not_mention_secrets() {
         let mut config = command().find_subcommand("config").cloned().unwrap();
         assert!(config.get_subcommands().count() == 11);
         for verb in config.get_subcommands_mut() {
@@ -476,7 +475,7 @@ mod tests {
     }
 
     #[test]
-    fn the_help_of_an_update_names_no_default_because_it_applies_none() {
+    fn service_update_help_shows_no_defaults() {
         let mut service = command().find_subcommand("service").cloned().unwrap();
         for (verb, expected) in [("create", true), ("update", false)] {
             let verb = service.find_subcommand_mut(verb).unwrap();
@@ -486,7 +485,7 @@ mod tests {
         }
     }
 
-    /// Each command, with all that are below it.
+    /// Returns every command and subcommand.
     fn all_commands() -> Vec<clap::Command> {
         let (mut all, mut at) = (vec![command()], 0);
         while let Some(one) = all.get(at).cloned() {
@@ -496,7 +495,8 @@ mod tests {
         all
     }
 
-    /// Defaults that stand in a help by hand. Those that clap shows are applied by it.
+    /// Returns the defaults that are handwritten in the help text. Those that clap prints need no
+    /// check, since clap also applies them.
     fn written_defaults(verb: &clap::Command) -> Vec<(&clap::Arg, String)> {
         let all = verb.get_arguments().filter_map(|typed| {
             let help = typed.get_help()?.to_string();
@@ -507,30 +507,30 @@ mod tests {
     }
 
     #[test]
-    fn no_help_names_a_default_that_is_not_applied() {
+    fn defaults_in_help_match_actual_defaults() {
         let mut seen = 0;
         for mut verb in all_commands() {
             let help = verb.render_long_help().to_string();
             let is_update = verb.get_name() == "update";
-            assert!(!is_update || !help.contains("[default: "), "what is not named stays: {help}");
+            assert!(!is_update || !help.contains("[default: "), "update commands have no defaults: {help}");
             for (typed, default) in written_defaults(&verb) {
-                // What counts only behind the flag is no default of the flag.
+                // A value that applies only when the flag is passed is not a default.
                 let needs_value = typed.get_num_args().is_none_or(|count| count.min_values() > 0);
                 assert!(needs_value, "{} has no default: {help}", typed.get_id());
                 let expected = match typed.get_id().as_str() {
-                    "version_limit" => format!("the daemon's, {VERSIONS_KEPT_DEFAULT}]"),
-                    "lines" => format!("the daemon's, {PAGE_DEFAULT}]"),
+                    "version_limit" => format!("{VERSIONS_KEPT_DEFAULT}]"),
+                    "lines" => format!("{PAGE_DEFAULT}]"),
                     _ => default.clone(),
                 };
                 assert_eq!(default, expected, "{help}");
                 seen += 1;
             }
         }
-        assert!(seen > 30, "{seen} defaults are found");
+        assert!(seen > 30, "found only {seen} defaults");
     }
 
     #[test]
-    fn a_label_is_a_pair_or_a_key() {
+    fn parses_label_pair_or_bare_key() {
         let pair = |key: &str, value: &str| Ok((key.to_owned(), value.to_owned()));
         for (text, expected) in [
             ("a=b", pair("a", "b")),
@@ -543,7 +543,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tasks_command_keeps_its_own_flags() {
+    fn task_command_keeps_its_own_flags() {
         for (typed, is_command) in [
             (&["coffer", "service", "create", "--name", "n", "--", "sh", "-d", "--"][..], true),
             (&["coffer", "service", "create", "--name", "n", "sh", "-d", "--"][..], false),
@@ -551,7 +551,7 @@ mod tests {
         ] {
             let (command, _) = parse(typed.iter().map(OsString::from)).unwrap();
             let Command::Service(ServiceCommand::Create(create)) = command else {
-                panic!("{typed:?} is service create");
+                panic!("{typed:?} should parse as service create");
             };
             let expected = (["sh", "-d", "--"].map(str::to_owned).to_vec(), is_command);
             assert_eq!((create.words, create.is_command), expected, "{typed:?}");

@@ -1,28 +1,29 @@
-//! Random bytes from the kernel, for passwords, keys of logins, request IDs and names that nobody can guess.
+//! Random bytes from the kernel, for passwords, session keys, request IDs and unguessable names.
 
 use ring::rand::SystemRandom;
 use rustix::rand::{GetRandomFlags, getrandom};
 
-/// So many random bytes; at most 256, which the kernel gives whole.
+/// Returns `N` random bytes. `N` is limited to 256, the most that the kernel always returns in
+/// full.
 pub(crate) fn bytes<const N: usize>() -> [u8; N] {
     let mut drawn = [0; N];
     fill(&mut drawn);
     drawn
 }
 
-/// The same in a buffer of the caller's, who can wipe it.
+/// Fills `buffer` with random bytes in place, so that the caller can wipe them.
 pub(crate) fn fill<const N: usize>(buffer: &mut [u8; N]) {
-    const { assert!(N <= 256, "longer requests may be answered in part") };
+    const { assert!(N <= 256, "larger requests may return short reads") };
     getrandom(&mut buffer[..], GetRandomFlags::empty())
-        .expect("the kernel's source of randomness answers");
+        .expect("getrandom should not fail");
 }
 
-/// The same source, as keys and signatures draw from it.
+/// Returns the random source for key generation and signing.
 pub(crate) fn source() -> SystemRandom {
     SystemRandom::new()
 }
 
-/// Random hexadecimal digits, two for each byte.
+/// Returns `N` random bytes as a hex string.
 pub(crate) fn hex<const N: usize>() -> String {
     let digit = |nibble: u8| char::from_digit(nibble.into(), 16).unwrap_or_default();
     bytes::<N>().iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 15)]).collect()
@@ -33,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn two_draws_differ() {
+    fn successive_values_differ() {
         assert_ne!(bytes::<16>(), bytes::<16>());
         assert_eq!(hex::<8>().len(), 16);
     }

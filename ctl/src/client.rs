@@ -1,6 +1,7 @@
-//! The calls to `cofferd`. Their answers are `coffer.v1` messages, checked for what must be there.
+//! The gRPC client for `cofferd`. Responses are `coffer.v1` messages, checked for required fields.
 //!
-//! One connection over the daemon's Unix socket, or by TLS to a manager of a context; every call has a deadline.
+//! A client has one connection, either over the daemon's Unix socket or over TLS to a context's
+//! manager. Every call has a deadline.
 
 mod access;
 pub(crate) mod audit;
@@ -78,15 +79,15 @@ pub(crate) struct UnlockKeys {
     pub(crate) pending: Option<PendingKey>,
 }
 
-/// Why a call brought no answer that can be used.
+/// An error from a call to the daemon.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CallError {
     #[error("cannot reach cofferd at {host}: {reason}; {advice}")]
     Unreachable { host: Host, reason: String, advice: &'static str },
-    #[error("no proper answer from {host}: {reason}; {}", broken_advice(.host))]
+    #[error("no valid response from {host}: {reason}; {}", broken_advice(.host))]
     Broken { host: Host, reason: String },
     #[error(
-        "no answer from {host} within {} seconds; is it cofferd, and is it well? look at its log",
+        "no response from {host} within {} seconds; make sure it is cofferd, and check its log",
         .patience.as_secs()
     )]
     Silent { host: Host, patience: Duration },
@@ -95,31 +96,30 @@ pub(crate) enum CallError {
     #[error("Error response from daemon: {message}")]
     Refused { message: String, refusal: Refusal },
     #[error(
-        "the values make a request of {bytes} bytes, and one may have {REQUEST_BYTES_MAX} (4 MiB); \
-         nothing was sent: use several commands"
+        "the request is {bytes} bytes, but the limit is {REQUEST_BYTES_MAX} (4 MiB); nothing was sent. Split the values across several commands"
     )]
     TooLarge { bytes: usize },
-    #[error("the answer of cofferd is not understood: {0}; are coffer and cofferd of one version?")]
+    #[error("unexpected response from cofferd: {0}; check that coffer and cofferd are the same version")]
     Answer(String),
 }
 
-/// What kind of no the daemon said, as far as that matters here.
+/// The categories of daemon error that the CLI distinguishes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Refusal {
-    /// The object is not there, or what was typed names none.
+    /// The object does not exist, or the reference is invalid.
     Absence,
-    /// What was asked for is no longer, or not yet, remembered.
+    /// The requested position is no longer retained, or has not been reached yet.
     OutOfRange,
-    /// Things are not as the call needs them.
+    /// A precondition of the call is not met.
     Precondition,
-    /// The caller lacks a right.
+    /// The caller lacks a permission.
     Permission,
-    /// It may go well in a moment.
+    /// A temporary failure; a retry may succeed.
     Unavailable,
     Other,
 }
 
-/// Says with every call how new its answer has to be.
+/// An interceptor that adds the read consistency level to every request.
 #[derive(Clone, Copy)]
 struct Asking(Reading);
 
@@ -137,7 +137,7 @@ impl Interceptor for Asking {
 
 type Channel = InterceptedService<transport::Channel, Asking>;
 
-/// A Unix socket, or TLS.
+/// A Unix socket or TLS stream.
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
@@ -146,12 +146,12 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 pub(crate) struct Client {
     host: Host,
     channel: Channel,
-    /// Whether it was said what an answer waits for.
+    /// Whether the slow-response notice has already been printed.
     has_told: AtomicBool,
 }
 
 impl Client {
-    /// Connects, and says why not in words.
+    /// Connects to the daemon. Errors include a hint for the user.
     pub(crate) async fn connect(host: &Host) -> Result<Self, CallError> {
         let stream = waiting::answer(Box::pin(dial(host)), waiting::tell_of_daemon()).await?;
         Self::over(host, stream).await
@@ -159,12 +159,12 @@ impl Client {
 
     async fn over(host: &Host, stream: Box<dyn Stream>) -> Result<Self, CallError> {
         let mut first = Some(stream);
-        // A second connection could only hide why the first one broke.
+        // Never reconnect, since that would hide why the first connection failed.
         let connector = tower::service_fn(move |_: Uri| {
-            let ready = first.take().ok_or_else(|| io::Error::other("the connection ended"));
+            let ready = first.take().ok_or_else(|| io::Error::other("the connection was closed"));
             async move { ready.map(TokioIo::new) }
         });
-        // The name is never looked up: the connector knows the way.
+        // This hostname is never resolved; the connector supplies the stream.
         let endpoint = Endpoint::from_static("http://coffer.sock");
         let channel = endpoint.connect_with_connector(connector).await;
         match channel {
@@ -189,7 +189,8 @@ impl Client {
         call: impl Future<Output = Result<Response<T>, Status>>,
     ) -> Result<T, CallError> {
         let tell = async {
-            // What may take longer is a long piece of work: a backup, or the check of a whole log.
+            // Calls with longer deadlines, such as backups and log verification, are expected to be
+            // slow.
             if patience <= JOIN_DEADLINE {
                 self.tell_what_is_late().await;
             }
@@ -205,7 +206,7 @@ impl Client {
         SwarmClient::new(self.channel.clone())
     }
 
-    /// Whether the daemon answers at all, be it with a refusal.
+    /// Checks that the daemon responds. An error response also counts.
     pub(crate) async fn probe(&self) -> Result<(), CallError> {
         match self.ask(self.swarm().inspect(v1::InspectSwarmRequest {})).await {
             Ok(_) | Err(CallError::Refused { .. }) => Ok(()),
@@ -235,25 +236,25 @@ impl Client {
         join_tokens(self.ask(self.swarm().join_tokens(v1::JoinTokensRequest {})).await?)
     }
 
-    /// The root's certificate in PEM.
+    /// Returns the root certificate as PEM.
     pub(crate) async fn root(&self) -> Result<String, CallError> {
         let answer = self.ask(self.swarm().inspect(v1::InspectSwarmRequest {})).await?;
-        filled(answer.root_certificate, "the root's certificate")
+        filled(answer.root_certificate, "the root certificate")
     }
 
-    /// The log index that the cluster is at.
+    /// Returns the cluster's current log index.
     pub(crate) async fn index(&self) -> Result<u64, CallError> {
         let answer = self.ask(self.swarm().inspect(v1::InspectSwarmRequest {})).await?;
         Ok(answer.index)
     }
 
-    /// Makes a new data key, or joins the rotation that goes on.
+    /// Starts a data key rotation, or joins the one in progress.
     pub(crate) async fn rotate_keys(&self) -> Result<KeyStatus, CallError> {
         let answer = self.ask(self.swarm().rotate_keys(v1::RotateKeysRequest {})).await?;
         key_status(answer.status)
     }
 
-    /// How far the rotation of the data key is, at once and after each change.
+    /// Streams the progress of the data key rotation, starting with the current status.
     pub(crate) async fn watch_keys(
         &self,
     ) -> Result<Answers<v1::KeyStatusResponse, KeyStatus>, CallError> {
@@ -330,19 +331,19 @@ fn unreachable_managers(host: &Host, why: remote::Unreached) -> CallError {
 
 fn broken_advice(host: &Host) -> &'static str {
     match host.place() {
-        Place::Socket(_) => "is it the socket of cofferd, and is cofferd well? look at its log",
-        Place::Context(_) => "the manager or your login may have ended: try 'coffer whoami'",
+        Place::Socket(_) => "make sure this is cofferd's socket, and check its log",
+        Place::Context(_) => "the manager may have stopped, or your login may have expired; try 'coffer whoami'",
     }
 }
 
-const START_ADVICE: &str = "is it running? start it with 'systemctl start coffer' or 'cofferd', or try 'coffer dev'; for a cluster elsewhere, see 'coffer login --help'";
+const START_ADVICE: &str = "is it running? Start it with 'systemctl start coffer' or 'cofferd', or try 'coffer dev'. For a remote cluster, see 'coffer login --help'";
 
 fn unreachable_host(host: &Host, error: &io::Error) -> CallError {
     let file_type = std::fs::metadata(host.path()).map(|found| found.file_type());
     let no_socket = file_type.is_ok_and(|found| !found.is_socket());
     let (reason, advice) = match error.kind() {
         _ if no_socket => {
-            ("it is not a socket".to_owned(), "give the path of cofferd's socket with -H")
+            ("it is not a socket".to_owned(), "pass the path to cofferd's socket with -H")
         }
         io::ErrorKind::NotFound => ("no such socket".to_owned(), START_ADVICE),
         io::ErrorKind::PermissionDenied => (
@@ -354,12 +355,13 @@ fn unreachable_host(host: &Host, error: &io::Error) -> CallError {
     CallError::Unreachable { host: host.clone(), reason, advice }
 }
 
-/// Only what the transport reports has a source; what the daemon says has none.
+/// Converts a gRPC status to a `CallError`. Transport errors have a source, while daemon errors do
+/// not.
 fn translate(host: &Host, status: &Status) -> CallError {
     if status.source().is_some() {
         return broken(host, status);
     }
-    // On the socket it means a wrong unlock key.
+    // On the local socket, `Unauthenticated` means a wrong unlock key instead.
     if let Some(context) = host.context().filter(|_| status.code() == Code::Unauthenticated) {
         return logged_out(context);
     }
@@ -378,7 +380,7 @@ fn translate(host: &Host, status: &Status) -> CallError {
     CallError::Refused { message, refusal }
 }
 
-/// The last cause says most: above it, every layer only says that the one below failed.
+/// Reports the root cause of a transport error, since the outer layers add no information.
 fn broken(host: &Host, error: &(dyn std::error::Error + 'static)) -> CallError {
     let mut cause = error;
     while let Some(deeper) = cause.source() {
@@ -399,7 +401,7 @@ fn swarm_settings(args: &SwarmSettingsArgs) -> v1::SwarmSettings {
     }
 }
 
-/// The answer to `init`; with an unlock key, if there is to be one.
+/// Validates an `init` response, and extracts the unlock key if autolock was requested.
 fn initialized(
     mut answer: InitResponse,
     autolock: bool,
@@ -411,7 +413,7 @@ fn initialized(
     Ok((answer, unlock_key.transpose()?))
 }
 
-/// Only root is shown the managers' token.
+/// Validates a join token response. The manager token is withheld from everyone but root.
 fn join_tokens(tokens: JoinTokensResponse) -> Result<JoinTokensResponse, CallError> {
     if tokens.manager_withheld.is_empty() {
         require(&tokens.manager, "the manager token")?;
@@ -422,10 +424,11 @@ fn join_tokens(tokens: JoinTokensResponse) -> Result<JoinTokensResponse, CallErr
 }
 
 fn key_status(status: Option<KeyStatus>) -> Result<KeyStatus, CallError> {
-    status.ok_or_else(|| not_understood("the keys' status is missing"))
+    status.ok_or_else(|| not_understood("the key status is missing"))
 }
 
-/// Collects all pages of a list. `page` returns the items after a name, and the next such name.
+/// Collects all pages of a list. `page` takes a cursor and returns the items after it, along with
+/// the next cursor.
 async fn all_pages<T>(
     what: &str,
     page: impl AsyncFn(String) -> Result<(Vec<T>, String), CallError>,
@@ -439,7 +442,7 @@ async fn all_pages<T>(
         }
         after = next;
     }
-    Err(not_understood(format!("the list of {what} does not end")))
+    Err(not_understood(format!("the list of {what} has too many pages")))
 }
 
 fn pending_key(pending: v1::PendingUnlockKey) -> Result<PendingKey, CallError> {

@@ -1,6 +1,6 @@
-//! Sends a request that carries a secret and wipes it once it is encoded.
+//! A codec that wipes sensitive requests after encoding them.
 //!
-//! What the transport copies out of the encoded request is out of reach here.
+//! It cannot wipe copies that the transport makes of the encoded bytes.
 
 use std::marker::PhantomData;
 
@@ -15,7 +15,7 @@ pub(crate) trait Wipe {
     fn wipe(&mut self);
 }
 
-/// A request that is wiped when it goes away, sent or not.
+/// A request that is wiped on drop, whether or not it was sent.
 pub(crate) struct Wiped<M: Wipe>(pub(crate) M);
 
 impl<M: Wipe> Drop for Wiped<M> {
@@ -52,7 +52,7 @@ where
     }
 }
 
-/// Encodes a message, then wipes it.
+/// An encoder that wipes each message after encoding it.
 pub(crate) struct WipingEncoder<M>(PhantomData<M>);
 
 impl<M: Message + Wipe> Encoder for WipingEncoder<M> {
@@ -80,7 +80,7 @@ mod tests {
 
     // Case 37.
     #[test]
-    fn a_request_that_goes_away_is_wiped_once() {
+    fn request_is_wiped_once_on_drop() {
         let wipes = Cell::new(0);
         let request = Wiped(Noted(&wipes));
         assert_eq!(wipes.get(), 0);

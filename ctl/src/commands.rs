@@ -1,4 +1,4 @@
-//! The verbs, each in its file: take what was typed, call the daemon, show the answer.
+//! Command implementations. Each takes parsed arguments, calls the daemon and prints the result.
 
 mod access;
 pub(crate) mod audit;
@@ -44,7 +44,7 @@ use crate::exit::Failure;
 use crate::host::{Choice, Host, Reading};
 use crate::out;
 
-/// Runs one command to its end.
+/// Runs a command to completion.
 pub(crate) async fn run(command: Command, choice: &Choice) -> Result<(), Failure> {
     let is_local = is_for_this_machine(&command);
     let host = || if is_local { choice.local_host() } else { choice.host() };
@@ -70,7 +70,7 @@ pub(crate) async fn run(command: Command, choice: &Choice) -> Result<(), Failure
         Command::Run(args) => Box::pin(run::run(&host()?, *args)).await,
         Command::Events(args) => out::while_read(Box::pin(events::watch(&host()?, &args))).await,
         Command::Audit(args) => Box::pin(audit::run(&host()?, *args)).await,
-        // It asks no daemon, so that any context will do.
+        // This needs no daemon, so it works in any context.
         Command::Backup(command @ BackupCommand::Keygen { .. }) => {
             backup::run(&choice.socket()?, command).await
         }
@@ -87,7 +87,8 @@ pub(crate) async fn run(command: Command, choice: &Choice) -> Result<(), Failure
     }
 }
 
-/// Whether a command changes the machine that its daemon runs on, or is answered on the socket alone.
+/// Returns whether a command must run locally, because it changes the daemon's machine or is served
+/// only on the socket.
 fn is_for_this_machine(command: &Command) -> bool {
     use SwarmCommand::{Init, Join, Leave, Unlock};
     matches!(

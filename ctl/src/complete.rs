@@ -1,15 +1,15 @@
-//! What could be typed next: by the same description of the command line that reads it.
+//! Shell completion, derived from the same clap definition that parses the command line.
 
 use clap::{Arg, Command};
 
-/// What fits at the cursor.
+/// The possible completions at the cursor.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Next {
-    /// Words that are known here.
+    /// A fixed list of words.
     Words(Vec<String>),
-    /// Names of objects, which only the cluster knows.
+    /// Object names, which must be fetched from the cluster.
     Names(Kind),
-    /// Files, or nothing that is known.
+    /// A file name, or no known completion.
     Other,
 }
 
@@ -24,7 +24,7 @@ pub(crate) enum Kind {
     Volume,
 }
 
-/// Names in the usage, as they begin.
+/// Maps value name prefixes in the usage text to object kinds.
 const KINDS: [(&str, Kind); 6] = [
     ("SECRET", Kind::Secret),
     ("CONFIG", Kind::Config),
@@ -34,7 +34,8 @@ const KINDS: [(&str, Kind); 6] = [
     ("VOLUME", Kind::Volume),
 ];
 
-/// Reads the words behind the program's name. The last one is being typed, and may be empty.
+/// Returns the completions for the words after the program name. The last word is incomplete and
+/// may be empty.
 pub(crate) fn next(root: &Command, typed: &[String]) -> Next {
     let Some((last, before)) = typed.split_last() else { return Next::Other };
     let (mut command, mut place) = (root, 1);
@@ -66,7 +67,7 @@ pub(crate) fn next(root: &Command, typed: &[String]) -> Next {
     if !inner.is_empty() {
         return Next::Words(inner);
     }
-    // The last place takes all that follows.
+    // The last positional argument absorbs any remaining words.
     let places = command.get_positionals().count().max(1);
     let found = command.get_positionals().nth(place.min(places) - 1);
     found.map_or(Next::Other, value_of)
@@ -99,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_comes_next_is_known_from_the_command_line() {
+    fn completions_follow_clap_definition() {
         let root = crate::args::command();
         let of = |line: &str| next(&root, &line.split(' ').map(str::to_owned).collect::<Vec<_>>());
         for (line, kind) in [

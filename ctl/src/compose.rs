@@ -1,6 +1,6 @@
-//! Compose files, Docker's form for stacks: read into what is to be made, and refused where that cannot be.
+//! Parses Compose files into stack definitions, rejecting unsupported features.
 //!
-//! Nothing is asked of the cluster here, and no value is read yet.
+//! This module does not contact the cluster or read secret values.
 
 mod container;
 mod given;
@@ -27,39 +27,40 @@ pub(crate) use value::{Source, StackValue};
 
 use variables::Variables;
 
-/// On each part of a stack: the stack's name. Docker's clients look for it, too.
+/// The label that holds the stack's name on each of its objects. Docker clients use the same label.
 pub(crate) const STACK_LABEL: &str = "com.docker.stack.namespace";
 
-/// Top-level parts that are read; `version` says nothing any more.
+/// The accepted top-level keys. `version` is obsolete and ignored.
 const PARTS: &[&str] =
     &["version", "name", "services", "secrets", "configs", "networks", "volumes"];
 
-/// One file as it was written.
+/// The name and raw text of a Compose file.
 pub(crate) struct File {
-    /// As it was named; `-` for standard input.
+    /// The path that the user passed, or `-` for standard input.
     pub(crate) name: String,
     pub(crate) text: zeroize::Zeroizing<String>,
 }
 
-/// What stands outside the files.
+/// The inputs that come from outside the Compose files.
 pub(crate) struct Around<'a> {
     /// The stack's name.
     pub(crate) stack: &'a str,
     pub(crate) variables: &'a dyn Fn(&str) -> Option<String>,
 }
 
-/// All that files say of one stack, in their order.
+/// A parsed stack, with its objects in file order.
 pub(crate) struct Stack {
     pub(crate) services: Vec<StackService>,
     pub(crate) secrets: Vec<StackValue>,
     pub(crate) configs: Vec<StackValue>,
-    /// What was passed over, and what it means.
+    /// Warnings about ignored settings.
     pub(crate) warnings: Vec<String>,
 }
 
-/// Reads files, the later ones over the earlier ones, into one document with its variables filled in.
+/// Merges the files into one document and expands its variables. Later files override earlier ones.
 ///
-/// Paths are relative to one folder. A secret's `content` keeps its variables if it is only to be shown.
+/// Relative paths are resolved against `folder`. If `is_shown` is set, variables in a secret's
+/// `content` are not expanded.
 pub(crate) fn merged(
     files: &[File],
     folder: &Path,
@@ -81,13 +82,13 @@ pub(crate) fn merged(
 fn parse(file: &File) -> Result<Value, ComposeError> {
     let refused = |reason| ComposeError::Syntax { file: file.name.clone(), reason };
     if file.text.len() > COMPOSE_BYTES_MAX {
-        return Err(refused(format!("it has more than {COMPOSE_BYTES_MAX} bytes")));
+        return Err(refused(format!("the file is larger than {COMPOSE_BYTES_MAX} bytes")));
     }
     let options = serde_saphyr::options! {
-        // As Docker reads it: 0440 is octal, and `no` a text.
+        // Match Docker: 0440 is octal, and `no` is a string.
         legacy_octal_numbers: true,
         strict_booleans: true,
-        // A piece of the file may be a piece of a secret.
+        // A snippet in an error message could contain part of a secret.
         with_snippet: false,
     };
     let document = serde_saphyr::from_str_with_options(&file.text, options);
@@ -97,13 +98,13 @@ fn parse(file: &File) -> Result<Value, ComposeError> {
     }
 }
 
-/// The form of a document for people and for another `deploy`.
+/// Serializes a document as YAML that `deploy` can read back.
 pub(crate) fn shown(document: &Value) -> Result<String, ComposeError> {
     let text = serde_saphyr::to_string(document);
     text.map_err(|error| ComposeError::Syntax { file: "-".to_owned(), reason: error.to_string() })
 }
 
-/// Reads what a document asks for.
+/// Converts a merged document into a stack.
 pub(crate) fn read(document: &Value, around: &Around<'_>) -> Result<Stack, ComposeError> {
     let root = Place::root(document);
     root.only(PARTS)?;
@@ -132,7 +133,7 @@ pub(crate) fn read(document: &Value, around: &Around<'_>) -> Result<Stack, Compo
     Ok(Stack { services, secrets, configs, warnings })
 }
 
-/// The labels of one part of a stack.
+/// Parses an object's labels and adds the stack label.
 fn labelled(labels: Option<Place<'_>>, stack: &str) -> Result<Labels, ComposeError> {
     let pairs = labels.map(|labels| labels.pairs()).transpose()?.unwrap_or_default();
     let mut labels: Labels =
@@ -141,7 +142,7 @@ fn labelled(labels: Option<Place<'_>>, stack: &str) -> Result<Labels, ComposeErr
     Ok(labels)
 }
 
-/// The same for what a service is.
+/// Like `stack_labels`, but validates the labels for use in a service spec.
 fn checked_labels(
     labels: Option<Place<'_>>,
     stack: &str,

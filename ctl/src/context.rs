@@ -1,5 +1,5 @@
-//! Clusters that are reached over the network, as the user's configuration keeps them. No secret is in it: a login's key is
-//! kept by `session`.
+//! Saved configuration for remote clusters. It contains no secrets; the `session` module stores
+//! login keys.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -11,57 +11,57 @@ use serde::{Deserialize, Serialize};
 use crate::human::os_error;
 use crate::private_file::{self, WriteError};
 
-/// The context that is always there: the daemon of this machine.
+/// The built-in context for this machine's daemon.
 pub(crate) const LOCAL: &str = "local";
 
-/// The file that names the context in use.
+/// The file that holds the current context's name.
 const CURRENT: &str = "current";
 
-/// The name of a context other than `local`. It is safe as the name of a file.
+/// The name of a context other than `local`. It is safe to use as a file name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct ContextName(String);
 
-/// One cluster, and how its user logs in.
+/// A remote cluster and the user's login settings for it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub(crate) struct Context {
-    /// The name of its file.
+    /// Taken from the file name.
     #[serde(skip, default = "ContextName::unnamed")]
     pub(crate) name: ContextName,
-    /// `HOST:PORT` of managers, tried in this order.
+    /// The managers' `HOST:PORT` addresses, tried in order.
     #[serde(rename = "Addresses")]
     pub(crate) addrs: Vec<String>,
-    /// The API root in PEM: only a manager with a certificate of it is believed.
+    /// The API root as PEM. Only managers with a certificate from this root are trusted.
     pub(crate) root: String,
     pub(crate) identity: String,
-    /// A private SSH key, or the public key of one in the agent.
+    /// A private SSH key, or the public half of a key in the agent.
     #[serde(rename = "SSHKey")]
     pub(crate) ssh_key: PathBuf,
-    /// In its place: the provider of OIDC. A program has neither.
+    /// The OIDC provider, used instead of an SSH key. Machine logins have neither.
     #[serde(rename = "OIDC")]
     pub(crate) provider: Option<String>,
-    /// When the last login ends by itself: nanoseconds since 1970.
+    /// The expiry of the latest session, in Unix nanoseconds.
     pub(crate) session_until: i64,
 }
 
-/// Why a context cannot be used or kept.
+/// An error from loading or saving a context.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ContextError {
     #[error(
-        "invalid name of a context: use up to 64 letters, digits, '-', '_' and '.', as in 'prod'"
+        "invalid context name: use up to 64 letters, digits, '-', '_' and '.', as in 'prod'"
     )]
     Name,
-    #[error("the context 'local' is built in: it is the daemon of this machine")]
+    #[error("the context 'local' is built in and refers to this machine's daemon")]
     BuiltIn,
     #[error(
-        "there is no context '{0}': 'coffer context ls' lists them, and 'coffer context use local' returns to this machine"
+        "there is no context '{0}': run 'coffer context ls' to list them, or 'coffer context use local' to use this machine"
     )]
     Unknown(String),
     #[error("cannot read {}: {reason}", .file.display())]
     Read { file: PathBuf, reason: String },
     #[error("the context '{0}' is damaged: run 'coffer context rm {0}', then 'coffer login LINE'")]
     Damaged(String),
-    #[error("there is no place for contexts: set HOME or XDG_CONFIG_HOME")]
+    #[error("cannot find a directory to store contexts in: set HOME or XDG_CONFIG_HOME")]
     NoHome,
     #[error(transparent)]
     Write(#[from] WriteError),
@@ -83,7 +83,8 @@ impl ContextName {
         &self.0
     }
 
-    /// Where the public key is kept if the private one is in an agent: `ssh-keygen` takes it from a file alone.
+    /// Returns the path for an agent key's public half, which `ssh-keygen` can only read from a
+    /// file.
     pub(crate) fn agent_key_file(&self) -> Result<PathBuf, ContextError> {
         self.file("pub")
     }
@@ -94,7 +95,7 @@ impl ContextName {
 }
 
 impl Context {
-    /// Reads one that must be there.
+    /// Loads an existing context.
     pub(crate) fn load(name: &ContextName) -> Result<Self, ContextError> {
         let file = name.file("json")?;
         let text = fs::read(&file).map_err(|error| match error.kind() {
@@ -110,19 +111,19 @@ impl Context {
             .then_some(context)
     }
 
-    /// Writes it, in the place of one with its name.
+    /// Saves the context, replacing any with the same name.
     pub(crate) fn store(&self) -> Result<(), ContextError> {
         write(&self.name.file("json")?, &self.to_text())
     }
 
     fn to_text(&self) -> String {
-        // Only a path that is not UTF-8 could fail.
+        // Serialization can fail only on a non-UTF-8 path, so convert the path first.
         let ssh_key = self.ssh_key.to_string_lossy().into_owned().into();
         serde_json::to_string_pretty(&Self { ssh_key, ..self.clone() }).unwrap_or_default() + "\n"
     }
 }
 
-/// The names of all contexts but `local`, in their order.
+/// Returns the sorted names of all contexts except `local`.
 pub(crate) fn names() -> Vec<ContextName> {
     let entries = folder().ok().and_then(|folder| fs::read_dir(folder).ok());
     let files = entries.into_iter().flatten().flatten().map(|entry| entry.file_name());
@@ -133,19 +134,19 @@ pub(crate) fn names() -> Vec<ContextName> {
     names
 }
 
-/// The context that was chosen last. Without a configuration that can be read it is `local`.
+/// Returns the current context's name, or `local` if there is no readable configuration.
 pub(crate) fn current() -> String {
     let text = folder().ok().and_then(|folder| fs::read_to_string(folder.join(CURRENT)).ok());
     let name = text.as_deref().map(str::trim).filter(|name| !name.is_empty());
     name.unwrap_or(LOCAL).to_owned()
 }
 
-/// Makes a context the one in use; none is `local`.
+/// Sets the current context. `None` selects `local`.
 pub(crate) fn choose(name: Option<&ContextName>) -> Result<(), ContextError> {
     write(&folder()?.join(CURRENT), &format!("{}\n", name.map_or(LOCAL, ContextName::as_str)))
 }
 
-/// Forgets a context, also a damaged one. If it was in use, `local` is.
+/// Removes a context, even a damaged one. If it was current, switches to `local`.
 pub(crate) fn remove(name: &ContextName) -> Result<(), ContextError> {
     let file = name.file("json")?;
     fs::remove_file(&file).map_err(|error| match error.kind() {
@@ -156,14 +157,14 @@ pub(crate) fn remove(name: &ContextName) -> Result<(), ContextError> {
     if current() == name.0 { choose(None) } else { Ok(()) }
 }
 
-/// Writes a file of the configuration in one step: a command that runs beside this one never reads half of it.
+/// Writes a configuration file atomically, so that concurrent commands never see a partial file.
 pub(crate) fn write(file: &Path, text: &str) -> Result<(), ContextError> {
     let part = create_folder()?.join(format!(".part-{}", std::process::id()));
     private_file::replace(&part, text.as_bytes())?;
     Ok(fs::rename(part, file).map_err(|error| WriteError::new(file, &error))?)
 }
 
-/// Makes the directory of the contexts.
+/// Creates the contexts directory.
 pub(crate) fn create_folder() -> Result<PathBuf, ContextError> {
     let folder = folder()?;
     private_file::create_folder(&folder)?;
@@ -175,12 +176,13 @@ fn folder() -> Result<PathBuf, ContextError> {
     Ok(base.ok_or(ContextError::NoHome)?.join("coffer/contexts"))
 }
 
-/// The directory in a variable. A relative one counts as none, as the XDG specification says.
+/// Returns the directory named by an environment variable. Relative paths are ignored, as the XDG
+/// specification requires.
 pub(crate) fn named_folder(variable: &str) -> Option<PathBuf> {
     std::env::var_os(variable).map(PathBuf::from).filter(|path| path.is_absolute())
 }
 
-/// A path in the user's home directory.
+/// Returns a path inside the user's home directory.
 pub(crate) fn in_home(path: &str) -> Option<PathBuf> {
     named_folder("HOME").map(|home| home.join(path))
 }
@@ -190,7 +192,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_leads_to_no_other_directory() {
+    fn names_cannot_traverse_directories() {
         for text in ["", "..", "../x", "a/b", ".part-1", "a b"] {
             assert_eq!(ContextName::parse(text), Err(ContextError::Name), "{text:?}");
         }
@@ -199,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_context_reads_as_it_was_written_unless_an_address_is_none() {
+    fn context_round_trips_only_with_valid_addresses() {
         let name = ContextName::parse("prod").unwrap();
         for (addrs, is_read) in
             [(&["a:1", "[::1]:2376"][..], true), (&["a:1", "$(reboot):1"], false), (&[], false)]

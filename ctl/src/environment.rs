@@ -1,4 +1,4 @@
-//! The environment of a task: variables as typed, and files with one in each line.
+//! Task environment variables, from flags and env files.
 
 use std::fs::File;
 use std::io::{self, Read as _};
@@ -7,22 +7,22 @@ use std::path::Path;
 use crate::human::os_error;
 use crate::limits::ENV_FILE_BYTES_MAX;
 
-/// Its name, and its value if it is not the caller's.
+/// A name and value. `None` means that the value comes from the caller's environment.
 pub(crate) type Variable = (String, Option<String>);
 
-/// Why a file gives no variables. What stands in it is not shown: it may be meant for the task alone.
+/// An error from reading an env file. Messages omit the contents, which may be sensitive.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum EnvFileError {
     #[error("open {file}: {reason}")]
     Unreadable { file: String, reason: String },
-    #[error("{0} has more than {ENV_FILE_BYTES_MAX} bytes")]
+    #[error("{0} is larger than {ENV_FILE_BYTES_MAX} bytes")]
     TooLarge(String),
-    #[error("{file}, line {line}: expected NAME=VALUE or NAME, without a blank in the name")]
+    #[error("{file}, line {line}: expected NAME=VALUE or NAME, with no whitespace in the name")]
     Name { file: String, line: usize },
 }
 
-/// Reads a file as Docker does: a `#` begins a comment at the beginning of a line alone, and a value is all behind the `=`,
-/// quotes and blanks too.
+/// Reads an env file as Docker does. `#` starts a comment only at the start of a line, and a value
+/// is everything after the `=`, including quotes and spaces.
 pub(crate) fn read(path: &Path) -> Result<Vec<Variable>, EnvFileError> {
     let file = path.display().to_string();
     let text = read_text(path).map_err(|error| {
@@ -46,7 +46,7 @@ pub(crate) fn read(path: &Path) -> Result<Vec<Variable>, EnvFileError> {
         .collect()
 }
 
-/// One byte more than may be is enough to know.
+/// Reads at most one byte past the limit, which is enough to detect an oversized file.
 fn read_text(path: &Path) -> io::Result<String> {
     let most = u64::try_from(ENV_FILE_BYTES_MAX).unwrap_or(u64::MAX).saturating_add(1);
     let mut text = String::new();
@@ -54,7 +54,7 @@ fn read_text(path: &Path) -> io::Result<String> {
     Ok(text)
 }
 
-/// `NAME=VALUE`, or a bare `NAME`.
+/// Parses `NAME=VALUE` or a bare `NAME`.
 pub(crate) fn typed(text: &str) -> Variable {
     match text.split_once('=') {
         Some((name, value)) => (name.to_owned(), Some(value.to_owned())),
@@ -62,7 +62,8 @@ pub(crate) fn typed(text: &str) -> Variable {
     }
 }
 
-/// What a specification says of them: of two with one name the later, and for a bare name the caller's value, if there is one.
+/// Resolves variables to `NAME=VALUE` entries. The last definition wins. A bare name takes the
+/// caller's value, or is dropped if there is none.
 pub(crate) fn settle(
     variables: impl IntoIterator<Item = Variable>,
     caller: impl Fn(&str) -> Option<String>,
@@ -76,12 +77,12 @@ pub(crate) fn settle(
     env
 }
 
-/// What stands before the `=`.
+/// Returns the part before the `=`.
 pub(crate) fn name_of(entry: &str) -> &str {
     entry.split('=').next().unwrap_or_default()
 }
 
-/// The value that a variable has here.
+/// Looks up a variable in this process's environment.
 pub(crate) fn of_caller(name: &str) -> Option<String> {
     std::env::var(name).ok()
 }
@@ -91,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bare_variable_takes_the_callers_value_and_the_later_of_two_counts() {
+    fn bare_names_inherit_and_last_definition_wins() {
         let caller = |name: &str| (name == "HOME").then(|| "/h".to_owned());
         for (words, expected) in [
             (&["A=b"][..], &["A=b"][..]),

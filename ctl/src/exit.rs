@@ -1,4 +1,4 @@
-//! What went wrong, and how it ends: a text for standard error, and the exit code.
+//! Converts errors to a message on standard error and an exit code.
 
 use std::any::Any;
 use std::error::Error;
@@ -13,15 +13,15 @@ use crate::session::LoginEnded;
 use crate::{args, out};
 
 const CODE_FAILURE: u8 = 1;
-/// The user has to log in again. 2 is taken by `status`.
+/// The exit code when the user must log in again. `status` already uses 2.
 const CODE_LOGIN_ENDED: u8 = 4;
 const CODE_USAGE: u8 = 125;
 
-/// What a command ends with, if not well. Every error becomes one, and ends with 1; who wants another code says so where the error
-/// is made.
+/// A failed command's message and exit code. Any error converts to a `Failure`, with code 1 unless
+/// the caller sets another.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Failure {
-    /// Nothing if it was said already.
+    /// `None` if the error has already been printed.
     text: Option<String>,
     code: u8,
 }
@@ -31,7 +31,7 @@ impl Failure {
         Self { text: Some(text.to_string()), code: CODE_FAILURE }
     }
 
-    /// What is wrong stands on the screen already.
+    /// Creates a failure whose message has already been printed.
     pub(crate) fn said(code: u8) -> Self {
         Self { text: None, code }
     }
@@ -40,18 +40,19 @@ impl Failure {
         Self { code, ..self }
     }
 
-    /// Says more, in a line below.
+    /// Appends a line to the message.
     pub(crate) fn with_note(self, note: impl Display) -> Self {
         let text = self.text.map_or_else(|| note.to_string(), |text| format!("{text}\n{note}"));
         Self { text: Some(text), code: self.code }
     }
 
-    /// The same, but one that ends without a word stays so: nobody may read the output any more.
+    /// Like `with_note`, but keeps a silent failure silent, since it may be caused by a closed
+    /// pipe.
     pub(crate) fn with_note_unless_said(self, note: impl Display) -> Self {
         if self.text.is_some() { self.with_note(note) } else { self }
     }
 
-    /// The runtime or signals cannot be had.
+    /// Creates a failure for an error in setting up the runtime or signal handlers.
     pub(crate) fn to_start(error: io::Error) -> Self {
         Self::new(format_args!("cannot start: {error}"))
     }
@@ -65,29 +66,30 @@ impl<E: Error + 'static> From<E> for Failure {
     fn from(error: E) -> Self {
         let any: &dyn Any = &error;
         match any.downcast_ref::<io::Error>() {
-            // Whoever reads our output has seen enough.
+            // The reader closed the pipe, which is not a failure.
             Some(error) if error.kind() == io::ErrorKind::BrokenPipe => Self::said(0),
-            // An error without a name of its own came from writing the output.
+            // A bare `io::Error` always comes from writing the output.
             Some(error) => Self::new(format_args!("cannot write the output: {error}")),
             None => Self::new(&error).with_code(code_of(&error)),
         }
     }
 }
 
-/// Scripts can tell a login that has ended from every other failure.
+/// Returns the exit code for an error. An expired login has its own code, so that scripts can
+/// detect it.
 fn code_of(error: &dyn Error) -> u8 {
     let mut causes = std::iter::successors(error.source(), |cause| (*cause).source());
     if causes.any(<dyn Error>::is::<LoginEnded>) { CODE_LOGIN_ENDED } else { CODE_FAILURE }
 }
 
-/// Errors of several calls as one failure; none is a success.
+/// Combines several errors into one failure, or succeeds if there are none.
 pub(crate) fn all(errors: Vec<impl Error>) -> Result<(), Failure> {
     let Some(code) = errors.iter().map(|error| code_of(error)).max() else { return Ok(()) };
     let text = errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n");
     Err(Failure::new(text).with_code(code))
 }
 
-/// Prints what is to be said, and gives the exit code.
+/// Prints the failure's message, if any, and returns the exit code.
 pub(crate) fn report(result: Result<(), Failure>) -> ExitCode {
     let Err(Failure { text, code }) = result else { return ExitCode::SUCCESS };
     if let Some(text) = text {
@@ -96,8 +98,8 @@ pub(crate) fn report(result: Result<(), Failure>) -> ExitCode {
     ExitCode::from(code)
 }
 
-/// Help and version are a success, and so is a group of commands that is named alone, which shows
-/// what is in it; what does not parse is shown with its usage.
+/// Handles a clap error. `--help`, `--version` and a command group without a subcommand print their
+/// text and succeed. Parse errors are printed with the usage.
 pub(crate) fn usage(mut error: clap::Error) -> ExitCode {
     suggest_read(&mut error);
     let text = error.render().to_string();
@@ -112,7 +114,7 @@ pub(crate) fn usage(mut error: clap::Error) -> ExitCode {
     ExitCode::from(CODE_USAGE)
 }
 
-/// Words of Rust's about numbers, and what to type instead.
+/// Friendlier replacements for Rust's integer parsing errors.
 const NUMBERS: &[(&str, &str)] = &[
     ("invalid digit found in string", "expected a whole number"),
     ("cannot parse integer from empty string", "expected a whole number"),
@@ -120,8 +122,9 @@ const NUMBERS: &[(&str, &str)] = &[
     ("number too large to fit in target type", "the number is too large"),
 ];
 
-/// What is wrong, then the usage, then where there is more. In the parser's own usage stand flags that nobody typed, because the
-/// environment sets them; and what it advises to put behind `--` would be a service's command there.
+/// Formats a parse error as the message, the usage and a pointer to `--help`. Replaces clap's
+/// usage, which includes flags set by the environment, and drops its tip about `--`, which would
+/// turn the argument into a service's command.
 fn refusal(text: &str, usage: &str) -> String {
     let what = ["\n\nUsage: ", "\n\nFor more information"]
         .iter()
@@ -151,7 +154,7 @@ fn show(text: String) -> ExitCode {
     report(out::text(text).map_err(Failure::from))
 }
 
-/// The command that was meant, as far as its words can be told.
+/// Returns the deepest subcommand named on the command line.
 fn typed_command() -> Command {
     let mut command = args::command();
     command.build();
@@ -168,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_does_not_parse_is_told_in_one_order_and_without_false_advice() {
+    fn usage_errors_have_consistent_layout_without_misleading_tips() {
         let end = "\n\nUsage: coffer x [OPTIONS]\n\nFor more information, try '--help'.";
         let more = "\n\nFor more information, try '--help'.\n";
         for (text, expected) in [

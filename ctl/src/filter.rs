@@ -1,13 +1,13 @@
-//! `--filter` of lists that are chosen from here.
+//! `--filter` for lists that are filtered on the client.
 
 use coffer_core::state::filter::Pairs;
 
-/// A key that the list does not know. Swarm's words.
+/// The error for an unsupported filter key. It starts like Docker Swarm's message.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("invalid filter '{0}'; known here: {1}")]
+#[error("invalid filter '{0}'; supported filters: {1}")]
 pub(crate) struct UnknownFilter(String, String);
 
-/// Takes what was typed, if the list knows the keys.
+/// Validates filters against the supported keys.
 pub(crate) fn parse_filters(
     typed: &[(String, String)],
     known: &[&str],
@@ -20,10 +20,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_that_is_not_known_is_refused_with_those_that_are() {
+    fn unknown_key_error_lists_supported_keys() {
         let refused =
             parse_filters(&[("bogus".to_owned(), "1".to_owned())], &["id", "name"]).map(drop);
-        let expected = "invalid filter 'bogus'; known here: id, name";
+        let expected = "invalid filter 'bogus'; supported filters: id, name";
         assert_eq!(refused.unwrap_err().to_string(), expected);
     }
 }

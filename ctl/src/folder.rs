@@ -1,6 +1,6 @@
-//! A directory of values: each regular file is one, under the file's name.
+//! Reads one value per regular file in a directory, named after the file.
 //!
-//! Links, folders and everything else in it are passed over. Names are the server's to judge.
+//! Symlinks, subdirectories and special files are skipped. The server validates the names.
 
 use std::path::{Path, PathBuf};
 use std::{fs, io};
@@ -11,23 +11,22 @@ use crate::human::os_error;
 use crate::limits::{BATCH_MAX, REQUEST_BYTES_MAX};
 use crate::plaintext::{Plaintext, ReadError};
 
-/// Why a directory gives no values.
+/// An error from reading a directory of values.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum FolderError {
     #[error("cannot read the directory {}: {reason}", .folder.display())]
     Folder { folder: PathBuf, reason: String },
     #[error("there is no regular file in {}", .0.display())]
     Empty(PathBuf),
-    #[error("the name of {} is not plain text", .0.display())]
+    #[error("the name of {} is not valid UTF-8", .0.display())]
     Name(PathBuf),
     #[error(
-        "{} has {count} files or more, and one request takes {BATCH_MAX}; nothing was created",
+        "{} has at least {count} files, but the limit per request is {BATCH_MAX}; nothing was created",
         .folder.display()
     )]
     TooMany { folder: PathBuf, count: usize },
     #[error(
-        "the files in {} have {bytes} bytes together, and one request takes {REQUEST_BYTES_MAX} (4 MiB); \
-         nothing was created",
+        "the files in {} total {bytes} bytes, but the limit per request is {REQUEST_BYTES_MAX} (4 MiB); nothing was created",
         .folder.display()
     )]
     TooLarge { folder: PathBuf, bytes: u64 },
@@ -35,7 +34,7 @@ pub(crate) enum FolderError {
     Read(#[from] ReadError),
 }
 
-/// Reads all values, in the order of their names.
+/// Reads all values, sorted by name.
 pub(crate) fn read(class: Class, folder: &Path) -> Result<Vec<(String, Plaintext)>, FolderError> {
     let files = regular_files(folder)?;
     let too_large = |bytes| FolderError::TooLarge { folder: folder.to_owned(), bytes };
@@ -47,7 +46,7 @@ pub(crate) fn read(class: Class, folder: &Path) -> Result<Vec<(String, Plaintext
     let (mut values, mut read_bytes) = (Vec::with_capacity(files.len()), 0_u64);
     for (name, _) in files {
         let value = Plaintext::obtain(class, &name, Some(&folder.join(&name)))?;
-        // A file may have grown, or never have told its size.
+        // Check again, since a file may have grown or reported the wrong size.
         read_bytes += u64::try_from(value.size_bytes()).unwrap_or(u64::MAX);
         if read_bytes > limit {
             return Err(too_large(read_bytes));
@@ -57,7 +56,7 @@ pub(crate) fn read(class: Class, folder: &Path) -> Result<Vec<(String, Plaintext
     Ok(values)
 }
 
-/// Names and sizes, ordered by name.
+/// Returns the names and sizes of the regular files, sorted by name.
 fn regular_files(folder: &Path) -> Result<Vec<(String, u64)>, FolderError> {
     let failed = |error: io::Error| FolderError::Folder {
         folder: folder.to_owned(),

@@ -1,7 +1,8 @@
-//! Parses `--secret` as Swarm reads it: a name, or `source=..,target=..,uid=..,gid=..,mode=..`.
-//! The version that is pinned stands behind the name: `db@3`, or `db@label`.
+//! Parses `--secret` with Docker Swarm's syntax: a name, or
+//! `source=..,target=..,uid=..,gid=..,mode=..`. A version can follow the name, as in `db@3` or
+//! `db@label`.
 //!
-//! Only the form is checked here; whether the secret is there is the server's to say.
+//! This checks only the syntax. The server checks that the secret exists.
 
 use std::collections::BTreeSet;
 use std::num::IntErrorKind;
@@ -10,7 +11,7 @@ use coffer_core::name::{VariableName, VariableNameError};
 use coffer_core::secret::Class;
 use coffer_core::service::{self, GivenFile, Grant};
 
-/// What one `--secret` asks for.
+/// A parsed `--secret` or `--config` value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct GrantRequest {
     pub(crate) source: String,
@@ -18,14 +19,14 @@ pub(crate) struct GrantRequest {
     pub(crate) uid: String,
     pub(crate) gid: String,
     pub(crate) mode: u32,
-    /// A number or a label; empty for what is current.
+    /// A version number or label, or empty for the current version.
     pub(crate) version: String,
-    /// The command finds it in this environment variable, too.
+    /// An environment variable that also receives the value.
     pub(crate) variable: Option<VariableName>,
 }
 
 impl GrantRequest {
-    /// The same of an object that was found: its ID and its name.
+    /// Builds the grant, given the resolved object's ID and name.
     pub(crate) fn grant(
         &self,
         class: Class,
@@ -37,7 +38,7 @@ impl GrantRequest {
     }
 }
 
-/// Why a `--secret` is refused.
+/// An error from parsing `--secret` or `--config`.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum GrantError {
     #[error("invalid field '{0}' must be a key=value pair")]
@@ -46,7 +47,7 @@ pub(crate) enum GrantError {
     UnknownField(Class, String),
     #[error("source is required")]
     SourceMissing,
-    #[error("the version behind '@' is missing in '{0}'; it is a number or a label, as in db@3")]
+    #[error("missing version after '@' in '{0}'; expected a number or a label, as in db@3")]
     VersionMissing(String),
     #[error("invalid mode specified: strconv.ParseUint: parsing \"{0}\": invalid syntax")]
     ModeSyntax(String),
@@ -54,28 +55,28 @@ pub(crate) enum GrantError {
     ModeRange(String),
     #[error(transparent)]
     Variable(#[from] VariableNameError),
-    #[error("a volume has only files, and sets no environment variable: leave out env={0}")]
+    #[error("volumes cannot set environment variables: remove env={0}")]
     VariableOfVolume(VariableName),
 }
 
-/// Two requests ask for the same file.
+/// The error for two grants with the same target file.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("duplicate {0} target for {1} not allowed")]
 pub(crate) struct DuplicateTarget(Class, String);
 
 pub(crate) const MODE_DEFAULT: u32 = 0o444;
 
-/// Reads one `--secret`.
+/// Parses a `--secret` value.
 pub(crate) fn parse(text: &str) -> Result<GrantRequest, GrantError> {
     parse_of(Class::Secret, text)
 }
 
-/// Reads one `--config`, which is written as a secret is.
+/// Parses a `--config` value, which has the same syntax as `--secret`.
 pub(crate) fn parse_config(text: &str) -> Result<GrantRequest, GrantError> {
     parse_of(Class::Config, text)
 }
 
-/// Reads one `--secret` of a volume.
+/// Parses a volume's `--secret` value.
 pub(crate) fn parse_for_volume(text: &str) -> Result<GrantRequest, GrantError> {
     let request = parse(text)?;
     match request.variable {
@@ -130,7 +131,8 @@ fn read_field(class: Class, request: &mut GrantRequest, field: &str) -> Result<(
     Ok(())
 }
 
-/// The prefix tells the base, as in Swarm: `0440` is octal, and a bare `440` is decimal.
+/// Parses a file mode. As in Swarm, the prefix selects the base: `0440` is octal, and `440` is
+/// decimal.
 pub(crate) fn parse_mode(text: &str) -> Result<u32, GrantError> {
     let lower = text.to_lowercase();
     let prefixes = [("0x", 16), ("0b", 2), ("0o", 8), ("0", 8)];
@@ -147,7 +149,7 @@ pub(crate) fn parse_mode(text: &str) -> Result<u32, GrantError> {
     })
 }
 
-/// Refuses two requests for one file.
+/// Rejects requests that share a target file.
 pub(crate) fn refuse_duplicates(
     class: Class,
     requests: &[GrantRequest],
@@ -170,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn a_grant_is_a_name_or_a_list_of_fields() {
+    fn parses_name_or_field_list() {
         for (text, expected) in [
             ("db", request("db", "db", 0o444)),
             ("source=db", request("db", "db", 0o444)),
@@ -189,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn a_version_stands_behind_the_name_and_not_in_the_target() {
+    fn version_suffix_applies_only_to_source() {
         for (text, target, version) in [
             ("db@3", "db", "3"),
             ("source=db@3", "db", "3"),
@@ -204,13 +206,13 @@ mod tests {
     }
 
     #[test]
-    fn owner_and_group_are_kept_as_they_are_typed() {
+    fn uid_and_gid_are_kept_verbatim() {
         let parsed = parse("source=db,uid=1000,gid=users").unwrap();
         assert_eq!((parsed.uid.as_str(), parsed.gid.as_str()), ("1000", "users"));
     }
 
     #[test]
-    fn a_secret_names_the_variable_that_it_is_in_and_a_config_is_in_none() {
+    fn env_field_is_only_valid_for_secrets() {
         let variable = Some(VariableName::parse("DB").unwrap());
         for (text, target) in [("source=db,env=DB", "db"), ("ENV=DB,source=db,target=pw", "pw")] {
             let expected =
@@ -229,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_grant_is_refused_in_swarms_words() {
+    fn parse_errors_match_docker() {
         for (text, expected) in [
             ("source=db,x", "invalid field 'x' must be a key=value pair"),
             ("db,target=x", "invalid field 'db' must be a key=value pair"),
@@ -242,7 +244,7 @@ mod tests {
             ("@3", "source is required"),
             (
                 "db@",
-                "the version behind '@' is missing in 'db@'; it is a number or a label, as in db@3",
+                "missing version after '@' in 'db@'; expected a number or a label, as in db@3",
             ),
             (
                 "source=a,mode=rw",
@@ -275,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn two_grants_of_one_target_are_refused() {
+    fn duplicate_targets_are_rejected() {
         let [a, b] = [request("a", "x", 0o444), request("b", "x", 0o444)];
         let apart = request("a", "y", 0o444);
         assert_eq!(refuse_duplicates(Class::Secret, &[a.clone(), apart]), Ok(()));

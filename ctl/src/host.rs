@@ -1,4 +1,5 @@
-//! Where the daemon listens, and how new its answers have to be: a socket of this machine, or a context. Connects to nothing.
+//! A daemon's address, which is a local socket or a context, and the read consistency to use. This
+//! module opens no connections.
 
 mod choice;
 
@@ -9,15 +10,16 @@ use std::sync::Arc;
 use crate::context::Context;
 pub(crate) use choice::{Choice, Said};
 
-/// The socket of the context `local`.
+/// The socket of the `local` context.
 pub(crate) const DEFAULT: &str = "unix:///run/coffer/coffer.sock";
 
-/// Bytes of a socket path: `sun_path` has 108 with its closing zero (unix(7)).
+/// The maximum socket path length. `sun_path` holds 108 bytes, including the NUL terminator
+/// (unix(7)).
 pub(crate) const PATH_BYTES_MAX: usize = 107;
 
 const SCHEME: &str = "unix://";
 
-/// Where a daemon is, and how a command reads there.
+/// A daemon's address and a command's read consistency.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Host {
     place: Place,
@@ -26,7 +28,7 @@ pub(crate) struct Host {
     may_be_stale: bool,
 }
 
-/// How a daemon is reached.
+/// The address of a daemon.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Place {
     /// A Unix socket's path, short enough for the kernel.
@@ -35,19 +37,19 @@ pub(crate) enum Place {
     Context(Arc<Context>),
 }
 
-/// How new an answer has to be.
+/// The consistency level of a read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Reading {
-    /// As everybody acknowledged it before.
+    /// Includes every write acknowledged before the read.
     #[default]
     Newest,
-    /// As this manager knows it.
+    /// This manager's local state.
     Stale,
-    /// As it was at this index of the log, or later.
+    /// The state at this log index or later.
     AtLeast(u64),
 }
 
-/// Why a host is refused.
+/// An error from parsing a host URL.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum HostError {
     #[error(
@@ -56,16 +58,16 @@ pub(crate) enum HostError {
     Scheme(String),
     #[error("invalid host '{0}': write it as a URL, unix://{0}")]
     BarePath(String),
-    #[error("invalid host 'unix://': the path of the socket is missing, as in {DEFAULT}")]
+    #[error("invalid host 'unix://': expected a socket path, as in {DEFAULT}")]
     PathMissing,
     #[error(
-        "invalid host: the path of the socket has {0} bytes, a Unix socket allows {PATH_BYTES_MAX}"
+        "invalid host: the socket path is {0} bytes long, but the limit is {PATH_BYTES_MAX}"
     )]
     PathTooLong(usize),
 }
 
 impl Host {
-    /// Reads `unix://PATH`. An empty text is as good as none, as an empty variable is.
+    /// Parses `unix://PATH`. An empty string, such as an empty variable, selects the default.
     pub(crate) fn parse(text: &str) -> Result<Self, HostError> {
         let text = if text.is_empty() { DEFAULT } else { text };
         let Some(path) = text.strip_prefix(SCHEME) else {
@@ -86,7 +88,7 @@ impl Host {
         }
     }
 
-    /// The managers of a context.
+    /// Returns the host for a context's managers.
     pub(crate) fn of(context: Context) -> Self {
         Self {
             place: Place::Context(Arc::new(context)),
@@ -99,7 +101,7 @@ impl Host {
         &self.place
     }
 
-    /// The socket's path; empty for a context.
+    /// Returns the socket path, which is empty for a context.
     pub(crate) fn path(&self) -> &Path {
         match &self.place {
             Place::Socket(path) => path,
@@ -107,7 +109,7 @@ impl Host {
         }
     }
 
-    /// The context, if the daemon is on another machine.
+    /// Returns the context, if the daemon is remote.
     pub(crate) fn context(&self) -> Option<&Context> {
         match &self.place {
             Place::Socket(_) => None,
@@ -115,17 +117,17 @@ impl Host {
         }
     }
 
-    /// The same, for a command that may say how new its answer has to be.
+    /// Returns a copy with the given read consistency, for commands that support `--stale`.
     pub(crate) fn reading(&self, reading: impl Into<Reading>) -> Self {
         Self { place: self.place.clone(), reading: reading.into(), may_be_stale: true }
     }
 
-    /// How new answers have to be.
+    /// Returns the read consistency level.
     pub(crate) fn freshness(&self) -> Reading {
         self.reading
     }
 
-    /// Whether `--stale` would help this command without a majority.
+    /// Returns whether to suggest `--stale` when there is no quorum.
     pub(crate) fn offers_stale(&self) -> bool {
         self.may_be_stale && self.reading != Reading::Stale
     }
@@ -145,7 +147,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_host_is_the_url_of_a_unix_socket() {
+    fn host_must_be_a_unix_socket_url() {
         let long = format!("unix:///{}", "p".repeat(PATH_BYTES_MAX));
         for (text, expected) in [
             (DEFAULT, Ok("/run/coffer/coffer.sock")),
@@ -163,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn a_host_is_shown_as_it_is_typed() {
+    fn host_display_round_trips() {
         assert_eq!(Host::parse(DEFAULT).unwrap().to_string(), DEFAULT);
     }
 }

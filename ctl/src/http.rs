@@ -1,4 +1,4 @@
-//! HTTP requests of the command line, with its deadline, its size limit and its error messages.
+//! The CLI's HTTP client, with a timeout, a size limit and readable errors.
 
 use std::io;
 use std::time::Duration;
@@ -9,36 +9,36 @@ use tokio::time::timeout;
 
 use crate::human::os_error;
 
-/// What the program says that it is.
+/// The `User-Agent` header value.
 pub(crate) const AGENT: &str = concat!("coffer/", env!("CARGO_PKG_VERSION"));
 
-/// A list or a secret comes at once, from wherever it is.
+/// The request timeout. Lists and secrets should arrive quickly from any source.
 const ANSWER_DEADLINE: Duration = Duration::from_secs(30);
 
-/// Bytes of an answer: a swarm lists its configs with their values, of which each has 1 MiB at most.
+/// The maximum response size. Swarm's config list includes the values, at up to 1 MiB each.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
 
-/// What was answered.
+/// An HTTP response.
 pub(crate) struct Answer {
     pub(crate) status: StatusCode,
     body: coffer_http::Body,
 }
 
-/// Why there is no answer.
+/// An error from an HTTP request.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum HttpError {
-    #[error("it cannot be reached: {0}")]
+    #[error("cannot connect: {0}")]
     Unreachable(String),
-    #[error("no proper answer: {0}")]
+    #[error("invalid response: {0}")]
     Broken(String),
-    #[error("no answer within {} seconds", ANSWER_DEADLINE.as_secs())]
+    #[error("no response within {} seconds", ANSWER_DEADLINE.as_secs())]
     Late,
-    #[error("an answer of more than {} MiB", ANSWER_BYTES_MAX >> 20)]
+    #[error("the response is larger than {} MiB", ANSWER_BYTES_MAX >> 20)]
     TooLarge,
 }
 
 impl Answer {
-    /// The answer as text; what is none reads as nothing.
+    /// Returns the body as text, or an empty string if it is not UTF-8.
     pub(crate) fn text(&self) -> &str {
         std::str::from_utf8(&self.body).unwrap_or_default()
     }
@@ -59,7 +59,7 @@ impl From<coffer_http::HttpError> for HttpError {
     }
 }
 
-/// Connects, then asks one question.
+/// Connects and sends one request.
 pub(crate) async fn ask<S>(
     connecting: impl Future<Output = io::Result<S>>,
     request: Request<String>,
@@ -86,7 +86,7 @@ mod tests {
 
     assert_not_impl_any!(Answer: Debug, Clone, PartialEq);
 
-    /// What comes of a question that is answered with these bytes.
+    /// Sends a request to a fake server that replies with `bytes`.
     async fn answered(bytes: &str) -> Result<Answer, HttpError> {
         let (own, mut other) = duplex(1 << 10);
         let request = Request::get("/x").header("Host", "h").body(String::new()).unwrap();
@@ -102,7 +102,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_answer_is_whole_or_an_error() {
+    async fn incomplete_response_is_an_error() {
         let parts = "HTTP/1.1 404 Not Found\r\nTransfer-Encoding: chunked\r\n\r\n2\r\nab\r\n1\r\nc\r\n0\r\n\r\n";
         let answer = answered(parts).await.unwrap();
         assert_eq!((answer.status.as_u16(), answer.text()), (404, "abc"));
@@ -113,7 +113,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn who_is_not_there_is_told_in_short_words() {
+    async fn connection_error_has_short_message() {
         let connecting =
             async { Err::<tokio::io::DuplexStream, _>(io::ErrorKind::NotFound.into()) };
         let request = Request::get("/").body(String::new()).unwrap();

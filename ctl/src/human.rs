@@ -1,4 +1,4 @@
-//! Times, ages and operating-system errors in the words that people and scripts know from `docker`.
+//! Formats times, ages and OS errors the way `docker` does.
 
 use std::io;
 
@@ -9,11 +9,11 @@ const DAYS_PER_WEEK: u64 = 7;
 const DAYS_PER_MONTH: u64 = 30;
 const DAYS_PER_YEAR: u64 = 365;
 
-/// How long something took, roughly: `About a minute`, `3 days`.
+/// Formats an approximate duration, such as `About a minute` or `3 days`.
 pub(crate) fn duration(ns: i64) -> String {
     let secs = u64::try_from(ns / NS_PER_SEC).unwrap_or(0);
     let minutes = secs / 60;
-    // Hours are rounded, everything else is cut.
+    // Hours are rounded; all other units are truncated.
     let hours = (secs + 1_800) / 3_600;
     let days = hours / 24;
     match (secs, minutes, hours) {
@@ -31,7 +31,7 @@ pub(crate) fn duration(ns: i64) -> String {
     }
 }
 
-/// How long ago `at` was, as in a list: `16 seconds ago`.
+/// Formats an age, such as `16 seconds ago`.
 pub(crate) fn age(now_ns: i64, at_ns: i64) -> String {
     format!("{} ago", duration(now_ns.saturating_sub(at_ns)))
 }
@@ -40,34 +40,36 @@ fn timestamp(ns: i64) -> Timestamp {
     Timestamp::from_nanos(u64::try_from(ns).unwrap_or(0))
 }
 
-/// RFC 3339 in UTC with up to nine digits of a second: `2026-11-20T20:31:12.518797996Z`.
+/// Formats a UTC time as RFC 3339 with up to nine fractional digits:
+/// `2026-11-20T20:31:12.518797996Z`.
 pub(crate) fn rfc3339(ns: i64) -> String {
     timestamp(ns).short()
 }
 
-/// The same without parts of a second, for when something ends: `2026-11-20T20:31:12Z`.
+/// Formats a time in whole seconds, as used for expiry times: `2026-11-20T20:31:12Z`.
 pub(crate) fn to_the_second(ns: i64) -> String {
     timestamp(ns).to_second()
 }
 
-/// The same with all nine digits, so that lines stand in columns: `2026-11-20T20:31:12.500000000Z`.
+/// Formats a time with exactly nine fractional digits, so that columns line up:
+/// `2026-11-20T20:31:12.500000000Z`.
 pub(crate) fn rfc3339_fixed(ns: i64) -> String {
     timestamp(ns).to_string()
 }
 
-/// The form of `inspect --pretty`: `2026-11-20 20:31:12.518797996 +0000 utc`.
+/// Formats a time for `inspect --pretty`: `2026-11-20 20:31:12.518797996 +0000 utc`.
 pub(crate) fn pretty_time(ns: i64) -> String {
     rfc3339(ns).replace('T', " ").replace('Z', " +0000 utc")
 }
 
-/// `1 secret, 2 configs, 0 services, 3 nodes`.
+/// Formats object counts, such as `1 secret, 2 configs, 0 services, 3 nodes`.
 pub(crate) fn holdings([secrets, configs, services, nodes]: [u64; 4]) -> String {
     let counts = [(secrets, "secret"), (configs, "config"), (services, "service"), (nodes, "node")];
     let count = |(count, what)| format!("{count} {what}{}", if count == 1 { "" } else { "s" });
     counts.map(count).join(", ")
 }
 
-/// An operating-system error as short words: `no such file or directory`.
+/// Formats an OS error without its code, such as `no such file or directory`.
 pub(crate) fn os_error(error: &io::Error) -> String {
     let text = error.to_string();
     let words = text.split(" (os error").next().unwrap_or_default();
@@ -86,7 +88,7 @@ mod tests {
     const DAY: i64 = 24 * HOUR;
 
     #[test]
-    fn durations_are_rounded_as_docker_rounds_them() {
+    fn durations_round_like_docker() {
         for (secs, expected) in [
             (-5, "Less than a second"),
             (0, "Less than a second"),
@@ -115,16 +117,16 @@ mod tests {
     }
 
     #[test]
-    fn an_age_is_counted_from_now_and_never_negative() {
+    fn age_is_never_negative() {
         assert_eq!(age(17 * NS_PER_SEC, NS_PER_SEC), "16 seconds ago");
         assert_eq!(age(0, NS_PER_SEC), "Less than a second ago");
     }
 
     #[test]
-    fn times_are_shown_in_utc_without_needless_zeros() {
+    fn timestamps_are_utc_without_trailing_zeros() {
         for (ns, expected) in [
             (0, "1970-01-01T00:00:00Z"),
-            // No cluster was there before.
+            // Times before 1970 are clamped.
             (-1, "1970-01-01T00:00:00Z"),
             (951_782_400 * NS_PER_SEC, "2000-02-29T00:00:00Z"),
             (4_107_542_399 * NS_PER_SEC, "2100-02-28T23:59:59Z"),
@@ -138,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fixed_time_has_all_its_digits() {
+    fn fixed_width_time_has_nine_fractional_digits() {
         for (ns, expected) in [
             (0, "1970-01-01T00:00:00.000000000Z"),
             (1_795_206_672_500_000_000, "2026-11-20T20:31:12.500000000Z"),
@@ -149,13 +151,13 @@ mod tests {
     }
 
     #[test]
-    fn the_pretty_form_has_a_space_and_a_zone() {
+    fn pretty_time_has_space_and_zone() {
         let expected = "2026-11-20 20:31:12.518797996 +0000 utc";
         assert_eq!(pretty_time(1_795_206_672_518_797_996), expected);
     }
 
     #[test]
-    fn an_os_error_is_its_words_alone() {
+    fn os_error_omits_error_code() {
         let missing = std::fs::File::open("/nonexistent/file").unwrap_err();
         assert_eq!(os_error(&missing), "no such file or directory");
         assert_eq!(os_error(&io::Error::other("Odd")), "odd");

@@ -1,4 +1,4 @@
-//! How `inspect` shows objects: a JSON array indented by four spaces, or a template for each.
+//! Output formats for `inspect`: a JSON array indented by four spaces, or a template per object.
 
 use serde_json::Value;
 
@@ -6,7 +6,7 @@ use crate::template::{Facts, Template, TemplateError};
 
 const INDENT: &str = "    ";
 
-/// How the objects are to be shown.
+/// The output format of `inspect`.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Shape {
     Indented,
@@ -15,7 +15,7 @@ pub(crate) enum Shape {
 }
 
 impl Shape {
-    /// Reads `--format`.
+    /// Parses `--format`.
     pub(crate) fn parse(format: Option<&str>) -> Result<Self, TemplateError> {
         match format {
             None | Some("") => Ok(Self::Indented),
@@ -24,7 +24,7 @@ impl Shape {
         }
     }
 
-    /// All objects as text.
+    /// Renders all objects.
     pub(crate) fn render(&self, objects: Vec<Value>) -> Result<String, TemplateError> {
         match self {
             Self::Indented => Ok(indented(&objects.into(), "") + "\n"),
@@ -37,7 +37,7 @@ impl Shape {
     }
 }
 
-/// What holds nothing stays on its line.
+/// Pretty-prints JSON, keeping empty arrays and objects on one line.
 fn indented(value: &Value, margin: &str) -> String {
     let inner = format!("{margin}{INDENT}");
     let lines: Vec<String> = match value {
@@ -66,7 +66,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn objects_are_shown_in_the_shape_that_was_asked_for() {
+    fn objects_render_in_each_format() {
         let objects =
             || vec![json!({"ID": "x", "Labels": {}, "In": {"N": 1, "L": ["a\"b", true]}})];
         let indented = "[\n    {\n        \"ID\": \"x\",\n        \"Labels\": {},\n        \"In\": {\n            \
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_found_is_an_empty_array() {
+    fn no_objects_render_as_empty_array() {
         assert_eq!(Shape::Indented.render(Vec::new()), Ok("[]\n".to_owned()));
     }
 }

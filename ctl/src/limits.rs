@@ -1,93 +1,102 @@
-//! The bounds that the command line keeps, each with its reason.
+//! The CLI's limits and timeouts, with the reason for each.
 
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
 use coffer_core::secret::Class;
 
-/// Bytes of a secret: Swarm's `< 512 000`.
+/// The maximum secret size, matching Swarm's `< 512 000`.
 pub(crate) const SECRET_BYTES_MAX: usize = 511_999;
 
-/// Bytes of a config: Swarm's `< 1 024 000`.
+/// The maximum config size, matching Swarm's `< 1 024 000`.
 pub(crate) const CONFIG_BYTES_MAX: usize = 1_023_999;
 
-/// Limits read of a value before giving up: Swarm's client reads twice its limit.
+/// How much of an oversized value to read, as a multiple of its size limit. Swarm's client also
+/// reads twice the limit.
 pub(crate) const READ_LIMITS: usize = 2;
 
-/// Bytes of one request: what the daemon takes, and gRPC's customary limit.
+/// The maximum request size, matching the daemon's limit and gRPC's default.
 pub(crate) const REQUEST_BYTES_MAX: usize = 4 * 1024 * 1024;
 
-/// Values that are created with one request: the daemon's own bound.
+/// The maximum number of values per create request, matching the daemon's limit.
 pub(crate) const BATCH_MAX: usize = 10_000;
 
-/// Bytes typed at a prompt: a line that a person can type or paste, with room to spare.
+/// The maximum input size at a prompt, well above any line that a user would type or paste.
 pub(crate) const PROMPT_BYTES_MAX: usize = 64 * 1024;
 
-/// Bytes of a line that `echo` may have written: a password or a token. A longer one is a document, which ends with a newline.
+/// The longest line that is treated as a password or token from `echo`. Anything longer is a
+/// document, where a trailing newline is normal.
 pub(crate) const ECHOED_BYTES_MAX: usize = 256;
 
-/// Characters of a password that is made here: fewer could be guessed, and no program takes more.
+/// The allowed lengths of a generated password. Shorter ones are guessable, and no program accepts
+/// longer ones.
 pub(crate) const PASSWORD_CHARACTERS: RangeInclusive<usize> = 8..=1_024;
 
-/// Pages of one list: 10,000 pages of any size are more objects than a cluster may hold.
+/// The maximum number of pages in a list, which covers more objects than a cluster can hold.
 pub(crate) const PAGES_MAX: usize = 10_000;
 
-/// A call that is not answered by then will not be: the daemon gives up on its own calls earlier.
+/// The default call timeout. The daemon's own timeouts are shorter, so waiting longer would not
+/// help.
 pub(crate) const CALL_DEADLINE: Duration = Duration::from_secs(30);
 
-/// Reading and checking the whole audit: some gigabytes at the pace of a slow disk.
+/// The timeout for scanning the whole audit log, which may be several gigabytes on a slow disk.
 pub(crate) const VERIFY_DEADLINE: Duration = Duration::from_mins(10);
 
-/// How long events may stay out until those that are remembered are taken to be through: the stream
-/// itself does not say where the past ends.
+/// The idle time after which all past events are assumed to have arrived. The stream does not mark
+/// the end of its history.
 pub(crate) const EVENTS_QUIET: Duration = Duration::from_secs(2);
 
-/// IDs in one line of the audit's table; a batch has thousands.
+/// The number of objects shown per audit row. A batch can have thousands.
 pub(crate) const AUDIT_OBJECTS_SHOWN: usize = 3;
 
-/// Bytes of an answer to a question of yes or no.
+/// The maximum length of a reply to a confirmation prompt.
 pub(crate) const ANSWER_BYTES_MAX: u64 = 256;
 
-/// Between two looks at something that is waited for.
+/// The polling interval.
 pub(crate) const POLL_EVERY: Duration = Duration::from_millis(100);
 
-/// A join or a leave waits for the other managers: 20 s, and the connections before.
+/// The timeout for joining or leaving, which covers connecting plus a 20 s wait for the other
+/// managers.
 pub(crate) const JOIN_DEADLINE: Duration = Duration::from_mins(1);
 
-/// Sending, checking and restoring a backup of some gigabytes.
+/// The timeout for sending, verifying and restoring a backup of several gigabytes.
 pub(crate) const BACKUP_DEADLINE: Duration = Duration::from_hours(1);
 
-/// Bytes of an identity, a passphrase or a list of recipients: the daemon's own bound.
+/// The maximum size of an identity, passphrase or recipient list, matching the daemon's limit.
 pub(crate) const BACKUP_KEY_BYTES_MAX: usize = 64 * 1024;
 
-/// Bytes of a backup that are sent at once: the daemon's own pieces.
+/// The backup chunk size, matching the daemon's.
 pub(crate) const BACKUP_PIECE_BYTES: usize = 256 * 1024;
 
-/// Bytes of a backup that are sent to have its header read: whom it is sealed for, and its first piece.
+/// How much of a backup to send to read its header. This covers the recipient list and the first
+/// chunk.
 pub(crate) const BACKUP_START_BYTES: u64 = 2 * 1024 * 1024;
 
-/// Bytes of a file with variables: a service with more of them would not fit into a request.
+/// The maximum env file size. A service with more variables would not fit in a request.
 pub(crate) const ENV_FILE_BYTES_MAX: usize = REQUEST_BYTES_MAX;
 
-/// Entries of a directory, or paths of a KV engine, that are imported at once: more secrets than most clusters have.
+/// The maximum number of directory entries or KV paths per import, which is more secrets than most
+/// clusters have.
 pub(crate) const IMPORT_MAX: usize = 100_000;
 
-/// Bytes of one compose file: as much as the values that one request takes.
+/// The maximum Compose file size, equal to the request size limit.
 pub(crate) const COMPOSE_BYTES_MAX: usize = REQUEST_BYTES_MAX;
 
-/// Secrets that are asked for in one request: each is named in an entry of the log, and an answer may hold fewer.
+/// The maximum number of secrets per read request. Each is recorded in a log entry, and the
+/// response may contain fewer.
 pub(crate) const READ_BATCH_MAX: usize = 256;
 
-/// Bytes of a login's key or certificate in PEM, which have less than a thousand.
+/// The maximum size of a session's PEM key or certificate, which is normally under 1,000 bytes.
 pub(crate) const SESSION_FILE_BYTES_MAX: usize = 16 * 1024;
 
-/// Bytes of a login line: a host name of 255, a digest and a code, with room to spare.
+/// The maximum login line length, with ample room for a 255-byte hostname, a digest and a code.
 pub(crate) const LOGIN_LINE_BYTES_MAX: usize = 1_024;
 
-/// Addresses of one context: twice the managers that a cluster usefully has. Each that is dead costs seconds.
+/// The maximum number of addresses per context, twice the practical number of managers. Each dead
+/// address adds seconds of delay.
 pub(crate) const ADDRS_MAX: usize = 14;
 
-/// Bytes of one value at most.
+/// Returns the maximum value size for `class`.
 pub(crate) fn value_bytes_max(class: Class) -> usize {
     match class {
         Class::Secret => SECRET_BYTES_MAX,

@@ -1,10 +1,10 @@
-//! How things that come one by one are shown: a plain line, JSON, or a template for each.
+//! Output formats for streamed items: plain text, JSON or a template.
 
 use serde_json::Value;
 
 use crate::template::{Facts, Template, TemplateError};
 
-/// How each line is to be shown.
+/// The output format of a streamed item.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum LineFormat {
     Plain,
@@ -13,7 +13,7 @@ pub(crate) enum LineFormat {
 }
 
 impl LineFormat {
-    /// Reads `--format`.
+    /// Parses `--format`.
     pub(crate) fn parse(text: Option<&str>) -> Result<Self, TemplateError> {
         match text.map(str::trim) {
             None | Some("") => Ok(Self::Plain),
@@ -25,7 +25,7 @@ impl LineFormat {
         }
     }
 
-    /// One line without its end.
+    /// Renders one line, without a trailing newline.
     pub(crate) fn render(
         &self,
         fields: &Value,
@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_is_shown_in_the_form_that_was_asked_for() {
+    fn line_renders_in_each_format() {
         for (format, expected) in [
             (None, "plain"),
             (Some(""), "plain"),

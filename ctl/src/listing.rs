@@ -1,4 +1,4 @@
-//! A list as `ls` and `ps` show it: a table, bare IDs, JSON lines, or a template for each row.
+//! Output formats for `ls` and `ps`: a table, bare IDs, JSON lines, or a template per row.
 
 use serde_json::{Map, Value};
 
@@ -11,11 +11,11 @@ use crate::{out, table};
 
 /// One column of a list.
 pub(crate) struct Column {
-    /// The name in a template.
+    /// The field name in templates.
     pub(crate) field: &'static str,
-    /// The name above the column.
+    /// The column heading.
     pub(crate) header: &'static str,
-    /// Whether the plain table shows it.
+    /// Whether the column appears in the default table.
     pub(crate) is_shown: bool,
     /// Whether a narrow terminal may show only the start of each cell.
     is_abbreviated: bool,
@@ -24,21 +24,21 @@ pub(crate) struct Column {
 /// The ID column of objects that commands also accept by a prefix of their ID.
 pub(crate) const ID_COLUMN: Column = Column { is_abbreviated: true, ..shown("ID", "ID") };
 
-/// A column of the plain table.
+/// Creates a column that appears in the default table.
 pub(crate) const fn shown(field: &'static str, header: &'static str) -> Column {
     Column { field, header, is_shown: true, is_abbreviated: false }
 }
 
-/// A column for templates only.
+/// Creates a column that is available only to templates.
 pub(crate) const fn hidden(field: &'static str, header: &'static str) -> Column {
     Column { field, header, is_shown: false, is_abbreviated: false }
 }
 
-/// One row: a cell for each column, and what `.Label` looks into.
+/// A row's cells, and the labels that `.Label` looks up.
 pub(crate) struct Row {
     pub(crate) cells: Vec<String>,
     pub(crate) labels: Labels,
-    /// What follows the ID in the plain table, such as the mark of the own node.
+    /// A suffix for the ID in the default table, such as the `*` that marks the current node.
     pub(crate) mark: &'static str,
 }
 
@@ -48,7 +48,7 @@ pub(crate) struct Listing {
     pub(crate) rows: Vec<Row>,
 }
 
-/// How a list is to be shown.
+/// The output format of a list.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Format {
     Table,
@@ -59,7 +59,7 @@ pub(crate) enum Format {
 }
 
 impl Format {
-    /// Reads `--format` and `-q`; a template of one's own wins over `-q`.
+    /// Parses `--format` and `-q`. A custom template takes precedence over `-q`.
     pub(crate) fn parse(text: Option<&str>, quiet: bool) -> Result<Self, TemplateError> {
         let text = text.unwrap_or("table").replace("\\t", "\t").replace("\\n", "\n");
         match text.trim() {
@@ -90,7 +90,7 @@ impl Listing {
         Ok(page.print()?)
     }
 
-    /// The whole list as text.
+    /// Renders the whole list.
     pub(crate) fn render(&self, format: &Format) -> Result<String, TemplateError> {
         match format {
             Format::Table => Ok(table::layout(&self.table(false))),
@@ -126,7 +126,8 @@ impl Listing {
         lines.collect()
     }
 
-    /// `table TEMPLATE`: the template with the columns' names is the header.
+    /// Renders `table TEMPLATE`. The header row comes from applying the template to the column
+    /// headings.
     fn table_of(&self, cells: &str) -> Result<String, TemplateError> {
         let template = Template::parse(cells)?;
         let names = self.columns.iter().map(|column| (column.field, column.header));
@@ -140,7 +141,7 @@ impl Listing {
         Ok(table::layout(&lines.into_iter().map(split).collect::<Vec<_>>()))
     }
 
-    /// Fields stand in the order of their names, as Go's JSON has them.
+    /// Applies a template to one row. Fields are sorted by name, as in Go's JSON output.
     fn fill(&self, template: &Template, row: &Row) -> Result<String, TemplateError> {
         let mut pairs: Vec<_> = self.columns.iter().zip(&row.cells).collect();
         pairs.sort_by_key(|(column, _)| column.field);
@@ -152,7 +153,7 @@ impl Listing {
     }
 }
 
-/// Labels in one cell: `a=b,env=prod`.
+/// Formats labels for a table cell, such as `a=b,env=prod`.
 pub(crate) fn labels_cell(labels: &Labels) -> String {
     labels.iter().map(|(key, value)| format!("{key}={value}")).collect::<Vec<_>>().join(",")
 }
@@ -174,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_is_shown_in_the_form_that_was_asked_for() {
+    fn list_renders_in_each_format() {
         for (format, quiet, expected) in [
             (None, false, "ID        NAME\n1 *       a\n2         b\n"),
             (Some("table"), false, "ID        NAME\n1 *       a\n2         b\n"),
@@ -196,13 +197,13 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_template_is_refused_even_for_an_empty_table() {
+    fn invalid_template_is_rejected_without_rows() {
         let refused = Format::parse(Some("table {{if .X}}"), false).unwrap_err();
         assert_eq!(refused, TemplateError::NotUnderstood("if .X".to_owned()));
     }
 
     #[test]
-    fn an_empty_table_has_its_header() {
+    fn empty_table_prints_header() {
         let empty = Listing { columns: COLUMNS, rows: Vec::new() };
         assert_eq!(empty.render(&Format::Table), Ok("ID        NAME\n".to_owned()));
     }

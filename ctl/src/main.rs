@@ -1,4 +1,4 @@
-//! `coffer`: the command line of a Coffer cluster. It holds no key of the cluster and opens no envelope.
+//! `coffer`, the command-line client. It holds no cluster keys and never decrypts stored values.
 
 mod args;
 mod chance;

@@ -1,8 +1,8 @@
-//! The order of names in lists: digits compare as numbers, so that `key-9` precedes `key-10`.
+//! Natural sort order, in which digits compare as numbers, so that `key-9` precedes `key-10`.
 
 use std::cmp::Ordering;
 
-/// Compares two names piece by piece.
+/// Compares two names in natural order.
 pub(crate) fn compare(left: &str, right: &str) -> Ordering {
     let (mut left, mut right) = (left.as_bytes(), right.as_bytes());
     loop {
@@ -29,7 +29,7 @@ fn split_digits(text: &[u8]) -> (&[u8], &[u8]) {
     text.split_at(count)
 }
 
-/// Of equal numbers, the one with fewer leading zeros comes first.
+/// Compares two digit strings numerically. On a tie, fewer leading zeros sort first.
 fn compare_numbers(left: &[u8], right: &[u8]) -> Ordering {
     let (a, b) = (without_zeros(left), without_zeros(right));
     a.len().cmp(&b.len()).then_with(|| a.cmp(b)).then_with(|| left.len().cmp(&right.len()))
@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_ordered_by_the_numbers_in_them() {
+    fn digits_compare_numerically() {
         for pair in [
             ("", "a"),
             ("a", "b"),
@@ -62,12 +62,12 @@ mod tests {
             ("x99999999999999999999998", "x99999999999999999999999"),
         ] {
             assert_eq!(compare(pair.0, pair.1), Ordering::Less, "{pair:?}");
-            assert_eq!(compare(pair.1, pair.0), Ordering::Greater, "{pair:?} turned");
+            assert_eq!(compare(pair.1, pair.0), Ordering::Greater, "{pair:?} reversed");
         }
     }
 
     #[test]
-    fn a_name_equals_itself() {
+    fn identical_names_compare_equal() {
         for name in ["", "a", "a10b", "007"] {
             assert_eq!(compare(name, name), Ordering::Equal, "{name:?}");
         }

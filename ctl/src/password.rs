@@ -1,4 +1,5 @@
-//! Random passwords for programs: nobody types them, so letters and digits are enough.
+//! Random passwords for programs. They are never typed by hand, so they can be long and purely
+//! alphanumeric.
 
 use zeroize::Zeroizing;
 
@@ -6,7 +7,8 @@ use crate::chance;
 
 const CHARACTERS: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789";
 
-/// Makes a password of so many characters, in a buffer that never grows: growing would leave copies behind.
+/// Generates a password of `length` characters. The buffer never grows, since reallocating would
+/// leave copies in memory.
 pub(crate) fn generate(length: usize) -> Zeroizing<Vec<u8>> {
     let mut password = Zeroizing::new(Vec::<u8>::with_capacity(length));
     let mut drawn = Zeroizing::new([0_u8; 64]);
@@ -18,8 +20,7 @@ pub(crate) fn generate(length: usize) -> Zeroizing<Vec<u8>> {
     password
 }
 
-/// The character that a random byte stands for. The last bytes, which would make some characters likelier than others, stand for
-/// none.
+/// Maps a random byte to a character. Rejects the highest byte values to avoid modulo bias.
 fn character(byte: u8) -> Option<u8> {
     let rounds = 256 / CHARACTERS.len();
     let number = usize::from(byte);
@@ -31,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_character_is_as_likely_as_the_others() {
+    fn characters_are_uniformly_distributed() {
         let mut drawn: Vec<u8> = (0..=u8::MAX).filter_map(character).collect();
         let mut expected = CHARACTERS.repeat(4);
         drawn.sort_unstable();
@@ -40,7 +41,7 @@ mod tests {
     }
 
     #[test]
-    fn a_password_has_its_length_and_is_never_the_same() {
+    fn passwords_are_unique_and_have_requested_length() {
         for length in [8, 32, 1_024] {
             let password = generate(length);
             assert_eq!(password.len(), length);

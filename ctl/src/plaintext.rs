@@ -1,7 +1,8 @@
-//! A value on its way in: from a file, standard input or a prompt into one buffer that is wiped. One that is read from
-//! the cluster is kept in the same way.
+//! Plaintext values, read from a file, standard input, a prompt or the cluster into a single buffer
+//! that is wiped on drop.
 //!
-//! It is never taken from the command line. A config's value is no secret, but goes the same way.
+//! Values are never accepted on the command line. Configs are not sensitive, but are handled the
+//! same way.
 
 use std::fs::File;
 use std::io::{self, IsTerminal, Read};
@@ -16,10 +17,10 @@ use crate::limits::{ECHOED_BYTES_MAX, READ_LIMITS, value_bytes_max};
 use crate::password;
 use crate::prompt::{self, PromptError};
 
-/// The bytes of a value. Has no Debug, Clone or PartialEq, on purpose.
+/// The bytes of a value. Deliberately does not implement `Debug`, `Clone` or `PartialEq`.
 pub(crate) struct Plaintext(Zeroizing<Vec<u8>>);
 
-/// Why there is no value to send. The texts are Docker's where it has one.
+/// An error from reading a value. Messages match Docker's where possible.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ReadError {
     #[error("{0} file is required: name one, or '-' for standard input")]
@@ -39,8 +40,8 @@ pub(crate) enum ReadError {
 }
 
 impl Plaintext {
-    /// Reads the value from where the user said: a file or `-`. If nothing was said, a secret is
-    /// asked for on the terminal.
+    /// Reads a value from a file, or from standard input for `-`. Without a file, prompts for a
+    /// secret on the terminal.
     pub(crate) fn obtain(class: Class, name: &str, file: Option<&Path>) -> Result<Self, ReadError> {
         let Some(path) = file else {
             return match class {
@@ -62,7 +63,7 @@ impl Plaintext {
         })
     }
 
-    /// Reads the value from a file that is opened now; `name` is what errors call it.
+    /// Reads a value from the file that `open` returns. `name` identifies the file in errors.
     pub(crate) fn read(
         class: Class,
         name: &str,
@@ -73,7 +74,8 @@ impl Plaintext {
             Ok(source) => source,
             Err(error) => return Err(ReadError::Open { file, reason: os_error(&error) }),
         };
-        // Most files have the size that they say, and one byte more shows that they end there.
+        // The reported size is usually right. One extra byte lets the read detect the end of the
+        // file.
         let said = source.metadata().map_or(0, |found| found.len().saturating_add(1));
         let bytes_max = READ_LIMITS * (value_bytes_max(class) + 1);
         match read_bounded(source, usize::try_from(said).unwrap_or(usize::MAX), bytes_max) {
@@ -90,41 +92,41 @@ impl Plaintext {
         }
     }
 
-    /// Takes over the buffer that an answer was decoded into.
+    /// Takes ownership of a buffer from a decoded response.
     pub(crate) fn received(bytes: Vec<u8>) -> Self {
         Self(Zeroizing::new(bytes))
     }
 
-    /// The bytes, for whoever asked to read them.
+    /// Returns the plaintext bytes.
     pub(crate) fn expose(&self) -> &[u8] {
         &self.0
     }
 
-    /// How long the value is.
     pub(crate) fn size_bytes(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether it looks like what `echo` writes: one short line of text, and its end.
+    /// Returns whether the value looks like `echo` output, which is one short line of text with a
+    /// trailing newline.
     pub(crate) fn is_echoed(&self) -> bool {
         let line = self.0.strip_suffix(b"\n").filter(|line| line.len() <= ECHOED_BYTES_MAX);
         let text = line.and_then(|line| std::str::from_utf8(line).ok());
         text.is_some_and(|text| !text.contains(char::is_control))
     }
 
-    /// Takes a newline away from the end, if there is one.
+    /// Removes one trailing newline, if present.
     pub(crate) fn trim_newline(&mut self) {
         if self.0.ends_with(b"\n") {
             self.0.pop();
         }
     }
 
-    /// The buffer itself, for the one request that carries it and wipes it.
+    /// Moves the buffer out for use in a request, which must wipe it.
     pub(crate) fn danger_into_bytes(mut self) -> Vec<u8> {
         std::mem::take(&mut *self.0)
     }
 
-    /// A value that stands in another text, or in the environment.
+    /// Wraps a value taken from a larger document or the environment.
     pub(crate) fn of_bytes(
         class: Class,
         place: &str,
@@ -133,36 +135,36 @@ impl Plaintext {
         Self::sized(class, place, bytes)
     }
 
-    /// No value: somebody else gives it.
+    /// Returns an empty placeholder for a value that comes from elsewhere, such as a driver.
     pub(crate) fn none() -> Self {
         Self(Zeroizing::new(Vec::new()))
     }
 
-    /// A new random password of so many characters.
+    /// Generates a random password of `length` characters.
     pub(crate) fn generated(length: usize) -> Self {
         Self(password::generate(length))
     }
 
-    /// A harmless value for a demonstration.
+    /// Creates a non-sensitive value for the demo.
     pub(crate) fn sample(text: &str) -> Self {
         Self(Zeroizing::new(text.as_bytes().to_vec()))
     }
 }
 
-/// Reads a text that has values in it, from a file or `-`, into a buffer that is wiped: so many bytes at most.
+/// Reads up to `bytes_max` bytes from a file or `-` into a buffer that is wiped on drop.
 pub(crate) fn read_file(path: &Path, bytes_max: usize) -> io::Result<Zeroizing<Vec<u8>>> {
     let source = if path == Path::new("-") { stdin()? } else { File::open(path)? };
     let said = source.metadata()?.len().saturating_add(1);
     read_bounded(source, usize::try_from(said).unwrap_or(usize::MAX), bytes_max)
 }
 
-/// Standard input without the buffer of the standard library, which nobody would wipe.
+/// Opens standard input, bypassing the standard library's buffer, which is never wiped.
 fn stdin() -> io::Result<File> {
     io::stdin().as_fd().try_clone_to_owned().map(File::from)
 }
 
-/// Reads so much at most. A buffer that was made too small is wiped, not grown: growing would leave
-/// copies behind.
+/// Reads up to `bytes_max` bytes. A buffer that turns out too small is copied and wiped, since
+/// reallocating would leave copies in memory.
 fn read_bounded(
     mut source: impl Read,
     said: usize,
@@ -181,7 +183,7 @@ fn read_bounded(
     Ok(buffer)
 }
 
-/// Reads until the end or until the buffer is full, and says how much came.
+/// Reads until end of input or until `buffer` is full, and returns the number of bytes read.
 pub(crate) fn fill(source: &mut impl Read, buffer: &mut [u8]) -> io::Result<usize> {
     let mut filled = 0;
     while let Some(rest) = buffer.get_mut(filled..).filter(|rest| !rest.is_empty()) {
@@ -210,7 +212,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_has_one_byte_at_least_and_the_limit_at_most() {
+    fn empty_and_oversized_values_are_rejected() {
         for class in [Class::Secret, Class::Config] {
             let limit = value_bytes_max(class);
             for (length, expected) in [
@@ -228,23 +230,23 @@ mod tests {
     }
 
     #[test]
-    fn a_file_is_read_whole_whatever_size_it_says() {
+    fn file_is_fully_read_despite_wrong_size_hint() {
         for (length, said) in [(0, 0), (0, 1), (5, 0), (5, 3), (5, 5), (5, 6), (5, 100), (9, 10)] {
             let read = read_bounded(source(length), said, 10).unwrap();
-            assert_eq!(read.len(), length, "{length} bytes that say {said}");
-            assert!(read.iter().all(|byte| *byte == 7), "{length} bytes that say {said}");
+            assert_eq!(read.len(), length, "{length} bytes with size hint {said}");
+            assert!(read.iter().all(|byte| *byte == 7), "{length} bytes with size hint {said}");
         }
     }
 
     #[test]
-    fn an_endless_source_is_read_no_further_than_the_bound() {
+    fn endless_input_stops_at_limit() {
         for said in [0, 3, 10, usize::MAX] {
-            assert_eq!(read_bounded(io::repeat(7), said, 10).unwrap().len(), 10, "said {said}");
+            assert_eq!(read_bounded(io::repeat(7), said, 10).unwrap().len(), 10, "size hint {said}");
         }
     }
 
     #[test]
-    fn one_short_line_with_its_end_is_what_echo_writes() {
+    fn detects_echo_output() {
         let longest = format!("{}\n", "x".repeat(ECHOED_BYTES_MAX));
         let longer = format!("x{longest}");
         for (value, expected) in [
@@ -264,7 +266,7 @@ mod tests {
     }
 
     #[test]
-    fn one_newline_is_taken_away() {
+    fn trims_only_one_newline() {
         for (value, expected) in [("a\n", "a"), ("a\n\n", "a\n"), ("a", "a"), ("\n", ""), ("", "")]
         {
             let mut plaintext = Plaintext::sample(value);
@@ -274,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn the_limit_is_named() {
+    fn size_error_includes_limit() {
         for (class, expected) in [
             (Class::Secret, "secret data must be larger than 0 and less than 512000 bytes"),
             (Class::Config, "config data must be larger than 0 and less than 1024000 bytes"),

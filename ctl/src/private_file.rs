@@ -1,4 +1,5 @@
-//! Files and directories for their owner alone. Nothing is written through a link, or into a file that somebody else has open.
+//! Files and directories that only their owner can access. Never writes through a symlink, or into
+//! a file that another process has open.
 
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io::{self, Write as _};
@@ -7,7 +8,7 @@ use std::path::{Path, PathBuf};
 
 use crate::human::os_error;
 
-/// A file or directory that was not written.
+/// An error from writing a file or directory.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("cannot write {}: {reason}", .path.display())]
 pub(crate) struct WriteError {
@@ -21,13 +22,13 @@ impl WriteError {
     }
 }
 
-/// Makes a file that is not there yet.
+/// Creates a file, failing if it already exists.
 pub(crate) fn create(path: &Path) -> Result<File, WriteError> {
     let file = File::options().write(true).create_new(true).mode(0o600).open(path);
     file.map_err(|error| WriteError::new(path, &error))
 }
 
-/// Puts a new file in the place of a regular one. Links and devices are refused.
+/// Replaces a regular file with a new one. Rejects symlinks and devices.
 pub(crate) fn replace(path: &Path, bytes: &[u8]) -> Result<(), WriteError> {
     let failed = |error: io::Error| WriteError::new(path, &error);
     match path.symlink_metadata() {
@@ -38,7 +39,7 @@ pub(crate) fn replace(path: &Path, bytes: &[u8]) -> Result<(), WriteError> {
     create(path)?.write_all(bytes).map_err(failed)
 }
 
-/// Makes a directory with those above it, and closes it to others if it was there.
+/// Creates a directory and its parents. If it already exists, restricts its permissions.
 pub(crate) fn create_folder(path: &Path) -> Result<(), WriteError> {
     let made = DirBuilder::new().recursive(true).mode(0o700).create(path);
     made.and_then(|()| fs::set_permissions(path, Permissions::from_mode(0o700)))

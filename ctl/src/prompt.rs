@@ -1,4 +1,4 @@
-//! Asks for a secret on the terminal without showing it, and puts the terminal back as it was.
+//! Prompts for secrets with echo disabled, and restores the terminal afterward.
 
 use std::io::{self, Read, Stdin};
 
@@ -8,49 +8,49 @@ use zeroize::{Zeroize, Zeroizing};
 use crate::limits::PROMPT_BYTES_MAX;
 use crate::out;
 
-/// Why nothing usable was typed.
+/// An error from a prompt.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum PromptError {
     #[error("interrupted; nothing was changed")]
     Interrupted,
-    #[error("the two values differ; nothing was changed")]
+    #[error("the values do not match; nothing was changed")]
     Different,
-    #[error("a typed value has at most {PROMPT_BYTES_MAX} bytes; give a file instead")]
+    #[error("typed values are limited to {PROMPT_BYTES_MAX} bytes; use a file instead")]
     TooLong,
-    #[error("cannot read from the terminal: {0}; give a file, or '-' for standard input")]
+    #[error("cannot read from the terminal: {0}; specify a file, or '-' for standard input")]
     Terminal(String),
 }
 
-/// Asks twice: what is typed is not shown, so a slip of the finger would go unseen.
+/// Prompts for a secret twice, since a typo in hidden input would go unnoticed.
 pub(crate) fn ask_twice(secret: &str) -> Result<Zeroizing<Vec<u8>>, PromptError> {
     let quiet = QuietTerminal::enter()?;
-    let first = ask(&quiet, &format!("Value of secret {secret} (not shown): "))?;
+    let first = ask(&quiet, &format!("Enter a value for secret {secret} (hidden): "))?;
     if first.is_empty() {
         return Ok(first);
     }
-    let second = ask(&quiet, "The same value again: ")?;
+    let second = ask(&quiet, "Confirm the value: ")?;
     if first == second { Ok(first) } else { Err(PromptError::Different) }
 }
 
-/// Asks once, for what is checked by whoever gets it.
+/// Prompts once, for input that the recipient will validate.
 pub(crate) fn ask_once(text: &str) -> Result<Zeroizing<Vec<u8>>, PromptError> {
     ask(&QuietTerminal::enter()?, text)
 }
 
-/// Asks for the passphrase of a new backup, twice: what a slip of the finger sealed, nobody opens.
+/// Prompts twice for a new backup's passphrase, since a typo would make the backup unrecoverable.
 pub(crate) fn ask_passphrase_twice() -> Result<Zeroizing<Vec<u8>>, PromptError> {
     let quiet = QuietTerminal::enter()?;
-    let first = ask(&quiet, "Passphrase of the backup (not shown): ")?;
+    let first = ask(&quiet, "Enter the backup passphrase (hidden): ")?;
     if first.is_empty() {
         return Ok(first);
     }
-    let second = ask(&quiet, "The same passphrase again: ")?;
+    let second = ask(&quiet, "Confirm the passphrase: ")?;
     if first == second { Ok(first) } else { Err(PromptError::Different) }
 }
 
-/// Asks for the passphrase that a backup was sealed under.
+/// Prompts for an existing backup's passphrase.
 pub(crate) fn ask_passphrase() -> Result<Zeroizing<Vec<u8>>, PromptError> {
-    ask(&QuietTerminal::enter()?, "Passphrase of the backup (not shown): ")
+    ask(&QuietTerminal::enter()?, "Enter the backup passphrase (hidden): ")
 }
 
 fn ask(quiet: &QuietTerminal, text: &str) -> Result<Zeroizing<Vec<u8>>, PromptError> {
@@ -60,7 +60,7 @@ fn ask(quiet: &QuietTerminal, text: &str) -> Result<Zeroizing<Vec<u8>>, PromptEr
     line
 }
 
-/// Standard input past the buffer of the standard library, which nobody would wipe.
+/// A reader for standard input that bypasses the standard library's buffer, which is never wiped.
 struct Keys<'a>(&'a Stdin);
 
 impl Read for Keys<'_> {
@@ -69,8 +69,8 @@ impl Read for Keys<'_> {
     }
 }
 
-/// A terminal that neither echoes nor acts on keys: what Ctrl-C means is decided here,
-/// or it would end the program with the echo still off.
+/// A terminal with echo, line editing and signal keys disabled. Ctrl-C is handled here, because it
+/// would otherwise kill the process with echo still off.
 struct QuietTerminal {
     stdin: Stdin,
     before: Termios,
@@ -89,7 +89,8 @@ impl QuietTerminal {
 }
 
 impl Drop for QuietTerminal {
-    /// Also forgets what was typed ahead: the rest of a paste is not the shell's to run.
+    /// Restores the terminal and discards pending input, so that the shell does not run the rest of
+    /// a paste.
     fn drop(&mut self) {
         tcsetattr(&self.stdin, OptionalActions::Flush, &self.before).ok();
     }
@@ -101,7 +102,8 @@ const CTRL_U: u8 = 21;
 const BACKSPACE: u8 = 8;
 const DELETE: u8 = 127;
 
-/// One line without its end. The buffer never grows: growing would leave copies behind.
+/// Reads one line, without its newline. The buffer never grows, since reallocating would leave
+/// copies in memory.
 fn read_line(mut keys: impl Read) -> Result<Zeroizing<Vec<u8>>, PromptError> {
     let mut line = Zeroizing::new(Vec::with_capacity(PROMPT_BYTES_MAX));
     let mut key = Zeroizing::new([0]);
@@ -123,7 +125,7 @@ fn read_line(mut keys: impl Read) -> Result<Zeroizing<Vec<u8>>, PromptError> {
     }
 }
 
-/// Takes back a whole letter of UTF-8, not only its last byte.
+/// Erases the last UTF-8 character, which may be several bytes.
 fn erase_letter(line: &mut Vec<u8>) {
     let is_continuation = |byte: u8| byte & 0b1100_0000 == 0b1000_0000;
     while line.pop().is_some_and(is_continuation) {}
@@ -134,7 +136,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_is_what_is_left_after_editing() {
+    fn editing_keys_are_applied() {
         for (typed, expected) in [
             (&b"abc\nrest"[..], Ok(&b"abc"[..])),
             (b"abc\r", Ok(b"abc")),
@@ -154,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_past_the_limit_is_refused() {
+    fn overlong_line_is_rejected() {
         let limit = u64::try_from(PROMPT_BYTES_MAX).unwrap();
         let line = read_line(io::repeat(b'x').take(limit)).unwrap();
         assert_eq!(line.len(), PROMPT_BYTES_MAX);

@@ -1,5 +1,5 @@
-//! The key of a login, and its files. They are named as Docker's client wants them, so that their directory is its
-//! `DOCKER_CERT_PATH`.
+//! Session keys and their files. The file names match what the Docker CLI expects, so the directory
+//! works as `DOCKER_CERT_PATH`.
 
 use std::path::PathBuf;
 use std::{fs, io};
@@ -18,19 +18,20 @@ const CA: &str = "ca.pem";
 const CERTIFICATE: &str = "cert.pem";
 const KEY: &str = "key.pem";
 
-/// A key and the certificate that it is shown in. Has no Debug, Clone or comparison, on purpose.
+/// A session key and its certificate. Deliberately does not implement `Debug`, `Clone` or
+/// comparison.
 pub(crate) struct Session {
     pub(crate) key: KeyDocument,
-    /// In DER.
+    /// The DER-encoded certificate.
     pub(crate) certificate: Vec<u8>,
 }
 
-/// No key could be made.
+/// An error from generating a session key.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("cannot make a key for the login")]
+#[error("cannot generate a session key")]
 pub(crate) struct GenerateError;
 
-/// The managers know the key no longer, or there is none.
+/// The error for a session that is missing, expired or revoked.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("your login to {context} {when}: run 'coffer login --context {context}'")]
 pub(crate) struct LoginEnded {
@@ -41,16 +42,16 @@ pub(crate) struct LoginEnded {
 impl LoginEnded {
     pub(crate) fn of(context: &Context) -> Self {
         let when = if (1..=clock::now_ns()).contains(&context.session_until) {
-            format!("ended at {}", human::to_the_second(context.session_until))
+            format!("expired at {}", human::to_the_second(context.session_until))
         } else {
-            "has ended".to_owned()
+            "is no longer valid".to_owned()
         };
         Self { context: context.name.as_str().to_owned(), when }
     }
 }
 
 impl Session {
-    /// A new key, and the digest that the managers will know it by.
+    /// Generates a session key, and returns it with the digest that identifies it to the managers.
     pub(crate) fn generate() -> Result<(Self, KeyDigest), GenerateError> {
         let random = chance::source();
         let key = KeyDocument::generate(&random).map_err(|_| GenerateError)?;
@@ -61,7 +62,7 @@ impl Session {
         Ok((Self { key, certificate }, signing.public_key().digest()))
     }
 
-    /// The last login of a context. Files that are missing or damaged are no login.
+    /// Loads a context's session. Returns `None` if the files are missing or damaged.
     pub(crate) fn load(name: &ContextName) -> Option<Self> {
         let folder = folder(name).ok()?;
         let read = |file| plaintext::read_file(&folder.join(file), SESSION_FILE_BYTES_MAX).ok();
@@ -70,7 +71,7 @@ impl Session {
         Some(Self { key, certificate })
     }
 
-    /// Writes its files, in the place of those of the login before.
+    /// Saves the session, replacing the previous one.
     pub(crate) fn store(&self, name: &ContextName, docker_ca: &str) -> Result<(), ContextError> {
         let folder = create_folder(name)?;
         let certificate = coffer_pki::login::certificate_pem(&self.certificate);
@@ -80,20 +81,21 @@ impl Session {
     }
 }
 
-/// Where the files are: in memory where the user has such a directory, and gone when the user logs out of this machine.
+/// Returns the session directory. Prefers `XDG_RUNTIME_DIR`, which is in memory and is cleared when
+/// the user logs out of this machine.
 pub(crate) fn folder(name: &ContextName) -> Result<PathBuf, ContextError> {
     let base = context::named_folder("XDG_RUNTIME_DIR").or_else(|| context::in_home(".cache"));
     Ok(base.ok_or(ContextError::NoHome)?.join("coffer").join(name.as_str()))
 }
 
-/// Makes that directory.
+/// Creates the session directory.
 pub(crate) fn create_folder(name: &ContextName) -> Result<PathBuf, ContextError> {
     let folder = folder(name)?;
     private_file::create_folder(&folder)?;
     Ok(folder)
 }
 
-/// Removes the files, if there are any.
+/// Removes the session files, if they exist.
 pub(crate) fn remove(name: &ContextName) -> Result<(), ContextError> {
     let folder = folder(name)?;
     for file in [KEY, CERTIFICATE, CA].map(|file| folder.join(file)) {
@@ -104,7 +106,7 @@ pub(crate) fn remove(name: &ContextName) -> Result<(), ContextError> {
             _ => {}
         }
     }
-    // What else is in it is not ours to remove.
+    // Leave the directory if it contains other files.
     fs::remove_dir(folder).ok();
     Ok(())
 }
@@ -118,7 +120,7 @@ mod tests {
     assert_not_impl_any!(Session: std::fmt::Debug, std::fmt::Display, Clone, PartialEq);
 
     #[test]
-    fn each_login_has_a_key_of_its_own() {
+    fn each_session_gets_a_new_key() {
         assert_ne!(Session::generate().unwrap().1, Session::generate().unwrap().1);
     }
 }

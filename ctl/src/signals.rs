@@ -1,10 +1,11 @@
-//! The signals that ask this program to end: Ctrl-C, Ctrl-\, a closed terminal, a service manager's stop.
+//! Handling of the termination signals: SIGINT, SIGQUIT, SIGHUP and SIGTERM.
 
 use std::io;
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// Once listened to, these signals no longer end the program by themselves.
+/// Listeners for the termination signals. Once they are installed, those signals no longer kill the
+/// process.
 pub(crate) struct Signals {
     interrupt: Signal,
     terminate: Signal,
@@ -22,7 +23,7 @@ impl Signals {
         })
     }
 
-    /// Waits for the next of them.
+    /// Waits for the next signal.
     pub(crate) async fn next(&mut self) {
         tokio::select! {
             _ = self.interrupt.recv() => {}

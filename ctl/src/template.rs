@@ -1,12 +1,12 @@
-//! The part of Go's templates that `--format` is used for: fields, `.Label "key"`, `index`, `json`.
+//! The subset of Go templates that `--format` supports: fields, `.Label "key"`, `index` and `json`.
 //!
-//! Everything else is refused in words. Nothing is evaluated but a look-up.
+//! Anything else is rejected with an explanation. Templates can only look up values.
 
 use serde_json::Value;
 
 use crate::client::Labels;
 
-/// A parsed format.
+/// A parsed template.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Template(Vec<Part>);
 
@@ -19,35 +19,33 @@ enum Part {
     Label(String),
 }
 
-/// The names of `.A.B`; none for a lone dot.
+/// The field names in `.A.B`. Empty for a bare dot.
 #[derive(Debug, PartialEq, Eq)]
 struct Path(Vec<String>);
 
-/// Why a format cannot be used.
+/// An error from parsing or rendering a template.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum TemplateError {
     #[error("template parsing error: unclosed action after '{0}'")]
     Unclosed(String),
     #[error(
-        "template parsing error: '{{{{{0}}}}}' is not understood: use {{{{.Field}}}}, {{{{.Label \"key\"}}}}, \
-         {{{{index .Field \"key\"}}}}, {{{{json .}}}} and plain text"
+        "template parsing error: '{{{{{0}}}}}' is not supported: use {{{{.Field}}}}, {{{{.Label \"key\"}}}}, {{{{index .Field \"key\"}}}}, {{{{json .}}}} and plain text"
     )]
     NotUnderstood(String),
     #[error("template: there is no field {path}; try {known}")]
     NoField { path: String, known: String },
-    #[error("template: .Label is for lists; use {{{{index .Spec.Labels \"key\"}}}}")]
+    #[error("template: .Label only works in lists; use {{{{index .Spec.Labels \"key\"}}}}")]
     NoLabels,
 }
 
-/// What a template is filled from.
+/// The data that a template is rendered with.
 pub(crate) struct Facts<'a> {
     pub(crate) fields: &'a Value,
-    /// What `.Label` looks into, where there is such a thing.
+    /// The labels for `.Label`, if the command supports it.
     pub(crate) labels: Option<&'a Labels>,
 }
 
 impl Template {
-    /// Reads a format.
     pub(crate) fn parse(text: &str) -> Result<Self, TemplateError> {
         let mut parts = Vec::new();
         let mut rest = text;
@@ -63,7 +61,6 @@ impl Template {
         Ok(Self(parts))
     }
 
-    /// Fills the template.
     pub(crate) fn render(&self, facts: &Facts<'_>) -> Result<String, TemplateError> {
         self.0.iter().map(|part| render_part(part, facts)).collect()
     }
@@ -99,7 +96,8 @@ fn parse_path(text: &str) -> Option<Path> {
     names.split('.').all(is_name).then(|| Path(names.split('.').map(str::to_owned).collect()))
 }
 
-/// A Go string is read as JSON's, which has the same quotes and the common escapes.
+/// Parses a Go string literal. Double-quoted strings are parsed as JSON, which shares the common
+/// escapes.
 fn parse_quoted(text: &str) -> Option<String> {
     match text.strip_prefix('`').and_then(|rest| rest.strip_suffix('`')) {
         Some(raw) => Some(raw.to_owned()),
@@ -142,7 +140,7 @@ fn known_fields(value: &Value) -> String {
     }
 }
 
-/// A value in the form that Go prints.
+/// Formats a value the way Go prints it.
 fn plain(value: &Value) -> String {
     match value {
         Value::Null => "<no value>".to_owned(),
@@ -177,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_format_is_filled_from_fields_and_labels() {
+    fn renders_fields_and_labels() {
         for (format, expected) in [
             ("", ""),
             ("plain }} text", "plain }} text"),
@@ -200,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_not_understood_is_refused() {
+    fn unsupported_actions_are_rejected() {
         for format in [
             "{{if .ID}}x{{end}}",
             "{{.ID | upper}}",
@@ -220,12 +218,12 @@ mod tests {
     }
 
     #[test]
-    fn an_unclosed_action_is_refused() {
+    fn unclosed_action_is_rejected() {
         assert_eq!(filled("id {{.ID"), Err(TemplateError::Unclosed("id ".to_owned())));
     }
 
     #[test]
-    fn an_unknown_field_is_refused_with_the_known_ones() {
+    fn unknown_field_error_lists_known_fields() {
         let refused = filled("{{.Version.Number}}").unwrap_err().to_string();
         assert_eq!(refused, "template: there is no field .Version.Number; try .Index");
         let refused = filled("{{.ID.Deep}}").unwrap_err().to_string();
@@ -233,12 +231,11 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_shows_what_can_be_written() {
+    fn parse_error_lists_supported_syntax() {
         let refused = filled("{{if .X}}").unwrap_err().to_string();
         assert_eq!(
             refused,
-            "template parsing error: '{{if .X}}' is not understood: use {{.Field}}, \
-             {{.Label \"key\"}}, {{index .Field \"key\"}}, {{json .}} and plain text"
+            "template parsing error: '{{if .X}}' is not supported: use {{.Field}}, {{.Label \"key\"}}, {{index .Field \"key\"}}, {{json .}} and plain text"
         );
     }
 }

@@ -1,4 +1,5 @@
-//! TLS to a server that is no part of the cluster: version 1.3, known by the system's certificates, or by those of a file.
+//! TLS 1.3 connections to servers outside the cluster, verified against the system roots or a CA
+//! file.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use tokio_rustls::TlsConnector;
 
 use crate::human::os_error;
 
-/// Why no server would be known.
+/// An error from setting up a TLS client.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum TlsError {
     #[error("cannot read {file}: {reason}")]
@@ -22,14 +23,15 @@ pub(crate) enum TlsError {
     #[error("there is no certificate in {0}: expected PEM")]
     Empty(String),
     #[error(
-        "this system has no list of trusted certificates: install ca-certificates, or name a file in SSL_CERT_FILE"
+        "no trusted CA certificates found on this system: install ca-certificates, or set SSL_CERT_FILE"
     )]
     NoSystem,
-    #[error("cannot speak TLS: {0}")]
+    #[error("cannot set up TLS: {0}")]
     Rustls(String),
 }
 
-/// What connects, and believes whoever one of these certificates vouches for.
+/// Builds a connector that trusts the certificates in `ca`, or else `SSL_CERT_FILE` or the system
+/// bundle.
 pub(crate) fn connector(ca: Option<&Path>) -> Result<TlsConnector, TlsError> {
     let named = ca.map(Path::to_owned).or_else(|| env::var_os("SSL_CERT_FILE").map(PathBuf::from));
     let system = || SYSTEM_BUNDLES.iter().map(PathBuf::from).find(|path| path.exists());
@@ -40,7 +42,7 @@ pub(crate) fn connector(ca: Option<&Path>) -> Result<TlsConnector, TlsError> {
     believing(&fs::read(&path).map_err(unreadable)?, &file)
 }
 
-/// The same with certificates in PEM. `source` says where they are from.
+/// Builds a connector that trusts the certificates in `pem`. `source` identifies them in errors.
 pub(crate) fn believing(pem: &[u8], source: &str) -> Result<TlsConnector, TlsError> {
     let roots = roots(pem).ok_or_else(|| TlsError::Empty(source.to_owned()))?;
     let client = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
@@ -51,7 +53,8 @@ pub(crate) fn believing(pem: &[u8], source: &str) -> Result<TlsConnector, TlsErr
     Ok(TlsConnector::from(Arc::new(client)))
 }
 
-/// All that can be used. A list of a system may have others in it.
+/// Loads the usable certificates and skips the rest, since system bundles may contain unsupported
+/// ones.
 fn roots(pem: &[u8]) -> Option<RootCertStore> {
     let mut roots = RootCertStore::empty();
     let found = CertificateDer::pem_slice_iter(pem).filter_map(Result::ok);
@@ -64,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_file_without_certificates_is_refused() {
+    fn file_without_certificates_is_rejected() {
         assert!(roots(b"").is_none());
         assert!(roots(b"-----BEGIN CERTIFICATE-----\nAAEC\n-----END CERTIFICATE-----\n").is_none());
         let missing = connector(Some(Path::new("/nowhere/ca.pem"))).err();

@@ -1,69 +1,70 @@
-//! What is told about each attempt to open a file, and to whom.
+//! Audit records for attempts to open a file.
 //!
-//! Where records go, and how many may wait, is decided by whoever implements [`Opens`].
+//! The implementer of `OpenObserver` decides where records go and how many may be queued.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use crate::name::SubtreeId;
 
-/// What came of an attempt to open a file.
+/// The result of an attempt to open a file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum OpenOutcome {
-    /// The caller is in the task's PID namespace or below it, and reads this version from now on.
+    /// The caller is in the task's PID namespace or a nested one, and can now read this version.
     Admitted,
     /// The caller is outside the task's PID namespace.
     Stranger,
-    /// Nobody has been admitted to the subtree yet.
+    /// No task has been admitted to the subtree yet.
     NotYetAdmitted,
 }
 
-/// One attempt to open a file that is there.
+/// An attempt to open an existing file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OpenRecord {
-    /// The subtree that the file is in.
+    /// The subtree that contains the file.
     pub subtree: SubtreeId,
     /// The file's name in the subtree.
     pub name: String,
-    /// The identity of the secret behind the file.
+    /// The ID of the secret that the file holds.
     pub object: String,
-    /// The version of the secret.
+    /// The secret's version.
     pub version: u64,
-    /// The thread that asked, as the daemon's PID namespace numbers it; 0 if it is not visible there.
+    /// The calling thread's ID in the daemon's PID namespace, or 0 if it is not visible there.
     pub pid: u32,
-    /// The program that the caller runs, as the kernel names it; empty if that cannot be seen.
+    /// The caller's executable as reported by the kernel, or empty if unavailable.
     pub program: String,
-    /// The file system user of the caller.
+    /// The caller's file system user ID.
     pub uid: u32,
-    /// The file system group of the caller.
+    /// The caller's file system group ID.
     pub gid: u32,
-    /// What came of it.
+    /// Whether the open was allowed.
     pub outcome: OpenOutcome,
 }
 
-/// Whether a record is safe with the one who was told.
+/// Whether the observer managed to store a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Recorded {
-    /// The record is kept.
+    /// The record was stored.
     Kept,
-    /// The record is lost; an open that would have been admitted is refused with an I/O error.
+    /// The record was lost. An open that would otherwise be allowed fails with an I/O error.
     Lost,
 }
 
-/// The one who is told about every attempt to open a file, before the answer is given. The call must
-/// not wait: the task that opens waits for it.
+/// An observer that is notified of every attempt to open a file, before the kernel gets a reply. It
+/// must not block, because the task that opens the file is waiting.
 pub trait Opens: Send + Sync {
-    /// Takes one record.
+    /// Records one attempt to open a file.
     fn opened(&self, record: OpenRecord) -> Recorded;
 
-    /// The kernel's numbers for all who wait for changes, whenever there is one more: for whoever goes on with this file
-    /// system, [`crate::SavedFileSystem`]. False if they are to be told again.
+    /// Receives the kernel's poll handles for all waiters each time one is added, so that a later
+    /// process can resume from a [`crate::SavedFileSystem`]. Returns `false` if the handles should
+    /// be reported again.
     fn waiting(&self, waiters: &[u64]) -> bool {
         let _ = waiters;
         true
     }
 }
 
-/// Tells the hook; a hook that panics has lost the record, and the serving thread goes on.
+/// Notifies the observer. If it panics, the record counts as lost and the serving thread continues.
 pub(crate) fn tell(opens: &dyn Opens, record: OpenRecord) -> Recorded {
     catch_unwind(AssertUnwindSafe(|| opens.opened(record))).unwrap_or(Recorded::Lost)
 }

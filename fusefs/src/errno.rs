@@ -1,24 +1,24 @@
-//! The one place where a refusal of the tree or of the server becomes an error number.
+//! Maps the errors of the tree and the server to error numbers.
 
 use fuser::Errno;
 
 use crate::tree::Refusal;
 
-/// The number that the caller's system call fails with.
+/// Returns the error number for the caller's system call.
 pub(crate) fn errno(refusal: Refusal) -> Errno {
     match refusal {
         Refusal::NoEntry => Errno::ENOENT,
         Refusal::NameTooLong => Errno::ENAMETOOLONG,
         Refusal::NotADirectory => Errno::ENOTDIR,
         Refusal::IsADirectory => Errno::EISDIR,
-        // The kernel answers this one by a fresh lookup and a second try.
+        // The kernel responds to `ESTALE` by looking the name up again and retrying.
         Refusal::Stale => Errno::ESTALE,
         Refusal::Revoked | Refusal::Stranger => Errno::EACCES,
         Refusal::ReadOnly => Errno::EROFS,
         Refusal::NoAttribute => Errno::ENODATA,
         Refusal::BufferTooSmall => Errno::ERANGE,
         Refusal::Unrecorded => Errno::EIO,
-        // The kernel remembers this one and does not ask again.
+        // The kernel remembers `ENOSYS` and does not send that kind of request again.
         Refusal::NotOffered => Errno::ENOSYS,
         Refusal::NoSuchControl => Errno::ENOTTY,
         Refusal::TooManyOpen => Errno::EMFILE,

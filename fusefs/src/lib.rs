@@ -1,8 +1,8 @@
-//! Secrets as files: a pure tree of subtrees, files and versions, a FUSE server over it, and the
-//! detached mounts that carry one subtree into one task.
+//! Exposes secrets as files. The crate has an I/O-free tree of subtrees, files and versions, a FUSE
+//! server on top of it, and detached mounts that each expose one subtree to one task.
 //!
-//! It does not know where values come from, and it never attaches a mount anywhere: that is the
-//! caller's business, with the descriptor that [`FileSystem::tree_of`] or [`ram::RamFiles::tree`] give.
+//! The crate does not know where values come from. Attaching a mount is also left to the caller,
+//! using the descriptor from [`FileSystem::tree_of`] or [`ram::RamFiles::tree`].
 
 mod audit;
 mod errno;

@@ -1,7 +1,7 @@
 //! Creates FUSE superblocks and detached clones of their directories, and aborts connections.
 //!
-//! Kernels before 6.15 clone only mounts that are attached in the caller's mount namespace. So
-//! mounts are attached in private namespaces here, and never where a path on the host leads.
+//! Kernels before 6.15 can only clone mounts that are attached in the caller's mount namespace.
+//! This module therefore attaches mounts in private namespaces, where no host path can reach them.
 
 use std::fs::File;
 use std::os::fd::{AsFd, AsRawFd as _, BorrowedFd, OwnedFd};
@@ -18,10 +18,10 @@ use rustix::net::{AddressFamily, SocketFlags, SocketType, socketpair};
 use rustix::path::Arg;
 use rustix::thread::LinkNameSpaceType;
 
-/// The device that a FUSE server speaks through.
+/// The device that connects a FUSE server to the kernel.
 pub(crate) const DEVICE: &str = "/dev/fuse";
 
-/// No set-uid bits, no device nodes and no programs on any of our mounts.
+/// Disables setuid bits, device nodes and execution on all of our mounts.
 pub(crate) const HARMLESS: MountAttrFlags = MountAttrFlags::MOUNT_ATTR_NOSUID
     .union(MountAttrFlags::MOUNT_ATTR_NODEV)
     .union(MountAttrFlags::MOUNT_ATTR_NOEXEC);
@@ -38,9 +38,9 @@ pub(crate) fn clone_device(original: &OwnedFd) -> io::Result<OwnedFd> {
     Ok(clone)
 }
 
-/// Makes the superblock that is served through the device. The kernel's greeting waits in the
-/// device when this returns; the context is still to be mounted. With an owner, processes of that user and group alone
-/// get into it, not even root.
+/// Creates the superblock served through `device`. On return, the kernel's `FUSE_INIT` request is
+/// queued on the device and the context is not yet mounted. If `owner` is set, only processes with
+/// that user and group have access, which excludes even root.
 pub(crate) fn superblock(device: &OwnedFd, owner: Option<(u32, u32)>) -> io::Result<OwnedFd> {
     let context = rustix::mount::fsopen("fuse", FsOpenFlags::FSOPEN_CLOEXEC)?;
     let own = || {
@@ -58,8 +58,8 @@ pub(crate) fn superblock(device: &OwnedFd, owner: Option<(u32, u32)>) -> io::Res
     ] {
         rustix::mount::fsconfig_set_string(context.as_fd(), key, value)?;
     }
-    // Without `default_permissions` the kernel would leave modes and groups to us, and it does not
-    // tell us a caller's groups.
+    // Without `default_permissions`, we would have to check modes and groups ourselves, but the
+    // kernel does not send us the caller's groups.
     for flag in ["ro", "default_permissions"] {
         rustix::mount::fsconfig_set_flag(context.as_fd(), flag)?;
     }
@@ -70,13 +70,13 @@ pub(crate) fn superblock(device: &OwnedFd, owner: Option<(u32, u32)>) -> io::Res
     Ok(context)
 }
 
-/// Mounts a superblock, read-only, attached nowhere.
+/// Creates a detached, read-only mount of a superblock.
 pub(crate) fn detached(context: &OwnedFd) -> io::Result<OwnedFd> {
     let attributes = HARMLESS | MountAttrFlags::MOUNT_ATTR_RDONLY;
     Ok(rustix::mount::fsmount(context.as_fd(), FsMountFlags::FSMOUNT_CLOEXEC, attributes)?)
 }
 
-/// Creates an empty tmpfs that is attached nowhere.
+/// Creates an empty, detached tmpfs.
 pub(crate) fn empty_tmpfs() -> io::Result<OwnedFd> {
     let context = rustix::mount::fsopen("tmpfs", FsOpenFlags::FSOPEN_CLOEXEC)?;
     rustix::mount::fsconfig_create(context.as_fd())?;
@@ -92,8 +92,8 @@ pub(crate) fn anchor(root: &OwnedFd) -> io::Result<OwnedFd> {
         rustix::fs::mkdirat(&base, "m", Mode::RWXU)?;
         attach(&base, "/")?;
         rustix::process::fchdir(&base)?;
-        // The copies of the host's mounts would keep its file systems busy after it unmounts them.
-        // A root that is an initramfs cannot be pivoted, and has to stay.
+        // Drop the copies of the host's mounts, which would keep file systems busy after the host
+        // unmounts them. An initramfs root cannot be pivoted, so it has to stay.
         if rustix::process::pivot_root(".", ".").is_ok() {
             rustix::mount::unmount(".", UnmountFlags::DETACH)?;
         }
@@ -102,15 +102,15 @@ pub(crate) fn anchor(root: &OwnedFd) -> io::Result<OwnedFd> {
     })
 }
 
-/// Moves the calling thread into a mount namespace for good.
+/// Moves the calling thread into a mount namespace permanently.
 pub(crate) fn enter(namespace: &OwnedFd) -> io::Result<()> {
     sys::unshare_directories()?;
     let kind = Some(LinkNameSpaceType::Mount);
     Ok(rustix::thread::move_into_link_name_space(namespace.as_fd(), kind)?)
 }
 
-/// Clones one directory of a mount of the caller's namespace, with the same attributes. No path
-/// leads out of the clone.
+/// Clones one directory of a mount in the caller's namespace, keeping its attributes. Paths cannot
+/// escape from the clone.
 pub(crate) fn subtree(root: &OwnedFd, segment: impl Arg) -> io::Result<OwnedFd> {
     let flags = OpenTreeFlags::OPEN_TREE_CLONE
         | OpenTreeFlags::OPEN_TREE_CLOEXEC
@@ -137,7 +137,7 @@ pub(crate) fn attach_and_clone(root: &OwnedFd) -> io::Result<OwnedFd> {
 /// Turns a detached mount into a read-only one. Other mounts of its file system stay writable.
 pub(crate) fn read_only(tree: OwnedFd) -> io::Result<OwnedFd> {
     match sys::close_to_writers(tree.as_fd()) {
-        // `mount_setattr` came with Linux 5.12.
+        // `mount_setattr` was added in Linux 5.12.
         Err(error) if Errno::from_io_error(&error) == Some(Errno::NOSYS) => {
             remount_and_clone(&tree)
         }
@@ -165,7 +165,7 @@ fn in_private_namespace<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) ->
     })
 }
 
-/// Runs `work`, which may change its thread's namespaces, on a thread that ends with it.
+/// Runs `work` on a temporary thread, so that it can safely change namespaces.
 pub(crate) fn on_new_thread<T: Send>(work: impl FnOnce() -> io::Result<T> + Send) -> io::Result<T> {
     thread::scope(|scope| {
         let thread = thread::Builder::new().spawn_scoped(scope, work)?;
@@ -185,7 +185,8 @@ fn whole(root: &OwnedFd) -> io::Result<OwnedFd> {
     Ok(rustix::mount::open_tree(root.as_fd(), "", flags)?)
 }
 
-/// The code of the notice that has every request asked again that a server took and did not answer.
+/// The notification code that makes the kernel resend every request that a server read but did not
+/// answer.
 pub(crate) const NOTIFY_RESEND: i32 = 7;
 
 /// Sends the kernel a notification.
@@ -198,16 +199,18 @@ pub(crate) fn notify(device: &OwnedFd, code: i32, body: &[u8]) -> io::Result<()>
     Ok(())
 }
 
-/// The kernel's greeting has an opcode of its own, and these sizes.
+/// The opcode of `FUSE_INIT`, followed by the sizes of its header and body.
 const INIT: u32 = 26;
 const HEADER_BYTES: usize = 40;
 const INIT_BYTES: usize = 64;
-/// Says that the offer has a second half.
+/// Indicates that the request includes the upper 32 bits of the capability flags.
 const OFFER_IS_LONG: u64 = 1 << 30;
-/// The protocol version of the stand-in greeting. The requests that we serve are the same since 5.10.
+/// The protocol version in the synthetic `FUSE_INIT`. The requests that we serve have not changed
+/// since Linux 5.10.
 const VERSION: [u32; 2] = [7, 40];
 
-/// A device in which a greeting waits that offers what the kernel offered once, and its other end, where the answer goes.
+/// Creates a fake device with a queued `FUSE_INIT` that repeats the kernel's original capabilities.
+/// Also returns the other end, which receives the reply.
 pub(crate) fn greeted(offered: u64) -> io::Result<(OwnedFd, OwnedFd)> {
     let (device, kernel) = socket_pair()?;
     let offered = offered | OFFER_IS_LONG;
@@ -233,7 +236,7 @@ pub(crate) fn socket_pair() -> Result<(OwnedFd, OwnedFd), Errno> {
     socketpair(AddressFamily::UNIX, SocketType::SEQPACKET, SocketFlags::CLOEXEC, None)
 }
 
-/// The way to end one connection at once, so that every request on it fails on every mount.
+/// A handle that aborts a connection immediately, failing every request on all of its mounts.
 pub(crate) struct Valve(OwnedFd);
 
 impl AsFd for Valve {
@@ -243,12 +246,12 @@ impl AsFd for Valve {
 }
 
 impl Valve {
-    /// The valve of the connection behind a mount. It is bound to that connection: the number by
-    /// which it is found goes to another one as soon as the connection is gone, so the valve must
-    /// be had while the mount is held, and not looked for later.
+    /// Opens the abort handle for a mount's connection. The kernel reuses a connection's number as
+    /// soon as the connection is gone, so the handle must be opened while the mount is still held.
+    /// It then stays bound to that connection.
     pub(crate) fn of(root: &OwnedFd) -> io::Result<Self> {
-        // Asked for nothing else, the kernel tells the device even of a superblock that this process may not enter.
-        // Older kernels would still ask the server, unless they are told not to.
+        // With an empty mask, the kernel reports the device even for a superblock that this process
+        // cannot access. `STATX_DONT_SYNC` stops older kernels from querying the server anyway.
         let (flags, nothing) =
             (AtFlags::EMPTY_PATH | AtFlags::STATX_DONT_SYNC, StatxFlags::empty());
         let connection = rustix::fs::statx(root, "", flags, nothing)?.stx_dev_minor;
@@ -261,7 +264,7 @@ impl Valve {
         Ok(Self(rustix::fs::openat(&mounted, path, flags, Mode::empty())?))
     }
 
-    /// Ends the connection. Nothing happens if it has ended.
+    /// Aborts the connection. Does nothing if it is already closed.
     pub(crate) fn shut(&self) -> io::Result<()> {
         rustix::io::write(&self.0, b"1")?;
         Ok(())

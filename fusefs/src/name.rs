@@ -1,78 +1,77 @@
-//! The checked words of a tree: the identity of a subtree and the name of a file.
+//! Validated subtree IDs and file names.
 //!
-//! Nothing here knows what a name stands for.
+//! This module attaches no meaning to a name.
 
 use std::borrow::Borrow;
 
-/// The longest file name, in bytes: what the kernel can look up.
+/// The longest file name that the kernel can look up, in bytes.
 pub(crate) const NAME_BYTES_MAX: usize = 255;
 
-/// The identity of one task's subtree. It is a random number, so that nobody can name another
-/// task's subtree.
+/// The ID of a task's subtree. It is random, so that one task cannot guess the ID of another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct SubtreeId(u64);
 
 impl SubtreeId {
-    /// Takes eight bytes of fresh randomness.
+    /// Creates an ID from eight fresh random bytes.
     pub fn from_random(bytes: [u8; 8]) -> Self {
         Self(u64::from_le_bytes(bytes))
     }
 
-    /// The number itself, for records.
+    /// Returns the ID as a number, for use in records.
     pub fn number(self) -> u64 {
         self.0
     }
 
-    /// The name of the subtree's directory below the hidden root.
+    /// Returns the name of the subtree's directory under the hidden root.
     pub(crate) fn segment(self) -> String {
         format!("{:016x}", self.0)
     }
 
-    /// The subtree that a name below the hidden root stands for.
+    /// Parses a directory name under the hidden root.
     pub(crate) fn of_segment(segment: &[u8]) -> Option<Self> {
         let text = str::from_utf8(segment).ok().filter(|text| text.len() == 16)?;
         let id = Self(u64::from_str_radix(text, 16).ok()?);
-        // One spelling only: upper case and signs would be other names for the same thing.
+        // Accept only the canonical form. Uppercase digits or a sign would create aliases.
         (id.segment() == text).then_some(id)
     }
 }
 
-/// Why a text is no file name.
+/// An error from parsing a file name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum FileNameError {
-    /// No name at all.
+    /// The name is empty.
     #[error("file name is empty")]
     Empty,
-    /// The kernel cannot look it up.
-    #[error("file name has {bytes} bytes, at most {NAME_BYTES_MAX} are allowed")]
+    /// The name is too long for the kernel to look up.
+    #[error("file name is {bytes} bytes long; the limit is {NAME_BYTES_MAX}")]
     TooLong {
-        /// Bytes of the name that was asked for.
+        /// The name's length in bytes.
         bytes: usize,
     },
-    /// It begins or ends with a slash, or has two in a row.
-    #[error("file name has a slash too many")]
+    /// The name starts or ends with a slash, or has two in a row.
+    #[error("file name has a leading, trailing or repeated slash")]
     Slash,
-    /// NUL, a line end, or another character that no listing shows faithfully.
+    /// The name contains NUL, a newline, or another character that a listing cannot display.
     #[error("file name has a control character at byte {at}")]
     Control {
-        /// Offset of the first one.
+        /// The offset of the first control character.
         at: usize,
     },
-    /// The directory itself.
+    /// A component is `.`, which refers to the directory itself.
     #[error("file name is a single dot")]
     Dot,
-    /// Names that start with two dots belong to the file system.
+    /// Names that start with two dots are reserved for the file system.
     #[error("file name starts with two dots")]
     TwoDots,
 }
 
-/// The name of a file in a subtree, with the directories that it is in: 1 to 255 bytes, no control character, and between
-/// its slashes no part that is empty, is `.`, or starts with `..`.
+/// A file's relative path in a subtree. It is 1 to 255 bytes long and has no control characters. No
+/// component is empty, is `.`, or starts with `..`.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FileName(String);
 
 impl FileName {
-    /// Takes a text that obeys the rules above.
+    /// Validates `text` as a file name.
     pub fn parse(text: &str) -> Result<Self, FileNameError> {
         if text.is_empty() {
             return Err(FileNameError::Empty);
@@ -94,12 +93,12 @@ impl FileName {
         Ok(Self(text.to_owned()))
     }
 
-    /// The directories that it is in, each with its whole path, the outermost first.
+    /// Returns the full path of each parent directory, outermost first.
     pub(crate) fn directories(&self) -> impl Iterator<Item = &str> {
         self.0.match_indices('/').filter_map(|(at, _)| self.0.get(..at))
     }
 
-    /// The name as text.
+    /// Returns the name as a string.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -117,7 +116,7 @@ mod tests {
 
     // Case 3.
     #[test]
-    fn a_file_name_is_held_to_the_rules() {
+    fn invalid_file_names_are_rejected() {
         let long = "n".repeat(256);
         for (text, expected) in [
             ("token", None),
@@ -144,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn a_subtree_has_one_spelling() {
+    fn subtree_id_parses_only_in_canonical_form() {
         let id = SubtreeId::from_random([0xab, 1, 2, 3, 4, 5, 6, 0xcd]);
         let segment = id.segment();
         assert_eq!(SubtreeId::of_segment(segment.as_bytes()), Some(id));

@@ -1,6 +1,6 @@
-//! Who may open: the identity of a PID namespace, and whether a thread is in it or below it.
+//! Access checks based on whether a thread is in a PID namespace or a nested one.
 //!
-//! It reads `/proc` and nothing else. What it cannot read counts as a stranger.
+//! This module reads only `/proc`. A thread that it cannot inspect is treated as an outsider.
 
 use std::os::fd::{AsFd, BorrowedFd};
 use std::sync::Arc;
@@ -8,31 +8,31 @@ use std::{fs, io};
 
 use rustix::fs::Stat;
 
-/// How many parents are asked before a caller counts as a stranger.
+/// The maximum number of ancestors to check before treating a caller as an outsider.
 const ANCESTORS_MAX: usize = 256;
 
-/// The identity of a PID namespace. While a value lives the namespace cannot be freed, so its
-/// number is never that of a later one. It costs one descriptor.
+/// A handle to a PID namespace. It holds one descriptor, which keeps the namespace alive so that
+/// its inode number cannot be reused.
 ///
-/// Whether a thread is inside is decided so: the thread's own namespace is compared first. If it
-/// is another one, its parents are asked, one after the other. The kernel gives a child the
-/// namespace of its parent or one below it, and hands orphans only to a process of the dead
-/// parent's own namespace. So a process with an ancestor in the namespace is in it or below it. A
-/// process that was put into a nested namespace from outside has no such ancestor and is refused,
-/// as is one with more than 256 ancestors below the namespace.
+/// To decide whether a thread is inside, we compare the thread's own namespace first, and then that
+/// of each ancestor. The kernel puts a child in its parent's namespace or a nested one, and
+/// reparents orphans only within the dead parent's namespace. A process with an ancestor in the
+/// namespace is therefore in that namespace or a nested one. A process that entered a nested
+/// namespace from outside has no such ancestor and is rejected, as is a process with more than 256
+/// ancestors in nested namespaces.
 #[derive(Debug, Clone)]
 pub struct PidNamespace {
     identity: Identity,
     pin: Arc<fs::File>,
 }
 
-/// Who may open a task's files.
+/// The set of processes that may open a task's files.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Inside {
     Namespace(PidNamespace),
-    /// A container that is about to start: its PID namespace is not known before its first process runs, and that may
-    /// open a file at once. The kernel says in which control group a thread is, and engines name those of containers
-    /// after their IDs.
+    /// A container that is about to start. Its PID namespace is unknown until its first process
+    /// runs, and that process may open a file immediately. We check the thread's cgroup instead,
+    /// since engines name a container's cgroup after its ID.
     Container(Arc<str>),
 }
 
@@ -43,7 +43,8 @@ impl From<PidNamespace> for Inside {
 }
 
 impl Inside {
-    /// True if the thread is. It must be held by the kernel, as below.
+    /// Returns whether the thread is in this scope. The thread must be blocked in the kernel, so
+    /// that its ID cannot be reused.
     pub(crate) fn covers(&self, tid: u32) -> bool {
         match self {
             Self::Namespace(namespace) => namespace.covers(tid),
@@ -54,8 +55,8 @@ impl Inside {
     }
 }
 
-/// Whether the text of a `cgroup` file names the container: `0::/docker/ID` or `0::/system.slice/docker-ID.scope`, or
-/// something below.
+/// Returns whether the contents of a `cgroup` file name the container, as `0::/docker/ID`,
+/// `0::/system.slice/docker-ID.scope`, or a child of either.
 fn is_group_of(container: &str, groups: &str) -> bool {
     let is_it = |part: &str| {
         let scope = part.strip_prefix("docker-").and_then(|part| part.strip_suffix(".scope"));
@@ -64,7 +65,7 @@ fn is_group_of(container: &str, groups: &str) -> bool {
     !container.is_empty() && groups.lines().flat_map(|line| line.split('/')).any(is_it)
 }
 
-/// Device and inode of a namespace: unique while the namespace lives.
+/// A namespace's device and inode numbers, which are unique while the namespace exists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Identity {
     device: u64,
@@ -86,24 +87,24 @@ impl AsFd for PidNamespace {
 }
 
 impl PidNamespace {
-    /// The namespace that a process is in. The caller makes sure that the process is not replaced
-    /// by another one of the same number meanwhile, for example by not having waited for it.
+    /// Opens the PID namespace of a process. The caller must ensure that the PID is not reused
+    /// during the call, for example by not reaping the process.
     pub fn of(pid: u32) -> io::Result<Self> {
         Self::of_file(fs::File::open(format!("/proc/{pid}/ns/pid"))?)
     }
 
-    /// The namespace behind a descriptor of one.
+    /// Wraps an open namespace descriptor.
     pub fn of_file(file: fs::File) -> io::Result<Self> {
         let identity = Identity::from(rustix::fs::fstat(&file)?);
         Ok(Self { identity, pin: Arc::new(file) })
     }
 
-    /// True if the thread is in this namespace or in one below it.
+    /// Returns whether the thread is in this namespace or a nested one.
     ///
-    /// The thread must be held by the kernel while this runs, as it is while its request waits for
-    /// an answer; its number is then not given to another.
+    /// The thread must be blocked in the kernel, so that its ID cannot be reused. This is the case
+    /// while it waits for a FUSE reply.
     pub(crate) fn covers(&self, tid: u32) -> bool {
-        // The kernel says 0 for a caller that the daemon's namespace cannot see.
+        // The kernel reports 0 for a caller that is not visible in the daemon's namespace.
         if tid == 0 {
             return false;
         }
@@ -142,8 +143,9 @@ fn namespace_of(tid: u32) -> io::Result<Identity> {
     Ok(Identity::from(rustix::fs::stat(format!("/proc/{tid}/ns/pid"))?))
 }
 
-/// True if each process of the line still has the next one as its parent. A parent that dies hands
-/// its children on, so an unchanged line means that no number in it changed hands in between.
+/// Returns whether each process in `line` still has the next one as its parent. Children are
+/// reparented when their parent dies, so an unchanged chain proves that none of its PIDs was
+/// reused.
 fn line_stands(line: &[u32]) -> io::Result<bool> {
     for pair in line.windows(2) {
         if let [child, parent] = pair
@@ -156,24 +158,25 @@ fn line_stands(line: &[u32]) -> io::Result<bool> {
 }
 
 fn parent_of(tid: u32) -> io::Result<u32> {
-    // The name of a process may be any bytes.
+    // A process name can contain arbitrary bytes.
     let status = fs::read(format!("/proc/{tid}/status"))?;
     parent_in(&String::from_utf8_lossy(&status)).ok_or_else(|| io::ErrorKind::InvalidData.into())
 }
 
-/// The parent's number in the text of a `status` file. The name of a process cannot forge the
-/// line: the kernel escapes line ends in it.
+/// Extracts the parent PID from a `status` file. A process cannot forge the line through its name,
+/// because the kernel escapes newlines there.
 fn parent_in(status: &str) -> Option<u32> {
     status.lines().find_map(|line| line.strip_prefix("PPid:"))?.trim().parse().ok()
 }
 
-/// The program that a thread runs; nothing if that cannot be seen. The thread must be held by the kernel, as above.
+/// Returns the path of a thread's executable, or an empty string if unavailable. The thread must be
+/// blocked in the kernel, so that its ID cannot be reused.
 pub(crate) fn program_of(tid: u32) -> String {
     let link = rustix::fs::readlink(format!("/proc/{tid}/exe"), Vec::new());
     link.map_or_else(|_| String::new(), |path| path.to_string_lossy().into_owned())
 }
 
-/// True if the thread belongs to this process.
+/// Returns whether the thread belongs to this process.
 pub(crate) fn is_own_thread(tid: u32) -> bool {
     tid != 0 && rustix::fs::stat(format!("/proc/self/task/{tid}")).is_ok()
 }
@@ -183,14 +186,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_own_process_is_in_its_own_namespace() {
+    fn process_is_inside_its_own_namespace() {
         let own = PidNamespace::of(std::process::id()).unwrap();
         assert!(own.covers(std::process::id()));
         assert_eq!(own, PidNamespace::of(std::process::id()).unwrap());
     }
 
     #[test]
-    fn what_cannot_be_seen_is_a_stranger() {
+    fn invisible_thread_is_outside_the_namespace() {
         let own = PidNamespace::of(std::process::id()).unwrap();
         for tid in [0, u32::MAX] {
             assert!(!own.covers(tid), "{tid}");
@@ -198,7 +201,7 @@ mod tests {
     }
 
     #[test]
-    fn a_container_is_known_by_its_control_group() {
+    fn container_is_identified_by_its_cgroup() {
         for (groups, expected) in [
             ("9:name=systemd:/\n0::/docker/0af1\n", true),
             ("0::/system.slice/docker-0af1.scope\n", true),
@@ -214,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn the_parent_is_read_from_its_own_line() {
+    fn parent_pid_is_parsed_from_the_ppid_line() {
         for (status, expected) in [
             ("Name:\tx\nPPid:\t17\n", Some(17)),
             ("Name:\tPPid:\t3\nPPid:\t17\n", Some(17)),
@@ -226,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn only_own_threads_are_own() {
+    fn own_thread_check_rejects_other_processes() {
         assert!(is_own_thread(std::process::id()));
         assert!(!is_own_thread(0));
         assert!(!is_own_thread(1) || std::process::id() == 1);

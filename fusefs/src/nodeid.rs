@@ -1,21 +1,22 @@
-//! Node ids: a keyed function of what a node is, so that they are the same after a restart with the
-//! same key and cannot be guessed without it.
+//! Node IDs, computed as a keyed hash of the node's identity. They are stable across restarts with
+//! the same key and cannot be guessed without it.
 //!
-//! They hide nothing by themselves; the kernel's export of file handles is off as well.
+//! Unguessable IDs do not hide anything on their own, so file handle export is also disabled in the
+//! kernel.
 
-#[expect(deprecated, reason = "the one keyed hash of std that is fixed for all releases")]
+#[expect(deprecated, reason = "the only keyed hash in std whose output is stable across releases")]
 use std::hash::SipHasher;
 
 use std::hash::Hasher as _;
 
-/// A node id as the kernel sees it.
+/// A node ID as the kernel sees it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(crate) struct Ino(pub(crate) u64);
 
 /// The hidden root of the superblock.
 pub(crate) const ROOT: Ino = Ino(1);
 
-/// What a node id is computed from, so that two kinds of node never share an input.
+/// A domain separator, so that different kinds of node never share a hash input.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Domain {
     TopDirectory,
@@ -41,7 +42,7 @@ impl Domain {
     }
 }
 
-/// The keyed function.
+/// The keyed hash that generates node IDs.
 pub(crate) struct NodeIds {
     key: (u64, u64),
 }
@@ -54,9 +55,10 @@ impl NodeIds {
         Self { key: (low, high) }
     }
 
-    /// The function's value; each part is framed by its length, so that no two lists of parts meet.
+    /// Hashes `parts`. Each part is prefixed with its length, so that different lists never produce
+    /// the same input.
     pub(crate) fn value(&self, domain: Domain, parts: &[&[u8]]) -> u64 {
-        #[expect(deprecated, reason = "as at its import")]
+        #[expect(deprecated, reason = "the output of `SipHasher` is stable across releases")]
         let mut hasher = SipHasher::new_with_keys(self.key.0, self.key.1);
         hasher.write(&[domain.tag()]);
         for part in parts {
@@ -73,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn parts_are_framed() {
+    fn part_boundaries_and_domain_affect_the_hash() {
         let ids = NodeIds::new([7; 16]);
         let joined = ids.value(Domain::TopFile, &[b"ab", b"c"]);
         assert_ne!(joined, ids.value(Domain::TopFile, &[b"a", b"bc"]));
@@ -81,10 +83,12 @@ mod tests {
     }
 
     #[test]
-    fn a_value_stays_what_it_was() {
-        // A takeover rebuilds the ids under open descriptors, so a change here breaks upgrades.
+    fn hash_matches_known_value() {
+        // A new daemon recomputes the IDs while descriptors are still open, so changing the hash
+        // would break upgrades.
         let ids = NodeIds::new([7; 16]);
-        // Computed by another program: SipHash-2-4 of 03, the two lengths in eight bytes, the parts.
+        // Computed independently as SipHash-2-4 over 03 and the two parts with their eight-byte
+        // lengths.
         assert_eq!(ids.value(Domain::TopFile, &[b"ab", b"c"]), 1_920_339_562_076_738_283);
     }
 }

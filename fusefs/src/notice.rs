@@ -1,7 +1,7 @@
-//! What the kernel is told unasked: to ask for names again, and to drop what it cached of a node.
+//! Notifications that invalidate the kernel's cached names, attributes and pages.
 //!
-//! Nothing here is called from a request's handler: the kernel may hold a lock while it waits for
-//! the handler, and want the same lock for the notice.
+//! Never send one from a request handler. The kernel may hold a lock while it waits for the
+//! handler, and need the same lock to process the notification.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -17,16 +17,16 @@ use crate::mount;
 use crate::nodeid::Ino;
 use crate::tree::Change;
 
-/// The code of the notice that makes every remembered name be asked for again. It takes no lock of
-/// a directory, which a task could hold for as long as it likes, as the notice for one name does.
+/// The notification code that invalidates all cached names. Unlike invalidating a single name, it
+/// needs no directory lock, which a task could hold indefinitely.
 const NOTIFY_INC_EPOCH: i32 = 8;
 
-/// The code of the notice that drops a node's attributes and pages.
+/// The notification code that invalidates a node's attributes and pages.
 const NOTIFY_INVAL_INODE: i32 = 2;
-/// The most nodes in one message to the thread that drops pages.
+/// The maximum number of nodes in one message to the thread that drops pages.
 const NODES_PER_MESSAGE: usize = 512;
 
-/// Sends notices to the kernel.
+/// Sends notifications to the kernel.
 pub(crate) struct Kernel {
     notifier: Notifier,
     device: OwnedFd,
@@ -42,18 +42,18 @@ impl Kernel {
         Ok(Self { notifier, device, pages: Mutex::new(ours) })
     }
 
-    /// The device, for whoever keeps it open beside us.
+    /// Returns the device, so that another process can also keep it open.
     pub(crate) fn device(&self) -> &OwnedFd {
         &self.device
     }
 
-    /// Makes every name of the superblock be looked up again. Fails where the kernel is too old.
+    /// Invalidates all cached names in the superblock. Fails if the kernel is too old.
     pub(crate) fn forget_names(&self) -> io::Result<()> {
         mount::notify(&self.device, NOTIFY_INC_EPOCH, &[])
     }
 
-    /// Drops the pages and the attributes of nodes, and waits until that is done. Errors are
-    /// ignored: an unknown node and an aborted connection cache nothing.
+    /// Drops the cached pages and attributes of `nodes`, and waits for completion. Errors are
+    /// ignored, because nothing is cached for an unknown node or an aborted connection.
     pub(crate) fn forget_pages(&self, nodes: &[Ino]) {
         for nodes in nodes.chunks(NODES_PER_MESSAGE) {
             let message: Vec<u8> = nodes.iter().flat_map(|ino| ino.0.to_ne_bytes()).collect();
@@ -64,19 +64,19 @@ impl Kernel {
         }
     }
 
-    /// Drops the attributes of a node; else as above.
+    /// Drops a node's cached attributes. Errors are ignored, as in `forget_pages`.
     pub(crate) fn forget_attributes(&self, ino: Ino) {
         drop(self.notifier.inval_inode(INodeNo(ino.0), -1, 0));
     }
 
-    /// Wakes whoever waits for a descriptor.
+    /// Wakes the process that is polling a descriptor.
     pub(crate) fn wake(&self, waiter: u64) {
         drop(self.notifier.poll(PollHandle(waiter)));
     }
 
-    /// Tells a change of the tree.
+    /// Notifies the kernel of a change to the tree.
     pub(crate) fn tell(&self, change: &Change) {
-        // Older kernels remember names for a short while only; the server sees to that.
+        // This fails on older kernels, where the server gives names a short TTL instead.
         drop(self.forget_names());
         self.forget_pages(&change.pages);
         for ino in &change.attributes {
@@ -85,26 +85,26 @@ impl Kernel {
     }
 }
 
-/// Drops the pages of the nodes named in each message, and then acknowledges it.
+/// Drops the pages of the nodes named in each message, and then acknowledges the message.
 ///
-/// The notice waits, unkillably, for any page that is still being read. If the process is killed
-/// meanwhile, the clone of the device that holds that read must close so that the read fails. So
-/// this runs on a thread whose descriptor table does not contain the clone.
+/// The notification blocks uninterruptibly on any page that is still being read. If the process is
+/// killed at that point, the cloned device that holds the read must close so that the read fails.
+/// This function therefore runs on a thread whose descriptor table does not contain the clone.
 fn drop_pages([device, socket]: [OwnedFd; 2]) {
     let mut buffer = [0; NODES_PER_MESSAGE * size_of::<u64>()];
     while let Ok((length @ 1.., _)) =
         retry_on_intr(|| rustix::net::recv(&socket, &mut buffer, RecvFlags::empty()))
     {
         for node in buffer.get(..length).unwrap_or_default().chunks_exact(size_of::<u64>()) {
-            // Offset 0 and length 0 stand for the whole file.
+            // An offset and length of 0 select the whole file.
             drop(mount::notify(&device, NOTIFY_INVAL_INODE, &[node, &[0; 16]].concat()));
         }
         retry_on_intr(|| rustix::net::send(&socket, &[0], SendFlags::NOSIGNAL)).ok();
     }
 }
 
-/// Nodes whose pages are to be dropped, from handlers to the notifying thread. It holds each node
-/// once, so it is never longer than the tree.
+/// A queue of nodes whose pages must be dropped, filled by request handlers and drained by the
+/// notification thread. It has no duplicates, so the size of the tree bounds its length.
 #[derive(Default)]
 pub(crate) struct Pending {
     state: Mutex<PendingState>,
@@ -123,7 +123,7 @@ impl Pending {
         self.changed.notify_one();
     }
 
-    /// Waits for the next node; nothing once the queue is closed and empty.
+    /// Waits for the next node. Returns `None` once the queue is closed and empty.
     pub(crate) fn next(&self) -> Option<Ino> {
         let mut state = self.state.lock();
         loop {
@@ -152,7 +152,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_closed_queue_gives_what_is_left_and_then_nothing() {
+    fn closed_queue_drains_and_then_returns_none() {
         let pending = Pending::default();
         for number in [3, 2, 3] {
             pending.add(Ino(number));

@@ -1,7 +1,11 @@
-//! Mounts of single subtrees. The kernel has to ask the server for the name, and whoever waits for an answer that a server has begun
-//! cannot be killed. If that were a thread like any other, a daemon that is killed in this moment would stay for ever, with all that
-//! it has open. So a thread asks that has nothing open but what it needs for it. The rest is closed when the process dies, and that
-//! frees the thread: the connection ends with its device, or whoever kept the device has another daemon answer.
+//! Creates mounts of individual subtrees.
+//!
+//! To do so, the kernel sends the server a lookup, and a thread cannot be killed while it waits for
+//! a request that the server has already read. If an ordinary thread made the call, a daemon killed
+//! at that moment would hang forever with all its descriptors open. The call is therefore made by a
+//! thread that holds only the descriptors it needs. All others close when the process dies, which
+//! unblocks the thread: either the connection closes with its device, or the process that kept the
+//! device passes it to a new daemon, which replies.
 
 use std::io::{self, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
@@ -18,10 +22,10 @@ use rustix::net::{
 use crate::mount;
 
 const CONTROL_BYTES: usize = rustix::cmsg_space!(ScmRights(1));
-/// Longer than any name of a subtree.
+/// Longer than any subtree name.
 const NAME_BYTES_MAX: usize = 255;
 
-/// The way to that thread. It ends with this.
+/// A handle to the mounting thread, which exits when the handle is dropped.
 pub(crate) struct Opener(Mutex<OwnedFd>);
 
 impl Opener {
@@ -32,7 +36,7 @@ impl Opener {
         Ok(Self(Mutex::new(ours)))
     }
 
-    /// A detached mount of one directory of the root.
+    /// Returns a detached mount of one directory under the root.
     pub(crate) fn open(&self, name: &str) -> io::Result<OwnedFd> {
         let socket = self.0.lock();
         retry_on_intr(|| rustix::net::send(&*socket, name.as_bytes(), SendFlags::NOSIGNAL))?;
@@ -58,7 +62,7 @@ fn serve([root, namespace, socket]: [OwnedFd; 3]) {
     let mut name = [0; NAME_BYTES_MAX];
     loop {
         let heard = retry_on_intr(|| rustix::net::recv(&socket, &mut name, RecvFlags::empty()));
-        // Nothing: the file system is gone.
+        // An empty message means that the file system is gone.
         let Some(name) = heard.ok().and_then(|(_, length)| name.get(..length)) else { return };
         let clone = || entered.map_err(io::Error::from).and_then(|()| mount::subtree(&root, name));
         if name.is_empty() || answer(&socket, clone()).is_err() {

@@ -1,4 +1,4 @@
-//! Finds out, by trying, whether this process can serve FUSE.
+//! Tests whether this process can serve FUSE.
 
 use std::io;
 
@@ -10,7 +10,7 @@ use crate::mount;
 /// The reason why FUSE cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum NoFuse {
-    /// The device is missing or closed to this user.
+    /// The device is missing, or this user cannot open it.
     #[error("cannot open /dev/fuse ({0}); run `modprobe fuse`, or give the container the device")]
     Device(io::Error),
     /// The process may not create FUSE superblocks.

@@ -1,7 +1,9 @@
-//! The way without FUSE: files in memory, behind links as Kubernetes has them.
+//! The fallback without FUSE: in-memory files behind symlinks, in the layout that Kubernetes uses.
 //!
-//! `token` leads to `..data/token`, as a directory `tls` does to `..data/tls`, and `..data` to the directory of one revision. To change all files is one rename, which
-//! those who watch the directory by inotify see. Nothing here is told of who opens, and what is open cannot be taken away.
+//! A file `token` links to `..data/token`, a directory `tls` links to `..data/tls`, and `..data`
+//! links to the current revision's directory. A single rename replaces all files, and is visible to
+//! inotify watchers of the directory. Opens are not audited, and open descriptors cannot be
+//! revoked.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
@@ -17,13 +19,13 @@ use rustix::mount::{FsMountFlags, FsOpenFlags};
 use crate::mount::{self, HARMLESS};
 use crate::tree::{File, SET_DIRECTORY, in_pages};
 
-/// The link that takes the place of [`SET_DIRECTORY`].
+/// The temporary symlink that is renamed over [`SET_DIRECTORY`].
 const NEXT_SET: &str = "..next";
 
 const DIRECTORY_MODE: Mode = Mode::from_raw_mode(0o755);
 
-/// A task's files in memory: a tmpfs that is never swapped or, where the kernel refuses that, a ramfs. Who has this can
-/// write there; a task gets a mount through which nobody can.
+/// A task's in-memory files, on a tmpfs with swapping disabled, or on a ramfs if the kernel does
+/// not allow that. This handle has write access, while the task gets a read-only mount.
 pub struct RamFiles {
     root: OwnedFd,
     revisions: Mutex<Revisions>,
@@ -31,9 +33,10 @@ pub struct RamFiles {
 
 #[derive(Default)]
 struct Revisions {
-    /// The one that is shown.
+    /// The current revision.
     shown: u64,
-    /// Those before, and until when each was: whoever followed the link a moment ago may still be on the way there.
+    /// Earlier revisions and when each was replaced. They are kept because a process may have just
+    /// followed the old symlink.
     former: VecDeque<(u64, Instant)>,
     /// The size of the largest revision so far.
     bytes_max: usize,
@@ -41,24 +44,25 @@ struct Revisions {
     pinned_bytes: usize,
 }
 
-/// How long a revision stays after it was shown, and how many do at most.
+/// How long a replaced revision is kept, and the maximum number kept.
 const FORMER_STAYS: Duration = Duration::from_secs(1);
 const FORMER_MAX: usize = 16;
-/// The bytes that they may take together. The last one stays in any case.
+/// The limit on the total size of replaced revisions. The most recent one is always kept.
 const FORMER_BYTES_MAX: usize = 4 << 20;
 
 impl RamFiles {
-    /// Makes the files.
+    /// Creates the files.
     ///
-    /// In a user namespace that does not map a file's owner or group, the file keeps the owner and
-    /// group of the caller; the mode is set all the same.
+    /// If the user namespace does not map a file's owner or group, the file keeps the caller's
+    /// owner and group. Its mode is still set.
     pub fn publish(files: &[File]) -> io::Result<Self> {
         let published = Self { root: writable()?, revisions: Mutex::default() };
         published.replace(files)?;
         Ok(published)
     }
 
-    /// Goes on with the files that another process made. What it had begun and not shown goes.
+    /// Takes over files created by another process, discarding any revision that it left
+    /// unfinished.
     pub fn resume(root: OwnedFd) -> io::Result<Self> {
         let shown = rustix::fs::readlinkat(&root, SET_DIRECTORY, Vec::new())?;
         let number = shown.to_str().ok().and_then(|text| text.strip_prefix("..")?.parse().ok());
@@ -68,23 +72,23 @@ impl RamFiles {
             .collect();
         let revisions = Mutex::new(Revisions { shown, former, ..Revisions::default() });
         let resumed = Self { root, revisions };
-        // Neither need be there.
+        // Either of these may be missing.
         rustix::fs::unlinkat(&resumed.root, NEXT_SET, AtFlags::empty()).ok();
         resumed.remove(shown + 1).ok();
         Ok(resumed)
     }
 
-    /// What [`RamFiles::resume`] takes.
+    /// Returns the descriptor to pass to [`RamFiles::resume`].
     pub fn root(&self) -> BorrowedFd<'_> {
         self.root.as_fd()
     }
 
-    /// A detached mount of the files, read-only, without set-uid bits, devices and programs.
+    /// Returns a detached, read-only mount of the files with `nosuid`, `nodev` and `noexec`.
     pub fn tree(&self) -> io::Result<OwnedFd> {
         mount::read_only(mount::second(&self.root)?)
     }
 
-    /// Changes all files in one step. Descriptors that are open keep what they have.
+    /// Replaces all files atomically. Open descriptors keep their old contents.
     pub fn replace(&self, files: &[File]) -> io::Result<()> {
         let mut revisions = self.revisions.lock();
         let next = revisions.shown + 1;
@@ -93,7 +97,7 @@ impl RamFiles {
             Ok(rustix::fs::renameat(&self.root, NEXT_SET, &self.root, SET_DIRECTORY)?)
         });
         if let Err(error) = written {
-            // Half of a revision helps nobody; the one that is shown stays.
+            // Discard the partial revision and keep the current one.
             self.remove(next).ok();
             return Err(error);
         }
@@ -105,30 +109,31 @@ impl RamFiles {
         let most = (FORMER_BYTES_MAX / revisions.bytes_max.max(1)).clamp(1, FORMER_MAX);
         while revisions.former.len() > most || revisions.former.front().is_some_and(is_over) {
             let gone = revisions.former.pop_front();
-            // One that is not there takes no room.
+            // A missing revision uses no memory.
             revisions.pinned_bytes +=
                 gone.and_then(|(number, _)| self.remove(number).ok()).unwrap_or(0);
         }
         self.link(files)
     }
 
-    /// Returns the most memory that revisions from before the previous one can take now.
+    /// Returns an upper bound on the memory used by revisions older than the previous one.
     pub fn old_bytes(&self) -> usize {
         let revisions = self.revisions.lock();
         revisions.former.len().saturating_sub(1) * revisions.bytes_max + revisions.pinned_bytes
     }
 
-    /// Whether it shows no file.
+    /// Returns whether there are no visible files.
     pub fn is_empty(&self) -> io::Result<bool> {
         Ok(names(self.root.as_fd())?.is_empty())
     }
 
-    /// The task is over: descriptors that somebody still has read nothing any more, but for those of revisions that are gone.
+    /// Truncates the files after the task has stopped, so that open descriptors read nothing.
+    /// Descriptors into revisions that were already removed are not affected.
     pub fn empty(&self) {
         let revisions = self.revisions.lock();
         let former = revisions.former.iter().map(|(number, _)| *number);
         for number in former.chain([revisions.shown]) {
-            // What is not there is empty.
+            // A missing revision needs no truncation.
             self.truncate(number).ok();
         }
     }
@@ -137,7 +142,7 @@ impl RamFiles {
         let name = folder(number);
         rustix::fs::mkdirat(&self.root, &name, Mode::RWXU)?;
         let directory = open_directory(self.root.as_fd(), &name)?;
-        // In order, so that each comes after the one that it is in.
+        // Sorted, so that parents are created before their children.
         let below: BTreeSet<&str> = files.iter().flat_map(|file| file.name.directories()).collect();
         for name in below {
             rustix::fs::mkdirat(&directory, name, Mode::RWXU)?;
@@ -146,11 +151,12 @@ impl RamFiles {
         for file in files {
             write(&directory, file)?;
         }
-        // Whatever the umask of this process.
+        // Set the mode explicitly, so that the umask has no effect.
         Ok(rustix::fs::fchmod(&directory, DIRECTORY_MODE)?)
     }
 
-    /// A link for each name at the top, owned as the first file of that name is, and no other.
+    /// Creates a symlink for each top-level name and removes all others. Each link gets the owner
+    /// of the first file under that name.
     fn link(&self, files: &[File]) -> io::Result<()> {
         let mut before: BTreeSet<String> = names(self.root.as_fd())?;
         let mut linked = BTreeSet::new();
@@ -174,7 +180,8 @@ impl RamFiles {
         truncate(self.root.as_fd(), &folder(number))
     }
 
-    /// Returns the size of the files that stay in memory, because somebody has them open.
+    /// Removes a revision. Returns the size of the files that stay in memory because they are still
+    /// open.
     fn remove(&self, number: u64) -> io::Result<usize> {
         remove(self.root.as_fd(), &folder(number))
     }
@@ -190,16 +197,17 @@ fn truncate(parent: BorrowedFd<'_>, name: &str) -> io::Result<()> {
     let flags = OFlags::WRONLY | OFlags::TRUNC | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     match rustix::fs::openat(parent, name, flags | OFlags::NONBLOCK, Mode::empty()) {
         Err(Errno::ISDIR) => for_each_in(parent, name, truncate).map(drop),
-        // A reader has a lease on it, and could make this process wait for 45 seconds.
+        // A reader holds a lease on the file, which could block this process for 45 seconds.
         Err(Errno::WOULDBLOCK) => remove(parent, name).map(drop),
         opened => Ok(opened.map(drop)?),
     }
 }
 
-/// Removes a file, or a directory with all that is in it. Returns the size of the files that stay
-/// in memory, because somebody has them open.
+/// Removes a file or a directory tree. Returns the size of the files that stay in memory because
+/// they are still open.
 fn remove(parent: BorrowedFd<'_>, name: &str) -> io::Result<usize> {
-    // A ramfs keeps no count of its pages. But the kernel ends a watch when it frees the file.
+    // A ramfs does not report its usage, but we can detect that a file was freed because the kernel
+    // then removes its inotify watch.
     static WATCHER: LazyLock<Option<OwnedFd>> =
         LazyLock::new(|| inotify::init(inotify::CreateFlags::CLOEXEC).ok());
     let stat = rustix::fs::statat(parent, name, AtFlags::SYMLINK_NOFOLLOW)?;
@@ -231,7 +239,7 @@ fn folder(number: u64) -> String {
     format!("..{number}")
 }
 
-/// The names in a directory that are not the file system's own.
+/// Lists a directory, skipping the file system's internal names.
 fn names(directory: BorrowedFd<'_>) -> io::Result<BTreeSet<String>> {
     let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let mut names = BTreeSet::new();
@@ -244,9 +252,9 @@ fn names(directory: BorrowedFd<'_>) -> io::Result<BTreeSet<String>> {
     Ok(names)
 }
 
-/// A file with these bytes that is never swapped, and that only descriptors lead to.
+/// Creates an unlinked file that contains `bytes` and is never swapped.
 pub fn nameless_file(bytes: &[u8]) -> io::Result<OwnedFd> {
-    // The ramfs of Linux 5.10 has no `O_TMPFILE`.
+    // On Linux 5.10, ramfs does not support `O_TMPFILE`.
     let (root, flags) = (writable()?, OFlags::RDWR | OFlags::CREATE | OFlags::CLOEXEC);
     let mut file = std::fs::File::from(rustix::fs::openat(&root, "file", flags, Mode::empty())?);
     rustix::fs::unlinkat(&root, "file", AtFlags::empty())?;
@@ -254,11 +262,11 @@ pub fn nameless_file(bytes: &[u8]) -> io::Result<OwnedFd> {
     Ok(file.into())
 }
 
-/// A new file system, attached nowhere.
+/// Creates a new, detached file system.
 fn writable() -> io::Result<OwnedFd> {
     let context = match superblock("tmpfs", &["noswap"]) {
         Ok(context) => context,
-        // The flag is unknown to older kernels, and refused in a user namespace.
+        // Older kernels do not support `noswap`, and it is not allowed in a user namespace.
         Err(Errno::INVAL | Errno::PERM) => superblock("ramfs", &[])?,
         Err(fault) => return Err(fault.into()),
     };
@@ -277,7 +285,7 @@ fn superblock(kind: &str, flags: &[&str]) -> Result<OwnedFd, Errno> {
 }
 
 fn write(directory: &OwnedFd, file: &File) -> io::Result<()> {
-    // Nobody but the owner may look before owner and mode are right.
+    // Keep the file private until its final owner and mode are set.
     let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let private = Mode::RUSR | Mode::WUSR;
     let opened = rustix::fs::openat(directory, file.name.as_str(), flags, private)?;
@@ -298,7 +306,8 @@ fn write(directory: &OwnedFd, file: &File) -> io::Result<()> {
     Ok(())
 }
 
-/// This user namespace may not know the owner, or not be allowed to give files away.
+/// Ignores the `chown` errors that occur when the user namespace does not map the owner or does not
+/// allow ownership changes.
 fn given_away(result: Result<(), Errno>) -> Result<(), Errno> {
     match result {
         Err(Errno::INVAL | Errno::PERM) => Ok(()),
@@ -325,9 +334,9 @@ mod tests {
         !is_root
     }
 
-    /// Takes the paths that Linux 5.10 needs, on any kernel.
+    /// Exercises the fallbacks for Linux 5.10 on any kernel.
     #[test]
-    fn files_can_be_changed_after_their_mount_was_cloned_by_way_of_a_namespace() {
+    fn files_can_be_replaced_after_fallback_clone() {
         if is_skipped() {
             return;
         }
@@ -344,7 +353,7 @@ mod tests {
     }
 
     #[test]
-    fn of_large_revisions_only_the_last_two_are_kept_and_open_files_are_counted() {
+    fn large_revisions_are_pruned_and_open_files_counted() {
         if is_skipped() {
             return;
         }
@@ -374,7 +383,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_before_1970_counts_nanoseconds_forward() {
+    fn negative_timestamps_have_positive_nanoseconds() {
         for (ns, expected) in
             [(0, (0, 0)), (1_500_000_000, (1, 500_000_000)), (-1, (-1, 999_999_999))]
         {

@@ -1,7 +1,7 @@
-//! The FUSE server: carries the kernel's questions to the tree and the tree's answers back.
+//! The FUSE server, which passes kernel requests to the tree and sends back the replies.
 //!
-//! The one thing that it decides is whether a caller is inside the admitted PID namespace. It holds no
-//! lock while it reads `/proc`, tells the audit, or answers.
+//! Its only decision is whether a caller is inside the admitted PID namespace. It holds no lock
+//! while it reads `/proc`, reports to the audit, or replies.
 
 mod answers;
 mod gate;
@@ -37,33 +37,33 @@ use crate::tree::{Found, Listing, Refusal};
 use answers::{answer_attribute, attr};
 use gate::Caller;
 
-/// How long the kernel may remember attributes, and names where it can be told to forget them all.
-/// Correctness comes from stale answers and from notices, not from this.
+/// How long the kernel may cache attributes, and also names if it supports invalidating them all at
+/// once. Correctness relies on `ESTALE` replies and notifications, not on this TTL.
 const REMEMBERED: Duration = Duration::from_hours(1);
 
-/// How long names are remembered where the kernel cannot be told.
+/// How long names are cached on kernels that cannot invalidate them all at once.
 const REMEMBERED_BRIEFLY: Duration = Duration::from_secs(1);
 
-/// Node ids are never used again for something else, so one generation is enough.
+/// Node IDs are never reused, so one generation is enough.
 const GENERATION: Generation = Generation(1);
 
-/// No page of a secret in the kernel's cache, and no question at each `close`.
+/// Keeps secrets out of the page cache, and avoids a flush request on each `close`.
 const OPENED: FopenFlags = FopenFlags::FOPEN_DIRECT_IO.union(FopenFlags::FOPEN_NOFLUSH);
 
 const BLOCK_BYTES: u32 = 4096;
 
-/// There is something to read.
+/// The poll events for a descriptor with data to read.
 const READABLE: PollEvents = PollEvents::POLLIN.union(PollEvents::POLLRDNORM);
 
-/// What the kernel says of any file that cannot be waited for.
+/// The poll events that the kernel reports for files that do not support polling.
 const ALWAYS: PollEvents = READABLE.union(PollEvents::POLLOUT).union(PollEvents::POLLWRNORM);
 
-/// What the handshake found out; told to the one who started the server.
+/// The results of the FUSE handshake, shared with the code that started the server.
 #[derive(Default)]
 pub(crate) struct Handshake {
-    /// True if the kernel forgets all names when told.
+    /// Whether the kernel supports invalidating all names at once.
     pub(crate) forgets_names: AtomicBool,
-    /// What the kernel offered.
+    /// The capability flags that the kernel offered.
     pub(crate) offered: AtomicU64,
 }
 
@@ -71,10 +71,10 @@ pub(crate) struct Server {
     gate: Arc<Gate>,
     handshake: Arc<Handshake>,
     watches: Arc<Watches>,
-    /// The one subtree of a superblock that has no other: its root is that of the superblock.
+    /// Set if the superblock serves a single subtree, whose root is then the superblock's root.
     alone: Option<SubtreeId>,
-    /// What open directories list, so that a listing is of one moment.
-    /// With their directories: a number may be one that a server before this one gave.
+    /// A snapshot of each open directory, so that listings are consistent. The directory's node ID
+    /// is stored too, because a handle may have been issued by a previous server.
     listings: Mutex<BTreeMap<u64, (Ino, Arc<Listing>)>>,
     handles_given: AtomicU64,
 }
@@ -86,7 +86,7 @@ impl Server {
         watches: Arc<Watches>,
         alone: Option<SubtreeId>,
     ) -> Self {
-        // Not those of a process before this one, whose descriptors may still be open.
+        // Avoid the handles of a previous process, whose descriptors may still be open.
         let first = (u64::from(std::process::id()) << 32) | 1;
         let (listings, handles_given) = (Mutex::default(), AtomicU64::new(first));
         Self { gate, handshake, watches, alone, listings, handles_given }
@@ -96,13 +96,13 @@ impl Server {
         self.handles_given.fetch_add(1, Ordering::Relaxed)
     }
 
-    /// The node that the kernel means.
+    /// Translates the kernel's node ID to the tree's.
     fn node(&self, ino: INodeNo) -> Ino {
         let top = self.alone.filter(|_| ino.0 == ROOT.0).and_then(|id| self.gate.tree().top(id));
         top.unwrap_or(Ino(ino.0))
     }
 
-    /// Opens the node that tells of changes, if this is one.
+    /// Opens `..events`, or returns `None` if `ino` is a different node.
     fn watch(&self, request: &Request, ino: Ino) -> Option<Result<u64, Refusal>> {
         let news = self.gate.watch(Caller::of(request), ino)?;
         Some(news.and_then(|news| {
@@ -112,7 +112,7 @@ impl Server {
         }))
     }
 
-    /// What a descriptor of that node reads.
+    /// Returns the text for a read of `..events`, or `None` if `ino` is a different node.
     fn told(&self, ino: Ino, handle: u64, offset: u64) -> Option<Arc<str>> {
         let (news, _) = self.gate.tree().news(ino)?;
         let now = || {
@@ -130,7 +130,8 @@ impl Server {
         if name.len() > NAME_BYTES_MAX {
             return Err(Refusal::NameTooLong);
         }
-        // Only the daemon has a descriptor of the hidden root, and only to clone a subtree of it.
+        // Only the daemon has a descriptor for the hidden root, which it uses only to clone
+        // subtrees.
         if !is_own_thread(request.pid()) {
             return Err(Refusal::NoEntry);
         }
@@ -147,7 +148,8 @@ impl Server {
         }
     }
 
-    /// The listing that a directory was opened with; that of now after a change of daemons.
+    /// Returns the snapshot taken when the directory was opened, or the current listing if a
+    /// previous daemon opened it.
     fn listed(&self, ino: Ino, handle: FileHandle) -> Result<Arc<Listing>, Refusal> {
         let (now, _) = self.gate.tree().listing(ino)?;
         let listings = self.listings.lock();
@@ -159,8 +161,8 @@ impl Server {
 impl Filesystem for Server {
     fn init(&mut self, _request: &Request, config: &mut KernelConfig) -> io::Result<()> {
         self.handshake.offered.store(config.capabilities().bits(), Ordering::Relaxed);
-        // A kernel without these serves as well. An open by file handle, which older kernels cannot
-        // turn off, is an ordinary request and has to pass the gate.
+        // All of these flags are optional. Older kernels cannot disable opening by file handle, but
+        // such an open is an ordinary request and still goes through the access check.
         let wishes = InitFlags::FUSE_NO_EXPORT_SUPPORT
             | InitFlags::FUSE_PARALLEL_DIROPS
             | InitFlags::FUSE_HAS_RESEND;
@@ -180,7 +182,8 @@ impl Filesystem for Server {
                 &attr(&found.attributes),
                 GENERATION,
             ),
-            // A plain error is not remembered, so a name that comes later is seen at once.
+            // The kernel does not cache a plain error, so a name that is added later is visible
+            // immediately.
             Err(refusal) => reply.error(errno(refusal)),
         }
     }
@@ -201,7 +204,7 @@ impl Filesystem for Server {
         } else if let Some(watched) = self.watch(request, ino) {
             watched
         } else {
-            // The node id alone says which version is read, so a handle would add nothing.
+            // The node ID already identifies the version, so no file handle is needed.
             self.gate.open(Caller::of(request), ino).map(|()| 0)
         };
         match opened {
@@ -227,8 +230,8 @@ impl Filesystem for Server {
             let part = text.as_bytes().get(from..until.min(text.len()));
             return reply.data(part.unwrap_or_default());
         }
-        // A read on behalf of a caller names the owner of its locks; one that fills pages for a
-        // private map has no caller to name.
+        // A read made for a caller includes a lock owner. A read that fills pages for a private
+        // mapping does not.
         let is_for_pages = lock_owner.is_none();
         let part = self.gate.tree().read(Ino(ino.0), offset, size, is_for_pages);
         match part {
@@ -253,7 +256,8 @@ impl Filesystem for Server {
     }
 
     fn flush(&self, _: &Request, _: INodeNo, _: FileHandle, _: LockOwner, reply: ReplyEmpty) {
-        // Or every `close` would wait for the daemon, even in a process that only inherited a file.
+        // Otherwise every `close` would wait for the daemon, even in a process that only inherited
+        // the file.
         reply.error(errno(Refusal::NotOffered));
     }
 
@@ -328,7 +332,7 @@ impl Filesystem for Server {
     }
 
     fn lseek(&self, _: &Request, _: INodeNo, _: FileHandle, _: i64, _: i32, reply: ReplyLseek) {
-        // The kernel's own answer is right for a file without holes.
+        // The kernel's default behavior is correct for a file without holes.
         reply.error(errno(Refusal::NotOffered));
     }
 
@@ -343,7 +347,7 @@ impl Filesystem for Server {
         reply: ReplyPoll,
     ) {
         let ino = Ino(ino.0);
-        // Before the question: a change that comes meanwhile finds whom to wake.
+        // Register the waiter before checking for changes, so that a concurrent change wakes it.
         if flags.contains(PollFlags::FUSE_POLL_SCHEDULE_NOTIFY) {
             let tell = |all: &[u64]| self.gate.waiting(all);
             self.watches.wait(handle.0, waiter.handle().0, tell);
@@ -370,8 +374,8 @@ impl Filesystem for Server {
         reply.error(errno(Refusal::NoSuchControl));
     }
 
-    // The superblock is read-only, so the kernel sends none of the following. They are refused all
-    // the same, since whoever may change the superblock's flags must not thereby change a secret.
+    // The superblock is read-only, so the kernel sends none of the following requests. Reject them
+    // anyway, so that permission to change mount flags does not allow changing a secret.
 
     fn setattr(
         &self,
@@ -502,7 +506,7 @@ impl Filesystem for Server {
         _: CopyFileRangeFlags,
         reply: ReplyWrite,
     ) {
-        // Copying out of a secret: the kernel falls back to reading and writing.
+        // When copying from a secret, this makes the kernel fall back to reading and writing.
         reply.error(errno(Refusal::NotOffered));
     }
 }

@@ -1,6 +1,7 @@
-//! One running superblock: started, published, changed, and stopped.
+//! The lifecycle of a FUSE superblock: starting it, publishing and changing subtrees, and stopping
+//! it.
 //!
-//! It attaches nothing; [`FileSystem::tree_of`] hands out detached mounts.
+//! Nothing is attached here. [`FileSystem::tree_of`] returns detached mounts.
 
 use std::num::NonZeroUsize;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -21,93 +22,94 @@ use crate::opener::Opener;
 use crate::server::{Gate, Handshake, Server, Watches};
 use crate::tree::{Change, File, NoSuchSubtree, PublishError, Tree};
 
-/// The most serving threads. Each has a request buffer of 16 MiB address space.
+/// The maximum number of server threads. Each reserves 16 MiB of address space for its request
+/// buffer.
 const THREADS_MAX: usize = 16;
 
-/// How a file system is started.
+/// Options for starting a file system.
 pub struct Options {
-    /// The key of the node ids. With the same key the same versions get the same ids.
+    /// The key for generating node IDs. With the same key, the same versions get the same IDs.
     pub key: [u8; 16],
-    /// How many threads serve; 16 at most are started.
+    /// The number of server threads, capped at 16.
     pub threads: NonZeroUsize,
-    /// The one who is told about every open.
+    /// The observer that is notified of every open.
     pub opens: Arc<dyn Opens>,
-    /// Set for a superblock that is one task's alone.
+    /// Set if the superblock is dedicated to one task.
     pub alone: Option<Alone>,
 }
 
-/// Whose a superblock is that has one subtree. Only processes that are this user and this group in every way get into it:
-/// not even root of the host does.
+/// The owner of a superblock that has a single subtree. A process has access only if all of its
+/// user and group IDs match, so even the host's root user is excluded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Alone {
-    /// The subtree. No other can be published.
+    /// The only subtree that can be published.
     pub id: SubtreeId,
-    /// The user, as the host numbers users.
+    /// The user ID on the host.
     pub uid: u32,
-    /// The group.
+    /// The group ID on the host.
     pub gid: u32,
 }
 
-/// What a file system leaves to the process that goes on with it.
+/// The state that another process needs to take over a file system.
 pub struct SavedFileSystem {
     /// The connection's device.
     pub device: OwnedFd,
     /// The mount of the hidden root.
     pub root: OwnedFd,
-    /// [`FileSystem::namespace`].
+    /// The descriptor returned by [`FileSystem::namespace`].
     pub namespace: Option<OwnedFd>,
-    /// [`FileSystem::offered`].
+    /// The flags returned by [`FileSystem::offered`].
     pub offered: u64,
-    /// What [`Opens::waiting`] said last.
+    /// The poll handles last passed to `OpenObserver::waiting`.
     pub waiters: Vec<u64>,
 }
 
-/// A subtree that tasks see already.
+/// A subtree that is already visible to a task.
 pub struct Published {
-    /// Its identity.
+    /// The subtree's ID.
     pub id: SubtreeId,
-    /// What it shows.
+    /// The current files.
     pub files: Vec<File>,
-    /// What it showed before: descriptors that are open on it go on reading that.
+    /// The previous files, which stay readable through descriptors that are already open.
     pub former: Option<Vec<File>>,
-    /// Who may open it.
+    /// The namespace whose processes may open the files.
     pub namespace: PidNamespace,
 }
 
-/// Why no file system was started.
+/// An error from starting a file system.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     /// The FUSE device cannot be opened.
     #[error("cannot open /dev/fuse")]
     Device(#[source] io::Error),
-    /// The superblock cannot be made or mounted.
-    #[error("cannot make a FUSE mount")]
+    /// The superblock cannot be created or mounted.
+    #[error("cannot create a FUSE mount")]
     Mount(#[source] io::Error),
-    /// The kernel and the server did not agree.
+    /// The handshake with the kernel failed.
     #[error("the FUSE handshake failed")]
     Handshake(#[source] io::Error),
     /// A thread could not be started.
-    #[error("cannot start a serving thread")]
+    #[error("cannot start a FUSE server thread")]
     Thread(#[source] io::Error),
-    /// What tasks see already cannot be shown again.
-    #[error("cannot show again what tasks see")]
+    /// A subtree that a task is already using cannot be republished.
+    #[error("cannot restore the files of running tasks")]
     Published(#[from] PublishError),
 }
 
-/// Why a file system goes on although it was stopped.
+/// An error from stopping a file system.
 #[derive(Debug, thiserror::Error)]
 pub enum StopError {
-    /// The connection cannot be ended, as is the case in a user namespace; it ends when the last
-    /// mount of it goes. Nothing is shown on it meanwhile.
-    #[error("cannot end the FUSE connection")]
+    /// The connection cannot be aborted, for example in a user namespace. It closes when its last
+    /// mount is gone, and serves no files until then.
+    #[error("cannot abort the FUSE connection")]
     Abort(#[source] io::Error),
-    /// A serving thread had ended with an error.
-    #[error("a serving thread failed")]
+    /// A server thread exited with an error.
+    #[error("a FUSE server thread failed")]
     Thread(#[source] io::Error),
 }
 
-/// One running superblock, attached nowhere. Dropping it leaves the mounts that were handed out
-/// served until the last of them is gone; [`FileSystem::stop`] ends them.
+/// A running, detached FUSE superblock. If it is dropped, existing mounts are served until the last
+/// one is gone. Use [`FileSystem::stop`] to disconnect them.
 pub struct FileSystem {
     gate: Arc<Gate>,
     pending: Arc<Pending>,
@@ -124,14 +126,14 @@ pub struct FileSystem {
 }
 
 impl FileSystem {
-    /// Makes the superblock and starts to serve it.
+    /// Creates the superblock and starts serving it.
     pub fn start(options: Options) -> Result<Self, StartError> {
         let device = mount::open_device().map_err(StartError::Device)?;
         let beside = device.try_clone().map_err(StartError::Device)?;
         let owner = options.alone.map(|Alone { uid, gid, .. }| (uid, gid));
         let context = mount::superblock(&device, owner).map_err(StartError::Mount)?;
         let parts = Parts::of(Tree::new(NodeIds::new(options.key)), &options);
-        // The greeting is in the device already, so this does not wait.
+        // `FUSE_INIT` is already queued on the device, so this does not block.
         let session = greet(parts.server(), device, options.threads)?;
         if !can_resend(parts.handshake.offered.load(Ordering::Relaxed)) {
             serve_on_clone(&session, &beside).map_err(StartError::Device)?;
@@ -140,8 +142,9 @@ impl FileSystem {
         Self::serve(session, parts, beside, root, None)
     }
 
-    /// Goes on with the file system of a process that is gone, whose descriptors somebody kept. What tasks asked
-    /// meanwhile is answered; descriptors that are open go on reading what is shown.
+    /// Takes over the file system of a process that has exited, using its saved descriptors.
+    /// Requests that tasks made in the meantime are answered, and open descriptors can still read
+    /// the published files.
     pub fn resume(
         options: Options,
         left: SavedFileSystem,
@@ -152,21 +155,22 @@ impl FileSystem {
             if let Some(former) = former {
                 tree.publish(id, former)?;
                 tree.hold_open(id);
-                // The kernel is told to forget everything, later on.
+                // The change can be ignored, because the kernel's cache is invalidated later.
                 tree.replace(id, files)?;
             } else {
                 tree.publish(id, files)?;
             }
-            // It was published just now.
+            // This cannot fail, because the subtree was just published.
             tree.admit(id, namespace).ok();
             tree.hold_open(id);
         }
         let parts = Parts::of(tree, &options);
-        // The kernel greets once. The library wants to be greeted, so somebody else does it.
+        // The kernel sends `FUSE_INIT` only once, but the library requires a handshake, so fake
+        // one.
         let (stand_in, kernel) = mount::greeted(left.offered).map_err(StartError::Device)?;
         let session = greet(parts.server(), stand_in, options.threads)?;
         let switched = if can_resend(left.offered) {
-            // Before serving starts, or a request could be answered twice.
+            // Do this before serving starts, or a request could be answered twice.
             replace_file(session.as_fd(), left.device.as_fd())
                 .and_then(|()| mount::notify(&left.device, mount::NOTIFY_RESEND, &[]))
         } else {
@@ -175,7 +179,7 @@ impl FileSystem {
         switched.map_err(StartError::Device)?;
         drop(kernel);
         let resumed = Self::serve(session, parts, left.device, left.root, left.namespace)?;
-        // Whoever waited may have missed something.
+        // Wake all waiters, since they may have missed a change.
         left.waiters.into_iter().for_each(|waiter| resumed.kernel.wake(waiter));
         Ok(resumed)
     }
@@ -199,18 +203,18 @@ impl FileSystem {
         Ok(Self { gate, pending, watches, alone, kernel, root, shared, valve, session, offered })
     }
 
-    /// Shows a new subtree; nobody may open anything in it yet. An identity is used once: it must
-    /// not be that of a subtree that was felled.
+    /// Publishes a new subtree. Its files cannot be opened until a task is admitted. The ID of a
+    /// withdrawn subtree must not be reused.
     pub fn publish(&self, id: SubtreeId, files: Vec<File>) -> Result<(), PublishError> {
         self.gate.tree_mut().publish(id, files)
     }
 
-    /// Changes all files of a subtree in one step: whoever opens a file after this has returned gets
-    /// the new version, and no open sees a mixture. A descriptor that is open goes on reading the
-    /// version that it opened as long as the subtree still shows that secret; if it does not, the
-    /// descriptor fails at once.
+    /// Replaces all files in a subtree atomically. Every open after this call gets the new version,
+    /// and no open sees a mix. An open descriptor keeps reading its original version as long as the
+    /// subtree still contains that secret, and otherwise fails immediately.
     ///
-    /// A version that was shown before keeps its bytes; those given for it now are not looked at.
+    /// A version that was already published keeps its contents, and any new contents for it are
+    /// ignored.
     pub fn replace(&self, id: SubtreeId, files: Vec<File>) -> Result<(), PublishError> {
         let change = self.gate.tree_mut().replace(id, files)?;
         self.told(&change, Some(id));
@@ -218,30 +222,31 @@ impl FileSystem {
         Ok(())
     }
 
-    /// From now on those inside may open, and nobody else; before that, nobody at all.
+    /// Allows only the processes in `inside` to open the subtree's files. Until this is called, all
+    /// opens are denied.
     pub fn admit(&self, id: SubtreeId, inside: impl Into<Inside>) -> Result<(), NoSuchSubtree> {
         self.gate.tree_mut().admit(id, inside)
     }
 
-    /// Takes one version of one secret out of a subtree, also from descriptors that are open.
+    /// Revokes one version of a secret in a subtree, including for open descriptors.
     pub fn revoke(&self, id: SubtreeId, object: &str, version: u64) {
         self.tell(Some(id), |tree| tree.revoke(id, object, version));
     }
 
-    /// Takes a subtree away. Reads on open descriptors fail with EACCES, names are not there, and
-    /// what the kernel's page cache holds is dropped before this returns.
+    /// Removes a subtree. Reads on open descriptors fail with `EACCES`, lookups fail, and the
+    /// kernel's cached pages are dropped before this returns.
     pub fn withdraw(&self, id: SubtreeId) {
         self.tell(Some(id), |tree| tree.withdraw(id));
     }
 
-    /// Returns the memory of versions from before the previous one that a subtree keeps open.
+    /// Returns the memory used by a subtree's open versions that are older than the previous one.
     pub fn old_bytes(&self, id: SubtreeId) -> usize {
         self.gate.tree().old_bytes(id)
     }
 
-    /// A detached mount of one subtree alone, read-only, without set-uid bits, devices and programs,
-    /// to be moved into the task's mount namespace. Each call gives another mount, but a file system
-    /// that is [`Alone`] may give only one.
+    /// Returns a detached mount of one subtree, to be moved into the task's mount namespace. The
+    /// mount is read-only, `nosuid`, `nodev` and `noexec`. Each call creates a new mount, but a
+    /// file system with an `ExclusiveOwner` may support only one.
     pub fn tree_of(&self, id: SubtreeId) -> io::Result<OwnedFd> {
         if !self.gate.tree().has(id) {
             return Err(io::ErrorKind::NotFound.into());
@@ -252,18 +257,19 @@ impl FileSystem {
         }
     }
 
-    /// Whether the connection was ended, by [`FileSystem::stop`] or by somebody else: nobody reads anything any more.
+    /// Returns whether the connection has been closed, either by [`FileSystem::stop`] or
+    /// externally. No file can be read after that.
     pub fn has_ended(&self) -> bool {
         self.pending.is_closed()
     }
 
-    /// The connection's device. A process that keeps a copy of it open keeps readers waiting, rather
-    /// than failing, while no daemon serves.
+    /// Returns the connection's device. As long as some process keeps it open, readers block
+    /// instead of failing while no daemon is running.
     pub fn device(&self) -> BorrowedFd<'_> {
         self.kernel.device().as_fd()
     }
 
-    /// The mount of the hidden root, for a process that is to go on after this one.
+    /// Returns the mount of the hidden root, which the next process needs to take over.
     pub fn root(&self) -> BorrowedFd<'_> {
         self.root.as_fd()
     }
@@ -274,24 +280,24 @@ impl FileSystem {
         self.shared.as_ref().map(|(namespace, _)| namespace.as_fd())
     }
 
-    /// Returns whether requests that were in hand when a server died go to its successor.
+    /// Returns whether requests that are in flight when a server dies are resent to its successor.
     /// Otherwise they fail with `ECONNABORTED`.
     pub fn resends(&self) -> bool {
         can_resend(self.offered)
     }
 
-    /// What the kernel said that it can do, for [`SavedFileSystem`].
+    /// Returns the capability flags that the kernel offered, for [`SavedFileSystem`].
     pub fn offered(&self) -> u64 {
         self.offered
     }
 
-    /// The way to end the connection, for whoever keeps the device: a byte written to it frees every reader. Not there
-    /// in a user namespace.
+    /// Returns the connection's abort file, for the process that keeps the device open. Writing a
+    /// byte to it unblocks every reader. Returns `None` in a user namespace.
     pub fn valve(&self) -> Option<BorrowedFd<'_>> {
         self.valve.as_ref().as_ref().ok().map(AsFd::as_fd)
     }
 
-    /// Fells every subtree and ends the connection: every mount of it fails from now on.
+    /// Withdraws every subtree and aborts the connection, so that all of its mounts fail.
     pub fn stop(self) -> Result<(), StopError> {
         self.tell(None, Tree::clear);
         match self.valve.as_ref() {
@@ -303,11 +309,12 @@ impl FileSystem {
 
     fn tell(&self, of: Option<SubtreeId>, change: impl FnOnce(&mut Tree) -> Change) {
         let change = change(&mut self.gate.tree_mut());
-        // The lock is free again: the kernel may ask the server before it has taken the notice.
+        // The lock must be released by now, because the kernel may send a request before it accepts
+        // the notification.
         self.told(&change, of);
     }
 
-    /// Tells the kernel what changed, and wakes those who wait for it.
+    /// Notifies the kernel of a change and wakes any pollers.
     fn told(&self, change: &Change, of: Option<SubtreeId>) {
         self.kernel.tell(change);
         if self.alone.is_some() {
@@ -317,7 +324,7 @@ impl FileSystem {
     }
 }
 
-/// What a server is made of.
+/// The shared components of a server.
 struct Parts {
     gate: Arc<Gate>,
     pending: Arc<Pending>,
@@ -358,8 +365,8 @@ fn can_resend(offered: u64) -> bool {
     InitFlags::from_bits_retain(offered).contains(InitFlags::FUSE_HAS_RESEND)
 }
 
-/// Moves a session to a clone of the device. If this process dies, the requests in its hands then
-/// fail. On the original, which the supervisor keeps open, they would wait forever.
+/// Moves a session to a clone of the device, so that in-flight requests fail if this process dies.
+/// On the original device, which the supervisor keeps open, they would wait forever.
 fn serve_on_clone(session: &Session<Server>, device: &OwnedFd) -> io::Result<()> {
     replace_file(session.as_fd(), mount::clone_device(device)?.as_fd())
 }
@@ -378,7 +385,7 @@ fn config(threads: NonZeroUsize) -> Config {
     config
 }
 
-/// Starts the thread that drops pages after releases. It ends with the serving threads.
+/// Starts the thread that drops pages after files are closed. It exits when the server threads do.
 fn start_notifier(
     kernel: Arc<Kernel>,
     pending: Arc<Pending>,
@@ -388,8 +395,8 @@ fn start_notifier(
         while let Some(ino) = pending.next() {
             kernel.forget_pages(&[ino]);
         }
-        // Nobody serves any more. Our copy of the device would keep readers waiting for ever if the
-        // serving threads ended by a fault; if they were stopped, the connection is gone already.
+        // The server has stopped. If its threads failed, our copy of the device would block readers
+        // forever, so abort the connection. After a normal stop it is already closed.
         if let Ok(valve) = valve.as_ref() {
             drop(valve.shut());
         }
@@ -419,26 +426,27 @@ mod tests {
         }
     }
 
-    /// Which system calls the threads of this process are in, by their numbers.
+    /// Returns the number of the system call that each thread of this process is in.
     fn calls() -> Vec<String> {
         let threads = fs::read_dir("/proc/self/task").unwrap().flatten();
         let calls = threads.filter_map(|one| fs::read_to_string(one.path().join("syscall")).ok());
         calls.filter_map(|call| Some(call.split(' ').next()?.trim().to_owned())).collect()
     }
 
-    /// One thread is in `open_tree`, and nobody but this one, who asks, reads: the server has taken the question.
+    /// Returns whether the server has picked up the lookup, meaning that one thread is in
+    /// `open_tree` and only the calling thread is in `read`.
     fn is_asked() -> bool {
         let calls = calls();
         let count = |number| calls.iter().filter(|call| *call == number).count();
         (count("428"), count("0")) == (1, 1)
     }
 
-    /// Is killed while its own server has begun to answer it.
+    /// Kills this process while its server is handling the process's own request.
     fn hang() {
         let threads = NonZeroUsize::MIN;
         let options = Options { key: [1; 16], threads, opens: Arc::new(Nobody), alone: None };
         let files = FileSystem::start(options).unwrap();
-        // The server waits for it.
+        // Hold the lock so that the server blocks.
         let tree = files.gate.tree_mut();
         thread::scope(|scope| {
             scope.spawn(|| files.shared.as_ref().unwrap().1.open("any"));
@@ -449,14 +457,14 @@ mod tests {
     }
 
     #[test]
-    fn a_process_can_be_killed_while_it_asks_itself() {
+    fn process_can_be_killed_during_its_own_lookup() {
         if std::env::var_os(HANGS).is_some() {
             return hang();
         }
         if !rustix::process::geteuid().is_root() || mount::open_device().is_err() {
             return;
         }
-        let test = "system::tests::a_process_can_be_killed_while_it_asks_itself";
+        let test = "system::tests::process_can_be_killed_during_its_own_lookup";
         let mut child = Command::new(std::env::current_exe().unwrap())
             .args([test, "--exact"])
             .env(HANGS, "1")
@@ -466,7 +474,7 @@ mod tests {
         while child.try_wait().unwrap().is_none() {
             if start.elapsed() > Duration::from_secs(20) {
                 child.kill().ok();
-                panic!("{} does not die", child.id());
+                panic!("process {} did not exit", child.id());
             }
             thread::sleep(Duration::from_millis(5));
         }

@@ -1,8 +1,8 @@
-//! The pure tree: which files a subtree shows, which version is behind each, and what an open
-//! descriptor may still read.
+//! The file tree, which tracks the files in each subtree, their versions, and what open descriptors
+//! may still read.
 //!
-//! It answers questions about node ids and does nothing else: no kernel, no thread, no clock. Who
-//! the caller is has been decided before it is asked.
+//! It only answers queries about node IDs, and uses no system calls, threads or clocks. Callers are
+//! identified before a query gets here.
 
 mod change;
 mod listing;
@@ -25,83 +25,84 @@ use crate::nodeid::{Ino, NodeIds, ROOT};
 pub(crate) use change::Change;
 pub(crate) use listing::Listing;
 
-/// The most files that one subtree shows. Each costs two node ids and one descriptor's worth of
-/// kernel memory when it is looked up.
+/// The maximum number of files in a subtree. Each file takes two node IDs and, once looked up,
+/// about as much kernel memory as a descriptor.
 pub const SUBTREE_FILES_MAX: usize = 10_000;
 
-/// Bytes of old versions that a subtree keeps for open descriptors, beside those that the last change superseded: eight of
-/// the largest secrets. They are in locked memory.
+/// The limit on old versions that a subtree keeps in locked memory for open descriptors, not
+/// counting those superseded by the last change. It fits eight secrets of the maximum size.
 const OLD_BYTES_MAX: u64 = 4 << 20;
 
-/// Returns the memory that a file of this size takes: whole pages, and one at least.
+/// Returns the memory used by a file of this size, rounded up to at least one whole page.
 pub(crate) fn in_pages(bytes: usize) -> usize {
     bytes.max(1).next_multiple_of(4096)
 }
 
-/// The directory whose files are of one revision, for a set that must be read whole.
+/// The directory whose files all belong to one revision, for readers that need a consistent set.
 pub(crate) const SET_DIRECTORY: &str = "..data";
 
-/// The file that tells which versions are shown. Whoever waits for it by `poll` is woken when that changes.
+/// The file that lists the current versions. A process can `poll` it to wait for a change.
 const EVENTS: &str = "..events";
 
-/// One file of a subtree: where it appears, who owns it, and the version behind it.
+/// A file in a subtree, with its name, owner and secret version.
 #[derive(Clone)]
 pub struct File {
     /// The file's name in the subtree.
     pub name: FileName,
-    /// The owner, as the host numbers users.
+    /// The owner's user ID on the host.
     pub uid: u32,
-    /// The group, as the host numbers groups.
+    /// The group ID on the host.
     pub gid: u32,
-    /// The permission bits; only the low nine count.
+    /// The permission bits. Only the low nine are used.
     pub mode: u32,
-    /// The identity of the secret.
+    /// The secret's ID.
     pub object: String,
-    /// The version of the secret. A version never changes its content.
+    /// The secret's version. The contents of a version never change.
     pub version: u64,
-    /// What else its bytes are made of, as a number: another one wherever the same version gives other bytes.
+    /// A number that identifies any other inputs to the contents. It must differ whenever the same
+    /// version produces different bytes.
     pub blend: u64,
-    /// When the version was made, in nanoseconds since 1970.
+    /// The version's creation time, in nanoseconds since the Unix epoch.
     pub modified_ns: i64,
-    /// The bytes.
+    /// The file's contents.
     pub content: Arc<Guarded>,
 }
 
-/// Why a set of files was not taken.
+/// An error from publishing or replacing a set of files.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PublishError {
-    /// The subtree is there already.
-    #[error("subtree is published already")]
+    /// The subtree already exists.
+    #[error("subtree is already published")]
     AlreadyPlanted,
-    /// The subtree is not there.
+    /// The subtree does not exist.
     #[error("subtree is not published")]
     NotPlanted,
     /// Two files would have the same name.
     #[error("two files are named {name:?}")]
     NameTwice {
-        /// The name.
+        /// The duplicate name.
         name: String,
     },
-    /// A file would have the name of a directory that another one is in.
+    /// One file has the same name as another file's parent directory.
     #[error("{name:?} is both a file and a directory")]
     FileAndDirectory {
-        /// The name.
+        /// The conflicting name.
         name: String,
     },
-    /// More than a subtree shows.
-    #[error("subtree has {files} files, at most {SUBTREE_FILES_MAX} are allowed")]
+    /// The set exceeds the limit on files per subtree.
+    #[error("subtree has {files} files; the limit is {SUBTREE_FILES_MAX}")]
     TooManyFiles {
-        /// Files that were asked for.
+        /// The number of files in the set.
         files: usize,
     },
 }
 
-/// The subtree that was named is not published.
+/// The error returned for a subtree that is not published.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error("subtree is not published")]
 pub struct NoSuchSubtree;
 
-/// A lawful no, to be turned into an error number.
+/// An expected request failure, which maps to an error number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Refusal {
     NoEntry,
@@ -120,12 +121,12 @@ pub(crate) enum Refusal {
     TooManyOpen,
 }
 
-/// What `stat` tells of a node.
+/// A node's attributes, as reported by `stat`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Attributes {
     pub(crate) ino: Ino,
     pub(crate) is_directory: bool,
-    /// Programs such as `find` go by their number.
+    /// Programs such as `find` rely on this count.
     pub(crate) subdirectories: u32,
     pub(crate) size: u64,
     pub(crate) mode: u32,
@@ -134,14 +135,14 @@ pub(crate) struct Attributes {
     pub(crate) modified_ns: i64,
 }
 
-/// A name that was found. The kernel may remember it only if it is lasting.
+/// The result of a lookup. The kernel may cache it only if `cacheable` is set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Found {
     pub(crate) attributes: Attributes,
     pub(crate) lasting: bool,
 }
 
-/// What is needed to decide whether a caller may open a node, and to write it down.
+/// The information needed to authorize and audit an open.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Door {
     pub(crate) subtree: SubtreeId,
@@ -151,7 +152,7 @@ pub(crate) struct Door {
     pub(crate) version: u64,
 }
 
-/// The sizes that `statfs` tells.
+/// The totals reported by `statfs`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Room {
     pub(crate) bytes: u64,
@@ -163,21 +164,21 @@ pub(crate) struct Tree {
     ids: NodeIds,
     subtrees: BTreeMap<SubtreeId, Subtree>,
     directories: BTreeMap<Ino, Directory>,
-    /// The nodes of [`EVENTS`].
+    /// The [`EVENTS`] node of each subtree.
     events: BTreeMap<Ino, SubtreeId>,
     leaves: BTreeMap<Ino, Leaf>,
     former: Former,
 }
 
-/// What is shown now, and how often that has changed.
+/// The number of times that a subtree has changed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct News {
     pub(crate) subtree: SubtreeId,
     pub(crate) changes: u64,
 }
 
-/// The attributes of nodes that were superseded a while ago. The kernel may ask for them in the
-/// middle of an open; a stale answer would use up the one repetition that the open itself needs.
+/// The attributes of recently superseded nodes. The kernel may request them in the middle of an
+/// open, and replying with `ESTALE` would use up the single retry that the open itself needs.
 #[derive(Default)]
 struct Former {
     attributes: BTreeMap<Ino, (SubtreeId, Attributes)>,
@@ -202,16 +203,16 @@ struct Subtree {
     events: Ino,
     changes: u64,
     set: Revision,
-    /// The revision before, for whoever is in its directory.
+    /// The previous revision, kept for processes that are still in its directory.
     previous: Option<Revision>,
     admitted: Option<Inside>,
-    /// Every leaf of the subtree, also those that only an open descriptor holds.
+    /// All leaves in the subtree, including those kept only for an open descriptor.
     leaves: BTreeSet<Ino>,
-    /// Computed once after each change, so that a task cannot make others wait by asking often.
+    /// Cached until the next change, so that a task cannot slow others down with repeated requests.
     summary: OnceLock<Summary>,
 }
 
-/// What a subtree shows, as `..events` and `statfs` report it.
+/// A summary of a subtree's files, for `..events` and `statfs`.
 struct Summary {
     versions: Arc<str>,
     bytes: u64,
@@ -230,7 +231,7 @@ struct Directory {
     modified_ns: i64,
 }
 
-/// One version of one secret at one place.
+/// One version of a secret at one path.
 struct Leaf {
     subtree: SubtreeId,
     identity: Identity,
@@ -244,7 +245,7 @@ struct Leaf {
     is_paged: AtomicBool,
 }
 
-/// What a node id stands for. Equal identities have equal bytes.
+/// The inputs that determine a leaf's node ID. Leaves with equal identities have equal contents.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Identity {
     place: Place,
@@ -261,11 +262,13 @@ enum Place {
 }
 
 enum Standing {
-    /// May be opened.
+    /// The file can be opened.
     Current(Arc<Guarded>),
-    /// Only descriptors that are open already read it. With the number of the change that superseded it.
+    /// The file is readable only through descriptors that are already open. Includes the number of
+    /// the change that superseded it.
     Superseded(Arc<Guarded>, u64),
-    /// Nobody reads it; the node is kept so that its id is not used again under open descriptors.
+    /// The file is unreadable. The node is kept so that its ID is not reused while descriptors are
+    /// open.
     Revoked,
 }
 
@@ -307,24 +310,24 @@ impl Tree {
         }
     }
 
-    /// True if the subtree is published.
+    /// Returns whether the subtree is published.
     pub(crate) fn has(&self, id: SubtreeId) -> bool {
         self.subtrees.contains_key(&id)
     }
 
-    /// The directory that a subtree shows.
+    /// Returns a subtree's top-level directory.
     pub(crate) fn top(&self, id: SubtreeId) -> Option<Ino> {
         self.subtrees.get(&id).map(|subtree| subtree.top)
     }
 
-    /// The subtree of a name below the hidden root. Only the daemon may be given the answer.
+    /// Looks up a subtree by its name under the hidden root. Only the daemon may see the result.
     pub(crate) fn subtree_named(&self, segment: &[u8]) -> Result<Found, Refusal> {
         let id = SubtreeId::of_segment(segment).ok_or(Refusal::NoEntry)?;
         let subtree = self.subtrees.get(&id).ok_or(Refusal::NoEntry)?;
         Ok(Found { attributes: self.attributes(subtree.top)?, lasting: false })
     }
 
-    /// A name in a directory of a subtree.
+    /// Looks up a name in one of a subtree's directories.
     pub(crate) fn lookup(&self, parent: Ino, name: &[u8]) -> Result<Found, Refusal> {
         if name.len() > NAME_BYTES_MAX {
             return Err(Refusal::NameTooLong);
@@ -357,11 +360,11 @@ impl Tree {
     fn set_directory(&self, parent: Ino, id: SubtreeId) -> Result<Found, Refusal> {
         let subtree = self.subtrees.get(&id).filter(|subtree| subtree.top == parent);
         let set = subtree.ok_or(Refusal::NoEntry)?.set;
-        // Not lasting, so that each path through it is of the newest revision.
+        // Disable caching, so that paths through this directory always reach the newest revision.
         Ok(Found { attributes: self.attributes(set.directory)?, lasting: false })
     }
 
-    /// What `stat` tells.
+    /// Returns a node's attributes for `stat`.
     pub(crate) fn attributes(&self, ino: Ino) -> Result<Attributes, Refusal> {
         let of_directory = |modified_ns, mode| Attributes {
             ino,
@@ -382,7 +385,7 @@ impl Tree {
             return Ok(Attributes { subdirectories, ..of_directory(directory.modified_ns, 0o555) });
         }
         if self.events.contains_key(&ino) {
-            // Like a file of `/proc`: its size is known when it is read.
+            // As with files in `/proc`, the size is unknown until the file is read.
             return Ok(Attributes { is_directory: false, ..of_directory(0, 0o444) });
         }
         match self.leaves.get(&ino) {
@@ -394,7 +397,8 @@ impl Tree {
         }
     }
 
-    /// The names and nodes of a directory, and who may list it. The hidden root lists nothing.
+    /// Returns a directory's entries and the processes allowed to list them. The hidden root lists
+    /// as empty.
     pub(crate) fn listing(&self, ino: Ino) -> Result<(Arc<Listing>, Option<Inside>), Refusal> {
         if ino == ROOT {
             return Ok((Arc::default(), None));
@@ -406,14 +410,14 @@ impl Tree {
         Ok((Arc::clone(&directory.listing), subtree.admitted.clone()))
     }
 
-    /// How often what a subtree shows has changed, if this is the node that tells it, and who may ask.
+    /// If `ino` is an `..events` node, returns its subtree's change count and access scope.
     pub(crate) fn news(&self, ino: Ino) -> Option<(News, Option<Inside>)> {
         let id = *self.events.get(&ino)?;
         let subtree = self.subtrees.get(&id)?;
         Some((News { subtree: id, changes: subtree.changes }, subtree.admitted.clone()))
     }
 
-    /// The names and versions that a subtree shows, each in a line.
+    /// Returns the name and version of each file in a subtree, one per line.
     pub(crate) fn versions(&self, id: SubtreeId) -> Arc<str> {
         self.summary(id).map(|summary| Arc::clone(&summary.versions)).unwrap_or_default()
     }
@@ -431,12 +435,12 @@ impl Tree {
         }))
     }
 
-    /// The files that a subtree shows now.
+    /// Returns a subtree's current files.
     fn shown(&self, id: SubtreeId) -> impl Iterator<Item = &Leaf> {
         self.files_below(self.top(id)).filter_map(|ino| self.leaves.get(&ino))
     }
 
-    /// These directories, and all that are in them, however deep.
+    /// Returns the given directories and all their subdirectories, recursively.
     fn directories_below(&self, outermost: impl IntoIterator<Item = Ino>) -> Vec<Ino> {
         let mut all: Vec<Ino> = outermost.into_iter().collect();
         let mut next = 0;
@@ -447,14 +451,14 @@ impl Tree {
         all
     }
 
-    /// The files in these directories, however deep.
+    /// Returns all files under the given directories, recursively.
     fn files_below(&self, outermost: impl IntoIterator<Item = Ino>) -> impl Iterator<Item = Ino> {
         let all = self.directories_below(outermost).into_iter();
         all.filter_map(|ino| self.directories.get(&ino)).flat_map(|one| one.listing.files())
     }
 
-    /// What must be known before a node is opened. A superseded one is stale: the kernel looks the
-    /// name up again and comes back with the new version. One that is held for the caller is not.
+    /// Returns the information needed to authorize an open. A superseded node is stale unless it is
+    /// pinned for the caller, so the kernel repeats the lookup and opens the new version.
     pub(crate) fn door(&self, ino: Ino, is_held: bool) -> Result<Door, Refusal> {
         let leaf = self.openable(ino, is_held)?;
         let subtree = self.subtrees.get(&leaf.subtree).ok_or(Refusal::Stale)?;
@@ -479,7 +483,7 @@ impl Tree {
         }
     }
 
-    /// Counts a descriptor in, so that its version stays readable after it is superseded.
+    /// Increments a node's open count, so that its version stays readable after being superseded.
     pub(crate) fn open(&mut self, ino: Ino) -> Result<(), Refusal> {
         self.openable(ino, false)?;
         if let Some(leaf) = self.leaves.get_mut(&ino) {
@@ -488,8 +492,8 @@ impl Tree {
         Ok(())
     }
 
-    /// Counts every file of a subtree as open for as long as it is published: who opened it before this tree was made is
-    /// not known.
+    /// Treats every file in a subtree as open for as long as it is published, because opens from
+    /// before this tree was built are unknown.
     pub(crate) fn hold_open(&mut self, id: SubtreeId) {
         let leaves = self.subtrees.get(&id).map(|subtree| &subtree.leaves);
         for ino in leaves.into_iter().flatten() {
@@ -499,7 +503,8 @@ impl Tree {
         }
     }
 
-    /// Counts a descriptor out. True if the kernel may hold pages of the node that nobody uses now.
+    /// Decrements a node's open count. Returns `true` if the kernel may still cache pages that are
+    /// no longer in use.
     pub(crate) fn release(&mut self, ino: Ino) -> bool {
         let Some(leaf) = self.leaves.get_mut(&ino) else { return false };
         leaf.opens = leaf.opens.saturating_sub(1);
@@ -514,8 +519,8 @@ impl Tree {
         is_paged
     }
 
-    /// The bytes of a version and the part of them that a read is for. Never another version's. A
-    /// read that fills the kernel's page cache is remembered, so that the pages are dropped.
+    /// Returns the contents of this node's exact version and the range to read. Reads that fill the
+    /// page cache are recorded, so that the pages can be dropped later.
     pub(crate) fn read(
         &self,
         ino: Ino,
@@ -526,7 +531,7 @@ impl Tree {
         if ino == ROOT || self.directories.contains_key(&ino) {
             return Err(Refusal::IsADirectory);
         }
-        // Only open descriptors read, so a node that is not there has been taken from one.
+        // Reads come only from open descriptors, so a missing node must have been revoked.
         let leaf = self.leaves.get(&ino).ok_or(Refusal::Revoked)?;
         let content = leaf.content().ok_or(Refusal::Revoked)?;
         if is_for_pages {
@@ -538,7 +543,7 @@ impl Tree {
         Ok((Arc::clone(content), from..until))
     }
 
-    /// The value of an extended attribute, as text.
+    /// Returns the value of an extended attribute as text.
     pub(crate) fn attribute(&self, ino: Ino, attribute: &[u8]) -> Result<String, Refusal> {
         let is_directory = ino == ROOT || self.directories.contains_key(&ino);
         if is_directory || self.events.contains_key(&ino) {
@@ -552,14 +557,14 @@ impl Tree {
         }
     }
 
-    /// The names of the extended attributes, each closed by a NUL.
+    /// Returns the NUL-terminated names of the extended attributes.
     pub(crate) fn attribute_names(&self, ino: Ino) -> Result<Vec<u8>, Refusal> {
         let has_none = self.attributes(ino)?.is_directory || self.events.contains_key(&ino);
         let names: &[&[u8]] = if has_none { &[] } else { &[ATTRIBUTE_ID, ATTRIBUTE_VERSION] };
         Ok(names.iter().flat_map(|name| [*name, b"\0"]).flatten().copied().collect())
     }
 
-    /// The size of what the subtree of a node shows.
+    /// Returns the total size and file count of a node's subtree.
     pub(crate) fn room(&self, ino: Ino) -> Room {
         let id = match (self.directories.get(&ino), self.events.get(&ino)) {
             (Some(directory), _) => Some(directory.subtree),
@@ -572,7 +577,7 @@ impl Tree {
     }
 }
 
-/// The most nodes whose attributes are kept after they were superseded.
+/// The maximum number of superseded nodes whose attributes are kept.
 const FORMER_MAX: usize = 4096;
 
 const ATTRIBUTE_ID: &[u8] = b"user.secret.id";

@@ -1,30 +1,31 @@
-//! The token of a program that has no other way to log in: `coffer_`, 30 random characters of base 62, and 6 of their CRC-32. By
-//! these a scanner finds one, and tells it from text that only looks so.
+//! Access tokens for programs that have no other way to log in. A token is `coffer_`, 30 random
+//! base-62 characters, and their 6-character CRC-32. The prefix and checksum let secret scanners
+//! find tokens and rule out lookalikes.
 
 use ring::digest::{SHA256, digest};
 use zeroize::Zeroizing;
 
 const PREFIX: &str = "coffer_";
 const DIGITS: &[u8; 62] = b"0123456789ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz";
-/// 178 bits.
+/// Provides 178 bits of entropy.
 const RANDOM_DIGITS: usize = 30;
 const CHECK_DIGITS: usize = 6;
 const TOKEN_BYTES: usize = 43;
-/// Four for each digit, so that no digit is noticeably likelier than another.
+/// Four random bytes per digit, which makes the modulo bias negligible.
 pub const ENTROPY_BYTES: usize = 120;
 
-/// A token. Has no Debug, Clone or comparison, on purpose.
+/// An access token. It deliberately implements no `Debug`, `Clone` or comparison.
 pub struct AccessToken(Zeroizing<String>);
 
-/// Text that is no token. It is not repeated.
+/// An error from parsing a token. The message never includes the input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "this is not a token, or a part of it is wrong: expected the 43 characters that 'coffer access token create' printed"
+    "invalid or mistyped token: expected the 43 characters printed by 'coffer access token create'"
 )]
 pub struct AccessTokenError;
 
 impl AccessToken {
-    /// Makes one of random bytes.
+    /// Generates a token from random bytes.
     pub fn new(entropy: &[u8; ENTROPY_BYTES]) -> Self {
         let mut text = Zeroizing::new(String::with_capacity(TOKEN_BYTES));
         text.push_str(PREFIX);
@@ -34,7 +35,7 @@ impl AccessToken {
         Self(text)
     }
 
-    /// Takes a token's exact text.
+    /// Parses a token, which must have no surrounding text.
     pub fn parse(text: &str) -> Result<Self, AccessTokenError> {
         let parts = text.strip_prefix(PREFIX).and_then(|rest| rest.split_at_checked(RANDOM_DIGITS));
         let whole = parts.filter(|(random, check)| {
@@ -43,12 +44,13 @@ impl AccessToken {
         whole.map(|_| Self(Zeroizing::new(text.to_owned()))).ok_or(AccessTokenError)
     }
 
-    /// Its text, to be shown once or sent.
+    /// Returns the token's text, for sending it or displaying it once.
     pub fn expose(&self) -> &str {
         &self.0
     }
 
-    /// What a cluster keeps of it. There is nothing to guess, so the hash need not be slow.
+    /// Returns the hash that the cluster stores. Tokens cannot be guessed, so a fast hash is
+    /// enough.
     pub fn digest(&self) -> [u8; 32] {
         digest(&SHA256, self.0.as_bytes()).as_ref().try_into().unwrap_or_default()
     }
@@ -65,7 +67,7 @@ fn check_digits(random: &str) -> String {
     digits.into_iter().rev().collect()
 }
 
-/// As zlib's.
+/// Computes the same CRC-32 as zlib.
 fn crc32(text: &str) -> u32 {
     let shift = |crc: u32, _| crc.wrapping_shr(1) ^ (crc & 1).wrapping_mul(0xedb8_8320);
     !text.bytes().fold(u32::MAX, |crc, byte| (0..8).fold(crc ^ u32::from(byte), shift))
@@ -80,7 +82,7 @@ mod tests {
     assert_not_impl_any!(AccessToken: Clone, std::fmt::Debug, std::fmt::Display, PartialEq);
 
     #[test]
-    fn a_token_reads_as_it_was_made_and_not_with_any_character_changed() {
+    fn token_round_trips_and_detects_typos() {
         assert_eq!(crc32("123456789"), 0xcbf4_3926);
         let made = AccessToken::new(&std::array::from_fn(|at| u8::try_from(at).unwrap()));
         let text = made.expose();

@@ -1,4 +1,4 @@
-//! Keys of those who sign: a root that an operator brings may have another kind than nodes have.
+//! CA public keys. An operator-supplied root CA may use a different key type than nodes do.
 
 use rcgen::{
     PKCS_ECDSA_P256_SHA256, PKCS_ECDSA_P384_SHA384, PKCS_RSA_SHA256, PublicKeyData,
@@ -15,12 +15,12 @@ use x509_parser::x509::{AlgorithmIdentifier, SubjectPublicKeyInfo};
 
 use crate::public::{KeyDigest, PublicKey, PublicKeyError};
 
-/// Bits of an RSA key: what can sign and be verified here.
+/// The RSA key sizes supported for both signing and verification, in bits.
 pub(crate) const RSA_BITS: std::ops::RangeInclusive<usize> = 2_048..=4_096;
-/// Bytes of an uncompressed point of P-384.
+/// The length of an uncompressed P-384 point.
 const P384_POINT_BYTES: usize = 97;
 
-/// A public key that may sign certificates. Nodes have the first kind alone.
+/// The public key of a certificate signer. Nodes use only P-256.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum AuthorityKey {
     P256(PublicKey),
@@ -37,7 +37,7 @@ impl From<PublicKey> for AuthorityKey {
 }
 
 impl AuthorityKey {
-    /// Takes a key out of a certificate, in the one form that there is for it.
+    /// Extracts a certificate's key, accepting only its canonical encoding.
     pub(crate) fn of(info: &SubjectPublicKeyInfo<'_>) -> Result<Self, PublicKeyError> {
         if let Ok(key) = PublicKey::from_der(info.raw) {
             return Ok(Self::P256(key));
@@ -51,24 +51,25 @@ impl AuthorityKey {
         if key.subject_public_key_info() == info.raw { Ok(key) } else { Err(PublicKeyError) }
     }
 
-    /// The digest by which the key is known.
+    /// Returns the digest that identifies the key.
     pub(crate) fn digest(&self) -> KeyDigest {
         match self {
             Self::P256(key) => key.digest(),
             Self::P384(_) | Self::Rsa(_) => {
                 let digest = digest::digest(&digest::SHA256, &self.subject_public_key_info());
-                KeyDigest::from_bytes(digest.as_ref().try_into().expect("SHA-256 has 32 bytes"))
+                KeyDigest::from_bytes(digest.as_ref().try_into().expect("a SHA-256 digest is 32 bytes"))
             }
         }
     }
 
-    /// The key identifier of certificates: the first 20 bytes of SHA-256 of the key's bits.
+    /// Returns the key identifier used in certificates, which is the first 20 bytes of the key's
+    /// SHA-256 hash.
     pub(crate) fn identifier(&self) -> Vec<u8> {
         let digest = digest::digest(&digest::SHA256, self.der_bytes());
         digest.as_ref().iter().take(20).copied().collect()
     }
 
-    /// Whether the key's owner signed the message.
+    /// Returns whether `signature` is this key's valid signature of `message`.
     pub(crate) fn signed(&self, scheme: Scheme, message: &[u8], signature: &[u8]) -> bool {
         let algorithm: &'static dyn VerificationAlgorithm = match (self, scheme) {
             (Self::P256(_), Scheme::Ecdsa(Hash::Sha256)) => &ECDSA_P256_SHA256_ASN1,
@@ -102,7 +103,7 @@ impl PublicKeyData for AuthorityKey {
     }
 }
 
-/// What was signed: a digest of the message by this.
+/// The hash function used in a signature.
 #[derive(Clone, Copy)]
 pub(crate) enum Hash {
     Sha256,
@@ -110,21 +111,23 @@ pub(crate) enum Hash {
     Sha512,
 }
 
-/// How something was signed.
+/// A signature algorithm.
 #[derive(Clone, Copy)]
 pub(crate) enum Scheme {
     Ecdsa(Hash),
     Rsa(Hash),
 }
 
-/// ecdsa-with-SHA256 and ecdsa-with-SHA384 in DER, without parameters, but for the last byte.
+/// The DER encoding of ecdsa-with-SHA256 and ecdsa-with-SHA384, minus the last byte. Neither has
+/// parameters.
 const ECDSA_WITH: [u8; 11] = [0x30, 0x0a, 0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x04, 0x03];
-/// sha256WithRSAEncryption and its like, but for the last byte of the name, and the parameters.
+/// The DER prefix shared by sha256WithRSAEncryption and its variants. It omits the last OID byte
+/// and the parameters.
 const RSA_WITH: [u8; 12] = [0x30, 0x0d, 0x06, 0x09, 0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 0x01, 0x01];
 const NO_PARAMETERS: [u8; 2] = [5, 0];
 
 impl Scheme {
-    /// Takes ECDSA with SHA-256 or SHA-384, and RSA as PKCS #1 has it with SHA-256 to SHA-512.
+    /// Accepts ECDSA with SHA-256 or SHA-384, and RSA PKCS #1 with SHA-256, SHA-384 or SHA-512.
     pub(crate) fn of(algorithm: &AlgorithmIdentifier<'_>) -> Option<Self> {
         let ([_, _, _, _, ecdsa @ ..], [_, _, _, _, rsa @ ..]) = (ECDSA_WITH, RSA_WITH);
         let name = algorithm.algorithm.as_bytes();
@@ -143,7 +146,7 @@ impl Scheme {
         }
     }
 
-    /// The algorithm in DER.
+    /// Returns the DER-encoded algorithm identifier.
     fn der(self) -> Vec<u8> {
         let rsa = |last: u8| [&RSA_WITH[..], &[last], &NO_PARAMETERS].concat();
         match self {
@@ -155,10 +158,11 @@ impl Scheme {
         }
     }
 
-    /// Whether that is all there is: what is signed, the algorithm, and the signature, each in its one form.
-    /// The parser is not strict about the latter two, which no signature covers.
+    /// Returns whether `whole` contains exactly the signed data, the algorithm and the signature,
+    /// all canonically encoded. The parser is lenient about the last two, and the signature does
+    /// not cover them.
     pub(crate) fn frames(self, whole: &[u8], signed: &[u8], signature: &[u8]) -> bool {
-        // With the byte that says that no bits are unused.
+        // Add one for the bit string's unused-bits byte.
         let length = u16::try_from(signature.len()).ok().and_then(|bytes| bytes.checked_add(1));
         let Some([high, low]) = length.map(u16::to_be_bytes) else { return false };
         let length = match (high, low) {

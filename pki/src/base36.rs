@@ -1,4 +1,4 @@
-//! Numbers of many bytes in base 36, of a fixed number of digits. The form of Swarm's tokens.
+//! Fixed-width base-36 encoding of large numbers, as used in Swarm tokens.
 
 const DIGITS: &[u8; 36] = b"0123456789abcdefghijklmnopqrstuvwxyz";
 
@@ -14,8 +14,8 @@ pub(crate) fn format(number: &[u8], width: usize) -> String {
     digits.into_iter().map(char::from).collect()
 }
 
-/// Reads digits into a big-endian number of exactly `N` bytes; `None` for other characters or a number
-/// that does not fit.
+/// Parses digits into a big-endian number of exactly `N` bytes. Returns `None` on an invalid digit
+/// or overflow.
 pub(crate) fn parse<const N: usize>(text: &str) -> Option<[u8; N]> {
     let mut number = [0_u8; N];
     for byte in text.bytes() {
@@ -34,7 +34,7 @@ pub(crate) fn parse<const N: usize>(text: &str) -> Option<[u8; N]> {
     Some(number)
 }
 
-/// Divides in place by 36 and returns what is left over.
+/// Divides in place by 36 and returns the remainder.
 fn divide(number: &mut [u8]) -> u8 {
     let mut rest = 0_u16;
     for byte in number {
@@ -50,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_come_back_and_what_does_not_fit_is_refused() {
+    fn numbers_round_trip_and_invalid_input_is_rejected() {
         for (number, text) in [([0, 0], "0000"), ([0, 35], "000z"), ([255, 255], "1ekf")] {
             assert_eq!(format(&number, 4), text);
             assert_eq!(parse::<2>(text), Some(number));

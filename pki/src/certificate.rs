@@ -1,4 +1,4 @@
-//! Certificates as they are read: what holds for every one that is looked at, and what makes an authority's.
+//! Certificate parsing, with the checks that apply to all certificates and the extra ones for CAs.
 
 use x509_parser::certificate::X509Certificate;
 use x509_parser::extensions::ParsedExtension;
@@ -9,40 +9,40 @@ use crate::authority::{AuthorityKey, Scheme};
 use crate::profile::SERIAL_BYTES;
 use crate::public::PublicKeyError;
 
-/// The largest certificate that is looked at. Ours have some 700 bytes.
+/// The maximum certificate size. Ours are about 700 bytes.
 pub const CERTIFICATE_BYTES_MAX: usize = 8_192;
 
-/// A certificate that is malformed or not supported, whoever signed it.
+/// An error for a malformed or unsupported certificate, regardless of its issuer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CertificateError {
-    #[error("certificate has {bytes} bytes, at most {CERTIFICATE_BYTES_MAX} are read")]
+    #[error("certificate is {bytes} bytes long; the limit is {CERTIFICATE_BYTES_MAX}")]
     TooLarge { bytes: usize },
-    #[error("certificate is not X.509 version 3 in DER, with nothing behind it")]
+    #[error("certificate is not valid X.509 v3 DER, or has trailing data")]
     Malformed,
-    #[error("certificate's serial number is not positive, with {SERIAL_BYTES} bytes at most")]
+    #[error("certificate's serial number must be positive and at most {SERIAL_BYTES} bytes long")]
     Serial,
-    #[error("certificate's dates are before 1970, or the last comes before the first")]
+    #[error("certificate's validity period starts before 1970, or ends before it starts")]
     Dates,
-    #[error("certificate's key is not taken")]
+    #[error("certificate has an unsupported key")]
     Key(#[source] PublicKeyError),
     #[error(
-        "certificate is not signed with ECDSA and SHA-256 or SHA-384, or RSA and SHA-256 to SHA-512"
+        "certificate must be signed using ECDSA with SHA-256 or SHA-384, or RSA with SHA-256 to SHA-512"
     )]
     Algorithm,
-    #[error("certificate has an extension that nothing here follows")]
+    #[error("certificate has an unsupported extension")]
     Extension,
-    #[error("certificate is not one that may sign others")]
+    #[error("certificate is not allowed to sign other certificates")]
     NoAuthority,
 }
 
-/// Why a certificate does not hold at some moment.
+/// An error for a certificate that is expired or not yet valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum OutOfTime {
     Early { secs: u64 },
     Late { secs: u64 },
 }
 
-/// A certificate of the kinds that there are here. Who signed it is not known yet.
+/// A parsed certificate of a supported type. Its signature has not been verified yet.
 pub(crate) struct Certificate<'a> {
     pub(crate) parsed: X509Certificate<'a>,
     pub(crate) key: AuthorityKey,
@@ -52,7 +52,7 @@ pub(crate) struct Certificate<'a> {
 }
 
 impl<'a> Certificate<'a> {
-    /// Takes a node's certificate in DER, or another one with such a key.
+    /// Parses a DER certificate with a P-256 key, as used by nodes.
     pub(crate) fn read(der: &'a [u8]) -> Result<Self, CertificateError> {
         let read = Self::read_any(der)?;
         match read.key {
@@ -63,7 +63,7 @@ impl<'a> Certificate<'a> {
         }
     }
 
-    /// Takes one certificate in DER, of a node or a root.
+    /// Parses a node or root certificate from DER.
     pub(crate) fn read_any(der: &'a [u8]) -> Result<Self, CertificateError> {
         if der.len() > CERTIFICATE_BYTES_MAX {
             return Err(CertificateError::TooLarge { bytes: der.len() });
@@ -71,7 +71,7 @@ impl<'a> Certificate<'a> {
         let Ok((rest, parsed)) = X509Certificate::from_der(der) else {
             return Err(CertificateError::Malformed);
         };
-        // The algorithm outside is not signed, so it has to be the one inside.
+        // The outer algorithm field is not signed, so it must match the inner one.
         let is_whole = rest.is_empty()
             && parsed.version == X509Version::V3
             && parsed.signature_algorithm == parsed.tbs_certificate.signature
@@ -103,7 +103,7 @@ impl<'a> Certificate<'a> {
         Ok(Self { parsed, key, not_before_secs, not_after_secs, scheme })
     }
 
-    /// Takes one certificate that may sign others: a root's.
+    /// Parses a CA certificate, which must be allowed to sign other certificates.
     pub(crate) fn read_authority(der: &'a [u8]) -> Result<Self, CertificateError> {
         let root = Self::read_any(der)?;
         let usage = root.parsed.key_usage().map_err(|_| CertificateError::Malformed)?;
@@ -115,24 +115,26 @@ impl<'a> Certificate<'a> {
         }
     }
 
-    /// What the basic constraints say; `None` if they are missing, twice there, or cannot be read.
+    /// Returns the CA flag from the basic constraints, or `None` if they are missing, duplicated or
+    /// malformed.
     pub(crate) fn is_authority(&self) -> Option<bool> {
         let constraints = self.parsed.basic_constraints().ok()?;
         constraints.map(|constraints| constraints.value.ca)
     }
 
-    /// Whether that one is named as the issuer: the same bytes. Proves nothing.
+    /// Returns whether the issuer name matches the subject of `issuer` byte for byte. This does not
+    /// verify the signature.
     pub(crate) fn names_issuer(&self, issuer: &Self) -> bool {
         self.parsed.issuer().as_raw() == issuer.parsed.subject().as_raw()
     }
 
-    /// Whether that one's key signed it.
+    /// Returns whether the key of `issuer` signed this certificate.
     pub(crate) fn is_signed_by(&self, issuer: &Self) -> bool {
         let signed = self.parsed.tbs_certificate.as_ref();
         issuer.key.signed(self.scheme, signed, &self.parsed.signature_value.data)
     }
 
-    /// Whether it holds at that moment. First and last second are within.
+    /// Checks that `now_secs` is within the validity period, inclusive at both ends.
     pub(crate) fn holds_at(&self, now_secs: u64) -> Result<(), OutOfTime> {
         if let Some(secs) = self.not_before_secs.checked_sub(now_secs).filter(|secs| *secs > 0) {
             return Err(OutOfTime::Early { secs });
@@ -144,13 +146,13 @@ impl<'a> Certificate<'a> {
     }
 }
 
-/// Positive, and at most 20 bytes.
+/// Returns whether a serial number is positive and at most 20 bytes long.
 fn is_serial(bytes: &[u8]) -> bool {
     let is_positive = bytes.first().is_some_and(|first| first & 0x80 == 0);
     is_positive && bytes.iter().any(|byte| *byte != 0) && bytes.len() <= SERIAL_BYTES
 }
 
-/// Extensions whose meaning is looked at here.
+/// Returns whether this crate processes the extension.
 pub(crate) fn is_followed(extension: &ParsedExtension<'_>) -> bool {
     matches!(
         extension,
@@ -161,8 +163,8 @@ pub(crate) fn is_followed(extension: &ParsedExtension<'_>) -> bool {
     )
 }
 
-/// Extensions that may be there, as long as they do not insist. Constraints on names would have to be
-/// followed even so.
+/// Returns whether the extension can be ignored when it is not critical. Name constraints can never
+/// be ignored.
 fn is_passed_over(extension: &ParsedExtension<'_>) -> bool {
     !matches!(extension, ParsedExtension::NameConstraints(_) | ParsedExtension::ParseError { .. })
 }

@@ -1,5 +1,5 @@
-//! Certificates of clients: people and programs on other machines, whose CA is the operator's own. Who signed them is for
-//! the TLS library to verify; here stands what they say.
+//! Parses the client certificates of remote users and programs, which are issued by the operator's
+//! own CA. Verifying the issuer is left to the TLS library.
 
 use std::net::IpAddr;
 
@@ -13,10 +13,11 @@ use crate::identity::Claim;
 use crate::profile::SERIAL_BYTES;
 use crate::public::KeyDigest;
 
-/// Letters of a name that are kept: as many as a common name may have.
+/// The number of characters kept from a name, which matches the limit for a common name.
 pub const NAME_LETTERS_MAX: usize = 64;
 
-/// Whom a certificate names: to be shown and written down. Another CA chose the text, and it gives no right.
+/// The subject of a client certificate, for display and auditing. The text comes from another CA
+/// and grants no permissions.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Holder {
     name: String,
@@ -24,7 +25,8 @@ pub struct Holder {
 }
 
 impl Holder {
-    /// Takes a name without what breaks a line, drives a terminal or turns the direction of text, and a serial number.
+    /// Creates a holder from a name and serial number. Line breaks, terminal controls and text
+    /// direction controls are removed from the name.
     pub fn new(name: &str, serial: &[u8]) -> Self {
         let name = name.chars().filter(|letter| is_shown(*letter)).take(NAME_LETTERS_MAX);
         let serial = serial.iter().copied().skip_while(|byte| *byte == 0).take(SERIAL_BYTES);
@@ -35,23 +37,24 @@ impl Holder {
         Self { name: name.collect::<String>().trim().to_owned(), serial }
     }
 
-    /// May be empty: a certificate needs no name.
+    /// Returns the name, which is empty if the certificate has none.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// Its bytes without leading zeros, one at least.
+    /// Returns the serial number without leading zeros. It is at least one byte long.
     pub fn serial(&self) -> &[u8] {
         &self.serial
     }
 
-    /// The serial number as `openssl x509 -serial` has it.
+    /// Formats the serial number as `openssl x509 -serial` does.
     pub fn serial_text(&self) -> String {
         HEXUPPER.encode(&self.serial)
     }
 }
 
-/// Whether a letter is seen, and does no more: control characters do, and what changes the direction of text.
+/// Returns whether a character is safe to display. Control, invisible and text direction characters
+/// are not.
 pub fn is_shown(letter: char) -> bool {
     !letter.is_control()
         && !matches!(letter, '\u{ad}' | '\u{61c}' | '\u{feff}' | '\u{200b}'..='\u{200f}')
@@ -59,21 +62,21 @@ pub fn is_shown(letter: char) -> bool {
         && !matches!(letter, '\u{fff9}'..='\u{fffb}' | '\u{e0000}'..='\u{e007f}')
 }
 
-/// What a client's certificate says.
+/// The fields extracted from a client certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ClientCertificate {
     pub holder: Holder,
     pub key: KeyDigest,
-    /// The last second of its time, since 1970.
+    /// The last second of validity, as a Unix timestamp.
     pub not_after_secs: u64,
-    /// Whether it says what it is for. One that does not could be a server's.
+    /// Whether it has an extended key usage. Without one, it could be a server certificate.
     pub has_purpose: bool,
-    /// Whether it is the certificate of a node of some cluster.
+    /// Whether it is a node certificate from any cluster.
     pub is_of_node: bool,
 }
 
 impl ClientCertificate {
-    /// Reads one in DER. Nothing if it does not read.
+    /// Parses a DER certificate, or returns `None` if it is malformed.
     pub fn read(der: &[u8]) -> Option<Self> {
         let (_, parsed) = X509Certificate::from_der(der).ok()?;
         let key = digest::digest(&digest::SHA256, parsed.public_key().raw);
@@ -88,7 +91,7 @@ impl ClientCertificate {
     }
 }
 
-/// The common name, or else the first alternative one.
+/// Returns the common name, or else the first subject alternative name.
 fn name_of(certificate: &X509Certificate<'_>) -> String {
     let common = certificate.subject().iter_common_name().find_map(|name| name.as_str().ok());
     if let Some(common) = common.filter(|name| !name.trim().is_empty()) {
@@ -137,7 +140,7 @@ mod tests {
     }
 
     #[test]
-    fn a_holder_is_called_by_the_common_name_or_the_first_other_one() {
+    fn holder_name_is_common_name_or_first_san() {
         let dns = || SanType::DnsName("laptop.example".try_into().unwrap());
         let ip = || SanType::IpAddress("10.0.0.7".parse().unwrap());
         for (common, others, expected) in [
@@ -153,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_breaks_no_line_and_turns_no_text() {
+    fn holder_name_and_serial_are_sanitized() {
         for (name, expected) in [
             ("a\nb\u{1b}[31m\r\0c", "ab[31mc"),
             ("x\u{202e}toor\u{2066}\u{200b}", "xtoor"),
@@ -170,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_certificate_is_for_is_known_if_it_says_so() {
+    fn extended_key_usage_is_detected() {
         let client = vec![ExtendedKeyUsagePurpose::ClientAuth];
         assert!(read(|params| params.extended_key_usages = client).has_purpose);
         let silent = read(|_| {});

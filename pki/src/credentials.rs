@@ -1,4 +1,4 @@
-//! A node's key with its certificates.
+//! A node's private key and certificates.
 
 use zeroize::Zeroizing;
 
@@ -6,7 +6,7 @@ use zeroize::Zeroizing;
 pub struct Credentials {
     /// The node's certificate and its chain, in PEM.
     pub chain: String,
-    /// The node's key: PKCS #8 in DER.
+    /// The node's private key, as PKCS #8 DER.
     pub key: Zeroizing<Vec<u8>>,
     /// The root bundle in PEM.
     pub roots: String,

@@ -1,6 +1,7 @@
-//! The list of certificates that were taken back before their end, signed by the root.
+//! Certificate revocation lists (CRLs), signed by the root CA.
 //!
-//! No node of the cluster needs it: records decide there. It is for others who believe the cluster's root.
+//! Cluster nodes rely on node records instead. The CRL is for external systems that trust the
+//! cluster's root CA.
 
 use std::time::Duration;
 
@@ -14,42 +15,42 @@ use crate::key::SigningKey;
 use crate::pem::{PemError, pem_to_der};
 use crate::profile::LAST_MOMENT_SECS;
 
-/// How long a list holds: whoever fetches it has to do so again before.
+/// How long a CRL is valid. Clients must fetch a new one before it expires.
 pub const CRL_LIFETIME_SECS: u64 = 7 * 24 * 3_600;
 
-/// A certificate that was taken back.
+/// A revoked certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Taken<'a> {
-    /// Big end first.
+    /// The big-endian serial number.
     pub serial: &'a [u8],
     pub at_secs: u64,
 }
 
-/// What a list says.
+/// The contents of a CRL to be issued.
 #[derive(Clone, Debug)]
 pub struct CrlPlan<'a> {
     pub now_secs: u64,
-    /// Grows from list to list.
+    /// The CRL number, which increases with each list.
     pub number: u64,
     pub taken: &'a [Taken<'a>],
 }
 
-/// Why no list was made.
+/// An error from issuing a CRL.
 #[derive(Debug, thiserror::Error)]
 pub enum CrlError {
-    #[error("root certificate is no PEM")]
+    #[error("root certificate is not valid PEM")]
     RootPem(#[from] PemError),
-    #[error("root certificate cannot sign")]
+    #[error("root certificate cannot be used for signing")]
     Root(#[source] CertificateError),
-    #[error("root certificate does not hold now; check this node's clock, or rotate the root")]
+    #[error("root certificate is expired or not yet valid; check this node's clock, or rotate the root CA")]
     RootDates,
-    #[error("signing key is not the root certificate's")]
+    #[error("signing key does not match the root certificate")]
     RootKey,
-    #[error("list cannot be made")]
+    #[error("cannot create the revocation list")]
     Make(#[source] rcgen::Error),
 }
 
-/// Signs the list by the first root of a bundle. Returns one PEM block.
+/// Signs a CRL with the first root in a bundle, and returns it as one PEM block.
 pub fn issue_crl(
     plan: &CrlPlan<'_>,
     root_pem: &str,
@@ -63,8 +64,8 @@ pub fn issue_crl(
         return Err(CrlError::RootKey);
     }
     let end_secs = plan.now_secs.saturating_add(CRL_LIFETIME_SECS).min(root.not_after_secs);
-    // The type that the writer takes has no name here.
-    #[expect(clippy::arithmetic_side_effects, reason = "the year is bounded just before")]
+    // This is a closure because rcgen's time type cannot be named in this crate.
+    #[expect(clippy::arithmetic_side_effects, reason = "the timestamp is clamped before the addition")]
     let moment = |secs: u64| {
         rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(secs.min(LAST_MOMENT_SECS))
     };
@@ -105,7 +106,7 @@ mod tests {
 
     // Case C65.
     #[test]
-    fn a_list_names_what_was_taken_back_under_the_roots_signature() {
+    fn crl_lists_revoked_serials_and_is_signed_by_root() {
         let root = Root::new();
         let serials: Vec<[u8; 20]> = (1..=100).map(|n| [n; 20]).collect();
         let taken: Vec<_> =
@@ -131,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_ends_with_its_root_and_is_signed_by_no_other_key() {
+    fn crl_expires_with_root_and_requires_its_key() {
         let root = Root::new();
         let plan = CrlPlan { now_secs: ROOT_END - DAY, number: 1, taken: &[] };
         let der = list(&root, &plan);

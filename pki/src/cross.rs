@@ -1,4 +1,5 @@
-//! Cross certificates: one root signed by another, so that whoever trusts either believes what both have signed.
+//! Cross certificates. Each root CA is signed by the other, so that a peer that trusts either one
+//! accepts certificates issued by both.
 
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, DnValue, IsCa, Issuer,
@@ -11,22 +12,22 @@ use crate::key::SigningKey;
 use crate::pem::{self, PemError};
 use crate::profile::{self, BACKDATE_SECS, SERIAL_BYTES};
 
-/// All that a cross certificate says, but what it says of the root that is signed.
+/// The parameters for issuing a cross certificate.
 pub struct CrossPlan<'a> {
-    /// The root that is vouched for. One PEM block.
+    /// The root certificate to be signed, as one PEM block.
     pub subject_pem: &'a str,
-    /// The root that vouches. One PEM block.
+    /// The issuing root certificate, as one PEM block.
     pub issuer_pem: &'a str,
-    /// Seconds since 1970.
+    /// The current time, in seconds since the Unix epoch.
     pub now_secs: u64,
-    /// Random bytes.
+    /// Random bytes for the serial number.
     pub serial: [u8; SERIAL_BYTES],
 }
 
-/// A root that is not signed by another.
+/// An error from cross-signing a root certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum CrossError {
-    #[error("root certificate is no PEM")]
+    #[error("root certificate is not valid PEM")]
     Pem(#[source] PemError),
     #[error("expected one root certificate, found {count}")]
     Count { count: usize },
@@ -36,20 +37,20 @@ pub enum CrossError {
     Expired { secs: u64 },
     #[error("root certificate is not valid for another {secs} s")]
     NotYetValid { secs: u64 },
-    #[error("signing key is not that of the root that vouches")]
+    #[error("signing key does not match the issuing root certificate")]
     Key,
-    #[error("both roots have one key")]
+    #[error("both root certificates have the same key")]
     SameKey,
-    #[error("both roots have one name")]
+    #[error("both root certificates have the same subject")]
     SameName,
-    #[error("root certificate's subject cannot be written again byte for byte")]
+    #[error("root certificate's subject cannot be re-encoded exactly")]
     Name,
-    #[error("certificate cannot be made")]
+    #[error("cannot create the certificate")]
     Make(#[source] rcgen::Error),
 }
 
-/// Signs one root by another's key: the same name, key and uses, and no later end than either has. Returns one PEM
-/// block.
+/// Signs one root with another root's key, and returns one PEM block. The result keeps the
+/// subject's name, key and key usages, and expires no later than either root.
 pub fn cross_sign(plan: &CrossPlan<'_>, issuer_key: &SigningKey<'_>) -> Result<String, CrossError> {
     let (subject_der, issuer_der) = (only(plan.subject_pem)?, only(plan.issuer_pem)?);
     let subject = Certificate::read_authority(&subject_der).map_err(CrossError::Root)?;
@@ -66,7 +67,7 @@ pub fn cross_sign(plan: &CrossPlan<'_>, issuer_key: &SigningKey<'_>) -> Result<S
     if subject.key == issuer.key {
         return Err(CrossError::SameKey);
     }
-    // Whoever builds a path could not tell them apart.
+    // A verifier building a certificate path could not tell the two apart.
     if subject.parsed.subject().as_raw() == issuer.parsed.subject().as_raw() {
         return Err(CrossError::SameName);
     }
@@ -78,13 +79,13 @@ pub fn cross_sign(plan: &CrossPlan<'_>, issuer_key: &SigningKey<'_>) -> Result<S
     let signer = Issuer::from_ca_cert_der(&issuer_der.as_slice().into(), issuer_key);
     let signer = signer.map_err(CrossError::Make)?;
     let made = params.signed_by(&subject.key, &signer).map_err(CrossError::Make)?;
-    // The writer takes names apart and puts them together again, and loses parts of some.
+    // rcgen decodes and re-encodes names, which is lossy for some of them.
     let cross = Certificate::read_authority(made.der()).map_err(|_| CrossError::Name)?;
     let is_same = cross.parsed.subject().as_raw() == subject.parsed.subject().as_raw();
     if is_same && cross.names_issuer(&issuer) { Ok(made.pem()) } else { Err(CrossError::Name) }
 }
 
-/// What a root says of itself, to be said of it again; `None` for names that cannot be written.
+/// Returns parameters that reproduce a root certificate, or `None` if its name cannot be encoded.
 pub(crate) fn params_like(root: &Certificate<'_>) -> Option<CertificateParams> {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
@@ -124,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cross_certificate_is_the_one_root_signed_by_the_other() {
+    fn cross_certificate_keeps_subject_and_changes_issuer() {
         let (old, new) = (Root::of(1, NOW), Root::of(2, NOW + 30 * DAY));
         let now = NOW + 40 * DAY;
         for (subject, issuer) in [(&new, &old), (&old, &new)] {
@@ -138,12 +139,12 @@ mod tests {
             assert_eq!((made.not_before_secs, made.not_after_secs), (now - HOUR, ROOT_END));
             assert_ne!(made.parsed.raw_serial(), root.parsed.raw_serial());
             let limit = made.parsed.basic_constraints().unwrap().unwrap().value.path_len_constraint;
-            assert_eq!(limit, None, "several verifiers would refuse it");
+            assert_eq!(limit, None, "several verifiers would reject a path length constraint");
         }
     }
 
     #[test]
-    fn roots_that_cannot_vouch_for_each_other_are_refused_by_name() {
+    fn unsuitable_roots_are_rejected_with_specific_errors() {
         let (old, new) = (Root::of(1, NOW), Root::of(2, NOW + 30 * DAY));
         let now = NOW + 30 * DAY;
         let refused = |subject: &Root, issuer: &Root, now| cross(subject, issuer, now).unwrap_err();
@@ -152,10 +153,10 @@ mod tests {
         let early = refused(&new, &old, now - HOUR - 1);
         assert_eq!(early, "root certificate is not valid for another 1 s");
         let other = refused(&new, &mixed(&old, Root::of(3, NOW)), now);
-        assert_eq!(other, "signing key is not that of the root that vouches");
-        assert_eq!(refused(&old, &old, now), "both roots have one key");
+        assert_eq!(other, "signing key does not match the issuing root certificate");
+        assert_eq!(refused(&old, &old, now), "both root certificates have the same key");
         let named = Root { pem: old.forged_twin(), key: fixture::new_key() };
-        assert_eq!(refused(&named, &old, now), "both roots have one name");
+        assert_eq!(refused(&named, &old, now), "both root certificates have the same subject");
         let two = Root { pem: [new.pem.as_str(), &old.pem].concat(), key: fixture::new_key() };
         assert_eq!(refused(&two, &old, now), "expected one root certificate, found 2");
     }

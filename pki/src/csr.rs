@@ -1,4 +1,4 @@
-//! Requests for a certificate: the one thing that is taken from them, the key, and making our own.
+//! Creates and parses certificate signing requests (CSRs). Only a request's public key is used.
 
 use rcgen::{CertificateParams, DistinguishedName};
 use ring::rand::SecureRandom;
@@ -10,45 +10,45 @@ use crate::key::{KeyDocument, SigningKey};
 use crate::pem::{self, PemError};
 use crate::public::{PublicKey, PublicKeyError};
 
-/// The largest request that is looked at. One with a subject and names has some 600 bytes.
+/// The maximum CSR size. A request with a subject and alternative names is about 600 bytes.
 pub const CSR_BYTES_MAX: usize = 4_096;
 
 const KIND: &str = "CERTIFICATE REQUEST";
 
-/// A request that is not granted.
+/// An error from validating a CSR.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CsrError {
-    #[error("certificate request has {bytes} bytes, at most {CSR_BYTES_MAX} are read")]
+    #[error("certificate request is {bytes} bytes long; the limit is {CSR_BYTES_MAX}")]
     TooLarge { bytes: usize },
-    #[error("certificate request is no PEM")]
+    #[error("certificate request is not valid PEM")]
     Pem(#[source] PemError),
     #[error("expected one certificate request, found {count}")]
     Count { count: usize },
-    #[error("certificate request is not PKCS #10 of version 1 in DER, with nothing behind it")]
+    #[error("certificate request is not valid PKCS #10 v1 DER, or has trailing data")]
     Malformed,
-    #[error("certificate request is for a key that is not taken")]
+    #[error("certificate request has an unsupported key")]
     Key(#[source] PublicKeyError),
-    #[error("certificate request is not signed with ECDSA and SHA-256 or SHA-384")]
+    #[error("certificate request must be signed using ECDSA with SHA-256 or SHA-384")]
     Algorithm,
     #[error("certificate request is not signed by its own key")]
     Signature,
 }
 
-/// A request that could not be made.
+/// An error from creating a CSR.
 #[derive(Debug, thiserror::Error)]
-#[error("certificate request cannot be made")]
+#[error("cannot create the certificate request")]
 pub struct MakeError(#[source] rcgen::Error);
 
-/// A new key, and the request for a certificate for it.
+/// A newly generated key and its CSR.
 pub struct Fresh {
     pub key: KeyDocument,
     pub public: PublicKey,
-    /// In PEM.
+    /// The PEM-encoded CSR.
     pub request: String,
 }
 
 impl Fresh {
-    /// Draws a key.
+    /// Generates a key and its CSR.
     pub fn draw(random: &dyn SecureRandom) -> Result<Self, MakeError> {
         let unmade = |_| MakeError(rcgen::Error::RingUnspecified);
         let document = KeyDocument::generate(random).map_err(unmade)?;
@@ -60,8 +60,8 @@ impl Fresh {
     }
 }
 
-/// Reads a request, PEM or DER, and gives the key that signed it. Subject, attributes and extensions are
-/// thrown away: who the node is and what it may be, its record says.
+/// Verifies a PEM or DER request and returns its public key. The subject, attributes and extensions
+/// are ignored, because the node's record determines its identity and role.
 pub fn read(bytes: &[u8]) -> Result<PublicKey, CsrError> {
     if bytes.len() > CSR_BYTES_MAX {
         return Err(CsrError::TooLarge { bytes: bytes.len() });
@@ -91,12 +91,12 @@ fn read_der(der: &[u8]) -> Result<PublicKey, CsrError> {
     if !scheme.frames(der, about.raw, &signature.data) {
         return Err(CsrError::Malformed);
     }
-    // Refuses points that are not on the curve, too.
+    // This also rejects points that are not on the curve.
     let is_signed = AuthorityKey::from(key).signed(scheme, about.raw, &signature.data);
     if is_signed { Ok(key) } else { Err(CsrError::Signature) }
 }
 
-/// Makes a request in PEM that says nothing but the key.
+/// Creates a PEM request that contains only the public key.
 pub fn make(key: &SigningKey<'_>) -> Result<String, MakeError> {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();

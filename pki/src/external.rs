@@ -1,7 +1,9 @@
-//! An external CA, asked by CFSSL's protocol as Docker Swarm speaks it: what is asked, and whether the answer is a
-//! certificate that this cluster would have issued itself.
+//! The CFSSL protocol for external CAs, as used by Docker Swarm. This module builds signing
+//! requests, and checks that each response holds a certificate that the cluster would have issued
+//! itself.
 //!
-//! The CA takes the key out of the request, and the names from beside it. It is trusted to sign, not to be right.
+//! The CA takes the key from the CSR and the names from the surrounding JSON. We trust it to sign,
+//! but still validate everything it returns.
 
 use rcgen::IsCa;
 use serde_json::{Value, json};
@@ -16,17 +18,18 @@ use crate::profile::Role;
 use crate::public::PublicKey;
 use crate::renewal;
 
-/// The largest answer that is read. Swarm's number.
+/// The maximum response size, which matches Swarm's limit.
 pub const ANSWER_BYTES_MAX: usize = 256 * 1_024;
 
-/// What a certificate must be good for when it comes. A CA may backdate it by less than we do, and it is due from an
-/// hour after its first moment on.
+/// The minimum remaining validity of a new certificate. A CA may backdate less than we do, and
+/// renewal can be due as early as one hour after validity starts.
 const LEFT_MIN_SECS: u64 = 2 * 3_600;
-/// Longer ones would never be renewed: ten years, as a root of ours.
+/// The maximum remaining validity, ten years like our own roots. A longer-lived certificate would
+/// never be renewed.
 const LEFT_MAX_SECS: u64 = 3_650 * 24 * 3_600;
 
 const COMMON_NAME: &str = "CN";
-/// Parts of a subject, and what the protocol calls them.
+/// Subject attribute OIDs and their names in the CFSSL protocol.
 const NAMES: [(&str, &str); 6] = [
     ("2.5.4.3", COMMON_NAME),
     ("2.5.4.6", "C"),
@@ -36,44 +39,44 @@ const NAMES: [(&str, &str); 6] = [
     ("2.5.4.11", "OU"),
 ];
 
-/// Whose certificate is asked for.
+/// The identity to request a certificate for.
 #[derive(Clone, Copy)]
 pub struct Wanted<'a> {
-    /// The cluster's ID: the organization.
+    /// The cluster ID, used as the organization.
     pub cluster: &'a str,
-    /// The node's ID: the common name.
+    /// The node ID, used as the common name.
     pub node: &'a str,
     pub role: Role,
 }
 
-/// An answer that brings no certificate for this node.
+/// An error from validating an external CA's response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AnswerError {
-    #[error("the answer is not what CFSSL's protocol has: JSON with success and result")]
+    #[error("invalid CFSSL response: expected JSON with 'success' and 'result' fields")]
     Form,
-    #[error("the CA refuses{}: its own log says why", .code.map_or_else(String::new, |code| format!(", with code {code}")))]
+    #[error("the CA rejected the request{}: check the CA's log", .code.map_or_else(String::new, |code| format!(" with code {code}")))]
     Refused { code: Option<i64> },
-    #[error("the certificate in the answer is no PEM")]
+    #[error("the returned certificate is not valid PEM")]
     Pem(#[source] PemError),
-    #[error("expected one certificate in the answer, found {count}")]
+    #[error("expected one certificate in the response, found {count}")]
     Count { count: usize },
-    #[error("the certificate in the answer is not believed")]
+    #[error("the returned certificate is not trusted")]
     Certificate(#[source] IdentityError),
-    #[error("the certificate in the answer is for another key")]
+    #[error("the returned certificate is for another key")]
     Key,
-    #[error("the certificate in the answer is for another cluster, node or role")]
+    #[error("the returned certificate is for another cluster, node or role")]
     Subject,
-    #[error("the certificate in the answer lacks a name that was asked for as a host")]
+    #[error("the returned certificate is missing a requested host name")]
     Names,
     #[error(
-        "the certificate in the answer holds for another {left_secs} s: {LEFT_MIN_SECS} s to {LEFT_MAX_SECS} s are taken"
+        "the returned certificate expires in {left_secs} s: expected between {LEFT_MIN_SECS} s and {LEFT_MAX_SECS} s"
     )]
     Lifetime { left_secs: u64 },
-    #[error("the certificate in the answer begins so long ago that it is due for renewal")]
+    #[error("the returned certificate is backdated so far that it is already due for renewal")]
     Due,
 }
 
-/// What a CA is sent: JSON, with the request of the node, in PEM or DER, as that made it.
+/// Builds the JSON signing request around the node's CSR, which may be PEM or DER.
 pub fn ask(wanted: &Wanted<'_>, request: &[u8]) -> String {
     let request = match std::str::from_utf8(request) {
         Ok(text) if text.starts_with("-----") => text.to_owned(),
@@ -93,8 +96,8 @@ pub fn ask(wanted: &Wanted<'_>, request: &[u8]) -> String {
     .to_string()
 }
 
-/// What a CA is sent so that its root vouches for another one, as Swarm does it: the other root's own request, and the mark
-/// of an authority beside it. `None` for a subject that the protocol has no words for.
+/// Builds a request for the CA to cross-sign another root. As in Swarm, it contains that root's CSR
+/// and a separate CA extension. Returns `None` if the protocol cannot express the subject.
 pub fn ask_cross(subject_pem: &str, subject_key: &SigningKey<'_>) -> Option<String> {
     let der = only(subject_pem).ok()?;
     let root = Certificate::read_authority(&der).ok()?;
@@ -125,7 +128,8 @@ pub fn ask_cross(subject_pem: &str, subject_key: &SigningKey<'_>) -> Option<Stri
     Some(asked.to_string())
 }
 
-/// Takes a cross certificate out of an answer if it is that root, signed by this one. Gives it as one PEM block.
+/// Extracts the cross certificate from a response as one PEM block, after checking that it matches
+/// `subject_pem` and was signed by `issuer_pem`.
 pub fn take_cross(
     answer: &[u8],
     subject_pem: &str,
@@ -141,7 +145,7 @@ pub fn take_cross(
     if cross.key != subject.key {
         return Err(AnswerError::Key);
     }
-    // Byte for byte, or nobody finds the way from one to the other.
+    // The subject must match byte for byte, or verifiers cannot build the chain.
     if cross.parsed.subject().as_raw() != subject.parsed.subject().as_raw() {
         return Err(AnswerError::Subject);
     }
@@ -162,8 +166,8 @@ fn only(pem: &str) -> Result<Vec<u8>, AnswerError> {
     }
 }
 
-/// Takes a certificate out of an answer if it is what was asked for, signed by this root, and would be believed by every
-/// node. Gives it as one PEM block.
+/// Extracts the certificate from a response as one PEM block, after checking that it matches the
+/// request, was signed by this root, and would be trusted by every node.
 pub fn take(
     answer: &[u8],
     wanted: &Wanted<'_>,
@@ -195,7 +199,7 @@ pub fn take(
     Ok(pem::format(pem::CERTIFICATE, &der))
 }
 
-/// The one certificate of an answer, in DER.
+/// Returns the only certificate in a response, as DER.
 fn certificate_in(answer: &[u8]) -> Result<Vec<u8>, AnswerError> {
     let answer: Value = serde_json::from_slice(answer).map_err(|_| AnswerError::Form)?;
     match answer.get("success").and_then(Value::as_bool) {
@@ -210,7 +214,8 @@ fn certificate_in(answer: &[u8]) -> Result<Vec<u8>, AnswerError> {
     only(certificate.ok_or(AnswerError::Form)?)
 }
 
-/// Whether others can reach the node by all of these: a certificate may have fewer names and still be believed.
+/// Returns whether the certificate has all the names that peers use to reach the node. Chain
+/// verification accepts a subset, so this needs its own check.
 fn has_names(der: &[u8], expected: &[&str]) -> bool {
     let Ok(leaf) = Certificate::read(der) else { return false };
     let Ok(Some(names)) = leaf.parsed.subject_alternative_name() else { return false };

@@ -1,6 +1,7 @@
-//! Who a certificate says its holder is, and whether a root of ours says so too.
+//! Extracts a node's identity from its certificate, and verifies the chain against our root CAs.
 //!
-//! A claim is no right: the node's record decides what it may do, and which key it may have.
+//! A claim grants no permissions by itself. The node's record determines what it may do and which
+//! key it must use.
 
 use x509_parser::der_parser::asn1_rs::Tag;
 use x509_parser::extensions::GeneralName;
@@ -17,57 +18,58 @@ pub use crate::certificate::{CERTIFICATE_BYTES_MAX, CertificateError};
 pub use crate::pem::pem_to_der;
 pub use crate::profile::Role;
 
-/// Certificates that a peer may show: its own, and cross certificates of a rotation.
+/// The maximum length of a peer's chain, which holds its own certificate and any cross certificates
+/// from CA rotation.
 pub const CHAIN_MAX: usize = 4;
-/// Roots that a bundle may hold: a rotation needs two.
+/// The maximum number of roots in a bundle. A rotation needs two.
 pub const ROOTS_MAX: usize = 3;
 
-/// What a node's certificate says about its holder.
+/// The identity stated in a node's certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Claim {
     /// The cluster's ID.
     pub cluster: String,
     /// The node's ID.
     pub node: String,
-    /// What it was when the certificate was issued.
+    /// The node's role when the certificate was issued.
     pub role: Role,
-    /// The key that it has to prove.
+    /// The digest of the key that the node must prove it holds.
     pub key: KeyDigest,
-    /// First and last second, since 1970.
+    /// The first and last second of validity, as Unix timestamps.
     pub not_before_secs: u64,
     pub not_after_secs: u64,
 }
 
-/// A certificate that is not believed.
+/// An error from verifying a node's certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum IdentityError {
-    #[error("node's certificate cannot be read")]
+    #[error("cannot parse the node's certificate")]
     Certificate(#[source] CertificateError),
     #[error("expected exactly one O, OU and CN in the subject, and nothing else")]
     Subject,
-    #[error("expected IDs of 1 to 63 lower-case letters and digits in the subject")]
+    #[error("expected IDs of 1 to 63 lowercase letters and digits in the subject")]
     Id,
     #[error("expected the organizational unit of a manager or a worker")]
     Role,
-    #[error("certificate is not marked as one that signs no others")]
+    #[error("certificate's basic constraints must be CA:FALSE")]
     Authority,
-    #[error("certificate's key usage is not to sign, or is more than that")]
+    #[error("certificate's key usage must allow digital signatures, but not certificate or CRL signing")]
     KeyUsage,
-    #[error("certificate is not for both ends of TLS")]
+    #[error("certificate must allow both TLS client and server authentication")]
     Purpose,
-    #[error("alternative names are not those of the subject")]
+    #[error("certificate's alternative names do not match its subject")]
     Names,
     #[error("expected 1 to {CHAIN_MAX} certificates, found {count}")]
     Chain { count: usize },
-    #[error("root bundle is no PEM")]
+    #[error("root bundle is not valid PEM")]
     RootPem(#[source] PemError),
     #[error("expected 1 to {ROOTS_MAX} roots, found {count}")]
     RootCount { count: usize },
     #[error("root certificate cannot be used")]
     Root(#[source] CertificateError),
-    #[error("certificate is of an issuer that is not known here")]
+    #[error("certificate has an unknown issuer")]
     UnknownIssuer,
-    #[error("certificate is not signed by the issuer that it names")]
+    #[error("certificate's signature does not match its issuer")]
     Signature,
     #[error("root certificate expired {secs} s ago")]
     RootExpired { secs: u64 },
@@ -80,12 +82,13 @@ pub enum IdentityError {
 }
 
 impl Claim {
-    /// When the certificate was made: seconds since 1970.
+    /// Returns when the certificate was issued, in seconds since the Unix epoch.
     pub fn made_secs(&self) -> u64 {
         self.not_before_secs.saturating_add(BACKDATE_SECS)
     }
 
-    /// Reads what a certificate in DER says. Neither its signature nor its dates are looked at.
+    /// Extracts the claim from a DER certificate, without checking its signature or validity
+    /// period.
     pub fn of(certificate_der: &[u8]) -> Result<Self, IdentityError> {
         let leaf = Certificate::read(certificate_der).map_err(IdentityError::Certificate)?;
         Self::said_by(&leaf)
@@ -113,9 +116,9 @@ impl Claim {
     }
 }
 
-/// Judges the certificates that a peer showed, its own first, in DER: is one of the roots behind it, at that
-/// moment, directly or by cross certificates among the others? The peer still has to prove the key, and its record
-/// still has to know it.
+/// Verifies that a peer's chain (DER, leaf first) leads to one of the roots at `now_secs`, either
+/// directly or through cross certificates. The caller must still check that the peer holds the key
+/// and that the node's record lists it.
 pub fn verify_chain(
     chain: &[&[u8]],
     roots_pem: &str,
@@ -124,7 +127,7 @@ pub fn verify_chain(
     verify_chain_denying(&[], chain, roots_pem, now_secs)
 }
 
-/// Like `verify_chain`, but ignores authorities with these keys, whoever vouches for them.
+/// Like `verify_chain`, but ignores CAs whose keys are in `denied`, regardless of who signed them.
 pub fn verify_chain_denying(
     denied: &[KeyDigest],
     chain: &[&[u8]],
@@ -148,7 +151,7 @@ pub fn verify_chain_denying(
     };
     roots.retain(|root| !is_denied(root));
 
-    // What cannot sign others is no link, whatever it is there for.
+    // Ignore non-CA certificates, which cannot be intermediates.
     let others = others.iter().filter_map(|der| Certificate::read_authority(der).ok());
     let others = others.filter(|other| other.holds_at(now_secs).is_ok() && !is_denied(other));
     let others: Vec<_> = others.collect();
@@ -160,8 +163,8 @@ pub fn verify_chain_denying(
     Claim::said_by(&leaf)
 }
 
-/// Finds a root behind a certificate. Each other one is a link once at most, so that the search ends: there are fewer
-/// than `CHAIN_MAX` of them.
+/// Searches for a path from a certificate to a root. The search terminates because each
+/// intermediate is used at most once, and there are fewer than `CHAIN_MAX` of them.
 fn anchor(
     certificate: &Certificate<'_>,
     others: &[&Certificate<'_>],
@@ -184,7 +187,7 @@ fn anchor(
     if by_link { Ok(()) } else { Err(refused) }
 }
 
-/// The root that signed it. Several may have the name that it gives.
+/// Returns the root that signed `leaf`. Several roots may have the same name.
 fn issuer_of<'r, 'a>(
     leaf: &Certificate<'_>,
     roots: &'r [Certificate<'a>],
@@ -196,7 +199,8 @@ fn issuer_of<'r, 'a>(
     named.find(|root| leaf.is_signed_by(root)).ok_or(IdentityError::Signature)
 }
 
-/// O, OU and CN, each exactly once and each in a set of its own; nothing else may be there.
+/// Returns the subject's O, OU and CN. Each must appear exactly once in its own RDN, and no other
+/// attribute is allowed.
 fn subject<'a>(leaf: &'a Certificate<'_>) -> Option<[&'a str; 3]> {
     let subject = leaf.parsed.subject();
     let only = |name: &Oid<'_>| {
@@ -215,8 +219,8 @@ fn subject<'a>(leaf: &'a Certificate<'_>) -> Option<[&'a str; 3]> {
     (subject.iter().count() == parts.len()).then_some([cluster?, unit?, node?])
 }
 
-/// It is there to sign, which is all that TLS 1.3 asks, at both ends of a connection. Stock certificates
-/// also have key encipherment.
+/// Requires the digital signature usage, which is all that TLS 1.3 needs, and both client and
+/// server authentication. Key encipherment is allowed because Swarm's certificates have it.
 fn require_uses(leaf: &Certificate<'_>) -> Result<(), IdentityError> {
     let usage = leaf.parsed.key_usage().ok().flatten().ok_or(IdentityError::KeyUsage)?;
     let usage = usage.value;
@@ -234,8 +238,8 @@ fn require_uses(leaf: &Certificate<'_>) -> Result<(), IdentityError> {
     }
 }
 
-/// Every alternative name is one that this subject has: its unit, which peers ask for, has to be there. At
-/// most one is a URI, and that is the node's SPIFFE ID.
+/// Checks that every alternative name belongs to this subject. The OU must be among them, because
+/// peers connect by that name. At most one may be a URI, which must be the node's SPIFFE ID.
 fn require_names(
     leaf: &Certificate<'_>,
     cluster: &str,

@@ -1,6 +1,8 @@
-//! Roots that an operator brings: each defect has its own words, before anything depends on it.
+//! Validates an operator-supplied root CA before anything depends on it, with a specific error for
+//! each defect.
 //!
-//! Stricter than what verifiers take, on purpose: they differ, and a root is trusted for years by all of them.
+//! The checks are deliberately stricter than those of any one verifier, because verifiers differ
+//! and all of them must trust the root for years.
 
 use ring::rand::SecureRandom;
 use x509_parser::certificate::X509Certificate;
@@ -18,86 +20,86 @@ use crate::leaf::{self, LeafError, LeafPlan};
 use crate::pem::{self, PemError};
 use crate::profile::{Role, SERIAL_BYTES};
 
-/// Seconds that an imported root must still be good for: one year, as in Swarm.
+/// The minimum remaining validity of an imported root. It is one year, as in Swarm.
 pub const ROOT_LEFT_MIN_SECS: u64 = 365 * 24 * 3_600;
 
-/// A root that is not taken. The texts are Swarm's where Swarm has one.
+/// An error from importing a root CA. The messages match Swarm's where Swarm has one.
 #[derive(Debug, thiserror::Error)]
 pub enum ImportError {
-    #[error("the desired CA certificate is no PEM")]
+    #[error("the desired CA certificate is not valid PEM")]
     Pem(#[source] PemError),
     #[error("the desired CA certificate cannot contain multiple certificates")]
     Several,
     #[error(
-        "the desired CA certificate has {bytes} bytes, at most {CERTIFICATE_BYTES_MAX} are read"
+        "the desired CA certificate is {bytes} bytes long; the limit is {CERTIFICATE_BYTES_MAX}"
     )]
     TooLarge { bytes: usize },
-    #[error("the desired CA certificate is not X.509 in DER, with nothing behind it")]
+    #[error("the desired CA certificate is not valid X.509 DER, or has trailing data")]
     Malformed,
-    #[error("the desired CA certificate is of X.509 version {version}, and version 3 is needed")]
+    #[error("the desired CA certificate uses X.509 version {version}, but version 3 is required")]
     Version { version: u32 },
     #[error(
-        "the desired CA certificate is signed over {hash}, which others can forge: SHA-256 or SHA-384 is needed"
+        "the desired CA certificate is signed with {hash}, which is insecure: use SHA-256 or SHA-384"
     )]
     WeakHash { hash: &'static str },
-    #[error("the desired CA certificate has {found}, and one of P-256, P-384, or RSA with {} to {} bits is needed", RSA_BITS.start(), RSA_BITS.end())]
+    #[error("the desired CA certificate has {found}: use P-256, P-384, or RSA with {} to {} bits", RSA_BITS.start(), RSA_BITS.end())]
     KeyKind { found: String },
     #[error(
-        "the desired CA certificate is not one of an authority: basic constraints with CA:TRUE are needed"
+        "the desired CA certificate is not marked as a CA: set its basic constraints to CA:TRUE"
     )]
     NoAuthority,
     #[error(
-        "the desired CA certificate allows chains of {most} more: without a path length, roots can vouch for each other"
+        "the desired CA certificate has a path length constraint of {most}: remove it so that roots can cross-sign each other"
     )]
     PathLength { most: u32 },
-    #[error("the desired CA certificate may not sign others: key usage with keyCertSign is needed")]
+    #[error("the desired CA certificate cannot sign other certificates: add keyCertSign to its key usage")]
     NoSigning,
-    #[error("the desired CA certificate limits names, which verifiers read differently")]
+    #[error("the desired CA certificate has name constraints, which verifiers handle inconsistently")]
     NameConstraints,
-    #[error("the desired CA certificate has a critical extension that is not known: {oid}")]
+    #[error("the desired CA certificate has an unknown critical extension: {oid}")]
     CriticalExtension { oid: String },
     #[error("the desired CA certificate has no subject")]
     NoName,
-    #[error("the desired CA certificate has several values in one part of its subject")]
+    #[error("the desired CA certificate has a multi-valued RDN in its subject")]
     NameMultiValued,
-    #[error("the desired CA certificate has a part of its subject twice")]
+    #[error("the desired CA certificate has a duplicate attribute in its subject")]
     NameRepeated,
-    #[error("the desired CA certificate has the name of the root in use")]
+    #[error("the desired CA certificate has the same subject as the current root CA")]
     NameInUse,
-    #[error("the desired CA certificate is not signed by its own key")]
+    #[error("the desired CA certificate is not self-signed")]
     NotSelfSigned,
     #[error("the desired CA certificate expired {secs} s ago")]
     Expired { secs: u64 },
     #[error("the desired CA certificate is not valid for another {secs} s")]
     NotYetValid { secs: u64 },
-    #[error("CA certificate expires too soon: in {left_secs} s, and a year is needed")]
+    #[error("CA certificate expires too soon: {left_secs} s remain, but at least one year is required")]
     TooSoon { left_secs: u64 },
-    #[error("the signing key is not one unencrypted PKCS #8 key in PEM (BEGIN PRIVATE KEY)")]
+    #[error("the signing key must be a single unencrypted PKCS #8 key in PEM format (BEGIN PRIVATE KEY)")]
     Key,
     #[error("certificate key mismatch")]
     KeyMismatch,
     #[error("Cannot update to a cert with an identical key")]
     SameKey,
-    /// What is wrong otherwise.
+    /// Any other problem with the certificate.
     #[error("the desired CA certificate cannot be used")]
     Certificate(#[source] CertificateError),
-    /// With its key, a certificate was issued that is not believed.
-    #[error("a certificate that the desired CA would issue is not believed")]
+    /// A test certificate issued with the key failed verification.
+    #[error("the desired CA cannot issue a valid test certificate")]
     Trial(#[source] LeafError),
 }
 
-/// What is brought, and what is there.
+/// The root CA to import, and the current root that it replaces.
 pub struct Import<'a> {
     pub certificate_pem: &'a str,
-    /// PKCS #8 in PEM. Without it, somebody else signs.
+    /// The private key as PKCS #8 PEM, or `None` if an external CA does the signing.
     pub key_pem: Option<&'a str>,
-    /// The root in use. One PEM block.
+    /// The current root, as one PEM block.
     pub current_pem: &'a str,
-    /// Seconds since 1970.
+    /// The current time, in seconds since the Unix epoch.
     pub now_secs: u64,
 }
 
-/// Takes a root with its key, if that is brought, or says what is wrong with it.
+/// Validates a root certificate, and returns its parsed key if one was supplied.
 pub fn import(
     wanted: &Import<'_>,
     random: &dyn SecureRandom,
@@ -133,7 +135,7 @@ pub fn import(
     wanted.key_pem.map(|key| take_key(wanted, key, &root.key, random)).transpose()
 }
 
-/// The key, if it is the root's, and what it issues is believed.
+/// Parses the key, and checks that it matches the root and can issue a valid certificate.
 fn take_key(
     wanted: &Import<'_>,
     key_pem: &str,
@@ -169,7 +171,7 @@ fn only(pem: &str) -> Result<Vec<u8>, ImportError> {
     Ok(der)
 }
 
-/// Hashes that are not taken, by the names of the algorithms that use them.
+/// The OIDs of signature algorithms with a weak hash, and the name of that hash.
 const WEAK: [(&str, &str); 5] = [
     ("1.2.840.113549.1.1.2", "MD2"),
     ("1.2.840.113549.1.1.4", "MD5"),
@@ -191,9 +193,9 @@ fn require_form(root: &X509Certificate<'_>) -> Result<(), ImportError> {
         return Ok(());
     }
     let found = match key.parsed() {
-        Ok(ParsedKey::RSA(rsa)) => format!("an RSA key of {} bits", rsa.key_size()),
-        Ok(ParsedKey::EC(point)) => format!("another point of {} bits", point.key_size()),
-        _ => format!("a key of another kind ({})", key.algorithm.algorithm),
+        Ok(ParsedKey::RSA(rsa)) => format!("a {}-bit RSA key", rsa.key_size()),
+        Ok(ParsedKey::EC(point)) => format!("an unsupported {}-bit EC key", point.key_size()),
+        _ => format!("an unsupported key type ({})", key.algorithm.algorithm),
     };
     Err(ImportError::KeyKind { found })
 }
@@ -223,7 +225,8 @@ fn require_uses(root: &X509Certificate<'_>) -> Result<(), ImportError> {
     }
 }
 
-/// Writers lose parts of names of other forms, and then nothing that the root signed would be believed.
+/// Requires a subject with unique, single-valued attributes. Encoders drop parts of other names,
+/// which would make every certificate from this root fail verification.
 fn require_name(root: &X509Certificate<'_>) -> Result<(), ImportError> {
     let mut kinds = Vec::new();
     for part in root.subject().iter() {

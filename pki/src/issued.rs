@@ -1,5 +1,5 @@
-//! Which certificates were issued: a record for each, and each with the digest of the chain up to it, so that none can
-//! be taken out, put in or changed without another digest at the end.
+//! The issuance log, which has one record per issued certificate. Records are hash-chained, so
+//! removing, inserting or changing one changes the final digest.
 
 use ring::digest::{self, SHA256};
 
@@ -9,21 +9,21 @@ use crate::leaf::Role;
 use crate::pem::pem_to_der;
 use crate::profile::{SERIAL_BYTES, is_id};
 
-/// Bytes of a SHA-256.
+/// The length of a SHA-256 digest.
 pub const DIGEST_BYTES: usize = 32;
-/// The chain before its first record.
+/// The chain's digest before the first record.
 pub const CHAIN_START: Digest = Digest([0; DIGEST_BYTES]);
 
-/// What a chain's digest is taken of begins so: no other digest does.
+/// The domain separation prefix for chain digests.
 const CONTEXT: &[u8] = b"coffer issued 1\0";
 const VERSION: u8 = 1;
 
-/// A SHA-256: of a certificate in DER, of a public key, of the chain.
+/// The SHA-256 digest of a DER certificate, a public key, or the chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Digest(pub [u8; DIGEST_BYTES]);
 
 impl Digest {
-    /// That of some bytes.
+    /// Hashes `bytes`.
     pub fn of(bytes: &[u8]) -> Self {
         Self::finished(digest::digest(&SHA256, bytes))
     }
@@ -37,35 +37,36 @@ impl Digest {
     }
 }
 
-/// Whom a certificate names.
+/// The subject of a logged certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Subject {
-    /// One that may sign others: a root, or the crossing from one to another.
+    /// A root or cross certificate.
     Authority,
     Node {
         id: String,
         role: Role,
     },
-    /// It does not read as any that is issued here.
+    /// A certificate that does not parse as any type that we issue.
     Unread,
 }
 
-/// What is kept of a certificate.
+/// The certificate fields stored in the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Facts {
     pub subject: Subject,
-    /// Of the certificate in DER; of its text if that does not read.
+    /// The digest of the DER certificate, or of the PEM text if it cannot be parsed.
     pub certificate: Digest,
-    /// Of its public key.
+    /// The digest of the public key.
     pub key: Digest,
     pub not_before_secs: u64,
     pub not_after_secs: u64,
-    /// Big end first, without a leading zero byte.
+    /// The big-endian serial number, without leading zeros.
     pub serial: Vec<u8>,
 }
 
 impl Facts {
-    /// Those of the first certificate of a PEM text. Whatever stands there, something is kept of it.
+    /// Summarizes the first certificate in `pem`. Invalid input still produces a summary with the
+    /// text's digest.
     pub fn of(pem: &str) -> Self {
         let der = pem_to_der(pem).ok().and_then(|all| all.into_iter().next());
         der.and_then(|der| Self::of_der(&der).ok()).unwrap_or_else(|| Self {
@@ -98,37 +99,37 @@ impl Facts {
     }
 }
 
-/// One certificate that was issued.
+/// The log record for one issued certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
-    /// Counted from 1, without holes.
+    /// The sequence number, which starts at 1 and has no gaps.
     pub number: u64,
-    /// When it was recorded: seconds since 1970.
+    /// When the record was added, in seconds since the Unix epoch.
     pub at_secs: u64,
     pub facts: Facts,
-    /// Of all records up to this one.
+    /// The digest of all records up to and including this one.
     pub chain: Digest,
 }
 
-/// Where the chain does not hold.
+/// An error from verifying the hash chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChainError {
-    #[error("certificate {number} is missing from the log of what was issued")]
+    #[error("certificate {number} is missing from the issuance log")]
     Missing { number: u64 },
-    #[error("certificate {number} in the log of what was issued is not the one that was recorded")]
+    #[error("certificate {number} in the issuance log has been modified")]
     Changed { number: u64 },
-    #[error("the log of what was issued ends otherwise than the cluster says")]
+    #[error("the last entry in the issuance log does not match the cluster's record")]
     Head,
 }
 
 impl Record {
-    /// The one that comes behind a number and its digest.
+    /// Creates the record that follows the given sequence number and chain digest.
     pub fn after(number: u64, chain: Digest, at_secs: u64, facts: Facts) -> Self {
         let unchained = Self { number: number.saturating_add(1), at_secs, facts, chain };
         Self { chain: unchained.chained(chain), ..unchained }
     }
 
-    /// The digest of the chain with this record behind another digest.
+    /// Returns the chain digest after appending this record to `before`.
     fn chained(&self, before: Digest) -> Digest {
         let mut context = digest::Context::new(&SHA256);
         context.update(CONTEXT);
@@ -159,14 +160,14 @@ impl Record {
         bytes
     }
 
-    /// The record's bytes: `docs/reference/formats.md`.
+    /// Encodes the record as described in `docs/reference/formats.md`.
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = self.body();
         bytes.extend_from_slice(&self.chain.0);
         bytes
     }
 
-    /// Reads a record, with nothing behind it. Whether its digest is right, `verify` tells.
+    /// Decodes a record, rejecting trailing data. Use `verify` to check its digest.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let mut rest = bytes;
         if take(&mut rest)? != [VERSION] {
@@ -203,7 +204,7 @@ fn take<const N: usize>(bytes: &mut &[u8]) -> Option<[u8; N]> {
     Some(*part)
 }
 
-/// Its length, then itself: of some dozen bytes at most.
+/// Appends a short field with a one-byte length prefix.
 fn push_short(bytes: &mut Vec<u8>, part: &[u8]) {
     bytes.push(u8::try_from(part.len()).unwrap_or(u8::MAX));
     bytes.extend_from_slice(part);
@@ -216,10 +217,10 @@ fn take_short<'a>(bytes: &mut &'a [u8]) -> Option<&'a [u8]> {
     Some(part)
 }
 
-/// Checks that records follow each other without a hole, each with the digest that the one before it makes, up to what
-/// the cluster says is the last one. The first one's own digest is believed, unless it is number 1.
+/// Checks that the records are consecutive, correctly chained, and end at the cluster's `count` and
+/// `head`. The first record's digest is taken on trust unless it is record 1.
 ///
-/// Returns the number of the first; nothing for no records.
+/// Returns the number of the first record, or `None` if there are no records.
 pub fn verify<'a>(
     records: impl IntoIterator<Item = &'a Record>,
     count: u64,

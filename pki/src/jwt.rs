@@ -1,5 +1,6 @@
-//! Verifies the JWT of a pipeline or of a person (RFC 7519): RS256 and ES256, and nothing else. No other algorithm is in this
-//! program, so no public key can be taken for a secret. Nothing that a header points at is followed.
+//! Verifies JWTs (RFC 7519) from CI pipelines and users. Only RS256 and ES256 are implemented, so a
+//! public key can never be mistaken for a shared secret. References in the header are never
+//! followed.
 
 mod json;
 mod keys;
@@ -14,14 +15,15 @@ use crate::public::KeyDigest;
 use keys::Algorithm;
 pub use keys::{KEYS_MAX, KeySet, KeySetError};
 
-/// Those of CI have 2 KiB; a person's with 200 groups has 11.
+/// The maximum token size. CI tokens are about 2 KiB, and a user's token with 200 groups is about
+/// 11 KiB.
 pub const JWT_BYTES_MAX: usize = 16 << 10;
-/// How far the issuer's clock may be from ours.
+/// The allowed clock skew between the issuer and this node.
 const LEEWAY_SECS: u64 = 60;
-/// A token that lives longer is a password.
+/// The maximum token lifetime. A longer-lived token is effectively a password.
 const LIFETIME_SECS_MAX: u64 = 24 * 3_600;
 
-/// A JWT that reads. Nothing in it is verified yet. It is a credential, and has no Debug.
+/// A parsed but unverified JWT. It is a credential, so it does not implement `Debug`.
 pub struct Jwt<'a> {
     signed: &'a str,
     signature: Vec<u8>,
@@ -30,32 +32,32 @@ pub struct Jwt<'a> {
     claims: Map<String, Value>,
 }
 
-/// What a JWT has to say.
+/// The claims that a JWT must match.
 #[derive(Clone, Copy)]
 pub struct Expected<'a> {
     pub issuer: &'a str,
     pub audience: &'a str,
-    /// Of a person's login: the session's key.
+    /// For a user login, the session key that the nonce must match.
     pub nonce: Option<&'a KeyDigest>,
 }
 
-/// What an issuer vouches for.
+/// The verified claims of a JWT.
 pub struct Claims<'a>(&'a Map<String, Value>);
 
-/// The check that a JWT fails. Nothing of the token is repeated.
+/// An error from verifying a JWT. The messages never quote the token.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum JwtError {
-    #[error("the JWT has more than {JWT_BYTES_MAX} bytes")]
+    #[error("the JWT is larger than {JWT_BYTES_MAX} bytes")]
     TooLarge,
-    #[error("this is not a JWT: expected three parts of base64url, with JSON that repeats no key")]
+    #[error("this is not a JWT: expected three base64url parts, with no duplicate keys in the JSON")]
     Malformed,
-    #[error("the JWT has a 'crit' or 'zip' header, and no extension is supported")]
+    #[error("the JWT has an unsupported 'crit' or 'zip' header")]
     Extension,
     #[error("the JWT is not signed with RS256 or ES256")]
     Algorithm,
-    #[error("the JWT's 'typ' says that it is not for logins: use an ID token")]
+    #[error("the JWT's 'typ' header is not valid for logins: use an ID token")]
     Type,
-    #[error("the JWT names none of its issuer's keys")]
+    #[error("the JWT's key ID does not match any of the issuer's keys")]
     UnknownKey,
     #[error("the JWT's signature is not valid")]
     Signature,
@@ -63,22 +65,22 @@ pub enum JwtError {
     Issuer,
     #[error("the JWT is for another audience: ask its issuer for one with the audience {0}")]
     Audience(String),
-    #[error("the JWT has several audiences: ask its issuer for one with {0} alone")]
+    #[error("the JWT has several audiences: request one whose only audience is {0}")]
     Party(String),
-    #[error("the JWT has no 'exp', or a time that is not a whole number")]
+    #[error("the JWT has no 'exp' claim, or has a timestamp that is not a whole number")]
     Times,
     #[error("the JWT expired {secs} s ago: get a new one")]
     Expired { secs: u64 },
-    #[error("the JWT is not valid for another {secs} s: check the clocks of issuer and manager")]
+    #[error("the JWT is not valid for another {secs} s: check the issuer's and the manager's clocks")]
     Early { secs: u64 },
-    #[error("the JWT lives for more than 24 hours: ask its issuer for a shorter one")]
+    #[error("the JWT is valid for more than 24 hours: request one with a shorter lifetime")]
     Lifetime,
     #[error("the ID token was issued for another login: run 'coffer login --oidc'")]
     Nonce,
 }
 
 impl<'a> Jwt<'a> {
-    /// Takes the compact form.
+    /// Parses a JWT in compact serialization.
     pub fn parse(text: &'a str) -> Result<Self, JwtError> {
         if text.len() > JWT_BYTES_MAX {
             return Err(JwtError::TooLarge);
@@ -103,22 +105,23 @@ impl<'a> Jwt<'a> {
         Ok(Self { signed, signature, algorithm, key_id, claims })
     }
 
-    /// Who it says that it is from: good for choosing among the issuers that are configured, and for nothing else.
+    /// Returns the unverified issuer. Use it only to select one of the configured issuers.
     pub fn claimed_issuer(&self) -> &str {
         self.claims.get("iss").and_then(Value::as_str).unwrap_or_default()
     }
 
-    /// Tells tokens apart. The signature is left out: anybody can make a second one of an ECDSA signature.
+    /// Returns a digest that identifies the token. It excludes the signature, because ECDSA
+    /// signatures are malleable.
     pub fn digest(&self) -> [u8; 32] {
         digest(&SHA256, self.signed.as_bytes()).as_ref().try_into().unwrap_or_default()
     }
 
-    /// Returns whether it names this audience. That is not verified yet.
+    /// Returns whether the unverified `aud` claim includes `audience`.
     pub fn claims_audience(&self, audience: &str) -> bool {
         Claims(&self.claims).texts("aud").any(|one| one == audience)
     }
 
-    /// Its claims, if one of these keys signed it, for this audience, and it holds now.
+    /// Verifies the signature, issuer, audience, validity period and nonce, and returns the claims.
     pub fn verify(
         &self,
         keys: &KeySet,
@@ -141,7 +144,8 @@ impl<'a> Jwt<'a> {
 }
 
 impl<'a> Claims<'a> {
-    /// A claim as text. A name that begins with `/` is a JSON pointer (RFC 6901). Lists and objects are no text.
+    /// Returns a scalar claim as text, or `None` for arrays and objects. A name that starts with
+    /// `/` is a JSON pointer (RFC 6901).
     pub fn text(&self, name: &str) -> Option<Cow<'a, str>> {
         match self.find(name)? {
             Value::String(text) => Some(text.into()),
@@ -150,7 +154,7 @@ impl<'a> Claims<'a> {
         }
     }
 
-    /// The texts of a claim that is a list, or one text.
+    /// Returns the strings in a claim that is either an array or a single string.
     pub fn texts(&self, name: &str) -> impl Iterator<Item = &'a str> + use<'a> {
         self.list(name).iter().filter_map(Value::as_str)
     }
@@ -176,7 +180,7 @@ impl<'a> Claims<'a> {
         if !self.texts("aud").any(|one| one == audience) {
             return Err(JwtError::Audience(audience.to_owned()));
         }
-        // Each of the others could show it here.
+        // Any of the other audiences could replay the token here.
         if self.list("aud").len() > 1 && !self.says("azp", audience) {
             return Err(JwtError::Party(audience.to_owned()));
         }
@@ -202,22 +206,23 @@ impl<'a> Claims<'a> {
     }
 }
 
-/// The audience of the JWTs that programs show to a cluster.
+/// Returns the audience that programs must use in JWTs for this cluster.
 pub fn audience(cluster: &str) -> String {
     format!("coffer:{cluster}")
 }
 
-/// The nonce of a person's login: a stolen ID token is worth nothing without this key.
+/// Returns the nonce for a user login. It makes a stolen ID token useless without the session key.
 pub fn nonce(session: &KeyDigest) -> String {
     pem::encode_url(session.bytes())
 }
 
-/// Where an issuer describes itself (OpenID Connect Discovery).
+/// Returns an issuer's OpenID Connect Discovery URL.
 pub fn discovery_url(issuer: &str) -> String {
     format!("{}/.well-known/openid-configuration", issuer.trim_end_matches('/'))
 }
 
-/// One address from what an issuer says of itself, unless it calls itself otherwise than it was configured.
+/// Extracts a URL from a discovery document, after checking that the document names the configured
+/// issuer.
 pub fn discovered(document: &[u8], issuer: &str, field: &str) -> Result<String, DiscoveryError> {
     let document = json::object(document).ok_or(DiscoveryError::Malformed)?;
     let text = |name| document.get(name).and_then(Value::as_str).ok_or(DiscoveryError::Malformed);
@@ -227,16 +232,16 @@ pub fn discovered(document: &[u8], issuer: &str, field: &str) -> Result<String, 
     }
 }
 
-/// A description of an issuer that cannot be used.
+/// An error from parsing a discovery document.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DiscoveryError {
-    #[error("its answer is not an OpenID configuration")]
+    #[error("the response is not an OpenID configuration")]
     Malformed,
-    #[error("it calls itself {0}, and the issuer's URL must be exactly what it calls itself")]
+    #[error("the issuer identifies itself as {0}, and the configured URL must match that exactly")]
     Issuer(String),
 }
 
-/// Somebody else's text, fit for a log and a terminal: in quotes, escaped, and cut at 255 bytes.
+/// Quotes and escapes untrusted text for logs and terminals, truncating it to 255 bytes.
 pub fn quoted(text: &str) -> String {
     let mut escaped = String::new();
     for letter in text.chars().map(char::escape_default) {

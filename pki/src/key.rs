@@ -1,5 +1,5 @@
-//! Signing keys, held as PKCS #8, signing with randomness that is handed in: P-256, and for roots that are brought also
-//! P-384 and RSA.
+//! PKCS #8 signing keys that use a caller-supplied random source. Keys are P-256, but imported
+//! roots may also use P-384 or RSA.
 
 use rcgen::{
     PKCS_ECDSA_P256_SHA256, PKCS_ECDSA_P384_SHA384, PKCS_RSA_SHA256, PublicKeyData,
@@ -16,12 +16,12 @@ use crate::authority::AuthorityKey;
 use crate::pem;
 use crate::public::PublicKey;
 
-/// A key that cannot be made or read. Says nothing more, on purpose.
+/// An error from generating or parsing a key. It deliberately gives no details.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("signing key cannot be made or read")]
+#[error("cannot generate or parse the signing key")]
 pub struct KeyError;
 
-/// A private key. Has no Debug, Clone or comparison, on purpose.
+/// A private key. It deliberately implements no `Debug`, `Clone` or comparison.
 pub struct SigningKey<'r> {
     pair: Pair,
     random: &'r dyn SecureRandom,
@@ -33,18 +33,19 @@ enum Pair {
     Rsa(Box<RsaKeyPair>),
 }
 
-/// A private key as it is sealed: PKCS #8 in DER.
+/// A private key in PKCS #8 DER, the form in which it is sealed.
 pub struct KeyDocument(Zeroizing<Box<[u8]>>);
 
 impl KeyDocument {
-    /// Draws a new P-256 key.
+    /// Generates a new P-256 key.
     pub fn generate(random: &dyn SecureRandom) -> Result<Self, KeyError> {
         let made = EcdsaKeyPair::generate_pkcs8(&ECDSA_P256_SHA256_ASN1_SIGNING, random);
         let document = made.map_err(|_| KeyError)?;
         Ok(Self(Zeroizing::new(document.as_ref().into())))
     }
 
-    /// Takes one PKCS #8 key in PEM, without a passphrase. Whether it is a key is seen where it is used.
+    /// Decodes a single unencrypted PKCS #8 key from PEM. The contents are validated only when the
+    /// key is used.
     pub fn from_pem(pem: &str) -> Result<Self, KeyError> {
         let mut keys = pem::blocks(pem, "PRIVATE KEY").map_err(|_| KeyError)?;
         let kept = Zeroizing::new(keys.pop().ok_or(KeyError)?);
@@ -56,19 +57,19 @@ impl KeyDocument {
         }
     }
 
-    /// The key in PEM, for a file that other programs read.
+    /// Returns the key as PEM, for files that other programs read.
     pub fn expose_pem(&self) -> Zeroizing<String> {
         Zeroizing::new(pem::format("PRIVATE KEY", &self.0))
     }
 
-    /// The bytes, to be sealed.
+    /// Returns the DER bytes, for sealing.
     pub fn expose(&self) -> &[u8] {
         &self.0
     }
 }
 
 impl<'r> SigningKey<'r> {
-    /// Reads a key from its document. `random` is used for each signature.
+    /// Parses a PKCS #8 key. `random` is used for each signature.
     pub fn parse(document: &[u8], random: &'r dyn SecureRandom) -> Result<Self, KeyError> {
         let of = |algorithm| EcdsaKeyPair::from_pkcs8(algorithm, document, random);
         let pair = of(&ECDSA_P256_SHA256_ASN1_SIGNING).map(Pair::P256);
@@ -77,7 +78,8 @@ impl<'r> SigningKey<'r> {
         Ok(Self { pair: pair.or_else(rsa).map_err(|_| KeyError)?, random })
     }
 
-    /// The public key, as it stands in a certificate: an uncompressed point, or modulus and exponent in DER.
+    /// Returns the public key as it appears in a certificate, either an uncompressed point or a DER
+    /// modulus and exponent.
     pub fn public(&self) -> &[u8] {
         match &self.pair {
             Pair::P256(pair) | Pair::P384(pair) => pair.public_key().as_ref(),
@@ -85,7 +87,7 @@ impl<'r> SigningKey<'r> {
         }
     }
 
-    /// The public key of whoever signs others.
+    /// Returns the public key in the form used for CAs.
     pub(crate) fn authority_key(&self) -> AuthorityKey {
         match &self.pair {
             Pair::P256(_) => AuthorityKey::P256(self.public_key()),
@@ -94,9 +96,10 @@ impl<'r> SigningKey<'r> {
         }
     }
 
-    /// The public key of a node. Keys that are made here are all of that kind; panics for others.
+    /// Returns the P-256 public key, as used by nodes. Panics for other key types, which this crate
+    /// never generates.
     pub fn public_key(&self) -> PublicKey {
-        PublicKey::from_point(self.public()).expect("ring gives P-256 keys as uncompressed points")
+        PublicKey::from_point(self.public()).expect("ring encodes P-256 keys as uncompressed points")
     }
 }
 

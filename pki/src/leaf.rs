@@ -1,6 +1,6 @@
-//! The certificate of a node: its profile, and signing it.
+//! The node certificate profile, and issuing node certificates.
 //!
-//! Who the node is comes from its record. Of the request, only the key is there.
+//! A node's identity comes from its record. Only the public key is taken from its CSR.
 
 use rcgen::{
     CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
@@ -19,52 +19,53 @@ pub use crate::profile::{Role, SERIAL_BYTES};
 
 /// 90 days, as in Swarm.
 pub const LIFETIME_DEFAULT_SECS: u64 = 90 * 24 * 3_600;
-/// One hour, as in Swarm: a shorter one could not be renewed in time after a short break.
+/// One hour, as in Swarm. A shorter-lived certificate could not be renewed in time after a brief
+/// outage.
 pub const LIFETIME_MIN_SECS: u64 = 3_600;
 
-/// All that a node's certificate says, but its key.
+/// The contents of a node certificate, except for its key.
 pub struct LeafPlan<'a> {
-    /// The cluster's ID: the organization.
+    /// The cluster ID, used as the organization.
     pub cluster: &'a str,
-    /// The node's ID: the common name.
+    /// The node ID, used as the common name.
     pub node: &'a str,
     pub role: Role,
-    /// Seconds since 1970.
+    /// The current time, in seconds since the Unix epoch.
     pub now_secs: u64,
-    /// From `now_secs` on. Cut where the root ends.
+    /// The lifetime from `now_secs`, capped at the root's expiry.
     pub lifetime_secs: u64,
-    /// Random bytes.
+    /// Random bytes for the serial number.
     pub serial: [u8; SERIAL_BYTES],
 }
 
-/// A node's certificate that is not issued.
+/// An error from issuing a node certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum LeafError {
-    #[error("expected an ID of 1 to 63 lower-case letters and digits for the cluster and the node")]
+    #[error("cluster and node IDs must be 1 to 63 lowercase letters and digits")]
     Id,
-    #[error("certificate lifetime is {asked_secs} s, at least {LIFETIME_MIN_SECS} s are needed")]
+    #[error("certificate lifetime is {asked_secs} s; the minimum is {LIFETIME_MIN_SECS} s")]
     LifetimeTooShort { asked_secs: u64 },
-    #[error("root certificate is no PEM")]
+    #[error("root certificate is not valid PEM")]
     RootPem(#[source] PemError),
     #[error("expected one root certificate, found {count}")]
     RootCount { count: usize },
-    #[error("root certificate cannot sign")]
+    #[error("root certificate cannot be used for signing")]
     Root(#[source] CertificateError),
     #[error("root certificate expired {secs} s ago; rotate the root")]
     RootExpired { secs: u64 },
     #[error("root certificate is not valid for another {secs} s; check this node's clock")]
     RootNotYetValid { secs: u64 },
-    #[error("signing key is not the root certificate's")]
+    #[error("signing key does not match the root certificate")]
     RootKey,
-    #[error("a node cannot have the root's key")]
+    #[error("a node cannot use the same key as the root CA")]
     KeyIsRoots,
-    #[error("root certificate's subject cannot be written again byte for byte")]
+    #[error("root certificate's subject cannot be re-encoded exactly")]
     IssuerName,
-    #[error("certificate cannot be made")]
+    #[error("cannot create the certificate")]
     Make(#[source] rcgen::Error),
 }
 
-/// Signs a node's certificate by the root's key. Returns one PEM block.
+/// Signs a node certificate with the root's key, and returns it as one PEM block.
 pub fn issue_leaf(
     plan: &LeafPlan<'_>,
     public: &PublicKey,
@@ -95,7 +96,7 @@ pub fn issue_leaf(
     let issuer = Issuer::from_ca_cert_der(&root_der.as_slice().into(), root_key);
     let issuer = issuer.map_err(LeafError::Make)?;
     let made = params.signed_by(public, &issuer).map_err(LeafError::Make)?;
-    // The writer takes names apart and puts them together again, and loses parts of some.
+    // rcgen decodes and re-encodes names, which is lossy for some of them.
     let leaf = Certificate::read(made.der()).ok().filter(|leaf| leaf.names_issuer(&root));
     leaf.ok_or(LeafError::IssuerName)?;
     Ok(made.pem())

@@ -1,7 +1,8 @@
-//! Identity: keys, certificates of the root and of nodes, requests for them, join tokens. `docs/reference/formats.md` has every byte.
+//! Keys, root and node certificates, CSRs, and join tokens. `docs/reference/formats.md` specifies
+//! the formats.
 //!
-//! Pure: no I/O, no clock; all that ends up in a certificate is an argument, and randomness comes in as
-//! a handed-in source.
+//! This crate does no I/O and reads no clock. The caller supplies everything that goes into a
+//! certificate, including the source of randomness.
 
 #![cfg_attr(
     not(test),

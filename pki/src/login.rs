@@ -1,7 +1,8 @@
-//! How people log in: the line of an invitation, what their SSH key signs, and the certificates of both ends.
+//! User logins, including invitation URLs, the message signed by an SSH key, and the certificates
+//! for both sides.
 //!
-//! Managers prove themselves by the API root, which signs nothing else. A session's certificate is signed by its own key: only
-//! the key counts.
+//! Managers authenticate with certificates from the API root, which signs nothing else. A session's
+//! certificate is self-signed, because only its key matters.
 
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
@@ -16,26 +17,31 @@ use crate::public::{KeyDigest, PublicKey};
 use crate::token::{DIGEST_DIGITS, RootDigest, SECRET_DIGITS, TokenSecret};
 use crate::{base36, ssh};
 
-/// Every manager's API certificate has this name, so that `coffer` needs none of its addresses in it.
+/// The name in every manager's API certificate. `coffer` verifies this name, so the certificate
+/// need not list the manager's addresses.
 pub const SERVER_NAME: &str = "coffer-api";
-/// Keeps a signature for a login from being taken for any other: `ssh-keygen -Y sign -n`.
+/// The namespace for `ssh-keygen -Y sign -n`, which prevents a login signature from being reused
+/// for another purpose.
 pub const SSH_NAMESPACE: &str = "coffer-login";
 
 const SCHEME: &str = "coffer://";
-/// The cluster's ID follows.
+/// The prefix of the API root's name, followed by the cluster ID.
 const ROOT_NAME: &str = "Coffer API Root ";
 const ROOT_LIFETIME_SECS: u64 = 20 * 365 * 24 * 3_600;
-/// Of a manager's certificate and of a session's. Managers make theirs anew long before, and a session ends by its record.
+/// The lifetime of manager and session certificates. Managers renew theirs well in advance, and a
+/// session's actual expiry comes from its record.
 pub const LIFETIME_SECS: u64 = 7 * 24 * 3_600;
 
-/// What `coffer login` is given: `coffer://HOST:PORT/ROOT`, and `/CODE` behind it in an invitation.
+/// The argument to `coffer login`. It has the form `coffer://HOST:PORT/ROOT`, followed by `/CODE`
+/// in an invitation.
 pub struct LoginLine {
     pub addr: String,
     pub root: RootDigest,
     pub code: Option<TokenSecret>,
 }
 
-/// Text that is no such line. It is not repeated: it may hold a code.
+/// An error from parsing a login URL. The message omits the input, which may contain an invitation
+/// code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "expected the whole line that 'coffer access invite' printed, as in coffer://HOST:PORT/DIGEST/CODE"
@@ -43,7 +49,7 @@ pub struct LoginLine {
 pub struct LoginLineError;
 
 impl LoginLine {
-    /// The line as it is shown and typed.
+    /// Formats the login URL for display.
     pub fn to_text(&self) -> Zeroizing<String> {
         let root = base36::format(self.root.bytes(), DIGEST_DIGITS);
         let code = self.code.as_ref().map(code_text).unwrap_or_default();
@@ -51,7 +57,7 @@ impl LoginLine {
         Zeroizing::new([SCHEME, &self.addr, "/", &root, slash, &code].concat())
     }
 
-    /// Takes a line's exact text.
+    /// Parses a login URL, which must have no surrounding text.
     pub fn parse(text: &str) -> Result<Self, LoginLineError> {
         let mut parts = text.strip_prefix(SCHEME).ok_or(LoginLineError)?.splitn(3, '/');
         let addr = parts.next().filter(|addr| is_addr(addr)).ok_or(LoginLineError)?;
@@ -61,14 +67,15 @@ impl LoginLine {
         Ok(Self { addr: addr.to_owned(), root, code })
     }
 
-    /// A certificate that a manager showed, in PEM, if it is the root that this line names.
+    /// Finds the pinned root among the certificates that a manager presented, and returns it as
+    /// PEM.
     pub fn root_among<'a>(&self, shown: impl IntoIterator<Item = &'a [u8]>) -> Option<String> {
         let mut shown = shown.into_iter().map(certificate_pem);
         shown.find(|pem| RootDigest::of(pem) == self.root)
     }
 }
 
-/// Whether text is `HOST:PORT`, and nothing that a shell would read otherwise than it is meant.
+/// Returns whether `text` is a `HOST:PORT` address that is safe to paste into a shell.
 pub fn is_addr(text: &str) -> bool {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b".-_:[]".contains(&byte);
     text.rsplit_once(':').is_some_and(|(host, port)| {
@@ -76,57 +83,57 @@ pub fn is_addr(text: &str) -> bool {
     })
 }
 
-/// An invitation's code, as it stands in the line and is sent.
+/// Formats an invitation code, as used in the URL and in requests.
 pub fn code_text(code: &TokenSecret) -> Zeroizing<String> {
     Zeroizing::new(base36::format(code.expose(), SECRET_DIGITS))
 }
 
-/// Reads an invitation's code.
+/// Parses an invitation code.
 pub fn parse_code(text: &str) -> Option<TokenSecret> {
     base36::parse(text).filter(|_| text.len() == SECRET_DIGITS).map(TokenSecret::new)
 }
 
-/// What an SSH key signs: this key is to be a session in this cluster. The client puts it together itself, so that no server can
-/// have another key signed for.
+/// Builds the message that an SSH key signs to authorize a session key for this cluster. The client
+/// builds it locally, so that a server cannot substitute a different key.
 pub fn message(cluster: &str, challenge: &[u8], session: &KeyDigest) -> Vec<u8> {
     let parts = [b"coffer login v1", cluster.as_bytes(), challenge, session.bytes()];
     parts.into_iter().flat_map(ssh::with_length).collect()
 }
 
-/// Returns the audience of a JWT that the client asks for by itself.
+/// Returns the audience for a JWT that the client requests automatically.
 ///
-/// It names the root that the client has pinned. A cluster's ID would not do, because a hostile
-/// cluster could claim another's ID, and use the JWT there.
+/// The audience names the root that the client has pinned. A cluster ID would be unsafe, because a
+/// hostile cluster could claim another cluster's ID and replay the JWT there.
 pub fn audience(root: &RootDigest) -> String {
     format!("coffer:root-{}", base36::format(root.bytes(), DIGEST_DIGITS))
 }
 
-/// One certificate in PEM.
+/// Encodes a DER certificate as PEM.
 pub fn certificate_pem(der: &[u8]) -> String {
     pem::format(CERTIFICATE, der)
 }
 
-/// When a certificate is made, and random bytes for its number.
+/// The issue time and random serial number for a new certificate.
 #[derive(Clone, Copy)]
 pub struct Issuing {
-    /// Seconds since 1970.
+    /// The current time, in seconds since the Unix epoch.
     pub now_secs: u64,
     pub serial: [u8; SERIAL_BYTES],
 }
 
-/// A certificate that could not be made.
+/// An error from issuing a certificate.
 #[derive(Debug, thiserror::Error)]
-#[error("certificate cannot be made")]
+#[error("cannot create the certificate")]
 pub struct IssueError(#[from] rcgen::Error);
 
 impl Issuing {
-    /// The API root of a cluster, in PEM.
+    /// Issues a cluster's API root certificate, as PEM.
     pub fn api_root(self, cluster: &str, key: &SigningKey<'_>) -> Result<String, IssueError> {
         let made = self.root_params(cluster, key).self_signed(key)?;
         Ok(certificate_pem(made.der()))
     }
 
-    /// A manager's certificate for host names and addresses, in DER.
+    /// Issues a manager's certificate for the given host names and addresses, as DER.
     pub fn server(
         self,
         names: &[String],
@@ -144,7 +151,7 @@ impl Issuing {
         Ok(params.signed_by(public, &issuer)?.der().to_vec())
     }
 
-    /// The certificate that a session's key is shown in, in PEM.
+    /// Issues a self-signed certificate for a session key, as PEM.
     pub fn session(self, key: &SigningKey<'_>) -> Result<String, IssueError> {
         let mut params = self.params("coffer session", &key.public_key(), LIFETIME_SECS);
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
@@ -187,7 +194,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_reads_as_it_was_written_with_and_without_a_code() {
+    fn login_url_round_trips_with_and_without_code() {
         for code in [None, Some(TokenSecret::new([3; 16]))] {
             let text = line(code).to_text();
             assert_eq!(LoginLine::parse(&text).unwrap().to_text(), text);
@@ -195,7 +202,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_that_is_cut_or_has_more_is_refused() {
+    fn malformed_login_urls_are_rejected() {
         let text = line(Some(TokenSecret::new([3; 16]))).to_text().to_string();
         let (more, other) = (format!("{text}/"), text.replace("[::1]", "a;b"));
         for wrong in [text.strip_suffix('3').unwrap(), &more, &other, "coffer://a:1", ""] {
@@ -204,14 +211,14 @@ mod tests {
     }
 
     #[test]
-    fn only_the_root_that_a_line_names_is_taken() {
+    fn only_the_pinned_root_is_accepted() {
         let line = line(None);
         assert_eq!(line.root_among([&b"leaf"[..], b"root"]), Some(certificate_pem(b"root")));
         assert_eq!(line.root_among([&b"leaf"[..]]), None);
     }
 
     #[test]
-    fn no_part_of_a_message_can_move_into_another() {
+    fn message_field_boundaries_are_unambiguous() {
         let key = KeyDigest::from_bytes([1; 32]);
         assert_ne!(message("ab", b"c", &key), message("a", b"bc", &key));
     }

@@ -1,39 +1,40 @@
-//! PEM, read strictly: blocks of one kind, nothing around them but blank lines, no headers, canonical base64.
+//! Strict PEM parsing. All blocks must have the same type, no headers, and canonical base64, with
+//! only blank lines around them.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 
-/// Text that is not the PEM that was expected. Tells the line, never what stands there.
+/// An error from parsing PEM. It reports the line number, but never the line's contents.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PemError {
-    #[error("line {line}: expected the begin of a block of the right kind")]
+    #[error("line {line}: expected a BEGIN line of the right type")]
     Outside { line: usize },
     #[error("line {line}: expected base64 without headers")]
     Base64 { line: usize },
-    #[error("the last block has no end")]
+    #[error("the last PEM block has no END line")]
     Unended,
-    #[error("there is no block")]
+    #[error("no PEM block found")]
     Empty,
 }
 
-/// Where systems keep the certificates that they trust, each in one file: Debian and Alpine, Fedora, SUSE.
+/// The paths of the system CA bundle on Debian and Alpine, Fedora, and SUSE, in that order.
 pub const SYSTEM_BUNDLES: [&str; 3] = [
     "/etc/ssl/certs/ca-certificates.crt",
     "/etc/pki/tls/certs/ca-bundle.crt",
     "/etc/ssl/ca-bundle.pem",
 ];
 
-/// What a certificate's block is called.
+/// The PEM label for certificates.
 pub(crate) const CERTIFICATE: &str = "CERTIFICATE";
-/// Characters of base64 in a line.
+/// The number of base64 characters per line.
 const LINE: usize = 64;
 
-/// The certificates of a bundle, in DER: one at least. Line ends may be of either kind.
+/// Decodes a non-empty certificate bundle to DER. Accepts both LF and CRLF line endings.
 pub fn pem_to_der(pem: &str) -> Result<Vec<Vec<u8>>, PemError> {
     blocks(pem, CERTIFICATE)
 }
 
-/// The bodies of all blocks, which are of one kind.
+/// Decodes all blocks, each of which must have the label `kind`.
 pub(crate) fn blocks(pem: &str, kind: &str) -> Result<Vec<Vec<u8>>, PemError> {
     let (begin, end) = (format!("-----BEGIN {kind}-----"), format!("-----END {kind}-----"));
     let (mut bodies, mut open) = (Vec::new(), None::<String>);
@@ -73,12 +74,12 @@ pub(crate) fn decode(digits: &str) -> Option<Vec<u8>> {
     STANDARD.decode(digits).ok()
 }
 
-/// Base64 for URLs, without padding (RFC 7515).
+/// Encodes bytes as unpadded base64url (RFC 7515).
 pub fn encode_url(bytes: &[u8]) -> String {
     URL_SAFE_NO_PAD.encode(bytes)
 }
 
-/// The reverse. Each value has exactly one accepted spelling.
+/// Decodes unpadded base64url, accepting only the canonical encoding.
 pub(crate) fn decode_url(digits: &str) -> Option<Vec<u8>> {
     URL_SAFE_NO_PAD.decode(digits).ok()
 }
@@ -92,7 +93,7 @@ mod tests {
     }
 
     #[test]
-    fn a_block_reads_as_it_was_written() {
+    fn pem_block_round_trips() {
         for length in 0..200 {
             let der: Vec<u8> = (0..=255).cycle().skip(length).take(length).collect();
             assert_eq!(pem_to_der(&format(CERTIFICATE, &der)).unwrap(), [der], "{length}");
@@ -109,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn anything_but_blocks_of_the_kind_is_refused() {
+    fn malformed_pem_is_rejected() {
         let base64 = |line| Err(PemError::Base64 { line });
         let outside = |line| Err(PemError::Outside { line });
         for (text, expected) in [

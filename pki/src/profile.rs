@@ -1,20 +1,20 @@
-//! What all certificates of a node have in common, for those who write them and those who read them.
+//! The node certificate profile, shared by issuance and verification.
 
 use rcgen::{CertificateParams, SerialNumber};
 use std::time::Duration;
 
-/// Bytes of a serial number.
+/// The length of a serial number.
 pub const SERIAL_BYTES: usize = 20;
-/// Clocks of other nodes may be late by this much.
+/// How far certificates are backdated, to allow for slow clocks on other nodes.
 pub(crate) const BACKDATE_SECS: u64 = 3_600;
-/// The end of the year 9999, the last that a certificate can name.
+/// The end of the year 9999, which is the latest time that a certificate can express.
 pub(crate) const LAST_MOMENT_SECS: u64 = 253_402_300_799;
-/// An ID is one DNS label at most.
+/// An ID must fit in one DNS label.
 const ID_BYTES_MAX: usize = 63;
-/// The name under which managers serve those who ask for a certificate.
+/// The server name that managers use for certificate requests.
 const AUTHORITY_NAME: &str = "swarm-ca";
 
-/// What a certificate says that its node is. What it may do is for the node's record to say.
+/// The role stated in a node's certificate. The node's record determines its actual permissions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
     Worker,
@@ -22,7 +22,7 @@ pub enum Role {
 }
 
 impl Role {
-    /// The organizational unit: Swarm's words.
+    /// Returns the organizational unit, using Swarm's names.
     pub fn ou(self) -> &'static str {
         match self {
             Self::Worker => "swarm-worker",
@@ -30,12 +30,12 @@ impl Role {
         }
     }
 
-    /// Reads an organizational unit.
+    /// Parses an organizational unit.
     pub fn parse(ou: &str) -> Option<Self> {
         [Self::Worker, Self::Manager].into_iter().find(|role| role.ou() == ou)
     }
 
-    /// The DNS names of a node with this role.
+    /// Returns the DNS names of a node with this role.
     pub(crate) fn names(self, node: &str) -> Vec<&str> {
         let authority = match self {
             Self::Worker => None,
@@ -45,18 +45,19 @@ impl Role {
     }
 }
 
-/// Whether this can stand for a cluster or a node: in a subject, a DNS name and a SPIFFE ID alike.
+/// Returns whether `text` is a valid cluster or node ID, which must be usable in a subject, a DNS
+/// name and a SPIFFE ID.
 pub(crate) fn is_id(text: &str) -> bool {
     let is_digit = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
     (1..=ID_BYTES_MAX).contains(&text.len()) && text.bytes().all(is_digit)
 }
 
-/// The node's SPIFFE ID. No role is in it: it stays the same when the role changes.
+/// Returns the node's SPIFFE ID. It omits the role, so that it is stable across role changes.
 pub(crate) fn spiffe_id(cluster: &str, node: &str) -> String {
     format!("spiffe://{cluster}.coffer.internal/node/{node}")
 }
 
-/// Sets what no two certificates share, and its dates.
+/// Sets a certificate's serial number and validity period.
 pub(crate) fn number_and_date(
     params: &mut CertificateParams,
     mut serial: [u8; SERIAL_BYTES],
@@ -64,10 +65,10 @@ pub(crate) fn number_and_date(
     not_after_secs: u64,
 ) {
     if let Some(first) = serial.first_mut() {
-        // Positive and of full length, whatever was drawn.
+        // Force the random serial number to be positive and full length.
         *first = (*first & 0x3f) | 0x40;
     }
-    #[expect(clippy::arithmetic_side_effects, reason = "the year is bounded just before")]
+    #[expect(clippy::arithmetic_side_effects, reason = "the timestamp is clamped before the addition")]
     let from = |secs: u64| {
         rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(secs.min(LAST_MOMENT_SECS))
     };

@@ -1,4 +1,4 @@
-//! Public keys of nodes: a point of P-256, and the digest of it that a node's record keeps.
+//! The P-256 public keys of nodes, and the key digests stored in node records.
 
 use std::fmt;
 
@@ -6,13 +6,13 @@ use data_encoding::HEXLOWER;
 use rcgen::{PKCS_ECDSA_P256_SHA256, PublicKeyData, SignatureAlgorithm};
 use ring::digest;
 
-/// Bytes of an uncompressed point of P-256.
+/// The length of an uncompressed P-256 point.
 pub const POINT_BYTES: usize = 65;
-/// Bytes of a key's digest.
+/// The length of a key digest.
 pub const KEY_DIGEST_BYTES: usize = 32;
 
-/// What stands before the point in the one form of a public key that is taken: id-ecPublicKey, the named
-/// curve P-256, a bit string of 65 bytes.
+/// The DER prefix of the only accepted key encoding: id-ecPublicKey, the named curve P-256, and the
+/// header of a 65-byte bit string.
 const HEAD: [u8; 26] = [
     0x30, 0x59, 0x30, 0x13, 0x06, 0x07, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x02, 0x01, 0x06, 0x08, 0x2a,
     0x86, 0x48, 0xce, 0x3d, 0x03, 0x01, 0x07, 0x03, 0x42, 0x00,
@@ -20,46 +20,48 @@ const HEAD: [u8; 26] = [
 /// The first byte of an uncompressed point.
 const UNCOMPRESSED: u8 = 4;
 
-/// Bytes that are no public key of the one kind that is taken.
+/// An error for a malformed or unsupported public key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("expected a P-256 key, as an uncompressed point on the named curve")]
 pub struct PublicKeyError;
 
-/// A P-256 key as an uncompressed point. Only its form is known to be right: that the point is on the curve
-/// is seen where a signature is verified with it.
+/// A P-256 key as an uncompressed point. Only the encoding has been validated. Signature
+/// verification checks that the point is on the curve.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct PublicKey([u8; POINT_BYTES]);
 
-/// SHA-256 of a public key in DER, its algorithm included: what records, pins and audits name a key by.
+/// The SHA-256 digest of a DER public key, including its algorithm. It identifies the key in
+/// records, pins and audit logs.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct KeyDigest([u8; KEY_DIGEST_BYTES]);
 
 impl PublicKey {
-    /// Takes an uncompressed point.
+    /// Parses an uncompressed point.
     pub fn from_point(point: &[u8]) -> Result<Self, PublicKeyError> {
         let point: [u8; POINT_BYTES] = point.try_into().map_err(|_| PublicKeyError)?;
         if point.first() == Some(&UNCOMPRESSED) { Ok(Self(point)) } else { Err(PublicKeyError) }
     }
 
-    /// Takes a SubjectPublicKeyInfo in DER, in the one form there is for such a key.
+    /// Parses a `SubjectPublicKeyInfo` in canonical DER.
     pub fn from_der(der: &[u8]) -> Result<Self, PublicKeyError> {
         Self::from_point(der.strip_prefix(&HEAD).ok_or(PublicKeyError)?)
     }
 
-    /// The uncompressed point.
+    /// Returns the uncompressed point.
     pub fn point(&self) -> &[u8; POINT_BYTES] {
         &self.0
     }
 
-    /// The digest by which the key is known.
+    /// Returns the digest that identifies the key.
     pub fn digest(&self) -> KeyDigest {
         let mut context = digest::Context::new(&digest::SHA256);
         context.update(&HEAD);
         context.update(&self.0);
-        KeyDigest(context.finish().as_ref().try_into().expect("SHA-256 has 32 bytes"))
+        KeyDigest(context.finish().as_ref().try_into().expect("a SHA-256 digest is 32 bytes"))
     }
 
-    /// The key identifier of certificates: the first 20 bytes of SHA-256 of the point.
+    /// Returns the key identifier used in certificates, which is the first 20 bytes of the point's
+    /// SHA-256 hash.
     pub(crate) fn identifier(&self) -> Vec<u8> {
         let digest = digest::digest(&digest::SHA256, &self.0);
         digest.as_ref().iter().take(20).copied().collect()
@@ -83,12 +85,12 @@ impl PublicKeyData for PublicKey {
 }
 
 impl KeyDigest {
-    /// Takes a digest that was kept.
+    /// Wraps a stored digest.
     pub fn from_bytes(bytes: [u8; KEY_DIGEST_BYTES]) -> Self {
         Self(bytes)
     }
 
-    /// The digest, to be kept.
+    /// Returns the digest's bytes, for storage.
     pub fn bytes(&self) -> &[u8; KEY_DIGEST_BYTES] {
         &self.0
     }
@@ -105,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_an_uncompressed_point_of_the_right_length_is_taken() {
+    fn only_uncompressed_p256_points_are_accepted() {
         let with = |first: u8, length: usize| [&[first][..], &vec![1; length - 1]].concat();
         for (point, is_fine) in [
             (with(4, 65), true),
@@ -125,7 +127,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_is_known_by_the_digest_of_its_der() {
+    fn key_digest_is_sha256_of_its_der() {
         let key = PublicKey::from_point(&[4; 65]).unwrap();
         let digest = digest::digest(&digest::SHA256, &key.subject_public_key_info());
         assert_eq!(key.digest().bytes(), digest.as_ref());

@@ -1,19 +1,19 @@
-//! When a node renews its certificate.
+//! Schedules the renewal of node certificates.
 
 use crate::identity::Claim;
 
-/// The moment to renew at: between 50 and 80 % of the time from issue to end, anywhere by `draw`, which is
-/// random, so that nodes that joined together do not come back together. The time by which certificates are
-/// backdated does not count, or short ones would be due at once.
+/// Returns a renewal time between 50% and 80% of the way from issuance to expiry. The random `draw`
+/// picks the point, so that nodes that joined together do not all renew together. Backdating is
+/// excluded, or short-lived certificates would be due immediately.
 pub fn renew_at(issued_secs: u64, not_after_secs: u64, draw: u32) -> u64 {
     let lifetime = u128::from(not_after_secs.saturating_sub(issued_secs));
-    // In tenths, times 2^32: 5, and up to 3 more. Below 2^35, so nothing overflows.
+    // The fraction in tenths (5 to 8), scaled by 2^32. It is below 2^35, so nothing overflows.
     let tenths = (5_u128 << 32).saturating_add(u128::from(draw).saturating_mul(3));
     let after = lifetime.saturating_mul(tenths).wrapping_shr(32).wrapping_div(10);
     issued_secs.saturating_add(u64::try_from(after).unwrap_or(u64::MAX))
 }
 
-/// The same for a certificate of ours.
+/// Returns the renewal time for a node certificate.
 pub fn due(claim: &Claim, draw: u32) -> u64 {
     renew_at(claim.made_secs().min(claim.not_after_secs), claim.not_after_secs, draw)
 }
@@ -25,7 +25,7 @@ mod tests {
     use crate::public::KeyDigest;
 
     #[test]
-    fn the_time_by_which_a_certificate_is_backdated_does_not_count() {
+    fn renewal_time_excludes_backdating() {
         for (not_before_secs, not_after_secs, expected) in
             [(0, 4_600, 4_100), (5_000, 9_600, 9_100), (0, 1_000, 1_000)]
         {
@@ -37,7 +37,7 @@ mod tests {
     }
 
     #[test]
-    fn renewal_is_between_half_and_four_fifths_of_the_lifetime() {
+    fn renewal_is_at_50_to_80_percent_of_lifetime() {
         for (issued, end, draw, expected) in [
             (0, 1_000, 0, 500),
             (0, 1_000, u32::MAX, 799),

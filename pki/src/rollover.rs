@@ -1,5 +1,6 @@
-//! A node's old key vouches for its new one, so that somebody who knows only the old one can follow. The root has no
-//! part in it: whoever stole the root's key cannot make such a statement.
+//! Key rollovers, in which a node's old key signs its new one, so that a peer that knows only the
+//! old key can trust the new one. The root CA is not involved, so a stolen root key cannot forge a
+//! rollover.
 
 use rcgen::SigningKey as _;
 use ring::signature::{ECDSA_P256_SHA256_ASN1, UnparsedPublicKey};
@@ -7,14 +8,14 @@ use ring::signature::{ECDSA_P256_SHA256_ASN1, UnparsedPublicKey};
 use crate::key::{KeyError, SigningKey};
 use crate::public::{KEY_DIGEST_BYTES, KeyDigest, POINT_BYTES, PublicKey};
 
-/// Rollovers that are kept and read: some three years of renewals.
+/// The maximum number of rollovers stored and checked, enough for about three years of renewals.
 pub const ROLLOVERS_MAX: usize = 16;
-/// An ECDSA signature over P-256 in DER.
+/// The maximum length of a DER-encoded ECDSA P-256 signature.
 const SIGNATURE_BYTES_MAX: usize = 72;
-/// The key signs in TLS and in certificate requests, too. Neither begins like this.
+/// A domain separation prefix, because the same key also signs TLS handshakes and CSRs.
 const PURPOSE: &[u8] = b"coffer key rollover 1\0";
 
-/// The statement of a node's key that another one takes its place.
+/// A statement, signed by a node's old key, that names its replacement.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Rollover {
     from: PublicKey,
@@ -22,7 +23,7 @@ pub struct Rollover {
     signature: Vec<u8>,
 }
 
-/// What is signed. Neither ID holds a zero.
+/// Builds the signed message. NUL is a safe separator because neither ID can contain it.
 fn message(cluster: &str, node: &str, to: KeyDigest) -> Vec<u8> {
     [PURPOSE, cluster.as_bytes(), b"\0", node.as_bytes(), b"\0", to.bytes()].concat()
 }
@@ -43,12 +44,12 @@ impl Rollover {
         key.verify(&message(cluster, node, self.to), &self.signature).is_ok()
     }
 
-    /// The old key's point | the new key's digest | the signature.
+    /// Encodes the old key's point, the new key's digest, and the signature, in that order.
     pub fn encode(&self) -> Vec<u8> {
         [self.from.point().as_slice(), self.to.bytes(), &self.signature].concat()
     }
 
-    /// Reads what `encode` wrote. Whether the signature holds is seen in `follow`.
+    /// Decodes the output of `encode`. The signature is verified later, in `follow`.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (point, rest) = bytes.split_first_chunk::<POINT_BYTES>()?;
         let (to, signature) = rest.split_first_chunk::<KEY_DIGEST_BYTES>()?;
@@ -58,8 +59,8 @@ impl Rollover {
     }
 }
 
-/// Whether a node that was known by one of these keys proves itself with this one now. The rollovers are its own, the
-/// oldest first.
+/// Returns whether `shown` is one of the `known` keys, or is linked to one by the node's rollovers.
+/// The rollovers must be ordered oldest first.
 pub fn follow(
     known: &[KeyDigest],
     rollovers: &[Rollover],
@@ -84,7 +85,7 @@ mod tests {
 
     const NODE: (&str, &str) = ("cluster", "node");
 
-    /// A chain of keys, each vouching for the next.
+    /// Builds a chain of keys in which each signs the next.
     fn chain(length: usize) -> (Vec<KeyDigest>, Vec<Rollover>) {
         let random = SystemRandom::new();
         let documents: Vec<_> =
@@ -99,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn a_new_key_is_followed_from_any_older_one_and_from_no_other() {
+    fn new_key_is_trusted_only_through_its_predecessors() {
         let (keys, rollovers) = chain(4);
         let (strangers, theirs) = chain(2);
         for (known, shown, expected) in [
@@ -113,15 +114,15 @@ mod tests {
             assert_eq!(follow(&[known], &rollovers, NODE, shown), expected, "{known:?} {shown:?}");
         }
         let mixed = [rollovers.clone(), theirs].concat();
-        assert!(!follow(&keys, &mixed, NODE, strangers[1]), "no key vouches for another's");
-        assert!(!follow(&keys[..1], &rollovers[1..], NODE, keys[3]), "one is missing");
+        assert!(!follow(&keys, &mixed, NODE, strangers[1]), "an unrelated chain must not be trusted");
+        assert!(!follow(&keys[..1], &rollovers[1..], NODE, keys[3]), "a chain with a gap must not be trusted");
         for other in [("cluster", "other"), ("other", "node")] {
             assert!(!follow(&keys[..1], &rollovers, other, keys[3]), "{other:?}");
         }
     }
 
     #[test]
-    fn any_changed_byte_of_a_rollover_breaks_it() {
+    fn changing_any_byte_invalidates_the_rollover() {
         let (keys, rollovers) = chain(2);
         let bytes = rollovers[0].encode();
         assert_eq!(Rollover::decode(&bytes).as_ref(), Some(&rollovers[0]));

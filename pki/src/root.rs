@@ -1,7 +1,7 @@
-//! The root certificate of a cluster: its profile, and signing it.
+//! The root CA certificate profile, and issuing root certificates.
 //!
-//! The subject is of its own for each generation, and there is no path length: several verifiers would
-//! otherwise refuse a later rotation.
+//! Each generation has a unique subject and no path length constraint. Otherwise, several verifiers
+//! would reject the chains used in a later rotation.
 
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, DnValue, IsCa, KeyIdMethod,
@@ -21,30 +21,31 @@ pub use crate::profile::SERIAL_BYTES;
 /// Ten years, in seconds.
 const LIFETIME_SECS: u64 = 3_650 * 24 * 3_600;
 
-/// All that a root certificate says, but its key.
+/// The contents of a root certificate, except for its key.
 pub struct RootPlan<'a> {
-    /// The cluster's ID: the organization.
+    /// The cluster ID, used as the organization.
     pub cluster: &'a str,
-    /// Counted from 1.
+    /// The root's generation, starting at 1.
     pub generation: u32,
-    /// Seconds since 1970.
+    /// The current time, in seconds since the Unix epoch.
     pub now_secs: u64,
-    /// Random bytes.
+    /// Random bytes for the serial number.
     pub serial: [u8; SERIAL_BYTES],
 }
 
-/// A root certificate that could not be made.
+/// An error from issuing a root certificate.
 #[derive(Debug, thiserror::Error)]
-#[error("root certificate cannot be made")]
+#[error("cannot create the root certificate")]
 pub struct RootError(#[source] rcgen::Error);
 
-/// Signs the root certificate by its own key. Returns one PEM block: the exact bytes whose digest stands in
-/// join tokens.
+/// Issues a self-signed root certificate as one PEM block. Join tokens contain the digest of
+/// exactly these bytes.
 pub fn issue_root(plan: &RootPlan<'_>, key: &SigningKey<'_>) -> Result<String, RootError> {
     issue_named(plan, key, |text| Ok(DnValue::Utf8String(text)))
 }
 
-/// The same with its subject written as CFSSL writes one, byte for byte: for a root that an external CA is to vouch for.
+/// Like `issue_root`, but encodes the subject exactly as CFSSL does, so that an external CA can
+/// cross-sign the root.
 pub fn issue_printable_root(
     plan: &RootPlan<'_>,
     key: &SigningKey<'_>,
@@ -79,7 +80,8 @@ fn issue_named(
     params.self_signed(key).map(|certificate| certificate.pem()).map_err(RootError)
 }
 
-/// When the first root of a bundle to end does so: seconds since 1970. `None` if a root does not read.
+/// Returns the earliest expiry in a root bundle as a Unix timestamp, or `None` if a root cannot be
+/// parsed.
 pub fn end_secs(roots_pem: &str) -> Option<u64> {
     let roots = pem_to_der(roots_pem).ok()?;
     let ends =
@@ -87,21 +89,21 @@ pub fn end_secs(roots_pem: &str) -> Option<u64> {
     ends.collect::<Option<Vec<_>>>()?.into_iter().min()
 }
 
-/// Tells a root's key from any other. `None` if the bundle is not of one root that reads.
+/// Returns the digest of a root's key, or `None` unless the bundle holds exactly one valid root.
 pub fn key_digest(root_pem: &str) -> Option<KeyDigest> {
     let roots = pem_to_der(root_pem).ok()?;
     let [root] = roots.as_slice() else { return None };
     Some(Certificate::read_authority(root).ok()?.key.digest())
 }
 
-/// Who signs by a root, as Docker's clients compare it. Both in DER.
+/// A root's subject and public key, both in DER, which Docker clients use to compare issuers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Issuer {
     pub subject: Vec<u8>,
     pub key: Vec<u8>,
 }
 
-/// The issuer that a root is. `None` if the bundle is not of one root that reads.
+/// Returns a root's subject and key, or `None` unless the bundle holds exactly one valid root.
 pub fn issuer(root_pem: &str) -> Option<Issuer> {
     let roots = pem_to_der(root_pem).ok()?;
     let [root] = roots.as_slice() else { return None };
@@ -117,7 +119,7 @@ mod tests {
     use ring::rand::SystemRandom;
 
     #[test]
-    fn a_root_certificate_is_one_pem_block_with_its_own_subject() {
+    fn root_is_one_pem_block_with_expected_fields() {
         let random = SystemRandom::new();
         let document = KeyDocument::generate(&random).unwrap();
         let key = SigningKey::parse(document.expose(), &random).unwrap();
@@ -135,13 +137,13 @@ mod tests {
         assert_eq!(key_digest(&pem), Some(key.public_key().digest()));
         assert_eq!((key_digest("no root"), key_digest(&pem.repeat(2))), (None, None));
         let Issuer { subject, key: public } = issuer(&pem).unwrap();
-        assert!(public.ends_with(key.public_key().point()), "the key as a certificate has it");
-        assert_eq!(subject.first(), Some(&0x30), "a name is a sequence");
+        assert!(public.ends_with(key.public_key().point()), "the key should be encoded as in the certificate");
+        assert_eq!(subject.first(), Some(&0x30), "the subject should be a DER sequence");
         assert_eq!(issuer("no root"), None);
     }
 
     #[test]
-    fn what_a_root_certificate_says_is_written_as_it_always_was() {
+    fn root_certificate_encoding_is_stable() {
         let random = SystemRandom::new();
         let document = fixture::bytes_of(fixture::KEY);
         let key = SigningKey::parse(&document, &random).unwrap();
@@ -152,13 +154,13 @@ mod tests {
             serial: [7; SERIAL_BYTES],
         };
         let said = fixture::said(&issue_root(&plan, &key).unwrap());
-        // The signature behind it is random, so only this part can be the same every time.
+        // The signature is randomized, so compare only the signed part.
         let expected = "089e927a9be3e1b507cb8488a7100aae55000cd4dd86a544ab05881dd46131dd";
         assert_eq!(said, (378, expected.to_owned()));
     }
 
     #[test]
-    fn text_that_is_no_key_is_refused() {
+    fn invalid_key_is_rejected() {
         let random = SystemRandom::new();
         assert!(SigningKey::parse(b"no key", &random).is_err());
     }

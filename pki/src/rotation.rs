@@ -1,171 +1,179 @@
-//! The rotation of a cluster's root: who signs, whom nodes trust, what stands beside a certificate, and what comes next.
+//! The state machine for root CA rotation. It decides which root signs, which roots nodes trust,
+//! which cross certificates they present, and what to do next.
 //!
-//! New trust is spread before anything is signed anew, and roots vouch for each other: either alone would do, so that a
-//! node that is late breaks no connection. A node that is not heard of blocks nothing. The record of a rotation changes
-//! by compare and set alone, so that any leader goes on where another one was lost.
+//! The new root is distributed before it signs anything, and the roots cross-sign each other.
+//! Either measure would be enough, so a node that lags behind breaks no connections. An unreachable
+//! node does not block progress. The rotation record changes only by compare-and-set, so a new
+//! leader can continue where the last one stopped.
 
 use std::collections::BTreeMap;
 
-/// A generation of the root, counted from 1. None is used twice, not even after it was taken back.
+/// A root CA generation, starting at 1. Numbers are never reused, even after an aborted rotation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Generation(pub u32);
 
-/// Where a rotation is.
+/// The phase of a rotation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Phase {
-    /// The new root is there, and nobody was told.
+    /// The new root exists but has not been distributed.
     Prepared,
-    /// Nodes are told to trust both roots. The old one signs.
+    /// Nodes are told to trust both roots. The old root still signs.
     Trusting,
-    /// Nodes are given new certificates, by the new root.
+    /// Nodes receive new certificates from the new root.
     Reissuing,
-    /// Nodes are told to trust the new root alone.
+    /// Nodes are told to trust only the new root.
     Retiring,
-    /// It is taken back before anything was signed: nodes are told to trust the old root alone.
+    /// The rotation was aborted before the new root signed anything. Nodes are told to trust only
+    /// the old root.
     Withdrawing,
 }
 
-/// Why roots are changed, and so how much is waited for.
+/// The reason for a rotation, which determines how long it waits for nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Manner {
-    /// No connection may break.
+    /// A routine rotation, which must not break any connection.
     Careful,
-    /// Somebody has the old key: it vouches for nothing, and nobody is waited for long.
+    /// The old key is compromised. It cross-signs nothing, and timeouts are short.
     Compromised,
-    /// A rotation that had begun to sign is taken back.
+    /// The rollback of a rotation that had already issued certificates.
     Reversed,
 }
 
-/// A rotation that goes on.
+/// A rotation in progress.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rotation {
-    /// Rises with each rotation: what nodes acknowledge names it.
+    /// Increases with each rotation. Nodes include it in their acknowledgments.
     pub id: u64,
-    /// Who signed before it.
+    /// The root that signed before the rotation.
     pub from: Generation,
-    /// Who signs after it.
+    /// The root that signs after the rotation.
     pub to: Generation,
     pub manner: Manner,
     pub phase: Phase,
-    /// When the phase began: seconds since 1970.
+    /// When the phase began, in seconds since the Unix epoch.
     pub since_secs: u64,
 }
 
-/// What a node said that it has on its disk: the trust of that turn of that rotation. Later ones are greater.
+/// A node's acknowledgment that it has saved the trust bundle for one stage of a rotation. Later
+/// acknowledgments compare greater.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Ack {
     pub rotation: u64,
     pub turn: u32,
 }
 
-/// How a node counts when certificates are given out.
+/// A node's position in the renewal order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Rank {
     Manager,
     Worker,
-    /// The last: while it changes, nobody drives the rotation.
+    /// The leader renews last, because it cannot drive the rotation while its certificate changes.
     Leader,
 }
 
-/// What is known of a node.
+/// A node's progress through a rotation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Standing {
     pub rank: Rank,
-    /// When it was heard of: seconds since 1970.
+    /// When the node was last seen, in seconds since the Unix epoch.
     pub seen_secs: u64,
-    /// Whose certificate it has.
+    /// The root that issued the node's certificate.
     pub issuer: Generation,
-    /// When it was asked to take a new one.
+    /// When the node was asked to renew.
     pub asked_secs: Option<u64>,
-    /// The greatest that it sent; late and doubled ones change nothing.
+    /// The highest acknowledgment received, so that late and duplicate ones have no effect.
     pub ack: Option<Ack>,
 }
 
-/// What an operator asked for.
+/// The operator's options for a rotation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Options {
-    /// A node that was not heard of for so long is not waited for.
+    /// The rotation does not wait for nodes that have been silent for longer than this.
     pub grace_secs: u64,
-    /// Every node is waited for, as in Swarm.
+    /// Whether to wait for every node, as Swarm does.
     pub is_for_all: bool,
 }
 
-/// What to do next.
+/// The next action in a rotation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step<N> {
-    /// This phase begins.
+    /// Enter this phase.
     Enter(Phase),
-    /// These are asked to take new certificates now.
+    /// Ask these nodes to renew their certificates.
     Renew(Vec<N>),
-    /// Nodes that are missing are waited for.
+    /// Wait for the remaining nodes.
     Wait,
-    /// Nothing is left to do.
+    /// Complete the rotation.
     Finish(Finish),
 }
 
-/// What holds from the end of a rotation on.
+/// The outcome of a completed rotation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Finish {
-    /// Who signs, and is trusted alone.
+    /// The root that now signs, and the only one trusted.
     pub signer: Generation,
-    /// Whose key is destroyed.
+    /// The root whose key is destroyed.
     pub dropped: Generation,
-    /// Whether what the dropped one signed, certificates and roots alike, is refused from now on, whoever vouches for it.
+    /// Whether to reject every certificate and root signed by the dropped root, even if another
+    /// root vouches for it.
     pub is_denied: bool,
 }
 
-/// How far a rotation is, and what comes next.
+/// The progress of a rotation, and its next action.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Outlook<N> {
     pub step: Step<N>,
-    /// Nodes that are waited for, and of these: with the trust that is given now, and with a certificate of the signer.
+    /// The number of nodes that the rotation waits for. Of these, `trusting` have the current trust
+    /// bundle, and `certified` have a certificate from the current signer.
     pub counted: usize,
     pub trusting: usize,
     pub certified: usize,
-    /// Those of them that have to do something yet.
+    /// The counted nodes that have not completed this phase.
     pub missing: Vec<N>,
-    /// Nodes that are not waited for, and come back by themselves later.
+    /// The nodes that the rotation does not wait for. They catch up on their own later.
     pub stale: Vec<N>,
 }
 
-/// A rotation that does not begin.
+/// An error from starting a rotation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BeginError {
-    #[error("a rotation to root {} goes on; wait for its end, or take it back", .to.0)]
+    #[error("a rotation to root {} is in progress; wait for it to finish, or abort it", .to.0)]
     Running { to: Generation },
-    #[error("every generation of the root was used")]
+    #[error("no root generation numbers are left")]
     Exhausted,
 }
 
-/// A rotation that is not taken back.
+/// An error from aborting a rotation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AbortError {
-    #[error("another rotation goes on by now")]
+    #[error("a different rotation is now in progress")]
     Other,
-    #[error("nodes trust the new root alone already: rotate again instead")]
+    #[error("nodes already trust only the new root: rotate again instead")]
     TooLate,
-    #[error("it is being taken back already")]
+    #[error("the rotation is already being aborted")]
     TakenBack,
-    #[error("the old root's key is in other hands: rotate again instead")]
+    #[error("the old root's key is compromised: rotate again instead")]
     Compromised,
 }
 
-/// A step that does not fit where a rotation is by now.
+/// An error for a transition that no longer matches the rotation's state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the rotation went on meanwhile")]
+#[error("the rotation has already advanced")]
 pub struct OutOfStep;
 
-/// Seconds that nodes are waited for before they are given certificates that they may know by a cross certificate alone.
+/// How long to wait for all nodes to trust the new root before reissuing starts. After that, slower
+/// nodes rely on the cross certificate.
 const TRUST_PATIENCE_SECS: u64 = 600;
-/// The same, and for each later phase, if the old key is in other hands: all of it takes less than a minute.
+/// The timeout for each phase when the old key is compromised. The whole rotation then takes less
+/// than a minute.
 const HARSH_PATIENCE_SECS: u64 = 15;
-/// Nodes that change their certificates at one time. Swarm's number.
+/// The maximum number of concurrent renewals, as in Swarm.
 pub const RENEW_AT_ONCE: usize = 30;
-/// Seconds after which a node that was asked is asked again.
+/// How long to wait before asking a node to renew again.
 const ASK_AGAIN_SECS: u64 = 60;
 
 impl Rotation {
-    /// Begins a rotation to a root that was never there before.
+    /// Starts a rotation to an unused root generation.
     pub fn begin(
         running: Option<&Self>,
         id: u64,
@@ -180,7 +188,7 @@ impl Rotation {
         Ok(Self { id, from, to, manner, phase: Phase::Prepared, since_secs: now_secs })
     }
 
-    /// Who signs certificates now.
+    /// Returns the root that currently signs certificates.
     pub fn signer(&self) -> Generation {
         match self.phase {
             Phase::Prepared | Phase::Trusting | Phase::Withdrawing => self.from,
@@ -188,7 +196,7 @@ impl Rotation {
         }
     }
 
-    /// Whom nodes are to trust now: the old root, the new one, or both.
+    /// Returns whether nodes should currently trust the old root and the new root, respectively.
     pub fn trusted(&self) -> (bool, bool) {
         match self.phase {
             Phase::Prepared | Phase::Withdrawing => (true, false),
@@ -197,13 +205,14 @@ impl Rotation {
         }
     }
 
-    /// Whether nodes are to trust this root now.
+    /// Returns whether nodes should currently trust this root.
     pub fn trusts(&self, generation: Generation) -> bool {
         let (old, new) = self.trusted();
         (old && generation == self.from) || (new && generation == self.to)
     }
 
-    /// Who vouches for a root beside the certificates that it signed: one of the two for the other, or nobody.
+    /// Returns the root, if any, whose cross certificate accompanies the certificates issued by
+    /// `generation`.
     pub fn voucher(&self, generation: Generation) -> Option<Generation> {
         match self.manner {
             Manner::Compromised => None,
@@ -213,7 +222,8 @@ impl Rotation {
         }
     }
 
-    /// What nodes acknowledge when they have the trust of now on their disks. Nothing is asked for before they are told.
+    /// Returns the acknowledgment expected from nodes that have saved the current trust bundle, or
+    /// `None` before it is distributed.
     pub fn turn(&self) -> Option<Ack> {
         let turn = match self.phase {
             Phase::Prepared => return None,
@@ -223,7 +233,7 @@ impl Rotation {
         Some(Ack { rotation: self.id, turn })
     }
 
-    /// The next phase begins, unless somebody else was first.
+    /// Advances to the next phase. Fails if another caller has already changed the rotation.
     pub fn enter(&self, id: u64, phase: Phase, now_secs: u64) -> Result<Self, OutOfStep> {
         let next = match self.phase {
             Phase::Prepared => Phase::Trusting,
@@ -237,7 +247,8 @@ impl Rotation {
         Ok(Self { phase, since_secs: now_secs.max(self.since_secs), ..*self })
     }
 
-    /// Takes a rotation back, under a new ID. `None` if nothing of it is left to undo.
+    /// Aborts the rotation, and returns the rollback under a new ID. Returns `None` if there is
+    /// nothing to undo.
     pub fn abort(&self, id: u64, new_id: u64, now_secs: u64) -> Result<Option<Self>, AbortError> {
         if id != self.id {
             return Err(AbortError::Other);
@@ -258,7 +269,7 @@ impl Rotation {
         }
     }
 
-    /// Looks at all nodes, and says how far it is and what comes next.
+    /// Computes the rotation's progress and next action from the status of all nodes.
     pub fn look<N: Clone + Ord>(
         &self,
         nodes: &BTreeMap<N, Standing>,
@@ -301,7 +312,7 @@ impl Rotation {
             Phase::Prepared => Step::Enter(Phase::Trusting),
             Phase::Trusting if trusting == all || is_over => Step::Enter(Phase::Reissuing),
             Phase::Reissuing if certified == all || is_over => Step::Enter(Phase::Retiring),
-            // Who comes back in the meantime has a certificate of the old root.
+            // A node that reconnects during these phases still has a certificate from the old root.
             Phase::Reissuing | Phase::Retiring if certified < all && !is_over => {
                 self.renewals(counted, now_secs)
             }
@@ -315,7 +326,7 @@ impl Rotation {
         self.finish().map_or(Step::Wait, Step::Finish)
     }
 
-    /// What holds once nobody is waited for any more; `None` in phases that others follow.
+    /// Returns the outcome once waiting is over, or `None` if this is not a final phase.
     pub fn finish(&self) -> Option<Finish> {
         match self.phase {
             Phase::Prepared | Phase::Trusting | Phase::Reissuing => None,
@@ -332,14 +343,15 @@ impl Rotation {
     fn is_patience_over(&self, now_secs: u64) -> bool {
         let patience_secs = match (self.manner, self.phase) {
             (Manner::Compromised, _) => HARSH_PATIENCE_SECS,
-            // The cross certificates are there for who is late.
+            // Cross certificates cover the nodes that miss this timeout.
             (Manner::Careful, Phase::Trusting) => TRUST_PATIENCE_SECS,
             (Manner::Careful | Manner::Reversed, _) => return false,
         };
         now_secs.saturating_sub(self.since_secs) >= patience_secs
     }
 
-    /// The next nodes to be asked: managers first, whoever leads last and alone, and so many at one time.
+    /// Picks the next batch of nodes to renew. Managers go first, and the leader goes last in a
+    /// batch of its own.
     fn renewals<N: Clone + Ord>(&self, counted: &[(&N, &Standing)], now_secs: u64) -> Step<N> {
         let left = counted.iter().filter(|(_, node)| node.issuer != self.to);
         let is_asked = |node: &Standing| {

@@ -1,5 +1,6 @@
-//! Verifies what `ssh-keygen -Y sign` prints (OpenSSH's `PROTOCOL.sshsig`). Keys are Ed25519 or P-256, in hardware or not, or RSA
-//! of 2,048 bits and more. SSH certificates are not taken.
+//! Verifies signatures from `ssh-keygen -Y sign` (see OpenSSH's `PROTOCOL.sshsig`). Supports
+//! Ed25519 and P-256 keys, including hardware-backed ones, and RSA keys of at least 2,048 bits. SSH
+//! certificates are not accepted.
 
 use std::fmt;
 
@@ -15,16 +16,16 @@ use crate::pem;
 
 const MAGIC: &[u8] = b"SSHSIG";
 const VERSION: [u8; 4] = [0, 0, 0, 1];
-/// Of a key in hardware: somebody touched it.
+/// The flag that a hardware key sets when the user has touched it.
 const USER_PRESENT: u8 = 1;
 const SCALAR_BYTES: usize = 32;
 
-/// SHA-256 of an SSH public key, as `ssh-add -l` shows it.
+/// The SHA-256 fingerprint of an SSH public key, as shown by `ssh-add -l`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Fingerprint(pub [u8; 32]);
 
 impl Fingerprint {
-    /// Takes `SHA256:...`.
+    /// Parses a fingerprint of the form `SHA256:...`.
     pub fn parse(text: &str) -> Option<Self> {
         let digits = text.strip_prefix("SHA256:")?;
         STANDARD_NO_PAD.decode(digits).ok()?.try_into().ok().map(Self)
@@ -37,14 +38,14 @@ impl fmt::Display for Fingerprint {
     }
 }
 
-/// A signature that does not read, or does not hold.
+/// An error for a malformed or invalid signature.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the SSH signature is not valid: use an Ed25519, ECDSA P-256 or RSA key (2048 bits or more), and no SSH certificate"
+    "the SSH signature is not valid: use an Ed25519, ECDSA P-256 or RSA key (2048 bits or more), not an SSH certificate"
 )]
 pub struct SignatureError;
 
-/// Whose key signed a message in a namespace.
+/// Verifies a signature of `message` in `namespace`, and returns the signing key's fingerprint.
 pub fn verify(
     armored: &str,
     namespace: &str,
@@ -70,7 +71,8 @@ fn signer(bytes: &[u8], namespace: &str, message: &[u8]) -> Option<Fingerprint> 
     digest(&SHA256, key).as_ref().try_into().ok().filter(|_| holds).map(Fingerprint)
 }
 
-/// The key says which algorithm it is. The signature has to agree, and chooses nothing but RSA's hash.
+/// Checks a signature. The key determines the algorithm, and the signature must agree with it. The
+/// signature can select only the RSA hash.
 fn holds(key: &[u8], signature: &[u8], signed: &[u8]) -> Option<bool> {
     let ([kind], key) = fields(key)?;
     let ([algorithm, signature], token) = fields(signature)?;
@@ -108,7 +110,8 @@ fn holds(key: &[u8], signature: &[u8], signed: &[u8]) -> Option<bool> {
     }
 }
 
-/// What a key in hardware signs (`PROTOCOL.u2f`). `token` is its flags and its counter.
+/// Builds the data that a hardware key signs (see `PROTOCOL.u2f`). `token` holds its flags and
+/// counter.
 fn by_token(application: &[u8], token: &[u8], signed: &[u8]) -> Option<Vec<u8>> {
     let [flags, _, _, _, _] = token else { return None };
     let (application, signed) = (digest(&SHA256, application), digest(&SHA256, signed));
@@ -129,12 +132,12 @@ fn p256(point: &[u8], signature: &[u8], signed: &[u8]) -> Option<bool> {
     Some(UnparsedPublicKey::new(&ECDSA_P256_SHA256_FIXED, point).verify(signed, &fixed).is_ok())
 }
 
-/// Without the zero that keeps a number positive.
+/// Strips the leading zero that keeps an integer positive.
 fn unsigned(number: &[u8]) -> &[u8] {
     number.strip_prefix(&[0]).unwrap_or(number)
 }
 
-/// So many of SSH's strings, and what follows them.
+/// Parses `COUNT` length-prefixed SSH strings, and returns them with the remaining bytes.
 fn fields<const COUNT: usize>(mut bytes: &[u8]) -> Option<([&[u8]; COUNT], &[u8])> {
     let mut fields = [&[][..]; COUNT];
     for field in &mut fields {
@@ -144,7 +147,7 @@ fn fields<const COUNT: usize>(mut bytes: &[u8]) -> Option<([&[u8]; COUNT], &[u8]
     Some((fields, bytes))
 }
 
-/// Bytes as one of SSH's strings.
+/// Encodes bytes as a length-prefixed SSH string.
 pub(crate) fn with_length(bytes: &[u8]) -> impl Iterator<Item = u8> {
     let length = u32::try_from(bytes.len()).unwrap_or(u32::MAX);
     length.to_be_bytes().into_iter().chain(bytes.iter().copied())

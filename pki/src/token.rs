@@ -1,4 +1,4 @@
-//! Join tokens, in Swarm's exact text: `SWMTKN-1-<digest of the root>-<secret>`.
+//! Join tokens in Swarm's format, `SWMTKN-1-<root digest>-<secret>`.
 
 use ring::digest;
 use std::hint::black_box;
@@ -6,33 +6,35 @@ use zeroize::Zeroizing;
 
 use crate::base36;
 
-/// Bytes of a token's secret.
+/// The length of a token's secret.
 pub const SECRET_BYTES: usize = 16;
 const DIGEST_BYTES: usize = 32;
 pub(crate) const DIGEST_DIGITS: usize = 50;
 pub(crate) const SECRET_DIGITS: usize = 25;
 const PREFIX: &str = "SWMTKN-1-";
 
-/// Text that is no join token. Swarm's text; the token itself is never repeated.
+/// An error from parsing a join token. The message matches Swarm's and never includes the token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("invalid join token")]
 pub struct TokenError;
 
-/// The part of a token that only the cluster and the joining node know. No Debug or comparison.
+/// The part of a token that only the cluster and the joining node know. It implements no `Debug` or
+/// comparison.
 pub struct TokenSecret(Box<Zeroizing<[u8; SECRET_BYTES]>>);
 
 impl TokenSecret {
-    /// Takes random bytes over.
+    /// Creates a secret from random bytes.
     pub fn new(bytes: [u8; SECRET_BYTES]) -> Self {
         Self(Box::new(Zeroizing::new(bytes)))
     }
 
-    /// The bytes, to be sealed.
+    /// Returns the bytes, for sealing.
     pub fn expose(&self) -> &[u8; SECRET_BYTES] {
         &self.0
     }
 
-    /// What a cluster keeps of a token that it does not show again: SHA-256, with the cluster's ID.
+    /// Returns the SHA-256 hash of the cluster ID and the secret. The cluster stores only this hash
+    /// for tokens that are displayed once.
     pub fn digest(&self, cluster: &str) -> [u8; DIGEST_BYTES] {
         let mut context = digest::Context::new(&digest::SHA256);
         context.update(b"coffer join token v1\0");
@@ -42,29 +44,29 @@ impl TokenSecret {
         context.finish().as_ref().try_into().unwrap_or_default()
     }
 
-    /// Whether these are the same bytes. How long it takes tells nothing but their number.
+    /// Compares the secret with `other` in constant time. Only the length can leak.
     pub fn equals(&self, other: &[u8]) -> bool {
         if other.len() != SECRET_BYTES {
             return false;
         }
         let pairs = self.expose().iter().zip(other);
-        // Looked at through `black_box`, or the compiler might stop at the first difference.
+        // `black_box` keeps the compiler from exiting the loop at the first difference.
         black_box(pairs.fold(0, |all, (left, right)| black_box(all | (left ^ right)))) == 0
     }
 }
 
-/// SHA-256 of the exact bytes of the root bundle.
+/// The SHA-256 digest of a root bundle's exact bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RootDigest(pub(crate) [u8; DIGEST_BYTES]);
 
 impl RootDigest {
-    /// The digest of a root bundle in PEM.
+    /// Hashes a PEM root bundle.
     pub fn of(root_pem: &str) -> Self {
         let digest = digest::digest(&digest::SHA256, root_pem.as_bytes());
         Self(digest.as_ref().try_into().unwrap_or_default())
     }
 
-    /// Its bytes.
+    /// Returns the digest's bytes.
     pub fn bytes(&self) -> &[u8] {
         &self.0
     }
@@ -77,7 +79,7 @@ pub struct JoinToken {
 }
 
 impl JoinToken {
-    /// The token as it is shown and typed.
+    /// Formats the token for display.
     pub fn to_text(&self) -> Zeroizing<String> {
         let secret = Zeroizing::new(base36::format(self.secret.expose(), SECRET_DIGITS));
         let root = base36::format(&self.root.0, DIGEST_DIGITS);
@@ -89,7 +91,7 @@ impl JoinToken {
         Zeroizing::new(text)
     }
 
-    /// Takes a token's exact text.
+    /// Parses a token, which must have no surrounding text.
     pub fn parse(text: &str) -> Result<Self, TokenError> {
         let rest = text.strip_prefix(PREFIX).ok_or(TokenError)?;
         let (root, secret) = rest.split_once('-').ok_or(TokenError)?;
@@ -118,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn a_token_reads_as_it_was_written() {
+    fn join_token_round_trips() {
         let text = token().to_text();
         assert_eq!(text.len(), 85);
         assert_eq!(text.as_str(), TEXT);
@@ -129,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_equals_itself_alone() {
+    fn secret_equals_only_identical_bytes() {
         let secret = TokenSecret::new([3; SECRET_BYTES]);
         assert!(secret.equals(&[3; SECRET_BYTES]));
         for place in 0..SECRET_BYTES {
@@ -137,23 +139,23 @@ mod tests {
             other[place] ^= 0x80;
             assert!(!secret.equals(&other), "byte {place}");
         }
-        assert!(!secret.equals(&[2; SECRET_BYTES]), "differences that are alike add up");
+        assert!(!secret.equals(&[2; SECRET_BYTES]), "identical differences must not cancel out");
         for other in [&[][..], &[3; SECRET_BYTES - 1], &[3; SECRET_BYTES + 1]] {
             assert!(!secret.equals(other), "{} bytes", other.len());
         }
     }
 
     #[test]
-    fn a_digest_tells_the_secret_and_the_cluster() {
+    fn digest_depends_on_secret_and_cluster() {
         let digest = |n, cluster| TokenSecret::new([n; SECRET_BYTES]).digest(cluster);
         let known = u64::from_str_radix("5871d968dfdba9d1", 16).unwrap();
-        assert_eq!(digest(3, "c")[..8], known.to_be_bytes(), "as it always was");
+        assert_eq!(digest(3, "c")[..8], known.to_be_bytes(), "the digest must stay stable");
         assert_ne!(digest(3, "c"), digest(4, "c"));
         assert_ne!(digest(3, "c"), digest(3, "d"));
     }
 
     #[test]
-    fn text_of_any_other_form_is_refused() {
+    fn malformed_tokens_are_rejected() {
         let upper = TEXT.to_uppercase();
         let spaced = format!(" {TEXT}");
         let shorter = TEXT.strip_suffix(|_: char| true).unwrap();

@@ -1,30 +1,30 @@
-//! Where an external CA or an issuer of JWTs is asked: the one form of address that is taken.
+//! Strict parsing of the HTTPS URLs of external CAs and JWT issuers.
 
 use std::fmt;
 
 use percent_encoding::percent_decode_str;
 
-/// Bytes that an address may have.
+/// The maximum length of a URL.
 pub const URL_BYTES_MAX: usize = 2_048;
 const SCHEME: &str = "https://";
 const PORT_DEFAULT: u16 = 443;
 
-/// An address that nobody is asked at.
+/// An error from parsing a URL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UrlError {
     #[error("the URL must use TLS: expected https://HOST[:PORT]/PATH")]
     Scheme,
-    #[error("the URL has {bytes} bytes, at most {URL_BYTES_MAX} are taken")]
+    #[error("the URL is {bytes} bytes long; the limit is {URL_BYTES_MAX}")]
     TooLong { bytes: usize },
     #[error("the URL has no host name or address: expected https://HOST[:PORT]/PATH")]
     Host,
-    #[error("the URL has no port from 1 to 65535 behind the colon")]
+    #[error("the URL has an invalid port: expected a number from 1 to 65535")]
     Port,
-    #[error("the URL has a character that does not belong there")]
+    #[error("the URL contains an invalid character")]
     Character,
 }
 
-/// An address of HTTPS, without a user or a fragment.
+/// An HTTPS URL with no user information or fragment.
 #[derive(Clone, PartialEq, Eq)]
 pub struct HttpsUrl {
     text: String,
@@ -35,7 +35,7 @@ pub struct HttpsUrl {
 }
 
 impl HttpsUrl {
-    /// Takes `https://HOST[:PORT][/PATH][?QUERY]`.
+    /// Parses `https://HOST[:PORT][/PATH][?QUERY]`.
     pub fn parse(text: &str) -> Result<Self, UrlError> {
         if text.len() > URL_BYTES_MAX {
             return Err(UrlError::TooLong { bytes: text.len() });
@@ -57,12 +57,12 @@ impl HttpsUrl {
         Ok(Self { text, authority, host, port, target })
     }
 
-    /// All of it, as it was given.
+    /// Returns the original text of the URL.
     pub fn as_str(&self) -> &str {
         &self.text
     }
 
-    /// Name or address, without the brackets of an IPv6 one.
+    /// Returns the host name or IP address, without IPv6 brackets.
     pub fn host(&self) -> &str {
         &self.host
     }
@@ -71,12 +71,12 @@ impl HttpsUrl {
         self.port
     }
 
-    /// What stands in the header `Host`.
+    /// Returns the value for the `Host` header.
     pub fn authority(&self) -> &str {
         &self.authority
     }
 
-    /// What is asked for there: path and query.
+    /// Returns the path and query.
     pub fn target(&self) -> &str {
         &self.target
     }
@@ -94,14 +94,15 @@ impl fmt::Display for HttpsUrl {
     }
 }
 
-/// Decodes `%XX`. Unlike a browser, it refuses a `%` that two hexadecimal digits do not follow.
+/// Decodes `%XX` escapes. Unlike a browser, it rejects a `%` that is not followed by two hex
+/// digits.
 pub fn percent_decoded(text: &str) -> Option<String> {
     let is_escape = |rest: &str| rest.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
     let decoded = percent_decode_str(text).decode_utf8().ok()?;
     text.split('%').skip(1).all(is_escape).then(|| decoded.into_owned())
 }
 
-/// Host and port; `None` for a port that is none.
+/// Splits an authority into host and port. Returns `None` if the port is invalid.
 fn parts(authority: &str) -> Option<(&str, u16)> {
     let (host, port) = match authority.strip_prefix('[').and_then(|rest| rest.split_once(']')) {
         Some((host, "")) => (host, None),
@@ -121,7 +122,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_is_taken_apart() {
+    fn url_is_split_into_host_port_and_target() {
         for (text, host, port, target) in [
             ("https://ca.internal", "ca.internal", 443, "/"),
             (
@@ -141,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_address_is_refused() {
+    fn invalid_urls_are_rejected() {
         let long = format!("https://a/{}", "a".repeat(URL_BYTES_MAX));
         for (text, expected) in [
             ("", UrlError::Scheme),

@@ -1,5 +1,5 @@
-//! Until when certificates hold that stand in other texts, such as values that people store. They may be of any CA and have any
-//! key: nothing is verified.
+//! Reads the validity period of certificates embedded in other text, such as stored secrets.
+//! Nothing is verified, so they may have any issuer and key type.
 
 use x509_parser::certificate::X509Certificate;
 use x509_parser::prelude::FromDer;
@@ -8,10 +8,11 @@ use crate::pem;
 
 const BEGIN: &[u8] = b"-----BEGIN CERTIFICATE-----";
 const END: &[u8] = b"-----END CERTIFICATE-----";
-/// Digits of the largest certificate that is read: one of 12 KiB, with hundreds of names.
+/// The maximum number of base64 characters to read. This fits a 12 KiB certificate with hundreds of
+/// names.
 const DIGITS_MAX: usize = 16_384;
 
-/// The first and the last second of a certificate, since 1970.
+/// A certificate's first and last second of validity, as Unix timestamps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Validity {
     pub not_before_secs: u64,
@@ -19,7 +20,8 @@ pub struct Validity {
 }
 
 impl Validity {
-    /// Of the first certificate in PEM: in a chain, the one that a server shows as its own. Nothing if none reads.
+    /// Returns the validity of the first PEM certificate in `text`, which is the leaf in a server's
+    /// chain. Returns `None` if it is missing or malformed.
     pub fn of_first(text: &[u8]) -> Option<Self> {
         let mut lines = text.split(|byte| *byte == b'\n').map(<[u8]>::trim_ascii);
         lines.find(|line| *line == BEGIN)?;
@@ -44,15 +46,15 @@ mod tests {
     const KEY: &str = include_str!("../vectors/authority-p384-key.pem");
 
     #[test]
-    fn the_first_certificate_counts_whatever_stands_around_it() {
+    fn first_certificate_is_found_in_surrounding_text() {
         // 2026-12-17T16:54:41Z, 2046-12-12T16:54:41Z
         let first = Validity { not_before_secs: 1_797_526_481, not_after_secs: 2_428_246_481 };
         for (text, what) in [
             (FIRST.to_owned(), "alone"),
-            (FIRST.trim_end().to_owned(), "without a last line end"),
-            (FIRST.replace('\n', "\r\n"), "with other line ends"),
+            (FIRST.trim_end().to_owned(), "no trailing newline"),
+            (FIRST.replace('\n', "\r\n"), "CRLF line endings"),
             (format!("{FIRST}{SECOND}"), "a chain"),
-            (format!("{KEY}subject=CN=a\n{FIRST}"), "behind its key"),
+            (format!("{KEY}subject=CN=a\n{FIRST}"), "after its key"),
         ] {
             assert_eq!(Validity::of_first(text.as_bytes()), Some(first), "{what}");
         }

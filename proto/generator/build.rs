@@ -1,4 +1,5 @@
-//! Makes Rust of the `.proto` files with protox: no `protoc` is needed. `src/lib.rs` says what for.
+//! Generates Rust code from the `.proto` files using protox, so `protoc` is not needed. See
+//! `src/lib.rs` for how the output is used.
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
@@ -20,7 +21,7 @@ const FILES: &[&str] = &[
     "docker/swarmkit/v1/logbroker.proto",
 ];
 
-/// Packages, and the modules of `src/lib.rs` that they stand in.
+/// Maps each protobuf package to its module in `src/lib.rs`.
 const MODULES: &[(&str, &str)] = &[
     ("coffer.v1", "crate::v1"),
     ("coffer.processes.v1", "crate::processes::v1"),
@@ -29,39 +30,40 @@ const MODULES: &[(&str, &str)] = &[
     ("docker.swarmkit.v1", "crate::swarmkit"),
 ];
 
-/// `shapes.rs` says how much memory each message takes (see `proto/src/bound.rs`).
+/// Generates the messages, and `shapes.rs`, which describes their memory use (see
+/// `proto/src/bound.rs`).
 fn main() {
     println!("cargo:rerun-if-changed=../proto");
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("../proto");
     let files = FILES.iter().map(|file| root.join(file));
-    let set = protox::compile(files, [&root]).expect("the .proto files compile");
-    let out = std::env::var_os("OUT_DIR").expect("cargo names a folder");
-    std::fs::write(Path::new(&out).join("shapes.rs"), shapes(&set)).expect("it can be written");
+    let set = protox::compile(files, [&root]).expect("the .proto files should compile");
+    let out = std::env::var_os("OUT_DIR").expect("cargo should set OUT_DIR");
+    std::fs::write(Path::new(&out).join("shapes.rs"), shapes(&set)).expect("OUT_DIR should be writable");
     tonic_prost_build::configure()
         .btree_map(".")
-        // Sealed text is shared on its way into the log and out of another manager's message, not copied.
+        // Use `Bytes` to avoid copying ciphertext into the log or out of another manager's message.
         .bytes(".coffer.stored.v1.Sealed.text")
         .bytes(".coffer.v1.RaftEntry.payload")
-        // Each call holds several copies of a service's specification while it is on its way.
+        // Box this field, because each in-flight call holds several copies of the service spec.
         .boxed(".coffer.spec.v1.ServiceSpec.image")
         .codec_path("crate::codec::MessageCodec")
         .compile_fds(set)
-        .expect("code is generated from a checked descriptor");
+        .expect("code generation should succeed for a valid descriptor");
 }
 
-// Numbers of descriptor.proto.
+// Enum values from descriptor.proto.
 const REPEATED: i32 = 3;
 const STRING: i32 = 9;
 const GROUP: i32 = 10;
 const MESSAGE: i32 = 11;
 const BYTES: i32 = 12;
 
-/// A field of a message, as far as its memory goes.
+/// The properties of a message field that affect its memory use.
 struct Field {
     number: i32,
     kind: i32,
     is_list: bool,
-    /// The message's name, where it is one.
+    /// The type name, if the field is a message.
     of: String,
 }
 
@@ -69,14 +71,14 @@ macro_rules! fields {
     ($message:expr) => {
         $message.field.iter().map(|field| Field {
             number: field.number(),
-            kind: field.r#type.expect("a field has a type"),
+            kind: field.r#type.expect("every field has a type"),
             is_list: field.label == Some(REPEATED),
             of: field.type_name().to_owned(),
         })
     };
 }
 
-/// `impl Bounded` for each message: its size, and its fields that take memory of their own.
+/// Generates `impl Bounded` for each message, with its size and the fields that allocate.
 fn shapes(set: &FileDescriptorSet) -> String {
     let mut code = String::new();
     for file in &set.file {
@@ -98,16 +100,16 @@ fn shapes(set: &FileDescriptorSet) -> String {
                  const SHAPE: &'static Shape = \
                  &Shape {{ bytes: size_of::<{path}>(), fields: &[{fields}] }}; }}"
             )
-            .expect("it is a string");
+            .expect("writing to a String cannot fail");
         }
     }
     code
 }
 
-/// A field that takes memory of its own, with its number.
+/// Generates the shape entry for a field, or returns `None` if the field does not allocate.
 fn field_of(field: &Field, maps: &BTreeMap<String, String>) -> Option<String> {
     let kind = match field.kind {
-        GROUP => panic!("groups are not used"),
+        GROUP => panic!("protobuf groups are not supported"),
         MESSAGE => match maps.get(&field.of) {
             Some(map) => format!("Map({map})"),
             None if field.is_list => format!("List({})", shape_of(field)),
@@ -121,7 +123,7 @@ fn field_of(field: &Field, maps: &BTreeMap<String, String>) -> Option<String> {
     Some(format!("({}, Kind::{kind}),", field.number))
 }
 
-/// The shape of a map's entry, which no message of ours stands for.
+/// Generates the shape of a map entry, which has no struct of its own.
 fn map_of(entry: &[Field]) -> String {
     let bytes = entry.iter().map(|field| match field.kind {
         MESSAGE => format!("{}.bytes", shape_of(field)),
@@ -138,10 +140,11 @@ fn shape_of(field: &Field) -> String {
     format!("<{} as Bounded>::SHAPE", rust_path(&field.of))
 }
 
-/// Where the generated struct stands. A name that prost writes in another way does not compile.
+/// Returns the path of a generated struct. If prost spells the name differently, the output fails
+/// to compile.
 fn rust_path(name: &str) -> String {
     let parts = name.strip_prefix('.').and_then(|name| name.rsplit_once('.'));
-    let (package, name) = parts.expect("a name stands in a package");
+    let (package, name) = parts.expect("type names are fully qualified");
     let module = MODULES.iter().find(|(known, _)| *known == package);
     let (_, module) = module.expect("each package has a module");
     format!("{module}::{}", name.replace("CAC", "CaC"))

@@ -1,21 +1,21 @@
-//! Conveniences for the readers of `coffer.v1`.
+//! Convenience accessors for `coffer.v1` messages.
 
 use std::collections::BTreeMap;
 
 use crate::v1;
 
-/// Gives each variant of an enum the word that people and Docker's clients see.
+/// Maps each enum variant to the name shown to users and Docker clients.
 macro_rules! words {
     ($($name:ident { $($variant:ident: $word:literal),+ })+) => {$(
         impl v1::$name {
-            /// Returns its word.
+            /// Returns the variant's display name.
             pub fn word(self) -> &'static str {
                 match self {
                     $(Self::$variant => $word,)+
                 }
             }
 
-            /// Returns the variant that has this word.
+            /// Returns the variant with this display name.
             pub fn from_word(word: &str) -> Option<Self> {
                 [$(Self::$variant),+].into_iter().find(|known| known.word() == word)
             }
@@ -35,7 +35,7 @@ words! {
 }
 
 impl v1::Value {
-    /// Returns its specification, or an empty one.
+    /// Returns the value's spec, or an empty spec if it has none.
     pub fn spec(&self) -> &v1::ValueSpec {
         static EMPTY: v1::ValueSpec = v1::ValueSpec {
             name: String::new(),

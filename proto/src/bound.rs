@@ -1,66 +1,69 @@
-//! How much memory a message may take once it is read, beside the bytes of its texts, which are no more than
-//! the message. One of 4 MiB may hold two million empty elements, each of which becomes a struct of hundreds
-//! of bytes: so the elements are counted before prost makes any.
+//! Limits the memory that a message may use once decoded.
+//!
+//! A 4 MiB message can hold two million empty elements, each of which decodes to a struct of
+//! hundreds of bytes. The elements are therefore counted before prost allocates any. String and
+//! byte contents are not counted, since they cannot exceed the size of the message.
 
 use prost::bytes::Buf;
 use prost::{DecodeError, Message};
 
-/// What a call may take.
+/// The memory limit for an API message.
 pub const MESSAGE_MEMORY_BYTES_MAX: usize = 40 << 20;
-/// What a stored message may take, and what managers say to each other. More than the above: what a call
-/// brought is stored and sent on in another form, with an ID and a seal for each of its objects, and must be
-/// readable for ever.
+/// The memory limit for stored messages and messages between managers. It is higher than the API
+/// limit, because a request is stored and forwarded with an added ID and seal per object, and must
+/// always remain decodable.
 pub const STORED_MEMORY_BYTES_MAX: usize = 56 << 20;
-/// Messages up to this size cannot take more than any of the above, whatever stands in them.
+/// Messages up to this size cannot exceed either limit, regardless of their contents.
 const SMALL_BYTES: usize = 16 << 10;
-/// What the allocator adds to a block at most.
+/// The maximum allocator overhead per allocation.
 const BLOCK_BYTES: usize = 32;
-/// A list's room, in elements, for each one that is in it: a first element makes room for four, and a list
-/// that grows has its old room beside a new one of twice the size.
+/// The worst-case capacity per list element. The first element allocates room for four, and a
+/// growing list briefly holds both its old buffer and one twice as large.
 const LIST_ROOM: usize = 4;
-/// The same for a map: a first entry makes room for eleven; later ones find their leaves half full.
+/// The worst-case capacity per map entry. The first entry allocates room for eleven, and later
+/// leaves may be only half full.
 const MAP_ROOM: usize = 3;
 const MAP_ROOM_FIRST: usize = 12;
 
-/// A message as far as its memory goes: the size of its struct, and the fields that take more.
+/// A message's memory layout, consisting of its struct size and the fields that allocate.
 #[derive(Debug)]
 pub struct Shape {
     pub(crate) bytes: usize,
     pub(crate) fields: &'static [(u32, Kind)],
 }
 
-/// What a field takes.
+/// The kind of a field, which determines its memory cost.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Kind {
-    /// A message inside its parent's struct.
+    /// A message stored inline in its parent's struct.
     One(&'static Shape),
     /// A list of messages.
     List(&'static Shape),
-    /// A map: a list of messages with a key and a value.
+    /// A map, encoded as a list of key-value messages.
     Map(&'static Shape),
-    /// Text or bytes.
+    /// A string or bytes field.
     Text,
-    /// A list of these.
+    /// A repeated string or bytes field.
     Texts,
     /// A list of numbers, packed or not.
     Numbers,
 }
 
-/// A message whose shape is known: each of ours.
+/// A message with a known shape. All generated messages implement this.
 pub trait Bounded {
     const SHAPE: &'static Shape;
-    /// What one from a connection may take.
+    /// The memory limit when this message arrives over a connection.
     const MEMORY_BYTES_MAX: usize;
 }
 
-/// Why bytes were not read.
+/// An error from decoding a message within a memory limit.
 #[derive(Debug)]
 pub enum BoundError {
-    /// It would take more than so many bytes.
+    /// The decoded message would exceed this many bytes.
     TooMuch(usize),
-    /// It is no message.
+    /// The bytes are not valid protobuf.
     Malformed,
-    /// It is not this message.
+    /// The bytes do not match the expected message type.
     Protobuf(DecodeError),
 }
 
@@ -71,11 +74,11 @@ impl std::fmt::Display for BoundError {
                 let most = most >> 20;
                 write!(
                     out,
-                    "the message has so many parts that it would take more than {most} MiB: split it into smaller ones"
+                    "the message has too many elements and would use more than {most} MiB: split it into smaller ones"
                 )
             }
-            Self::Malformed => out.write_str("the message is not protobuf"),
-            Self::Protobuf(_) => out.write_str("the message is not of its kind"),
+            Self::Malformed => out.write_str("the message is not valid protobuf"),
+            Self::Protobuf(_) => out.write_str("the message does not match the expected type"),
         }
     }
 }
@@ -89,8 +92,8 @@ impl std::error::Error for BoundError {
     }
 }
 
-/// Reads a stored message in one piece, if it takes no more than `STORED_MEMORY_BYTES_MAX`. Out of shared
-/// bytes, texts are shared, too.
+/// Decodes a stored message from a contiguous buffer, within `STORED_MEMORY_BYTES_MAX`. If the
+/// input is a shared buffer, `Bytes` fields share it instead of copying.
 pub fn decode_stored<M: Message + Bounded + Default>(bytes: impl Buf) -> Result<M, BoundError> {
     if bytes.chunk().len() < bytes.remaining() {
         return Err(BoundError::Malformed);
@@ -99,8 +102,8 @@ pub fn decode_stored<M: Message + Bounded + Default>(bytes: impl Buf) -> Result<
     M::decode(bytes).map_err(BoundError::Protobuf)
 }
 
-/// Refuses a message that would take more than `most` bytes beside its texts. What is counted is never less
-/// than what it takes.
+/// Rejects a message that would use more than `most` bytes, not counting string and byte contents.
+/// The estimate is never too low.
 pub fn bound<M: Bounded>(bytes: &[u8], most: usize) -> Result<(), BoundError> {
     if bytes.len() <= SMALL_BYTES {
         return Ok(());
@@ -112,7 +115,7 @@ pub fn bound<M: Bounded>(bytes: &[u8], most: usize) -> Result<(), BoundError> {
     })
 }
 
-/// What is left of the memory that a message may take.
+/// The remaining memory budget for a message.
 struct Room(usize);
 
 enum Refused {
@@ -127,7 +130,7 @@ impl Room {
     }
 
     fn message(&mut self, shape: &Shape, mut rest: &[u8]) -> Result<(), Refused> {
-        // Maps of this message that have an entry, by their place among its fields.
+        // A bit set of the maps that already have an entry, indexed by field position.
         let mut begun = 0_u64;
         while !rest.is_empty() {
             let key = varint(&mut rest)?;
@@ -151,7 +154,7 @@ impl Room {
                     }
                     continue;
                 }
-                // A group's fields are passed over by prost; here they count as the message's own.
+                // prost skips the fields of a group. Here they are counted as the message's own.
                 3 | 4 => continue,
                 _ => return Err(Refused::Malformed),
             }

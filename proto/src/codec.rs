@@ -1,6 +1,6 @@
-//! The codec of every call: prost's, with buffers of the size that calls have, and a bound on what a message
-//! takes. The library's own buffers start at 8 KiB each way, which `cofferd` would have to overwrite for
-//! every call.
+//! The gRPC codec, which wraps prost's with smaller buffers and a limit on decoded size. The
+//! default buffers start at 8 KiB in each direction, all of which `cofferd` would have to wipe
+//! after every call.
 
 use std::marker::PhantomData;
 
@@ -12,15 +12,15 @@ use tonic_prost::{ProstCodec, ProstDecoder};
 
 use crate::bound::{self, BoundError, Bounded};
 
-/// Where a message that is sent starts: most answers are an index and some IDs.
+/// The initial size of the send buffer. Most responses are just an index and a few IDs.
 const SENT_BYTES: usize = 512;
-/// Where a message that is received starts. The library makes room for it a second time behind what has
-/// arrived, so this is twice a secret of ordinary size and its name. Larger ones grow.
+/// The initial size of the receive buffer, which grows as needed. The library reserves a message's
+/// size again after the bytes already received, so this is twice a typical secret and its name.
 const RECEIVED_BYTES: usize = 2_560;
-/// Past so many bytes a stream of messages is handed on: the library's own bound.
+/// The buffered size at which a message stream is flushed. This is the library's default.
 const YIELD_BYTES: usize = 32 << 10;
 
-/// The codec of one call.
+/// The codec for a gRPC call.
 pub struct MessageCodec<T, U>(PhantomData<(T, U)>);
 
 impl<T, U> Default for MessageCodec<T, U> {
@@ -49,7 +49,7 @@ where
     }
 }
 
-/// Reads a message if it takes little enough.
+/// A decoder that enforces the message's memory limit.
 pub struct BoundedDecoder<U>(ProstDecoder<U>);
 
 impl<U> Default for BoundedDecoder<U> {
@@ -64,7 +64,7 @@ impl<U: Message + Bounded + Default> Decoder for BoundedDecoder<U> {
 
     fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<U>, Status> {
         if buffer.chunk().len() < buffer.remaining() {
-            return Err(Status::internal("the message is in pieces"));
+            return Err(Status::internal("the message buffer is not contiguous"));
         }
         bound::bound::<U>(buffer.chunk(), U::MEMORY_BYTES_MAX).map_err(|error| match error {
             BoundError::TooMuch(_) => Status::out_of_range(error.to_string()),

@@ -1,48 +1,48 @@
-//! The messages of the wire and of the disk, generated from `proto/`. No rule lives here but how much memory
-//! one may take.
+//! Wire and storage messages, generated from `proto/`. The only logic here limits their decoded
+//! size.
 //!
-//! Named only at the edges, which `tests/tests/structure/places.rs` lists.
+//! Only the boundary modules listed in `tests/tests/structure/places.rs` may use this crate.
 
 mod accessors;
 pub mod bound;
 pub mod codec;
 
-/// What `coffer` and `cofferd` say to each other.
+/// The API between `coffer` and `cofferd`.
 pub mod v1 {
     include!("generated/coffer.v1.rs");
 }
 
-/// What a service is: in calls, in the log, and for the node that runs its tasks.
+/// Service specs, as used in API calls, in the log, and in assignments to nodes.
 pub mod spec {
     pub use v1::*;
 
-    /// Where other messages look for them.
+    /// The module path that other generated messages expect.
     pub mod v1 {
         include!("generated/coffer.spec.v1.rs");
     }
 }
 
-/// What the processes of one node say to each other.
+/// Messages between the processes on one node.
 pub mod processes {
     pub use v1::*;
 
-    /// As deep as the others, which it names.
+    /// Nested as deeply as the other packages, so that generated references to them resolve.
     pub mod v1 {
         include!("generated/coffer.processes.v1.rs");
     }
 }
 
-/// What stands in the log and in snapshots, below the seal.
+/// The contents of the log and of snapshots, before sealing.
 pub mod stored {
     pub use v1::*;
 
-    /// Where other messages look for them.
+    /// The module path that other generated messages expect.
     pub mod v1 {
         include!("generated/coffer.stored.v1.rs");
     }
 }
 
-/// How nodes speak to managers, as every Docker Engine does.
+/// SwarmKit's protocol between nodes and managers, as used by every Docker Engine.
 pub mod swarmkit {
     include!("generated/docker.swarmkit.v1.rs");
 }

@@ -1,4 +1,5 @@
-//! What reading a message takes, as the kernel sees it. One test, so that nothing else takes memory meanwhile.
+//! Measures the resident memory used to decode a message. There is only one test, so that nothing
+//! else allocates at the same time.
 
 use std::fs;
 
@@ -19,20 +20,20 @@ fn field(number: u32, bytes: &[u8]) -> Vec<u8> {
 }
 
 fn kib(name: &str) -> usize {
-    let status = fs::read_to_string("/proc/self/status").expect("Linux has it");
-    let line = status.lines().find_map(|line| line.strip_prefix(name)).expect("the line is there");
-    line.trim_matches(|c: char| !c.is_ascii_digit()).parse().expect("a number of KiB")
+    let status = fs::read_to_string("/proc/self/status").expect("/proc/self/status should be readable");
+    let line = status.lines().find_map(|line| line.strip_prefix(name)).expect("the status file should have this field");
+    line.trim_matches(|c: char| !c.is_ascii_digit()).parse().expect("the field should be a number of KiB")
 }
 
-/// Bytes that the process took at the most while it ran, beside what it had at `start`.
+/// Returns the peak resident memory during `run` in bytes, relative to the `start` baseline.
 fn taken(start: usize, run: impl FnOnce()) -> usize {
-    // Forgets the highest mark so far.
-    fs::write("/proc/self/clear_refs", "5").expect("a process may forget its own marks");
+    // Reset the high-water mark.
+    fs::write("/proc/self/clear_refs", "5").expect("a process can reset its own high-water mark");
     run();
     kib("VmHWM:").saturating_sub(start) << 10
 }
 
-/// One kind of message: many of one element, wrapped.
+/// A test case whose message wraps many copies of one element.
 struct Row {
     what: &'static str,
     element: Vec<u8>,
@@ -48,7 +49,7 @@ impl Row {
         wrap: fn(Vec<u8>) -> Vec<u8>,
     ) -> Self {
         let bound = |bytes: &[u8]| bound::<M>(bytes, STORED_MEMORY_BYTES_MAX);
-        let read = |bytes: &[u8]| drop(M::decode(bytes).expect("it is protobuf"));
+        let read = |bytes: &[u8]| drop(M::decode(bytes).expect("the message should be valid protobuf"));
         Self { what, element: element.to_vec(), wrap, bound, read }
     }
 
@@ -60,7 +61,7 @@ impl Row {
         MESSAGE_BYTES / self.element.len()
     }
 
-    /// The largest message of its kind that is read.
+    /// Finds the largest such message that is within the limit.
     fn largest(&self) -> Vec<u8> {
         let (mut fits, mut past) = (0, self.elements_max());
         assert!(matches!((self.bound)(&self.message(past)), Err(BoundError::TooMuch(_))));
@@ -82,28 +83,28 @@ fn rows() -> Vec<Row> {
             field(2, &field(11, &all))
         }),
         Row::of::<Entry>("texts", &field(2, b"a"), |all| field(2, &field(19, &all))),
-        Row::of::<Entry>("versions held, one each", &held, |all| field(2, &field(16, &all))),
+        Row::of::<Entry>("reports with one held version each", &held, |all| field(2, &field(16, &all))),
         Row::of::<Entry>("numbers", &[1], |all| field(3, &field(1, &field(1, &all)))),
         Row::of::<SnapshotRecord>("versions", &field(5, b""), |all| field(4, &all)),
-        Row::of::<SnapshotRecord>("names of an answer", &field(1, b""), |all| {
+        Row::of::<SnapshotRecord>("names in an outcome", &field(1, b""), |all| {
             field(7, &field(2, &field(2, &all)))
         }),
-        Row::of::<v1::CreateValuesRequest>("values of a call", &field(1, b""), |all| all),
-        Row::of::<v1::RaftAppendRequest>("entries of a peer", &field(3, b""), |all| all),
+        Row::of::<v1::CreateValuesRequest>("values in a request", &field(1, b""), |all| all),
+        Row::of::<v1::RaftAppendRequest>("entries from a peer", &field(3, b""), |all| all),
     ]
 }
 
 // Case 52.
 #[test]
-fn no_message_takes_more_than_its_bound() {
+fn decoding_stays_within_the_memory_limit() {
     let start = kib("VmRSS:");
     for row in rows() {
         let largest = row.largest();
         let taken = taken(start, || (row.read)(&largest));
-        println!("{}: {} KiB of message, {} MiB", row.what, largest.len() >> 10, taken >> 20);
+        println!("{}: a {} KiB message used {} MiB", row.what, largest.len() >> 10, taken >> 20);
         assert!(taken < TAKEN_MAX, "{}: {taken} bytes", row.what);
     }
-    // And without the bound, or the above would show nothing.
+    // As a control, check that unbounded decoding does exceed the limit.
     for row in rows().iter().take(2) {
         let message = row.message(row.elements_max());
         let taken = taken(start, || (row.read)(&message));

@@ -1,4 +1,5 @@
-//! An external CA: a small server that signs by CFSSL's protocol, and does one thing wrong at each of its other paths.
+//! A fake external CA that speaks the CFSSL protocol. It signs correctly at `/sign`, and misbehaves
+//! in a different way at each other path.
 
 use std::io;
 use std::net::SocketAddr;
@@ -25,22 +26,22 @@ use tokio_rustls::rustls::version::TLS13;
 use crate::scratch::Scratch;
 
 const DAY: Duration = Duration::from_hours(24);
-/// More than anybody reads.
+/// Larger than the response size limit.
 const HUGE: usize = 4 << 20;
 
-/// A root that nobody here has the key of.
+/// An external CA, whose root key the cluster never sees.
 pub struct Authority {
     scratch: Scratch,
     addr: SocketAddr,
     signed: Arc<AtomicUsize>,
-    /// Ends the server with it.
+    /// Dropping the runtime stops the server.
     _runtime: Runtime,
 }
 
-/// What signs.
+/// The CA's signing keys.
 struct Signer {
     root: Issuer<'static, KeyPair>,
-    /// Somebody else with the same name.
+    /// A different key with the same name as the root.
     impostor: Issuer<'static, KeyPair>,
     signed: Arc<AtomicUsize>,
 }
@@ -60,43 +61,43 @@ fn root() -> (Issuer<'static, KeyPair>, Certificate) {
     let mut params = params("an external root", 3_000 * DAY);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-    let key = KeyPair::generate().expect("there is chance");
-    let certificate = params.self_signed(&key).expect("it is a root");
+    let key = KeyPair::generate().expect("key generation should succeed");
+    let certificate = params.self_signed(&key).expect("signing should succeed");
     (Issuer::new(params, key), certificate)
 }
 
 impl Authority {
-    /// Makes a root and serves.
+    /// Generates a root and starts the server.
     pub fn start() -> Self {
         let ((root, certificate), (impostor, _)) = (root(), root());
         let scratch = Scratch::new();
-        std::fs::write(scratch.path("root.pem"), certificate.pem()).expect("there is room");
+        std::fs::write(scratch.path("root.pem"), certificate.pem()).expect("the scratch directory should be writable");
         let mut own = params("an external CA", DAY);
         own.subject_alt_names = vec![SanType::IpAddress([127, 0, 0, 1].into())];
-        let key = KeyPair::generate().expect("there is chance");
-        let chain = vec![own.signed_by(&key, &root).expect("it is signed").der().clone()];
+        let key = KeyPair::generate().expect("key generation should succeed");
+        let chain = vec![own.signed_by(&key, &root).expect("signing should succeed").der().clone()];
         let acceptor = TlsAcceptor::from(Arc::new(config(chain, &key)));
         let signed = Arc::new(AtomicUsize::new(0));
         let signer = Arc::new(Signer { root, impostor, signed: Arc::clone(&signed) });
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
-        let runtime = runtime.worker_threads(1).enable_all().build().expect("threads can be had");
-        let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).expect("a port is free");
-        let addr = listener.local_addr().expect("it has one");
+        let runtime = runtime.worker_threads(1).enable_all().build().expect("the runtime should start");
+        let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).expect("a port should be free");
+        let addr = listener.local_addr().expect("the listener should have an address");
         runtime.spawn(take(listener, acceptor, signer));
         Self { scratch, addr, signed, _runtime: runtime }
     }
 
-    /// Where its root's certificate stands.
+    /// Returns the path of the root certificate.
     pub fn root(&self) -> PathBuf {
         self.scratch.path("root.pem")
     }
 
-    /// How it is named on the command line; at `sign` it does as it is asked.
+    /// Returns the command-line spec for this CA. The path `sign` selects correct behavior.
     pub fn spec(&self, path: &str) -> String {
         format!("protocol=cfssl,url=https://{}/{path}", self.addr)
     }
 
-    /// How many certificates it gave out at `sign`.
+    /// Returns the number of certificates issued at `sign`.
     pub fn signed(&self) -> usize {
         self.signed.load(Ordering::Relaxed)
     }
@@ -106,20 +107,20 @@ fn config(chain: Vec<CertificateDer<'static>>, key: &KeyPair) -> ServerConfig {
     let key = PrivatePkcs8KeyDer::from(key.serialize_der());
     ServerConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_protocol_versions(&[&TLS13])
-        .expect("it is known")
+        .expect("TLS 1.3 should be supported")
         .with_no_client_auth()
         .with_single_cert(chain, key.into())
-        .expect("they fit")
+        .expect("the key should match the certificate")
 }
 
-/// All who come.
+/// Accepts connections.
 async fn take(listener: TcpListener, acceptor: TlsAcceptor, signer: Arc<Signer>) {
     while let Ok((stream, _)) = listener.accept().await {
         tokio::spawn(serve(acceptor.clone(), Arc::clone(&signer), stream));
     }
 }
 
-/// One question.
+/// Handles one request.
 async fn serve(acceptor: TlsAcceptor, signer: Arc<Signer>, stream: TcpStream) -> io::Result<()> {
     let mut stream = acceptor.accept(stream).await?;
     let mut asked = Vec::new();
@@ -157,7 +158,7 @@ impl Signer {
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let request =
             CertificateSigningRequestParams::from_pem(&text(&asked["certificate_request"]));
-        let request = request.expect("it is a request");
+        let request = request.expect("the CSR should be valid");
         let mut params = params("", 90 * DAY);
         params.distinguished_name = DistinguishedName::new();
         let subject = &asked["subject"];
@@ -174,7 +175,7 @@ impl Signer {
             if is_node { "another".to_owned() } else { text(host) }
         };
         let hosts =
-            hosts.map(|host| SanType::DnsName(named(host).try_into().expect("it is a name")));
+            hosts.map(|host| SanType::DnsName(named(host).try_into().expect("the host should be a valid DNS name")));
         params.subject_alt_names = hosts.collect();
         if asked["profile"] == "CA" {
             return self.vouch(params, subject, &request.public_key);
@@ -184,7 +185,7 @@ impl Signer {
             vec![KeyUsagePurpose::DigitalSignature, KeyUsagePurpose::KeyEncipherment];
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
-        let own = KeyPair::generate().expect("there is chance");
+        let own = KeyPair::generate().expect("key generation should succeed");
         let (mut key, mut issuer): (&dyn PublicKeyData, _) = (&request.public_key, &self.root);
         match path {
             "/other-key" => key = &own,
@@ -196,10 +197,10 @@ impl Signer {
         if path == "/sign" {
             self.signed.fetch_add(1, Ordering::Relaxed);
         }
-        answer_with(&params.signed_by(&key, issuer).expect("it is signed"))
+        answer_with(&params.signed_by(&key, issuer).expect("signing should succeed"))
     }
 
-    /// Signs another root, whose name it writes as Go does.
+    /// Cross-signs another root, encoding its name as Go does.
     fn vouch(
         &self,
         mut params: CertificateParams,
@@ -211,13 +212,13 @@ impl Signer {
             (DnType::OrganizationName, &subject["names"][0]["O"]),
             (DnType::CommonName, &subject["CN"]),
         ] {
-            let text = value.as_str().expect("it is a text").try_into();
-            let text = DnValue::PrintableString(text.expect("it is plain"));
+            let text = value.as_str().expect("the attribute should be a string").try_into();
+            let text = DnValue::PrintableString(text.expect("the attribute should be a valid PrintableString"));
             params.distinguished_name.push(kind, text);
         }
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        answer_with(&params.signed_by(key, &self.root).expect("it is signed"))
+        answer_with(&params.signed_by(key, &self.root).expect("signing should succeed"))
     }
 }
 

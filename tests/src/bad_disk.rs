@@ -1,8 +1,8 @@
-//! A disk that goes bad when it is told to: a file system of our own over a plain directory. It can be full,
-//! fail at writes and flushes, hang, take its time; and when the power goes, it keeps what was flushed, and of
-//! the rest any part.
+//! A fault-injecting disk, implemented as a FUSE file system over a plain directory. It can fill
+//! up, fail writes and flushes, hang, or slow down. After a simulated power loss it keeps all
+//! flushed data and a random part of the rest.
 //!
-//! Needs root and `/dev/fuse`. Nothing is ever flushed to the real disk below.
+//! Needs root and `/dev/fuse`. It never flushes the real disk underneath.
 
 mod files;
 mod server;
@@ -24,31 +24,32 @@ use crate::wait::skipped;
 use files::Files;
 use server::Server;
 
-/// What is wrong with the disk now.
+/// The faults that are currently active.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Trouble {
-    /// No file can be made, and none gets longer.
+    /// Files cannot be created or extended.
     pub is_full: bool,
-    /// Every write fails, and stores nothing.
+    /// Every write fails without storing anything.
     pub fails_writes: bool,
-    /// So many flushes fail. What they were for stays readable and is never stored, whatever is flushed later.
+    /// The number of upcoming flushes that fail. Their data stays readable but never becomes
+    /// durable, even after later flushes.
     pub fails_flushes: u32,
     /// Flushes do not return.
     pub hangs: bool,
-    /// A flush takes so long.
+    /// The duration of each flush.
     pub flush_ms: u64,
-    /// There is no disk any more.
+    /// The disk is powered off.
     is_off: bool,
 }
 
 impl Trouble {
-    /// Nothing is wrong any more, but for power that went.
+    /// Clears all faults except a power loss.
     pub fn heal(&mut self) {
         *self = Self { is_off: self.is_off, ..Self::default() };
     }
 }
 
-/// A flush that has not returned.
+/// A flush that has not completed yet.
 struct Waiting {
     ino: u64,
     is_names: bool,
@@ -70,7 +71,7 @@ impl Shared {
         *lock(&self.trouble)
     }
 
-    /// Makes safe what a flush was for, or does not, and answers.
+    /// Completes or fails a flush, and sends the reply.
     fn finish(&self, Waiting { ino, is_names, reply }: Waiting) {
         let fails = {
             let mut trouble = lock(&self.trouble);
@@ -90,7 +91,8 @@ impl Shared {
     }
 }
 
-/// The disk under the state directory of a node. Taken away when it is dropped, which must be before its node.
+/// A fault-injecting disk mounted at a node's state directory. It is unmounted on drop, and must be
+/// dropped before the node.
 pub struct BadDisk {
     shared: Arc<Shared>,
     at: PathBuf,
@@ -98,21 +100,22 @@ pub struct BadDisk {
 }
 
 impl BadDisk {
-    /// Puts a good disk under a node that has not been started yet. `None`, said aloud, where that cannot be.
+    /// Mounts a healthy disk for a node that has not started yet. If that is not possible, prints a
+    /// skip message and returns `None`.
     pub fn under(node: &Node) -> Option<Self> {
         if !is_root() {
-            skipped("needs root: a bad disk is a file system of its own");
+            skipped("needs root to mount the fault-injecting disk");
             return None;
         }
         let Ok(device) = File::options().read(true).write(true).open("/dev/fuse") else {
-            skipped("needs /dev/fuse: a bad disk is a file system of its own");
+            skipped("needs /dev/fuse to mount the fault-injecting disk");
             return None;
         };
         let below = node.scratch().path("below");
         for folder in [&below, &node.state_dir()] {
-            std::fs::create_dir(folder).expect("the directory is ours");
+            std::fs::create_dir(folder).expect("the scratch directory should be writable");
             let closed = std::os::unix::fs::PermissionsExt::from_mode(0o700);
-            std::fs::set_permissions(folder, closed).expect("the directory is ours");
+            std::fs::set_permissions(folder, closed).expect("the scratch directory should be writable");
         }
         Some(Self::mount(device.into(), &below, node.state_dir()))
     }
@@ -122,10 +125,10 @@ impl BadDisk {
             "fd={},rootmode=40000,user_id=0,group_id=0,allow_other,default_permissions",
             device.as_raw_fd()
         );
-        let options = CString::new(options).expect("there is no zero byte in it");
+        let options = CString::new(options).expect("the options contain no NUL byte");
         let flags = MountFlags::NOSUID | MountFlags::NODEV;
         rustix::mount::mount(BAD_DISK, &at, "fuse", flags, options.as_c_str())
-            .expect("root may mount");
+            .expect("mounting as root should succeed");
         let shared = Arc::new(Shared {
             trouble: Mutex::default(),
             files: Mutex::new(Files::below(below)),
@@ -135,11 +138,11 @@ impl BadDisk {
         let mut config = Config::default();
         config.acl = SessionACL::All;
         let session = Session::from_fd(server, device, SessionACL::All, config);
-        let session = session.and_then(Session::spawn).expect("the kernel greets");
+        let session = session.and_then(Session::spawn).expect("the FUSE handshake should succeed");
         Self { shared, at, session: Some(session) }
     }
 
-    /// Changes what is wrong with it. What hung goes on, if it does not hang any more.
+    /// Changes the active faults. Blocked flushes complete if the disk no longer hangs.
     pub fn set(&self, change: impl FnOnce(&mut Trouble)) {
         change(&mut lock(&self.shared.trouble));
         if !self.shared.trouble().hangs {
@@ -148,18 +151,18 @@ impl BadDisk {
         }
     }
 
-    /// How many flushes have not returned.
+    /// Returns the number of blocked flushes.
     pub fn flushes_that_hang(&self) -> usize {
         lock(&self.shared.waiting).len()
     }
 
-    /// From now on nothing is stored and nothing is answered well. Whoever is killed then can die: a process
-    /// does not end while the disk owes it an answer.
+    /// Cuts the power, so that all writes and flushes fail. This also unblocks pending flushes,
+    /// because a process cannot be killed while it waits for a reply.
     pub fn power_off(&self) {
         self.set(|trouble| *trouble = Trouble { is_off: true, ..Trouble::default() });
     }
 
-    /// The disk is good again, and holds what it kept. Nobody may have a file of it open.
+    /// Restores power, leaving only the data that survived. No file on the disk may be open.
     pub fn power_on(&self, chance: &mut Chance) {
         lock(&self.shared.files).after_outage(chance);
         self.set(|trouble| *trouble = Trouble::default());
@@ -169,7 +172,7 @@ impl BadDisk {
 impl Drop for BadDisk {
     fn drop(&mut self) {
         self.set(|trouble| *trouble = Trouble::default());
-        // What is still open on it goes with its last owner.
+        // Use a lazy unmount, which completes when the last open file is closed.
         rustix::mount::unmount(&self.at, UnmountFlags::DETACH).ok();
         drop(self.session.take());
     }

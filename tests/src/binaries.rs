@@ -1,10 +1,10 @@
-//! The programs under test: `coffer` and `cofferd`, as cargo built them.
+//! Locates the `coffer` and `cofferd` binaries under test.
 //!
-//! Cargo builds no binary of another package for a test (only the unstable "artifact dependencies"
-//! would). So they are looked for beside the test executable, where `cargo build` puts them, and
-//! `cargo test --workspace`, since both packages have tests of their programs. If one is missing, or
-//! older than a source, cargo is run once for this process, in the same profile and the same target
-//! directory.
+//! Cargo does not build another package's binaries for a test, except with the unstable artifact
+//! dependencies. We therefore look next to the test executable. `cargo build` puts them there, and
+//! so does `cargo test --workspace`, because both packages have integration tests. If a binary is
+//! missing or older than its sources, cargo is run once per process, with the same profile and
+//! target directory.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -14,46 +14,47 @@ use std::time::SystemTime;
 
 use crate::scratch::Scratch;
 
-/// What to do where cargo cannot be run, as by a user who may not write to the target directory.
+/// The hint shown when cargo cannot run, for example because the target directory is not writable.
 const ADVICE: &str =
-    "run 'cargo build' first: the programs are missing or stale, and cargo fails here";
+    "run 'cargo build' first: the binaries are missing or stale, and rebuilding them failed";
 
-/// The command line.
+/// Returns the path of the CLI.
 pub fn coffer() -> PathBuf {
     folder().join("coffer")
 }
 
-/// The daemon.
+/// Returns the path of the daemon.
 pub fn cofferd() -> PathBuf {
     folder().join("cofferd")
 }
 
-/// Copies both to where every user may start them.
+/// Copies both binaries to a location where any user can run them.
 pub fn installed(scratch: &Scratch) -> (PathBuf, PathBuf) {
     (install(&coffer(), scratch), install(&cofferd(), scratch))
 }
 
-/// Another process writes the copy: a descriptor of ours could be inherited by what another test
-/// starts just then, and a file that is open for writing cannot be run.
+/// Copies a binary using a child process. If we opened the copy ourselves, a process spawned by
+/// another test could inherit the descriptor, and a file that is open for writing cannot be
+/// executed.
 fn install(program: &Path, scratch: &Scratch) -> PathBuf {
     let copy = scratch.path(program.file_name().unwrap().to_str().unwrap());
     let status = Command::new("install").args(["-m", "755"]).arg(program).arg(&copy).status();
-    assert!(status.expect("install is there").success(), "{} is copied", program.display());
+    assert!(status.expect("the install command should be available").success(), "cannot copy {}", program.display());
     copy
 }
 
-/// The root of the source tree.
+/// Returns the root of the source tree.
 pub fn source_tree() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("this package is a folder of the tree")
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("this package is a subdirectory of the source tree")
 }
 
-/// Where cargo puts programs.
+/// Returns the directory where cargo puts binaries.
 pub fn folder() -> &'static Path {
     static FOLDER: OnceLock<PathBuf> = OnceLock::new();
     FOLDER.get_or_init(|| {
-        let own = std::env::current_exe().expect("this program has a path");
+        let own = std::env::current_exe().expect("the test executable should have a path");
         // target/<profile>/deps/<this program>
-        let folder = own.ancestors().nth(2).expect("cargo put it there").to_owned();
+        let folder = own.ancestors().nth(2).expect("the test executable should be in cargo's target directory").to_owned();
         if !["coffer", "cofferd"].iter().all(|name| is_fresh(&folder.join(name))) {
             build(&folder);
         }
@@ -61,10 +62,10 @@ pub fn folder() -> &'static Path {
     })
 }
 
-/// What the programs are made from, and their packages' own tests.
+/// The binaries' sources, which also include their packages' tests.
 const SOURCES: [&str; 7] = ["Cargo.lock", "Cargo.toml", "ctl", "fusefs", "pki", "proto", "vault"];
 
-/// Whether a program is there and newer than every source.
+/// Returns whether a binary exists and is newer than every source file.
 fn is_fresh(program: &Path) -> bool {
     let built = changed(program);
     let mut open: Vec<PathBuf> = SOURCES.iter().map(|name| source_tree().join(name)).collect();
@@ -82,8 +83,8 @@ fn changed(path: &Path) -> Option<SystemTime> {
     fs::metadata(path).and_then(|found| found.modified()).ok()
 }
 
-/// Cargo without what the outer cargo told this test about its own package: build scripts watch some of those
-/// names and would all run again.
+/// Returns a cargo command without the package variables inherited from the outer cargo. Build
+/// scripts watch some of them and would otherwise all rerun.
 pub(crate) fn plain_cargo() -> Command {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut command = Command::new(cargo);
@@ -97,7 +98,7 @@ pub(crate) fn plain_cargo() -> Command {
     command
 }
 
-/// Runs cargo.
+/// Builds the binaries with cargo.
 fn build(folder: &Path) {
     let mut command = plain_cargo();
     match folder.file_name().and_then(|name| name.to_str()) {
@@ -109,9 +110,10 @@ fn build(folder: &Path) {
         Some(profile) => command.args(["build", "--bins", "--profile", profile]),
     };
     command.arg("--locked");
-    command.env("CARGO_TARGET_DIR", folder.parent().expect("a profile has a parent"));
+    command.env("CARGO_TARGET_DIR", folder.parent().expect("the profile directory has a parent"));
     match command.current_dir(source_tree()).output() {
-        // Cargo leaves a program as it is when a source was touched that is not in it.
+        // Update the timestamps, because cargo does not relink a binary when only unrelated sources
+        // changed.
         Ok(output) if output.status.success() => {
             Command::new("touch")
                 .args([folder.join("coffer"), folder.join("cofferd")])

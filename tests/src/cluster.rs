@@ -1,4 +1,4 @@
-//! Several managers on this host, each with a loopback address of its own.
+//! Runs several managers on this host, each with its own loopback address.
 
 use prost::Message;
 use serde_json::Value;
@@ -11,40 +11,40 @@ use crate::scratch::random_name;
 use crate::wait::{wait_for, wait_until};
 use crate::wire::Wire;
 
-/// So many nodes for a test. `None`, said aloud, where no daemon can run.
+/// Creates `COUNT` nodes. If daemons cannot run here, prints a skip message and returns `None`.
 pub fn nodes<const COUNT: usize>() -> Option<[Node; COUNT]> {
     let made: Option<Vec<Node>> = (0..COUNT).map(|_| Node::for_test()).collect();
     let made = made?.into_iter().map(Node::with_address).collect::<Vec<_>>();
-    Some(made.try_into().unwrap_or_else(|_| unreachable!("so many were made")))
+    Some(made.try_into().unwrap_or_else(|_| unreachable!("exactly COUNT nodes were created")))
 }
 
-/// Starts the nodes and makes them one cluster: the first founds it, and all of them vote.
+/// Starts the nodes as one cluster in which all are voters. The first node initializes it.
 #[track_caller]
 pub fn form(nodes: &[Node]) -> Vec<Daemon<'_>> {
-    let (first, others) = nodes.split_first().expect("there is one at least");
+    let (first, others) = nodes.split_first().expect("a cluster needs at least one node");
     let mut daemons = vec![first.start_cluster()];
     let token = token(first, "manager");
     for node in others {
         daemons.push(node.start());
         let joined = join(node, first, &token);
-        // On a busy machine it goes on in the background.
+        // On a busy machine, the join may time out and finish in the background.
         if !joined.stderr.contains("Timeout was reached before node joined.") {
             assert_eq!(joined.word(), "This node joined a swarm as a manager.");
         }
     }
-    wait_until("all of them vote", || voters(first) == nodes.len());
+    wait_until("all managers are voters", || voters(first) == nodes.len());
     daemons
 }
 
-/// A standing join token.
+/// Returns the default join token for a role.
 #[track_caller]
 pub fn token(node: &Node, role: &str) -> String {
     node.coffer(&["swarm", "join-token", "-q", role]).word()
 }
 
-/// Has a node join by another one.
+/// Joins `node` to the cluster through `other`.
 pub fn join(node: &Node, other: &Node, token: &str) -> Run {
-    let address = other.address().expect("it has one");
+    let address = other.address().expect("the node should have an address");
     node.coffer(&["swarm", "join", "--token", token, address])
 }
 
@@ -70,23 +70,24 @@ pub fn wait_for_write(node: &Node) {
     });
 }
 
-/// What a node knows of its cluster, also without a majority.
+/// Returns a node's view of the cluster status, which is available even without a quorum.
 pub fn status(node: &Node) -> Option<Value> {
     serde_json::from_str(&node.coffer(&["status", "--format", "json"]).stdout).ok()
 }
 
-/// The ID of a node in its cluster.
+/// Returns a node's ID.
 #[track_caller]
 pub fn id(node: &Node) -> String {
-    text(&status(node).expect("it is in a cluster"), "NodeID")
+    text(&status(node).expect("the node should be in a cluster"), "NodeID")
 }
 
-/// A text in an answer.
+/// Returns a string field from a JSON response.
 pub fn text(answer: &Value, field: &str) -> String {
     answer[field].as_str().unwrap_or_default().to_owned()
 }
 
-/// Which of the nodes leads: the one that says so of itself and has heard of a majority lately.
+/// Returns the index of the node that reports itself as leader, which implies that it heard from a
+/// majority recently.
 pub fn leader_of(nodes: &[&Node]) -> Option<usize> {
     nodes.iter().position(|node| {
         status(node).is_some_and(|status| {
@@ -96,28 +97,30 @@ pub fn leader_of(nodes: &[&Node]) -> Option<usize> {
     })
 }
 
-/// The same, once there is one.
+/// Waits for a leader and returns its index.
 #[track_caller]
 pub fn leader(nodes: &[&Node]) -> usize {
     wait_for("a leader", || leader_of(nodes))
 }
 
-/// How many managers vote, as a node sees it.
+/// Returns the number of voters, as seen by `node`.
 pub fn voters(node: &Node) -> usize {
     let status = status(node);
     let managers = status.as_ref().and_then(|status| status["Managers"].as_array());
     managers.map_or(0, |all| all.iter().filter(|one| one["Voter"] == true).count())
 }
 
-/// Demotes a manager, and waits until it has no vote: whoever ended it before that could take the majority along.
+/// Demotes a manager and waits until it is no longer a voter. Stopping it any earlier could break
+/// the quorum.
 #[track_caller]
 pub fn demote(by: &Node, id: &str) {
     let before = voters(by);
     by.coffer(&["node", "demote", id]).said();
-    wait_until("it has no vote", || voters(by) < before);
+    wait_until("the manager is no longer a voter", || voters(by) < before);
 }
 
-/// The state of a node, as another one lists it: "Ready Reachable", say. Empty if it is not listed.
+/// Returns a node's status as listed by `by`, such as "Ready Reachable". Empty if the node is not
+/// listed.
 pub fn listed(by: &Node, id: &str) -> String {
     let format = "{{.ID}} {{.Status}} {{.ManagerStatus}}";
     let lines = by.coffer(&["node", "ls", "--format", format]).stdout;
@@ -125,23 +128,23 @@ pub fn listed(by: &Node, id: &str) -> String {
     line.unwrap_or_default().trim().to_owned()
 }
 
-/// Waits until a node lists another one so.
+/// Waits until `by` lists a node with the expected status.
 #[track_caller]
 pub fn wait_listed(by: &Node, id: &str, expected: &str) {
     wait_until(&format!("{id} is {expected:?}"), || listed(by, id) == expected);
 }
 
-/// What a manager says of the data keys; nothing while it does not answer.
+/// Returns a manager's data key status, or `None` if it does not respond.
 pub fn keys(node: &Node) -> Option<KeyStatus> {
     let answer = Wire::of(node).call("/coffer.v1.Swarm/KeyStatus", Vec::new()).ok()?;
     KeyStatusResponse::decode(&answer[..]).ok()?.status
 }
 
-/// Waits until all of these use one data key of a newer epoch than this one, and have no older key left. One
-/// that was made by a leader that was lost may be there besides.
+/// Waits until all nodes use the same data key with an epoch after `before`, and have dropped all
+/// older keys. An extra key generated by a former leader may remain.
 #[track_caller]
 pub fn wait_for_newer_key(nodes: &[&Node], before: u32) -> u32 {
-    wait_for("one newer data key everywhere", || {
+    wait_for("all nodes to use a newer data key", || {
         let all: Option<Vec<_>> = nodes.iter().map(|node| keys(node)).collect();
         let all = all?;
         let epoch = all[0].epoch;

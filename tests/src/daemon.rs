@@ -1,4 +1,4 @@
-//! A running `cofferd`. Whatever becomes of the test, it does not outlive it, and neither do its tasks.
+//! A running `cofferd`. Neither it nor its tasks outlive the test, even if the test fails.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -13,7 +13,7 @@ use crate::node::Node;
 use crate::processes::{self, Process};
 use crate::wait::{PATIENCE, wait_until, wait_until_none};
 
-/// A daemon of a node.
+/// A node's running daemon.
 pub struct Daemon<'a> {
     node: &'a Node,
     child: Child,
@@ -22,15 +22,15 @@ pub struct Daemon<'a> {
     log_start: usize,
 }
 
-/// A daemon that has ended.
+/// A daemon that has exited.
 #[derive(Debug)]
 pub struct Ended {
     pub status: ExitStatus,
-    /// All that it wrote to standard error, and that of the node's daemons before it.
+    /// The standard error output of this daemon and the node's earlier ones.
     pub log: String,
 }
 
-/// A daemon that may not serve yet.
+/// A daemon that has been spawned but may not be ready yet.
 pub struct Started<'a> {
     daemon: Daemon<'a>,
     systemd: UnixDatagram,
@@ -41,12 +41,12 @@ impl<'a> Started<'a> {
         self.daemon.pid()
     }
 
-    /// Waits until it says that it serves, as it would say it to systemd.
+    /// Waits for the daemon's systemd readiness notification.
     #[track_caller]
     pub fn ready(self) -> Daemon<'a> {
         match self.try_ready() {
             Ok(daemon) => daemon,
-            Err(ended) => panic!("cofferd ended: {}\n{}", ended.status, ended.log),
+            Err(ended) => panic!("cofferd exited: {}\n{}", ended.status, ended.log),
         }
     }
 
@@ -61,41 +61,41 @@ impl<'a> Started<'a> {
             {
                 return Ok(daemon);
             }
-            if let Some(status) = daemon.child.try_wait().expect("it is our child") {
+            if let Some(status) = daemon.child.try_wait().expect("the child process should be waitable") {
                 return Err(Ended { status, log: daemon.log() });
             }
-            assert!(start.elapsed() < PATIENCE, "cofferd does not serve:\n{}", daemon.log());
+            assert!(start.elapsed() < PATIENCE, "cofferd did not become ready:\n{}", daemon.log());
         }
     }
 }
 
 impl<'a> Daemon<'a> {
-    /// Starts it and waits until it says that it serves, as it would say it to systemd.
+    /// Starts the daemon and waits for its systemd readiness notification.
     #[track_caller]
     pub fn start(node: &'a Node, command: Command) -> Self {
         Self::spawn(node, command).ready()
     }
 
-    /// Starts it; gives how it ended if it does not come to serve.
+    /// Starts the daemon. Returns its exit status and log if it exits before becoming ready.
     pub fn try_start(node: &'a Node, command: Command) -> Result<Self, Ended> {
         Self::spawn(node, command).try_ready()
     }
 
-    /// Starts it and does not wait.
+    /// Starts the daemon without waiting for it.
     pub fn spawn(node: &'a Node, mut command: Command) -> Started<'a> {
         let notify = node.scratch().path("notify");
         fs::remove_file(&notify).ok();
-        let systemd = UnixDatagram::bind(&notify).expect("the directory is ours");
-        systemd.set_read_timeout(Some(Duration::from_millis(5))).expect("this is a duration");
+        let systemd = UnixDatagram::bind(&notify).expect("the scratch directory should be writable");
+        systemd.set_read_timeout(Some(Duration::from_millis(5))).expect("the timeout is nonzero");
         let log = node.scratch().path("cofferd.err");
         let log_start = fs::read(&log).map_or(0, |bytes| bytes.len());
         let file = |name| {
             let path = node.scratch().path(name);
-            File::options().create(true).append(true).open(path).expect("the directory is ours")
+            File::options().create(true).append(true).open(path).expect("the scratch directory should be writable")
         };
         command.env("NOTIFY_SOCKET", &notify).stdin(Stdio::null());
         command.stdout(file("cofferd.out")).stderr(file("cofferd.err"));
-        let child = command.spawn().expect("cofferd starts");
+        let child = command.spawn().expect("cofferd should start");
         Started { daemon: Self { node, child, log, log_start }, systemd }
     }
 
@@ -103,48 +103,48 @@ impl<'a> Daemon<'a> {
         self.child.id()
     }
 
-    /// Whether it has ended by itself.
+    /// Returns whether the daemon has exited.
     pub fn has_ended(&mut self) -> bool {
-        self.child.try_wait().expect("it is our child").is_some()
+        self.child.try_wait().expect("the child process should be waitable").is_some()
     }
 
-    /// Sends it a signal, if it has not ended.
+    /// Sends the daemon a signal, if it is still running.
     pub fn signal(&self, signal: Signal) {
         kill_process(Pid::from_child(&self.child), signal).ok();
     }
 
-    /// What it and the node's daemons before it wrote to standard error.
+    /// Returns the standard error output of this daemon and the node's earlier ones.
     pub fn log(&self) -> String {
         String::from_utf8_lossy(&fs::read(&self.log).unwrap_or_default()).into_owned()
     }
 
-    /// Itself and all that it started: helpers, first processes of tasks, the tasks.
+    /// Returns the daemon and all its descendants, including helpers, init processes and tasks.
     pub fn family(&self) -> BTreeSet<Process> {
         processes::family(self.pid())
     }
 
-    /// `kill -9`. Returns once nothing of it runs.
+    /// Sends `SIGKILL`, and waits until the daemon and its descendants are gone.
     #[track_caller]
     pub fn kill(mut self) {
         self.kill_all();
         self.node.assert_no_mount();
     }
 
-    /// Asks it to end by a signal, and waits until it has. Nothing of it may be left.
+    /// Stops the daemon with a signal, and waits until it and its descendants are gone.
     #[track_caller]
     pub fn end_by(mut self, signal: Signal) -> Ended {
         let family = self.family();
-        kill_process(Pid::from_child(&self.child), signal).expect("it runs");
+        kill_process(Pid::from_child(&self.child), signal).expect("the daemon should be running");
         let mut status = None;
-        wait_until("cofferd ends", || {
-            status = self.child.try_wait().expect("it is our child");
+        wait_until("cofferd exits", || {
+            status = self.child.try_wait().expect("the child process should be waitable");
             status.is_some()
         });
         wait_for_end(&family);
-        Ended { status: status.expect("it was waited for"), log: self.log() }
+        Ended { status: status.expect("the daemon has exited"), log: self.log() }
     }
 
-    /// Asks it to end, which it has to do well, and to leave nothing.
+    /// Stops the daemon, and asserts that it exits successfully and leaves nothing behind.
     #[track_caller]
     pub fn end(self) {
         let node = self.node;
@@ -153,7 +153,7 @@ impl<'a> Daemon<'a> {
         node.assert_nothing_runs();
     }
 
-    /// Fails the test if a thread of this daemon panicked: the process often survives that.
+    /// Fails the test if one of the daemon's threads panicked, which the process often survives.
     fn assert_no_panic(&self) {
         let log = fs::read(&self.log).unwrap_or_default();
         let own = String::from_utf8_lossy(log.get(self.log_start..).unwrap_or_default());
@@ -164,16 +164,16 @@ impl<'a> Daemon<'a> {
     #[track_caller]
     fn kill_all(&mut self) {
         let family = self.family();
-        self.child.kill().expect("it is our child");
-        self.child.wait().expect("it is our child");
+        self.child.kill().expect("the child process should be killable");
+        self.child.wait().expect("the child process should be waitable");
         wait_for_end(&family);
     }
 }
 
-/// Its tasks end with it, however it ended.
+/// Waits for the daemon's descendants, which must exit regardless of how it stopped.
 #[track_caller]
 fn wait_for_end(family: &BTreeSet<Process>) {
-    wait_until_none("processes of cofferd", || {
+    wait_until_none("cofferd processes", || {
         family.iter().filter(|one| one.lives()).collect::<Vec<_>>()
     });
 }
@@ -182,14 +182,14 @@ impl Drop for Daemon<'_> {
     fn drop(&mut self) {
         if self.child.try_wait().is_ok_and(|ended| ended.is_some()) {
             if std::thread::panicking() {
-                eprintln!("cofferd ended before the test did:\n{}", self.log());
+                eprintln!("cofferd exited before the test finished:\n{}", self.log());
             } else {
                 self.assert_no_panic();
             }
             return;
         }
         if std::thread::panicking() {
-            // The test has failed already: say what may help, and leave nothing.
+            // The test has already failed, so print the log and clean up.
             eprintln!("cofferd wrote:\n{}", self.log());
             self.child.kill().ok();
             self.child.wait().ok();

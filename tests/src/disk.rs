@@ -1,8 +1,8 @@
-//! A disk for tests: a folder in memory that records every operation, fails where it is told to, and
-//! knows what a real disk may have kept when the power went.
+//! An in-memory disk for tests. It records every operation, injects failures, and models what a
+//! real disk could retain after a power loss.
 //!
-//! A file's bytes are safe up to its last completed flush, names up to the folder's. Of everything later,
-//! `power` builds what any disk could have kept.
+//! A file's data is durable up to its last completed flush, and its name up to the directory's last
+//! flush. For later operations, `power` generates the states that a disk could be left in.
 
 pub mod chance;
 pub mod power;
@@ -18,7 +18,7 @@ use rustix::io::Errno;
 /// How long a test waits for another thread before it fails.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// One operation, in the order in which they took effect.
+/// A disk operation. Operations are recorded in the order in which they take effect.
 #[derive(Clone, Debug)]
 pub enum Operation {
     Create {
@@ -30,11 +30,11 @@ pub enum Operation {
         offset: usize,
         bytes: Arc<[u8]>,
     },
-    /// Everything written to the file before is safe.
+    /// All earlier writes to the file are durable.
     Flush {
         file: usize,
     },
-    /// The flush failed: what was written before is readable, and no later flush brings it to the disk.
+    /// A flush failed. Earlier writes stay readable, but no later flush makes them durable.
     Lost {
         file: usize,
     },
@@ -47,15 +47,15 @@ pub enum Operation {
         name: String,
         file: usize,
     },
-    /// The names in one folder are safe; it is given with a slash behind it, or empty for the first one.
+    /// A directory's entries are durable. `folder` has a trailing slash, or is empty for the root.
     FlushNames {
         folder: String,
     },
-    /// Something that the test wants to find again, such as an acknowledgement.
+    /// A marker that the test can find later, for example to record an acknowledgment.
     Mark(u64),
 }
 
-/// Names and bytes. Copies are cheap.
+/// A snapshot of file names and contents. It is cheap to clone.
 #[derive(Clone, Debug, Default)]
 pub struct Image {
     pub(crate) names: BTreeMap<String, usize>,
@@ -63,29 +63,29 @@ pub struct Image {
 }
 
 impl Image {
-    /// The names of all files, sorted.
+    /// Returns all file names in sorted order.
     pub fn names(&self) -> Vec<String> {
         self.names.keys().cloned().collect()
     }
 
-    /// All bytes of a file, if there is one of this name.
+    /// Returns a file's contents, if it exists.
     pub fn get(&self, name: &str) -> Option<&[u8]> {
         self.files.get(self.names.get(name)?).map(|bytes| bytes.as_slice())
     }
 
-    /// Which file a name stands for, as operations number them.
+    /// Returns the file number that operations use for this name.
     pub fn file(&self, name: &str) -> Option<usize> {
         self.names.get(name).copied()
     }
 
-    /// Puts a file there, in place of any other of this name.
+    /// Adds a file, replacing any with the same name.
     pub fn put(&mut self, name: &str, bytes: Vec<u8>) {
         let file = self.files.keys().last().map_or(0, |last| last + 1);
         self.names.insert(name.to_owned(), file);
         self.files.insert(file, Arc::new(bytes));
     }
 
-    /// Takes a name away.
+    /// Removes a name.
     pub fn take(&mut self, name: &str) {
         self.names.remove(name);
     }
@@ -123,17 +123,17 @@ impl Image {
         content[offset..end].copy_from_slice(bytes);
     }
 
-    /// Makes a file at least so long, with zeros.
+    /// Pads a file with zeros to at least `length` bytes.
     pub(crate) fn extend(&mut self, file: usize, length: usize) {
         let content = Arc::make_mut(self.files.entry(file).or_default());
         if content.len() < length {
-            // Faster in a debug build than growing by one zero after the other.
+            // In debug builds, this is faster than appending zeros one at a time.
             content.extend_from_slice(&vec![0; length - content.len()]);
         }
     }
 }
 
-/// Operations that can be told to fail.
+/// The kinds of call that can be made to fail.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Call {
     Create,
@@ -144,23 +144,23 @@ pub enum Call {
     FlushNames,
 }
 
-/// A failure that is to come.
+/// A scheduled failure.
 #[derive(Clone, Copy, Debug)]
 pub struct Failure {
     pub call: Call,
-    /// How many calls of the kind still succeed.
+    /// The number of calls of this kind that succeed first.
     pub after: usize,
     pub errno: Errno,
-    /// Every later call of the kind fails too.
+    /// Whether all later calls of this kind also fail.
     pub for_ever: bool,
 }
 
 #[derive(Default)]
 struct State {
-    /// What was on the disk before the first operation.
+    /// The disk's contents before the first operation.
     base: Image,
     operations: Vec<Operation>,
-    /// What a reader sees: all operations applied.
+    /// The contents that a reader sees, with all operations applied.
     live: Image,
     files: usize,
     failures: Vec<Failure>,
@@ -174,11 +174,11 @@ struct Shared {
     changed: Condvar,
 }
 
-/// A folder of the disk, the first one or one inside it. Copies are the same folder.
+/// A handle to the disk's root directory or a subdirectory. Clones refer to the same directory.
 #[derive(Clone, Default)]
 pub struct FaultyDisk {
     shared: Arc<Shared>,
-    /// What the names of files in this folder start with: nothing, or a folder's name and a slash.
+    /// The path prefix for this directory's files. It is empty or ends with a slash.
     prefix: String,
 }
 
@@ -189,7 +189,7 @@ impl From<Image> for FaultyDisk {
 }
 
 impl FaultyDisk {
-    /// A disk in the middle of its life: `pending` is what was done and may still be lost.
+    /// Creates a disk whose `pending` operations have been applied but are not yet durable.
     pub(crate) fn resumed(base: Image, pending: Vec<Operation>, live: Image) -> Self {
         let last = [&base, &live].into_iter().filter_map(|image| image.files.keys().last()).max();
         let files = last.map_or(0, |last| last + 1);
@@ -198,28 +198,28 @@ impl FaultyDisk {
         Self { shared, prefix: String::new() }
     }
 
-    /// What a reader sees now.
+    /// Returns the contents that a reader currently sees.
     pub fn image(&self) -> Image {
         self.state().live.clone()
     }
 
-    /// What was there first, and all that was done since.
+    /// Returns the initial contents and all operations since.
     pub fn recording(&self) -> (Image, Vec<Operation>) {
         let state = self.state();
         (state.base.clone(), state.operations.clone())
     }
 
-    /// Notes that something happened, in the order of the operations.
+    /// Inserts a marker into the recorded operations.
     pub fn mark(&self, mark: u64) {
         self.done(self.state(), Operation::Mark(mark));
     }
 
-    /// Lets a call fail.
+    /// Schedules a failure.
     pub fn fail(&self, failure: Failure) {
         self.state().failures.push(failure);
     }
 
-    /// Lets flushes of files hang, or go on.
+    /// Blocks or unblocks file flushes.
     pub fn hang(&self, is_hanging: bool) {
         self.state().is_hanging = is_hanging;
         self.shared.changed.notify_all();
@@ -230,7 +230,7 @@ impl FaultyDisk {
         self.wait("a hanging flush", |state| state.hanging > 0);
     }
 
-    /// Waits until the operations are as they should be.
+    /// Waits until the recorded operations satisfy `is_so`.
     pub fn wait_for(&self, what: &str, is_so: impl Fn(&[Operation]) -> bool) {
         self.wait(what, |state| is_so(&state.operations));
     }
@@ -238,7 +238,7 @@ impl FaultyDisk {
     fn wait(&self, what: &str, is_so: impl Fn(&State) -> bool) {
         let waited =
             self.shared.changed.wait_timeout_while(self.state(), PATIENCE, |state| !is_so(state));
-        assert!(!waited.unwrap().1.timed_out(), "waited for {what} in vain");
+        assert!(!waited.unwrap().1.timed_out(), "timed out waiting for {what}");
     }
 
     fn whole(&self, name: &str) -> String {
@@ -258,7 +258,7 @@ impl FaultyDisk {
 }
 
 impl State {
-    /// The error of a call, if it is its turn to fail.
+    /// Returns an error if this call is scheduled to fail.
     fn attempt(&mut self, call: Call) -> io::Result<()> {
         let Some(at) = self.failures.iter().position(|failure| failure.call == call) else {
             return Ok(());
@@ -289,7 +289,7 @@ impl StoredFile for File {
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let mut state = self.disk.state();
         let attempt = state.attempt(Call::Write);
-        // A write that fails may have put down a part.
+        // A failed write may still store part of its data.
         let part = if attempt.is_ok() { bytes } else { &bytes[..bytes.len() / 1024 * 512] };
         let offset = usize::try_from(offset).unwrap();
         let write = Operation::Write { file: self.file, offset, bytes: part.into() };
@@ -383,7 +383,7 @@ impl Folder for FaultyDisk {
         Ok(())
     }
 
-    /// There as soon as there is something in it.
+    /// Directories are implicit, and exist as soon as they contain a file.
     fn folder(&self, name: &str) -> io::Result<Arc<dyn Folder>> {
         let shared = Arc::clone(&self.shared);
         Ok(Arc::new(Self { shared, prefix: format!("{}/", self.whole(name)) }))

@@ -1,5 +1,5 @@
-//! A stock Docker Engine of Debian in a network namespace of its own: downloaded once beside what cargo builds, and
-//! never installed.
+//! Runs Debian's stock Docker Engine in its own network namespace. The packages are downloaded once
+//! into cargo's target directory and never installed.
 
 use std::ffi::OsString;
 use std::fs::{self, File};
@@ -21,7 +21,7 @@ use crate::run::Run;
 use crate::scratch::Scratch;
 use crate::wait::{PATIENCE, skipped, wait_until};
 
-/// The engine, what it runs, and the libraries of both.
+/// The engine, the programs that it runs, and their libraries.
 const PACKAGES: [&str; 11] = [
     "docker.io",
     "containerd",
@@ -35,34 +35,34 @@ const PACKAGES: [&str; 11] = [
     "libmnl0",
     "libnfnetlink0",
 ];
-/// An engine keeps files in /run and wants one tree of cgroups; neither is to be the machine's own.
+/// Gives an engine a private `/run` and a unified cgroup mount, so that it does not use the host's.
 const START: &str = "mount --make-rprivate / && mount -t tmpfs none /run && mkdir -p /sys/fs/cgroup \
     && { ! mountpoint -q /sys/fs/cgroup || umount -R /sys/fs/cgroup; } \
     && mount -t cgroup2 none /sys/fs/cgroup && eval \"$BEFORE\" && exec \"$@\"";
-/// What an engine takes to end its containers' daemon with it.
+/// How long to wait for an engine to shut down, along with its containerd.
 const ENDS_IN: Duration = Duration::from_secs(15);
 
-/// What the containers of an engine reach.
+/// The networking available to an engine's containers.
 #[derive(Clone, Copy)]
 enum Networks {
-    /// Nothing: such an engine asks little of the kernel.
+    /// No networking, which needs the fewest kernel features.
     None,
-    /// Each other by name on bridges, and their ports are published at the engine's address.
+    /// Bridge networks with name resolution, and ports published on the engine's address.
     Bridges,
 }
 
-/// What an engine answered.
+/// An HTTP response from an engine.
 #[derive(Debug)]
 pub struct Answer {
     pub status: u16,
     pub body: String,
 }
 
-/// A running engine, and a bridge between it, others and this host.
+/// A running engine, connected by a bridge to other engines and to this host.
 pub struct Engine {
     scratch: Scratch,
     hosts: Arc<Hosts>,
-    /// Which of the hosts is its own.
+    /// The index of this engine's host.
     at: usize,
     networks: Networks,
     child: Child,
@@ -73,13 +73,13 @@ fn run(program: &str, args: &[&str], at: &Path) -> Option<()> {
     output.status.success().then_some(())
 }
 
-/// A folder with the programs; `None` where they cannot be had.
+/// Returns the directory with the engine's programs, or `None` if they are unavailable.
 fn programs() -> Option<PathBuf> {
     static PROGRAMS: OnceLock<Option<PathBuf>> = OnceLock::new();
     PROGRAMS.get_or_init(unpacked).clone()
 }
 
-/// Docker's command line; `None` where it cannot be had.
+/// Returns a command for the Docker CLI, or `None` if it is unavailable.
 pub fn docker() -> Option<Command> {
     programs().map(|programs| clean(&programs.join("usr/bin/docker")))
 }
@@ -89,123 +89,125 @@ fn unpacked() -> Option<PathBuf> {
 }
 
 impl Engine {
-    /// Starts one. `None`, said aloud, where none can run.
+    /// Starts an engine. If that is not possible, prints a skip message and returns `None`.
     pub fn for_test() -> Option<Self> {
         Self::together(1)?.pop()
     }
 
-    /// Starts one as people have it: with bridges, names of containers and published ports.
+    /// Starts an engine with the usual networking, including bridges, container names and published
+    /// ports.
     pub fn with_networks() -> Option<Self> {
         Self::start(1, Networks::Bridges)?.pop()
     }
 
-    /// Starts so many that reach each other.
+    /// Starts `count` engines that can reach each other.
     pub fn together(count: usize) -> Option<Vec<Self>> {
         Self::start(count, Networks::None)
     }
 
     fn start(count: usize, networks: Networks) -> Option<Vec<Self>> {
         let Some(programs) = programs() else {
-            skipped("needs Debian's docker.io: it is not there and cannot be downloaded");
+            skipped("needs Debian's docker.io package, which cannot be downloaded");
             return None;
         };
         let hosts = Arc::new(Hosts::for_test(count)?);
         let start = |at| {
             let (scratch, hosts) = (Scratch::new(), Arc::clone(&hosts));
             let child = command(&programs, &scratch, &hosts.host(at), networks).spawn();
-            Self { scratch, hosts, at, networks, child: child.expect("it can be started") }
+            Self { scratch, hosts, at, networks, child: child.expect("the engine should start") }
         };
         let engines: Vec<Self> = (0..count).map(start).collect();
         for engine in &engines {
-            wait_until("the engine serves", || engine.call("GET", "/_ping", "").is_some());
+            wait_until("the engine is ready", || engine.call("GET", "/_ping", "").is_some());
         }
         Some(engines)
     }
 
-    /// Stops the engine and its containers, as a shutdown of its host does.
+    /// Stops the engine and its containers, as a host shutdown would.
     pub fn shut_down(&mut self) {
         self.signal(Signal::TERM);
-        self.child.wait().expect("it was started");
+        self.child.wait().expect("the engine process should be waitable");
     }
 
     /// Starts the engine again with an empty `/run`, after running `before` in its namespace.
     pub fn boot(&mut self, before: &str) {
-        let programs = programs().expect("the engine was started from them");
+        let programs = programs().expect("the engine packages were already unpacked");
         let mut command =
             command(&programs, &self.scratch, &self.hosts.host(self.at), self.networks);
-        self.child = command.env("BEFORE", before).spawn().expect("it can be started");
-        wait_until("the engine serves", || self.call("GET", "/_ping", "").is_some());
+        self.child = command.env("BEFORE", before).spawn().expect("the engine should start");
+        wait_until("the engine is ready", || self.call("GET", "/_ping", "").is_some());
     }
 
-    /// The hosts that it is on with others.
+    /// Returns the network of hosts that this engine is on.
     pub fn hosts(&self) -> &Hosts {
         &self.hosts
     }
 
-    /// An address of this host that the engine reaches, with this port.
+    /// Returns the address at which the engine reaches `port` on this host.
     pub fn host(&self, port: u16) -> String {
         format!("{}:{port}", self.hosts.outside())
     }
 
-    /// Where others reach it.
+    /// Returns the engine's IP address.
     pub fn address(&self) -> String {
         self.hosts.address(self.at)
     }
 
-    /// Docker's command line, of the same packages.
+    /// Returns a command for the Docker CLI from the same packages.
     pub fn client(&self) -> Command {
-        docker().expect("the engine was started from them")
+        docker().expect("the engine packages were already unpacked")
     }
 
-    /// What it wrote to standard error.
+    /// Returns the engine's standard error output.
     pub fn log(&self) -> String {
         fs::read_to_string(self.scratch.path("log")).unwrap_or_default()
     }
 
-    /// Runs lines of a shell where the engine has its files.
+    /// Runs a shell script in the engine's mount namespace.
     pub fn inside(&self, lines: &str) {
         let namespace = format!("--mount=/proc/{}/ns/mnt", self.child.id());
         let run = Run::of(Command::new("nsenter").args([&namespace, "sh", "-ec", lines]), b"");
         run.said();
     }
 
-    /// Where it serves.
+    /// Returns the path of the engine's API socket.
     pub fn socket(&self) -> PathBuf {
         self.scratch.path("docker.sock")
     }
 
-    /// What the environment of a daemon says that runs images with it.
+    /// Returns the environment variables that make a daemon run images on this engine.
     pub fn environment(&self) -> Vec<(String, String)> {
         let host = format!("unix://{}", self.socket().display());
         let own = [("COFFERD_RUNNER", "docker".to_owned()), ("COFFERD_DOCKER_HOST", host)];
         own.map(|(name, value)| (name.to_owned(), value)).into()
     }
 
-    /// Sends it a signal.
+    /// Sends the engine a signal.
     pub fn signal(&self, signal: Signal) {
-        kill_process(Pid::from_child(&self.child), signal).expect("it runs");
+        kill_process(Pid::from_child(&self.child), signal).expect("the engine should be running");
     }
 
-    /// Gives it an image with the programs of busybox, and says its name. `None`, said aloud, where that cannot be had.
+    /// Imports a busybox image and returns its name. If busybox is unavailable, prints a skip
+    /// message and returns `None`.
     pub fn image(&self) -> Option<&'static str> {
         let Some(programs) = debian("busybox", &["busybox-static"]) else {
-            skipped("needs Debian's busybox-static: it is not there and cannot be downloaded");
+            skipped("needs Debian's busybox-static package, which cannot be downloaded");
             return None;
         };
         let (root, archive) = (self.scratch.path("image"), self.scratch.path("image.tar"));
-        fs::create_dir_all(root.join("bin")).expect("the directory is ours");
+        fs::create_dir_all(root.join("bin")).expect("the scratch directory should be writable");
         let busybox = ["bin/busybox", "usr/bin/busybox"].map(|path| programs.join(path));
-        let busybox = busybox.iter().find(|path| path.exists()).expect("the package has it");
-        fs::copy(busybox, root.join("bin/busybox")).expect("the directory is ours");
+        let busybox = busybox.iter().find(|path| path.exists()).expect("the package should contain busybox");
+        fs::copy(busybox, root.join("bin/busybox")).expect("the scratch directory should be writable");
         for name in
             ["sh", "cat", "echo", "httpd", "id", "ls", "nc", "sleep", "test", "touch", "true"]
         {
             let link = root.join("bin").join(name);
-            symlink("busybox", link).expect("the directory is ours");
+            symlink("busybox", link).expect("the scratch directory should be writable");
         }
-        let archive = archive.to_str().expect("it is ours");
-        run("tar", &["-cf", archive, "."], &root).expect("tar is there");
-        let bytes = fs::read(archive).expect("it was made");
+        let archive = archive.to_str().expect("test paths are UTF-8");
+        run("tar", &["-cf", archive, "."], &root).expect("tar should succeed");
+        let bytes = fs::read(archive).expect("the archive should exist");
         let made = self.send(
             "POST",
             "/images/create?fromSrc=-&repo=box&tag=1",
@@ -216,7 +218,7 @@ impl Engine {
         Some("box:1")
     }
 
-    /// Makes a call. `None` if there is no answer.
+    /// Sends an API request. Returns `None` if there is no response.
     pub fn call(&self, method: &str, path: &str, body: &str) -> Option<Answer> {
         self.send(method, path, "application/json", body.as_bytes())
     }
@@ -236,7 +238,7 @@ impl Engine {
         Some(Answer { status, body: body.to_owned() })
     }
 
-    /// `docker swarm join`.
+    /// Performs `docker swarm join`.
     pub fn join(&self, remote: &str, token: &str) -> Answer {
         let body = serde_json::json!({
             "ListenAddr": "0.0.0.0:2377",
@@ -244,28 +246,28 @@ impl Engine {
             "RemoteAddrs": [remote],
             "JoinToken": token,
         });
-        self.call("POST", "/swarm/join", &body.to_string()).expect("it answers")
+        self.call("POST", "/swarm/join", &body.to_string()).expect("the engine should respond")
     }
 
-    /// `docker swarm leave --force`.
+    /// Performs `docker swarm leave --force`.
     pub fn leave(&self) -> Answer {
-        self.call("POST", "/swarm/leave?force=true", "").expect("it answers")
+        self.call("POST", "/swarm/leave?force=true", "").expect("the engine should respond")
     }
 
-    /// What it knows of its swarm.
+    /// Returns the `Swarm` section of the engine's `/info`.
     pub fn swarm(&self) -> Value {
-        let answer = self.call("GET", "/info", "").expect("it answers");
-        let info: Value = serde_json::from_str(&answer.body).expect("it is JSON");
+        let answer = self.call("GET", "/info", "").expect("the engine should respond");
+        let info: Value = serde_json::from_str(&answer.body).expect("the response should be JSON");
         info["Swarm"].clone()
     }
 }
 
 fn command(programs: &Path, scratch: &Scratch, host: &str, networks: Networks) -> Command {
-    // The package leaves this name to its script, which is not run.
+    // The package's install script would normally create this link, but we do not run it.
     let links = scratch.path("bin");
     if fs::create_dir(&links).is_ok() {
         symlink(programs.join("usr/sbin/xtables-nft-multi"), links.join("iptables"))
-            .expect("the directory is ours");
+            .expect("the scratch directory should be writable");
     }
     let mut path = OsString::from(links);
     for folder in ["usr/bin", "usr/sbin", "sbin"] {
@@ -274,7 +276,7 @@ fn command(programs: &Path, scratch: &Scratch, host: &str, networks: Networks) -
     }
     path.push(":");
     path.push(std::env::var_os("PATH").unwrap_or_default());
-    let log = File::create(scratch.path("log")).expect("the directory is ours");
+    let log = File::create(scratch.path("log")).expect("the scratch directory should be writable");
     let mut command = on(host, Path::new("unshare"));
     command
         .args(["--mount", "sh", "-c", START, "sh"])
@@ -288,7 +290,7 @@ fn command(programs: &Path, scratch: &Scratch, host: &str, networks: Networks) -
         .arg("--host")
         .arg(format!("unix://{}", scratch.path("docker.sock").display()))
         .args(["--label", "shelf=3"])
-        // Registries of tests have no certificates.
+        // Test registries have no certificates.
         .args(["--insecure-registry", "198.18.0.0/15"])
         .env("PATH", path)
         .env("LD_LIBRARY_PATH", programs.join("usr/lib/x86_64-linux-gnu"))
@@ -305,7 +307,7 @@ fn command(programs: &Path, scratch: &Scratch, host: &str, networks: Networks) -
 
 impl Drop for Engine {
     fn drop(&mut self) {
-        // A test that failed may have left it frozen.
+        // A failed test may have left the engine suspended.
         kill_process(Pid::from_child(&self.child), Signal::CONT).ok();
         kill_process(Pid::from_child(&self.child), Signal::TERM).ok();
         let asked = Instant::now();

@@ -1,5 +1,5 @@
-//! Another time of day for one process: `libfaketime` of Debian, from the host, or downloaded once beside what
-//! cargo builds.
+//! Shifts one process's wall clock using Debian's `libfaketime`. The library comes from the host,
+//! or is downloaded once into cargo's target directory.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,15 +8,15 @@ use std::sync::OnceLock;
 use crate::node::Node;
 use crate::packages::debian;
 
-/// Below the root of a host that has it, or of its unpacked package.
+/// The library's possible paths, relative to the host's root or the unpacked package.
 const PLACES: [&str; 2] = [
     "usr/lib/x86_64-linux-gnu/faketime/libfaketime.so.1",
     "usr/lib/aarch64-linux-gnu/faketime/libfaketime.so.1",
 ];
-/// What a node's process reads its time's distance from.
+/// The file from which a node's process reads its clock offset.
 const OFFSET: &str = "clock-offset";
 
-/// The library; `None` where it is not and cannot be had.
+/// Returns the library's path, or `None` if it is unavailable.
 pub fn library() -> Option<PathBuf> {
     static LIBRARY: OnceLock<Option<PathBuf>> = OnceLock::new();
     LIBRARY.get_or_init(find).clone()
@@ -30,30 +30,31 @@ fn find() -> Option<PathBuf> {
     below(Path::new("/")).or_else(|| below(&debian("faketime", &["libfaketime"])?))
 }
 
-/// What a node's process needs in its environment so that `step` can set its clock.
+/// Returns the environment variables that let `step` control a node's clock.
 pub fn environment(node: &Node) -> Option<Vec<(String, String)>> {
     step(node, 0);
     let file = node.scratch().path(OFFSET);
-    let text = |path: &Path| path.to_str().expect("paths of tests are text").to_owned();
+    let text = |path: &Path| path.to_str().expect("test paths are UTF-8").to_owned();
     Some(vec![
         ("LD_PRELOAD".to_owned(), text(&library()?)),
         ("FAKETIME_TIMESTAMP_FILE".to_owned(), text(&file)),
         ("FAKETIME_CACHE_DURATION".to_owned(), "1".to_owned()),
-        // The clock of the day alone: the other one cannot be set on a real machine either.
+        // Fake only the wall clock, since the monotonic clock cannot be set on a real machine
+        // either.
         ("FAKETIME_DONT_FAKE_MONOTONIC".to_owned(), "1".to_owned()),
     ])
 }
 
-/// Sets a node's clock so many seconds off the real time. It follows within a second.
+/// Offsets a node's clock from the real time by `seconds`. The change takes effect within a second.
 pub fn step(node: &Node, seconds: i64) {
     let (draft, file) = (node.scratch().path("clock-draft"), node.scratch().path(OFFSET));
-    fs::write(&draft, format!("{seconds:+}s\n")).expect("the directory is ours");
-    fs::rename(&draft, &file).expect("the directory is ours");
+    fs::write(&draft, format!("{seconds:+}s\n")).expect("the scratch directory should be writable");
+    fs::rename(&draft, &file).expect("the scratch directory should be writable");
 }
 
-/// The time of day of a node, in seconds since 1970.
+/// Returns a node's wall clock time, in seconds since the Unix epoch.
 pub fn now(node: &Node) -> f64 {
     let offset = fs::read_to_string(node.scratch().path(OFFSET)).unwrap_or_default();
     let offset: f64 = offset.trim().trim_end_matches('s').parse().unwrap_or_default();
-    f64::from(u32::try_from(coffer_os::clock::now().secs()).expect("before 2106")) + offset
+    f64::from(u32::try_from(coffer_os::clock::now().secs()).expect("the timestamp fits in u32 until 2106")) + offset
 }

@@ -1,4 +1,4 @@
-//! Hosts of their own for a test: network namespaces on one bridge, which this host is on, too.
+//! Simulated hosts for a test. Each is a network namespace, on a bridge shared with the real host.
 
 use std::path::Path;
 use std::process::Command;
@@ -7,7 +7,7 @@ use crate::node::is_root;
 use crate::scratch::random_number;
 use crate::wait::{skipped, wait_for, wait_until};
 
-/// Some of them, until this goes.
+/// A set of simulated hosts, which are removed on drop.
 pub struct Hosts {
     name: String,
     network: String,
@@ -16,19 +16,19 @@ pub struct Hosts {
 
 #[track_caller]
 fn ip(line: &str) {
-    let output = Command::new("ip").args(line.split(' ')).output().expect("ip is there");
+    let output = Command::new("ip").args(line.split(' ')).output().expect("the ip command should be available");
     assert!(output.status.success(), "ip {line}: {}", String::from_utf8_lossy(&output.stderr));
 }
 
 impl Hosts {
-    /// Makes so many. `None`, said aloud, where there can be none.
+    /// Creates `count` hosts. If that is not possible, prints a skip message and returns `None`.
     pub fn for_test(count: usize) -> Option<Self> {
         let known = Command::new("ip").args(["netns", "list"]).output();
         if !is_root() || !known.is_ok_and(|known| known.status.success()) {
-            skipped("hosts of its own need root and network namespaces");
+            skipped("needs root and network namespaces to simulate hosts");
             return None;
         }
-        let hosts = wait_for("a network that nobody else has", || {
+        let hosts = wait_for("an unused test network", || {
             let [first, second, ..] = random_number().to_le_bytes();
             Self::claim([first & 1, second], count)
         });
@@ -45,19 +45,20 @@ impl Hosts {
             ip(&format!("-n {host} link set eth0 up"));
             ip(&format!("-n {host} link set lo up"));
         }
-        // The kernel takes up new links when it finds the time.
-        (0..count).for_each(|at| wait_until("a host reaches this one", || hosts.is_connected(at)));
+        // The kernel brings up new links asynchronously.
+        (0..count).for_each(|at| wait_until("the simulated host is connected", || hosts.is_connected(at)));
         Some(hosts)
     }
 
-    /// By the answer to ARP, which no firewall of this host drops.
+    /// Checks connectivity using ARP, which the host's firewall does not drop.
     fn is_connected(&self, at: usize) -> bool {
         let mut bash = on(&self.host(at), Path::new("bash"));
         bash.arg("-c").arg(format!("echo >/dev/udp/{0}/9; ip neighbour show {0}", self.outside()));
-        String::from_utf8_lossy(&bash.output().expect("ip is there").stdout).contains("lladdr")
+        String::from_utf8_lossy(&bash.output().expect("the ip command should be available").stdout).contains("lladdr")
     }
 
-    /// One network of the block for tests between networks. The kernel takes a name only once.
+    /// Claims a subnet of the 198.18.0.0/15 test range. The bridge's name acts as a lock, because
+    /// the kernel rejects duplicates.
     pub fn claim([half, second]: [u8; 2], count: usize) -> Option<Self> {
         let name = format!("ce{half}{second:02x}");
         let added = Command::new("ip").args(["link", "add", &name, "type", "bridge"]).output();
@@ -66,29 +67,29 @@ impl Hosts {
         added.ok()?.status.success().then(|| Self { name, network, count })
     }
 
-    /// The name of a network namespace.
+    /// Returns the name of a host's network namespace.
     pub fn host(&self, at: usize) -> String {
         format!("{}-{at}", self.name)
     }
 
-    /// Where a host is reached.
+    /// Returns a host's IP address.
     pub fn address(&self, at: usize) -> String {
         format!("{}.{}", self.network, at + 1)
     }
 
-    /// Takes a host off the network, or puts it back.
+    /// Disconnects or reconnects a host.
     pub fn cut(&self, at: usize, is_cut: bool) {
         let state = if is_cut { "down" } else { "up" };
         ip(&format!("link set {}v {state}", self.host(at)));
     }
 
-    /// Where they reach this one.
+    /// Returns the real host's address on the bridge.
     pub fn outside(&self) -> String {
         format!("{}.254", self.network)
     }
 }
 
-/// A program that is to be started on a host.
+/// Returns a command that runs `program` on a simulated host.
 pub fn on(host: &str, program: &Path) -> Command {
     let mut command = crate::node::clean(Path::new("ip"));
     command.args(["netns", "exec", host]).arg(program);

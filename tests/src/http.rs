@@ -1,18 +1,18 @@
-//! Asking a daemon by plain HTTP, as a scraper does.
+//! A plain HTTP client that queries a daemon as a metrics scraper would.
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
 use crate::wait::PATIENCE;
 
-/// What was answered.
+/// An HTTP response.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Answer {
     pub status: u16,
     pub body: String,
 }
 
-/// Sends these bytes and gives what comes back until the other side ends.
+/// Sends raw bytes, and returns everything received until the server closes the connection.
 pub fn exchange(addr: &str, bytes: &[u8]) -> std::io::Result<String> {
     let mut stream = TcpStream::connect(addr)?;
     stream.set_read_timeout(Some(PATIENCE))?;
@@ -22,7 +22,7 @@ pub fn exchange(addr: &str, bytes: &[u8]) -> std::io::Result<String> {
     Ok(String::from_utf8_lossy(&answer).into_owned())
 }
 
-/// Gets a page; `None` while nobody listens.
+/// Fetches a page, or returns `None` if the server is not listening.
 pub fn try_ask(addr: &str, path: &str) -> Option<Answer> {
     let request = format!("GET {path} HTTP/1.1\r\nHost: {addr}\r\nAccept: */*\r\n\r\n");
     let answer = exchange(addr, request.as_bytes()).ok()?;
@@ -34,8 +34,8 @@ pub fn try_ask(addr: &str, path: &str) -> Option<Answer> {
     Some(Answer { status, body: body.to_owned() })
 }
 
-/// Gets a page.
+/// Fetches a page.
 #[track_caller]
 pub fn ask(addr: &str, path: &str) -> Answer {
-    try_ask(addr, path).expect("it answers")
+    try_ask(addr, path).expect("the server should respond")
 }

@@ -1,27 +1,27 @@
-//! HTTP/2 frame by frame, for what no honest client sends.
+//! Raw HTTP/2 frames, for sending what a well-behaved client never would.
 
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, split};
 
-/// What a client says first.
+/// The client connection preface.
 pub const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
-/// Bytes of one frame: more are not allowed unless the server says so.
+/// The maximum frame size, unless the server raises it.
 const FRAME_BYTES: usize = 16 << 10;
-/// What may be on its way at first.
+/// The initial flow control window.
 const WINDOW_BYTES: i64 = (1 << 16) - 1;
 
-/// One frame.
+/// Encodes one frame.
 pub fn frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {
     let length = u32::try_from(payload.len()).unwrap().to_be_bytes();
     let head = [&length[1..], &[kind, flags], &stream.to_be_bytes()].concat();
     [head, payload.to_vec()].concat()
 }
 
-/// The frames that a flood goes on with, by how many came before.
+/// A generator that returns a flood's next frames, given the iteration count.
 pub type Frames = Box<dyn Fn(u32) -> Vec<u8>>;
 
-/// Floods by their names, each with what it begins with.
+/// Returns each flood attack's name, initial frames and generator.
 pub fn floods() -> [(&'static str, Vec<u8>, Frames); 5] {
-    // ":method: POST" by its number, and a header of 100 letters that is not to be remembered.
+    // In HPACK, 0x83 is `:method: POST`. This is a never-indexed header with a 100-byte value.
     let header = [&[0x10, 1, b'x', 100][..], &[b'y'; 100]].concat();
     let more = frame(9, 0, 1, &header.repeat(100));
     let open = |stream| frame(1, 4, stream, &[0x83, 0x86, 0x84]);
@@ -41,15 +41,16 @@ pub fn floods() -> [(&'static str, Vec<u8>, Frames); 5] {
     ]
 }
 
-/// The headers of a call of gRPC.
+/// Encodes the headers of a gRPC call.
 fn call(stream: u32, path: &str) -> Vec<u8> {
     let text = |text: &str| [&[u8::try_from(text.len()).unwrap()], text.as_bytes()].concat();
-    // ":method: POST" and ":scheme: http" by their numbers; the names of ":path" and "content-type", too.
+    // Use HPACK static indexes for `:method: POST`, `:scheme: http`, and the names `:path` and
+    // `content-type`.
     let headers = [&[0x83, 0x86, 0x04][..], &text(path), &[0x0f, 0x10], &text("application/grpc")];
     frame(1, 4, stream, &headers.concat())
 }
 
-/// So many calls at once, each without a message.
+/// Encodes `count` concurrent calls, each with an empty message.
 pub fn calls(count: u32, path: &str) -> Vec<u8> {
     let one = |count| {
         let stream = count * 2 + 1;
@@ -58,11 +59,11 @@ pub fn calls(count: u32, path: &str) -> Vec<u8> {
     [PREFACE, &frame(4, 0, 0, &[]), &(0..count).flat_map(one).collect::<Vec<_>>()].concat()
 }
 
-/// What a server lets a client send.
+/// The flow control windows granted by the server.
 struct Windows {
     at_first: i64,
     connection: i64,
-    /// By call; nothing for those that were refused.
+    /// The window for each call, or `None` if the call was rejected.
     calls: Vec<Option<i64>>,
 }
 
@@ -71,7 +72,7 @@ impl Windows {
         let number = |bytes: &[u8]| i64::from(u32::from_be_bytes(bytes.try_into().unwrap()));
         let call = usize::try_from(stream / 2).unwrap();
         match kind {
-            // The call was ended.
+            // `RST_STREAM` means that the server reset the call.
             3 => self.calls[call] = None,
             4 => {
                 for setting in payload.chunks_exact(6).filter(|setting| setting[..2] == [0, 4]) {
@@ -90,7 +91,7 @@ impl Windows {
         }
     }
 
-    /// A call that takes more, and how much.
+    /// Returns a call that can accept more data, and how many bytes to send.
     fn next(&self) -> Option<(usize, usize)> {
         let open = self.calls.iter().enumerate().filter_map(|(at, window)| Some((at, (*window)?)));
         let (call, window) = open.max_by_key(|(_, window)| *window)?;
@@ -99,8 +100,9 @@ impl Windows {
     }
 }
 
-/// Makes so many calls at once, each with the start of a message of that length, and sends of them what the server takes, up
-/// to so many bytes in all. Gives how many it took until it hung up, or waited.
+/// Opens `calls` concurrent calls that each announce a message of `length` bytes, and sends as much
+/// as the server accepts, up to `most` bytes in total. Returns the number of bytes sent before the
+/// server disconnected or stopped accepting data.
 pub async fn pour(
     stream: impl AsyncRead + AsyncWrite,
     path: &str,

@@ -1,5 +1,5 @@
-//! Somebody who has the files of a node, and calls others in its name: with its certificate and key, and with
-//! whatever it likes to say.
+//! An attacker who has stolen a node's files, and uses its certificate and key to send arbitrary
+//! requests.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -31,10 +31,10 @@ use tonic::{Request, Response, Status};
 use crate::node::Node;
 use crate::wire::Bytes;
 
-/// How long any of its calls may take.
+/// The timeout for each call.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// What a call between managers says of itself.
+/// The metadata of a call between managers.
 #[derive(Clone, Debug)]
 pub struct Envelope {
     pub cluster: String,
@@ -43,7 +43,7 @@ pub struct Envelope {
     pub to: String,
 }
 
-/// A node's identity in other hands.
+/// A client that uses a node's stolen identity.
 pub struct Impostor {
     own: Membership,
     tls: Arc<Tls>,
@@ -53,21 +53,21 @@ pub struct Impostor {
     runtime: Runtime,
 }
 
-/// A server in another manager's name.
+/// A server that impersonates a manager.
 pub struct FalseManager {
     heard: Arc<Mutex<Vec<String>>>,
-    /// Ends the server with it.
+    /// Dropping the runtime stops the server.
     _runtime: Runtime,
 }
 
 impl FalseManager {
-    /// The calls that came, by their paths.
+    /// Returns the paths of the calls received so far.
     pub fn heard(&self) -> Vec<String> {
-        self.heard.lock().expect("nothing panics there").clone()
+        self.heard.lock().expect("the lock should not be poisoned").clone()
     }
 }
 
-/// What it says to each call.
+/// The fake manager's response to each call.
 #[derive(Clone)]
 struct Answers {
     by_path: Arc<BTreeMap<String, Vec<u8>>>,
@@ -80,9 +80,9 @@ impl Answers {
         request: http::Request<Body>,
     ) -> Result<http::Response<Body>, Infallible> {
         let path = request.uri().path().to_owned();
-        self.heard.lock().expect("nothing panics there").push(path.clone());
+        self.heard.lock().expect("the lock should not be poisoned").push(path.clone());
         let Some(answer) = self.by_path.get(&path).cloned() else {
-            return Ok(Status::unimplemented("there is no such call").into_http());
+            return Ok(Status::unimplemented("unknown method").into_http());
         };
         let said = tower::service_fn(move |_: Request<Vec<u8>>| {
             std::future::ready(Ok::<_, Status>(Response::new(answer.clone())))
@@ -115,18 +115,18 @@ async fn serve(listener: TcpListener, tls: Arc<Tls>, answers: Answers) {
     }
 }
 
-/// The certificate, key and roots of a node, as its files hold them now.
+/// Reads a node's current certificate, key and roots from its files.
 pub fn credentials(node: &Node) -> Credentials {
-    let read = |name| fs::read(node.state_dir().join("cluster").join(name)).expect("it is there");
-    let disk_key = DiskKey::parse(&read(diskkey::NAME)).expect("it is not locked");
-    identity::parse(disk_key.expose(), &read(identity::NAME)).expect("it is whole")
+    let read = |name| fs::read(node.state_dir().join("cluster").join(name)).expect("the state file should exist");
+    let disk_key = DiskKey::parse(&read(diskkey::NAME)).expect("the node should not be locked");
+    identity::parse(disk_key.expose(), &read(identity::NAME)).expect("the state file should be valid")
 }
 
-/// Who a manager is: as its own record says.
+/// Reads a manager's membership record from its files.
 pub fn membership(node: &Node) -> Membership {
-    let read = |name| fs::read(node.state_dir().join("cluster").join(name)).expect("it is there");
-    let disk_key = DiskKey::parse(&read(diskkey::NAME)).expect("it is not locked");
-    Membership::parse(disk_key.expose(), &read(node::NAME)).expect("it is whole")
+    let read = |name| fs::read(node.state_dir().join("cluster").join(name)).expect("the state file should exist");
+    let disk_key = DiskKey::parse(&read(diskkey::NAME)).expect("the node should not be locked");
+    Membership::parse(disk_key.expose(), &read(node::NAME)).expect("the state file should be valid")
 }
 
 /// Reads a manager's peer keys. A worker has none.
@@ -137,7 +137,7 @@ pub fn peer_keys(node: &Node) -> Option<PeerKeys> {
 }
 
 impl Impostor {
-    /// Takes the identity of a node, as its files hold it now.
+    /// Steals a node's current identity from its files.
     pub fn of(node: &Node) -> Self {
         let impostor = Self::with(node, &credentials(node));
         match peer_keys(node) {
@@ -146,45 +146,45 @@ impl Impostor {
         }
     }
 
-    /// Claims to be a node with any certificate, and without its peer key.
+    /// Impersonates a node using the given credentials, without its peer key.
     pub fn with(node: &Node, credentials: &Credentials) -> Self {
-        let tls = Arc::new(Tls::new(credentials).expect("it can be used"));
+        let tls = Arc::new(Tls::new(credentials).expect("the credentials should be valid"));
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
-        let runtime = runtime.worker_threads(1).enable_all().build().expect("threads can be had");
+        let runtime = runtime.worker_threads(1).enable_all().build().expect("the runtime should start");
         let channels = Mutex::default();
         Self { own: membership(node), tls, channels, shows_key_alone: false, runtime }
     }
 
-    /// Makes calls between managers on the peer link, with this key.
+    /// Uses this key on the peer link for calls between managers.
     #[must_use]
     pub fn with_peer_key(self, key: &PeerKey) -> Self {
         self.tls.use_peer_key(key.expose()).expect("the peer key is valid");
         self
     }
 
-    /// The same as a node that was away and whose certificate nobody believes any more.
+    /// Authenticates by key only, like a returning node whose certificate is no longer trusted.
     pub fn by_key_alone(self) -> Self {
         Self { shows_key_alone: true, ..self }
     }
 
-    /// Serves at an address, with these answers by path. All other calls are not known there.
+    /// Serves the given responses by path at `addr`. All other calls are unimplemented.
     pub fn serve(
         credentials: &Credentials,
         addr: &str,
         answers: &[(&str, Vec<u8>)],
     ) -> FalseManager {
-        Self::serve_with(Arc::new(Tls::new(credentials).expect("it can be used")), addr, answers)
+        Self::serve_with(Arc::new(Tls::new(credentials).expect("the credentials should be valid")), addr, answers)
     }
 
-    /// The same with its peer key, too.
+    /// Like `serve`, but also presents the peer key.
     pub fn serve_as_peer(&self, addr: &str, answers: &[(&str, Vec<u8>)]) -> FalseManager {
         Self::serve_with(Arc::clone(&self.tls), addr, answers)
     }
 
     fn serve_with(tls: Arc<Tls>, addr: &str, answers: &[(&str, Vec<u8>)]) -> FalseManager {
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
-        let runtime = runtime.worker_threads(1).enable_all().build().expect("threads can be had");
-        let listener = runtime.block_on(TcpListener::bind(addr)).expect("nobody else is there");
+        let runtime = runtime.worker_threads(1).enable_all().build().expect("the runtime should start");
+        let listener = runtime.block_on(TcpListener::bind(addr)).expect("the address should be free");
         let heard = Arc::default();
         let by_path = answers.iter().map(|(path, answer)| ((*path).to_owned(), answer.clone()));
         let answers = Answers { by_path: Arc::new(by_path.collect()), heard: Arc::clone(&heard) };
@@ -192,17 +192,17 @@ impl Impostor {
         FalseManager { heard, _runtime: runtime }
     }
 
-    /// Its Raft ID.
+    /// Returns the impersonated node's Raft ID.
     pub fn raft_id(&self) -> u64 {
         self.own.raft_id
     }
 
-    /// Its node ID.
+    /// Returns the impersonated node's ID.
     pub fn id(&self) -> String {
         self.own.node.to_string()
     }
 
-    /// What its calls to a manager would say if it were honest.
+    /// Returns the metadata that the real node would send to this manager.
     pub fn envelope(&self, to: &Node) -> Envelope {
         Envelope {
             cluster: self.own.cluster.to_string(),
@@ -214,7 +214,7 @@ impl Impostor {
 
     /// Calls between managers use the peer link if there is a peer key. All others use the certificate.
     async fn channel(&self, to: &Node, path: &str) -> Result<Channel, Status> {
-        let addr = to.address().expect("it has one");
+        let addr = to.address().expect("the node should have an address");
         if self.shows_key_alone {
             let dialled = dial_once(self.tls.returning_client(), addr, "swarm-ca").await;
             return dialled.map_err(|error| Status::unavailable(error.to_string()));
@@ -222,7 +222,7 @@ impl Impostor {
         let is_for_peers = Call::from_path(path)
             .is_some_and(|call| call.who() == Who::Managers || call == Call::PeersProbe);
         let peer = self.tls.peer_client().filter(|_| is_for_peers);
-        let mut channels = self.channels.lock().expect("nothing panics there");
+        let mut channels = self.channels.lock().expect("the lock should not be poisoned");
         let channel =
             channels.entry((addr.to_owned(), peer.is_some())).or_insert_with(|| match peer {
                 Some(client) => dial_lazily(client, addr, PEER_LINK),
@@ -236,7 +236,7 @@ impl Impostor {
         self.call_as(to, &self.envelope(to), path, message)
     }
 
-    /// The same with any envelope.
+    /// Like `call`, but with custom metadata.
     pub fn call_as(
         &self,
         to: &Node,
@@ -252,7 +252,7 @@ impl Impostor {
         })
     }
 
-    /// Sends several messages with one call that has one answer.
+    /// Makes a client-streaming call and returns its single response.
     pub fn send(&self, to: &Node, path: &str, messages: Vec<Vec<u8>>) -> Result<Vec<u8>, Status> {
         let mut request = Request::new(tokio_stream::iter(messages));
         put(&mut request, &self.envelope(to));
@@ -262,18 +262,19 @@ impl Impostor {
         })
     }
 
-    /// Sends one message, and gives the first answer of a call that may never end.
+    /// Makes a server-streaming call and returns only its first response, since the stream may
+    /// never end.
     pub fn first_answer(&self, to: &Node, path: &str, message: Vec<u8>) -> Result<Vec<u8>, Status> {
         let mut request = Request::new(message);
         put(&mut request, &self.envelope(to));
         self.bounded(async {
             let mut grpc = ready(self.channel(to, path).await?).await?;
             let mut answers = grpc.server_streaming(request, way(path), Bytes).await?.into_inner();
-            answers.message().await?.ok_or_else(|| Status::internal("it ended without an answer"))
+            answers.message().await?.ok_or_else(|| Status::internal("the stream ended without a response"))
         })
     }
 
-    /// Sends several messages with a call that has an answer for each: gives those that came before the call ended.
+    /// Makes a bidirectional streaming call and returns all responses.
     pub fn exchange(
         &self,
         to: &Node,
@@ -294,7 +295,7 @@ impl Impostor {
     }
 
     fn bounded<T>(&self, call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
-        let late = |_| Status::deadline_exceeded("no answer in time");
+        let late = |_| Status::deadline_exceeded("timed out waiting for a response");
         self.runtime
             .block_on(async { tokio::time::timeout(PATIENCE, call).await.map_err(late).flatten() })
     }
@@ -308,14 +309,14 @@ async fn ready(channel: Channel) -> Result<Grpc<Channel>, Status> {
 }
 
 fn way(path: &str) -> PathAndQuery {
-    PathAndQuery::try_from(path).expect("this is a path")
+    PathAndQuery::try_from(path).expect("the path should be valid")
 }
 
 fn put<T>(request: &mut Request<T>, envelope: &Envelope) {
     let Envelope { cluster, epoch, from, to } = envelope;
     for (key, value) in [("cluster", cluster), ("epoch", epoch), ("from", from), ("to", to)] {
         let key = AsciiMetadataKey::from_bytes(format!("coffer-{key}").as_bytes());
-        let value = AsciiMetadataValue::try_from(value.as_str()).expect("it is plain text");
-        request.metadata_mut().insert(key.expect("it is a key"), value);
+        let value = AsciiMetadataValue::try_from(value.as_str()).expect("the metadata value should be ASCII");
+        request.metadata_mut().insert(key.expect("the metadata key should be valid"), value);
     }
 }

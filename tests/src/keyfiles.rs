@@ -1,4 +1,5 @@
-//! A node's keys, read from its files as its daemon reads them: so that a test can look for them elsewhere.
+//! Reads a node's keys from its files as the daemon does, so that tests can check whether they
+//! appear elsewhere.
 
 use std::fs;
 
@@ -8,21 +9,21 @@ use coffer_storage::node::{self, Membership};
 
 use crate::node::Node;
 
-/// The disk key and the data keys of a node.
+/// A node's disk key and data keys.
 pub struct KeyFiles {
     pub disk_key: DiskKey,
     pub keyring: Keyring,
 }
 
 impl KeyFiles {
-    /// Reads them from the state directory.
+    /// Reads the keys from the state directory.
     pub fn of(node: &Node) -> Self {
         let read =
-            |name| fs::read(node.state_dir().join("cluster").join(name)).expect("it is there");
-        let disk_key = DiskKey::parse(&read(diskkey::NAME)).expect("it is not locked");
-        let own = Membership::parse(disk_key.expose(), &read(node::NAME)).expect("it is whole");
+            |name| fs::read(node.state_dir().join("cluster").join(name)).expect("the state file should exist");
+        let disk_key = DiskKey::parse(&read(diskkey::NAME)).expect("the node should not be locked");
+        let own = Membership::parse(disk_key.expose(), &read(node::NAME)).expect("the state file should be valid");
         let file = read(keyring::NAME);
         let keyring = Keyring::parse(disk_key.expose(), &own.context(), &file);
-        Self { keyring: keyring.expect("it is whole"), disk_key }
+        Self { keyring: keyring.expect("the state file should be valid"), disk_key }
     }
 }

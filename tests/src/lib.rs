@@ -1,6 +1,7 @@
-//! What whole-program tests share: the binaries, a node to run them on, and looks at the host.
+//! Shared helpers for end-to-end tests: the binaries, test nodes, and host inspection.
 //!
-//! Nothing here knows what a test is about. Every wait has a deadline; none waits for luck.
+//! Nothing here is specific to one test. Every wait has a deadline, and none relies on lucky
+//! timing.
 
 pub mod authority;
 pub mod bad_disk;

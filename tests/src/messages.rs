@@ -1,9 +1,9 @@
-//! Some of the messages of `coffer.v1`, as far as tests speak them: written out here, so that a test does not
-//! believe the product's own reading of them.
+//! Hand-written copies of the `coffer.v1` messages that tests use, so that tests do not rely on the
+//! product's own definitions.
 
 use prost::Message;
 
-/// `KeyStatusResponse` and `RotateKeysResponse`.
+/// Decodes both `KeyStatusResponse` and `RotateKeysResponse`.
 #[derive(Clone, PartialEq, Message)]
 pub struct KeyStatusResponse {
     #[prost(message, optional, tag = "1")]

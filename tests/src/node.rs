@@ -1,4 +1,4 @@
-//! A node of its own for one test: directories, a daemon when it is started, the command line.
+//! An isolated node for one test, with helpers to run its daemon and the CLI.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -13,33 +13,34 @@ use crate::run::Run;
 use crate::scratch::{Scratch, random_number};
 use crate::wait::{skipped, wait_until, wait_until_none};
 
-/// Directories and a socket that nobody else uses.
+/// A test node with its own directories and socket.
 pub struct Node {
     scratch: Scratch,
     mounts_before: BTreeSet<String>,
-    /// Bytes of one file of the log, if it is not to be the daemon's own choice.
+    /// Overrides the daemon's default log segment size.
     log_segment_bytes: Option<u32>,
-    /// Where it listens and is reached, if others are to find it again after a restart.
+    /// A fixed listen address, so that other nodes can find this one after a restart.
     address: Option<String>,
-    /// Where others are told to reach it, if that is not where it listens.
+    /// The advertised address, if it differs from the listen address.
     advertised: Option<String>,
-    /// The network namespace that its daemon runs in, if not in this host's.
+    /// The network namespace to run the daemon in, if not the host's.
     host: Option<String>,
-    /// The program, if it is another one than cargo built, and what its environment says.
+    /// Overrides the daemon binary, and adds environment variables.
     program: Option<(PathBuf, Vec<(String, String)>)>,
     /// Whether the test accepts a panic in its daemon.
     may_panic: bool,
 }
 
-/// The port of nodes with an address: below those that the kernel gives away.
+/// The port for nodes with a fixed address. It is below the ephemeral range.
 const PORT: u16 = 2377;
 
-/// Whether this process is root.
+/// Returns whether this process runs as root.
 pub fn is_root() -> bool {
     rustix::process::geteuid().is_root()
 }
 
-/// Whether a user may make namespaces here. `as_user` starts a program as that user.
+/// Returns whether a user can create user namespaces here. `as_user` configures a command to run as
+/// that user.
 pub fn has_user_namespaces(as_user: impl FnOnce(&mut Command)) -> bool {
     let mut command = Command::new("unshare");
     command.args(["--user", "--map-root-user", "--mount", "true"]);
@@ -48,8 +49,8 @@ pub fn has_user_namespaces(as_user: impl FnOnce(&mut Command)) -> bool {
 }
 
 impl Node {
-    /// A node for a test. `None`, said aloud, where no daemon can run: without root a daemon needs user
-    /// namespaces.
+    /// Creates a test node. A daemon needs root or user namespaces, so without either this prints a
+    /// skip message and returns `None`.
     pub fn for_test() -> Option<Self> {
         if !is_root() && !has_user_namespaces(|_| {}) {
             skipped("needs root or user namespaces");
@@ -71,54 +72,54 @@ impl Node {
         })
     }
 
-    /// The same, on a loopback address that nobody else uses.
+    /// Gives the node a unique loopback address.
     pub fn with_address(self) -> Self {
         Self { address: Some(own_address()), ..self }
     }
 
-    /// The same, on an address of this host that is given.
+    /// Makes the node listen on the given local address.
     pub fn listening_at(self, address: &str) -> Self {
         Self { address: Some(address.to_owned()), ..self }
     }
 
-    /// The same on a host of its own.
+    /// Places the node on a simulated host.
     pub fn on_host(self, hosts: &Hosts, at: usize) -> Self {
         let address = Some(format!("{}:{PORT}", hosts.address(at)));
         Self { host: Some(hosts.host(at)), address, ..self }
     }
 
-    /// The same, reached by others through somebody at this address.
+    /// Makes the node advertise a proxy's address.
     pub fn behind(self, advertised: &str) -> Self {
         Self { advertised: Some(advertised.to_owned()), ..self }
     }
 
-    /// Where it listens: "IP:PORT".
+    /// Returns the listen address as "IP:PORT".
     pub fn address(&self) -> Option<&str> {
         self.address.as_deref()
     }
 
-    /// The same, with a log in small files.
+    /// Sets the log segment size.
     pub fn with_log_segments_of(self, bytes: u32) -> Self {
         Self { log_segment_bytes: Some(bytes), ..self }
     }
 
-    /// Where others are told to reach it, if that is not where it listens.
+    /// Returns the advertised address, if it differs from the listen address.
     pub fn advertised(&self) -> Option<&str> {
         self.advertised.as_deref()
     }
 
-    /// The same, run by another program with more in its environment.
+    /// Uses a different daemon binary, with extra environment variables.
     pub fn running(self, program: PathBuf, environment: &[(&str, &str)]) -> Self {
         let own = |(name, value): &(&str, &str)| ((*name).to_owned(), (*value).to_owned());
         Self { program: Some((program, environment.iter().map(own).collect())), ..self }
     }
 
-    /// The same with more in the environment of cargo's program.
+    /// Adds environment variables for the default daemon binary.
     pub fn with_environment(self, environment: Vec<(String, String)>) -> Self {
         Self { program: Some((binaries::cofferd(), environment)), ..self }
     }
 
-    /// The same, with or without accepting a panic in its daemon. By default one fails the test.
+    /// Sets whether the daemon may panic. By default, a panic fails the test.
     pub fn accepting_panics(self, may_panic: bool) -> Self {
         Self { may_panic, ..self }
     }
@@ -127,7 +128,7 @@ impl Node {
         self.may_panic
     }
 
-    /// What is removed with the node, and a name that nothing else on this host has.
+    /// Returns the node's scratch directory, which has a unique name and is removed with the node.
     pub fn scratch(&self) -> &Scratch {
         &self.scratch
     }
@@ -144,12 +145,12 @@ impl Node {
         self.run_dir().join("coffer.sock")
     }
 
-    /// `cofferd` with this node's directories and a clean environment.
+    /// Returns a `cofferd` command with this node's directories and a clean environment.
     pub fn cofferd(&self) -> Command {
         self.cofferd_as(None)
     }
 
-    /// The same below a supervisor.
+    /// Like `cofferd`, but runs the daemon under a supervisor.
     pub fn supervisor(&self) -> Command {
         self.cofferd_as(Some("supervisor"))
     }
@@ -163,13 +164,13 @@ impl Node {
         command
     }
 
-    /// The same for a copy of it.
+    /// Like `cofferd`, but runs the given copy of the binary.
     pub fn cofferd_at(&self, program: &Path) -> Command {
         let listening = self.address().unwrap_or("127.0.0.1:0");
         self.cofferd_listening(program, None, listening, self.advertised())
     }
 
-    /// The same on a machine with another address, of which it tells others.
+    /// Like `cofferd`, but listens on and advertises a new address.
     pub fn cofferd_moved_to(&self, address: &str) -> Command {
         self.cofferd_listening(&binaries::cofferd(), None, address, Some(address))
     }
@@ -200,12 +201,12 @@ impl Node {
         command
     }
 
-    /// `coffer` with this node's socket and a clean environment.
+    /// Returns a `coffer` command with this node's socket and a clean environment.
     pub fn coffer_command(&self, args: &[&str]) -> Command {
         self.coffer_at(&binaries::coffer(), args)
     }
 
-    /// The same for a copy of it.
+    /// Like `coffer_command`, but runs the given copy of the binary.
     pub fn coffer_at(&self, program: &Path, args: &[&str]) -> Command {
         let mut command = clean(program);
         command.arg("-H").arg(format!("unix://{}", self.socket().display())).args(args);
@@ -217,18 +218,18 @@ impl Node {
         self.coffer_reading(args, b"")
     }
 
-    /// Runs `coffer` with so much on standard input.
+    /// Runs `coffer` with `input` on standard input.
     pub fn coffer_reading(&self, args: &[&str], input: &[u8]) -> Run {
         Run::of(&mut self.coffer_command(args), input)
     }
 
-    /// Starts the daemon and waits until it serves.
+    /// Starts the daemon and waits until it is ready.
     #[track_caller]
     pub fn start(&self) -> Daemon<'_> {
         Daemon::start(self, self.cofferd())
     }
 
-    /// The same, and makes the node the first manager of a cluster.
+    /// Starts the daemon and initializes a new cluster.
     #[track_caller]
     pub fn start_cluster(&self) -> Daemon<'_> {
         let daemon = self.start();
@@ -236,13 +237,14 @@ impl Node {
         daemon
     }
 
-    /// Creates a secret and gives its ID.
+    /// Creates a secret and returns its ID.
     #[track_caller]
     pub fn secret(&self, name: &str, value: &[u8]) -> String {
         self.coffer_reading(&["secret", "create", name, "-"], value).word()
     }
 
-    /// Creates a service whose one task runs a shell script with these secrets, and gives its ID.
+    /// Creates a single-task service that runs a shell script with these secrets, and returns its
+    /// ID.
     #[track_caller]
     pub fn service(&self, name: &str, secrets: &[&str], script: &str) -> String {
         let grants: Vec<&str> = secrets.iter().flat_map(|secret| ["--secret", *secret]).collect();
@@ -250,12 +252,12 @@ impl Node {
         self.coffer(&[&create[..], &grants, &["--", "sh", "-c", script]].concat()).word()
     }
 
-    /// Waits until a service's tasks have written a text, and gives all they wrote: standard output,
-    /// then standard error.
+    /// Waits until a service's logs contain `text`, and returns its standard output and standard
+    /// error.
     #[track_caller]
     pub fn logs_with(&self, service: &str, text: &str) -> (String, String) {
         let mut logs = (String::new(), String::new());
-        wait_until(&format!("{service} says {text}"), || {
+        wait_until(&format!("{service} logs {text}"), || {
             let run = self.coffer(&["service", "logs", service]);
             logs = (run.stdout, run.stderr);
             logs.0.contains(text) || logs.1.contains(text)
@@ -263,10 +265,10 @@ impl Node {
         logs
     }
 
-    /// Asserts that no mount has come up on the host since the node was made.
+    /// Asserts that no new mounts have appeared on the host since the node was created.
     #[track_caller]
     pub fn assert_no_mount(&self) {
-        // What others have is theirs to take away.
+        // Ignore mounts that belong to other tests.
         let is_other =
             |line: &&String| line.contains("coffer-test-") && !line.contains(self.scratch.name());
         wait_until_none("new mounts", || {
@@ -275,7 +277,7 @@ impl Node {
         });
     }
 
-    /// Asserts that a daemon that ended cleanly has left nothing to run, and nobody who runs.
+    /// Asserts that a cleanly stopped daemon left no runtime files, processes or mounts behind.
     #[track_caller]
     pub fn assert_nothing_runs(&self) {
         // Containers and units outlive the daemon, and so does the record of their versions.
@@ -283,19 +285,20 @@ impl Node {
         let left: Vec<_> = left.filter(|file| file.file_name() != "consumers.json").collect();
         assert!(left.is_empty(), "left in the run directory: {left:?}");
         let running = processes::with_argument(self.scratch.name());
-        assert!(running.is_empty(), "processes {running:?} still run");
+        assert!(running.is_empty(), "processes {running:?} are still running");
         self.assert_no_mount();
     }
 }
 
-/// One of sixteen million loopback addresses: two tests at one time have different ones.
+/// Picks one of sixteen million loopback addresses at random, so that concurrent tests do not
+/// collide.
 pub fn own_address() -> String {
     let [_, first, second, third, ..] = random_number().to_le_bytes();
-    // 127.0.0.x is where everybody else is.
+    // Avoid 127.0.0.x, which other software uses.
     format!("127.{}.{second}.{third}:{PORT}", first.max(1))
 }
 
-/// A command that inherits nothing that is meant for this host's own daemon.
+/// Returns a command without the environment variables meant for the host's real daemon.
 pub fn clean(program: &Path) -> Command {
     let mut command = Command::new(program);
     for (name, _) in std::env::vars_os() {

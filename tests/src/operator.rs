@@ -1,4 +1,4 @@
-//! Somebody whom the mode of a manager's socket lets in, and who is not root.
+//! A non-root user who has access to a manager's socket.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -15,7 +15,7 @@ use crate::run::Run;
 
 const SOMEBODY: u32 = 61_239;
 
-/// An ordinary user of a manager. Only root can be another user.
+/// An unprivileged local user on a manager. The test must run as root to switch to this user.
 pub struct Operator<'a> {
     node: &'a Node,
     coffer: PathBuf,
@@ -39,15 +39,16 @@ impl<'a> Operator<'a> {
         Run::of(command.uid(SOMEBODY).gid(SOMEBODY), input)
     }
 
-    /// Does something as this user: the kernel knows users of threads, not of processes.
+    /// Runs `work` as this user on a new thread. This works because Linux credentials are per
+    /// thread.
     pub fn does<T: Send>(&self, work: impl FnOnce(&Node) -> T + Send) -> T {
         thread::scope(|scope| {
             let working = scope.spawn(|| {
-                set_thread_gid(Gid::from_raw(SOMEBODY)).expect("root may");
-                set_thread_uid(Uid::from_raw(SOMEBODY)).expect("root may");
+                set_thread_gid(Gid::from_raw(SOMEBODY)).expect("root can change thread credentials");
+                set_thread_uid(Uid::from_raw(SOMEBODY)).expect("root can change thread credentials");
                 work(self.node)
             });
-            working.join().expect("it does not panic")
+            working.join().expect("the operator's thread should not panic")
         })
     }
 }

@@ -1,4 +1,4 @@
-//! Some of the messages between managers, written out here as in `messages`.
+//! Hand-written copies of some messages between managers, as in `messages`.
 
 use prost::Message;
 
@@ -22,7 +22,7 @@ pub struct Vote {
     pub committed: bool,
 }
 
-/// What a manager says of itself.
+/// The details that a manager reports about itself.
 #[derive(Clone, PartialEq, Message)]
 pub struct AdmitRequest {
     #[prost(string, tag = "1")]
@@ -75,7 +75,7 @@ pub struct AppendRequest {
     pub committed: Option<LogId>,
 }
 
-/// One of the three is there.
+/// Exactly one of the three fields is set.
 #[derive(Clone, PartialEq, Message)]
 pub struct AppendResponse {
     #[prost(message, optional, tag = "1")]
@@ -92,7 +92,7 @@ pub struct Kept {
     pub upto: Option<LogId>,
 }
 
-/// A piece of a snapshot: its head, or bytes.
+/// Either a snapshot's header or a chunk of its data.
 #[derive(Clone, PartialEq, Message)]
 pub struct SnapshotPiece {
     #[prost(message, optional, tag = "1")]
@@ -114,7 +114,7 @@ pub struct SnapshotHead {
     pub membership: Option<Vec<u8>>,
 }
 
-/// A proposal that takes a config away, in the name of somebody.
+/// A proposal that removes a config on behalf of some caller.
 #[derive(Clone, PartialEq, Message)]
 pub struct ProposeRequest {
     #[prost(message, optional, tag = "1")]

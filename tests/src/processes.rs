@@ -1,4 +1,4 @@
-//! Looks at the host: which processes are there, which mounts.
+//! Inspects the host's processes and mounts.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -6,7 +6,7 @@ use std::fs;
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, kill_process};
 
-/// One process, told from a later one with the same number by when it started.
+/// A process, identified by its PID and start time to guard against PID reuse.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Process {
     pub pid: u32,
@@ -20,19 +20,20 @@ struct Stat {
 }
 
 impl Process {
-    /// Sends it a signal, if it is there.
+    /// Sends the process a signal, if it exists.
     pub fn signal(self, signal: Signal) -> Result<(), Errno> {
         let pid = i32::try_from(self.pid).ok().and_then(Pid::from_raw);
         kill_process(pid.ok_or(Errno::SRCH)?, signal)
     }
 
-    /// Whether it runs. One that nobody has reaped yet is dead all the same.
+    /// Returns whether the process is running. A zombie counts as dead.
     pub fn lives(self) -> bool {
         stat(self.pid).is_some_and(|now| now.process == self && !now.is_zombie)
     }
 }
 
-/// The third, fourth and twenty-second field; the second, the name, may hold anything.
+/// Reads the state, parent and start time from `/proc/PID/stat`. The name field before them can
+/// contain anything.
 fn stat(pid: u32) -> Option<Stat> {
     let text = fs::read(format!("/proc/{pid}/stat")).ok()?;
     let text = String::from_utf8_lossy(&text);
@@ -40,18 +41,18 @@ fn stat(pid: u32) -> Option<Stat> {
     let fields: Vec<&str> = behind_name.split(' ').collect();
     let started = fields.get(19)?.parse().ok()?;
     let parent = fields.get(1)?.parse().ok()?;
-    // The first thread may be dead while others still hold files, and write to the disk.
+    // The main thread can be a zombie while other threads still hold files and write to disk.
     let is_zombie = fields.first() == Some(&"Z") && matches!(fields.get(17), Some(&("0" | "1")));
     Some(Stat { process: Process { pid, started }, parent, is_zombie })
 }
 
-/// The numbers of all processes.
+/// Returns the PIDs of all processes.
 pub fn pids() -> Vec<u32> {
-    let entries = fs::read_dir("/proc").expect("this is Linux").flatten();
+    let entries = fs::read_dir("/proc").expect("/proc should be mounted").flatten();
     entries.filter_map(|entry| entry.file_name().to_str()?.parse().ok()).collect()
 }
 
-/// A process and all that it started, as far as they live.
+/// Returns a process and all its living descendants.
 pub fn family(pid: u32) -> BTreeSet<Process> {
     let all: Vec<Stat> = pids().into_iter().filter_map(stat).collect();
     let mut family = BTreeSet::new();
@@ -63,7 +64,7 @@ pub fn family(pid: u32) -> BTreeSet<Process> {
     family
 }
 
-/// The processes whose arguments hold a text.
+/// Returns the processes whose command line contains `text`.
 pub fn with_argument(text: &str) -> Vec<u32> {
     let holds = |pid: &u32| {
         let line = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
@@ -72,14 +73,14 @@ pub fn with_argument(text: &str) -> Vec<u32> {
     pids().into_iter().filter(holds).collect()
 }
 
-/// The process that was first to have a text among its arguments, and not one that it started:
-/// until a child starts its own program it has the same. Numbers do not tell which was first: they
-/// begin again from below when they have run out.
+/// Returns the oldest process whose command line contains `text`. Its children are excluded,
+/// because they share its command line until they exec. Age is based on start time, since PIDs wrap
+/// around.
 pub fn first_with_argument(text: &str) -> Option<Process> {
     first(with_argument(text))
 }
 
-/// The same among some that are known.
+/// Returns the oldest of the given processes that is not a child of another.
 pub fn first(pids: Vec<u32>) -> Option<Process> {
     let found: Vec<Stat> = pids.into_iter().filter_map(stat).collect();
     let is_child = |one: &&Stat| found.iter().any(|other| other.process.pid == one.parent);
@@ -87,13 +88,13 @@ pub fn first(pids: Vec<u32>) -> Option<Process> {
     first.map(|one| one.process)
 }
 
-/// What a disk of a test's own is called among the mounts.
+/// The source name of the fault-injecting disk in the mount table.
 pub const BAD_DISK: &str = "coffer-bad-disk";
 
-/// The mounts that this process sees and that could be Coffer's: file systems of FUSE and in memory.
-/// Other kinds come and go on a busy host.
+/// Returns the visible FUSE and in-memory mounts, which are the types that Coffer creates. Other
+/// types come and go on a busy host.
 pub fn mounts() -> BTreeSet<String> {
-    let table = fs::read_to_string("/proc/self/mountinfo").expect("this is Linux");
+    let table = fs::read_to_string("/proc/self/mountinfo").expect("/proc should be mounted");
     let is_ours = |line: &&str| {
         let kind = line.split_once(" - ").map_or("", |(_, kind)| kind);
         let is_kind = ["fuse", "tmpfs", "ramfs"].iter().any(|name| kind.starts_with(name));

@@ -1,6 +1,7 @@
-//! What stands between managers: a door for each, that others are told of instead of its own, and rules for
-//! each direction between two of them. Bytes may wait, come late, or their connection may break; connections
-//! overtake each other. Who dials is found in `/proc`: all of them have one source address.
+//! Fault-injecting TCP proxies between managers. Each manager advertises its proxy's address, and
+//! each direction between two managers has its own rule. Traffic can be held or delayed, and
+//! connections can break or overtake each other. All managers share one source address, so the
+//! dialer is identified through `/proc`.
 
 use std::fs;
 use std::io;
@@ -18,10 +19,11 @@ use tokio::time::sleep;
 
 use crate::scratch::random_number;
 
-/// After what time the kernel sends again what was lost.
+/// The kernel's retransmission timeout for lost packets.
 const SENT_AGAIN: Duration = Duration::from_millis(200);
 
-/// A door that asks for each connection, by its number from 0, where it leads. Returns its address.
+/// Starts a proxy that calls `leads_to` with each connection's zero-based index to choose its
+/// destination. Returns the proxy's address.
 pub fn door(mut leads_to: impl FnMut(usize) -> String + Send + 'static) -> io::Result<String> {
     let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
     let address = listener.local_addr()?.to_string();
@@ -37,34 +39,34 @@ pub fn door(mut leads_to: impl FnMut(usize) -> String + Send + 'static) -> io::R
     Ok(address)
 }
 
-/// Carries bytes one way, until that ends.
+/// Copies bytes in one direction until the stream closes.
 fn carry(from: &std::net::TcpStream, to: &std::net::TcpStream) {
     if let (Ok(mut from), Ok(mut to)) = (from.try_clone(), to.try_clone()) {
         std::thread::spawn(move || io::copy(&mut from, &mut to));
     }
 }
 
-/// What happens to the bytes from one manager to another.
+/// The faults applied to traffic from one manager to another.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Rule {
-    /// They wait, as where packets are dropped and sent again.
+    /// Holds all traffic, as if packets were dropped and retransmitted later.
     pub is_held: bool,
-    /// They come so late, and up to twice as late: each connection by itself.
+    /// Delays data by one to two times this amount, independently for each connection.
     pub delay_ms: u64,
-    /// So many of a hundred pieces are lost: they come once they have been sent again.
+    /// The percentage of chunks that are lost, and arrive only after a retransmission.
     pub lost_percent: u64,
-    /// No connection gets more KiB through in a second; 0 is no bound.
+    /// The bandwidth limit per connection, or 0 for unlimited.
     pub kib_per_sec: u64,
-    /// Connections with another number than this are broken.
+    /// Changing this counter breaks all existing connections.
     pub breaks: u64,
 }
 
-/// Rules by who sends and who receives.
+/// Rules, indexed by sender and then receiver.
 pub type Rules = Vec<Vec<Rule>>;
 
 type Pids = Arc<Mutex<Vec<Option<u32>>>>;
 
-/// The doors of some managers.
+/// The proxies for a set of managers.
 pub struct Proxies {
     rules: watch::Sender<Rules>,
     pids: Pids,
@@ -72,22 +74,22 @@ pub struct Proxies {
 }
 
 impl Proxies {
-    /// A door at each first address, which leads to the second one.
+    /// Starts one proxy per pair, which listens on the first address and forwards to the second.
     pub fn start(doors: &[(String, String)]) -> Self {
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
-        let runtime = runtime.worker_threads(1).enable_all().build().expect("threads can be had");
+        let runtime = runtime.worker_threads(1).enable_all().build().expect("the runtime should start");
         let count = doors.len();
         let rules = watch::Sender::new(vec![vec![Rule::default(); count]; count]);
         let pids: Pids = Arc::new(Mutex::new(vec![None; count]));
         for (to, (door, inner)) in doors.iter().enumerate() {
-            let listener = runtime.block_on(TcpListener::bind(door)).expect("the address is ours");
+            let listener = runtime.block_on(TcpListener::bind(door)).expect("the proxy address should be free");
             let (rules, pids, inner) = (rules.subscribe(), Arc::clone(&pids), inner.clone());
             runtime.spawn(serve(listener, inner, to, rules, pids));
         }
         Self { rules, pids, _runtime: runtime }
     }
 
-    /// Says which process a manager is now.
+    /// Sets a manager's current PID.
     pub fn runs(&self, manager: usize, pid: Option<u32>) {
         self.pids.lock().unwrap_or_else(PoisonError::into_inner)[manager] = pid;
     }
@@ -97,7 +99,7 @@ impl Proxies {
         self.rules.send_modify(change);
     }
 
-    /// Nothing is in the way any more.
+    /// Clears all faults.
     pub fn heal(&self) {
         self.change(|rules| {
             for rule in rules.iter_mut().flatten() {
@@ -117,10 +119,10 @@ async fn serve(
     while let Ok((stream, source)) = listener.accept().await {
         let (inner, rules, pids) = (inner.clone(), rules.clone(), Arc::clone(&pids));
         tokio::spawn(async move {
-            let door = stream.local_addr().expect("it is connected");
+            let door = stream.local_addr().expect("the stream should be connected");
             let known = pids.lock().unwrap_or_else(PoisonError::into_inner).clone();
             let from = tokio::task::spawn_blocking(move || dialer(source, door, &known)).await;
-            // Who cannot be told has gone already.
+            // A dialer that cannot be identified has already disconnected.
             let Ok(Some(from)) = from else { return };
             let Ok(other) = TcpStream::connect(inner).await else { return };
             stream.set_nodelay(true).ok();
@@ -135,7 +137,8 @@ async fn serve(
     }
 }
 
-/// Passes bytes on in one direction, by its rule, until either side ends or the connection is broken.
+/// Forwards bytes in one direction according to its rule, until either side closes or the
+/// connection is broken.
 async fn pass(
     mut read: OwnedReadHalf,
     mut write: OwnedWriteHalf,
@@ -160,7 +163,7 @@ async fn pass(
                 sleep(Duration::from_millis(delay + random_number() % delay)).await;
             }
             if kib_per_sec > 0 {
-                let bytes = u64::try_from(count).expect("it fits");
+                let bytes = u64::try_from(count).expect("the count fits in u64");
                 sleep(Duration::from_micros(bytes * 1_000_000 / (kib_per_sec << 10))).await;
             }
             if write.write_all(&bytes[..count]).await.is_err() {
@@ -174,7 +177,7 @@ async fn pass(
     }
 }
 
-/// Which manager's process has the other end of a connection.
+/// Returns the manager whose process owns the other end of a connection.
 fn dialer(source: SocketAddr, door: SocketAddr, pids: &[Option<u32>]) -> Option<usize> {
     let inode = inode(source, door)?;
     let holds = |pid: u32| {
@@ -187,13 +190,15 @@ fn dialer(source: SocketAddr, door: SocketAddr, pids: &[Option<u32>]) -> Option<
     pids.iter().position(|pid| pid.and_then(holds).is_some())
 }
 
-/// The inode of the socket at the dialling end of a connection. The kernel is asked for this one alone: to read its table of
-/// all sockets takes milliseconds, which dialling managers under load do not have.
+/// Returns the inode of the socket at the dialing end of a connection. This queries the single
+/// socket, because reading the kernel's whole table takes milliseconds, which is too slow under
+/// load.
 fn inode(source: SocketAddr, door: SocketAddr) -> Option<u32> {
     let (SocketAddr::V4(source), SocketAddr::V4(door)) = (source, door) else { return None };
     let (family, protocol) = (2, 6);
     let mut request = Vec::with_capacity(72);
-    // The header: length, SOCK_DIAG_BY_FAMILY, NLM_F_REQUEST, no number, to the kernel.
+    // The netlink header has the length, SOCK_DIAG_BY_FAMILY, NLM_F_REQUEST, and a zero sequence
+    // number and port.
     request.extend([72_u32.to_ne_bytes(), [0; 4], [0; 4], [0; 4]].concat());
     request[4..6].copy_from_slice(&20_u16.to_ne_bytes());
     request[6..8].copy_from_slice(&1_u16.to_ne_bytes());

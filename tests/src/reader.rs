@@ -1,11 +1,12 @@
-//! A task that reads two secrets as fast as it can, and says whatever must not be.
+//! A task that reads two secrets in a tight loop and reports any inconsistency.
 
 use std::process::Command;
 
 use crate::wait::skipped;
 
-/// It is granted `a` and `b`, which always change together. One line for each change that it sees: the value, the version, and
-/// when it began to read the one before for the last time. And one for each fault: `stranger`, `torn`, `older`, `failed`.
+/// The reader script. It is granted `a` and `b`, which always change together. For each change, it
+/// prints the value, the version, and when its last read of the previous version began. For each
+/// fault, it prints `stranger`, `torn`, `older` or `failed`.
 const READER: &str = r#"
 import os, sys, time
 
@@ -49,7 +50,8 @@ while True:
     seen, last = versions[1], begun
 "#;
 
-/// The command; `None`, said aloud, where there is no Python. With a path it writes there instead of to standard output.
+/// Returns the reader's command, which writes to `path` or else to standard output. Without Python,
+/// prints a skip message and returns `None`.
 pub fn command(path: Option<&str>) -> Option<Vec<String>> {
     if Command::new("python3").arg("--version").output().is_err() {
         skipped("needs python3");
@@ -59,16 +61,17 @@ pub fn command(path: Option<&str>) -> Option<Vec<String>> {
     Some(words.map(str::to_owned).collect())
 }
 
-/// One change that a task has seen.
+/// A change observed by a task.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Seen {
     pub task: String,
     pub value: String,
-    /// When it began to read the one before for the last time: seconds since 1970, 0 for the first.
+    /// The Unix time at which the last read of the previous version began, or 0 for the first
+    /// version.
     pub last_before: f64,
 }
 
-/// Takes what readers wrote apart: changes, and faults.
+/// Parses reader output into changes and faults.
 pub fn heard(text: &str) -> (Vec<Seen>, Vec<String>) {
     let (mut seen, mut faults) = (Vec::new(), Vec::new());
     for line in text.lines() {

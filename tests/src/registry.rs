@@ -1,4 +1,4 @@
-//! A registry with one image, for who knows its password: `private/box:1`.
+//! A password-protected registry that serves one image, `private/box:1`.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -14,42 +14,42 @@ use crate::engine::Engine;
 use crate::run::Run;
 use crate::scratch::Scratch;
 
-/// `user:password`, as it comes.
+/// The `Authorization` header for `user:password`.
 const BASIC: &str = "Basic dXNlcjpwYXNzd29yZA==";
 const MANIFEST: &str = "application/vnd.docker.distribution.manifest.v2+json";
-/// For one that stopped in the middle of a word.
+/// The timeout for a client that stalls in the middle of a request.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// Answers as long as the test runs.
+/// A registry server that runs for the rest of the test.
 pub struct Registry {
     port: u16,
 }
 
-/// What stands at each path, with its type.
+/// The content type and body for each path.
 type Pages = BTreeMap<String, (&'static str, Vec<u8>)>;
 
 impl Registry {
-    /// Serves an image of the engine's.
+    /// Exports an image from the engine and serves it.
     pub fn with(engine: &Engine, image: &str) -> Self {
         let scratch = Scratch::new();
         let (archive, folder) = (scratch.path("image.tar"), scratch.path("image"));
-        fs::create_dir(&folder).expect("the directory is ours");
-        let archive = archive.to_str().expect("it is ours");
+        fs::create_dir(&folder).expect("the scratch directory should be writable");
+        let archive = archive.to_str().expect("test paths are UTF-8");
         let socket = format!("unix://{}", engine.socket().display());
         let mut save = engine.client();
         save.env("DOCKER_HOST", socket).args(["save", "-o", archive, image]);
         Run::of(&mut save, b"").said();
         let unpacked = Command::new("tar").args(["-xf", archive]).current_dir(&folder).status();
-        assert!(unpacked.expect("tar is there").success());
-        let read = |name: &str| fs::read(folder.join(name)).expect("it is in the archive");
-        let parts: Value = serde_json::from_slice(&read("manifest.json")).expect("it is JSON");
+        assert!(unpacked.expect("tar should be available").success());
+        let read = |name: &str| fs::read(folder.join(name)).expect("the file should be in the archive");
+        let parts: Value = serde_json::from_slice(&read("manifest.json")).expect("the manifest should be JSON");
         let (config, layer) = (&parts[0]["Config"], &parts[0]["Layers"][0]);
-        let config = read(config.as_str().expect("there is one"));
-        let layer = read(layer.as_str().expect("there is one"));
-        let described: Value = serde_json::from_slice(&config).expect("it is JSON");
-        let layer_digest = described["rootfs"]["diff_ids"][0].as_str().expect("there is a layer");
-        let config_digest = parts[0]["Config"].as_str().expect("there is one");
-        let config_digest = config_digest.rsplit('/').next().expect("there is a name");
+        let config = read(config.as_str().expect("the manifest should name a config"));
+        let layer = read(layer.as_str().expect("the manifest should name a layer"));
+        let described: Value = serde_json::from_slice(&config).expect("the config should be JSON");
+        let layer_digest = described["rootfs"]["diff_ids"][0].as_str().expect("the config should list a layer");
+        let config_digest = parts[0]["Config"].as_str().expect("the manifest should name a config");
+        let config_digest = config_digest.rsplit('/').next().expect("the config path should have a file name");
         let config_digest = format!("sha256:{}", config_digest.trim_end_matches(".json"));
         let manifest = json!({
             "schemaVersion": 2,
@@ -67,10 +67,10 @@ impl Registry {
         });
         let octets = "application/octet-stream";
         let manifest = manifest.to_string().into_bytes();
-        fs::write(scratch.path("manifest"), &manifest).expect("the directory is ours");
+        fs::write(scratch.path("manifest"), &manifest).expect("the scratch directory should be writable");
         let digest = Command::new("sha256sum").arg(scratch.path("manifest")).output();
-        let digest = String::from_utf8(digest.expect("it is there").stdout).expect("it is text");
-        let digest = digest.split(' ').next().expect("it comes first");
+        let digest = String::from_utf8(digest.expect("sha256sum should be available").stdout).expect("the output should be UTF-8");
+        let digest = digest.split(' ').next().expect("the output should start with the digest");
         let pages = [
             ("/v2/".to_owned(), ("application/json", b"{}".to_vec())),
             ("/v2/private/box/manifests/1".to_owned(), (MANIFEST, manifest.clone())),
@@ -78,8 +78,8 @@ impl Registry {
             (format!("/v2/private/box/blobs/{config_digest}"), (octets, config)),
             (format!("/v2/private/box/blobs/{layer_digest}"), (octets, layer)),
         ];
-        let listener = TcpListener::bind("0.0.0.0:0").expect("there are ports");
-        let port = listener.local_addr().expect("it is bound").port();
+        let listener = TcpListener::bind("0.0.0.0:0").expect("a port should be free");
+        let port = listener.local_addr().expect("the listener should have an address").port();
         let pages: Arc<Pages> = Arc::new(pages.into());
         std::thread::spawn(move || {
             for stream in listener.incoming().flatten() {
@@ -95,7 +95,7 @@ impl Registry {
     }
 }
 
-/// One request for each connection.
+/// Handles a single request and closes the connection.
 fn answer(mut stream: TcpStream, pages: &Pages) {
     stream.set_read_timeout(Some(PATIENCE)).ok();
     let (mut head, mut byte) = (Vec::new(), [0]);

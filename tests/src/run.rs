@@ -1,9 +1,9 @@
-//! One run of a program to its end.
+//! Runs a program to completion and checks its output.
 
 use std::io::Write;
 use std::process::{Command, Stdio};
 
-/// What a run ended with.
+/// A finished program's exit code and output.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Run {
     pub code: Option<i32>,
@@ -12,48 +12,50 @@ pub struct Run {
 }
 
 impl Run {
-    /// Runs a command to its end with so much on standard input. What `coffer` says of a late answer is left out: on a
-    /// busy machine, or during an election, any answer may be late.
+    /// Runs a command to completion with `input` on standard input. The notices that `coffer`
+    /// prints about slow responses are removed, since any response may be slow on a busy machine or
+    /// during an election.
     pub fn of(command: &mut Command, input: &[u8]) -> Self {
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let mut child = command.spawn().expect("the program starts");
+        let mut child = command.spawn().expect("the program should start");
         let mut stdin = child.stdin.take().expect("standard input is a pipe");
-        // A program that does not read its input may be gone by now.
+        // A program that ignores its input may already have exited.
         stdin.write_all(input).ok();
         drop(stdin);
-        let output = child.wait_with_output().expect("the run ends");
+        let output = child.wait_with_output().expect("the program should be waitable");
         let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
         let (stdout, stderr) = (text(output.stdout), without_waiting(&text(output.stderr)));
         Self { code: output.status.code(), stdout, stderr }
     }
 
-    /// What a run said that went well.
+    /// Asserts that the program succeeded with nothing on standard error, and returns its standard
+    /// output.
     #[track_caller]
     pub fn said(self) -> String {
         assert_eq!((self.code, self.stderr.as_str()), (Some(0), ""), "{self:?}");
         self.stdout
     }
 
-    /// The same, without the end of the line.
+    /// Like `assert_ok`, but trims trailing whitespace.
     #[track_caller]
     pub fn word(self) -> String {
         self.said().trim_end().to_owned()
     }
 
-    /// Asserts that it exited with 0, whatever progress it reported.
+    /// Asserts that the program exited with 0, ignoring any progress output.
     #[track_caller]
     pub fn succeeded(self) {
         assert_eq!(self.code, Some(0), "{self:?}");
     }
 
-    /// Asserts that it was refused with this line and printed no result.
+    /// Asserts that the program failed with exactly this error line and printed no result.
     #[track_caller]
     pub fn refused(self, text: &str) {
         let expected = Self { code: Some(1), stdout: String::new(), stderr: format!("{text}\n") };
         assert_eq!(self, expected);
     }
 
-    /// Asserts that the daemon refused it with this text.
+    /// Asserts that the daemon rejected the request with this message.
     #[track_caller]
     pub fn refused_by_daemon(self, text: &str) {
         self.refused(&format!("Error response from daemon: {text}"));
@@ -62,7 +64,7 @@ impl Run {
 
 fn without_waiting(stderr: &str) -> String {
     let starts =
-        ["waiting for the managers: ", "waiting for the daemon to answer\n", "in progress on "];
+        ["waiting for the managers to elect a leader", "waiting for the daemon to respond\n", "in progress on "];
     let is_waiting = |line: &str| starts.iter().any(|start| line.starts_with(start));
     stderr.split_inclusive('\n').filter(|line| !is_waiting(line)).collect()
 }

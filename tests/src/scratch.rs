@@ -1,44 +1,45 @@
-//! A directory of a test's own, gone with the test.
+//! Temporary directories for tests.
 
 use std::fs;
 use std::hash::{BuildHasher, RandomState};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
-/// Removed with all it holds when it goes out of scope.
+/// A temporary directory that is removed with its contents on drop.
 pub struct Scratch {
     path: PathBuf,
     name: String,
 }
 
 impl Scratch {
-    /// A new directory that others may pass through: who may see what is inside is for the test.
+    /// Creates a directory that other users can enter. The test sets the permissions of its
+    /// contents.
     pub fn new() -> Self {
         let name = format!("coffer-test-{}", random_name());
         let path = std::env::temp_dir().join(&name);
-        fs::DirBuilder::new().mode(0o755).create(&path).expect("the name is new");
+        fs::DirBuilder::new().mode(0o755).create(&path).expect("the random name should be unused");
         Self { path, name }
     }
 
-    /// Where it is.
+    /// Returns the directory's path.
     pub fn folder(&self) -> &Path {
         &self.path
     }
 
-    /// The last part of its path, which nothing else on this host has.
+    /// Returns the directory's name, which is unique on this host.
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// The path of something inside.
+    /// Returns a path inside the directory.
     pub fn path(&self, inside: &str) -> PathBuf {
         self.path.join(inside)
     }
 
-    /// A file with this content.
+    /// Writes a file and returns its path.
     pub fn file(&self, inside: &str, content: &[u8]) -> PathBuf {
         let path = self.path(inside);
-        fs::write(&path, content).expect("the directory is there");
+        fs::write(&path, content).expect("the scratch directory should be writable");
         path
     }
 }
@@ -55,13 +56,13 @@ impl Drop for Scratch {
     }
 }
 
-/// A number that differs in every call and every process. Not for secrets: the standard library
-/// seeds it from the kernel, which is all that a test needs.
+/// Returns a number that differs across calls and processes. The standard library seeds it from the
+/// kernel, which is good enough for tests but not for secrets.
 pub fn random_number() -> u64 {
     RandomState::new().hash_one(std::process::id())
 }
 
-/// Sixteen characters that nothing else on this host is called.
+/// Returns a unique 16-character name.
 pub fn random_name() -> String {
     format!("{:016x}", random_number())
 }

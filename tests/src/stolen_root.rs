@@ -1,4 +1,4 @@
-//! A cluster whose root's key somebody else has, and what he signs with it.
+//! Simulates an attacker who has stolen a cluster's root CA key and issues certificates with it.
 
 use std::process::Command;
 
@@ -19,36 +19,36 @@ pub struct StolenRoot {
 }
 
 impl StolenRoot {
-    /// Gives the cluster of a node a root whose key is known here.
+    /// Rotates the node's cluster to a root CA whose key the test knows.
     pub fn of(node: &Node) -> Self {
         let random = coffer_os::entropy::source();
-        let key = KeyDocument::generate(&random).expect("there is chance");
-        let signing = SigningKey::parse(key.expose(), &random).expect("it was made here");
+        let key = KeyDocument::generate(&random).expect("key generation should succeed");
+        let signing = SigningKey::parse(key.expose(), &random).expect("a generated key should parse");
         let now_secs = coffer_os::clock::now().secs();
         let plan = RootPlan { cluster: "stolen", generation: 9, now_secs, serial: [7; 20] };
-        let certificate = issue_root(&plan, &signing).expect("it is a root");
+        let certificate = issue_root(&plan, &signing).expect("signing should succeed");
         let files = ["root.pem", "root.key"].map(|name| node.scratch().path(name));
         for (path, text) in files.iter().zip([&certificate, &pem(key.expose())]) {
-            std::fs::write(path, text).expect("there is room");
+            std::fs::write(path, text).expect("the scratch directory should be writable");
         }
-        let [public, private] = files.each_ref().map(|path| path.to_str().expect("it is text"));
+        let [public, private] = files.each_ref().map(|path| path.to_str().expect("test paths are UTF-8"));
         let rotated = ["swarm", "ca", "--rotate", "--ca-cert", public, "--ca-key", private];
         assert_eq!(node.coffer(&rotated).code, Some(0));
         assert_eq!(node.coffer(&["swarm", "ca"]).said(), certificate);
         Self { key, certificate }
     }
 
-    /// What a manager proves itself with, made behind the managers' backs.
+    /// Forges a manager's credentials without the cluster's knowledge.
     pub fn manager(&self, cluster: &str, node: &str) -> Credentials {
         self.manager_for(cluster, node, LIFETIME_SECS)
     }
 
-    /// The same with so much of its time left.
+    /// Like `manager`, but the certificate expires in `left_secs`.
     pub fn manager_for(&self, cluster: &str, node: &str, left_secs: u64) -> Credentials {
         let random = coffer_os::entropy::source();
-        let root = SigningKey::parse(self.key.expose(), &random).expect("it was made here");
-        let own = KeyDocument::generate(&random).expect("there is chance");
-        let public = SigningKey::parse(own.expose(), &random).expect("it is new").public_key();
+        let root = SigningKey::parse(self.key.expose(), &random).expect("a generated key should parse");
+        let own = KeyDocument::generate(&random).expect("key generation should succeed");
+        let public = SigningKey::parse(own.expose(), &random).expect("a generated key should parse").public_key();
         let plan = LeafPlan {
             cluster,
             node,
@@ -57,12 +57,12 @@ impl StolenRoot {
             lifetime_secs: LIFETIME_SECS,
             serial: [8; 20],
         };
-        let chain = issue_leaf(&plan, &public, &self.certificate, &root).expect("it is signed");
+        let chain = issue_leaf(&plan, &public, &self.certificate, &root).expect("signing should succeed");
         Credentials { chain, key: own.expose().to_vec().into(), roots: self.certificate.clone() }
     }
 }
 
-/// PKCS #8 as a file has it.
+/// Encodes a PKCS #8 key as PEM.
 fn pem(der: &[u8]) -> String {
     let base64 = Run::of(Command::new("base64").arg("-w0"), der).stdout;
     format!("-----BEGIN PRIVATE KEY-----\n{base64}\n-----END PRIVATE KEY-----\n")

@@ -1,4 +1,4 @@
-//! Somebody who reaches a node port and has no certificate.
+//! An unauthenticated attacker who can reach a node port.
 
 use std::io;
 use std::net::{IpAddr, SocketAddr};
@@ -21,50 +21,54 @@ use crate::http2::{PREFACE, floods, frame, pour};
 use crate::node::Node;
 use crate::wire::Bytes;
 
-/// Calls that anybody is answered: with the root, and with what every manager has to agree on.
+/// The calls that need no certificate. One returns the root CA, and the other needs consensus among
+/// the managers.
 pub const ANSWERED: [&str; 2] = [
     "/docker.swarmkit.v1.CA/GetRootCACertificate",
     "/docker.swarmkit.v1.NodeCA/NodeCertificateStatus",
 ];
-/// The call that takes the most of a stranger's bytes.
+/// The unauthenticated call that accepts the largest request.
 pub const ISSUE: &str = "/docker.swarmkit.v1.NodeCA/IssueNodeCertificate";
-/// Connections of one attack that never begin to speak, and that fall silent behind their handshake.
+/// The number of connections per attack that never send anything, and that go silent after the
+/// handshake.
 const HALF_OPEN: u16 = 300;
 const SILENT: u16 = 30;
-/// Between two attempts.
+/// The delay between attempts.
 const PAUSE: Duration = Duration::from_millis(10);
-/// How long it waits for a handshake.
+/// The timeout for connecting and for the handshake.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// One address of this host that no node has.
+/// An attacker with a loopback address that no node uses.
 #[derive(Clone, Copy, Debug)]
 pub struct Stranger(pub IpAddr);
 
 impl Stranger {
-    /// One of some thousand.
+    /// Creates an attacker whose address is derived from `number`.
     pub fn new(number: u16) -> Self {
         let [high, low] = number.to_be_bytes();
         Self(IpAddr::from([127, 0, high.max(1), low]))
     }
 
-    /// Connects, and says nothing.
+    /// Connects without sending anything.
     pub async fn knock(self, addr: SocketAddr) -> io::Result<TcpStream> {
         let socket = TcpSocket::new_v4()?;
         socket.bind(SocketAddr::new(self.0, 0))?;
         timeout(PATIENCE, socket.connect(addr)).await?
     }
 
-    /// Shakes hands without a certificate, and says no more. By this name who leads is asked for, wherever that is.
+    /// Completes a TLS handshake without a client certificate, and sends nothing more. The server
+    /// name routes the connection to the leader.
     pub async fn shake(self, addr: SocketAddr) -> io::Result<TlsStream<TcpStream>> {
         let stream = self.knock(addr).await?;
-        let connector = TlsConnector::from(first_contact().expect("it needs nothing"));
-        let name = ServerName::try_from("swarm-manager").expect("it is a name");
+        let connector = TlsConnector::from(first_contact().expect("the TLS configuration should be valid"));
+        let name = ServerName::try_from("swarm-manager").expect("the server name is valid");
         timeout(PATIENCE, connector.connect(name, stream)).await?
     }
 }
 
-/// Does to a manager all at once what a stranger can, for ever: silence before and behind the handshake, floods of frames,
-/// messages without an end, and calls that are answered. All of it in one thread, by a `LocalSet`.
+/// Runs every unauthenticated attack against a manager, concurrently and forever: idle connections
+/// before and after the handshake, frame floods, endless messages, and valid calls. All of them run
+/// on one thread, so this needs a `LocalSet`.
 pub async fn attack(addr: SocketAddr) {
     let mut attacks = JoinSet::new();
     for number in 0..HALF_OPEN {
@@ -100,9 +104,9 @@ pub async fn attack(addr: SocketAddr) {
     attacks.join_all().await;
 }
 
-/// Makes a call again and again, as long as it is answered.
+/// Repeats a call until the server becomes unavailable.
 async fn ask(addr: SocketAddr, path: &'static str) -> io::Result<()> {
-    let config = first_contact().expect("it needs nothing");
+    let config = first_contact().expect("the TLS configuration should be valid");
     let channel = dial_once(config, &addr.to_string(), "swarm-manager").await;
     let channel = channel.map_err(io::Error::other)?;
     loop {
@@ -115,7 +119,7 @@ async fn ask(addr: SocketAddr, path: &'static str) -> io::Result<()> {
     }
 }
 
-/// Does it again, whatever came of it.
+/// Repeats an attack forever, ignoring its result.
 async fn again<T>(mut attack: impl AsyncFnMut() -> io::Result<T>) {
     loop {
         attack().await.ok();
@@ -123,15 +127,16 @@ async fn again<T>(mut attack: impl AsyncFnMut() -> io::Result<T>) {
     }
 }
 
-/// Where a node's port is.
+/// Returns the address of a node's port.
 pub fn port(node: &Node) -> SocketAddr {
-    node.address().expect("it has one").parse().expect("it is one")
+    node.address().expect("the node should have an address").parse().expect("the address should be valid")
 }
 
-/// Takes care that this process, and daemons that it starts, may have so many descriptors.
+/// Raises the descriptor limit to at least `count`, for this process and the daemons that it
+/// starts.
 pub fn want_descriptors(count: u64) {
     let mut limit = getrlimit(Resource::Nofile);
     limit.current = limit.current.map(|now| now.max(count));
     limit.maximum = limit.maximum.map(|most| most.max(count));
-    setrlimit(Resource::Nofile, limit).expect("so many descriptors may be had");
+    setrlimit(Resource::Nofile, limit).expect("raising the descriptor limit should succeed");
 }

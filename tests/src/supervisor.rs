@@ -1,4 +1,4 @@
-//! A node whose daemon is below a supervisor.
+//! Helpers for a node whose daemon runs under a supervisor.
 
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -7,47 +7,47 @@ use crate::node::Node;
 use crate::processes::{self, Process, family, with_argument};
 use crate::wait::{wait_for, wait_until, wait_until_none};
 
-/// The daemon that runs now, if one does.
+/// Returns the supervised daemon, if one is running.
 fn held(node: &Node) -> Option<Process> {
     let held = with_argument("--held");
     let own = with_argument(node.scratch().name());
     processes::first(own.into_iter().filter(|pid| held.contains(pid)).collect())
 }
 
-/// The daemon that runs now.
+/// Waits for the supervised daemon and returns it.
 #[track_caller]
 pub fn daemon(node: &Node) -> Process {
     wait_for("a daemon", || held(node))
 }
 
-/// Waits until another daemon than this one serves.
+/// Waits until a daemon other than `before` is serving requests.
 #[track_caller]
 pub fn wait_for_another(node: &Node, before: Process) {
-    wait_until("another daemon serves", || {
+    wait_until("a new daemon is ready", || {
         held(node).is_some_and(|now| now != before)
             && node.coffer(&["service", "ls"]).code == Some(0)
     });
 }
 
-/// Kills the daemon, and waits until another one serves.
+/// Kills the daemon, and waits until its replacement is ready.
 #[track_caller]
 pub fn kill_daemon(node: &Node) {
     let before = daemon(node);
-    before.signal(Signal::KILL).expect("it runs");
+    before.signal(Signal::KILL).expect("the daemon should be running");
     wait_for_another(node, before);
 }
 
-/// Ends a daemon whose supervisor is gone, and all that it started.
+/// Kills a daemon whose supervisor is gone, and waits for its descendants to exit.
 #[track_caller]
 pub fn kill_orphan(node: &Node) {
     let held = with_argument("--held");
     let own = || with_argument(node.scratch().name()).into_iter().filter(|pid| held.contains(pid));
     let family: Vec<_> = own().flat_map(family).collect();
     for pid in own() {
-        let pid = Pid::from_raw(pid.try_into().expect("it is a process"));
-        kill_process(pid.expect("it is a process"), Signal::KILL).ok();
+        let pid = Pid::from_raw(pid.try_into().expect("the PID should be valid"));
+        kill_process(pid.expect("the PID should be valid"), Signal::KILL).ok();
     }
-    wait_until_none("processes of the daemon", || {
+    wait_until_none("the daemon's processes", || {
         family.iter().filter(|one| one.lives()).collect::<Vec<_>>()
     });
 }

@@ -1,4 +1,4 @@
-//! Bytes that are nowhere by chance, and the search for any piece of them in the memory of a process.
+//! Generates unique byte patterns, and searches a process's memory for any fragment of them.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -9,34 +9,35 @@ use data_encoding::HEXLOWER;
 
 use crate::scratch::random_number;
 
-/// Bytes of the pattern that a trace repeats.
+/// The length of a trace's repeating pattern.
 const PERIOD: usize = 16;
-/// Bytes that are compared at once, at places that are a multiple of it.
+/// The size and alignment of each comparison.
 const WORD: usize = 8;
-/// Bytes that are told at once from zeros.
+/// The size of the blocks that are skipped if they are all zeros.
 const PAGE: usize = 4096;
-/// Bytes of memory that are looked at in one go.
+/// The amount of memory to read at a time.
 const READ_BYTES: usize = 4 << 20;
 
-/// Bytes that can be known again by any piece of `WORD * 2 - 1` of them or more: as they are, in
-/// hexadecimal, in base64. A value that is made from a trace repeats a pattern of 16 random bytes.
+/// A byte pattern that can be recognized from any fragment of at least `WORD * 2 - 1` bytes,
+/// whether raw, hex-encoded or base64-encoded. A value generated from a trace repeats 16 random
+/// bytes.
 pub struct Trace {
     bytes: Vec<u8>,
     words: BTreeSet<u64>,
     first_bytes: [bool; 256],
 }
 
-/// Where a piece was found.
+/// A location at which a fragment was found.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Place {
-    /// The line of `/proc/PID/maps`.
+    /// The region's line from `/proc/PID/maps`.
     pub region: String,
     pub address: u64,
-    /// Locked, left out of dumps, wiped in forks: as guarded pages are.
+    /// Whether the region is guarded, meaning locked, excluded from dumps, and wiped on fork.
     pub is_guarded: bool,
 }
 
-/// A part of a process's memory that can be read.
+/// A readable region of a process's memory.
 pub struct Region {
     pub start: u64,
     pub end: u64,
@@ -45,7 +46,7 @@ pub struct Region {
 }
 
 impl Region {
-    /// Whether it has all that guarded pages have.
+    /// Returns whether the region has all the flags of guarded pages.
     pub fn is_guarded(&self) -> bool {
         ["lo", "dd", "wf"].iter().all(|wanted| self.flags.iter().any(|flag| flag == wanted))
     }
@@ -58,17 +59,17 @@ impl Default for Trace {
 }
 
 impl Trace {
-    /// A new one, unlike any other.
+    /// Creates a unique random trace.
     pub fn new() -> Self {
         let [one, two] = [random_number(), random_number()].map(u64::to_le_bytes);
         let pattern = [one, two].concat();
-        // Whole periods of every form: 48 bytes are 64 letters of base64.
+        // Use whole periods in every encoding. 48 bytes encode to 64 base64 characters.
         Self::of(&pattern.repeat(9))
     }
 
-    /// A trace of known bytes, of 16 at least.
+    /// Creates a trace from at least 16 known bytes.
     pub fn of(bytes: &[u8]) -> Self {
-        assert!(bytes.len() >= PERIOD, "shorter ones are found everywhere");
+        assert!(bytes.len() >= PERIOD, "a shorter trace would cause false matches");
         let lower: String = HEXLOWER.encode(bytes);
         let mut forms = vec![bytes.to_vec(), lower.to_uppercase().into_bytes(), lower.into_bytes()];
         for letters in [b"+/", b"-_"] {
@@ -83,18 +84,18 @@ impl Trace {
         Self { bytes: bytes.to_vec(), words, first_bytes }
     }
 
-    /// A value of this length.
+    /// Returns a value of this length that repeats the pattern.
     pub fn value(&self, length: usize) -> Vec<u8> {
         self.bytes.iter().copied().cycle().take(length).collect()
     }
 
-    /// Where in these bytes a piece stands; they have to start at a multiple of `WORD`.
+    /// Returns the offset of the first fragment in `bytes`, which must start on a `WORD` boundary.
     pub fn first_in(&self, bytes: &[u8]) -> Option<usize> {
         let hit = |chunk: &[u8]| {
             self.first_bytes[usize::from(chunk[0])] && self.words.contains(&word(chunk))
         };
         for (page, start) in bytes.chunks(PAGE).zip((0..).step_by(PAGE)) {
-            // Most of memory is zeros, which are told at once.
+            // Most memory is zeroed, and such pages can be skipped quickly.
             let found = || page.chunks_exact(WORD).position(hit);
             if page != &[0; PAGE][..page.len()]
                 && let Some(at) = found()
@@ -105,7 +106,7 @@ impl Trace {
         None
     }
 
-    /// Searches all that a process may read of its own memory. One place for each region is named.
+    /// Searches all readable memory of a process, and returns the first match in each region.
     pub fn places_in(&self, pid: u32) -> io::Result<Vec<Place>> {
         let memory = File::open(format!("/proc/{pid}/mem"))?;
         let found = |region: Region| {
@@ -120,13 +121,13 @@ impl Trace {
         let mut address = region.start;
         while address < region.end {
             let length = usize::try_from(region.end - address).ok()?.min(READ_BYTES);
-            // A region may be gone by now, or be one that the kernel does not show.
+            // The region may have been unmapped, or the kernel may not allow reading it.
             let read =
                 memory.read_at(&mut buffer[..length], address).ok().filter(|read| *read > 0)?;
             if let Some(at) = self.first_in(&buffer[..read]) {
                 return Some(address + u64::try_from(at).ok()?);
             }
-            // A word is not torn apart: but for the end, whole pages are read.
+            // Reads cover whole pages except at the end, so no word is split between two reads.
             address += u64::try_from(read).ok()?;
         }
         None
@@ -147,7 +148,7 @@ fn base64(bytes: &[u8], last_two: &[u8; 2]) -> Vec<u8> {
     groups.flatten().collect()
 }
 
-/// The parts of a process's memory that it may read, with their flags.
+/// Returns a process's readable memory regions and their flags.
 pub fn regions(pid: u32) -> io::Result<Vec<Region>> {
     let text = fs::read_to_string(format!("/proc/{pid}/smaps"))?;
     let mut regions: Vec<Region> = Vec::new();
@@ -161,7 +162,7 @@ pub fn regions(pid: u32) -> io::Result<Vec<Region>> {
         }
     }
     let is_readable = |region: &Region| region.line.contains(" r");
-    // The kernel's own pages, the same in every process.
+    // Skip the kernel's pages, which are the same in every process.
     let is_kernels =
         |region: &Region| ["[vvar", "[vsyscall"].iter().any(|name| region.line.contains(name));
     Ok(regions.into_iter().filter(|region| is_readable(region) && !is_kernels(region)).collect())
@@ -173,7 +174,7 @@ fn bounds(line: &str) -> Option<(u64, u64)> {
     Some((u64::from_str_radix(start, 16).ok()?, u64::from_str_radix(end, 16).ok()?))
 }
 
-/// Whether this process may read the memory of any other.
+/// Returns whether this process can read the memory of `pid`.
 pub fn may_read_memory_of(pid: u32) -> bool {
     regions(pid).is_ok() && File::open(format!("/proc/{pid}/mem")).is_ok()
 }

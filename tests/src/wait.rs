@@ -1,4 +1,4 @@
-//! Waiting for what other processes bring about, and saying aloud what is not tested.
+//! Helpers for polling until a condition holds, and for reporting skipped tests.
 
 use std::fmt::Debug;
 use std::io::Write;
@@ -6,27 +6,27 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// How long anything may take that usually takes less than a second, or as long as the product's own times say: half a minute
-/// at most. The machine may be busy.
+/// The timeout for all waits. Most take under a second, and the product's own timers take at most
+/// 30 s, but the machine may be busy.
 pub const PATIENCE: Duration = Duration::from_secs(90);
 
-/// Between two looks, at the least and at the most.
+/// The minimum and maximum delay between polls.
 const PAUSE_MIN: Duration = Duration::from_millis(5);
 const PAUSE_MAX: Duration = Duration::from_millis(100);
-/// A pause is one part in so many of the time that was waited already.
+/// The delay between polls is the elapsed time divided by this.
 const PAUSE_SHARE: u32 = 10;
 
-/// Returns once the condition holds; panics with `what` if it does not within `PATIENCE`.
+/// Waits until the condition holds. Panics with `what` after `WAIT_TIMEOUT`.
 #[track_caller]
 pub fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
     while !condition() {
-        assert!(start.elapsed() < PATIENCE, "not within {} s: {what}", PATIENCE.as_secs());
+        assert!(start.elapsed() < PATIENCE, "timed out after {} s waiting for: {what}", PATIENCE.as_secs());
         pause(start);
     }
 }
 
-/// Returns what there is once there is something; panics with `what` if there is not within `PATIENCE`.
+/// Polls until `look` returns a value. Panics with `what` after `WAIT_TIMEOUT`.
 #[track_caller]
 pub fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     let mut found = None;
@@ -34,10 +34,10 @@ pub fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
         found = look();
         found.is_some()
     });
-    found.expect("it was waited for")
+    found.expect("the wait ended with a value")
 }
 
-/// Returns once nothing is left; panics with what is, if it does not go away within `PATIENCE`.
+/// Polls until `left` returns an empty list. Panics with the remaining items after `WAIT_TIMEOUT`.
 #[track_caller]
 pub fn wait_until_none<T: Debug>(what: &str, mut left: impl FnMut() -> Vec<T>) {
     let start = Instant::now();
@@ -46,17 +46,19 @@ pub fn wait_until_none<T: Debug>(what: &str, mut left: impl FnMut() -> Vec<T>) {
         if found.is_empty() {
             return;
         }
-        assert!(start.elapsed() < PATIENCE, "{what}, after {} s: {found:?}", PATIENCE.as_secs());
+        assert!(start.elapsed() < PATIENCE, "{what}: still present after {} s: {found:?}", PATIENCE.as_secs());
         pause(start);
     }
 }
 
-/// Most looks start a program that calls a daemon: one after the other, they take a core from what is waited for.
+/// Backs off between polls. Most polls run a program that calls the daemon, so a tight loop would
+/// take a core from the work being awaited.
 fn pause(start: Instant) {
     thread::sleep((start.elapsed() / PAUSE_SHARE).clamp(PAUSE_MIN, PAUSE_MAX));
 }
 
-/// Ends threads that look at this, once it is dropped: also when a test panics, whose scope would wait for them for ever.
+/// A guard that sets a stop flag for other threads on drop. Without it, a panicking test would wait
+/// forever for its scoped threads.
 pub struct Over<'a>(pub &'a AtomicBool);
 
 impl Drop for Over<'_> {
@@ -65,17 +67,18 @@ impl Drop for Over<'_> {
     }
 }
 
-/// Looks again and again for so long; panics with `what` at the first look at which the condition does not hold.
+/// Polls for `time`, and panics with `what` as soon as the condition is false.
 #[track_caller]
 pub fn holds_for(what: &str, time: Duration, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
     while start.elapsed() < time {
-        assert!(condition(), "not any more after {:?}: {what}", start.elapsed());
+        assert!(condition(), "no longer true after {:?}: {what}", start.elapsed());
         thread::sleep(PAUSE_MAX);
     }
 }
 
-/// Waits until the condition has held for so long without a break: an election of a busy machine may come between.
+/// Waits until the condition has held continuously for `time`. This tolerates a spurious election
+/// on a busy machine.
 #[track_caller]
 pub fn wait_until_lasting(what: &str, time: Duration, mut condition: impl FnMut() -> bool) {
     let mut since = None;
@@ -85,13 +88,14 @@ pub fn wait_until_lasting(what: &str, time: Duration, mut condition: impl FnMut(
     });
 }
 
-/// Says that a test does not run here. Written past the capturing of the test harness: a skip that
-/// nobody sees is a hole. `tests/skips.allowed` lists those that may be seen in the gate.
+/// Reports that a test is skipped. This bypasses the harness's output capture, because a silent
+/// skip would hide a gap in coverage. `tests/skips.allowed` lists the skips that the gate accepts.
 pub fn skipped(reason: &str) {
     // The harness names each thread after its test.
     let thread = thread::current();
     let name = thread.name().and_then(|name| name.rsplit("::").next());
-    let test = name.unwrap_or("a thread without a name");
-    // In one piece, since others write, too. A closed standard error leaves nobody to tell.
+    let test = name.unwrap_or("unnamed thread");
+    // Use a single write, because other tests also write here. If stderr is closed, there is
+    // nowhere to report that.
     std::io::stderr().write_all(format!("SKIPPED: {test}: {reason}\n").as_bytes()).ok();
 }

@@ -1,13 +1,14 @@
-//! Every warning that `coffer status` gives, what `coffer doctor` finds of a machine, and every alert of `docs/alerts.yml`: which
-//! test makes the state for real and asks each kind of node. A new one needs a row here and a line in that test; `tests/structure`
-//! looks for what has no row.
+//! Lists every `coffer status` warning, `coffer doctor` finding, and alert in `docs/alerts.yml`.
+//! Each row names the test that triggers the real condition and checks each kind of node. A new one
+//! needs a row here and a check in that test. `tests/structure` detects missing rows.
 
-/// A warning of `vault/core/src/health.rs`.
+/// A warning from `vault/core/src/health.rs`.
 pub struct Warning {
-    /// Its text, or the part that no other has, as the source has it: `{name}` stands for anything.
+    /// The warning's text, or a unique part of it, exactly as in the source. Placeholders such as
+    /// `{name}` match anything.
     pub text: &'static str,
     pub is_urgent: bool,
-    /// The alerts that come with it, besides `CofferUnhealthy` for those that are urgent.
+    /// The alerts that fire with this warning. Urgent warnings also fire `CofferUnhealthy`.
     pub alerts: &'static [&'static str],
     pub shown_by: &'static str,
 }
@@ -46,11 +47,11 @@ const CLIENTS: &str =
 pub const WARNINGS: &[Warning] = &[
     urgent("{NO_LEADER}{}: changes fail", &["CofferNoLeader"], LOSSES),
     urgent("this manager cannot serve reads", &[], SLOW),
-    urgent("manager {name} does not answer", &["CofferManagerSilent"], LOSSES),
-    urgent("the certificate of manager {name} has ended", &["CofferCertificateEnds"], ALONE),
-    other("the certificate of manager {name} ends in {} days", &["CofferCertificateEnds"], PAIR),
+    urgent("manager {name} is unreachable", &["CofferManagerSilent"], LOSSES),
+    urgent("the certificate of manager {name} has expired", &["CofferCertificateEnds"], ALONE),
+    other("the certificate of manager {name} expires in {} days", &["CofferCertificateEnds"], PAIR),
     urgent("there are two clusters with this ID", &["CofferLeftBehind"], FORCED),
-    urgent("the other managers went on without this one", &["CofferLeftBehind"], FORCED),
+    urgent("the other managers continued without this one", &["CofferLeftBehind"], FORCED),
     urgent(
         "this manager was removed from the cluster",
         &["CofferLeftBehind"],
@@ -65,7 +66,7 @@ pub const WARNINGS: &[Warning] = &[
     other("manager {name} still uses its old peer key", &[], WAITING),
     other("manager {name} has not seen the removal of another manager", &[], WAITING),
     other("manager {name} is {behind} entries behind", &["CofferManagerBehind"], SLOW),
-    urgent("the disk of manager {name} does not answer", &["CofferDiskHangs"], DISKS),
+    urgent("the disk of manager {name} is not responding", &["CofferDiskHangs"], DISKS),
     urgent(
         "the disk of manager {name} is nearly full",
         &["CofferDiskFull", "CofferDiskNearlyFull"],
@@ -84,7 +85,7 @@ pub const WARNINGS: &[Warning] = &[
     ),
     other("values are being re-encrypted under a new data key", &[], BUDGET),
     other(
-        "secrets, configs and services take {} % of the memory budget",
+        "secrets, configs and services use {}% of the memory budget",
         &["CofferMemoryNearlyFull"],
         BUDGET,
     ),
@@ -107,35 +108,35 @@ pub const WARNINGS: &[Warning] = &[
     other("no backups are scheduled", &[], ALONE),
     urgent("the next backup is {} minutes late", &["CofferBackupOld"], ALONE),
     other("the last backup failed on {host}", &["CofferBackupFails"], ALONE),
-    other("the root certificate ends in {} days", &["CofferRootEnds"], ALONE),
-    urgent("the root certificate has ended", &["CofferRootEnds"], ALONE),
-    urgent("the root's key has leaked", &["CofferRootStolen"], STOLEN),
+    other("the root certificate expires in {} days", &["CofferRootEnds"], ALONE),
+    urgent("the root certificate has expired", &["CofferRootEnds"], ALONE),
+    urgent("the root CA key has leaked", &["CofferRootStolen"], STOLEN),
     other(
         "the disk of a former manager still holds the CA's key",
         &[],
         "after_another_root_a_removed_managers_disk_lets_nobody_in",
     ),
     other(
-        "with the disk of a former manager, somebody can pose",
+        "anyone with a former manager's disk can impersonate",
         &[],
         "a_login_and_a_revocation_outlive_new_keys_a_restart_and_a_restore",
     ),
     urgent(
-        "the Docker Engine does not answer on {named}",
+        "the Docker Engine is not responding on {named}",
         &[],
         "a_node_whose_docker_engine_does_not_answer_says_so_and_gets_no_containers",
     ),
     other(
-        "certificates in secrets or configs end soon, or have ended",
+        "certificates in secrets or configs expire soon or have expired",
         &[],
         "a_stored_certificate_that_ends_soon_is_told_of_by_all_until_it_is_replaced",
     ),
-    other("tasks of these services fail again and again", &[], SERVICES),
+    other("tasks of these services keep failing", &[], SERVICES),
     other("these services have had too few running tasks", &[], SERVICES),
     other("these workers are down", &[], DEAD_WORKER),
     other("old versions are still in use", &[], DEAD_WORKER),
     other(
-        "tasks that were told to stop and still run",
+        "tasks that are still running after being told to stop",
         &[],
         "root_is_told_of_tasks_that_do_not_stop_and_can_kill_them",
     ),
@@ -145,15 +146,15 @@ pub const WARNINGS: &[Warning] = &[
         "a_version_that_a_canary_lives_with_comes_to_all_and_one_that_kills_it_goes",
     ),
     other(
-        "restarts after a rotation stopped at a failure",
+        "a failure has paused the restarts after a rotation",
         &[],
         "restarts_roll_one_node_at_a_time_and_stop_at_a_failure",
     ),
-    other("manager {name} cannot use the files of --tls-ca", &[], CLIENTS),
-    other("manager {name} lets in client certificates without an extended key usage", &[], CLIENTS),
+    other("manager {name} cannot load the --tls-ca", &[], CLIENTS),
+    other("manager {name} accepts client certificates without an extended key usage", &[], CLIENTS),
 ];
 
-/// Alerts of what no screen warns of.
+/// Alerts that have no matching CLI warning.
 pub const ALERTS: &[(&str, &str)] = &[
     ("CofferUnhealthy", LOSSES),
     ("CofferDown", LOSSES),
@@ -166,12 +167,12 @@ pub const ALERTS: &[(&str, &str)] = &[
     ("CofferReadsFail", LOSSES),
 ];
 
-/// What `coffer doctor` finds of a machine, and does not call fine.
+/// A problem that `coffer doctor` can report about a machine.
 pub struct Finding {
     pub what: &'static str,
-    /// Or else it could be better.
+    /// Whether the finding is graded bad, rather than just poor.
     pub is_bad: bool,
-    /// A part of what it says.
+    /// A part of the finding's message.
     pub text: &'static str,
     pub shown_by: &'static str,
 }
@@ -185,50 +186,50 @@ const fn poor(what: &'static str, text: &'static str, shown_by: &'static str) ->
 }
 
 const MACHINES: &str = "the_doctor_finds_what_is_wrong_with_a_machine";
-/// Another kernel is not to be had here.
-const KERNELS: &str = "a_kernel_is_judged_by_what_live_secrets_need";
-/// Whether the clock is kept is this machine's own affair.
-const CLOCKS: &str = "a_clock_is_right_when_it_is_kept_and_not_long_past";
+/// A unit test, because the tests cannot boot another kernel.
+const KERNELS: &str = "grades_kernel_version";
+/// A unit test, because the tests cannot control the machine's clock synchronization.
+const CLOCKS: &str = "grades_clock_sync_and_plausibility";
 
 pub const FINDINGS: &[Finding] = &[
     poor("kernel", "tasks may not start", MACHINES),
     poor("kernel", "unknown version", KERNELS),
-    poor("FUSE", "/dev/fuse does not open for this user", MACHINES),
-    poor("FUSE", "there is no /dev/fuse", MACHINES),
-    poor("FUSE", "/dev/fuse does not open: ", MACHINES),
-    poor("namespaces", "this user may not make user namespaces", MACHINES),
-    poor("locked memory", "what does not fit might be swapped", MACHINES),
-    poor("descriptors", "fewer than connections may come", MACHINES),
-    poor("swap", "keys are locked, what libraries copy is not", MACHINES),
-    bad("clock", "which is long past", CLOCKS),
-    poor("clock", "the clock is not synchronised", CLOCKS),
+    poor("FUSE", "this user cannot open /dev/fuse", MACHINES),
+    poor("FUSE", "/dev/fuse is missing", MACHINES),
+    poor("FUSE", "cannot open /dev/fuse: ", MACHINES),
+    poor("namespaces", "this user cannot create user namespaces", MACHINES),
+    poor("locked memory", "anything beyond that may be swapped", MACHINES),
+    poor("descriptors", "too few for the maximum number of connections", MACHINES),
+    poor("swap", "copies made by libraries can be swapped", MACHINES),
+    bad("clock", "the clock is far in the past", CLOCKS),
+    poor("clock", "the clock is not synchronized", CLOCKS),
     bad("disk space", "writes are refused", MACHINES),
     poor("disk space", "MiB free", MACHINES),
-    bad("file system", "it forgets everything at a restart", MACHINES),
-    poor("file system", "whether a flush reaches a disk", MACHINES),
-    poor("file system", "a container's layer goes with the container", MACHINES),
-    bad("flush", "the disk hangs", MACHINES),
-    bad("flush", "half of them take", MACHINES),
-    poor("flush", "half of them take", MACHINES),
-    bad("node port", "is taken by", MACHINES),
-    bad("node port", "is taken, and no cofferd runs", MACHINES),
-    bad("node port", "nothing can listen at", MACHINES),
-    bad("state", "is a link", MACHINES),
-    bad("state", "is open to others", MACHINES),
+    bad("file system", "all data is lost on reboot", MACHINES),
+    poor("file system", "flushes are not guaranteed to reach a disk", MACHINES),
+    poor("file system", "data is lost when the container is removed", MACHINES),
+    bad("flush", "the disk is not responding", MACHINES),
+    bad("flush", "median latency", MACHINES),
+    poor("flush", "median latency", MACHINES),
+    bad("node port", "is in use by", MACHINES),
+    bad("node port", "is in use, but cofferd is not running", MACHINES),
+    bad("node port", "cannot listen on", MACHINES),
+    bad("state", "is a symlink", MACHINES),
+    bad("state", "is accessible to other users", MACHINES),
     bad("state", "belongs to user", MACHINES),
-    bad("socket", "everybody may use", MACHINES),
-    bad("socket", "nobody answers at", MACHINES),
+    bad("socket", "any user can connect to", MACHINES),
+    bad("socket", "cannot connect to", MACHINES),
 ];
 
 impl Warning {
-    /// The row of a text, as `health.rs` has it.
+    /// Returns the row that contains `text`, as written in `health.rs`.
     #[track_caller]
     pub fn of(text: &str) -> &'static Self {
         let row = WARNINGS.iter().find(|row| row.text.contains(text));
         row.unwrap_or_else(|| panic!("{text} has no row in tests/src/warnings.rs"))
     }
 
-    /// Whether a warning that was given is this one.
+    /// Returns whether an actual warning matches this row.
     pub fn is(&self, given: &str) -> bool {
         let mut parts = self.text.split(['{', '}']).step_by(2);
         let first = parts.next().unwrap_or_default();

@@ -1,4 +1,5 @@
-//! Calls on a node's socket in bytes: what no honest client sends, and more calls than one would make.
+//! Raw gRPC calls on a node's socket, for sending malformed messages or an unusually large number
+//! of calls.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -26,25 +27,25 @@ pub struct Wire {
     channel: Channel,
 }
 
-/// Answers that come one after the other.
+/// A stream of responses.
 pub struct Stream<'a> {
     wire: &'a Wire,
     answers: Streaming<Vec<u8>>,
 }
 
 impl Wire {
-    /// Connects to the daemon of a node.
+    /// Connects to a node's daemon.
     pub fn of(node: &Node) -> Self {
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
-        let runtime = runtime.expect("threads can be had");
-        let channel = runtime.block_on(connect(node.socket())).expect("the daemon serves");
+        let runtime = runtime.expect("the runtime should start");
+        let channel = runtime.block_on(connect(node.socket())).expect("the daemon should accept connections");
         Self { runtime, channel }
     }
 
-    /// The same without asking whether it serves: it connects with the first call, and again when it broke.
+    /// Creates a client that connects on its first call and reconnects after failures.
     pub fn lazy(node: &Node) -> Self {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let runtime = runtime.expect("descriptors can be had");
+        let runtime = runtime.expect("the runtime should start");
         let socket = node.socket();
         let connector = tower::service_fn(move |_: Uri| {
             let socket = socket.clone();
@@ -55,7 +56,7 @@ impl Wire {
         Self { runtime, channel }
     }
 
-    /// The same to `--api-addr`, with a root to believe, a certificate and its key, all in PEM.
+    /// Creates a lazy client for `--api-addr`. The trusted root, certificate and key are all PEM.
     pub fn remote(addr: &str, root: &str, certificate: &str, key: &str) -> Self {
         let der = |pem: &str| CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
         let mut roots = RootCertStore::empty();
@@ -89,7 +90,7 @@ impl Wire {
         Self { runtime, channel }
     }
 
-    /// Makes a call that may take so long. `None` if there was no answer.
+    /// Makes a call with a timeout. Returns `None` if it times out.
     pub fn call_within(
         &self,
         patience: Duration,
@@ -99,7 +100,7 @@ impl Wire {
         self.runtime.block_on(async {
             let call = async {
                 let mut grpc = self.ready().await?;
-                let path = PathAndQuery::try_from(path).expect("this is a path");
+                let path = PathAndQuery::try_from(path).expect("the path should be valid");
                 let answer = grpc.unary(Request::new(message), path, Bytes).await?;
                 Ok(answer.into_inner())
             };
@@ -107,26 +108,26 @@ impl Wire {
         })
     }
 
-    /// Makes a call with one message and gives its answer.
+    /// Makes a unary call and returns its response.
     pub fn call(&self, path: &str, message: Vec<u8>) -> Result<Vec<u8>, Status> {
         self.runtime.block_on(async {
             let mut grpc = self.ready().await?;
-            let path = PathAndQuery::try_from(path).expect("this is a path");
+            let path = PathAndQuery::try_from(path).expect("the path should be valid");
             let answer = grpc.unary(Request::new(message), path, Bytes).await?;
             Ok(answer.into_inner())
         })
     }
 
-    /// The code that a call ends with.
+    /// Makes a call and returns its status code.
     pub fn code(&self, path: &str, message: Vec<u8>) -> Code {
         self.call(path, message).map_or_else(|status| status.code(), |_| Code::Ok)
     }
 
-    /// Makes a call with many answers.
+    /// Makes a server-streaming call.
     pub fn stream(&self, path: &str, message: Vec<u8>) -> Result<Stream<'_>, Status> {
         let answers = self.runtime.block_on(async {
             let mut grpc = self.ready().await?;
-            let path = PathAndQuery::try_from(path).expect("this is a path");
+            let path = PathAndQuery::try_from(path).expect("the path should be valid");
             grpc.server_streaming(Request::new(message), path, Bytes).await
         });
         Ok(Stream { wire: self, answers: answers?.into_inner() })
@@ -148,14 +149,14 @@ impl Wire {
 }
 
 impl Stream<'_> {
-    /// The next answer; `None` at the end.
+    /// Returns the next response, or `None` at the end of the stream.
     pub fn message(&mut self) -> Result<Option<Vec<u8>>, Status> {
         self.wire.runtime.block_on(self.answers.message())
     }
 }
 
 async fn connect(socket: PathBuf) -> Result<Channel, tonic::transport::Error> {
-    // The name is for the transport alone; the socket's path says where it is.
+    // The transport requires a URI, but the socket path determines the destination.
     let endpoint = Endpoint::from_static("http://cofferd");
     let connector = tower::service_fn(move |_: Uri| {
         let socket = socket.clone();
@@ -164,7 +165,7 @@ async fn connect(socket: PathBuf) -> Result<Channel, tonic::transport::Error> {
     endpoint.connect_with_connector(connector).await
 }
 
-/// Messages as they are.
+/// A codec that passes messages through as raw bytes.
 #[derive(Clone, Copy)]
 pub(crate) struct Bytes;
 
@@ -204,11 +205,11 @@ impl Decoder for Bytes {
     }
 }
 
-/// A number of protobuf.
+/// Encodes a protobuf varint.
 pub fn varint(mut number: u64) -> Vec<u8> {
     let mut bytes = Vec::new();
     loop {
-        let seven = u8::try_from(number & 0x7f).expect("seven bits");
+        let seven = u8::try_from(number & 0x7f).expect("seven bits fit in a byte");
         number >>= 7;
         if number == 0 {
             bytes.push(seven);
@@ -218,13 +219,13 @@ pub fn varint(mut number: u64) -> Vec<u8> {
     }
 }
 
-/// A field of protobuf that holds bytes, a text or a message.
+/// Encodes a length-delimited protobuf field.
 pub fn field(number: u64, content: &[u8]) -> Vec<u8> {
-    let length = u64::try_from(content.len()).expect("it fits memory");
+    let length = u64::try_from(content.len()).expect("the length fits in u64");
     [varint(number << 3 | 2), varint(length), content.to_vec()].concat()
 }
 
-/// A field that holds a number.
+/// Encodes a varint field.
 pub fn number(field: u64, value: u64) -> Vec<u8> {
     [varint(field << 3), varint(value)].concat()
 }

@@ -1,5 +1,6 @@
-//! The calls of `coffer`: gRPC on the Unix socket and at `--api-addr`. Each method converts, calls, converts. Docker's clients come to the same
-//! calls through `docker-api`.
+//! The gRPC API that `coffer` calls, served on the Unix socket and at `--api-addr`. Each method
+//! converts the request, delegates the work, and converts the result. Docker's clients reach the
+//! same methods through `docker-api`.
 
 mod admission;
 mod arrivals;
@@ -43,10 +44,11 @@ use crate::node::Daemon;
 
 pub use node_port::serve_nodes;
 
-/// Calls at a time on the connection of somebody who is not logged in: a challenge, or a login.
+/// The maximum number of concurrent calls on an unauthenticated connection, which can only request
+/// a challenge or log in.
 const STRANGER_STREAMS_MAX: u32 = 2;
 
-/// Serves the socket and `--api-addr` until `stop` is done: gRPC, and Docker's clients on the same ones.
+/// Serves both gRPC and Docker's API on the socket and `--api-addr`, until `stop` completes.
 pub(crate) async fn serve(
     socket: UnixListener,
     remote: Option<remote::Remote>,
@@ -72,10 +74,10 @@ pub(crate) async fn serve(
         serve_grpc(Arc::clone(&daemon), gate, incoming, streams_max, stop)
     };
     let (stop, streams_max) = (stop.shared(), listener::STREAMS_PER_CONNECTION_MAX);
-    // Only root's calls share the threads of Raft, so root can always get in.
+    // Only root's calls run on Raft's threads, so other callers cannot lock root out.
     let logins = daemon.callers.spawn(server(strangers, STRANGER_STREAMS_MAX, pending().boxed()));
     let others = daemon.callers.spawn(server(callers, streams_max, stop.clone().boxed()));
-    // A panic there was logged where it happened.
+    // A panic in that task has already been logged.
     let others = async { others.await.unwrap_or(Ok(())) };
     tokio::select! {
         served = try_join(server(of_owner, streams_max, stop.boxed()), others) => served.map(drop),
@@ -101,8 +103,8 @@ async fn serve_grpc(
         .await
 }
 
-/// Answers a Docker client by calls in its name, through the same gate. The engine behind it is worth root, and so it is
-/// root's alone.
+/// Returns a handler for Docker clients, which makes gRPC calls on their behalf through the same
+/// gate. Access to the Docker Engine is equivalent to root, so only root gets it.
 fn docker(daemon: Arc<Daemon>) -> impl Fn(listener::Connection) + Send + Sync + 'static {
     let engine = daemon.docker_host().map(|socket| Arc::new(Engine::at(socket.to_owned())));
     let (quotas, lists) = (quota::Quotas::default(), quota::Quotas::default());
@@ -115,7 +117,7 @@ fn docker(daemon: Arc<Daemon>) -> impl Fn(listener::Connection) + Send + Sync + 
         let unlimited = || Arc::new(Semaphore::new(Semaphore::MAX_PERMITS));
         let [quota, lists] =
             [&quotas, &lists].map(|all| key.map_or_else(unlimited, |key| all.of(key)));
-        // Without a descriptor for it nobody is served.
+        // Drop the connection if no descriptor is available to watch it.
         let Ok(other_end) = connection.of_docker() else { return };
         let calls = calls.clone().map_request(move |mut request: Request<Body>| {
             request.extensions_mut().insert(peer.clone());

@@ -1,4 +1,4 @@
-//! What was typed on the command line of `cofferd`, or set in its environment.
+//! The command-line arguments and environment variables of `cofferd`.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
@@ -15,33 +15,33 @@ use rustls::pki_types::ServerName;
 use crate::api::remote::TlsFiles;
 use crate::metrics;
 
-/// Where a Docker Engine serves if nothing else is said.
+/// The Docker Engine's default socket.
 pub(crate) const DOCKER_SOCKET: &str = "/run/docker.sock";
 
 const JOURNAL_SOCKET: &str = "/run/systemd/journal/socket";
 
-/// How the log is written.
+/// The format of log output.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum LogFormat {
     Text,
     Json,
 }
 
-/// How tasks get their secrets.
+/// The mechanism that delivers secrets to tasks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum DeliveryWay {
     Fuse,
     Tmpfs,
 }
 
-/// What runs tasks.
+/// The backend that runs tasks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum Runner {
     Process,
     Docker,
 }
 
-/// How much is logged.
+/// The log verbosity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum LogLevel {
     Error,
@@ -51,24 +51,25 @@ pub enum LogLevel {
     Trace,
 }
 
-/// The daemon of a Coffer node. Every node runs it; `coffer swarm init` makes it a manager.
+/// The Coffer daemon. Every node runs it; `coffer swarm init` makes the node a manager.
 #[derive(Debug, Parser)]
 #[command(
     name = "cofferd",
     version,
     after_help = "Example:\n  cofferd --state-dir /var/lib/coffer --run-dir /run/coffer"
 )]
-#[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
+#[expect(clippy::struct_excessive_bools, reason = "each bool is a command-line flag")]
 pub struct Args {
-    /// Where this node keeps its keys and its log. Made if it is not there; must be closed to others
+    /// Directory for this node's keys and log. Created if missing; must not be accessible to other
+    /// users
     #[arg(long, env = "COFFERD_STATE_DIR", value_name = "DIR", default_value = "/var/lib/coffer")]
     pub state_dir: PathBuf,
 
-    /// Where the socket coffer.sock is made
+    /// Directory in which to create the coffer.sock socket
     #[arg(long, env = "COFFERD_RUN_DIR", value_name = "DIR", default_value = "/run/coffer")]
     pub run_dir: PathBuf,
 
-    /// The node port, where the managers of the cluster reach each other
+    /// Address of the node port, which the cluster's managers use to reach each other
     #[arg(
         long,
         env = "COFFERD_LISTEN_ADDR",
@@ -77,7 +78,7 @@ pub struct Args {
     )]
     pub listen_addr: SocketAddr,
 
-    /// Where others reach this node, if it is not what it listens on
+    /// Address at which other nodes reach this node, if different from the listen address
     #[arg(long, env = "COFFERD_ADVERTISE_ADDR", value_name = "IP:PORT")]
     pub advertise_addr: Option<SocketAddr>,
 
@@ -85,7 +86,7 @@ pub struct Args {
     #[arg(long, env = "COFFERD_MANAGER_ADDR", value_name = "IP:PORT", value_delimiter = ',')]
     pub manager_addr: Vec<SocketAddr>,
 
-    /// Memory that secrets, configs and services may take, in bytes; past it writes are refused
+    /// Memory limit for secrets, configs and services, in bytes; writes beyond it are rejected
     #[arg(long, env = "COFFERD_MEMORY_BUDGET", value_name = "BYTES", default_value_t = MEMORY_BYTES_DEFAULT)]
     pub memory_budget: u64,
 
@@ -93,7 +94,8 @@ pub struct Args {
     #[arg(long, env = "COFFERD_PREFIX_SHARE", value_name = "PERCENT", default_value_t = PREFIX_SHARE_DEFAULT, value_parser = clap::value_parser!(u8).range(1..=100))]
     pub prefix_share: u8,
 
-    /// Memory that all tasks of commands may take together, in bytes [default: all but a tenth, or all but 512 MiB]
+    /// Combined memory limit for all command tasks, in bytes [default: all but a tenth, or all but
+    /// 512 MiB]
     #[arg(long, env = "COFFERD_TASKS_MEMORY", value_name = "BYTES", value_parser = clap::value_parser!(u64).range(MEMORY_LIMIT_BYTES_MIN..))]
     pub tasks_memory: Option<u64>,
 
@@ -106,73 +108,79 @@ pub struct Args {
     #[arg(long, env = "COFFERD_NO_TASKS", value_parser = FalseyValueParser::new())]
     pub no_tasks: bool,
 
-    /// Bytes of one file of the log, 65536 to 1073741824. Smaller ones spare a small disk and cost speed
+    /// Size of each Raft log file in bytes, from 65536 to 1073741824. Smaller files save disk space
+    /// but are slower
     #[arg(long, env = "COFFERD_LOG_SEGMENT_BYTES", value_name = "BYTES", default_value_t = 33_554_432, value_parser = clap::value_parser!(u64).range(65_536..=1_073_741_824))]
     pub log_segment_bytes: u64,
 
-    /// How long audit records are kept, in days. Give every manager the same
+    /// Number of days to keep audit records. Use the same value on every manager
     #[arg(long, env = "COFFERD_AUDIT_KEEP_DAYS", value_name = "DAYS", default_value_t = coffer_audit::KEEP_DAYS_DEFAULT, value_parser = clap::value_parser!(u64).range(1..=36_500))]
     pub audit_keep_days: u64,
 
-    /// Bytes that audit records of changes may take, from 16777216. Reads and logins may take as many, other calls a quarter
+    /// Size limit for audit records of changes, in bytes, at least 16777216. Reads and logins get
+    /// the same limit, and other calls a quarter of it
     #[arg(long, env = "COFFERD_AUDIT_MAX_BYTES", value_name = "BYTES", default_value_t = coffer_audit::MAX_BYTES_DEFAULT, value_parser = clap::value_parser!(u64).range(16_777_216..))]
     pub audit_max_bytes: u64,
 
-    /// Copy a manager's audit records to this file, as lines of JSON
+    /// Copy a manager's audit records to this file as JSON lines
     #[arg(long, env = "COFFERD_AUDIT_FILE", value_name = "FILE")]
     pub audit_file: Option<PathBuf>,
 
-    /// Copy them to systemd's journal, as coffer-audit
+    /// Copy a manager's audit records to the systemd journal, tagged coffer-audit
     #[arg(long, env = "COFFERD_AUDIT_JOURNAL", value_parser = FalseyValueParser::new())]
     pub audit_journal: bool,
 
-    /// Serve health, readiness and metrics here, over plain HTTP: a loopback address. Not served if not given
+    /// Loopback address for serving health, readiness and metrics over plain HTTP. Disabled if not
+    /// set
     #[arg(long, env = "COFFERD_METRICS_ADDR", value_name = "IP:PORT", value_parser = metrics::parse_addr)]
     pub metrics_addr: Option<SocketAddr>,
 
-    /// Run as an ordinary user, as root of a user namespace of its own
+    /// Run as an unprivileged user, mapped to root in a new user namespace
     #[arg(long, env = "COFFERD_ROOTLESS", value_parser = FalseyValueParser::new())]
     pub rootless: bool,
 
-    /// How tasks get their secrets: through FUSE, or as files in memory (tmpfs), where nobody is told who opens them
-    /// [default: fuse, if this kernel has it]
+    /// How tasks get their secrets: through FUSE, or as in-memory files (tmpfs), whose opens are
+    /// not audited [default: fuse, if this kernel has it]
     #[arg(long, env = "COFFERD_DELIVERY", value_name = "WAY", value_enum)]
     pub delivery: Option<DeliveryWay>,
 
-    /// What this node runs: commands, or commands and images, as containers of its Docker Engine
+    /// Whether this node runs only commands, or also containers on its Docker Engine
     #[arg(long, env = "COFFERD_RUNNER", value_name = "RUNNER", value_enum, default_value_t = Runner::Process)]
     pub runner: Runner,
 
-    /// The socket of that engine. Given, `docker` reaches it through cofferd's own socket, too, as root
-    /// [default: unix:///run/docker.sock with --runner docker or --volumes]
+    /// The Docker Engine's socket. If set, root's `docker` client can also reach the engine through
+    /// cofferd's socket [default: unix:///run/docker.sock with --runner docker or --volumes]
     #[arg(long, env = "COFFERD_DOCKER_HOST", value_name = "unix://PATH", value_parser = parse_socket)]
     pub docker_host: Option<PathBuf>,
 
-    /// Addresses for the networks of containers: a /16 that this node needs for nothing else. Each network gets a /24
+    /// An otherwise unused /16 address range for container networks. Each network gets a /24
     #[arg(long, env = "COFFERD_NETWORK_POOL", value_name = "CIDR", default_value = "10.213.0.0/16", value_parser = NetworkPool::parse)]
     pub network_pool: NetworkPool,
 
-    /// Serve people on other machines here, by TLS: `coffer login`, and Docker's clients. 0.0.0.0:2376 is usual
+    /// Address for serving `coffer login` and Docker clients on other machines over TLS, typically
+    /// 0.0.0.0:2376
     #[arg(long, env = "COFFERD_API_ADDR", value_name = "IP:PORT")]
     pub api_addr: Option<SocketAddr>,
 
-    /// A host name or address by which they reach --api-addr, for invitations and its certificate; may be given again
+    /// Hostname or IP address that clients use to reach --api-addr, for invitations and the server
+    /// certificate; may be repeated
     #[arg(long, env = "COFFERD_API_NAME", value_name = "NAME", value_delimiter = ',', requires = "api_addr", value_parser = parse_name)]
     pub api_name: Vec<String>,
 
-    /// A CA of your own, in PEM, whose certificates let Docker's clients in without a login, as the group tls-ca
+    /// PEM file with your own CA. Docker clients with its certificates need no login, and belong to
+    /// the group tls-ca
     #[arg(long, env = "COFFERD_TLS_CA", value_name = "FILE", requires_all = ["api_addr", "tls_cert", "tls_key"])]
     pub tls_ca: Option<PathBuf>,
 
-    /// The certificate, in PEM, that Docker's clients are shown then. Read again when it changes
+    /// PEM server certificate presented to Docker clients with --tls-ca. Reloaded when it changes
     #[arg(long, env = "COFFERD_TLS_CERT", value_name = "FILE", requires = "tls_ca")]
     pub tls_cert: Option<PathBuf>,
 
-    /// Its key
+    /// Private key for --tls-cert
     #[arg(long, env = "COFFERD_TLS_KEY", value_name = "FILE", requires = "tls_ca")]
     pub tls_key: Option<PathBuf>,
 
-    /// Where plugins that give secrets have their sockets, on a manager
+    /// Directory with the sockets of secret plugins, on a manager
     #[arg(
         long,
         env = "COFFERD_PLUGIN_DIR",
@@ -181,26 +189,26 @@ pub struct Args {
     )]
     pub plugin_dir: PathBuf,
 
-    /// Serve secrets as volumes of the driver `coffer`, in the directory of plugins, to a Docker Engine whose containers are
-    /// no tasks of this cluster: those of Docker Swarm, Compose and `docker run`
+    /// Serve secrets through the `coffer` volume driver, in the plugin directory, to containers
+    /// that this cluster does not run: those from Docker Swarm, Compose and `docker run`
     #[arg(long, env = "COFFERD_VOLUMES", value_parser = FalseyValueParser::new())]
     pub volumes: bool,
 
-    /// Started by a supervisor, whose socket is standard input
+    /// Run under a supervisor, whose socket is standard input
     #[arg(long, hide = true)]
     pub held: bool,
 
-    /// How the log on standard error is written
+    /// Format of the log on standard error
     #[arg(long, env = "COFFERD_LOG_FORMAT", value_name = "FORMAT", value_enum, default_value_t = LogFormat::Text)]
     pub log_format: LogFormat,
 
-    /// How much is logged
+    /// Log verbosity
     #[arg(long, env = "COFFERD_LOG_LEVEL", value_name = "LEVEL", value_enum, default_value_t = LogLevel::Info)]
     pub log_level: LogLevel,
 }
 
 impl Args {
-    /// The socket of the Docker Engine that is used here, for images or by `docker`.
+    /// Returns the socket of the Docker Engine that runs containers and serves `docker` requests.
     pub fn docker_host(&self) -> Option<PathBuf> {
         let usual = || PathBuf::from(DOCKER_SOCKET);
         self.docker_host.clone().or_else(|| (self.runner == Runner::Docker).then(usual))
@@ -208,7 +216,7 @@ impl Args {
 }
 
 impl Args {
-    /// What the audit keeps, and where copies go.
+    /// Returns the audit log's retention settings and sinks.
     pub(crate) fn audit(&self) -> coffer_audit::Settings {
         let journal = self.audit_journal.then(|| Sink::Journal(JOURNAL_SOCKET.into()));
         let sinks = self.audit_file.clone().map(Sink::File).into_iter().chain(journal).collect();
@@ -219,7 +227,7 @@ impl Args {
         }
     }
 
-    /// Where people on other machines are served, and with which files.
+    /// Returns the remote API's address and TLS files.
     pub(crate) fn api(&self) -> Option<(ApiPort, Option<TlsFiles>)> {
         let files = || {
             let (ca, certificate) = (self.tls_ca.clone()?, self.tls_cert.clone()?);
@@ -234,10 +242,11 @@ fn parse_name(text: &str) -> Result<String, &'static str> {
     name.map_err(|_| "expected a host name or an IP address, without a port")
 }
 
-/// The path of a socket: this engine is on this very machine, or it could not be shown files.
+/// Parses a `unix://` address. The engine must be local, or secrets could not be mounted into its
+/// containers.
 fn parse_socket(text: &str) -> Result<PathBuf, &'static str> {
     let path = text.strip_prefix("unix://").filter(|path| path.starts_with('/'));
-    path.map(PathBuf::from).ok_or("the engine of this machine is meant, as unix:///run/docker.sock")
+    path.map(PathBuf::from).ok_or("expected a local socket, such as unix:///run/docker.sock")
 }
 
 #[cfg(test)]
@@ -247,7 +256,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_engines_socket_is_where_the_help_says_if_none_is_named() {
+    fn default_docker_host_matches_help() {
         let help = Args::command().render_long_help().to_string();
         let help = help.split_whitespace().collect::<Vec<_>>().join(" ");
         assert!(

@@ -1,4 +1,4 @@
-//! The top of the daemon: how it starts, what it serves, and how a node changes its role.
+//! The daemon's top layer: startup, the APIs, and node role changes.
 
 mod api;
 pub mod args;

@@ -8,7 +8,7 @@ use tracing_subscriber::util::SubscriberInitExt;
 
 use crate::args::{LogFormat, LogLevel};
 
-/// Starts logging. To be called once.
+/// Initializes logging. Must be called only once.
 pub(crate) fn start(format: LogFormat, level: LogLevel) {
     let level = match level {
         LogLevel::Error => LevelFilter::ERROR,
@@ -17,15 +17,15 @@ pub(crate) fn start(format: LogFormat, level: LogLevel) {
         LogLevel::Debug => LevelFilter::DEBUG,
         LogLevel::Trace => LevelFilter::TRACE,
     };
-    // The libraries below speak of every step at "info"; their warnings are wanted, the rest is not.
+    // Dependencies are noisy at the info level, so keep only their warnings.
     let below = level.min(LevelFilter::WARN);
-    // Raft's library calls its own clean end an error, and the election of a lone voter a warning. What
-    // matters of it reaches us by its state; the rest is for those who debug.
+    // openraft logs a clean shutdown as an error, and a single voter's election as a warning. We
+    // learn what matters from its state, so show its logs only when debugging.
     let below_raft = if level >= LevelFilter::DEBUG { level } else { LevelFilter::OFF };
     let targets = Targets::new()
         .with_default(below)
         .with_target(coffer_raft::LOG_TARGET, below_raft)
-        // A prefix: it matches `cofferd` and all of our crates.
+        // This prefix matches `cofferd` and all of our crates.
         .with_target("coffer", level);
     let registry = tracing_subscriber::registry().with(targets);
     match format {

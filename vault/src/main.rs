@@ -1,4 +1,5 @@
-//! `cofferd`: reads its arguments, hardens itself, serves until it is told to end.
+//! The entry point of `cofferd`, which parses its arguments, hardens the process, and serves until
+//! it is stopped.
 
 use std::process::ExitCode;
 
@@ -9,7 +10,7 @@ use coffer_memory::WipingAllocator;
 static ALLOCATOR: WipingAllocator = WipingAllocator;
 
 fn main() -> ExitCode {
-    // The helper of a task: no thread may be started before it.
+    // A task's helper must run before any thread is started.
     let first = std::env::args_os().nth(1);
     let is = |name: &&str| first.as_ref().is_some_and(|first| first == name);
     if is(&"launch") {
@@ -18,7 +19,7 @@ fn main() -> ExitCode {
     if is(&keygen::NAME) {
         return keygen::main();
     }
-    // The process above a daemon.
+    // The supervisor runs the daemon as a child process.
     if is(&coffer_runner::supervisor::NAME) {
         return coffer_daemon::start::supervise();
     }

@@ -1,5 +1,5 @@
-//! Health, readiness and metrics over plain HTTP, for those who watch this node from this node: the listener
-//! takes loopback addresses alone. What it tells is in numbers and IDs; no name and no value.
+//! Serves health, readiness and metrics over plain HTTP, on loopback addresses only. The output
+//! contains numbers and IDs, never names or values.
 
 pub(crate) mod cluster_health;
 mod http;
@@ -19,50 +19,51 @@ use tokio::task::JoinHandle;
 
 use crate::node::{CallError, Daemon};
 
-/// Readiness reads at one time while no leader is known: half of all answers. Further requests are told at once.
+/// The maximum number of concurrent readiness reads while there is no leader, which is half the
+/// server's capacity. Further requests get an immediate response.
 const READS_WITHOUT_LEADER_MAX: usize = 8;
 
-/// A metrics address that is refused.
+/// An error from parsing the metrics address.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AddrError {
     #[error("expected IP:PORT, such as 127.0.0.1:9238")]
     Form,
     #[error(
-        "{0} is no loopback address: the metrics are served to this node alone, without a password. Use 127.0.0.1, or [::1]"
+        "{0} is not a loopback address: metrics are unauthenticated, so they are only served locally. Use 127.0.0.1 or [::1]"
     )]
     NotLoopback(SocketAddr),
 }
 
-/// The address that was typed: of this node alone.
+/// Parses the metrics address, which must be a loopback address.
 pub(crate) fn parse_addr(text: &str) -> Result<SocketAddr, AddrError> {
     let addr: SocketAddr = text.parse().map_err(|_| AddrError::Form)?;
     if addr.ip().is_loopback() { Ok(addr) } else { Err(AddrError::NotLoopback(addr)) }
 }
 
-/// Being served.
+/// A running metrics server.
 pub struct Serving {
     stop: oneshot::Sender<()>,
     task: JoinHandle<()>,
 }
 
 impl Serving {
-    /// Serves a daemon until it is stopped.
+    /// Starts serving a daemon's metrics.
     pub fn start(listener: TcpListener, daemon: &Arc<Daemon>) -> Self {
         match listener.local_addr() {
-            Ok(at) => tracing::info!(%at, "metrics are served"),
-            Err(error) => tracing::warn!(%error, "metrics are served at an unknown address"),
+            Ok(at) => tracing::info!(%at, "serving metrics"),
+            Err(error) => tracing::warn!(%error, "serving metrics at an unknown address"),
         }
         let (stop, stopped) = oneshot::channel::<()>();
-        // A sender that is gone says the same.
+        // Dropping the sender also stops the server.
         let stopped = async move { drop(stopped.await) };
         let task = tokio::spawn(serve(listener, Arc::downgrade(daemon), stopped));
         Self { stop, task }
     }
 
-    /// Ends it. Afterwards nothing here has a hold on the daemon.
+    /// Stops the server, which then holds no references to the daemon.
     pub async fn stop(self) {
         drop(self.stop);
-        // A panic there was reported where it happened.
+        // A panic in that task has already been reported.
         self.task.await.ok();
     }
 }
@@ -73,17 +74,17 @@ async fn serve(listener: TcpListener, daemon: Weak<Daemon>, stop: impl Future<Ou
         let (daemon, reads) = (daemon.upgrade(), Arc::clone(&reads));
         async move {
             match (daemon, path.as_str()) {
-                (None, _) => http::text(StatusCode::SERVICE_UNAVAILABLE, "ending\n"),
+                (None, _) => http::text(StatusCode::SERVICE_UNAVAILABLE, "shutting down\n"),
                 (Some(daemon), "/metrics") => http::metrics(page::page(daemon).await),
                 (Some(daemon), "/healthz") => told("alive", &probe::unhealthy(look(&daemon))),
                 (Some(daemon), "/readyz") => {
                     let (standing, manager) = (look(&daemon), daemon.manager().ok());
-                    // Nobody waits here with a hold on the daemon.
+                    // Do not keep the daemon alive while waiting.
                     drop(daemon);
                     told("ready", &probe::unready(look_closely(standing, manager, &reads).await))
                 }
                 (Some(_), _) => {
-                    http::text(StatusCode::NOT_FOUND, "there are /healthz, /readyz and /metrics\n")
+                    http::text(StatusCode::NOT_FOUND, "not found: try /healthz, /readyz or /metrics\n")
                 }
             }
         }
@@ -98,7 +99,7 @@ fn told(word: &str, reasons: &[String]) -> http::Answer {
     http::text(StatusCode::SERVICE_UNAVAILABLE, &format!("not {word}: {}\n", reasons.join("; ")))
 }
 
-/// What is known at once.
+/// Returns the status that is available without waiting.
 fn look(daemon: &Daemon) -> Standing {
     let manager = match daemon.manager() {
         Ok(manager) => manager,
@@ -114,7 +115,7 @@ fn look(daemon: &Daemon) -> Standing {
     Standing::Manager(ServingFacts { disk_hangs_ms, has_leader, is_caught_up: false })
 }
 
-/// The same, and whether a read goes through.
+/// Refines the status by checking whether a linearizable read succeeds.
 async fn look_closely(
     standing: Standing,
     manager: Option<Arc<Manager>>,
@@ -126,7 +127,7 @@ async fn look_closely(
         return standing;
     }
     let is_caught_up = manager.can_read().await;
-    // Whoever answered for the read leads, whatever was heard of him before.
+    // A successful read proves that there is a leader, whatever the earlier status said.
     let has_leader = serving.has_leader || is_caught_up;
     Standing::Manager(ServingFacts { is_caught_up, has_leader, ..serving })
 }
@@ -136,7 +137,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_loopback_address_is_taken() {
+    fn only_loopback_addresses_are_accepted() {
         for (text, expected) in [
             ("127.0.0.1:9238", true),
             ("127.1.2.3:0", true),
@@ -151,6 +152,6 @@ mod tests {
         }
         assert_eq!(parse_addr("9238"), Err(AddrError::Form));
         let said = parse_addr("0.0.0.0:1").unwrap_err().to_string();
-        assert!(said.contains("no loopback address") && said.contains("127.0.0.1"), "{said}");
+        assert!(said.contains("not a loopback address") && said.contains("127.0.0.1"), "{said}");
     }
 }

@@ -1,4 +1,4 @@
-//! The daemon of this node: in no cluster at first, a manager from `swarm init` on.
+//! This node's daemon. It starts outside any cluster, and becomes a manager with `swarm init`.
 
 mod description;
 mod force_new_cluster;
@@ -70,59 +70,60 @@ use join::{JoinError, Joined, Joining};
 use port::{Addresses, NodePort, ServeNodes};
 use tasks::Tasks;
 
-/// How long a join waits for its vote. Swarm's time.
+/// How long a joining manager waits to become a voter. Swarm uses the same timeout.
 const JOIN_PATIENCE: Duration = Duration::from_secs(20);
 
-/// How long what reads from a manager that ends has time to see that.
+/// How long to wait for readers to release a stopping manager.
 const LET_GO_PATIENCE: Duration = Duration::from_secs(5);
 
-/// What the daemon was started with.
+/// The daemon's startup configuration.
 pub struct Config {
     pub state_dir: PathBuf,
     pub run_dir: PathBuf,
     pub listen: SocketAddr,
     pub advertise: Option<SocketAddr>,
-    /// Where other managers are, if not where their records say.
+    /// The addresses of other managers, if they differ from those in their records.
     pub managers: Vec<SocketAddr>,
     pub limits: Limits,
     pub is_rootless: bool,
     pub confiner: Confiner,
-    /// The bytes that this daemon may hold for tasks.
+    /// The memory that this daemon may hold for tasks, in bytes.
     pub task_data_bytes: u64,
     pub starts_tasks: bool,
-    /// The socket of the Docker Engine that runs images here, if one does.
+    /// The socket of the Docker Engine that runs this node's containers, if any.
     pub engine: Option<PathBuf>,
     pub network_pool: NetworkPool,
-    /// The socket of one that `docker` may reach through ours.
+    /// The socket of the Docker Engine that `docker` can reach through our socket.
     pub docker_host: Option<PathBuf>,
-    /// Where plugins have their sockets.
+    /// The directory with the plugins' sockets.
     pub plugins: PathBuf,
     pub inheritance: Inheritance,
-    /// Secrets for containers and units of systemd that are nobody's tasks, unless this node is rootless.
+    /// Serves secrets to containers and systemd units that are not tasks. `None` on a rootless
+    /// node.
     pub volumes: Option<Arc<Volumes>>,
     pub serve_nodes: ServeNodes,
 }
 
-/// What a supervisor has for this daemon: tasks that run, and the way to leave them with it again.
+/// The running tasks inherited through the supervisor, and the client for handing them back.
 #[derive(Default)]
 pub struct Inheritance {
     pub(crate) supervisor: SupervisorClient,
     pub(crate) tasks: Vec<HandedOverTask>,
 }
 
-/// Why a call has no answer.
+/// An error from a call to the daemon.
 #[derive(Debug, thiserror::Error)]
 pub enum CallError {
     #[error(
         "This node is not a swarm manager. Use \"coffer swarm init\" or \"coffer swarm join\" to connect this node to swarm and try again."
     )]
     NotInACluster,
-    /// Swarm's text.
+    /// Matches Swarm's error message.
     #[error(
         "Swarm is encrypted and needs to be unlocked before it can be used. Please use \"coffer swarm unlock\" to unlock it."
     )]
     Locked,
-    /// Swarm's text.
+    /// Matches Swarm's error message.
     #[error(
         "This node is not a swarm manager. Worker nodes can't be used to view or modify cluster state. Please run this command on a manager node or promote the current node to a manager."
     )]
@@ -131,11 +132,11 @@ pub enum CallError {
     Manager(#[from] coffer_manager::CallError),
     #[error(transparent)]
     Role(#[from] RoleError),
-    #[error("a value of the cluster does not open: {0}")]
+    #[error("cannot decrypt a cluster value: {0}")]
     Value(#[from] ValueError),
 }
 
-/// Why no cluster was founded.
+/// An error from creating, joining or restoring a cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum InitError {
     #[error("already in a cluster")]
@@ -156,7 +157,7 @@ pub enum InitError {
     Locking(#[from] LockingError),
 }
 
-/// The standing join tokens, and where to use them.
+/// The default join tokens, and the address to join at.
 pub struct Tokens {
     pub worker: Zeroizing<String>,
     pub manager: Zeroizing<String>,
@@ -164,7 +165,7 @@ pub struct Tokens {
     pub index: u64,
 }
 
-/// A cluster that was just founded.
+/// A newly created cluster.
 pub struct Founded {
     pub node_id: NodeId,
     pub tokens: Tokens,
@@ -172,7 +173,7 @@ pub struct Founded {
     pub unlock_key: Option<coffer_manager::Locked>,
 }
 
-/// Where this node stands in the cluster.
+/// This node's ID and address in the cluster.
 pub struct Own {
     pub node_id: NodeId,
     pub addr: String,
@@ -186,9 +187,9 @@ pub use nodes::NodeChange;
 pub use restore::Restored;
 pub use roles::RoleError;
 
-/// The daemon.
+/// The daemon's shared state.
 pub struct Daemon {
-    /// Itself, for what goes on beside a call.
+    /// A self-reference for background tasks.
     own: Weak<Self>,
     config: Config,
     delivery: Arc<Delivery>,
@@ -196,34 +197,35 @@ pub struct Daemon {
     manager: RwLock<Option<Arc<Manager>>>,
     worker: RwLock<Option<Arc<Worker>>>,
     locked: locked::LockedNode,
-    /// What runs while this node is one of a cluster.
+    /// The background tasks that run while this node is a manager.
     running: Mutex<Option<Running>>,
-    /// What runs while it is one of a cluster without managing it.
+    /// The background tasks that run while this node is a worker.
     working: Mutex<Option<working::Working>>,
     /// Runs this node's tasks while it is in a cluster, in either role.
     agent: parking_lot::Mutex<Option<AgentHandle>>,
-    /// Held while a cluster is founded: the second caller waits and is then refused.
+    /// Held while a cluster is created, so that a second caller waits and is then rejected.
     founding: Mutex<()>,
-    /// For the ciphers that nodes ask for: handshakes and certificates.
+    /// Limits the cryptographic work that nodes trigger: handshakes and certificate issuance.
     pub(crate) turns: Arc<PollLimiter>,
-    /// Where a crowd of nodes is served.
+    /// Serves node connections when there are many of them.
     pub(crate) aside: SideRuntime,
     /// Serves all callers except root.
     pub(crate) callers: SideRuntime,
     pub(crate) paces: Paces,
-    /// Runs the agent. It has the usual priority, because tasks inherit that.
+    /// Runs the agent at normal priority, because tasks inherit its priority.
     tasks: SideRuntime,
-    /// Calls of several steps, which continue when their client disconnects.
+    /// Multi-step calls, which continue when their client disconnects.
     pub(crate) completions: Completions,
     pub(crate) broker: Arc<Broker>,
     pub(crate) relay: Arc<Relay>,
-    /// Since when this node's Docker Engine does not answer.
+    /// The time since which this node's Docker Engine has been unresponsive.
     engine_silent_since: watch::Receiver<Option<Timestamp>>,
-    /// Tasks that run and were another daemon's. While nobody takes them up, they go on with what they have.
+    /// Running tasks inherited from a previous daemon. They keep their current files until the
+    /// agent adopts them.
     held: parking_lot::Mutex<Vec<HandedOverTask>>,
 }
 
-/// Where this manager has output from.
+/// The sources of task output available to this manager.
 #[derive(Clone)]
 pub(crate) struct Output {
     pub manager: Arc<Manager>,
@@ -231,14 +233,14 @@ pub(crate) struct Output {
     pub broker: Arc<Broker>,
 }
 
-/// What runs beside calls.
+/// The handles for stopping a manager's node port server.
 struct Running {
     stop: watch::Sender<bool>,
     port: JoinHandle<()>,
 }
 
 impl Daemon {
-    /// Takes up what this node belonged to.
+    /// Starts the daemon, resuming the role recorded on disk.
     pub async fn start(config: Config, delivery: Delivery) -> Result<Arc<Self>, ManagerError> {
         if let Some(worker) = Worker::open(&config.state_dir)? {
             let daemon = Self::assemble(config, delivery, false);
@@ -258,7 +260,7 @@ impl Daemon {
             Some(manager) => Ok(daemon.serving(manager).await?),
             None => {
                 if let Some(volumes) = daemon.config.volumes.as_ref().filter(|_| !is_locked) {
-                    // It may have left its cluster a moment before it ended.
+                    // The previous daemon may have left its cluster just before it exited.
                     volumes.clear();
                 }
                 Ok(daemon)
@@ -301,7 +303,7 @@ impl Daemon {
         Ok(self)
     }
 
-    /// Takes up what was found on the disk.
+    /// Starts a manager that was loaded from disk.
     async fn start_found_manager(&self, manager: Manager, port: NodePort) {
         if let Err(error) = manager.consensus().lead_if_alone().await {
             tracing::warn!(%error, "Raft is not ready yet");
@@ -313,12 +315,13 @@ impl Daemon {
         self.start_manager_at(Arc::new(manager), port, addr.unwrap_or_default()).await;
     }
 
-    /// How tasks of this node get their secrets.
+    /// Returns the component that delivers secrets to this node's tasks.
     pub(crate) fn delivery(&self) -> Weak<Delivery> {
         Arc::downgrade(&self.delivery)
     }
 
-    /// The records of who opened secrets here, and where they are kept. Nothing of it is told while this node is locked.
+    /// Returns the directory with this node's records of opened secrets. Fails while the node is
+    /// locked.
     pub(crate) fn opens(&self) -> Result<PathBuf, CallError> {
         if self.locked.is_locked() {
             return Err(CallError::Locked);
@@ -326,18 +329,18 @@ impl Daemon {
         Ok(self.config.state_dir.join(secret_access::DIRECTORY))
     }
 
-    /// Where plugins have their sockets.
+    /// Returns the directory with the plugins' sockets.
     pub(crate) fn plugins(&self) -> &Path {
         &self.config.plugins
     }
 
-    /// From here on this node is a manager, where its record says.
+    /// Starts the manager role at the address in this node's record.
     async fn start_manager(&self, manager: Arc<Manager>, port: NodePort) {
         self.start_manager_at(manager, port, String::new()).await;
     }
 
-    /// From here on this node is a manager: it serves, schedules and runs tasks. Reached at this address, if
-    /// one is given.
+    /// Starts the manager role: the controllers, the agent and the node port. Advertises `addr`
+    /// unless it is empty.
     async fn start_manager_at(&self, manager: Arc<Manager>, port: NodePort, addr: String) {
         let listen = self.config.advertise.is_none().then_some(self.config.listen);
         manager.probes().configure(addr.clone(), listen, self.config.managers.clone());
@@ -371,26 +374,26 @@ impl Daemon {
         let mut stopped = stop.subscribe();
         let Some(daemon) = self.own.upgrade() else { return };
         let stopped = Box::pin(async move {
-            // Without a sender the daemon is gone.
+            // If the sender was dropped, the daemon is gone.
             stopped.wait_for(|stop| *stop).await.ok();
         });
         let serving = (self.config.serve_nodes)(port, (tls, door), daemon, stopped);
         let serving = async move {
             if let Err(error) = serving.await {
-                tracing::error!(%error, "the node port is closed");
+                tracing::error!(%error, "the node port server failed");
             }
         };
         let port = tokio::spawn(serving);
         *self.running.lock().await = Some(Running { stop, port });
     }
 
-    /// The manager that this node is.
+    /// Returns this node's manager, or the reason that there is none.
     pub fn manager(&self) -> Result<Arc<Manager>, CallError> {
         let manager = self.manager.read();
         manager.clone().ok_or_else(|| self.no_manager())
     }
 
-    /// Refuses where there is a cluster already, be it locked.
+    /// Fails if this node is already in a cluster, even a locked one.
     fn refuse_second(&self) -> Result<(), InitError> {
         match self.manager() {
             Ok(_) | Err(CallError::Worker) => Err(InitError::Exists),
@@ -399,34 +402,34 @@ impl Daemon {
         }
     }
 
-    /// Whether this daemon runs as an ordinary user.
+    /// Returns whether this daemon runs as an unprivileged user.
     pub fn is_rootless(&self) -> bool {
         self.config.is_rootless
     }
 
-    /// The socket of the Docker Engine that is to be reached through ours.
+    /// Returns the socket of the Docker Engine that can be reached through our socket.
     pub fn docker_host(&self) -> Option<&Path> {
         self.config.docker_host.as_deref()
     }
 
-    /// What is counted.
+    /// Returns the counters behind the metrics.
     pub fn meters(&self) -> &Arc<Meters> {
         &self.config.limits.meters
     }
 
-    /// A view that reflects everything acknowledged before this call.
+    /// Returns a view that includes everything acknowledged before this call.
     pub async fn view(&self) -> Result<(Arc<Manager>, View), CallError> {
         let manager = self.manager()?;
         let view = manager.read().await?;
         Ok((manager, view))
     }
 
-    /// Where the output of tasks is had from here.
+    /// Returns the sources of task output.
     pub(crate) fn output(&self, manager: Arc<Manager>) -> Output {
         Output { manager, own: self.logs.clone(), broker: Arc::clone(&self.broker) }
     }
 
-    /// Founds a cluster with this node as its first manager.
+    /// Creates a cluster with this node as its first manager.
     pub async fn init(
         &self,
         addresses: Addresses<'_>,
@@ -446,14 +449,14 @@ impl Daemon {
             .await?,
         );
         let node_id = manager.node_id();
-        tracing::info!(node = %node_id, "cluster founded");
+        tracing::info!(node = %node_id, "cluster created");
         self.start_manager(Arc::clone(&manager), port).await;
         let unlock_key = manager.unlock_keys(coffer_raft::Freshness::Newest).await?.active;
         Ok(Founded { node_id, tokens: self.join_tokens().await?, unlock_key })
     }
 
-    /// Joins a cluster as what the token is for. Done once this node has a vote or a session, or after a while,
-    /// when it goes on by itself.
+    /// Joins a cluster in the token's role. Returns once this node is a voter or has a session, or
+    /// after a timeout, in which case the join continues in the background.
     pub async fn join(
         &self,
         remote: String,
@@ -476,7 +479,7 @@ impl Daemon {
                 Ok((Role::Manager, voting.is_ok()))
             }
             Joined::Worker(worker) => {
-                // Nobody calls a worker.
+                // Workers accept no connections.
                 drop(port);
                 tracing::info!(node = %worker.node_id(), "joined as a worker");
                 Ok((Role::Worker, self.work_at_once(*worker).await))
@@ -484,7 +487,7 @@ impl Daemon {
         }
     }
 
-    /// The cluster, and where this node stands in it.
+    /// Returns the cluster record, and this node's ID and address.
     pub async fn cluster(&self) -> Result<(Arc<Cluster>, Own), CallError> {
         let (manager, view) = self.view().await?;
         let node_id = manager.node_id();
@@ -493,10 +496,10 @@ impl Daemon {
         Ok((Arc::clone(cluster), Own { node_id, addr, index: view.state.index() }))
     }
 
-    /// The standing join tokens.
+    /// Returns the default join tokens.
     pub async fn join_tokens(&self) -> Result<Tokens, CallError> {
         let manager = self.manager()?;
-        // What is shown must not be worth nothing a moment later.
+        // Wait for pending rotations, so that the tokens are not invalid a moment later.
         manager.settled().await?;
         let (cluster, own) = self.cluster().await?;
         let token = |kind| -> Result<_, CallError> {
@@ -521,7 +524,7 @@ impl Daemon {
         is_running
     }
 
-    /// Ends the tasks, then consensus, then the delivery.
+    /// Stops the tasks, then consensus, then secret delivery.
     pub async fn end(self: Arc<Self>) {
         // A role change that is in progress finishes first, so that its tasks are stopped, too.
         let alone = self.founding.lock().await;
@@ -529,7 +532,7 @@ impl Daemon {
         self.wind_down().await;
         tokio::join!(self.aside.stop(), self.callers.stop(), self.tasks.stop());
         drop(alone);
-        // What ends here is not there for another daemon.
+        // The file system stops with this daemon, so do not pass it to the next one.
         self.config.inheritance.supervisor.forget(FILES);
         let delivery = Arc::into_inner(self).and_then(|daemon| Arc::into_inner(daemon.delivery));
         if let Some(delivery) = delivery {
@@ -537,7 +540,7 @@ impl Daemon {
         }
     }
 
-    /// Ends all that runs while this node is one of a cluster.
+    /// Stops the manager and this node's tasks.
     async fn wind_down(&self) {
         self.stop_managing(Tasks::Stop).await;
     }
@@ -548,7 +551,7 @@ impl Daemon {
         if let Ok(manager) = self.manager()
             && !manager.consensus().is_alone()
         {
-            // Before the office is left empty: nobody waits for an election then.
+            // Transfer leadership first, so that the cluster does not have to wait for an election.
             manager.consensus().hand_over().await;
         }
         running.stop.send_replace(true);
@@ -557,7 +560,7 @@ impl Daemon {
         if let Some(manager) = &manager {
             manager.consensus().stop().await;
         }
-        // Other managers hold connections that never end by themselves.
+        // Abort the server, because other managers never close their connections.
         running.port.abort();
         running.port.await.ok();
         if let Some(manager) = manager {
@@ -566,7 +569,8 @@ impl Daemon {
     }
 }
 
-/// Returns once nobody has the manager's files open any more: its audit is written until then.
+/// Waits until all other references to the manager are dropped. Its files stay open, and its audit
+/// log is written, until then.
 async fn let_go(manager: Arc<Manager>) {
     let gone = async {
         while Arc::strong_count(&manager) > 1 {
@@ -574,6 +578,6 @@ async fn let_go(manager: Arc<Manager>) {
         }
     };
     if timeout(LET_GO_PATIENCE, gone).await.is_err() {
-        tracing::warn!("a client still reads from this manager");
+        tracing::warn!("a client is still reading from this manager");
     }
 }

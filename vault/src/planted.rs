@@ -1,23 +1,23 @@
-//! Which bug this process has been given, if it is one with bugs: `COFFER_PLANTED` names it. With
-//! `COFFER_PLANTED_LEVEL` it is a program of a later version instead. Compiled with debug assertions alone.
+//! Enables the planted bug named by `COFFER_PLANTED`. With `COFFER_PLANTED_LEVEL`, the daemon
+//! instead simulates a later version. Only compiled with debug assertions.
 
 use coffer_core::planted::{Bug, know, plant};
 
-/// Reads the name, once, before anything else happens.
+/// Reads these variables once, at the beginning of startup.
 ///
 /// # Panics
-/// If there is no bug of that name: a check of a bug that is not there would prove nothing.
+/// Panics if there is no bug with that name, because the test would then prove nothing.
 pub(crate) fn choose() {
     if let Some(level) = std::env::var_os("COFFER_PLANTED_LEVEL") {
         let level = level.to_str().and_then(|level| level.parse().ok());
         know(level.expect("COFFER_PLANTED_LEVEL is a number"));
-        tracing::warn!("THIS PROGRAM STANDS IN FOR A LATER VERSION: it is for tests alone");
+        tracing::warn!("THIS PROGRAM SIMULATES A LATER VERSION: for testing only");
     }
     let Some(name) = std::env::var_os("COFFER_PLANTED") else { return };
     let bug = name.to_str().and_then(Bug::parse).expect("COFFER_PLANTED names a bug");
     plant(bug);
     tracing::warn!(
         ?bug,
-        "THIS PROGRAM HAS A BUG ON PURPOSE: it is for the tests of the tests alone"
+        "THIS PROGRAM HAS A BUG ON PURPOSE: use it only to validate the tests"
     );
 }

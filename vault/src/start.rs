@@ -1,4 +1,4 @@
-//! From the command line to a daemon that serves, and to its clean end.
+//! The daemon's startup and clean shutdown.
 
 use std::ffi::OsString;
 use std::io;
@@ -36,35 +36,35 @@ use crate::args::{Args, DOCKER_SOCKET, DeliveryWay, Runner};
 use crate::node::{Config, Daemon, Inheritance};
 use crate::{logging, metrics};
 
-/// A command line that does not parse. Docker's code.
+/// The exit code for an invalid command line, as in Docker.
 const EXIT_USAGE: u8 = 125;
-/// The least default of `--task-data-memory`.
+/// The lower bound on the default for `--task-data-memory`.
 const TASK_DATA_BYTES_MIN: u64 = 32 << 20;
-/// How long an ending daemon lets open calls finish.
+/// How long open calls may take to finish during shutdown.
 const DRAIN: Duration = Duration::from_secs(2);
 
-/// Why the daemon ended, or never started.
+/// An error that stopped the daemon or prevented it from starting.
 #[derive(Debug, thiserror::Error)]
 enum StartError {
-    #[error("cofferd must be root, or be started with --rootless")]
+    #[error("cofferd must run as root or be started with --rootless")]
     NotRoot,
     #[error(transparent)]
     Rootless(#[from] RootlessError),
-    #[error("--runner docker needs root: leave --rootless out")]
+    #[error("--runner docker requires root: remove --rootless")]
     RootlessEngine,
     #[error(transparent)]
     Home(#[from] HomeError),
     #[error("--delivery fuse is not available")]
     NoFuse(#[source] coffer_fusefs::NoFuse),
-    #[error("the current directory is not known")]
+    #[error("cannot determine the current directory")]
     Path(#[source] io::Error),
-    #[error("cannot write down who opens secrets")]
+    #[error("cannot open the secret access log")]
     Opens(#[source] io::Error),
     #[error("cannot start a thread")]
     Pulse(#[source] io::Error),
-    #[error("cannot clear what a crash left behind while founding a cluster")]
+    #[error("cannot remove the files left by an interrupted cluster initialization")]
     Draft(#[source] io::Error),
-    #[error("cannot start: {what}")]
+    #[error("cannot set up {what}")]
     Runtime {
         what: &'static str,
         #[source]
@@ -84,10 +84,10 @@ enum StartError {
     },
     #[error(transparent)]
     Remote(#[from] RemoteError),
-    #[error("cannot serve volumes of secrets")]
+    #[error("cannot serve secret volumes")]
     Volumes(#[source] io::Error),
     #[error(
-        "volumes are mounted for an engine, which needs root: leave --volumes out, or --rootless"
+        "mounting volumes for the Docker Engine requires root: remove either --volumes or --rootless"
     )]
     RootlessVolumes,
     #[error("serving the socket failed")]
@@ -101,7 +101,7 @@ pub fn main() -> ExitCode {
         Err(refused) => {
             let is_help =
                 matches!(refused.kind(), ErrorKind::DisplayHelp | ErrorKind::DisplayVersion);
-            // To a closed terminal nothing can be said.
+            // Ignore errors from a closed terminal.
             refused.print().ok();
             return if is_help { ExitCode::SUCCESS } else { ExitCode::from(EXIT_USAGE) };
         }
@@ -126,22 +126,22 @@ fn run(args: Args) -> Result<(), StartError> {
         return Err(StartError::NotRoot);
     }
     raise_descriptors();
-    // Linux 5.10 counts the BPF programs of tasks as locked memory, even for root. Without the
-    // right to raise the limit, the start of a task reports the failure.
+    // Linux 5.10 counts tasks' BPF programs as locked memory, even for root. If the limit cannot be
+    // raised, the failure is reported when a task starts.
     setrlimit(Resource::Memlock, Rlimit { current: None, maximum: None }).ok();
     if let Err(error) = oom::protect() {
-        tracing::warn!(%error, "when memory runs out, the kernel may kill cofferd before a task: preventing that needs root with CAP_SYS_RESOURCE");
+        tracing::warn!(%error, "when memory runs out, the kernel may kill cofferd before a task: preventing this requires root with CAP_SYS_RESOURCE");
     }
-    // Whatever the umask of whoever started us: what we make is ours.
+    // Keep new files private, regardless of the inherited umask.
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
     for shortfall in coffer_memory::harden().shortfalls {
-        tracing::warn!(cure = shortfall.cure, error = %shortfall.source, "{}", shortfall.what);
+        tracing::warn!(hint = shortfall.cure, error = %shortfall.source, "{}", shortfall.what);
     }
-    // Most of the work is one chain of steps, and whoever calls needs the other half. More threads hand
-    // the steps to and fro.
+    // Use half the CPUs, leaving the rest for clients. Most of the work is sequential, so more
+    // threads would only add handoffs.
     let cpus = std::thread::available_parallelism().map_or(1, NonZero::get);
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
-    // By tokio's own setting, tests on a small machine get the threads of a large one.
+    // Honor tokio's variable, which lets tests on a small machine simulate a large one.
     if std::env::var_os("TOKIO_WORKER_THREADS").is_none() {
         runtime.worker_threads(cpus.div_ceil(2));
     }
@@ -151,11 +151,12 @@ fn run(args: Args) -> Result<(), StartError> {
     runtime.block_on(serve(args, is_root))
 }
 
-/// Each task takes some descriptors. The lower bound that programs are started with is for those that cannot use more.
+/// Raises the soft limit on open files, because each task needs several descriptors. The low
+/// default only exists for programs that cannot handle more.
 fn raise_descriptors() {
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum }) {
-        tracing::warn!(%error, "the limit of open files is low: few tasks can run");
+        tracing::warn!(%error, "cannot raise the limit on open files, which restricts how many tasks can run");
     }
 }
 
@@ -168,10 +169,10 @@ async fn serve(mut args: Args, is_root: bool) -> Result<(), StartError> {
     let opens = OpenLog::default();
     let means = Means::new(opens.clone(), supervisor.clone());
     credentials::refuse_left(&mut kept, &supervisor);
-    // Before everything else: somebody may be reading.
+    // Do this first, because tasks may be blocked reading their secrets.
     let Inherited { shared, tasks } = coffer_agent::inherit(kept, &means)?;
     let systemd = std::env::var_os("NOTIFY_SOCKET");
-    // What tasks must not see is named by absolute paths, wherever this process stands.
+    // The paths that are hidden from tasks must be absolute.
     args.state_dir = std::path::absolute(&args.state_dir).map_err(StartError::Path)?;
     args.run_dir = std::path::absolute(&args.run_dir).map_err(StartError::Path)?;
     let state_dir = StateDir::take(&args.state_dir)?;
@@ -194,11 +195,11 @@ async fn serve(mut args: Args, is_root: bool) -> Result<(), StartError> {
         None => None,
     };
     let space = Space::watch(args.state_dir.clone())
-        .map_err(|source| StartError::Runtime { what: "watching the disk", source })?;
+        .map_err(|source| StartError::Runtime { what: "the disk space monitor", source })?;
     let inheritance = Inheritance { supervisor: supervisor.clone(), tasks };
     let (volumes, serves_docker) = volumes_of(&args, is_rootless, &opens)?;
     let config = config(args, space, is_rootless, inheritance, volumes.clone());
-    // From here on a word to end is not lost.
+    // From here on, a shutdown signal cannot be missed.
     let told_to_end = end_signal()?;
     let daemon = Daemon::start(config, delivery).await?;
     let metrics = metrics.map(|listener| metrics::Serving::start(listener, &daemon));
@@ -220,7 +221,7 @@ async fn serve(mut args: Args, is_root: bool) -> Result<(), StartError> {
     };
     let served = tokio::select! {
         served = serving => served,
-        // Whoever follows logs or events would never hang up by himself.
+        // Clients that follow logs or events never disconnect on their own.
         () = drain(drained, &daemon) => Ok(()),
     };
     volumes.as_deref().map(Volumes::stop_serving);
@@ -234,7 +235,7 @@ async fn serve(mut args: Args, is_root: bool) -> Result<(), StartError> {
     served.map_err(StartError::Serve)
 }
 
-/// Returns the volumes, which need root, and whether they are to be served to Docker.
+/// Returns the volumes, which require root, and whether to serve them to Docker.
 fn volumes_of(
     args: &Args,
     is_rootless: bool,
@@ -297,7 +298,7 @@ fn config(
     }
 }
 
-/// The best way to deliver that this kernel has, and a word on what is missing.
+/// Starts the best delivery method that this kernel supports, with a warning if FUSE is missing.
 fn start_delivery(wanted: Option<DeliveryWay>, means: Means) -> Result<Delivery, StartError> {
     let has_fuse = match (coffer_fusefs::probe(), wanted) {
         (Ok(()), _) => true,
@@ -305,7 +306,7 @@ fn start_delivery(wanted: Option<DeliveryWay>, means: Means) -> Result<Delivery,
         (Err(_), Some(DeliveryWay::Tmpfs)) => false,
         (Err(error), None) => {
             tracing::warn!(
-                "secrets are files in memory, whose opens are neither checked nor logged: {error}"
+                "delivering secrets as files in memory, so opens are neither checked nor logged: {error}"
             );
             false
         }
@@ -313,14 +314,15 @@ fn start_delivery(wanted: Option<DeliveryWay>, means: Means) -> Result<Delivery,
     Ok(Delivery::start(has_fuse, wanted == Some(DeliveryWay::Tmpfs), means)?)
 }
 
-/// Where metrics are served, if they are to be.
+/// Binds the metrics listener, if an address is configured.
 async fn metrics_listener(addr: Option<SocketAddr>) -> Result<Option<TcpListener>, StartError> {
     let Some(addr) = addr else { return Ok(None) };
     let failed = |source| StartError::Metrics { addr, source };
     Ok(Some(TcpListener::bind(addr).await.map_err(failed)?))
 }
 
-/// The socket. A stale one is replaced: the lock of the state directory says that nobody serves it.
+/// Binds the socket, replacing a stale one. The state directory's lock guarantees that it is not in
+/// use.
 fn listen(run_dir: &RunDir) -> Result<UnixListener, StartError> {
     let path = run_dir.socket();
     let failed = |source| StartError::Runtime { what: "the socket", source };
@@ -334,7 +336,7 @@ fn listen(run_dir: &RunDir) -> Result<UnixListener, StartError> {
     Ok(socket)
 }
 
-/// Done on SIGTERM or SIGINT.
+/// Returns a future that completes on SIGTERM or SIGINT.
 fn end_signal() -> Result<impl Future<Output = ()>, StartError> {
     let failed = |source| StartError::Runtime { what: "signal handling", source };
     let mut terminate = signal(SignalKind::terminate()).map_err(failed)?;
@@ -345,21 +347,21 @@ fn end_signal() -> Result<impl Future<Output = ()>, StartError> {
             tokio::select! {
                 _ = terminate.recv() => return,
                 _ = interrupt.recv() => return,
-                // Whoever turns logs over sends it by habit: that must not end a vault.
+                // Log rotation tools often send SIGHUP, which must not stop the vault.
                 _ = hangup.recv() => tracing::info!("SIGHUP has no effect: there is nothing to reload"),
             }
         }
     })
 }
 
-/// Done some time after the end has begun: calls that are still open are then cut.
+/// Completes when the shutdown grace period is over. Calls that are still open are then aborted.
 async fn drain(begun: oneshot::Receiver<()>, daemon: &Daemon) {
-    // Without the word that the end has begun, serving ended by itself.
+    // If the sender was dropped, the server stopped without a shutdown signal.
     if begun.await.is_err() {
         std::future::pending::<()>().await;
     }
     tokio::time::sleep(DRAIN).await;
-    // A role change is never cut short, and its call gets time to answer and to be audited.
+    // A role change is never interrupted, and its call gets time to respond and be audited.
     if daemon.finish_role_change().await {
         tokio::time::sleep(DRAIN).await;
     }
@@ -373,21 +375,21 @@ struct Ending {
 impl Ending {
     async fn wait(self, told: impl Future<Output = ()>) {
         told.await;
-        tracing::info!("ending");
+        tracing::info!("shutting down");
         systemd::notify(self.systemd.as_deref(), STOPPING);
-        // Nobody waits any more if serving has ended meanwhile.
+        // The receiver is gone if the server has already stopped.
         self.draining.send(()).ok();
     }
 }
 
-/// The process above a daemon. To be called before any thread is started.
+/// Runs the supervisor. Must be called before any thread is started.
 pub fn supervise() -> ExitCode {
     let args: Vec<OsString> = std::env::args_os().skip(2).collect();
     let read = Args::try_parse_from(std::iter::once(OsString::from("cofferd")).chain(args.clone()));
     let read = match read {
         Ok(read) => read,
         Err(refused) => {
-            // To a closed terminal nothing can be said.
+            // Ignore errors from a closed terminal.
             refused.print().ok();
             return if refused.use_stderr() { ExitCode::from(125) } else { ExitCode::SUCCESS };
         }
@@ -395,14 +397,14 @@ pub fn supervise() -> ExitCode {
     logging::start(read.log_format, read.log_level);
     if read.rootless || !rustix::process::geteuid().is_root() {
         tracing::error!(
-            "a supervisor needs root: without it, tasks end with their daemon. Start cofferd itself"
+            "the supervisor requires root. Start cofferd directly instead; its tasks will then stop when it does"
         );
         return ExitCode::FAILURE;
     }
     coffer_memory::harden();
     raise_descriptors();
     supervisor::run(args).unwrap_or_else(|error| {
-        tracing::error!(%error, "the supervisor ends");
+        tracing::error!(%error, "the supervisor failed");
         ExitCode::FAILURE
     })
 }

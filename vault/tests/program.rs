@@ -1,19 +1,20 @@
-//! `cofferd` itself, as cargo built it.
+//! Tests the `cofferd` binary that cargo built.
 
-/// The names of the bugs that tests plant (`docs/notes/faults.md`), from the one file that has them.
+/// Returns the names of the planted bugs (`docs/notes/faults.md`), read from the file that defines
+/// them.
 fn bugs() -> impl Iterator<Item = &'static str> {
     let lines = include_str!("../core/src/planted.rs").lines();
     lines.filter_map(|line| line.trim().strip_prefix("(Self::")?.split('"').nth(1))
 }
 
-/// A program with debug assertions has them, and no other: `cargo test --release -p coffer-daemon --test program` looks at the one
-/// that is given away.
+/// Only builds with debug assertions contain planted bugs. To check the release binary, run `cargo
+/// test --release -p coffer-daemon --test program`.
 #[test]
-fn the_program_that_is_given_away_has_no_bug_built_in() {
+fn release_binary_contains_no_planted_bugs() {
     let program = std::fs::read(env!("CARGO_BIN_EXE_cofferd")).expect("cargo built it");
     let holds = |text: &str| program.windows(text.len()).any(|part| part == text.as_bytes());
-    assert!(holds("--state-dir"), "the search finds what is there");
-    assert!(bugs().count() > 10, "the names are found");
+    assert!(holds("--state-dir"), "the search finds a known string");
+    assert!(bugs().count() > 10, "the bug names were parsed");
     for text in bugs().chain(["COFFER_PLANTED"]) {
         assert_eq!(holds(text), cfg!(debug_assertions), "{text}");
     }

@@ -1,4 +1,4 @@
-//! What can be typed about people and their rights.
+//! Arguments for `coffer access`.
 
 pub(crate) mod trust;
 
@@ -9,82 +9,78 @@ use super::moment::{self, Moment};
 use super::{JsonArgs, ListArgs, PolicyCommand, RequestCommand, duration};
 use trust::TrustCommand;
 
-/// Below the list of commands: the whole way for a newcomer.
-pub(super) const GUIDE: &str = "\
-To let a colleague read the secrets whose names begin with 'shop-':
-  1. Once, on each manager, one at a time: add COFFERD_API_ADDR=0.0.0.0:2376 to
-     /etc/default/coffer (or give cofferd --api-addr), and run 'systemctl restart coffer'.
-     That restarts the tasks of this node, too.
-  2. On one of them:  coffer access invite alice --role reader --names 'shop-*'
-  3. Send alice the line that this prints. On her machine, with her SSH key:
+/// A walkthrough for new users, shown below the list of commands.
+pub(super) const GUIDE: &str = "To let a colleague read the secrets whose names start with 'shop-':
+  1. Enable remote access (needed only once). On each manager in turn, add
+     COFFERD_API_ADDR=0.0.0.0:2376 to /etc/default/coffer (or pass --api-addr
+     to cofferd), and run 'systemctl restart coffer'. This also restarts the
+     node's tasks.
+  2. On any manager, run:
+       coffer access invite alice --role reader --names 'shop-*'
+  3. Send Alice the login line that it prints. She logs in with her SSH key:
        coffer login coffer://...
        coffer secret read shop-db
 
-To let a CI pipeline read one secret, do step 1, and then this. It prints what to put into the
-job; 'coffer access trust --help' has GitLab and Kubernetes, too.
-  coffer access trust ci-shop github repository_id=456789 environment=production \\
-      --role reader --names shop-db
+To let a CI pipeline read one secret, do step 1 and then run the command below,
+which prints the job configuration. For GitLab and Kubernetes, see
+'coffer access trust --help'.
+  coffer access trust ci-shop github repository_id=456789 \\
+      environment=production --role reader --names shop-db
 
-A binding gives an identity or a group a role over names: '*', a prefix such as 'shop-*', or one
-name. The services of a stack 'shop' are called shop_web and so on: they need 'shop_*', too.
-Rights only add up. Root on a manager may always do everything.
+A binding grants an identity or a group a role on a set of names: '*', a prefix
+such as 'shop-*', or a single name. Services in a stack called 'shop' have names
+like shop_web, so they also need 'shop_*'. Permissions are additive. Root on a
+manager always has full access.
 
-Roles ('coffer access roles' has the table):
-  reader     reads secrets and configs
-  deployer   runs services and gives them secrets, but cannot read a secret directly
-  developer  reads and changes secrets, configs and services
-  operator   looks after nodes, runs services, and reads their logs, but no secret or config
-  auditor    sees what exists and who may do what, reads the audit log, and sees no value
-  admin      all of it, and grants it to others; over '*' also invites people
+Roles (see 'coffer access roles' for details):
+  reader     Reads secrets and configs
+  deployer   Runs services that use secrets, but cannot read secrets directly
+  developer  Reads and changes secrets, configs and services
+  operator   Manages nodes, runs services and reads their logs, but cannot read
+             secrets or configs
+  auditor    Lists objects and permissions and reads the audit log, but cannot
+             read values
+  admin      Has every permission and can grant roles; on '*', can invite people
 
-A deployer cannot run 'secret read', but can deploy a service that prints the secret: the right
-'use' keeps a value out of terminals and CI logs, not from somebody who wants it.";
+A deployer cannot run 'secret read', but can deploy a service that prints the
+secret. The 'use' permission keeps values out of terminals and CI logs; it does
+not stop a determined user.";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum AccessCommand {
-    /// Let a person in: create an identity, and print the line that it logs in with once
+    /// Create an identity and print a one-time login line
     #[command(
-        after_help = "The line can be used once, within 15 minutes. Inviting somebody again adds another SSH key.\n\
-                      With an OIDC provider, the person adds --oidc to the line, and needs no SSH key.\n\
-                      --for and --until end the role; to end the identity, use 'coffer access update'.\n\
-                      A manager must run with --api-addr: see 'coffer access --help'.\n\n\
-                      Examples:\n  coffer access invite alice --role reader --names 'shop-*'\n  \
-                      coffer access invite bob --role admin --names '*'\n  \
-                      coffer access invite carol --addr vault.example.com:2376      no rights yet"
+        after_help = "The line works once and expires after 15 minutes. Inviting the same person again adds another SSH key.\nWith an OIDC provider, the person can add --oidc to the line instead of using an SSH key.\n--for and --until set when the role expires. To make the identity itself expire, use 'coffer access update'.\nAt least one manager must run with --api-addr; see 'coffer access --help'.\n\nExamples:\n  coffer access invite alice --role reader --names 'shop-*'\n  coffer access invite bob --role admin --names '*'\n  coffer access invite carol --addr vault.example.com:2376      # no role yet"
     )]
     Invite(InviteArgs),
     #[command(flatten)]
     Trust(TrustCommand),
-    /// Give an identity or a group a role over names, or change when that ends
+    /// Grant a role to an identity or group, or change its expiry
     #[command(
-        after_help = "You can give only what you have, and for no longer than you have it.\n\n\
-                      Examples:\n  coffer access grant alice reader 'shop-*'\n  \
-                      coffer access grant shop-team developer 'shop-*'\n  \
-                      coffer access grant bob reader prod-db --for 1h"
+        after_help = "You can grant only permissions that you hold, and only for as long as you hold them.\n\nExamples:\n  coffer access grant alice reader 'shop-*'\n  coffer access grant shop-team developer 'shop-*'\n  coffer access grant bob reader prod-db --for 1h"
     )]
     Grant {
         #[command(flatten)]
         binding: BindingArgs,
         #[command(flatten)]
         end: EndArgs,
-        /// Show what it would reach, and change nothing
+        /// Show what the grant would cover without applying it
         #[arg(long)]
         dry_run: bool,
-        /// Do not ask before a grant over '*'
+        /// Do not ask for confirmation when granting a role on '*'
         #[arg(short, long)]
         yes: bool,
     },
-    /// Take a binding away. It ends at once, also for those who are logged in
-    #[command(after_help = "Example:\n  coffer access revoke alice reader 'shop-*'")]
+    /// Revoke a role from an identity or group
+    #[command(after_help = "Takes effect immediately, even for users who are logged in.\n\nExample:\n  coffer access revoke alice reader 'shop-*'")]
     Revoke(BindingArgs),
     /// List identities and groups with their bindings
     #[command(
         visible_alias = "list",
-        after_help = "Two groups are built in: local:coffer is the group of a manager's socket, and tls-ca has the clients \
-                      with a certificate of --tls-ca.\n\nExample:\n  coffer access ls"
+        after_help = "Two groups are built in: local:coffer is the Unix group that owns a manager's socket, and tls-ca contains clients with a certificate issued by --tls-ca.\n\nExample:\n  coffer access ls"
     )]
     Ls(ListArgs),
-    /// Display an identity or a group: bindings, logins, members
+    /// Show an identity's or group's bindings, logins and members
     #[command(after_help = "Example:\n  coffer access inspect alice")]
     Inspect {
         /// Format output using a template such as '{{.Logins}}'
@@ -93,7 +89,7 @@ pub(crate) enum AccessCommand {
         #[arg(value_name = "SUBJECT", required = true, value_parser = SubjectName::parse)]
         names: Vec<SubjectName>,
     },
-    /// List everybody who has a right, and by which binding
+    /// List who has a permission, and through which binding
     #[command(after_help = "Example:\n  coffer access who read secret/shop-db")]
     Who {
         #[command(flatten)]
@@ -101,8 +97,8 @@ pub(crate) enum AccessCommand {
         #[command(flatten)]
         list: ListArgs,
     },
-    /// Lock identities out at once: their logins end, and their bindings stay
-    #[command(after_help = "Example:\n  coffer access suspend alice")]
+    /// Suspend identities and log them out
+    #[command(after_help = "Takes effect immediately. Their bindings are kept.\n\nExample:\n  coffer access suspend alice")]
     Suspend {
         #[arg(value_name = "IDENTITY", required = true)]
         names: Vec<String>,
@@ -113,12 +109,10 @@ pub(crate) enum AccessCommand {
         #[arg(value_name = "IDENTITY", required = true)]
         names: Vec<String>,
     },
-    /// Change when an identity ends, or how it logs in
-    #[command(after_help = "Examples:\n  coffer access update alice --until 2027-06-30\n  \
-                            coffer access update alice --add-user host-1:1000\n  \
-                            coffer access update alice --rm-login SHA256:...      a lost SSH key")]
+    /// Change an identity's expiry or login methods
+    #[command(after_help = "Examples:\n  coffer access update alice --until 2027-06-30\n  coffer access update alice --add-user host-1:1000\n  coffer access update alice --rm-login SHA256:...      # remove a lost SSH key")]
     Update(UpdateIdentityArgs),
-    /// Manage the members of groups
+    /// Manage group membership
     #[command(subcommand)]
     Group(GroupCommand),
     /// Remove identities or groups, with their bindings and logins
@@ -131,16 +125,16 @@ pub(crate) enum AccessCommand {
     Request(RequestCommand),
     #[command(flatten)]
     Policy(PolicyCommand),
-    /// Show what each role may do
+    /// Show the permissions of each role
     #[command(after_help = "Example:\n  coffer access roles")]
     Roles(JsonArgs),
-    /// Print the line for people whose SSH key is known: for a new machine, or a new address
-    #[command(after_help = "The line is no secret.\n\nExample:\n  coffer access login-line")]
+    /// Print the login line for existing users
+    #[command(after_help = "People whose SSH key is already registered need this line on a new machine, or after the manager's address changes. The line is not secret.\n\nExample:\n  coffer access login-line")]
     LoginLine {
-        /// Where people reach this manager [default: where it serves]
+        /// Address that users connect to [default: this manager's API address]
         #[arg(long, value_name = "HOST:PORT")]
         addr: Option<String>,
-        /// Replace the API root first: all logins end, and everybody needs the new line
+        /// Rotate the API root CA first. Everyone is logged out and needs the new line
         #[arg(long)]
         rotate: bool,
         /// Do not ask for confirmation
@@ -151,13 +145,13 @@ pub(crate) enum AccessCommand {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum GroupCommand {
-    /// Add identities to a group, which is created if it is new
+    /// Add identities to a group, creating it if needed
     #[command(after_help = "Example:\n  coffer access group add shop-team alice bob")]
     Add(MemberArgs),
     /// Remove identities from a group
     #[command(
         visible_alias = "remove",
-        after_help = "'coffer access rm' removes the group itself.\n\nExample:\n  coffer access group rm shop-team bob"
+        after_help = "To remove the group itself, use 'coffer access rm'.\n\nExample:\n  coffer access group rm shop-team bob"
     )]
     Rm(MemberArgs),
 }
@@ -173,24 +167,24 @@ pub(crate) struct MemberArgs {
 #[derive(Debug, Args)]
 #[command(mut_group("EndArgs", |end| end.requires("role")))]
 pub(crate) struct InviteArgs {
-    /// Grant a role, too: reader, deployer, developer, operator, auditor or admin
+    /// Also grant a role: reader, deployer, developer, operator, auditor or admin
     #[arg(long, requires = "names", value_parser = Role::parse)]
     pub(crate) role: Option<Role>,
-    /// What the role reaches: a prefix such as 'shop-*', one name, or '*'
+    /// Names that the role applies to: a prefix such as 'shop-*', a single name, or '*'
     #[arg(long, requires = "role", value_parser = Names::parse)]
     pub(crate) names: Option<Names>,
     #[command(flatten)]
     pub(crate) end: EndArgs,
-    /// Where the person reaches this manager [default: where it serves]
+    /// Address that the person connects to [default: this manager's API address]
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) addr: Option<String>,
-    /// Do not ask before a role over '*'
+    /// Do not ask for confirmation when granting a role on '*'
     #[arg(short, long)]
     pub(crate) yes: bool,
-    /// Only display the line
+    /// Only display the login line
     #[arg(short, long)]
     pub(crate) quiet: bool,
-    /// What the person is called in this cluster
+    /// Name of the person's identity in this cluster
     #[arg(value_name = "NAME", value_parser = SubjectName::parse)]
     pub(crate) name: SubjectName,
 }
@@ -203,7 +197,7 @@ pub(crate) struct BindingArgs {
     /// reader, deployer, developer, operator, auditor or admin
     #[arg(value_name = "ROLE", value_parser = Role::parse)]
     pub(crate) role: Role,
-    /// A prefix such as 'shop-*', one name, or '*'; in quotes, or the shell reads the '*'
+    /// A prefix such as 'shop-*', a single name, or '*' (quote it so the shell does not expand it)
     #[arg(value_name = "NAMES", value_parser = Names::parse)]
     pub(crate) names: Names,
 }
@@ -214,61 +208,64 @@ pub(crate) struct BindingArgs {
 pub(crate) struct UpdateIdentityArgs {
     #[command(flatten)]
     pub(crate) end: EndArgs,
-    /// This user of a manager is the identity when it uses that manager's socket. Creates the identity if it is new
+    /// Map a Unix user on a manager to this identity when they use its socket. Creates the identity
+    /// if needed
     #[arg(long, value_name = "HOST:UID")]
     pub(crate) add_user: Option<String>,
-    /// Remove an SSH key, a user or a JWT login, as 'inspect' shows them. Logins by it end
+    /// Remove an SSH key, Unix user or JWT login (as shown by 'inspect') and revoke its sessions
     #[arg(long, value_name = "LOGIN")]
     pub(crate) rm_login: Option<String>,
     #[arg(value_name = "IDENTITY", value_parser = SubjectName::parse)]
     pub(crate) name: SubjectName,
 }
 
-/// When something ends.
+/// Expiry options.
 #[derive(Clone, Copy, Debug, Args)]
 #[group(multiple = false)]
 pub(crate) struct EndArgs {
-    /// End it after this time: 30m, 8h, 90d
+    /// Expire after this duration, such as 30m, 8h or 90d
     #[arg(long = "for", value_name = "TIME", value_parser = parse_lifetime)]
     lasts_ns: Option<i64>,
-    /// End it at this moment in UTC: 2027-06-30 (when that day begins), 2027-06-30T18:00:00Z, or 'never'
+    /// Expire at this UTC time: 2027-06-30 (start of day), 2027-06-30T18:00:00Z, or 'never'
     #[arg(long = "until", value_name = "MOMENT", value_parser = parse_end)]
     until_ns: Option<i64>,
 }
 
-/// A verb on an object.
+/// A permission, written as a verb and an object.
 #[derive(Debug, Args)]
 pub(crate) struct RightArgs {
     /// see, read, use, write or remove
     #[arg(value_name = "VERB", value_parser = Verb::parse)]
     verb: Verb,
-    /// secret/NAME, config/NAME, service/NAME, access/NAMES, node, cluster or audit. Without a name: all of the kind
+    /// secret/NAME, config/NAME, service/NAME, access/NAMES, node, cluster or audit. Omit the name
+    /// to match all objects of that kind
     #[arg(value_name = "KIND[/NAME]", value_parser = parse_object)]
     object: (Kind, String),
 }
 
-/// Why a word about access has no usable form.
+/// An error from parsing a `coffer access` argument.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 enum AccessFormError {
-    #[error("expected a time such as 30m, 8h or 90d")]
+    #[error("expected a duration such as 30m, 8h or 90d")]
     Lifetime,
-    #[error("expected a moment in UTC such as 2027-06-30 or 2027-06-30T18:00:00Z, or 'never'")]
+    #[error("expected a UTC time such as 2027-06-30 or 2027-06-30T18:00:00Z, or 'never'")]
     End,
     #[error(transparent)]
     Kind(#[from] WordError),
-    #[error("rights to the {0} have no names: write '{0}' alone")]
+    #[error("{0} permissions do not take a name: use just '{0}'")]
     Nameless(Kind),
 }
 
 impl EndArgs {
-    /// Nanoseconds since 1970, and 0 for never. Nothing if no end was typed.
+    /// Returns the expiry in Unix nanoseconds (0 means never), or `None` if neither flag was
+    /// passed.
     pub(crate) fn seen_from(self, now_ns: i64) -> Option<i64> {
         self.until_ns.or_else(|| self.lasts_ns.map(|ns| now_ns.saturating_add(ns)))
     }
 }
 
 impl RightArgs {
-    /// The verb, the kind and the name, which is empty for kinds without names.
+    /// Returns the verb, kind and name. The name is empty for kinds that have no names.
     pub(crate) fn parts(&self) -> (Verb, Kind, &str) {
         (self.verb, self.object.0, &self.object.1)
     }
@@ -282,7 +279,7 @@ fn parse_lifetime(text: &str) -> Result<i64, AccessFormError> {
 fn parse_end(text: &str) -> Result<i64, AccessFormError> {
     match moment::parse(text) {
         _ if text == "never" => Ok(0),
-        // The very first moment would be taken for never.
+        // Reject the epoch itself, since 0 means "never".
         Ok(Moment::At(ns)) if ns > 0 => Ok(ns),
         Ok(Moment::At(_) | Moment::Ago(_)) | Err(_) => Err(AccessFormError::End),
     }
@@ -303,7 +300,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn no_slip_makes_an_end_into_none() {
+    fn invalid_expiry_is_not_parsed_as_never() {
         assert_eq!(parse_end("never"), Ok(0));
         assert_eq!(parse_end("1970-01-02"), Ok(86_400_000_000_000));
         for text in ["1970-01-01", "0", "1h", ""] {
@@ -315,7 +312,7 @@ mod tests {
     }
 
     #[test]
-    fn an_object_has_a_name_if_its_kind_has_names() {
+    fn object_takes_name_only_for_named_kinds() {
         for (text, expected) in [
             ("secret/shop-db", Ok((Kind::Secret, "shop-db".to_owned()))),
             ("secret", Ok((Kind::Secret, "*".to_owned()))),

@@ -1,8 +1,9 @@
-//! Amounts as Docker takes them: `512m` of memory, `0.5` processors.
+//! Parsing of Docker-style quantities, such as `512m` of memory or `0.5` CPUs.
 
 use super::FormError;
 
-/// Takes `1024`, `512k`, `512m`, `1.5g` or `2GiB`; gives bytes. Units are powers of 1,024, as in Docker.
+/// Parses `1024`, `512k`, `512m`, `1.5g` or `2GiB` into bytes. Units are powers of 1,024, as in
+/// Docker.
 pub(crate) fn parse_bytes(text: &str) -> Result<u64, FormError> {
     let end = text.find(|one: char| !one.is_ascii_digit() && one != '.').unwrap_or(text.len());
     let (number, unit) = text.split_at(end);
@@ -19,12 +20,12 @@ pub(crate) fn parse_bytes(text: &str) -> Result<u64, FormError> {
     times(number, factor).ok_or(FormError::Bytes)
 }
 
-/// Takes `0.5` or `2`; gives billionths of a processor.
+/// Parses `0.5` or `2` into billionths of a CPU.
 pub(crate) fn parse_cpus(text: &str) -> Result<u64, FormError> {
     times(text, 1_000_000_000).ok_or(FormError::Cpus)
 }
 
-/// A number from 0 to 1, in parts of a thousand.
+/// Parses a number from 0 to 1 into thousandths.
 pub(crate) fn parse_share(text: &str) -> Result<u32, FormError> {
     let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
     let is_number = format!("{whole}{fraction}").bytes().all(|byte| byte.is_ascii_digit());
@@ -35,7 +36,7 @@ pub(crate) fn parse_share(text: &str) -> Result<u32, FormError> {
     if permille > 1_000 { Err(FormError::Share) } else { Ok(permille) }
 }
 
-/// A number with a fraction, times a factor; parts of one are left away.
+/// Parses a decimal number and multiplies it by `factor`, rounding down.
 fn times(text: &str, factor: u64) -> Option<u64> {
     let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
     let is_number = format!("{whole}{fraction}").bytes().all(|byte| byte.is_ascii_digit());
@@ -53,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn amounts_are_read_as_docker_reads_them() {
+    fn quantities_parse_like_docker() {
         for (text, expected) in [
             ("1024", Ok(1024)),
             ("512k", Ok(512 << 10)),
@@ -83,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn a_share_is_a_number_from_0_to_1() {
+    fn ratio_must_be_between_0_and_1() {
         for (text, expected) in [
             ("0", Ok(0)),
             ("1", Ok(1_000)),

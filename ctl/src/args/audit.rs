@@ -1,4 +1,4 @@
-//! What can be typed to ask the audit log, and to check it.
+//! Arguments for querying and verifying the audit log.
 
 use std::path::PathBuf;
 
@@ -10,11 +10,7 @@ use super::moment::{self, Moment};
 #[derive(Debug, Args)]
 #[command(
     args_conflicts_with_subcommands = true,
-    after_help = "Without a command: the records of all managers, oldest first. Values are never in them.\n\n\
-                  Examples:\n  coffer audit --changes --since 7d\n  \
-                  coffer audit --object db-password --call remove\n  \
-                  coffer audit --who alice --since 2026-01-01 --until 2026-02-01\n  \
-                  coffer audit reads db-password --since 7d"
+    after_help = "Without a subcommand, shows records from all managers, oldest first. Records never contain values.\n\nExamples:\n  coffer audit --changes --since 7d\n  coffer audit --object db-password --call remove\n  coffer audit --who alice --since 2026-01-01 --until 2026-02-01\n  coffer audit reads db-password --since 7d"
 )]
 pub(crate) struct AuditArgs {
     #[command(subcommand)]
@@ -25,13 +21,14 @@ pub(crate) struct AuditArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum AuditCommand {
-    /// Summarize who read a secret or config, by reader and version: people, programs, tasks,
-    /// containers and units; and who gave it to a service
+    /// Summarize who read a secret or config
     ///
-    /// Covers all records unless you pass --since, and says what could not be recorded.
+    /// Groups reads by version and by reader (people, programs, tasks, containers and units), and
+    /// shows who granted the value to a service. Covers all records unless you pass --since, and
+    /// reports any gaps in the log.
     #[command(after_help = "Example:\n  coffer audit reads db-password --since 7d")]
     Reads {
-        /// Its name or ID; it may have been removed since
+        /// Name or ID of the secret or config, even if it has been removed
         name: String,
         /// List the records instead of a summary. Implied by -n, -f and --cursor-file
         #[arg(long)]
@@ -39,68 +36,71 @@ pub(crate) enum AuditCommand {
         #[command(flatten)]
         query: QueryArgs,
     },
-    /// Show the last records of this manager alone
+    /// Show the latest records from this manager only
     #[command(after_help = "Example:\n  coffer audit tail -n 20 -f")]
     Tail(QueryArgs),
-    /// Show which processes opened secrets and configs on this node, worker or manager
+    /// Show which processes opened secrets and configs on this node
     #[command(after_help = "Example:\n  coffer audit opens -f")]
     Opens(QueryArgs),
-    /// Check that no manager's records were changed, cut off or dropped too early
+    /// Verify the integrity of every manager's audit log
     #[command(
-        after_help = "Examples:\n  coffer audit verify\n  coffer audit verify --since \"$(cat checkpoint.txt)\""
+        after_help = "Detects records that were modified, truncated or pruned too early.\n\nExamples:\n  coffer audit verify\n  coffer audit verify --since \"$(cat checkpoint.txt)\""
     )]
     Verify {
-        /// Also check that all is still as it was at these lines of 'coffer audit checkpoint'
+        /// Also verify the logs against earlier output of 'coffer audit checkpoint'
         #[arg(long, value_name = "LINES")]
         since: Vec<String>,
-        /// Check this node's records of opened secrets instead
+        /// Verify this node's log of opened secrets instead
         #[arg(long, conflicts_with = "since")]
         opens: bool,
         /// Format output: 'json', or a template such as '{{.Hostname}} {{.Log}} {{.Last}}'
         #[arg(long)]
         format: Option<String>,
     },
-    /// Print a signed line for each manager. Keep them elsewhere: they show later that nothing was rewritten
-    #[command(after_help = "Example:\n  coffer audit checkpoint > checkpoint.txt")]
+    /// Print a signed checkpoint for each manager
+    #[command(after_help = "Store the output outside the cluster. You can use it later to prove that the log has not been rewritten.\n\nExample:\n  coffer audit checkpoint > checkpoint.txt")]
     Checkpoint(JsonArgs),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct QueryArgs {
-    /// Show all records within a time (7d) or since a moment (2026-01-02T15:04:05Z). Without it, the last 100; for 'reads', all
+    /// Show records since a timestamp (2026-01-02T15:04:05Z) or relative time (7d). If omitted,
+    /// shows the last 100, or all for 'reads'
     #[arg(long, value_name = "TIME", value_parser = moment::parse)]
     pub(crate) since: Option<Moment>,
-    /// Leave out what is newer than a time or moment
+    /// Show records up to a timestamp or relative time
     #[arg(long, value_name = "TIME", value_parser = moment::parse, conflicts_with = "follow")]
     pub(crate) until: Option<Moment>,
-    /// Only of an identity, 'root', a user ID or an IP address; for opens, of a service. May be given again
+    /// Filter by identity, 'root', user ID or IP address, or by service for opens (repeatable)
     #[arg(long)]
     pub(crate) who: Vec<String>,
-    /// Only about a secret, config, service or node, by name or ID; also one that was removed. May be given again
+    /// Filter by the name or ID of a secret, config, service or node, even a removed one
+    /// (repeatable)
     #[arg(long, value_name = "NAME")]
     pub(crate) object: Vec<String>,
-    /// Only a call (Secrets/Remove), a group of calls (secrets) or a verb (remove). May be given again
+    /// Filter by call (Secrets/Remove), call group (secrets) or verb (remove) (repeatable)
     #[arg(long)]
     pub(crate) call: Vec<String>,
-    /// Only what was refused or failed
+    /// Only show calls that were denied or failed
     #[arg(long, conflicts_with = "changes")]
     pub(crate) refused: bool,
-    /// Only what changed something: the same as --log changes
+    /// Only show changes (same as --log changes)
     #[arg(long, conflicts_with = "log")]
     pub(crate) changes: bool,
-    /// Which logs to read: changes, reads (of values, and logins), calls (all others), opens (by tasks)
+    /// Logs to search: changes, reads (value reads and logins), calls (all other calls), opens
+    /// (files opened by tasks)
     #[arg(long, value_delimiter = ',', hide_possible_values = true, value_parser = ["changes", "reads", "calls", "opens"])]
     pub(crate) log: Vec<String>,
-    /// Ask only this node: a host name, an ID, or 'self'
+    /// Query only this node: a hostname, an ID, or 'self'
     #[arg(long)]
     pub(crate) node: Option<String>,
-    /// Show the last N records; with --since or a cursor, the first N
+    /// Show the last N records, or the first N when used with --since or a cursor
     #[arg(short = 'n', long, value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     pub(crate) lines: Option<u32>,
-    /// Go on with the records that come
+    /// Keep printing new records as they arrive
     #[arg(short, long)]
     pub(crate) follow: bool,
-    /// Go on behind the position in this file, if it exists, and keep the new position there
+    /// Resume from the position saved in this file, if it exists, and save the new position to it
     #[arg(long, value_name = "FILE")]
     pub(crate) cursor_file: Option<PathBuf>,
     /// Format output: 'json', or a template such as '{{.Time}} {{.Who}} {{.Call}} {{.ObjectName}}'

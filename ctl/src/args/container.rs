@@ -1,4 +1,4 @@
-//! What can be typed of the containers of a service: what their node's engine does beside starting them.
+//! Container options for services, which the node's container engine applies.
 
 use clap::Args;
 use clap::builder::{NonEmptyStringValueParser, TypedValueParser};
@@ -15,20 +15,21 @@ use super::parse_label;
 use super::settings::put;
 use crate::grant::{self, GrantRequest};
 
-/// The heading of those options that commands have, too.
+/// The help heading for options that apply to both containers and plain commands.
 const LIMITS: &str = "Limits";
 
-/// What is said when a service is made, and replaced later.
+/// Container options shared by `service create` and `service update`.
 #[derive(Debug, Default, Args)]
-#[command(next_help_heading = "Options of images")]
+#[command(next_help_heading = "Container options")]
 pub(crate) struct SharedContainerArgs {
-    /// CPUs that each task may use, as in 0.5 [default: all]
+    /// CPU limit per task, such as 0.5 [default: unlimited]
     #[arg(long, help_heading = LIMITS, value_name = "CPUS", value_parser = parse_cpus)]
     pub(crate) limit_cpu: Option<u64>,
-    /// Memory that each task may use, as in 512m [default: no limit of its own]
+    /// Memory limit per task, such as 512m [default: no per-task limit]
     #[arg(long, help_heading = LIMITS, value_name = "BYTES", value_parser = parse_bytes)]
     pub(crate) limit_memory: Option<u64>,
-    /// Processes and threads of each task; 0 for the default [default: 4096 for commands, no limit for images]
+    /// Process and thread limit per task, or 0 for the default [default: 4096 for commands,
+    /// unlimited for images]
     #[arg(long, help_heading = LIMITS, value_name = "N")]
     pub(crate) limit_pids: Option<u64>,
     /// CPUs to reserve on the node
@@ -40,14 +41,14 @@ pub(crate) struct SharedContainerArgs {
     /// OOM score adjustment, from -1000 (killed last) to 1000 (killed first) [default: 0]
     #[arg(long, value_name = "N", allow_negative_numbers = true)]
     pub(crate) oom_score_adj: Option<i16>,
-    /// Network of the containers: host, none, or a name under which services on the same node find each other, as in
-    /// backend or name=backend,alias=db [default: the engine's own]
+    /// Network to attach to: host, none, or a named network shared by services on the same node,
+    /// such as backend or name=backend,alias=db [default: set by the engine]
     #[arg(long = "network", value_name = "NETWORK", value_parser = parse_network)]
     pub(crate) networks: Vec<TypedNetwork>,
-    /// Log driver of the engine, as in json-file, local, journald or none [default: the engine's own]
+    /// Log driver, such as json-file, local, journald or none [default: set by the engine]
     #[arg(long, value_name = "DRIVER")]
     pub(crate) log_driver: Option<String>,
-    /// Option of the log driver, as in max-size=10m
+    /// Log driver option, such as max-size=10m
     #[arg(long = "log-opt", value_name = "KEY=VALUE", value_parser = parse_label)]
     pub(crate) log_options: Vec<(String, String)>,
     /// Allocate a pseudo-TTY
@@ -59,14 +60,14 @@ pub(crate) struct SharedContainerArgs {
     /// Use an init inside each container to forward signals and reap processes
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     pub(crate) init: Option<bool>,
-    /// Secret that the image is fetched with from its registry: USER:PASSWORD, or the config.json that docker login wrote.
-    /// '' for none
+    /// Secret holding registry credentials, as USER:PASSWORD or the config.json from docker login
+    /// ('' for none)
     #[arg(long, value_name = "SECRET", value_parser = parse_registry)]
     pub(crate) registry_secret: Option<Registry>,
-    /// Add a capability, as in NET_ADMIN
+    /// Add a Linux capability, such as NET_ADMIN
     #[arg(long, value_name = "CAPABILITY", value_parser = capability_parser())]
     pub(crate) cap_add: Vec<String>,
-    /// Drop a capability; ALL for all of them
+    /// Drop a Linux capability, or ALL
     #[arg(long, value_name = "CAPABILITY", value_parser = capability_parser())]
     pub(crate) cap_drop: Vec<String>,
 }
@@ -75,7 +76,7 @@ fn capability_parser() -> impl TypedValueParser<Value = String> {
     NonEmptyStringValueParser::new().map(|text| capability(&text))
 }
 
-/// The secret for a registry; none takes away what was there.
+/// The secret that holds registry credentials. `None` clears the current one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Registry(pub(crate) Option<GrantRequest>);
 
@@ -83,16 +84,16 @@ fn parse_registry(text: &str) -> Result<Registry, grant::GrantError> {
     if text.is_empty() { Ok(Registry(None)) } else { grant::parse(text).map(Some).map(Registry) }
 }
 
-/// Lists, as they are said when a service is made.
+/// Container options for `service create`.
 #[derive(Debug, Default, Args)]
-#[command(next_help_heading = "Options of images")]
+#[command(next_help_heading = "Container options")]
 pub(crate) struct ContainerArgs {
     #[command(flatten)]
     pub(crate) shared: SharedContainerArgs,
-    /// Attach a filesystem mount, as in type=bind,source=/srv,target=/srv,readonly
+    /// Attach a filesystem mount, such as type=bind,source=/srv,target=/srv,readonly
     #[arg(long = "mount", value_name = "MOUNT", value_parser = parse_mount)]
     pub(crate) mounts: Vec<Mount>,
-    /// Publish a port on the nodes that run a container, as in 8080:80
+    /// Publish a port on each node that runs a container, such as 8080:80
     #[arg(short, long = "publish", value_name = "PORT", value_parser = parse_port)]
     pub(crate) ports: Vec<Port>,
     /// Container labels
@@ -101,45 +102,45 @@ pub(crate) struct ContainerArgs {
     /// Supplementary groups of the container's user
     #[arg(long = "group", value_name = "GROUP")]
     pub(crate) groups: Vec<String>,
-    /// A name in the container's hosts file. What Docker calls --host is the daemon's address here
+    /// Add an entry to the container's hosts file (Docker's --host, which here selects the daemon)
     #[arg(long = "add-host", value_name = "NAME:ADDRESS")]
     pub(crate) hosts: Vec<String>,
-    /// Name servers
+    /// DNS servers
     #[arg(long = "dns", value_name = "ADDRESS")]
     pub(crate) dns_servers: Vec<String>,
-    /// Domains that names are looked up in
+    /// DNS search domains
     #[arg(long, value_name = "DOMAIN")]
     pub(crate) dns_search: Vec<String>,
-    /// Options of looking up names
+    /// DNS resolver options
     #[arg(long = "dns-option", value_name = "OPTION")]
     pub(crate) dns_options: Vec<String>,
-    /// Kernel settings for the container alone, as in net.core.somaxconn=1024
+    /// Sysctls for the container, such as net.core.somaxconn=1024
     #[arg(long = "sysctl", value_name = "KEY=VALUE", value_parser = parse_label)]
     pub(crate) sysctls: Vec<(String, String)>,
-    /// Ulimits, as in nofile=1024:2048
+    /// Ulimits, such as nofile=1024:2048
     #[arg(long = "ulimit", value_name = "NAME=SOFT[:HARD]", value_parser = parse_ulimit)]
     pub(crate) ulimits: Vec<Ulimit>,
 }
 
-/// Lists, as they are changed later.
+/// Container options for `service update`.
 #[derive(Debug, Default, Args)]
-#[command(next_help_heading = "Options of images")]
+#[command(next_help_heading = "Container options")]
 pub(crate) struct ChangeContainerArgs {
     #[command(flatten)]
     pub(crate) shared: SharedContainerArgs,
-    /// Add or change a mount, as with --mount of create
+    /// Add or update a mount (same syntax as 'create --mount')
     #[arg(long, value_name = "MOUNT", value_parser = parse_mount)]
     pub(crate) mount_add: Vec<Mount>,
     /// Remove a mount by its target
     #[arg(long, value_name = "TARGET")]
     pub(crate) mount_rm: Vec<String>,
-    /// Join a network, or change the aliases in it, as with --network
+    /// Join a network or update its aliases (same syntax as --network)
     #[arg(long, value_name = "NETWORK", value_parser = parse_network)]
     pub(crate) network_add: Vec<TypedNetwork>,
     /// Leave a network
     #[arg(long, value_name = "NETWORK")]
     pub(crate) network_rm: Vec<String>,
-    /// Publish another port, as in 8080:80
+    /// Add a published port, such as 8080:80
     #[arg(long, value_name = "PORT", value_parser = parse_port)]
     pub(crate) publish_add: Vec<Port>,
     /// Remove a published port by its target port
@@ -157,34 +158,34 @@ pub(crate) struct ChangeContainerArgs {
     /// Remove a supplementary group
     #[arg(long, value_name = "GROUP")]
     pub(crate) group_rm: Vec<String>,
-    /// Add a name to the container's hosts file
+    /// Add an entry to the container's hosts file
     #[arg(long, value_name = "NAME:ADDRESS")]
     pub(crate) host_add: Vec<String>,
-    /// Remove a name from the container's hosts file
+    /// Remove an entry from the container's hosts file
     #[arg(long, value_name = "NAME:ADDRESS")]
     pub(crate) host_rm: Vec<String>,
-    /// Add a name server
+    /// Add a DNS server
     #[arg(long, value_name = "ADDRESS")]
     pub(crate) dns_add: Vec<String>,
-    /// Remove a name server
+    /// Remove a DNS server
     #[arg(long, value_name = "ADDRESS")]
     pub(crate) dns_rm: Vec<String>,
-    /// Add a domain that names are looked up in
+    /// Add a DNS search domain
     #[arg(long, value_name = "DOMAIN")]
     pub(crate) dns_search_add: Vec<String>,
-    /// Remove a domain that names are looked up in
+    /// Remove a DNS search domain
     #[arg(long, value_name = "DOMAIN")]
     pub(crate) dns_search_rm: Vec<String>,
-    /// Add an option of looking up names
+    /// Add a DNS resolver option
     #[arg(long, value_name = "OPTION")]
     pub(crate) dns_option_add: Vec<String>,
-    /// Remove an option of looking up names
+    /// Remove a DNS resolver option
     #[arg(long, value_name = "OPTION")]
     pub(crate) dns_option_rm: Vec<String>,
-    /// Add or change a kernel setting
+    /// Add or change a sysctl
     #[arg(long, value_name = "KEY=VALUE", value_parser = parse_label)]
     pub(crate) sysctl_add: Vec<(String, String)>,
-    /// Remove a kernel setting
+    /// Remove a sysctl
     #[arg(long, value_name = "KEY")]
     pub(crate) sysctl_rm: Vec<String>,
     /// Add or change a ulimit
@@ -208,7 +209,7 @@ impl SharedContainerArgs {
             join(options, self.networks);
         }
         if let Some(name) = self.log_driver {
-            // Options of another driver would be refused.
+            // Drop the old driver's options, which the new driver would reject.
             options.log = LogDriver { name, ..LogDriver::default() };
         }
         options.log.options.extend(self.log_options);
@@ -216,8 +217,8 @@ impl SharedContainerArgs {
         put(&mut options.is_read_only, self.read_only);
         put(&mut options.init, self.init.map(Some));
         let (privileges, add, drop) = (&mut options.privileges, self.cap_add, self.cap_drop);
-        // Each is on one list alone: what is said last counts.
-        // Other clients may have written them otherwise.
+        // Keep each capability on only one list, so the latest change wins. Names are normalized
+        // because other clients may spell them differently.
         let is_named =
             |known: &String| add.iter().chain(&drop).any(|one| *one == capability(known));
         privileges.added.retain(|known| !is_named(known));
@@ -239,7 +240,7 @@ fn join(options: &mut ContainerOptions, networks: Vec<TypedNetwork>) {
 }
 
 impl ContainerArgs {
-    /// Of a service that is made.
+    /// Builds the container options for a new service.
     pub(crate) fn options(self) -> Result<ContainerOptions, LabelsError> {
         let mut options = ContainerOptions {
             labels: Labels::parse(self.container_labels.into_iter().collect())?,
@@ -271,7 +272,7 @@ fn replace<T, K: PartialEq>(known: &mut Vec<T>, add: Vec<T>, key: impl Fn(&T) ->
 }
 
 impl ChangeContainerArgs {
-    /// Takes away first, then adds: what was there can be replaced with one command.
+    /// Applies removals before additions, so that one command can replace an entry.
     pub(crate) fn apply(self, options: &mut ContainerOptions) -> Result<(), LabelsError> {
         let (groups, dns) = (&mut options.privileges.groups, &mut options.dns);
         for (texts, add, remove) in [
@@ -326,7 +327,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_there_is_changed_and_what_is_not_named_stays() {
+    fn update_changes_only_specified_options() {
         let mount = |name: &str, target: &str| Mount {
             target: target.to_owned(),
             is_read_only: false,

@@ -1,4 +1,4 @@
-//! Parts of a container as they are typed: `--mount`, `--network`, `--publish`, `--ulimit`, in Docker's forms.
+//! Parsers for `--mount`, `--network`, `--publish` and `--ulimit`, using Docker's syntax.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use super::amount::parse_bytes;
 use super::parse_label;
 use crate::grant::parse_mode;
 
-/// Why a part is none.
+/// An error from parsing a container option.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ValueError {
     #[error("invalid field '{0}' must be a key=value pair")]
@@ -24,9 +24,9 @@ pub(crate) enum ValueError {
     TargetMissing,
     #[error("source is required when specifying a bind mount")]
     PathMissing,
-    #[error("'{field}' is for mounts of type {kind}")]
+    #[error("'{field}' only applies to mounts of type {kind}")]
     OtherKind { field: String, kind: &'static str },
-    #[error("this swarm has no routing mesh: publish a port of the nodes with mode=host")]
+    #[error("this swarm has no routing mesh: use mode=host to publish the port on each node")]
     Ingress,
     #[error("expected [PUBLISHED:]TARGET[/PROTOCOL], as in 8080:80 or 53:53/udp")]
     Port,
@@ -38,14 +38,14 @@ pub(crate) enum ValueError {
     Network(#[from] NetworkError),
 }
 
-/// A network as it is typed.
+/// A parsed `--network` value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum TypedNetwork {
     Predefined(Network),
     Named(Attachment),
 }
 
-/// `host`, `backend`, or `name=backend,alias=db`.
+/// Parses `host`, `backend` or `name=backend,alias=db`.
 pub(super) fn parse_network(text: &str) -> Result<TypedNetwork, ValueError> {
     let (mut name, mut aliases) = (text, Vec::new());
     for field in text.split(',').filter(|_| text.contains('=')) {
@@ -74,7 +74,7 @@ fn truth(key: &str, value: Option<&str>) -> Result<bool, ValueError> {
     }
 }
 
-/// What stands in a `--mount`, before its kind is known.
+/// The fields of a `--mount` value, collected before its type is known.
 #[derive(Default)]
 struct Typed {
     kind: Option<String>,
@@ -88,7 +88,8 @@ struct Typed {
     tmpfs: Option<(u64, u32)>,
 }
 
-/// The parts between commas. One in double quotes may have commas itself; two quotes in it are one.
+/// Splits `text` at commas, as in CSV: a quoted field may contain commas, and `""` inside it is a
+/// literal quote.
 fn fields(text: &str) -> Vec<String> {
     let (mut fields, mut is_quoted) = (vec![String::new()], false);
     let mut letters = text.chars().peekable();
@@ -104,7 +105,8 @@ fn fields(text: &str) -> Vec<String> {
     fields
 }
 
-/// `type=bind,source=/srv,target=/srv,readonly`. Without a type it is a volume.
+/// Parses a mount such as `type=bind,source=/srv,target=/srv,readonly`. The default type is
+/// `volume`.
 pub(crate) fn parse_mount(text: &str) -> Result<Mount, ValueError> {
     let mut typed = Typed::default();
     for field in fields(text) {
@@ -187,7 +189,7 @@ fn read_field(typed: &mut Typed, field: &str) -> Result<(), ValueError> {
     Ok(())
 }
 
-/// `8080:80`, `53:53/udp`, `80`, or `published=8080,target=80,protocol=tcp,mode=host`.
+/// Parses `8080:80`, `53:53/udp`, `80` or `published=8080,target=80,protocol=tcp,mode=host`.
 pub(crate) fn parse_port(text: &str) -> Result<Port, ValueError> {
     let number = |text: &str| text.parse::<u16>().map_err(|_| ValueError::Port);
     if !text.contains('=') {
@@ -220,13 +222,13 @@ fn parse_protocol(text: &str) -> Result<Protocol, ValueError> {
     Protocol::parse_word(&text.to_lowercase()).ok_or(ValueError::Port)
 }
 
-/// As engines call it: `CAP_NET_ADMIN` for `net_admin`.
+/// Normalizes a capability name, for example `net_admin` to `CAP_NET_ADMIN`.
 pub(crate) fn capability(text: &str) -> String {
     let name = text.trim().to_uppercase();
     if name == "ALL" || name.starts_with("CAP_") { name } else { format!("CAP_{name}") }
 }
 
-/// `nofile=1024:2048`; one number is both.
+/// Parses a ulimit such as `nofile=1024:2048`. A single number sets both the soft and hard limits.
 pub(crate) fn parse_ulimit(text: &str) -> Result<Ulimit, ValueError> {
     let (name, values) = text.split_once('=').ok_or(ValueError::Ulimit)?;
     let (soft, hard) = values.split_once(':').unwrap_or((values, values));
@@ -243,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn a_mount_is_read_as_docker_reads_it() {
+    fn mounts_parse_like_docker() {
         let bind = |propagation: &str| Source::Bind {
             path: "/a".to_owned(),
             propagation: propagation.to_owned(),
@@ -291,15 +293,15 @@ mod tests {
             ("target=/a,x=y", "unexpected key 'x' in 'x=y'"),
             ("target=/a,source", "invalid field 'source' must be a key=value pair"),
             ("target=/a,ro=maybe", "invalid value for ro: maybe"),
-            ("target=/a,tmpfs-size=1m", "'tmpfs-...' is for mounts of type tmpfs"),
-            ("type=tmpfs,source=/a,target=/a", "'source' is for mounts of type bind and volume"),
+            ("target=/a,tmpfs-size=1m", "'tmpfs-...' only applies to mounts of type tmpfs"),
+            ("type=tmpfs,source=/a,target=/a", "'source' only applies to mounts of type bind and volume"),
         ] {
             assert_eq!(parse_mount(text).unwrap_err().to_string(), expected, "{text}");
         }
     }
 
     #[test]
-    fn ports_and_limits_have_dockers_forms() {
+    fn ports_and_ulimits_parse_like_docker() {
         let port =
             |protocol, target, published| Ok(Port { protocol, target, published, is_mesh: false });
         for (text, expected) in [

@@ -1,8 +1,9 @@
-//! Times as Docker takes them: numbers with units behind them, in any mixture.
+//! Parsing of Docker-style durations, such as `1m30s`.
 
 use super::FormError;
 
-/// Units and their nanoseconds; longer names first, or `ms` would be taken for minutes.
+/// Units and their lengths in nanoseconds. Longer names come first so that `ms` is not parsed as
+/// minutes.
 const UNITS: [(&str, u64); 7] = [
     ("ns", 1),
     ("us", 1_000),
@@ -13,7 +14,7 @@ const UNITS: [(&str, u64); 7] = [
     ("d", 86_400_000_000_000),
 ];
 
-/// Takes `1m30s`, `500ms`, or `0`; gives nanoseconds.
+/// Parses `1m30s`, `500ms` or `0` into nanoseconds.
 pub(crate) fn parse(text: &str) -> Result<u64, FormError> {
     if text == "0" {
         return Ok(0);
@@ -39,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_time_is_numbers_with_their_units() {
+    fn parses_durations_with_units() {
         for (text, expected) in [
             ("0", Ok(0)),
             ("0s", Ok(0)),

@@ -1,20 +1,20 @@
-//! What can be typed about an external CA: Docker's option.
+//! Parsing of Docker's `--external-ca` option.
 
 use std::path::PathBuf;
 
-/// The word for having none: the managers sign again.
+/// The value that removes all external CAs, so that the managers sign again.
 const NONE: &str = "none";
 
-/// Who signs certificates in the managers' place.
+/// A CA that signs certificates instead of the managers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ExternalCa {
-    /// `None` if the managers are to sign.
+    /// The signing endpoint, or `None` if the managers should sign.
     pub(crate) url: Option<String>,
-    /// The root by which it signs.
+    /// The root certificate that the CA signs with.
     pub(crate) certificate: Option<PathBuf>,
 }
 
-/// Text that names no external CA. The texts are Docker's where it has one.
+/// An error from parsing `--external-ca`. Messages match Docker's where possible.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ExternalCaError {
     #[error("invalid field '{0}' must be a key=value pair")]
@@ -25,11 +25,11 @@ pub(crate) enum ExternalCaError {
     NoProtocol,
     #[error("the external-ca option needs a url= parameter")]
     NoUrl,
-    #[error("an external CA has protocol=, url= and cacert=, and not {0}=")]
+    #[error("unknown external CA parameter {0}=: expected protocol=, url= or cacert=")]
     Unknown(String),
 }
 
-/// Reads `protocol=cfssl,url=URL[,cacert=FILE]`.
+/// Parses `protocol=cfssl,url=URL[,cacert=FILE]`.
 pub(super) fn parse_external(text: &str) -> Result<ExternalCa, ExternalCaError> {
     if text == NONE {
         return Ok(ExternalCa { url: None, certificate: None });
@@ -56,7 +56,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_external_ca_is_named_as_docker_has_it() {
+    fn external_ca_parses_like_docker() {
         let named = |url: &str, certificate: Option<&str>| {
             Ok(ExternalCa {
                 url: Some(url.to_owned()),

@@ -1,4 +1,4 @@
-//! What can be typed to move secrets in from elsewhere. Neither a value nor a token is typed here.
+//! Arguments for `coffer import`. Values and tokens are never accepted on the command line.
 
 use std::path::PathBuf;
 
@@ -8,24 +8,20 @@ use super::parse_label;
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ImportCommand {
-    /// Import the variables of an .env file, each as a secret of its name
+    /// Import each variable in a .env file as a secret
     #[command(
-        after_help = "The file is read as Docker Compose reads it, but variables in values are not filled in: the report names them.\n\n\
-                      Examples:\n  coffer import env --dry-run .env\n  \
-                      coffer import env --prefix shop- .env"
+        after_help = "The file is parsed as in Docker Compose, except that variable references are not expanded. The report lists any that it finds.\n\nExamples:\n  coffer import env --dry-run .env\n  coffer import env --prefix shop- .env"
     )]
     Env {
         #[command(flatten)]
         import: ImportArgs,
-        /// The file; '-' for standard input
+        /// File to import, or '-' for standard input
         #[arg(value_name = "FILE|-")]
         file: PathBuf,
     },
-    /// Import the files of a directory, each as a secret of its name
+    /// Import each file in a directory as a secret
     #[command(
-        after_help = "Hidden files, directories, and links that lead out of the directory are skipped.\n\n\
-                      Examples:\n  coffer import dir --dry-run ./secrets\n  \
-                      coffer import dir --label env=prod ./secrets"
+        after_help = "Skips hidden files, subdirectories, and symlinks that point outside the directory.\n\nExamples:\n  coffer import dir --dry-run ./secrets\n  coffer import dir --label env=prod ./secrets"
     )]
     Dir {
         #[command(flatten)]
@@ -33,39 +29,31 @@ pub(crate) enum ImportCommand {
         #[arg(value_name = "DIR")]
         directory: PathBuf,
     },
-    /// Import the secrets of a Docker Swarm that this machine is a manager of
+    /// Import secrets from Docker Swarm
     #[command(
-        after_help = "No command of Docker shows a secret. So this starts a service on this machine that mounts them and does \
-                      nothing, reads its files as root, and removes it. No value is written to a disk or a log.\n\n\
-                      Examples:\n  coffer import docker --dry-run\n  \
-                      coffer import docker --configs\n  \
-                      coffer import docker --image alpine:3.20 db-password api-key"
+        after_help = "Run this on a Docker Swarm manager. Docker has no command that prints a secret, so this starts an idle service that mounts the secrets on this machine, reads its files as root, and then removes it. Values are never written to disk or logged.\n\nExamples:\n  coffer import docker --dry-run\n  coffer import docker --configs\n  coffer import docker --image alpine:3.20 db-password api-key"
     )]
     Docker(ImportDockerArgs),
-    /// Import secrets of Vault or OpenBao: each key of its KV engine as a secret of its own
+    /// Import secrets from a Vault or OpenBao KV engine
     #[command(
-        after_help = "Names are made of the path and the key: 'password' of app/db becomes app-db-password.\n\
-                      The token is read from --token-file, VAULT_TOKEN or ~/.vault-token.\n\n\
-                      Examples:\n  coffer import vault --dry-run app\n  \
-                      coffer import vault --address https://vault:8200 --ca ca.pem app/db\n  \
-                      coffer import vault --mount kv /      everything"
+        after_help = "Each key becomes a separate secret, named after its path and key: 'password' in app/db becomes app-db-password.\nThe token is read from --token-file, VAULT_TOKEN or ~/.vault-token.\n\nExamples:\n  coffer import vault --dry-run app\n  coffer import vault --address https://vault:8200 --ca ca.pem app/db\n  coffer import vault --mount kv /      # import everything"
     )]
     Vault(ImportVaultArgs),
 }
 
-/// What all of them have.
+/// Options shared by all import commands.
 #[derive(Debug, Args)]
 pub(crate) struct ImportArgs {
-    /// Show what would be created, and change nothing
+    /// Show what would be created without changing anything
     #[arg(long)]
     pub(crate) dry_run: bool,
-    /// Give secrets that exist a new version if their value differs; without it they are left alone
+    /// Rotate existing secrets whose value differs, instead of skipping them
     #[arg(long)]
     pub(crate) rotate: bool,
-    /// Begin all names with this, as in 'shop-'
+    /// Prefix to add to every name, such as 'shop-'
     #[arg(long, default_value = "", hide_default_value = true)]
     pub(crate) prefix: String,
-    /// Label of what is created
+    /// Label to set on new secrets and configs
     #[arg(short, long = "label", value_name = "KEY=VALUE", value_parser = parse_label)]
     pub(crate) labels: Vec<(String, String)>,
     /// Format output: 'table', 'table TEMPLATE', 'json', or a template such as '{{.Name}}: {{.Result}}'
@@ -77,13 +65,13 @@ pub(crate) struct ImportArgs {
 pub(crate) struct ImportDockerArgs {
     #[command(flatten)]
     pub(crate) import: ImportArgs,
-    /// Import configs, too
+    /// Also import configs
     #[arg(long)]
     pub(crate) configs: bool,
-    /// Image with the program 'sleep' for the service that mounts the secrets
+    /// Image for the temporary service that mounts the secrets (must contain 'sleep')
     #[arg(long, default_value = "busybox")]
     pub(crate) image: String,
-    /// Socket of the Docker Engine
+    /// Docker Engine socket
     #[arg(long, value_name = "URL", env = "DOCKER_HOST")]
     #[arg(default_value = "unix:///var/run/docker.sock")]
     pub(crate) docker_host: String,
@@ -96,23 +84,23 @@ pub(crate) struct ImportDockerArgs {
 pub(crate) struct ImportVaultArgs {
     #[command(flatten)]
     pub(crate) import: ImportArgs,
-    /// Where Vault or OpenBao is
+    /// Address of the Vault or OpenBao server
     #[arg(long, value_name = "URL", env = "VAULT_ADDR")]
     #[arg(default_value = "https://127.0.0.1:8200")]
     pub(crate) address: String,
-    /// File with the token; '-' for standard input
+    /// File containing the token, or '-' for standard input
     #[arg(long, value_name = "FILE")]
     pub(crate) token_file: Option<PathBuf>,
-    /// Certificates (PEM) that its certificate is checked with [default: the system's]
+    /// CA certificates (PEM) for verifying the server [default: system roots]
     #[arg(long, value_name = "FILE", env = "VAULT_CACERT")]
     pub(crate) ca: Option<PathBuf>,
-    /// Namespace, where it has them
+    /// Namespace, if the server uses namespaces
     #[arg(long, value_name = "PATH", env = "VAULT_NAMESPACE")]
     pub(crate) namespace: Option<String>,
-    /// Where the KV engine is mounted
+    /// Mount path of the KV engine
     #[arg(long, value_name = "PATH", default_value = "secret")]
     pub(crate) mount: String,
-    /// A secret in it, and all below it; '/' for everything
+    /// Path to import recursively, or '/' for everything
     #[arg(value_name = "PATH")]
     pub(crate) path: String,
 }

@@ -1,10 +1,10 @@
-//! A moment as `--since` takes it: a time of day in UTC, or how long ago it was.
+//! Parsing of `--since` values, which are UTC timestamps or relative times.
 
 use coffer_core::time::Timestamp;
 
 use super::{FormError, duration};
 
-/// When.
+/// An absolute or relative point in time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Moment {
     /// Nanoseconds since 1970.
@@ -14,7 +14,7 @@ pub(crate) enum Moment {
 }
 
 impl Moment {
-    /// Nanoseconds since 1970.
+    /// Converts this time to Unix nanoseconds.
     pub(crate) fn seen_from(self, now_ns: i64) -> i64 {
         match self {
             Self::At(ns) => ns,
@@ -23,7 +23,7 @@ impl Moment {
     }
 }
 
-/// Takes `42m`, `2026-01-02T15:04:05Z`, or a day alone.
+/// Parses `42m`, `2026-01-02T15:04:05Z` or a bare date.
 pub(super) fn parse(text: &str) -> Result<Moment, FormError> {
     if let Ok(ns) = duration::parse(text) {
         return i64::try_from(ns).map(Moment::Ago).map_err(|_| FormError::Moment);
@@ -38,7 +38,7 @@ mod tests {
     use crate::human;
 
     #[test]
-    fn a_moment_is_a_time_of_day_or_a_time_ago() {
+    fn parses_timestamps_and_relative_times() {
         for text in ["1970-01-01T00:00:00Z", "2000-02-29T23:59:59Z", "2026-11-20T20:31:12Z"] {
             let Ok(Moment::At(ns)) = parse(text) else { panic!("{text}") };
             assert_eq!(human::rfc3339(ns), text);

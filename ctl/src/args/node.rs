@@ -1,4 +1,4 @@
-//! The arguments of `coffer node`.
+//! Arguments for `coffer node`.
 
 use clap::{Args, Subcommand};
 
@@ -16,18 +16,18 @@ pub(crate) enum NodeCommand {
         #[command(flatten)]
         read: ReadArgs,
     },
-    /// List the tasks on nodes
+    /// List the tasks on one or more nodes
     #[command(after_help = "Example:\n  coffer node ps host-2")]
     Ps {
         #[command(flatten)]
         list: TaskListArgs,
         #[command(flatten)]
         read: ReadArgs,
-        /// IDs, unique prefixes of them, host names, or self
+        /// Node IDs, unique ID prefixes, hostnames, or 'self'
         #[arg(value_name = "NODE", default_value = "self")]
         references: Vec<String>,
     },
-    /// Show nodes in detail
+    /// Display detailed information on one or more nodes
     #[command(after_help = "Example:\n  coffer node inspect --pretty self")]
     Inspect {
         /// Print the information in a human friendly format
@@ -38,7 +38,7 @@ pub(crate) enum NodeCommand {
         format: Option<String>,
         #[command(flatten)]
         read: ReadArgs,
-        /// IDs, unique prefixes of them, host names, or self
+        /// Node IDs, unique ID prefixes, hostnames, or 'self'
         #[arg(value_name = "NODE", required = true)]
         references: Vec<String>,
     },
@@ -54,14 +54,14 @@ pub(crate) enum NodeCommand {
         #[arg(value_name = "NODE", required = true)]
         references: Vec<String>,
     },
-    /// Change a node
+    /// Update a node
     #[command(after_help = "Example:\n  coffer node update --availability drain host-2")]
     Update(UpdateNodeArgs),
-    /// Confirm the host name and engine labels of nodes
+    /// Confirm the hostname and engine labels of nodes
     ///
-    /// A worker names itself. Tasks that read secrets are placed by its host name or engine labels (node.hostname,
-    /// engine.labels) only after an operator has confirmed them. Labels that you give yourself
-    /// (node.labels) need no confirmation.
+    /// Workers report their own hostname and engine labels (node.hostname, engine.labels). These
+    /// are not used to place tasks that read secrets until an operator confirms them. Labels that
+    /// you set (node.labels) need no confirmation.
     #[command(after_help = "Example:\n  coffer node confirm db-1")]
     Confirm {
         #[arg(value_name = "NODE", required = true)]
@@ -76,20 +76,21 @@ pub(crate) enum NodeCommand {
         /// Exit immediately instead of waiting for the new certificates
         #[arg(short, long)]
         detach: bool,
-        /// IDs, unique prefixes of them, host names, or self
+        /// Node IDs, unique ID prefixes, hostnames, or 'self'
         #[arg(value_name = "NODE", required = true)]
         references: Vec<String>,
     },
-    /// Let a node rejoin after its certificate expired, or a worker that lost its files
+    /// Let an expired node or a wiped worker rejoin
     ///
-    /// A node that was offline rejoins by itself for 30 days after its certificate expired. After that, and for a manager
-    /// at once, this says that it is still yours.
+    /// An offline worker can rejoin automatically for 30 days after its certificate expires. After
+    /// that, use this command to confirm that you still trust it. An expired manager, or a worker
+    /// that lost its files, always needs this command.
     #[command(after_help = "Example:\n  coffer node reenroll host-7")]
     Reenroll(ReenrollArgs),
-    /// Remove nodes that are down; they would have to join again
-    #[command(visible_alias = "remove", after_help = "Example:\n  coffer node rm host-2")]
+    /// Remove nodes that are down
+    #[command(visible_alias = "remove", after_help = "A removed node must join the swarm again to come back.\n\nExample:\n  coffer node rm host-2")]
     Rm {
-        /// Even if the node is not down
+        /// Remove the node even if it is not down
         #[arg(short, long)]
         force: bool,
         #[arg(value_name = "NODE", required = true)]
@@ -99,20 +100,20 @@ pub(crate) enum NodeCommand {
 
 #[derive(Debug, Args)]
 pub(crate) struct ReenrollArgs {
-    /// How long it may rejoin: 30m, 6h or 7d
+    /// Time allowed for rejoining, such as 30m, 6h or 7d
     #[arg(long, value_name = "TIME", default_value = "24h", value_parser = parse_time)]
     pub(crate) ttl: u64,
-    /// Only display the token for a worker that joins again
+    /// Only display the token that the worker rejoins with
     #[arg(short, long)]
     pub(crate) quiet: bool,
     #[arg(value_name = "NODE")]
     pub(crate) reference: String,
 }
 
-/// How a node changes.
+/// Arguments for `coffer node update`.
 #[derive(Debug, Args)]
 pub(crate) struct UpdateNodeArgs {
-    /// Whether tasks are placed on it: active, pause, drain
+    /// Availability of the node for tasks: active, pause or drain
     #[arg(long, value_name = "STATE")]
     pub(crate) availability: Option<String>,
     /// worker or manager
@@ -124,7 +125,7 @@ pub(crate) struct UpdateNodeArgs {
     /// Remove a label
     #[arg(long, value_name = "KEY")]
     pub(crate) label_rm: Vec<String>,
-    /// ID, unique prefix of it, host name, or self
+    /// Node ID, unique ID prefix, hostname, or 'self'
     #[arg(value_name = "NODE")]
     pub(crate) reference: String,
 }

@@ -1,4 +1,4 @@
-//! What can be typed about requests for a role, and about policy files.
+//! Arguments for role requests and policy files.
 
 use std::path::PathBuf;
 
@@ -8,8 +8,7 @@ use coffer_core::id::ObjectId;
 
 use super::{JsonArgs, ListArgs, duration};
 
-const PLAN_HELP: &str = "\
-A policy file has one fact a line. What it does not say is removed:
+const PLAN_HELP: &str = "A policy file has one statement per line. Anything not listed is removed:
   identity alice
   identity carol until 2027-06-30
   group shop-team alice carol
@@ -18,60 +17,59 @@ A policy file has one fact a line. What it does not say is removed:
   login ci-shop jwt github repository_id=456789 environment=production
   grant shop-team developer shop-*
   grant ci-shop deployer shop-* until 2027-06-30
-With a line such as 'scope shop-*' the file holds only the grants within these names, and all else
-stays. That is the form for a team's lead. 'coffer access export' prints a file to begin with.
+A line such as 'scope shop-*' limits the file to grants on those names and
+leaves everything else unchanged, which suits team leads. To get started, use
+'coffer access export'.
 
 Examples:
   coffer access plan access.policy
-  coffer access plan --exit-code access.policy      in CI: has anybody changed access by hand?";
+  coffer access plan --exit-code access.policy      # detect drift in CI";
 
-const TEST_HELP: &str = "\
-Needs no cluster. The tests are lines of the policy file, or of a second file:
+const TEST_HELP: &str = "Works without a cluster. Put the tests in the policy file or in a second file:
   can alice read secret/shop-db
   cannot ci-shop read secret/prod-*
-'can' passes if every name is allowed, 'cannot' if none is. A file with a scope is tested by
-its own grants alone. Exits with 0 if all hold, with 2 if one does not, with 1 if a file is wrong.
+'can' passes if every name is allowed, and 'cannot' passes if none is. A scoped
+file is tested against its own grants only.
+Exits with 0 if all tests pass, 2 if any fail, and 1 if a file is invalid.
 
 Example:
   coffer access test access.policy";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum RequestCommand {
-    /// Ask for a role for a while; an admin other than you approves it
+    /// Request a temporary role
     #[command(
-        after_help = "The request waits for an hour, and cannot be changed. The time counts from the approval.\n\n\
-                      Example:\n  coffer access request reader prod-db --for 1h --reason 'incident 4711'"
+        after_help = "An admin other than you must approve the request within an hour, and it cannot be edited. The duration starts when it is approved.\n\nExample:\n  coffer access request reader prod-db --for 1h --reason 'incident 4711'"
     )]
     Request(RequestArgs),
-    /// List the requests of the last hour, and what each would add
+    /// List the last hour's requests and what they would grant
     #[command(after_help = "Example:\n  coffer access requests")]
     Requests(ListArgs),
-    /// Approve a request: its requester gets the role, from now on
+    /// Approve a request and grant the role
     #[command(
-        after_help = "You need to be admin over the names, for as long as is asked for. Nobody approves their own request. \
-                      Root has no identity, and so grants instead.\n\nExample:\n  coffer access approve ID"
+        after_help = "You must be an admin on the requested names for the whole duration, and you cannot approve your own request. Root has no identity, so it must use 'coffer access grant' instead.\n\nExample:\n  coffer access approve ID"
     )]
     Approve {
-        /// Do not ask for confirmation; needed without a terminal
+        /// Do not ask for confirmation (required without a terminal)
         #[arg(short, long)]
         yes: bool,
         #[command(flatten)]
         request: RequestId,
     },
-    /// Refuse a request
+    /// Deny a request
     #[command(after_help = "Example:\n  coffer access deny ID")]
     Deny(RequestId),
-    /// Take your own request back
+    /// Withdraw your own request
     #[command(after_help = "Example:\n  coffer access withdraw ID")]
     Withdraw(RequestId),
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct RequestArgs {
-    /// How long you need it: 30m, 8h, 30d at most
+    /// How long you need the role, such as 30m or 8h (at most 30d)
     #[arg(long = "for", value_name = "TIME", value_parser = duration::parse)]
     pub(crate) lasts_ns: u64,
-    /// Why you need it; the approver reads this, and the audit log keeps it
+    /// Reason for the request, shown to the approver and recorded in the audit log
     #[arg(long, value_name = "TEXT")]
     pub(crate) reason: String,
     /// Only display the request's ID
@@ -80,33 +78,32 @@ pub(crate) struct RequestArgs {
     /// reader, deployer, developer, operator, auditor or admin
     #[arg(value_name = "ROLE", value_parser = Role::parse)]
     pub(crate) role: Role,
-    /// A prefix such as 'shop-*', one name, or '*'; in quotes, or the shell reads the '*'
+    /// A prefix such as 'shop-*', a single name, or '*' (quote it so the shell does not expand it)
     #[arg(value_name = "NAMES", value_parser = Names::parse)]
     pub(crate) names: Names,
 }
 
 #[derive(Debug, Args)]
 pub(crate) struct RequestId {
-    /// The whole ID, as 'coffer access requests' shows it
+    /// Full request ID, as shown by 'coffer access requests'
     #[arg(value_name = "ID", value_parser = ObjectId::parse)]
     pub(crate) id: ObjectId,
 }
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum PolicyCommand {
-    /// Print identities, groups, logins and bindings as a policy file
+    /// Print the current access rules as a policy file
     #[command(
-        after_help = "A team's lead gets the bindings within the team's names. Tokens are secrets, and are not printed.\n\n\
-                      Example:\n  coffer access export > access.policy"
+        after_help = "Includes identities, groups, logins and bindings. A team lead sees only the bindings on the team's names. Tokens are secret and are not printed.\n\nExample:\n  coffer access export > access.policy"
     )]
     Export {
         #[command(flatten)]
         format: JsonArgs,
-        /// Only the bindings within these names. May be given more than once
+        /// Only export bindings on these names (repeatable)
         #[arg(long, value_name = "NAMES", value_parser = Names::parse)]
         scope: Vec<Names>,
     },
-    /// Show what applying a policy file would change, and who would gain and lose what
+    /// Preview how a policy file would change access
     #[command(after_help = PLAN_HELP)]
     Plan {
         /// Exit with 2 if anything would change
@@ -118,18 +115,15 @@ pub(crate) enum PolicyCommand {
         #[command(flatten)]
         file: PolicyPath,
     },
-    /// Make access what a policy file says: all of it at once, or nothing
+    /// Apply a policy file atomically
     #[command(
-        after_help = "Shows the plan first, and asks before it takes anything away. 'coffer access plan --help' has the file's lines.\n\
-                      Exits with 3 if access has changed since the plan.\n\n\
-                      Examples:\n  coffer access apply access.policy\n  \
-                      coffer access apply --index 1234 --yes access.policy      the plan that was reviewed, or nothing"
+        after_help = "Shows the plan first, and asks for confirmation before removing anything. For the file format, see 'coffer access plan --help'.\nExits with 3 if access has changed since the plan.\n\nExamples:\n  coffer access apply access.policy\n  coffer access apply --index 1234 --yes access.policy      # a reviewed plan"
     )]
     Apply {
         /// Apply only if access has not changed since the plan that printed this index
         #[arg(long)]
         index: Option<u64>,
-        /// Do not ask before taking anything away
+        /// Do not ask for confirmation before removing access
         #[arg(short, long)]
         yes: bool,
         #[command(flatten)]
@@ -148,7 +142,7 @@ pub(crate) enum PolicyCommand {
 
 #[derive(Debug, Args)]
 pub(crate) struct PolicyPath {
-    /// The policy file; - for standard input
+    /// Policy file, or '-' for standard input
     #[arg(value_name = "FILE")]
     pub(crate) path: PathBuf,
 }

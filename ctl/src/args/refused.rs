@@ -1,5 +1,5 @@
-//! Flags of `docker service` for what is not done here: each is refused with what to do instead, and none
-//! is passed over in silence.
+//! Docker flags that Coffer does not support. Each is rejected with a suggested alternative rather
+//! than silently ignored.
 
 use std::ffi::OsStr;
 
@@ -7,25 +7,25 @@ use clap::builder::TypedValueParser;
 use clap::error::ErrorKind;
 use clap::{Arg, ArgAction, Command};
 
-const ENDPOINT: &str = "there are no virtual addresses: in a network, the name of a service gives the addresses of its tasks on the same node";
-const AUTH: &str = "make a secret of USER:PASSWORD, or of the config.json that docker login wrote, and name it with --registry-secret";
-const STACK_AUTH: &str = "make a secret of USER:PASSWORD, or of the config.json that docker login wrote, and name it in the file as x-coffer.registry_secret";
-const DIGEST: &str = "an image is fetched as it is named: leave the flag out, or name a digest";
-const LIMIT: &str = "what can be said is --limit-cpu, --limit-memory and --limit-pids";
+const ENDPOINT: &str = "there are no virtual IPs; within a network, a service's name resolves to its tasks on the same node";
+const AUTH: &str = "store USER:PASSWORD or the config.json from docker login in a secret, and pass it with --registry-secret";
+const STACK_AUTH: &str = "store USER:PASSWORD or the config.json from docker login in a secret, and set x-coffer.registry_secret in the Compose file";
+const DIGEST: &str = "images are pulled exactly as named; omit the flag, or specify a digest";
+const LIMIT: &str = "the available limits are --limit-cpu, --limit-memory and --limit-pids";
 
-/// Names without the dashes, and what to do instead.
+/// Flag names (without dashes), paired with a hint.
 type Refusals = &'static [(&'static [&'static str], &'static str)];
 
 const REFUSED: Refusals = &[
     (&["endpoint-mode"], ENDPOINT),
     (&["with-registry-auth"], AUTH),
     (&["no-resolve-image"], DIGEST),
-    (&["credential-spec"], "it is for containers of Windows"),
+    (&["credential-spec"], "it only applies to Windows containers"),
     (&["memory-swap", "memory-swappiness"], LIMIT),
     (&["generic-resource", "generic-resource-add", "generic-resource-rm"], LIMIT),
 ];
 
-/// Says no, whatever the flag's value is.
+/// A value parser that always rejects its flag.
 #[derive(Clone)]
 struct Refusal {
     flag: &'static str,
@@ -37,38 +37,38 @@ impl TypedValueParser for Refusal {
 
     fn parse_ref(&self, command: &Command, _: Option<&Arg>, _: &OsStr) -> Result<(), clap::Error> {
         let Self { flag, instead } = self;
-        let text = format!("--{flag} is not done here: {instead}\n");
+        let text = format!("--{flag} is not supported: {instead}\n");
         Err(clap::Error::raw(ErrorKind::ValueValidation, text).with_cmd(command))
     }
 }
 
-/// Adds the flags, hidden from the help.
+/// Adds the unsupported `docker service` flags, hidden from the help.
 pub(super) fn name_what_is_not_done(service: Command) -> Command {
     let with_refusals = |command| with_refusals(command, REFUSED);
     service.mut_subcommand("create", with_refusals).mut_subcommand("update", with_refusals)
 }
 
-/// The same for `docker stack deploy`.
+/// Adds the unsupported `docker stack deploy` flags.
 pub(super) fn name_what_stacks_do_not(stack: Command) -> Command {
     const OF_STACKS: Refusals =
         &[(&["with-registry-auth"], STACK_AUTH), (&["resolve-image"], DIGEST)];
     stack.mut_subcommand("deploy", |command| with_refusals(command, OF_STACKS))
 }
 
-/// The same for `docker swarm`.
+/// Adds the unsupported `docker swarm` flags.
 pub(super) fn name_what_swarms_do_not(swarm: Command) -> Command {
     const TUNED: Refusals = &[(
         &["dispatcher-heartbeat", "max-snapshots", "snapshot-interval"],
-        "managers set this by themselves; leave it out",
+        "managers tune this automatically; omit the flag",
     )];
-    const NO_OVERLAY: &str = "this swarm has no overlay networks; leave it out";
+    const NO_OVERLAY: &str = "this swarm has no overlay networks; omit the flag";
     const OF_NODES: Refusals = &[
         (&["data-path-addr"], NO_OVERLAY),
         (&["listen-addr"], "start cofferd with --listen-addr"),
     ];
     const OF_INIT: Refusals = &[
         (&["data-path-port", "default-addr-pool", "default-addr-pool-mask-length"], NO_OVERLAY),
-        (&["availability"], "the first node is active; change that with coffer node update"),
+        (&["availability"], "the first node starts as active; use 'coffer node update' to change that"),
     ];
     swarm
         .mut_subcommand("init", |init| {

@@ -1,4 +1,4 @@
-//! What can be said of the swarm's root.
+//! Arguments for rotating the swarm's root CA.
 
 use std::path::PathBuf;
 
@@ -8,41 +8,42 @@ use super::JsonArgs;
 use super::backup::parse_time;
 use super::external::{ExternalCa, parse_external};
 
-/// Whether the root is shown, changed, or not changed after all.
+/// Flags that start, abort or inspect a root CA rotation.
 #[derive(Debug, Args)]
-#[expect(clippy::struct_excessive_bools, reason = "each is one flag of the command line")]
+#[expect(clippy::struct_excessive_bools, reason = "each bool is a command-line flag")]
 pub(crate) struct RootArgs {
-    /// Rotate the root: make a new one, or take that of --ca-cert and --ca-key
+    /// Rotate the root CA. Generates a new one unless you pass --ca-cert and --ca-key
     #[arg(long, conflicts_with_all = ["abort", "status", "format"])]
     pub(crate) rotate: bool,
     /// Abort the current rotation
     #[arg(long, conflicts_with_all = ["status", "format"])]
     pub(crate) abort: bool,
-    /// Show how far the rotation is
+    /// Show the progress of the current rotation
     #[arg(long)]
     pub(crate) status: bool,
     /// Path to the new root certificate, in PEM
     #[arg(long, value_name = "FILE")]
     pub(crate) ca_cert: Option<PathBuf>,
-    /// Path to its key: PKCS #8 in PEM. An external CA may keep it
+    /// Path to the new root's key, in PKCS #8 PEM (optional with an external CA)
     #[arg(long, value_name = "FILE")]
     pub(crate) ca_key: Option<PathBuf>,
-    /// Validity of new node certificates: 12h or 90d
+    /// Validity period for new node certificates, such as 12h or 90d
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     pub(crate) cert_expiry: Option<u64>,
-    /// Who signs by the root of --ca-cert: protocol=cfssl,url=URL. May be given more than once
+    /// External CA that signs with the --ca-cert root: protocol=cfssl,url=URL (repeatable)
     #[arg(long, value_name = "SPEC", value_parser = parse_external)]
     pub(crate) external_ca: Vec<ExternalCa>,
-    /// Exit immediately instead of waiting until it is done
+    /// Exit immediately instead of waiting for the rotation to finish
     #[arg(short, long)]
     pub(crate) detach: bool,
     /// Suppress progress output
     #[arg(short, long)]
     pub(crate) quiet: bool,
-    /// Wait for nodes that are down, too
+    /// Also wait for nodes that are down
     #[arg(long)]
     pub(crate) wait_for_all: bool,
-    /// The old root's key has leaked: stop trusting it immediately, without waiting for all nodes
+    /// Stop trusting the old root immediately, without waiting for all nodes. Use this if its key
+    /// has leaked
     #[arg(long, conflicts_with = "wait_for_all")]
     pub(crate) compromised: bool,
     #[command(flatten)]
@@ -50,7 +51,7 @@ pub(crate) struct RootArgs {
 }
 
 impl RootArgs {
-    /// A flag that means something only together with --rotate, if one was given.
+    /// Returns the first flag that requires `--rotate` but was passed without it.
     pub(crate) fn needs_rotate(&self) -> Option<&'static str> {
         let given = [
             ("ca-cert", self.ca_cert.is_some()),

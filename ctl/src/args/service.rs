@@ -1,4 +1,4 @@
-//! What can be typed about services and their tasks.
+//! Arguments for `coffer service` and `coffer run`.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -19,7 +19,7 @@ use crate::grant::{self, GrantRequest};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ServiceCommand {
-    /// Create a service: an image or a command whose tasks find their secrets at /run/secrets
+    /// Create a service with secrets mounted at /run/secrets
     #[command(
         after_help = "Examples:\n  coffer service create --name web --secret db-password -- /srv/web --port 80\n  \
                             coffer service create --name web --secret source=db-password,target=pw,mode=0400 -- /srv/web\n  \
@@ -28,7 +28,7 @@ pub(crate) enum ServiceCommand {
                             coffer service create --name web --secret db-password nginx:1.27"
     )]
     Create(Box<CreateServiceArgs>),
-    /// Change a service: its tasks are replaced where that is needed
+    /// Update a service, replacing its tasks if necessary
     #[command(after_help = "Examples:\n  coffer service update --env-add LEVEL=debug web\n  \
                             coffer service update --secret-rm old --secret-add source=new,target=old web\n  \
                             coffer service update web -- /srv/web --port 8080\n  \
@@ -88,17 +88,15 @@ pub(crate) enum ServiceCommand {
     /// Remove one or more services
     #[command(visible_alias = "remove", after_help = "Example:\n  coffer service rm web")]
     Rm {
-        /// Kill its tasks instead of waiting for their stop period (root and admins only)
+        /// Kill tasks without waiting for their stop grace period (root and admins only)
         #[arg(long)]
         kill: bool,
         #[arg(value_name = "SERVICE", required = true)]
         references: Vec<String>,
     },
-    /// Kill the tasks that are stopping, without waiting for their stop period
+    /// Kill stopping tasks without waiting for the grace period
     #[command(
-        after_help = "Tasks that are meant to run are left alone. Only root and admins may do this.\n\
-                            Name a removed service by its ID, which 'coffer status' shows.\n\n\
-                            Example:\n  coffer service kill web"
+        after_help = "Tasks that should be running are not affected. Only root and admins may do this.\nFor a removed service, use the ID shown by 'coffer status'.\n\nExample:\n  coffer service kill web"
     )]
     Kill {
         #[arg(value_name = "SERVICE")]
@@ -110,34 +108,33 @@ pub(crate) enum ServiceCommand {
 }
 
 const MODES: &[&str] = &[
-    "As many tasks as --replicas, restarted when they end",
-    "One task on each node, restarted when it ends",
-    "As many tasks as --replicas, each until it has completed",
-    "One task on each node, until it has completed",
+    "Run --replicas tasks and restart them when they exit",
+    "Run one task per node and restart it when it exits",
+    "Run --replicas tasks to completion",
+    "Run one task per node to completion",
 ];
 
-/// Not a comment of the field: the brackets would be links there.
-const SECRET_HELP: &str = "Secret for the tasks: its name, or source=NAME[,target=PATH][,uid=U][,gid=G][,mode=0444]; \
-     NAME@VERSION pins a version by its number, or follows another label. With ,env=VARIABLE a command finds it in its \
-     environment, too";
+/// Help for `--secret`. This is not a doc comment because rustdoc would treat the brackets as
+/// links.
+const SECRET_HELP: &str = "Secret to expose: NAME, or source=NAME[,target=PATH][,uid=U][,gid=G][,mode=0444]. Use NAME@VERSION to pin a version number or follow a label. For commands, add ,env=VARIABLE to also set an environment variable";
 
 #[derive(Debug, Args)]
 pub(crate) struct CreateServiceArgs {
-    /// Service name [default: one is made up]
+    /// Service name [default: generated]
     #[arg(long, value_name = "NAME", default_value = "", hide_default_value = true)]
     pub(crate) name: String,
     #[arg(long = "secret", value_name = "SECRET", value_parser = grant::parse, help = SECRET_HELP)]
     pub(crate) secrets: Vec<GrantRequest>,
-    /// Config for the tasks, below /run/configs; written as a secret is
+    /// Config to expose under /run/configs (same syntax as --secret)
     #[arg(long = "config", value_name = "CONFIG", value_parser = grant::parse_config)]
     pub(crate) configs: Vec<GrantRequest>,
-    /// How many tasks there are, and whether they are meant to end [default: replicated]
+    /// Service mode [default: replicated]
     #[arg(long, value_name = "MODE", value_parser = explained::<Mode>(MODES))]
     pub(crate) mode: Option<Mode>,
-    /// Where tasks may run, as in node.labels.disk==ssd or node.role!=manager
+    /// Placement constraint, such as node.labels.disk==ssd or node.role!=manager
     #[arg(long = "constraint", value_name = "CONSTRAINT")]
     pub(crate) constraints: Vec<String>,
-    /// Spread tasks over the values of a label, as in spread=node.labels.rack
+    /// Spread tasks across the values of a label, such as spread=node.labels.rack
     #[arg(long = "placement-pref", value_name = "PREFERENCE")]
     pub(crate) preferences: Vec<String>,
     #[command(flatten)]
@@ -149,41 +146,43 @@ pub(crate) struct CreateServiceArgs {
     pub(crate) labels: Vec<(String, String)>,
     #[command(flatten)]
     pub(crate) wait: WaitArgs,
-    /// What the container starts instead of what its image says
+    /// Override the image's entrypoint
     #[arg(long, value_name = "COMMAND", value_parser = words::parse)]
     pub(crate) entrypoint: Option<Words>,
     #[command(flatten)]
     pub(crate) container: ContainerArgs,
-    /// Image of the tasks' containers, on nodes whose cofferd has --runner docker, and its arguments. Behind --: a command of
-    /// the nodes themselves
+    /// Container image and its arguments (requires cofferd --runner docker), or -- followed by a
+    /// command to run directly on the nodes
     #[arg(value_name = "IMAGE [ARG...] | -- COMMAND", required = true, trailing_var_arg = true)]
     pub(crate) words: Vec<String>,
-    /// Whether they are a command, and no image.
+    /// Whether `words` is a command rather than an image.
     #[arg(skip)]
     pub(crate) is_command: bool,
 }
 
 impl CreateServiceArgs {
-    /// Finds out what the words are: a parser takes the `--` before them for its own, and says nothing of it.
+    /// Sets `is_command` by looking for `--` in the raw arguments, because clap consumes the
+    /// separator without reporting it.
     pub(super) fn look_before_words(&mut self, typed: &[OsString]) {
         let before = typed.len().checked_sub(self.words.len() + 1);
         self.is_command = before.and_then(|at| typed.get(at)).is_some_and(|word| word == "--");
     }
 }
 
-/// The variables of a new task.
+/// Environment variables for a new task.
 #[derive(Debug, Args)]
 pub(crate) struct EnvArgs {
-    /// Environment variables; a bare KEY takes the value from here
+    /// Set an environment variable (a bare KEY copies it from your environment)
     #[arg(short, long = "env", value_name = "KEY[=VALUE]")]
     env: Vec<String>,
-    /// File with environment variables, KEY=VALUE or KEY in each line; --env counts more
+    /// Read environment variables from a file, one KEY=VALUE or KEY per line (--env takes
+    /// precedence)
     #[arg(long = "env-file", value_name = "FILE")]
     files: Vec<PathBuf>,
 }
 
 impl EnvArgs {
-    /// All of them, the files read.
+    /// Reads the env files and returns the merged variables.
     pub(crate) fn settle(&self) -> Result<Vec<String>, EnvFileError> {
         let mut variables = Vec::new();
         for file in &self.files {
@@ -194,40 +193,41 @@ impl EnvArgs {
     }
 }
 
-/// A command in the foreground.
+/// Arguments for `coffer run`.
 #[derive(Debug, Args)]
 pub(crate) struct RunArgs {
-    /// Name of the temporary service that runs the command [default: run- and a number]
+    /// Name of the temporary service that runs the command [default: run-NUMBER]
     #[arg(long)]
     pub(crate) name: Option<String>,
     #[arg(long = "secret", value_name = "SECRET", value_parser = grant::parse, help = SECRET_HELP)]
     pub(crate) secrets: Vec<GrantRequest>,
-    /// Config for the command, below /run/configs; written as a secret is
+    /// Config to expose under /run/configs (same syntax as --secret)
     #[arg(long = "config", value_name = "CONFIG", value_parser = grant::parse_config)]
     pub(crate) configs: Vec<GrantRequest>,
-    /// Run it on a node that fits instead of on this one, as in node.labels.disk==ssd
+    /// Run on a node that matches this constraint instead of this node, such as
+    /// node.labels.disk==ssd
     #[arg(long = "constraint", value_name = "CONSTRAINT")]
     pub(crate) constraints: Vec<String>,
     #[command(flatten)]
     pub(crate) env: EnvArgs,
-    /// Directory that the command starts in [default: /]
+    /// Working directory [default: /]
     #[arg(short, long, value_name = "DIR")]
     pub(crate) workdir: Option<String>,
-    /// User ID that it runs as, and group ID [default: a user of its own]
+    /// User and group ID to run as [default: a dedicated user]
     #[arg(short, long, value_name = "UID[:GID]")]
     pub(crate) user: Option<String>,
-    /// Time to stop after Ctrl-C before it is killed [default: 10s]
+    /// Time to wait after Ctrl-C before killing the command [default: 10s]
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     pub(crate) stop_grace_period: Option<u64>,
-    /// The command
+    /// Command to run
     #[arg(value_name = "COMMAND", required = true, trailing_var_arg = true)]
     pub(crate) command: Vec<String>,
 }
 
-/// Whether a command waits until a service is what it was told to be.
+/// Options for waiting until a service converges.
 #[derive(Clone, Copy, Debug, Args)]
 pub(crate) struct WaitArgs {
-    /// Exit at once instead of waiting for the service to converge
+    /// Exit immediately instead of waiting for the service to converge
     #[arg(short, long)]
     pub(crate) detach: bool,
     /// Suppress progress output
@@ -235,14 +235,14 @@ pub(crate) struct WaitArgs {
     pub(crate) quiet: bool,
 }
 
-/// How a service changes.
+/// Arguments for `coffer service update`.
 #[derive(Debug, Args)]
 pub(crate) struct UpdateServiceArgs {
     #[command(flatten)]
     pub(crate) settings: SettingArgs,
     #[command(flatten)]
     pub(crate) wait: WaitArgs,
-    /// Add or change an environment variable; a bare KEY takes the value from here
+    /// Add or change an environment variable (a bare KEY copies it from your environment)
     #[arg(long, value_name = "KEY[=VALUE]")]
     pub(crate) env_add: Vec<String>,
     /// Remove an environment variable
@@ -254,42 +254,42 @@ pub(crate) struct UpdateServiceArgs {
     /// Remove a label
     #[arg(long, value_name = "KEY")]
     pub(crate) label_rm: Vec<String>,
-    /// Grant a secret, as with --secret of create
+    /// Add a secret (same syntax as 'create --secret')
     #[arg(long, value_name = "SECRET", value_parser = grant::parse)]
     pub(crate) secret_add: Vec<GrantRequest>,
-    /// Revoke a secret; done first, so that another one can take its file
+    /// Remove a secret. Applied before --secret-add, so a new secret can reuse its target
     #[arg(long, value_name = "SECRET")]
     pub(crate) secret_rm: Vec<String>,
-    /// Grant a config, as with --config of create
+    /// Add a config (same syntax as 'create --config')
     #[arg(long, value_name = "CONFIG", value_parser = grant::parse_config)]
     pub(crate) config_add: Vec<GrantRequest>,
-    /// Revoke a config
+    /// Remove a config
     #[arg(long, value_name = "CONFIG")]
     pub(crate) config_rm: Vec<String>,
-    /// Add a constraint, as in node.labels.disk==ssd
+    /// Add a placement constraint, such as node.labels.disk==ssd
     #[arg(long, value_name = "CONSTRAINT")]
     pub(crate) constraint_add: Vec<String>,
-    /// Remove a constraint, written as it is shown
+    /// Remove a placement constraint (must match exactly as displayed)
     #[arg(long, value_name = "CONSTRAINT")]
     pub(crate) constraint_rm: Vec<String>,
-    /// Add a placement preference, as in spread=node.labels.rack
+    /// Add a placement preference, such as spread=node.labels.rack
     #[arg(long, value_name = "PREFERENCE")]
     pub(crate) placement_pref_add: Vec<String>,
     /// Remove a placement preference
     #[arg(long, value_name = "PREFERENCE")]
     pub(crate) placement_pref_rm: Vec<String>,
-    /// Another image for the tasks' containers
+    /// New container image
     #[arg(long, value_name = "IMAGE")]
     pub(crate) image: Option<String>,
-    /// What the container starts instead of what its image says; '' for that
+    /// Override the image's entrypoint ('' restores it)
     #[arg(long, value_name = "COMMAND", value_parser = words::parse)]
     pub(crate) entrypoint: Option<Words>,
-    /// Other arguments of the container; '' for those of the image
+    /// Override the image's arguments ('' restores them)
     #[arg(long, value_name = "ARGS", value_parser = words::parse, conflicts_with = "command")]
     pub(crate) args: Option<Words>,
     #[command(flatten)]
     pub(crate) container: ChangeContainerArgs,
-    /// Replace the tasks even if nothing about them changes
+    /// Replace the tasks even if nothing has changed
     #[arg(long)]
     pub(crate) force: bool,
     /// Roll back to the previous specification
@@ -297,7 +297,7 @@ pub(crate) struct UpdateServiceArgs {
     pub(crate) rollback: bool,
     #[arg(value_name = "SERVICE")]
     pub(crate) reference: String,
-    /// Another command for the tasks
+    /// New command for the tasks
     #[arg(value_name = "COMMAND", trailing_var_arg = true)]
     pub(crate) command: Vec<String>,
 }
@@ -310,7 +310,7 @@ pub(crate) struct LogsArgs {
     /// Number of lines to show from the end of each task's logs, or 'all'
     #[arg(short = 'n', long, value_name = "N", default_value = "all", value_parser = parse_tail)]
     pub(crate) tail: Tail,
-    /// Only what was written since a moment (2026-01-02T15:04:05Z) or within a time (42m)
+    /// Show logs since a timestamp (2026-01-02T15:04:05Z) or relative time (42m)
     #[arg(long, value_name = "TIME", value_parser = moment::parse)]
     pub(crate) since: Option<Moment>,
     /// Do not include task IDs in output
@@ -325,11 +325,11 @@ pub(crate) struct LogsArgs {
     pub(crate) reference: String,
 }
 
-/// How many of the last lines are asked for; none for all.
+/// The number of trailing lines to show, or `None` for all.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Tail(pub(crate) Option<u32>);
 
-/// An update changes what is named and leaves all else as it is: its help names no defaults.
+/// Strips defaults from the `service update` help, since omitted flags keep their current values.
 pub(super) fn hide_defaults_of_updates(service: clap::Command) -> clap::Command {
     service.mut_subcommand("update", |update| {
         update.mut_args(|flag| {
@@ -342,7 +342,7 @@ pub(super) fn hide_defaults_of_updates(service: clap::Command) -> clap::Command 
     })
 }
 
-/// `web=3`.
+/// Parses a scale argument such as `web=3`.
 fn parse_scale(text: &str) -> Result<(String, u64), FormError> {
     let (service, replicas) = text.split_once('=').ok_or(FormError::Scale)?;
     let replicas = replicas.parse().map_err(|_| FormError::Scale)?;
@@ -361,7 +361,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_tail_is_a_number_or_all() {
+    fn tail_accepts_number_or_all() {
         for (text, expected) in [
             ("all", Ok(Tail(None))),
             ("0", Ok(Tail(Some(0)))),
@@ -374,7 +374,7 @@ mod tests {
     }
 
     #[test]
-    fn a_scale_is_a_service_and_a_number() {
+    fn scale_requires_service_and_count() {
         assert_eq!(parse_scale("web=3"), Ok(("web".to_owned(), 3)));
         assert_eq!(parse_scale("web"), Err(FormError::Scale));
     }

@@ -1,4 +1,4 @@
-//! What can be said of a service when it is made, and later: each flag, and what it changes.
+//! Flags shared by `service create` and `service update`, and how they apply to a spec.
 
 use std::sync::Arc;
 
@@ -13,45 +13,44 @@ use super::duration;
 use super::word::{explained, word};
 
 const UPDATES: &[&str] = &[
-    "Its files change under it",
-    "It is replaced, by the rules for updates",
-    "Nothing: it reads what was current when the service was told of it",
+    "Update the task's files in place",
+    "Replace the task, following the update policy",
+    "Keep the version that was current when the secret was added to the service",
 ];
 const DELIVERIES: &[&str] = &[
-    "Through one file system for all tasks of the node, each in a part of its own",
-    "Through a file system of the task's own, which not even root can enter",
-    "As files in memory, which change by a rename",
+    "One file system per node, with a separate directory for each task",
+    "One file system per task, which even root cannot access",
+    "In-memory files, updated by renaming",
 ];
 
-/// What can be said of a service when it is made, and later.
+/// Settings shared by `service create` and `service update`.
 #[derive(Debug, Default, Args)]
 pub(crate) struct SettingArgs {
-    /// Number of tasks; of a job, how many must complete [default: 1]
+    /// Number of tasks, or of required completions for a job [default: 1]
     #[arg(long, value_name = "N")]
     pub(crate) replicas: Option<u64>,
-    /// Tasks of a replicated job that run at once; 0 for all [default: 0]
+    /// Maximum number of concurrent tasks in a replicated job; 0 for no limit [default: 0]
     #[arg(long, value_name = "N")]
     pub(crate) max_concurrent: Option<u64>,
     /// Maximum number of tasks on one node; 0 for no limit [default: 0]
     #[arg(long, value_name = "N")]
     pub(crate) replicas_max_per_node: Option<u64>,
-    /// Directory that the command starts in [default: /; with an image, the image's]
+    /// Working directory [default: /, or the image's setting]
     #[arg(short, long, value_name = "DIR")]
     pub(crate) workdir: Option<String>,
-    /// User ID that the command runs as, and group ID [default: a user of the task's own; with an image, the
-    /// image's]
+    /// User and group ID to run as [default: a dedicated user per task, or the image's setting]
     #[arg(short, long, value_name = "UID[:GID]")]
     pub(crate) user: Option<String>,
-    /// Host name that the tasks see [default: the node's; with an image, what its engine gives]
+    /// Hostname inside each task [default: the node's hostname; for images, set by the engine]
     #[arg(long, value_name = "NAME")]
     pub(crate) hostname: Option<String>,
     /// Signal to stop a task [default: SIGTERM]
     #[arg(long, value_name = "SIGNAL")]
     pub(crate) stop_signal: Option<String>,
-    /// Time for a task to stop before it is killed [default: 10s]
+    /// Time to wait for a task to stop before killing it [default: 10s]
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     pub(crate) stop_grace_period: Option<u64>,
-    /// When a task that ended is restarted [default: any]
+    /// When to restart a task that has exited [default: any]
     #[arg(long, value_name = "CONDITION", value_parser = word::<RestartCondition>())]
     pub(crate) restart_condition: Option<RestartCondition>,
     /// Delay before a restart [default: 5s]
@@ -60,43 +59,43 @@ pub(crate) struct SettingArgs {
     /// Maximum number of restarts; 0 for no limit [default: 0]
     #[arg(long, value_name = "N")]
     pub(crate) restart_max_attempts: Option<u32>,
-    /// Time after which restarts are counted from 0 again; 0 for never [default: 0]
+    /// Time after which the restart count resets; 0 for never [default: 0]
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     pub(crate) restart_window: Option<u64>,
-    /// Tasks that an update replaces at once; 0 for all [default: 1]
+    /// Maximum number of tasks updated simultaneously; 0 for all [default: 1]
     #[arg(long, value_name = "N")]
     pub(crate) update_parallelism: Option<u64>,
-    /// Delay between replaced tasks [default: 0s]
+    /// Delay between task updates [default: 0s]
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     pub(crate) update_delay: Option<u64>,
-    /// Time after its start in which a task that ends counts as failed [default: 5s]
+    /// How long to monitor each updated task for failure [default: 5s]
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     pub(crate) update_monitor: Option<u64>,
-    /// What to do if too many new tasks fail [default: pause]
+    /// Action to take if an update fails [default: pause]
     #[arg(long, value_name = "ACTION", value_parser = word::<FailureAction>())]
     pub(crate) update_failure_action: Option<FailureAction>,
-    /// Share of new tasks that may fail, from 0 to 1 [default: 0]
+    /// Failure rate to tolerate during an update, from 0 to 1 [default: 0]
     #[arg(long, value_name = "RATIO", value_parser = parse_share)]
     pub(crate) update_max_failure_ratio: Option<u32>,
-    /// Whether the old task stops before the new one starts, or after [default: stop-first]
+    /// Whether an update stops the old task or starts the new one first [default: stop-first]
     #[arg(long, value_name = "ORDER", value_parser = word::<Order>())]
     pub(crate) update_order: Option<Order>,
-    /// Tasks that a rollback replaces at once; 0 for all [default: 1]
+    /// Maximum number of tasks rolled back simultaneously; 0 for all [default: 1]
     #[arg(long, value_name = "N")]
     pub(crate) rollback_parallelism: Option<u64>,
-    /// Delay between replaced tasks [default: 0s]
+    /// Delay between task rollbacks [default: 0s]
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     pub(crate) rollback_delay: Option<u64>,
-    /// Time after its start in which a task that ends counts as failed [default: 5s]
+    /// How long to monitor each rolled-back task for failure [default: 5s]
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     pub(crate) rollback_monitor: Option<u64>,
-    /// What to do if too many new tasks fail [default: pause]
+    /// Action to take if a rollback fails [default: pause]
     #[arg(long, value_name = "ACTION", value_parser = word::<FailureAction>())]
     pub(crate) rollback_failure_action: Option<FailureAction>,
-    /// Share of new tasks that may fail, from 0 to 1 [default: 0]
+    /// Failure rate to tolerate during a rollback, from 0 to 1 [default: 0]
     #[arg(long, value_name = "RATIO", value_parser = parse_share)]
     pub(crate) rollback_max_failure_ratio: Option<u32>,
-    /// Whether the old task stops before the new one starts, or after [default: stop-first]
+    /// Whether a rollback stops the old task or starts the new one first [default: stop-first]
     #[arg(long, value_name = "ORDER", value_parser = word::<Order>())]
     pub(crate) rollback_order: Option<Order>,
     /// What happens to running tasks when their secret is rotated [default: live]
@@ -105,48 +104,49 @@ pub(crate) struct SettingArgs {
     /// Signal sent to a task after its files have changed; '' for none [default: none]
     #[arg(long, value_name = "SIGNAL")]
     pub(crate) secret_signal: Option<String>,
-    /// How secrets come to a task; with 'memory' file watchers see them change, and nobody is told who opens them [default:
-    /// shared]
+    /// How secrets are delivered to tasks. With 'memory', file watchers see changes, but opens are
+    /// not audited [default: shared]
     #[arg(long, value_name = "WAY", value_parser = explained::<Delivery>(DELIVERIES))]
     pub(crate) isolation: Option<Delivery>,
     #[command(flatten)]
     pub(crate) health: HealthArgs,
 }
 
-/// How it is found out whether a task is well.
+/// Health check options.
 #[derive(Debug, Default, Args)]
 pub(crate) struct HealthArgs {
-    /// Health check, run by a shell inside each task: exit code 0 means healthy. An unhealthy task is replaced
+    /// Shell command that checks each task's health (exit code 0 means healthy). Unhealthy tasks
+    /// are replaced
     #[arg(long, value_name = "COMMAND")]
     pub(crate) health_cmd: Option<String>,
     /// Time between checks [default: 30s]
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     pub(crate) health_interval: Option<u64>,
-    /// Maximum time of one check [default: 30s]
+    /// Timeout for each check [default: 30s]
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     pub(crate) health_timeout: Option<u64>,
     /// Consecutive failed checks before a task is unhealthy [default: 3]
     #[arg(long, value_name = "N")]
     pub(crate) health_retries: Option<u32>,
-    /// Time for a task to start, during which failed checks do not count [default: 0s]
+    /// Startup period during which failed checks do not count [default: 0s]
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     pub(crate) health_start_period: Option<u64>,
     /// Time between checks while a task starts [default: 5s]
     #[arg(long, value_name = "TIME", value_parser = duration::parse)]
     pub(crate) health_start_interval: Option<u64>,
-    /// Disable the health check, that of the image included
+    /// Disable health checks, including any defined by the image
     #[arg(long, conflicts_with = "health_cmd")]
     pub(crate) no_healthcheck: bool,
 }
 
-/// Puts what was typed in place of what was there.
+/// Overwrites `place` if the flag was passed.
 pub(super) fn put<T>(place: &mut T, typed: Option<T>) {
     if let Some(typed) = typed {
         *place = typed;
     }
 }
 
-/// The same of a text, which stands for something; an empty one for nothing.
+/// Like `put`, but parses the value first. An empty string resets `place` to `nothing`.
 fn put_parsed<T, E>(
     place: &mut T,
     typed: Option<String>,
@@ -202,19 +202,20 @@ impl SettingArgs {
 }
 
 impl HealthArgs {
-    /// Times alone, without a command, are the daemon's to refuse.
+    /// Applies the health check flags. Timing flags without a command are left for the daemon to
+    /// reject.
     fn apply(self, task: &mut TaskSpec) {
         if self.no_healthcheck {
             task.health = None;
         }
         if let Some(image) = &mut task.image {
-            // Nor is that of the image used.
+            // Disable the image's own health check too.
             image.options.has_no_health_check |= self.no_healthcheck;
             image.options.has_no_health_check &= self.health_cmd.is_none();
         }
         let none = Health::of(Vec::new());
         let mut changed = task.health.clone().unwrap_or_else(|| none.clone());
-        // As Docker does: by a shell.
+        // Run the command through a shell, as Docker does.
         let test = self.health_cmd.map(|line| vec!["/bin/sh".to_owned(), "-c".to_owned(), line]);
         put(&mut changed.test, test);
         put(&mut changed.interval_ns, self.health_interval);
@@ -234,7 +235,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_default_that_the_help_names_is_what_a_service_gets_without_the_flag() {
+    fn documented_defaults_match_default_spec() {
         let command = SettingArgs::augment_args(clap::Command::new("settings"));
         let plain = || ServiceSpec::of(ServiceName::parse("web").unwrap(), TaskSpec::default());
         let mut tried = 0;
@@ -242,7 +243,7 @@ mod tests {
             let help = flag.get_help().map(ToString::to_string).unwrap_or_default();
             let Some((_, default)) = help.split_once("[default: ") else { continue };
             let default = default.trim_end_matches(']');
-            // Some are described, and cannot be typed.
+            // Skip defaults that are descriptions rather than literal values.
             if default.contains(' ') || default == "none" {
                 continue;
             }
@@ -253,6 +254,6 @@ mod tests {
             assert_eq!(spec, plain(), "{typed}");
             tried += 1;
         }
-        assert!(tried > 20, "{tried} defaults are found");
+        assert!(tried > 20, "found only {tried} defaults");
     }
 }

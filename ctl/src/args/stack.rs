@@ -1,4 +1,4 @@
-//! What can be typed about stacks.
+//! Arguments for `coffer stack`.
 
 use clap::{ArgAction, Args, Subcommand, ValueEnum};
 
@@ -8,15 +8,16 @@ use super::{FilterArgs, JsonArgs, ListArgs, TaskListArgs};
 pub(crate) enum StackCommand {
     /// Deploy a new stack or update an existing stack
     ///
-    /// A secret or config whose file changed gets a new version, and running tasks read it at once; all that changed
-    /// do so together. If the cluster refuses a change, those before it are taken back.
+    /// Secrets and configs whose files have changed are rotated together, and running tasks see the
+    /// new versions immediately. If the cluster rejects a change, the earlier changes are rolled
+    /// back.
     #[command(
         visible_alias = "up",
         after_help = "Examples:\n  coffer stack deploy -c stack.yml shop\n  \
                       coffer stack deploy -c stack.yml -c production.yml --prune=services,secrets shop"
     )]
     Deploy(DeployArgs),
-    /// Show the final file, after merges and with variables filled in
+    /// Print the Compose file after merging and interpolation
     #[command(after_help = "Example:\n  coffer stack config -c stack.yml -c production.yml")]
     Config {
         #[command(flatten)]
@@ -48,7 +49,7 @@ pub(crate) enum StackCommand {
         #[arg(value_name = "STACK")]
         stack: String,
     },
-    /// Remove one or more stacks: their services, secrets and configs
+    /// Remove stacks with their services, secrets and configs
     #[command(
         visible_aliases = ["remove", "down"],
         after_help = "Example:\n  coffer stack rm shop"
@@ -61,7 +62,7 @@ pub(crate) enum StackCommand {
 
 #[derive(Debug, Args)]
 pub(crate) struct ComposeArgs {
-    /// Path to a Compose file, or '-' to read from standard input; later files go over earlier ones
+    /// Path to a Compose file, or '-' for standard input. Later files override earlier ones
     #[arg(short, long = "compose-file", value_name = "FILE", required = true)]
     pub(crate) compose_files: Vec<String>,
 }
@@ -70,12 +71,12 @@ pub(crate) struct ComposeArgs {
 pub(crate) struct DeployArgs {
     #[command(flatten)]
     pub(crate) compose: ComposeArgs,
-    /// Remove what the files do not name any more: services, and if they are named here secrets and configs that no
-    /// service reads
+    /// Remove objects that are no longer in the Compose files. Applies to services unless you list
+    /// kinds; secrets and configs that are in use are kept
     #[arg(long, value_name = "KIND", value_delimiter = ',', num_args = 0.., require_equals = true)]
     #[arg(default_missing_value = "services")]
     pub(crate) prune: Vec<Prune>,
-    /// Exit at once; 'false' waits until all services run
+    /// Exit immediately; 'false' waits until all services are running
     #[arg(short, long, value_name = "true|false", default_value_t = true)]
     #[arg(num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     #[arg(action = ArgAction::Set)]
@@ -87,7 +88,7 @@ pub(crate) struct DeployArgs {
     pub(crate) stack: String,
 }
 
-/// What is removed once no file names it.
+/// A kind of object that `--prune` can remove.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub(crate) enum Prune {
     Services,

@@ -1,4 +1,4 @@
-//! What can be typed to see what goes on: events.
+//! Arguments for `coffer events`.
 
 use clap::Args;
 
@@ -6,17 +6,14 @@ use super::moment::{self, Moment};
 use super::{FormError, parse_filter};
 
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  coffer events\n  \
-                        coffer events --filter type=secret --filter event=update\n  \
-                        coffer events --since 1h --no-follow        what happened within an hour\n  \
-                        coffer events --since 4711 --format json    goes on behind an index")]
+#[command(after_help = "Examples:\n  coffer events\n  coffer events --filter type=secret --filter event=update\n  coffer events --since 1h --no-follow        # events from the last hour\n  coffer events --since 4711 --format json    # resume after an index")]
 pub(crate) struct EventsArgs {
-    /// Show what happened within a time (42m), since a moment (2026-01-02T15:04:05Z) or behind an index, then what comes; 0
-    /// for all that is remembered. Without it, only what comes
+    /// Also show past events since a relative time (42m), timestamp (2026-01-02T15:04:05Z) or
+    /// index; 0 for all retained events
     #[arg(long, value_name = "TIME|INDEX", value_parser = parse_since)]
     pub(crate) since: Option<Since>,
-    /// End at a moment (2026-01-02T15:04:05Z), or with what happened before a time (42m). Without --since, from the oldest
-    /// event that is remembered
+    /// Stop at a timestamp (2026-01-02T15:04:05Z) or relative time (42m). Without --since, starts
+    /// at the oldest retained event
     #[arg(long, value_name = "TIME", value_parser = moment::parse)]
     pub(crate) until: Option<Moment>,
     /// Filter by 'type=secret|config|service|node|token|swarm' or 'event=create|update|remove'
@@ -25,20 +22,20 @@ pub(crate) struct EventsArgs {
     /// Format output: 'json', or a template such as '{{.Action}} {{.Actor.ID}}'
     #[arg(long)]
     pub(crate) format: Option<String>,
-    /// End once what happened is shown
+    /// Exit after showing past events
     #[arg(long, requires = "since")]
     pub(crate) no_follow: bool,
 }
 
-/// Where the events begin that are asked for.
+/// The starting point of an event stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Since {
-    /// Behind this index of the log.
+    /// After this log index.
     Index(u64),
     Moment(Moment),
 }
 
-/// A bare number is an index.
+/// Parses `--since`. A bare number is a log index.
 fn parse_since(text: &str) -> Result<Since, FormError> {
     match text.parse() {
         Ok(index) => Ok(Since::Index(index)),
@@ -51,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn events_are_asked_for_since_an_index_or_a_time() {
+    fn since_accepts_index_or_time() {
         for (text, expected) in [
             ("0", Ok(Since::Index(0))),
             ("4711", Ok(Since::Index(4_711))),

@@ -1,4 +1,4 @@
-//! What can be typed about join tokens.
+//! Arguments for `coffer swarm join-token`.
 
 use std::num::NonZeroU32;
 
@@ -7,7 +7,7 @@ use clap::{Args, Subcommand};
 use super::backup::parse_time;
 use super::{JsonArgs, ListArgs};
 
-/// A standing token is shown or made anew, or something is done about the others.
+/// Arguments for showing or rotating a default join token, or a subcommand for additional tokens.
 #[derive(Debug, Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
 pub(crate) struct JoinTokenArgs {
@@ -16,7 +16,7 @@ pub(crate) struct JoinTokenArgs {
     /// Only display the token
     #[arg(short, long)]
     pub(crate) quiet: bool,
-    /// Rotate the token: the old one no longer works
+    /// Rotate the token, invalidating the old one
     #[arg(long)]
     pub(crate) rotate: bool,
     /// worker or manager
@@ -28,19 +28,19 @@ pub(crate) struct JoinTokenArgs {
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum TokenCommand {
-    /// Create a join token that expires or has limited uses, and show it once
+    /// Create a time- or use-limited join token (shown only once)
     #[command(
         after_help = "Examples:\n  coffer swarm join-token create --role manager --ttl 1h --uses 1\n  \
                       coffer swarm join-token create --role worker --ttl 0 -q"
     )]
     Create(CreateTokenArgs),
-    /// List the created tokens, including those that ended within a week
-    #[command(visible_alias = "list", after_help = "Example:\n  coffer swarm join-token ls")]
+    /// List tokens made with 'create'
+    #[command(visible_alias = "list", after_help = "Tokens remain listed for a week after they stop working.\n\nExample:\n  coffer swarm join-token ls")]
     Ls(ListArgs),
-    /// Revoke tokens; nodes that joined with them stay
+    /// Revoke tokens (nodes that already joined are not affected)
     #[command(after_help = "Example:\n  coffer swarm join-token revoke 3k2j")]
     Revoke {
-        /// IDs, or unique prefixes of them
+        /// Token IDs or unique ID prefixes
         #[arg(value_name = "TOKEN", required = true)]
         references: Vec<String>,
     },
@@ -48,13 +48,13 @@ pub(crate) enum TokenCommand {
 
 #[derive(Debug, Args)]
 pub(crate) struct CreateTokenArgs {
-    /// What nodes join as: worker or manager
+    /// Role of joining nodes: worker or manager
     #[arg(long, value_name = "ROLE")]
     pub(crate) role: String,
-    /// How long it can be used: 90s, 30m, 6h or 1d; 0 for until it is revoked
+    /// Token lifetime, such as 90s, 30m, 6h or 1d; 0 for no expiry
     #[arg(long, value_name = "TIME", default_value = "24h", value_parser = parse_time)]
     pub(crate) ttl: u64,
-    /// How many nodes can join with it [default: no limit]
+    /// Maximum number of nodes that can join with the token [default: no limit]
     #[arg(long, value_name = "N")]
     pub(crate) uses: Option<NonZeroU32>,
     /// Only display the token

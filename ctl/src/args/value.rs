@@ -1,4 +1,4 @@
-//! What can be typed about secrets, and in the same words about configs.
+//! Arguments shared by `coffer secret` and `coffer config`.
 
 use std::ffi::OsString;
 use std::num::{NonZeroU8, NonZeroU32, NonZeroU64};
@@ -10,24 +10,19 @@ use super::backup::parse_time;
 use super::{FormError, ListArgs, ReadArgs, parse_filter, parse_label};
 use crate::limits::PASSWORD_CHARACTERS;
 
-/// Characters of a password whose length is not named.
+/// The default length of a generated password.
 const LENGTH_DEFAULT: &str = "32";
 
-/// What differs from editing a config.
-const EDITED_IN_MEMORY: &str = "Needs the rights 'read' and 'write'. The file is in memory, and is removed afterwards; make sure \
-    that your editor keeps no history or backup elsewhere. A value without a newline at its end gets none.\n\n";
+/// The part of the `edit` help that does not apply to configs.
+const EDITED_IN_MEMORY: &str = "Requires the 'read' and 'write' permissions. The temporary file is kept in memory and removed afterward, so make sure your editor does not save history or backups elsewhere. If the value had no trailing newline, none is added.\n\n";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ValueCommand {
-    /// Create a secret from a file or standard input as content
+    /// Create a secret from a file or standard input
     #[command(
         override_usage = "coffer secret create [OPTIONS] SECRET [file|-]\n       \
                           coffer secret create [OPTIONS] --from-dir DIR",
-        after_help = "Examples:\n  coffer secret create db-password ./password.txt\n  \
-                            pass show db | coffer secret create -l env=prod db-password -\n  \
-                            coffer secret create --from-dir ./secrets\n  \
-                            coffer secret create db-password --generate      a random password\n  \
-                            coffer secret create db-password      asks without showing it"
+        after_help = "Examples:\n  coffer secret create db-password ./password.txt\n  pass show db | coffer secret create -l env=prod db-password -\n  coffer secret create --from-dir ./secrets\n  coffer secret create db-password --generate      # use a random password\n  coffer secret create db-password                 # prompt for the value"
     )]
     Create(CreateArgs),
     /// List secrets
@@ -36,7 +31,7 @@ pub(crate) enum ValueCommand {
         after_help = "Example:\n  coffer secret ls -f label=env=prod"
     )]
     Ls {
-        /// Filter by 'id=...', 'name=...' (how they begin), 'label=key' or 'label=key=value'
+        /// Filter by 'id=PREFIX', 'name=PREFIX', 'label=key' or 'label=key=value'
         #[arg(short, long = "filter", value_name = "KEY=VALUE", value_parser = parse_filter)]
         filters: Vec<(String, String)>,
         #[command(flatten)]
@@ -64,47 +59,43 @@ pub(crate) enum ValueCommand {
         #[arg(value_name = "SECRET", required = true)]
         references: Vec<String>,
     },
-    /// Give a secret a new value: running tasks read it at once. Several can change together
+    /// Set a new value for one or more secrets
     #[command(
         override_usage = "coffer secret rotate [OPTIONS] SECRET [file|-]\n       \
                           coffer secret rotate [OPTIONS] SECRET=<file|-> [SECRET=<file|->...]",
-        after_help = "Examples:\n  coffer secret rotate db-password ./password.txt\n  \
-                      coffer secret rotate db-user=./user db-password=./password.txt\n  \
-                      coffer secret rotate db-password --generate 40\n  \
-                      coffer secret rotate --activate=false db-password -    waits for 'activate'"
+        after_help = "Running tasks see the new value immediately. Multiple secrets change atomically.\n\nExamples:\n  coffer secret rotate db-password ./password.txt\n  coffer secret rotate db-user=./user db-password=./password.txt\n  coffer secret rotate db-password --generate 40\n  coffer secret rotate --activate=false db-password -      # activate it later"
     )]
     Rotate(RotateArgs),
-    /// Edit a secret in $VISUAL or $EDITOR (default: vi), and rotate it if it was changed
-    #[command(after_help = format!("{EDITED_IN_MEMORY}Example:\n  coffer secret edit db-password"))]
+    /// Edit a secret, and rotate it if it changed
+    #[command(after_help = format!("Uses $VISUAL or $EDITOR, or vi if neither is set.\n\n{EDITED_IN_MEMORY}Example:\n  coffer secret edit db-password"))]
     Edit {
         #[arg(value_name = "SECRET")]
         reference: String,
     },
-    /// Activate a version, by default the pending one. Several can change together
-    #[command(after_help = "Examples:\n  coffer secret activate db-password\n  \
-                            coffer secret activate db-user@4 db-password@blue")]
+    /// Activate a version (by default, the pending one)
+    #[command(after_help = "Multiple secrets change atomically.\n\nExamples:\n  coffer secret activate db-password\n  coffer secret activate db-user@4 db-password@blue")]
     Activate {
-        /// A version is a number or a label
+        /// Secrets to activate, each with an optional version number or label
         #[arg(value_name = "SECRET[@VERSION]", required = true)]
         targets: Vec<String>,
     },
-    /// Abort a running canary, or else go back to the previous version. Several can change together
-    #[command(after_help = "Example:\n  coffer secret rollback db-user db-password")]
+    /// Roll back to the previous version, or abort a canary
+    #[command(after_help = "If a canary is running, it is aborted and the current version is kept. Multiple secrets change atomically.\n\nExample:\n  coffer secret rollback db-user db-password")]
     Rollback {
-        /// Wait until every task, container and unit has that version; otherwise name the ones that
-        /// lag, and exit with 1
+        /// Wait until every task, container and unit has the restored version. If any lag behind,
+        /// list them and exit with 1
         #[arg(long)]
         wait: bool,
-        /// How long to wait for the holders
+        /// Timeout for --wait
         #[arg(long, value_name = "TIME", default_value = "5m", value_parser = super::duration::parse)]
         timeout: u64,
         #[arg(value_name = "SECRET", required = true)]
         references: Vec<String>,
     },
-    /// List the versions of a secret, the newest first, and which services use them
+    /// List a secret's versions and the services that use them
     #[command(after_help = "Example:\n  coffer secret versions db-password")]
     Versions {
-        /// Only display numbers
+        /// Only display version numbers
         #[arg(short, long)]
         quiet: bool,
         /// Format output: 'table', 'table TEMPLATE', 'json', or a template such as '{{.Version}}'
@@ -115,13 +106,13 @@ pub(crate) enum ValueCommand {
         #[arg(value_name = "SECRET")]
         reference: String,
     },
-    /// Destroy one version of a secret permanently; refused while tasks use it
-    #[command(after_help = "Example:\n  coffer secret destroy --version 3 db-password")]
+    /// Permanently destroy one version of a secret
+    #[command(after_help = "Fails if tasks are using the version, unless you pass --force.\n\nExample:\n  coffer secret destroy --version 3 db-password")]
     Destroy {
-        /// Number of the version
+        /// Version number
         #[arg(long, value_name = "N")]
         version: NonZeroU32,
-        /// Even if tasks use the version, which keep it. Does not ask for confirmation
+        /// Destroy the version even if tasks are using it (they keep their copy). Implies --yes
         #[arg(short, long)]
         force: bool,
         /// Do not ask for confirmation
@@ -130,7 +121,7 @@ pub(crate) enum ValueCommand {
         #[arg(value_name = "SECRET")]
         reference: String,
     },
-    /// Change the labels of a secret, or how many versions of it are kept
+    /// Change a secret's labels or version limit
     #[command(after_help = "Example:\n  coffer secret update --label-add env=prod db-password")]
     Update(ChangeArgs),
 }
@@ -140,72 +131,75 @@ pub(crate) struct CreateArgs {
     /// Secret labels
     #[arg(short, long = "label", value_name = "KEY=VALUE", value_parser = parse_label)]
     pub(crate) labels: Vec<(String, String)>,
-    /// Fill in the value for each task, as a template of Go: 'golang'
+    /// Template driver: 'golang' renders the value as a Go template for each task
     #[arg(long, value_name = "DRIVER", default_value = "", hide_default_value = true)]
     pub(crate) template_driver: String,
-    /// Number of versions to keep [default: the daemon's, 5]
+    /// Number of versions to keep [default: 5]
     #[arg(long, value_name = "N")]
     pub(crate) version_limit: Option<NonZeroU32>,
     /// Plugin that provides the value instead of a file
     #[arg(short, long, value_name = "DRIVER", conflicts_with_all = ["file", "from_dir", "generate", "trim_newline"])]
     pub(crate) driver: Option<String>,
-    /// How often that is asked again: 90s, 30m, 6h or 1d; another value is the next version [default: never]
+    /// How often to poll the driver, such as 90s, 30m, 6h or 1d. A changed value becomes a new
+    /// version [default: never]
     #[arg(long, value_name = "TIME", requires = "driver", value_parser = parse_time)]
     pub(crate) refresh: Option<u64>,
     #[command(flatten)]
     pub(crate) content: ContentArgs,
-    /// Create a secret of each regular file in a directory, under the file's name: all or none.
-    /// Their IDs come in the order of the names
+    /// Atomically create one secret per regular file in a directory, named after the file. IDs are
+    /// printed in name order
     #[arg(long, value_name = "DIR", conflicts_with_all = ["name", "file", "generate"])]
     pub(crate) from_dir: Option<PathBuf>,
     /// Name of the secret
     #[arg(value_name = "SECRET", required_unless_present = "from_dir")]
     pub(crate) name: Option<String>,
-    /// Where the value is read from; it is never taken from the command line
+    /// File containing the value, or '-' for standard input (values are never accepted as
+    /// arguments)
     #[arg(value_name = "file|-", conflicts_with = "generate")]
     pub(crate) file: Option<PathBuf>,
 }
 
-/// How a value is made, or read.
+/// Options for generating or reading a value.
 #[derive(Debug, Args)]
 pub(crate) struct ContentArgs {
-    /// Make a random password of LENGTH letters and digits, 32 if you name none; it is not printed
+    /// Generate a random alphanumeric password of LENGTH characters (32 if omitted), without
+    /// printing it
     #[arg(long, value_name = "LENGTH", num_args = 0..=1, default_missing_value = LENGTH_DEFAULT)]
     #[arg(value_parser = parse_length)]
     pub(crate) generate: Option<usize>,
-    /// Leave out a newline at the end of the value, as 'echo' writes it
+    /// Strip a trailing newline from the value, such as the one 'echo' adds
     #[arg(long, conflicts_with = "generate")]
     pub(crate) trim_newline: bool,
 }
 
 #[derive(Debug, Args)]
-#[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
+#[expect(clippy::struct_excessive_bools, reason = "each bool is a command-line flag")]
 pub(crate) struct RotateArgs {
     /// Activate the new versions immediately; 'false' leaves them pending
     #[arg(long, value_name = "true|false", default_value_t = true, default_missing_value = "true")]
     #[arg(num_args = 0..=1, require_equals = true, action = ArgAction::Set)]
     pub(crate) activate: bool,
-    /// Give the new versions to N tasks of each service first, and wait. If they stay up for their
-    /// service's --update-monitor time, all tasks follow. If one fails, all go back and the exit status is 1
+    /// Try the new versions on N tasks per service first. If those stay up for the service's
+    /// --update-monitor period, all tasks are updated. If one fails, roll back and exit with 1
     #[arg(long, value_name = "N", conflicts_with = "activate")]
     pub(crate) canary: Option<NonZeroU8>,
     /// Do not wait for the outcome of the canary
     #[arg(short, long, requires = "canary")]
     pub(crate) detach: bool,
-    /// Wait until every task, container and unit has the new version; otherwise name the ones that
-    /// lag, and exit with 1
+    /// Wait until every task, container and unit has the new version. If any lag behind, list them
+    /// and exit with 1
     #[arg(long, conflicts_with_all = ["activate", "detach"])]
     pub(crate) wait: bool,
-    /// How long to wait for the canary and the holders
+    /// Timeout for --canary and --wait
     #[arg(long, value_name = "TIME", default_value = "5m", value_parser = super::duration::parse)]
     pub(crate) timeout: u64,
-    /// A label of your own for the new versions, such as the date
+    /// Custom label for the new versions, such as a date
     #[arg(long, default_value = "", hide_default_value = true)]
     pub(crate) label: String,
-    /// Only if the secret is as you saw it: its version index, as 'inspect' shows it
+    /// Rotate only if the secret still has this version index, as shown by 'inspect'
     #[arg(long, value_name = "N")]
     pub(crate) if_version: Option<NonZeroU64>,
-    /// Make a new version even if the value has not changed
+    /// Create a new version even if the value has not changed
     #[arg(long)]
     pub(crate) force: bool,
     /// Get the new values from the secrets' drivers
@@ -213,8 +207,8 @@ pub(crate) struct RotateArgs {
     pub(crate) fetch: bool,
     #[command(flatten)]
     pub(crate) content: ContentArgs,
-    /// A secret and the file of its new value, or any number of both as SECRET=FILE; '-' once at
-    /// most
+    /// A secret and a file containing its new value, or any number of SECRET=FILE pairs ('-' can be
+    /// used only once)
     #[arg(value_name = "SECRET [file|-]", required = true)]
     pub(crate) typed: Vec<String>,
 }
@@ -226,7 +220,7 @@ pub(crate) struct ChangeArgs {
     /// Add or replace a label
     #[arg(long = "label-add", value_name = "KEY=VALUE", value_parser = parse_label)]
     pub(crate) labels_add: Vec<(String, String)>,
-    /// Remove a label; done before labels are added
+    /// Remove a label (applied before --label-add)
     #[arg(long = "label-rm", value_name = "KEY")]
     pub(crate) labels_rm: Vec<String>,
     /// Number of versions to keep
@@ -236,13 +230,14 @@ pub(crate) struct ChangeArgs {
     pub(crate) reference: String,
 }
 
-/// How long a password is to be.
+/// Parses a password length.
 fn parse_length(text: &str) -> Result<usize, FormError> {
     let length = text.parse::<usize>().ok();
     length.filter(|length| PASSWORD_CHARACTERS.contains(length)).ok_or(FormError::Length)
 }
 
-/// What was typed, with a length for each `--generate` that no number follows: the parser would take a name for it.
+/// Adds the default length to each `--generate` that is not followed by a number. Otherwise clap
+/// would parse the secret's name as the length.
 pub(super) fn with_default_length(typed: &[OsString]) -> Vec<OsString> {
     let is_number = |word: &OsString| word.as_encoded_bytes().iter().all(u8::is_ascii_digit);
     let flags = typed.iter().take_while(|word| *word != "--").count();
@@ -256,12 +251,12 @@ pub(super) fn with_default_length(typed: &[OsString]) -> Vec<OsString> {
     typed.iter().enumerate().map(word).collect()
 }
 
-/// The words of a secret's help, and what a config's says in their place.
+/// Replacements that turn the secret help into the config help.
 const WORDS: &[(&str, &str)] = &[
     (EDITED_IN_MEMORY, ""),
-    // Only secrets are asked for, or made.
-    ("\n  coffer secret create db-password      asks without showing it", ""),
-    ("\n  coffer secret create db-password --generate      a random password", ""),
+    // Only secrets can be prompted for or generated.
+    ("\n  coffer secret create db-password                 # prompt for the value", ""),
+    ("\n  coffer secret create db-password --generate      # use a random password", ""),
     ("\n  coffer secret rotate db-password --generate 40", ""),
     ("pass show db |", "sed s/80/8080/ nginx.conf |"),
     ("password.txt", "nginx.conf"),
@@ -273,14 +268,14 @@ const WORDS: &[(&str, &str)] = &[
     ("secret", "config"),
 ];
 
-/// What stands for an object in a usage: these texts have to be static.
+/// Replacements for value names, which clap requires to be static strings.
 const VALUE_NAMES: &[(&str, &str)] = &[
     ("SECRET", "CONFIG"),
     ("SECRET[@VERSION]", "CONFIG[@VERSION]"),
     ("SECRET [file|-]", "CONFIG file|-"),
 ];
 
-/// Usages that have two forms.
+/// Usage strings for the config commands that have two forms.
 const USAGES: &[(&str, &str)] = &[
     (
         "create",
@@ -294,7 +289,7 @@ const USAGES: &[(&str, &str)] = &[
     ),
 ];
 
-/// Turns the help of `coffer secret` into that of `coffer config`: nothing else differs.
+/// Rewrites the `coffer secret` help for `coffer config`. The arguments are otherwise identical.
 pub(super) fn speak_of_configs(config: clap::Command) -> clap::Command {
     config.mut_subcommands(|mut verb| {
         if let Some(about) = verb.get_about().map(reworded) {

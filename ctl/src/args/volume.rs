@@ -1,4 +1,4 @@
-//! What can be typed about volumes.
+//! Arguments for `coffer volume`.
 
 use clap::{Args, Subcommand};
 
@@ -7,18 +7,16 @@ use crate::grant::{self, GrantRequest};
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum VolumeCommand {
-    /// Create a volume on all nodes: secrets that any container can mount
+    /// Create a volume of secrets that any container can mount
     ///
-    /// For Docker, the nodes need the driver: 'coffer swarm init --volumes', 'join --volumes', or COFFERD_VOLUMES=1. Every container that mounts the volume reads all of it, and so can whoever may use a
-    /// node's Docker Engine.
-    #[command(after_help = "Examples:\n  coffer volume create shop --secret db-password\n  \
-                            coffer volume create shop --secret db-password --constraint node.labels.tier==web\n\n\
-                            And in a Docker Swarm, or with docker run:\n  \
-                            docker service create --mount type=volume,volume-driver=coffer,source=shop,target=/run/secrets nginx:1.27")]
+    /// The volume is created on all nodes. For Docker, enable the driver on each node with 'coffer
+    /// swarm init --volumes', 'join --volumes' or COFFERD_VOLUMES=1. Any container that mounts the
+    /// volume can read all of its secrets, as can anyone with access to a node's Docker Engine.
+    #[command(after_help = "Examples:\n  coffer volume create shop --secret db-password\n  coffer volume create shop --secret db-password --constraint node.labels.tier==web\n\nThen mount it in a Docker Swarm service, or with docker run:\n  docker service create --mount type=volume,volume-driver=coffer,source=shop,target=/run/secrets nginx:1.27")]
     Create(CreateVolumeArgs),
-    /// Change what a volume has; running containers see it at once
+    /// Add or remove a volume's secrets and configs
     #[command(
-        after_help = "Example:\n  coffer volume update shop --secret-rm old --secret-add source=new,target=old"
+        after_help = "Running containers see the change immediately.\n\nExample:\n  coffer volume update shop --secret-rm old --secret-add source=new,target=old"
     )]
     Update(UpdateVolumeArgs),
     /// List volumes
@@ -31,20 +29,20 @@ pub(crate) enum VolumeCommand {
         #[arg(long)]
         format: Option<String>,
     },
-    /// List the running containers and systemd units that use volumes, and the versions that they hold
-    #[command(after_help = "Examples:\n  coffer volume ps\n  coffer volume ps shop")]
+    /// List the containers and systemd units that use volumes
+    #[command(after_help = "Also shows which secret versions each one has.\n\nExamples:\n  coffer volume ps\n  coffer volume ps shop")]
     Ps {
         /// Format output: 'table', 'table TEMPLATE', 'json', or a template such as '{{.Node}}: {{.Name}}'
         #[arg(long)]
         format: Option<String>,
-        /// Only these
+        /// Only show users of these volumes
         #[arg(value_name = "VOLUME")]
         references: Vec<String>,
     },
-    /// Remove volumes: their secrets are taken away on all nodes
+    /// Remove volumes and withdraw their secrets from all nodes
     #[command(visible_alias = "remove", after_help = "Example:\n  coffer volume rm shop")]
     Rm {
-        /// Even if containers or units use it, or a node cannot tell
+        /// Remove the volume even if it is in use, or a node cannot report whether it is
         #[arg(short, long)]
         force: bool,
         #[arg(value_name = "VOLUME", required = true)]
@@ -57,14 +55,14 @@ pub(crate) struct CreateVolumeArgs {
     /// Name of the volume, and of the service that keeps its secrets on the nodes
     #[arg(value_name = "NAME")]
     pub(crate) name: String,
-    /// Secret in the volume, written as for a service but without env=; may be given again
+    /// Secret to include (same syntax as for services, without env=; repeatable)
     #[arg(long = "secret", value_name = "SECRET", value_parser = grant::parse_for_volume)]
     #[arg(required_unless_present = "configs")]
     pub(crate) secrets: Vec<GrantRequest>,
-    /// Config in the volume, beside the secrets; may be given again
+    /// Config to include alongside the secrets (repeatable)
     #[arg(long = "config", value_name = "CONFIG", value_parser = grant::parse_config)]
     pub(crate) configs: Vec<GrantRequest>,
-    /// Only these nodes, as in node.labels.tier==web [default: all]
+    /// Limit the volume to matching nodes, such as node.labels.tier==web [default: all nodes]
     #[arg(long = "constraint", value_name = "CONSTRAINT")]
     pub(crate) constraints: Vec<String>,
     #[command(flatten)]
@@ -73,10 +71,10 @@ pub(crate) struct CreateVolumeArgs {
 
 #[derive(Debug, Args)]
 pub(crate) struct UpdateVolumeArgs {
-    /// Add a secret, as with --secret of create
+    /// Add a secret (same syntax as 'create --secret')
     #[arg(long, value_name = "SECRET", value_parser = grant::parse_for_volume)]
     pub(crate) secret_add: Vec<GrantRequest>,
-    /// Remove a secret; done first, so that another one can take its file
+    /// Remove a secret. Applied before --secret-add, so a new secret can reuse its target
     #[arg(long, value_name = "SECRET")]
     pub(crate) secret_rm: Vec<String>,
     /// Add a config

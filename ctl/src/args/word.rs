@@ -1,14 +1,14 @@
-//! Flags that take one of a few words.
+//! Parsers for flags that accept a fixed set of keywords.
 
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 use coffer_core::service::Word;
 
-/// One of the words of a specification.
+/// Returns a parser for the keywords of `T`.
 pub(super) fn word<T: Word + Send + Sync>() -> impl TypedValueParser<Value = T> {
     explained(&[])
 }
 
-/// The same; `help` says what each of them means.
+/// Like `word`, but attaches a description from `help` to each keyword.
 pub(super) fn explained<T: Word + Send + Sync>(
     help: &'static [&'static str],
 ) -> impl TypedValueParser<Value = T> {
@@ -21,5 +21,5 @@ pub(super) fn explained<T: Word + Send + Sync>(
     };
     let values: Vec<_> = T::ALL.iter().enumerate().map(value).collect();
     PossibleValuesParser::new(values)
-        .map(|text| T::parse_word(&text).expect("the parser takes no other"))
+        .map(|text| T::parse_word(&text).expect("clap only accepts the listed values"))
 }

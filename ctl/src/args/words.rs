@@ -1,13 +1,13 @@
-//! A command in one argument, as `--entrypoint` and `--args` take it: words as a shell would read them, without what
-//! shells do beyond that.
+//! Shell-style word splitting for `--entrypoint` and `--args`. Handles quotes and escapes, but
+//! performs no expansion.
 
 use super::FormError;
 
-/// The words of one argument. None of an empty one, which takes away what was there.
+/// An argument split into words. An empty argument has no words and clears the setting.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Words(pub(crate) Vec<String>);
 
-/// Splits at spaces that are not in quotes or behind a backslash.
+/// Splits at whitespace that is not quoted or escaped.
 pub(crate) fn parse(text: &str) -> Result<Words, FormError> {
     let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
     let mut rest = text.chars();
@@ -34,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_are_split_as_a_shell_splits_them() {
+    fn splits_words_like_a_shell() {
         for (text, expected) in [
             ("", &[][..]),
             ("  a  b ", &["a", "b"]),

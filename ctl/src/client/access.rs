@@ -1,4 +1,4 @@
-//! Who may do what. The answers are only shown, and so they are handed on as they come.
+//! Access control calls. Responses are only displayed, so they are returned without validation.
 
 use coffer_core::access::{Kind, Names, Role, SubjectName, Verb};
 use coffer_proto::v1;
@@ -10,7 +10,7 @@ pub(crate) use coffer_proto::v1::{
     UpdateIdentityRequest as IdentityChange, WhoAmIResponse,
 };
 
-/// A binding as it is sent. An end of 0 is none.
+/// Builds a binding message. An `until` of 0 means no expiry.
 pub(crate) fn binding(subject: &SubjectName, role: Role, names: &Names, until: i64) -> Binding {
     Binding {
         subject: subject.to_string(),
@@ -33,7 +33,7 @@ impl Client {
         self.ask(self.access().who_am_i(v1::WhoAmIRequest {})).await
     }
 
-    /// Whether the caller has a right, or somebody else.
+    /// Checks whether `subject`, or by default the caller, has a permission.
     pub(crate) async fn can_i(
         &self,
         (verb, kind, name): (Verb, Kind, &str),
@@ -44,7 +44,7 @@ impl Client {
         self.ask(self.access().can_i(v1::CanIRequest { verb, kind, name, subject })).await
     }
 
-    /// Those who have a right, and whether there are more.
+    /// Returns the holders of a permission, and whether the list was truncated.
     pub(crate) async fn who(
         &self,
         (verb, kind, name): (Verb, Kind, &str),
@@ -54,7 +54,7 @@ impl Client {
         Ok((answer.holders, answer.is_cut))
     }
 
-    /// All identities and groups that the caller may see, from all pages.
+    /// Lists all identities and groups that the caller can see.
     pub(crate) async fn subjects(&self) -> Result<Vec<Subject>, CallError> {
         let page = async |after| {
             let request = v1::ListAccessRequest { limit: 0, after };
@@ -64,7 +64,7 @@ impl Client {
         all_pages("identities", page).await
     }
 
-    /// A dry run changes nothing, and is refused if the real one would be.
+    /// Creates a binding. A dry run performs the same checks but changes nothing.
     pub(crate) async fn grant(
         &self,
         binding: &Binding,
@@ -79,7 +79,7 @@ impl Client {
         self.ask(self.access().revoke(request)).await.map(drop)
     }
 
-    /// Gives the line, and until when it can be used.
+    /// Creates an invitation and returns its login line and expiry.
     pub(crate) async fn invite(
         &self,
         name: &SubjectName,
@@ -89,7 +89,7 @@ impl Client {
         let Binding { role, names, until, .. } = binding.unwrap_or_default();
         let request = v1::InviteRequest { name: name.to_string(), role, names, until, addr };
         let answer = self.ask(self.access().invite(request)).await?;
-        Ok((filled(answer.line, "the line")?, answer.invited_until))
+        Ok((filled(answer.line, "the login line")?, answer.invited_until))
     }
 
     pub(crate) async fn update_identity(&self, change: IdentityChange) -> Result<(), CallError> {
@@ -112,9 +112,9 @@ impl Client {
         self.ask(self.access().remove(request)).await.map(drop)
     }
 
-    /// The line for those whose SSH key is known; with a new API root first, if asked to.
+    /// Returns the login line for existing users. With `rotate`, first rotates the API root.
     pub(crate) async fn login_line(&self, addr: String, rotate: bool) -> Result<String, CallError> {
         let request = v1::LoginLineRequest { addr, rotate };
-        filled(self.ask(self.access().login_line(request)).await?.line, "the line")
+        filled(self.ask(self.access().login_line(request)).await?.line, "the login line")
     }
 }

@@ -1,4 +1,4 @@
-//! The calls of `Audit`. Its messages are shown as they are, so they are the commands' own types.
+//! Audit calls. The commands display the protocol messages directly.
 
 use coffer_proto::v1;
 use coffer_proto::v1::audit_client::AuditClient;
@@ -12,19 +12,19 @@ pub(crate) use v1::audit_answer::Answer;
 pub(crate) use v1::{AuditCursor, AuditObject, AuditQuery, AuditRecord, VerifiedLog};
 
 impl Client {
-    /// Records, and what is to be said of them. An answer of a kind that is not known here is none.
+    /// Streams audit records and notices. Responses of an unknown kind are returned as `None`.
     pub(crate) async fn audit(
         &self,
         query: AuditQuery,
     ) -> Result<Answers<v1::AuditAnswer, Option<Answer>>, CallError> {
         let (mut audit, follow) = (AuditClient::new(self.channel.clone()), query.follow);
         let stream = self.ask_within(VERIFY_DEADLINE, audit.query(query)).await?;
-        // A search may go through all records before it finds one.
+        // A search may scan the whole log before it finds a match.
         Ok(Answers::new(&self.host, stream, follow, |one| Ok(one.answer))
             .patient_for(VERIFY_DEADLINE))
     }
 
-    /// Has the managers read all their records.
+    /// Asks the managers to verify all of their records.
     pub(crate) async fn verify_audit(
         &self,
         opens: bool,
@@ -44,7 +44,7 @@ impl Client {
     }
 }
 
-/// `OK`, `NotFound` and so on.
+/// Returns a record's outcome, such as `OK` or `NotFound`.
 pub(crate) fn outcome(record: &AuditRecord) -> String {
     match Code::from_i32(record.outcome.cast_signed()) {
         Code::Ok if record.open.as_ref().is_some_and(|open| !open.gap.is_empty()) => {

@@ -1,4 +1,4 @@
-//! Backups: bytes stream through. What carries a key or a passphrase is wiped once it is encoded.
+//! Streaming backup calls. Requests that carry a key or passphrase are wiped after encoding.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -17,26 +17,26 @@ use crate::client::PendingKey;
 use crate::codec::{Wipe, Wiped, WipingCodec};
 use crate::limits::{BACKUP_DEADLINE, BACKUP_PIECE_BYTES};
 
-/// What a backup is opened with: one of them is not empty.
+/// The identity or passphrase that decrypts a backup. Only one of them is set.
 pub(crate) struct BackupKey {
     pub(crate) identity: Zeroizing<Vec<u8>>,
     pub(crate) passphrase: Zeroizing<Vec<u8>>,
 }
 
-/// What `backup restore` did.
+/// The result of `backup restore`.
 pub(crate) struct Restored {
     pub(crate) header: BackupHeader,
     pub(crate) node_id: String,
     pub(crate) recovery_epoch: u32,
-    /// The new one, if the cluster has autolock.
+    /// The new unlock key, if autolock is enabled.
     pub(crate) unlock_key: Option<PendingKey>,
 }
 
-/// A backup's bytes, as they come.
+/// A stream of backup data.
 pub(crate) struct BackupBytes(Answers<v1::SaveBackupResponse, v1::SaveBackupResponse>);
 
 impl BackupBytes {
-    /// The next ones; none at the end.
+    /// Returns the next chunk, or `None` at the end of the stream.
     pub(crate) async fn next(&mut self) -> Result<Option<Vec<u8>>, CallError> {
         Ok(self.0.next().await?.map(|piece| piece.data))
     }
@@ -55,8 +55,9 @@ impl Wipe for v1::BackupPiece {
     }
 }
 
-/// The pieces of a file; the first one brings the key. A failure ends them early, which the daemon takes for a
-/// file that was cut, and is told from here.
+/// An iterator over a file's chunks, preceded by a message that carries the key. A read error ends
+/// the stream early. The daemon sees only a truncated file, so the real error is stored in
+/// `failed`.
 struct Pieces {
     first: Option<v1::BackupPiece>,
     file: Box<dyn Read + Send + Sync>,
@@ -86,7 +87,8 @@ impl Iterator for Pieces {
 }
 
 impl Client {
-    /// Has backups made regularly; what is not named stays as it is. A dry run says whether that would be refused.
+    /// Updates the backup schedule, keeping any omitted settings. A dry run only validates the
+    /// change.
     pub(crate) async fn schedule_backups(
         &self,
         args: &UpdateSwarmArgs,
@@ -104,7 +106,7 @@ impl Client {
         Ok(())
     }
 
-    /// Has a backup sealed; its header first, then its bytes.
+    /// Requests an encrypted backup, and returns its header and data stream.
     pub(crate) async fn save_backup(
         &self,
         recipients: Vec<String>,
@@ -121,11 +123,11 @@ impl Client {
             caller.server_streaming(Request::new(request), path, codec).await
         };
         let mut answers = Answers::new(&self.host, self.ask(call).await?, false, Ok);
-        let first = answers.next().await?.ok_or_else(|| not_understood("it is empty"))?;
+        let first = answers.next().await?.ok_or_else(|| not_understood("the stream is empty"))?;
         Ok((header(first.header)?, BackupBytes(answers)))
     }
 
-    /// What a backup says of itself.
+    /// Returns a backup's header.
     pub(crate) async fn inspect_backup(
         &self,
         key: BackupKey,
@@ -136,7 +138,7 @@ impl Client {
         Ok(header(answer.header)?)
     }
 
-    /// Has all of a backup read. Gives its header and how many values were opened.
+    /// Verifies a whole backup. Returns its header and the number of values decrypted.
     pub(crate) async fn verify_backup(
         &self,
         key: BackupKey,
@@ -147,7 +149,7 @@ impl Client {
         Ok((header(answer.header)?, answer.values))
     }
 
-    /// Has the cluster brought back on this node.
+    /// Restores a cluster onto this node.
     pub(crate) async fn restore_backup(
         &self,
         key: BackupKey,
@@ -179,7 +181,7 @@ impl Client {
         let failed = Failed::default();
         let pieces = Pieces { first: Some(first), file, failed: Arc::clone(&failed) };
         let path = PathAndQuery::try_from(format!("/coffer.v1.Backup/{call}"))
-            .expect("letters, dots and slashes make a path");
+            .expect("the method path is valid");
         let mut caller = tonic::client::Grpc::new(self.channel.clone());
         let answer = async {
             caller.ready().await.map_err(|error| Status::from_error(error.into()))?;
@@ -192,12 +194,12 @@ impl Client {
     }
 }
 
-/// Why a file got no answer.
+/// An error from sending a backup file to the daemon.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SendError {
     #[error(transparent)]
     Call(#[from] CallError),
-    #[error("the file cannot be read to its end")]
+    #[error("cannot read the whole file")]
     Read(io::Error),
 }
 

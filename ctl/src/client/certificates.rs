@@ -1,4 +1,4 @@
-//! Calls about what the root signed.
+//! Calls for issued and revoked certificates.
 
 use coffer_proto::v1::certificates_client::CertificatesClient;
 use coffer_proto::v1::{self, Certificate, VerifyCertificateLogResponse};
@@ -11,7 +11,7 @@ impl Client {
         CertificatesClient::new(self.channel.clone())
     }
 
-    /// Certificates that were issued, oldest first; no limit for the daemon's own.
+    /// Lists issued certificates, oldest first. Without a `limit`, the daemon's default applies.
     pub(crate) async fn certificates(
         &self,
         limit: Option<u32>,
@@ -19,7 +19,7 @@ impl Client {
     ) -> Result<Vec<Certificate>, CallError> {
         let (limit, before) = (limit.unwrap_or(0), before.unwrap_or(0));
         let request = v1::CertificateLogRequest { limit, before };
-        // Older ones are read from the audit.
+        // This can be slow, because older entries come from the audit log.
         let mut client = self.certificates_client();
         let answer = self.ask_within(VERIFY_DEADLINE, client.log(request)).await?;
         Ok(answer.certificates)
@@ -33,9 +33,9 @@ impl Client {
         self.ask_within(VERIFY_DEADLINE, call).await
     }
 
-    /// The list of what was taken back, in PEM.
+    /// Returns the certificate revocation list as PEM.
     pub(crate) async fn crl(&self) -> Result<String, CallError> {
         let answer = self.ask(self.certificates_client().crl(v1::CrlRequest {})).await?;
-        filled(answer.list, "the list")
+        filled(answer.list, "the CRL")
     }
 }

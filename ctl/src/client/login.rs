@@ -1,5 +1,6 @@
-//! The two calls of a key that is no session yet. Each has a connection of its own: a manager closes these within seconds, and
-//! between them may come a passphrase, a touch or a browser.
+//! The two calls that establish a session. Each uses its own connection, because managers close
+//! unauthenticated connections within seconds, and in between the user may need to enter a
+//! passphrase, touch a key or use a browser.
 
 use coffer_pki::token::RootDigest;
 use coffer_proto::v1;
@@ -11,15 +12,15 @@ use crate::host::Host;
 use crate::session::Session;
 pub(crate) use coffer_proto::v1::{LoginRequest, LoginResponse};
 
-/// The managers of a context, to a key that is to become a session. The context's own root does not count: a first login has
-/// only a digest.
+/// A client for registering a session key with a context's managers. It pins `root` rather than the
+/// context's certificate, because only the digest is known on a first login.
 pub(crate) struct Entrance<'a> {
     pub(crate) context: &'a Context,
     pub(crate) root: RootDigest,
     pub(crate) session: &'a Session,
 }
 
-/// What a manager said, and which one it was.
+/// A response and the manager that sent it.
 pub(crate) struct Answered<T> {
     pub(crate) answer: T,
     pub(crate) addr: String,
@@ -28,7 +29,8 @@ pub(crate) struct Answered<T> {
 }
 
 impl Entrance<'_> {
-    /// Asks the first manager that answers what is to be signed, and about a provider of OIDC if one is named.
+    /// Requests a login challenge from the first reachable manager, along with the OIDC provider's
+    /// settings if one is named.
     pub(crate) async fn challenge(
         &self,
         provider: Option<String>,
@@ -41,7 +43,8 @@ impl Entrance<'_> {
         Ok(Answered { answer, addr, root })
     }
 
-    /// Makes the key a session: at the manager that was asked before, whose challenge no other one takes, or else at the first.
+    /// Registers the key as a session. Uses the manager that issued the challenge, if any, since no
+    /// other would accept it. Otherwise uses the first reachable manager.
     pub(crate) async fn log_in(
         &self,
         asked: Option<String>,
@@ -63,7 +66,8 @@ impl Entrance<'_> {
     }
 }
 
-/// A login that is refused has not ended: the manager's own words say why.
+/// Keeps a rejected login from being reported as an expired session, so that the user sees the
+/// manager's message.
 fn refusal(status: Status) -> Status {
     match status.code() {
         Code::Unauthenticated => Status::permission_denied(status.message()),

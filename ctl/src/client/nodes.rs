@@ -1,4 +1,4 @@
-//! Calls about nodes, and about how the cluster stands.
+//! Node and cluster status calls.
 
 use std::sync::atomic::Ordering;
 
@@ -32,7 +32,8 @@ impl Client {
         self.ask_within(JOIN_DEADLINE, swarm.join(request)).await
     }
 
-    /// What a new cluster would be made of, and which other managers answer. Changes nothing.
+    /// Previews `--force-new-cluster`, returning the data that it would keep and the other managers
+    /// that still respond.
     pub(crate) async fn ask_before_force(&self) -> Result<RemainsFound, CallError> {
         let request = v1::InitRequest { only_ask: true, ..v1::InitRequest::default() };
         let mut swarm = self.swarm();
@@ -74,7 +75,7 @@ impl Client {
             .ok_or_else(|| super::not_understood("the node is missing"))
     }
 
-    /// Those calls that change a node do not know `self`.
+    /// Resolves `self` to a node ID, because calls that modify a node do not accept it.
     async fn named(&self, reference: &str) -> Result<String, CallError> {
         match reference {
             "self" => Ok(self.inspect_node(reference).await?.id),
@@ -96,7 +97,7 @@ impl Client {
         Ok(())
     }
 
-    /// Confirms what the caller has seen of a node.
+    /// Confirms the hostname and engine labels in `seen`.
     pub(crate) async fn confirm_node(&self, seen: &Node) -> Result<(), CallError> {
         let request = v1::ConfirmNodeRequest {
             reference: seen.id.clone(),
@@ -134,7 +135,7 @@ impl Client {
         Ok(answer)
     }
 
-    /// How the cluster stands, as this daemon sees it.
+    /// Returns the cluster's status as seen by this daemon.
     pub(crate) async fn status(&self) -> Result<v1::StatusResponse, CallError> {
         self.ask(self.swarm().status(v1::StatusRequest {})).await
     }

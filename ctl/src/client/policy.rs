@@ -1,4 +1,5 @@
-//! Calls about requests for a role, and about policy files. The answers are only shown, and so they are handed on as they come.
+//! Calls for role requests and policy files. Responses are only displayed, so they are returned
+//! without validation.
 
 use coffer_core::access::{Names, Role, Verdict};
 use coffer_core::id::ObjectId;
@@ -11,7 +12,7 @@ use crate::limits::PAGES_MAX;
 pub(crate) use coffer_proto::v1::{AccessRequest, Effect, FactChange, PolicyPlan, Sample};
 
 impl Client {
-    /// The new request, and some who can approve it.
+    /// Creates a role request and returns it with some of its possible approvers.
     pub(crate) async fn request_role(
         &self,
         role: Role,
@@ -26,7 +27,7 @@ impl Client {
         Ok((made, answer.approvers))
     }
 
-    /// All requests that the caller may see, from all pages.
+    /// Lists all requests that the caller can see.
     pub(crate) async fn requests(&self) -> Result<Vec<AccessRequest>, CallError> {
         let page = async |after| {
             let request = v1::ListAccessRequest { limit: 0, after };
@@ -50,7 +51,8 @@ impl Client {
         }
     }
 
-    /// The scope and all lines, as of one moment: it begins again if access changes between two pages.
+    /// Returns the scope and lines of a consistent policy snapshot. Starts over if access changes
+    /// between pages.
     pub(crate) async fn export_policy(
         &self,
         scope: &[Names],
@@ -70,10 +72,10 @@ impl Client {
             }
             after = page.next;
         }
-        Err(not_understood("the policy does not end"))
+        Err(not_understood("the policy has too many pages"))
     }
 
-    /// The secrets that an identity or a group can get at.
+    /// Returns the secrets that an identity or group can access.
     pub(crate) async fn reach(&self, subject: &str) -> Result<Vec<Effect>, CallError> {
         let request = v1::ReachRequest { subject: subject.to_owned() };
         Ok(self.ask(PolicyClient::new(self.channel.clone()).reach(request)).await?.effects)

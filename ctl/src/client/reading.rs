@@ -1,4 +1,5 @@
-//! Values of secrets on their way out of the cluster. Each is in a buffer that is wiped as soon as its answer is decoded.
+//! Calls that read secret values. As soon as a response is decoded, its values move into buffers
+//! that are wiped on drop.
 
 use coffer_core::name::SecretName;
 use coffer_proto::v1;
@@ -8,16 +9,17 @@ use super::{CallError, Client, not_understood};
 use crate::limits::READ_BATCH_MAX;
 use crate::plaintext::Plaintext;
 
-/// One version of a secret, in the clear.
+/// The plaintext of one secret version.
 pub(crate) struct ReadSecret {
-    /// Checked: it may become the name of a file.
+    /// Validated, because it may be used as a file name.
     pub(crate) name: SecretName,
     pub(crate) version_index: u64,
     pub(crate) value: Plaintext,
 }
 
 impl Client {
-    /// The first of these, one at least, as many as one answer holds. Each is `NAME` or `NAME@VERSION`.
+    /// Reads as many secrets from the start of `wanted` as fit in one response, and always at least
+    /// one. Each entry is `NAME` or `NAME@VERSION`.
     pub(crate) async fn read_first(&self, wanted: &[String]) -> Result<Vec<ReadSecret>, CallError> {
         let one = |typed: &String| {
             let (reference, version) = typed.split_once('@').unwrap_or((typed, ""));
@@ -30,7 +32,7 @@ impl Client {
             |wire: v1::PlainValue| (wire.name, wire.version_index, Plaintext::received(wire.value));
         let all: Vec<_> = answer.values.into_iter().map(wiped).collect();
         if !(1..=asked).contains(&all.len()) {
-            return Err(not_understood(format!("it has {} values for {asked} secrets", all.len())));
+            return Err(not_understood(format!("got {} values for {asked} secrets", all.len())));
         }
         let checked = all.into_iter().map(|(name, version_index, value)| {
             let name = SecretName::parse(&name).map_err(|_| not_understood("a name is invalid"))?;
@@ -39,9 +41,9 @@ impl Client {
         checked.collect()
     }
 
-    /// One secret: `NAME` or `NAME@VERSION`.
+    /// Reads one secret, given as `NAME` or `NAME@VERSION`.
     pub(crate) async fn read_secret(&self, typed: &str) -> Result<ReadSecret, CallError> {
         let read = self.read_first(&[typed.to_owned()]).await?.pop();
-        Ok(read.expect("an answer has one value at least"))
+        Ok(read.expect("a response has at least one value"))
     }
 }

@@ -1,5 +1,5 @@
-//! The way to a manager on another machine: TLS 1.3, with the key of a session. Nothing is sent, not even that key's
-//! certificate, before the manager has proved itself by the pinned API root.
+//! Connections to remote managers, over TLS 1.3 with a session key. Nothing is sent, not even the
+//! client certificate, until the manager has been verified against the pinned API root.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,31 +26,31 @@ use tokio_rustls::client::TlsStream;
 use crate::human::os_error;
 use crate::session::Session;
 
-/// For a name to be looked up and a machine to answer, before the next address is tried: two lost packets.
+/// The timeout for resolving and connecting to one address. It allows for two lost packets.
 const CONNECT_PATIENCE: Duration = Duration::from_secs(4);
-/// For the handshake of a manager that is busy.
+/// The TLS handshake timeout, long enough for a busy manager.
 const HANDSHAKE_PATIENCE: Duration = Duration::from_secs(10);
-/// Silence after which the kernel asks whether the manager is still there: routers forget a quiet stream within minutes.
+/// The idle time before TCP keepalives start. Routers drop idle connections within minutes.
 const KEEPALIVE_AFTER: Duration = Duration::from_secs(30);
 
-const NETWORK_ADVICE: &str = "is the network up, and does cofferd run there with --api-addr? if that manager is gone, ask for the line that 'coffer access login-line' prints on another one; for this machine's own daemon, add '--context local'";
-const ROOT_ADVICE: &str = "if the cluster has a new API root, ask an admin for the line of 'coffer access login-line', and run 'coffer login LINE --name CONTEXT'";
+const NETWORK_ADVICE: &str = "check the network, and that cofferd is running there with --api-addr. If that manager is gone, ask an admin to run 'coffer access login-line' on another one. To use this machine's daemon, add '--context local'";
+const ROOT_ADVICE: &str = "if the cluster has a new API root, ask an admin for the output of 'coffer access login-line', and run 'coffer login LINE --name CONTEXT'";
 
-/// A manager that proved itself.
+/// A connection to a verified manager.
 pub(super) struct Reached {
     pub(super) stream: TlsStream<TcpStream>,
     pub(super) addr: String,
-    /// The API root that it showed, in PEM.
+    /// The API root that the manager presented, as PEM.
     pub(super) root: String,
 }
 
-/// What was wrong with each address, and what to do.
+/// The connection errors for all addresses, with a hint.
 pub(super) struct Unreached {
     pub(super) reason: String,
     pub(super) advice: &'static str,
 }
 
-/// Connects to the first address at which a manager of this root answers.
+/// Connects to the first address whose manager has a certificate from `root`.
 pub(super) async fn connect(
     addrs: &[String],
     root: RootDigest,
@@ -61,7 +61,7 @@ pub(super) async fn connect(
         match connect_to(LoginLine { addr: addr.clone(), root, code: None }, session).await {
             Ok(reached) => return Ok(reached),
             Err(error) if is_other_root(&error) => {
-                reasons.push(format!("{addr}: its certificate is not of this cluster's API root"));
+                reasons.push(format!("{addr}: its certificate was not issued by this cluster's API root"));
                 advice = ROOT_ADVICE;
             }
             Err(error) => reasons.push(format!("{addr}: {}", os_error(&error))),
@@ -88,16 +88,16 @@ async fn connect_to(line: LoginLine, session: &Session) -> io::Result<Reached> {
     tcp.set_nodelay(true)?;
     sockopt::set_socket_keepalive(&tcp, true)?;
     sockopt::set_tcp_keepidle(&tcp, KEEPALIVE_AFTER)?;
-    let name = ServerName::try_from(SERVER_NAME).expect("it is a host name");
+    let name = ServerName::try_from(SERVER_NAME).expect("SERVER_NAME is a valid hostname");
     let handshake = TlsConnector::from(Arc::new(config)).connect(name, tcp);
     let stream = within(HANDSHAKE_PATIENCE, handshake).await?;
     let shown = stream.get_ref().1.peer_certificates().unwrap_or_default();
-    let root = pinned.root_among(shown).expect("the handshake has found it");
+    let root = pinned.root_among(shown).expect("the handshake verified the root");
     Ok(Reached { stream, addr, root })
 }
 
 async fn within<T>(patience: Duration, step: impl Future<Output = io::Result<T>>) -> io::Result<T> {
-    let late = || io::Error::other(format!("no answer within {} seconds", patience.as_secs()));
+    let late = || io::Error::other(format!("no response within {} seconds", patience.as_secs()));
     timeout(patience, step).await.map_err(|_| late())?
 }
 
@@ -106,7 +106,7 @@ fn is_other_root(error: &io::Error) -> bool {
     refusal == Some(&CertificateError::UnknownIssuer.into())
 }
 
-/// Believes a server that shows the root with the line's digest, and a certificate that this root signed.
+/// A verifier that requires the server to present the pinned root and a certificate signed by it.
 struct Pinned {
     line: LoginLine,
     algorithms: WebPkiSupportedAlgorithms,
@@ -120,7 +120,7 @@ impl Pinned {
 
 impl fmt::Debug for Pinned {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        out.write_str("Pinned")
+        out.write_str("PinnedVerifier")
     }
 }
 
@@ -133,7 +133,7 @@ impl ServerCertVerifier for Pinned {
         _ocsp: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
-        // Anybody can show the root: that it signed the leaf is what counts.
+        // Anyone can present the root, so check that it actually signed the leaf.
         let root = self.root_among(others);
         let root = root.and_then(|pem| CertificateDer::from_pem_slice(pem.as_bytes()).ok());
         let mut roots = RootCertStore::empty();
@@ -178,7 +178,7 @@ mod tests {
 
     const NOW_SECS: u64 = 1_800_000_000;
 
-    /// The root of a new cluster in PEM, and the certificate of one of its managers.
+    /// Returns a new cluster's root as PEM, and a manager certificate signed by it.
     fn cluster() -> (String, CertificateDer<'static>) {
         let random = chance::source();
         let key = || SigningKey::parse(KeyDocument::generate(&random).unwrap().expose(), &random);
@@ -189,15 +189,15 @@ mod tests {
     }
 
     #[test]
-    fn only_a_certificate_that_the_pinned_root_signed_is_believed() {
+    fn only_certificates_from_pinned_root_are_trusted() {
         let ((root, leaf), (other_root, other_leaf)) = (cluster(), cluster());
         let line = LoginLine { addr: String::new(), root: RootDigest::of(&root), code: None };
         let algorithms = ring::default_provider().signature_verification_algorithms;
         let (pinned, name) = (Pinned { line, algorithms }, SERVER_NAME.try_into().unwrap());
         for (case, leaf, roots, secs, expected) in [
-            ("its own", &leaf, &[&root][..], NOW_SECS, true),
+            ("same cluster", &leaf, &[&root][..], NOW_SECS, true),
             ("another cluster", &other_leaf, &[&other_root], NOW_SECS, false),
-            ("the root is only shown", &other_leaf, &[&other_root, &root], NOW_SECS, false),
+            ("root presented but not the signer", &other_leaf, &[&other_root, &root], NOW_SECS, false),
             ("no root", &leaf, &[], NOW_SECS, false),
             ("expired", &leaf, &[&root], NOW_SECS + LIFETIME_SECS + 1, false),
         ] {

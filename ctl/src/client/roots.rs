@@ -1,4 +1,4 @@
-//! The swarm's root, and its rotation.
+//! Calls for inspecting and rotating the root CA.
 
 use coffer_proto::v1::roots_client::RootsClient;
 use coffer_proto::v1::{self, RootStatusResponse};
@@ -10,15 +10,15 @@ use super::{Answers, CallError, Channel, Client, require};
 use crate::codec::{Wipe, Wiped, WipingCodec};
 use crate::plaintext::Plaintext;
 
-/// A rotation of the root that is wanted.
+/// The parameters of a root CA rotation.
 pub(crate) struct RootWanted {
-    /// PEM; empty for a root that the managers make.
+    /// The new root as PEM, or empty to have the managers generate one.
     pub(crate) certificate: String,
     pub(crate) key: Option<Plaintext>,
     pub(crate) lifetime_secs: Option<u64>,
     pub(crate) is_for_all: bool,
     pub(crate) is_compromised: bool,
-    /// URLs of an external CA that signs by it.
+    /// URLs of the external CAs that sign with the new root.
     pub(crate) external: Vec<String>,
 }
 
@@ -33,7 +33,7 @@ impl Client {
         RootsClient::new(self.channel.clone())
     }
 
-    /// Begins a rotation; gives its number.
+    /// Starts a rotation and returns the managers that it demoted.
     pub(crate) async fn rotate_root(&self, wanted: RootWanted) -> Result<Vec<String>, CallError> {
         let request = Wiped(v1::RotateRootRequest {
             certificate: wanted.certificate,
@@ -53,12 +53,12 @@ impl Client {
         Ok(self.ask_within(crate::limits::JOIN_DEADLINE, call).await?.demoted)
     }
 
-    /// Takes the rotation back that goes on.
+    /// Aborts the rotation in progress.
     pub(crate) async fn abort_root(&self) -> Result<(), CallError> {
         self.ask(self.roots().abort(v1::AbortRootRequest {})).await.map(drop)
     }
 
-    /// Says who signs by the root in use: the managers, if it is nobody.
+    /// Sets the external CAs for the current root. If the list is empty, the managers sign.
     pub(crate) async fn sign_by(&self, external: Vec<String>) -> Result<(), CallError> {
         self.ask(self.roots().sign_by(v1::SignByRequest { external })).await.map(drop)
     }
@@ -67,7 +67,7 @@ impl Client {
         status(self.ask(self.roots().status(v1::RootStatusRequest {})).await?)
     }
 
-    /// The same, at once and after each change.
+    /// Streams the root CA status, starting with the current one.
     pub(crate) async fn watch_root(
         &self,
     ) -> Result<Answers<RootStatusResponse, RootStatusResponse>, CallError> {
@@ -77,7 +77,7 @@ impl Client {
 }
 
 fn status(status: RootStatusResponse) -> Result<RootStatusResponse, CallError> {
-    require(&status.certificate, "the root's certificate")?;
-    require(&status.bundle, "the bundle of roots")?;
+    require(&status.certificate, "the root certificate")?;
+    require(&status.bundle, "the root bundle")?;
     Ok(status)
 }

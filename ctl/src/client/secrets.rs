@@ -1,7 +1,7 @@
-//! Secrets and configs: two services of the wire with the same messages.
-//! Functions named after secrets work on configs, too: `class` says which.
+//! Calls for secrets and configs, which are two gRPC services with the same messages. Functions
+//! named after secrets handle both, depending on `class`.
 //!
-//! A request that carries values is wiped once it is encoded.
+//! Requests that carry values are wiped after encoding.
 
 use std::num::{NonZeroU32, NonZeroU64};
 
@@ -22,39 +22,39 @@ use crate::codec::{Wipe, Wiped, WipingCodec};
 use crate::limits::REQUEST_BYTES_MAX;
 use crate::plaintext::Plaintext;
 
-/// What new objects have in common.
+/// Settings applied to every object in a create request.
 #[derive(Default)]
 pub(crate) struct Traits {
     pub(crate) labels: Labels,
     pub(crate) version_limit: Option<NonZeroU32>,
-    /// Empty: values are taken as they are.
+    /// Empty if the values are not templates.
     pub(crate) template_driver: String,
-    /// Empty: values come with the request.
+    /// Empty if the values are included in the request.
     pub(crate) driver: String,
-    /// Seconds; 0 for never.
+    /// The refresh interval in seconds, or 0 for never.
     pub(crate) driver_refresh: u32,
 }
 
-/// How new versions come in.
+/// Options for a rotation.
 #[derive(Default)]
 pub(crate) struct Rotation {
-    /// Whether tasks read them at once.
+    /// Whether to activate the new versions immediately.
     pub(crate) is_active: bool,
-    /// How many tasks of each service read them first; 0 if that is not wanted.
+    /// The number of canary tasks per service, or 0 for no canary.
     pub(crate) canary: u8,
-    /// A label of the user's own; empty for none.
+    /// A custom version label, or empty for none.
     pub(crate) label: String,
     /// The version index that the object must still have.
     pub(crate) expected: Option<NonZeroU64>,
-    /// Makes no version of a value that is the current one already.
+    /// Whether to skip values that match the current version.
     pub(crate) only_changed: bool,
 }
 
-/// What is to change in an object itself.
+/// A change to an object's metadata.
 pub(crate) struct Change {
-    /// All labels that it is to have, and the version index that they were made from.
+    /// The full new set of labels, and the version index that it is based on.
     pub(crate) labels: Option<(Labels, u64)>,
-    /// How many versions are kept.
+    /// The number of versions to keep.
     pub(crate) version_limit: Option<NonZeroU32>,
 }
 
@@ -64,7 +64,7 @@ fn value(value: v1::Value) -> Result<v1::Value, CallError> {
     Ok(v1::Value { holders: merged(value.holders), ..value })
 }
 
-/// Adds up the entries of each version and service.
+/// Merges entries that have the same version and service.
 fn merged(mut holders: Vec<Holder>) -> Vec<Holder> {
     holders.sort_by(|a, b| (a.version, &a.service).cmp(&(b.version, &b.service)));
     holders.dedup_by(|next, kept| {
@@ -81,7 +81,7 @@ fn merged(mut holders: Vec<Holder>) -> Vec<Holder> {
 }
 
 impl Client {
-    /// Creates all of them or none; their IDs come in the same order.
+    /// Creates the objects atomically and returns their IDs in order.
     pub(crate) async fn create_secrets(
         &self,
         class: Class,
@@ -108,11 +108,12 @@ impl Client {
         if answer.ids.len() == count && !answer.ids.iter().any(String::is_empty) {
             Ok(answer.ids)
         } else {
-            Err(not_understood(format!("it names {} IDs for {count} objects", answer.ids.len())))
+            Err(not_understood(format!("got {} IDs for {count} objects", answer.ids.len())))
         }
     }
 
-    /// Adds the next version of each, of all or none; their numbers come in the same order, 0 for none.
+    /// Atomically adds a version to each object. Returns the version numbers in order, with 0 for
+    /// skipped objects.
     pub(crate) async fn rotate_secrets(
         &self,
         class: Class,
@@ -139,13 +140,13 @@ impl Client {
             Ok(answer.numbers)
         } else {
             Err(not_understood(format!(
-                "it names {} versions for {count} objects",
+                "got {} versions for {count} objects",
                 answer.numbers.len()
             )))
         }
     }
 
-    /// All objects that the filters let through, from all pages.
+    /// Lists all objects that match the filters.
     pub(crate) async fn list_secrets(
         &self,
         class: Class,
@@ -181,7 +182,7 @@ impl Client {
         self.change(class, "Remove", request).await
     }
 
-    /// Makes these versions current, of all or none; an empty version is the one that waits.
+    /// Activates the versions atomically. An empty version means the pending one.
     pub(crate) async fn activate_versions(
         &self,
         class: Class,
@@ -254,7 +255,7 @@ impl Client {
         self.ask_coded(MessageCodec::<M, R>::default(), class, call, message).await
     }
 
-    /// Sends values, unless they are more than one request takes.
+    /// Sends a request that contains values, after checking its size.
     async fn send<M, R>(&self, class: Class, call: &str, request: Wiped<M>) -> Result<R, CallError>
     where
         M: Message + Wipe + 'static,
@@ -266,7 +267,8 @@ impl Client {
         }
     }
 
-    /// The generated clients would need every call twice: only the path tells the classes apart.
+    /// Makes a unary call with `codec`. The two classes differ only in the path, so using the
+    /// generated clients would duplicate every call.
     async fn ask_coded<C>(
         &self,
         codec: C,
@@ -282,7 +284,7 @@ impl Client {
             Class::Config => "Configs",
         };
         let path = PathAndQuery::try_from(format!("/coffer.v1.{service}/{call}"))
-            .expect("letters, dots and slashes make a path");
+            .expect("the method path is valid");
         let mut caller = tonic::client::Grpc::new(self.channel.clone());
         let answer = async {
             caller.ready().await.map_err(|error| Status::from_error(error.into()))?;

@@ -1,4 +1,4 @@
-//! Services, their tasks, and what the tasks wrote.
+//! Calls for services, tasks and task logs.
 
 use coffer_core::service::ServiceSpec;
 use coffer_core::service::task::TaskState;
@@ -11,22 +11,22 @@ use super::{Answers, CallError, Channel, Client, all_pages, filled, not_understo
 use crate::chance;
 use crate::client::VolumeStatus;
 
-/// What tasks wrote, line by line.
+/// A stream of task log lines.
 pub(crate) type LogLines = Answers<LogsChunk, LogsChunk>;
 
 fn service(answer: v1::Service) -> Result<Service, CallError> {
     Service::try_from(answer).map_err(|error| not_understood(error.to_string()))
 }
 
-/// A task's states as ordered values, and its place.
+/// Accessors for a task's states, as ordered values, and for its slot.
 pub(crate) trait TaskExt {
     fn current(&self) -> TaskState;
     fn desired(&self) -> TaskState;
-    /// Returns its slot, or for a global service its node.
+    /// Returns the task's slot, or its node for a global service.
     fn place(&self) -> String;
 }
 
-/// A task with an unknown state is refused when it arrives.
+/// Tasks with unknown states are rejected on receipt, so the fallbacks here are never used.
 impl TaskExt for Task {
     fn current(&self) -> TaskState {
         TaskState::from_number(self.state).unwrap_or(TaskState::New)
@@ -45,14 +45,14 @@ fn task(task: Task) -> Result<Task, CallError> {
     require(&task.id, "a task's ID")?;
     let is_unknown = |number: &i32| TaskState::from_number(*number).is_none();
     match [task.state, task.desired_state].into_iter().find(is_unknown) {
-        Some(number) => Err(not_understood(format!("task state {number} is not known"))),
+        Some(number) => Err(not_understood(format!("unknown task state {number}"))),
         None => Ok(task),
     }
 }
 
 fn log_line(line: LogsChunk) -> Result<LogsChunk, CallError> {
     let has_stream = line.stream() != v1::LogStream::Unknown;
-    has_stream.then_some(line).ok_or_else(|| not_understood("a log line names no stream"))
+    has_stream.then_some(line).ok_or_else(|| not_understood("a log line has no stream"))
 }
 
 impl Client {
@@ -69,7 +69,7 @@ impl Client {
         filled(answer.id, "the service's ID")
     }
 
-    /// Lists all services, the ones that are volumes included.
+    /// Lists all services, including volumes.
     pub(crate) async fn list_services(&self) -> Result<Vec<Service>, CallError> {
         let page = async |after| {
             let request = v1::ListServicesRequest { limit: 0, after, with_volumes: true };
@@ -91,7 +91,7 @@ impl Client {
         Ok(self.ask(self.services().inspect_service(request)).await?.volume.unwrap_or_default())
     }
 
-    /// A service and its tasks, at once and after each change.
+    /// Streams a service and its tasks, starting with their current state.
     pub(crate) async fn watch_service(
         &self,
         id: &str,
@@ -105,12 +105,12 @@ impl Client {
         }))
     }
 
-    /// The tasks of one service, the ended ones that are still kept included.
+    /// Lists a service's tasks, including finished ones that are still retained.
     pub(crate) async fn tasks(&self, service: &str) -> Result<Vec<Task>, CallError> {
         self.tasks_of(service.to_owned(), String::new()).await
     }
 
-    /// The tasks on one node, or on the one that answers, which is called `self`.
+    /// Lists the tasks on a node. `self` means the node that the client is connected to.
     pub(crate) async fn tasks_on(&self, node: &str) -> Result<Vec<Task>, CallError> {
         self.tasks_of(String::new(), node.to_owned()).await
     }
@@ -121,7 +121,7 @@ impl Client {
         answer.tasks.into_iter().map(task).collect()
     }
 
-    /// Gives a service another specification, if it is still as it was seen.
+    /// Updates a service's spec, unless the service has changed since `seen`.
     pub(crate) async fn update_service(
         &self,
         seen: &Service,
@@ -133,7 +133,7 @@ impl Client {
         Box::pin(self.ask(self.services().update_service(request))).await.map(|_| ())
     }
 
-    /// Gives a service its previous specification back, if it is still as it was seen.
+    /// Restores a service's previous spec, unless the service has changed since `seen`.
     pub(crate) async fn rollback_service(&self, seen: &Service) -> Result<(), CallError> {
         let (reference, expected) = (seen.id.clone(), seen.version_index);
         let request = v1::RollbackServiceRequest { reference, expected };
@@ -144,7 +144,7 @@ impl Client {
         self.remove_volume(reference, false).await
     }
 
-    /// Removes a service. If it is a volume that is in use, only with `force`.
+    /// Removes a service. A volume that is in use requires `force`.
     pub(crate) async fn remove_volume(
         &self,
         reference: &str,

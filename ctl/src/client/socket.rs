@@ -1,4 +1,4 @@
-//! The way to the daemon's socket.
+//! Connecting to the daemon's Unix socket.
 
 use std::io;
 use std::path::Path;
@@ -7,11 +7,11 @@ use std::time::Duration;
 use tokio::net::UnixStream;
 use tokio::time::{Instant, sleep};
 
-/// How long the socket may be too busy to take one more connection.
+/// How long to keep retrying while the socket's backlog is full.
 const PATIENCE: Duration = Duration::from_secs(20);
 const AGAIN: Duration = Duration::from_millis(5);
 
-/// Connects. Somebody else may connect very often at the same time: then this waits for its turn.
+/// Connects to the socket, retrying while other clients have filled its backlog.
 pub(crate) async fn connect(path: &Path) -> io::Result<UnixStream> {
     let late = Instant::now() + PATIENCE;
     loop {
@@ -33,10 +33,10 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_daemon_that_is_busy_accepting_others_is_waited_for() {
+    async fn connect_retries_while_backlog_is_full() {
         let path = std::env::temp_dir().join(format!("coffer-busy-{}.sock", std::process::id()));
         let listener = UnixListener::bind(&path).unwrap();
-        // One connection waits, and no more.
+        // Allow only one pending connection.
         listen(&listener, 0).unwrap();
         let _first = UnixStream::connect(&path).await.unwrap();
         assert_eq!(UnixStream::connect(&path).await.unwrap_err().kind(), io::ErrorKind::WouldBlock);

@@ -1,4 +1,4 @@
-//! Answers that come one by one: log lines, events, audit records.
+//! Streaming responses, such as log lines, events and audit records.
 
 use std::time::Duration;
 
@@ -12,17 +12,17 @@ use super::{CallError, Client, translate};
 use crate::host::Host;
 use crate::limits::CALL_DEADLINE;
 
-/// Says when the last event happened that the daemon has forgotten.
+/// The metadata key for the time of the newest event that the daemon has discarded.
 const FORGOTTEN_UNTIL: &str = "coffer-forgotten-until";
 
-/// Events, and how far back they go.
+/// An event stream and the extent of its history.
 pub(crate) struct Events {
     pub(crate) stream: Answers<Event, Event>,
-    /// Events up to this moment may be missing: nanoseconds since 1970.
+    /// Events up to this time, in Unix nanoseconds, may be missing.
     pub(crate) forgotten_until: i64,
 }
 
-/// A stream of messages `W`, each of which is read as a `T`.
+/// A stream that converts each wire message `W` to a `T`.
 pub(crate) struct Answers<W, T> {
     host: Host,
     stream: Streaming<W>,
@@ -37,17 +37,17 @@ impl<W, T> Answers<W, T> {
         follow: bool,
         read: fn(W) -> Result<T, CallError>,
     ) -> Self {
-        // Whoever follows may wait for ever.
+        // A followed stream may be idle indefinitely.
         let patience = if follow { Duration::MAX } else { CALL_DEADLINE };
         Self { host: host.clone(), stream, patience, read }
     }
 
-    /// Waits so long for each at least.
+    /// Raises the per-message timeout to at least `time_limit`.
     pub(super) fn patient_for(self, patience: Duration) -> Self {
         Self { patience: self.patience.max(patience), ..self }
     }
 
-    /// The next one; none at the end.
+    /// Returns the next message, or `None` at the end of the stream.
     pub(crate) async fn next(&mut self) -> Result<Option<T>, CallError> {
         match timeout(self.patience, self.stream.message()).await {
             Ok(Ok(message)) => message.map(self.read).transpose(),
@@ -56,14 +56,15 @@ impl<W, T> Answers<W, T> {
         }
     }
 
-    /// The next one of a watch, which the daemon never ends without an error.
+    /// Returns the next update from a watch. The daemon never closes a watch without an error.
     pub(crate) async fn changed(&mut self) -> Result<T, CallError> {
-        self.next().await?.ok_or_else(|| super::not_understood("the changes end"))
+        self.next().await?.ok_or_else(|| super::not_understood("the watch closed unexpectedly"))
     }
 }
 
 impl Client {
-    /// Events behind an index, or only what comes; up to a moment, if one is given.
+    /// Streams events after an index, or only new events if `after` is `None`. Stops at `until`, if
+    /// set.
     pub(crate) async fn events(
         &self,
         after: Option<u64>,
@@ -84,7 +85,7 @@ impl Client {
     }
 }
 
-/// A daemon that says nothing of it has forgotten nothing.
+/// Returns the time of the newest discarded event, or 0 if the daemon reports none.
 fn forgotten_until(metadata: &MetadataMap) -> i64 {
     let text = metadata.get(FORGOTTEN_UNTIL).and_then(|value| value.to_str().ok());
     text.and_then(|text| text.parse().ok()).unwrap_or(0)

@@ -1,4 +1,4 @@
-//! Calls about join tokens beside the standing ones.
+//! Calls for join tokens other than the default ones.
 
 use coffer_proto::v1::tokens_client::TokensClient;
 use coffer_proto::v1::{self, CreateTokenResponse, Token};

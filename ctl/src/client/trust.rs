@@ -1,4 +1,4 @@
-//! Issuers, and new logins of programs.
+//! Calls for JWT issuers and machine logins.
 
 use coffer_proto::v1;
 

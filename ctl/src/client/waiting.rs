@@ -1,5 +1,5 @@
-//! Nobody waits in silence: standard error says what an answer waits for, once it is late. Logs, events and whoever waits
-//! for a service begin with an answer, and have their own progress from then on.
+//! Notices on standard error that explain why a response is slow. For logs, events and service
+//! watches, this covers only the first response; after that they show their own progress.
 
 use std::io::{self, IsTerminal};
 use std::pin::pin;
@@ -14,17 +14,17 @@ use tonic::{Response, Status};
 use super::Client;
 use crate::out;
 
-/// How long people look at nothing before they wonder.
+/// How long to wait for a response before printing a notice.
 const SILENCE_MAX: Duration = Duration::from_secs(2);
 
-/// How long the daemon may take to say how the cluster stands, before it is what is waited for.
+/// How long to wait for the cluster status before blaming the delay on the daemon itself.
 const STATUS_PATIENCE: Duration = Duration::from_millis(500);
 
-const FOR_DAEMON: &str = "waiting for the daemon to answer";
-const FOR_MANAGERS: &str = "waiting for the managers: they have no leader at the moment";
-const STALE_ADVICE: &str = "--stale shows what this manager knows";
+const FOR_DAEMON: &str = "waiting for the daemon to respond";
+const FOR_MANAGERS: &str = "waiting for the managers to elect a leader";
+const STALE_ADVICE: &str = "use --stale to read this manager's local copy";
 
-/// Waits for an answer. `tell` runs meanwhile.
+/// Awaits `call` while running `notify` concurrently.
 pub(super) async fn answer<C: Future + Unpin>(
     mut call: C,
     tell: impl Future<Output = ()>,
@@ -36,7 +36,7 @@ pub(super) async fn answer<C: Future + Unpin>(
     }
 }
 
-/// Says at a terminal that the daemon is late to take the connection.
+/// Prints a notice if the daemon is slow to accept the connection and standard error is a terminal.
 pub(super) async fn tell_of_daemon() {
     sleep(SILENCE_MAX).await;
     if io::stderr().is_terminal() {
@@ -45,8 +45,8 @@ pub(super) async fn tell_of_daemon() {
 }
 
 impl Client {
-    /// Says once what a late answer waits for, as far as the daemon can tell. Of a call that is merely slow while the
-    /// cluster answers, scripts are told nothing: they may read standard error.
+    /// Explains a slow response, at most once per client. If the cluster is responsive and the call
+    /// is merely slow, the notice goes only to a terminal, since scripts may parse standard error.
     pub(super) async fn tell_what_is_late(&self) {
         sleep(SILENCE_MAX).await;
         if self.has_told.swap(true, Ordering::Relaxed) {
@@ -56,7 +56,8 @@ impl Client {
         let mut status = pin!(swarm.status(v1::StatusRequest {}));
         let lacks_leader = match timeout(STATUS_PATIENCE, &mut status).await {
             Ok(status) => lacks_leader(status),
-            // A manager that hears no leader listens for one before it says so.
+            // The status call can be slow too, because a manager waits for a leader before
+            // reporting that there is none.
             Err(_) => {
                 out::error_line(FOR_DAEMON);
                 if !lacks_leader(status.await) {
@@ -74,7 +75,8 @@ impl Client {
         }
     }
 
-    /// Returns once the daemon says that there is no leader. It is first asked when an answer would be late.
+    /// Polls until the daemon reports that there is no leader. The first poll is after
+    /// `NOTICE_DELAY`.
     pub(crate) async fn until_leaderless(&self) {
         loop {
             sleep(SILENCE_MAX).await;
@@ -101,14 +103,14 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn an_answer_that_is_there_is_not_waited_for_aloud() {
+    async fn fast_response_prints_no_notice() {
         let is_told = Cell::new(false);
         let answered = answer(ready(7), async { is_told.set(true) }).await;
         assert_eq!((answered, is_told.get()), (7, false));
     }
 
     #[tokio::test]
-    async fn a_late_answer_is_taken_after_it_was_told_of() {
+    async fn slow_response_is_returned_after_notice() {
         let (sender, call) = oneshot::channel();
         let answered = answer(call, async { sender.send(7).unwrap() }).await;
         assert_eq!(answered, Ok(7));

@@ -1,4 +1,5 @@
-//! `coffer access`: identities, groups and bindings. The managers decide what is allowed; this only asks and tells.
+//! `coffer access`: identities, groups and bindings. All authorization decisions are made by the
+//! managers.
 
 mod effects;
 mod issuers;
@@ -24,20 +25,20 @@ use crate::exit::Failure;
 use crate::host::{Choice, Host};
 use crate::{clock, human, out};
 
-/// Why nothing is changed, as far as that is decided here.
+/// A client-side error from an access command.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 enum AccessError {
-    #[error("cancelled; nothing was changed")]
+    #[error("canceled; nothing was changed")]
     Cancelled,
     #[error(
-        "replacing the API root asks first, and standard input is not a terminal; give -y (--yes) if it is meant"
+        "rotating the API root requires confirmation, but standard input is not a terminal; pass --yes to confirm"
     )]
     NobodyToAsk,
 }
 
-/// Runs one of the verbs.
+/// Runs a `coffer access` subcommand.
 pub(crate) async fn run(choice: &Choice, command: AccessCommand) -> Result<(), Failure> {
-    // It asks no daemon, so that any context will do.
+    // `access test` needs no daemon, so it works in any context.
     let is_offline = matches!(command, AccessCommand::Policy(PolicyCommand::Test { .. }));
     let host = &if is_offline { choice.socket()? } else { choice.host()? };
     match command {
@@ -79,7 +80,7 @@ async fn invite(host: &Host, args: InviteArgs) -> Result<(), Failure> {
     let binding = role.zip(names).map(|(role, names)| client::binding(&name, role, &names, until));
     let rights = match &binding {
         Some(binding) => format!("{name} is {}.", words::role_over_names(binding)),
-        None => format!("To give {name} rights: coffer access grant {name} ROLE 'PREFIX-*'"),
+        None => format!("To grant {name} a role: coffer access grant {name} ROLE 'PREFIX-*'"),
     };
     if let Some(binding) = binding.as_ref().filter(|_| asks) {
         confirm_all_names(host, binding)?;
@@ -91,8 +92,7 @@ async fn invite(host: &Host, args: InviteArgs) -> Result<(), Failure> {
         return Ok(out::line(line)?);
     }
     out::line(format_args!(
-        "Send {name} this command, to run on a machine with coffer and an SSH key:\n\n    coffer login {line}\n\n\
-         It works once, until {}. Whoever runs it first is {name}: send it privately.\n{rights}",
+        "Send {name} this command to run on a machine that has coffer and an SSH key:\n\n    coffer login {line}\n\nIt works once and expires at {}.\nSend it privately: the first person to run it becomes {name}.\n{rights}",
         human::to_the_second(open_until)
     ))?;
     let Some(binding) = binding else { return Ok(()) };
@@ -101,32 +101,32 @@ async fn invite(host: &Host, args: InviteArgs) -> Result<(), Failure> {
 
 fn confirm_all_names(host: &Host, binding: &Binding) -> Result<(), AccessError> {
     let (subject, what) = (&binding.subject, words::role_over_names(binding));
-    let question = format!("Make {subject} {what}, which is every name?");
+    let question = format!("Make {subject} {what}? This covers every name.");
     confirm::is_confirmed(host, &question).then_some(()).ok_or(AccessError::Cancelled)
 }
 
-/// Says what a binding reaches before it is made.
+/// Prints what a binding covers, and then creates it.
 async fn grant(host: &Host, binding: &Binding, dry_run: bool, asks: bool) -> Result<(), Failure> {
     let mut client = Client::connect(host).await?;
     let reach = client.grant(binding, true).await?;
     let people = count(reach.identities, "identity", "identities");
-    out::progress(format_args!("This is for {people}. {}", fitting(&reach)))?;
+    out::progress(format_args!("This applies to {people}. {}", fitting(&reach)))?;
     let (subject, what) = (&binding.subject, words::role_over_names(binding));
     let is_later = |until: &i64| binding.until != 0 && (*until == 0 || *until > binding.until);
     if let Some(until) = reach.replaced_until.filter(is_later) {
         let before = if until == 0 {
-            "had no end".to_owned()
+            "had no expiry".to_owned()
         } else {
-            format!("lasted until {}", words::end_cell(until))
+            format!("was valid until {}", words::end_cell(until))
         };
-        out::progress(format_args!("This shortens the binding that {subject} has: it {before}."))?;
+        out::progress(format_args!("This shortens {subject}'s existing binding, which {before}."))?;
     }
     if dry_run {
         return Ok(out::line("This was a dry run: nothing was changed.")?);
     }
     if asks {
         confirm_all_names(host, binding)?;
-        // The connection of before has ended if the question was open for long.
+        // Reconnect, since the connection may have closed during the prompt.
         client = Client::connect(host).await?;
     }
     client.grant(binding, false).await?;
@@ -139,21 +139,21 @@ fn count(count: u64, one: &str, many: &str) -> String {
 
 fn fitting(answer: &GrantResponse) -> String {
     format!(
-        "Today these names match {}, {} and {}.",
+        "These names currently match {}, {} and {}.",
         count(answer.secrets, "secret", "secrets"),
         count(answer.configs, "config", "configs"),
         count(answer.services, "service", "services"),
     )
 }
 
-/// Says so if other bindings still reach these names.
+/// Revokes a binding, and warns if another binding still covers the same names.
 async fn revoke(host: &Host, args: &BindingArgs) -> Result<(), Failure> {
     let (client, binding, subject) =
         (Client::connect(host).await?, binding_of(args, 0), &args.subject);
     client.revoke(&binding).await?;
     out::line(format_args!("{subject} is no longer {}.", words::role_over_names(&binding)))?;
     for verb in [Verb::Read, Verb::See] {
-        // Whoever revoked their own binding may not ask any more.
+        // Ignore errors: a caller who revoked their own binding may no longer be allowed to check.
         let asked = client.can_i((verb, Kind::Secret, args.names.as_str()), Some(subject)).await;
         let Some(left) = asked.ok().and_then(|answer| answer.binding) else { continue };
         let (what, by) = (words::role_over_names(&left), &left.subject);
@@ -187,7 +187,8 @@ async fn remove(host: &Host, names: &[String]) -> Result<(), Failure> {
     done
 }
 
-/// For each who can get at a secret. A manager that does not tell keeps nobody from being locked out.
+/// Returns rotation advice for each subject that can access secrets. Errors are ignored so that
+/// they never block a lockout.
 async fn what_to_rotate(client: &Client, subjects: &[String]) -> Vec<String> {
     let mut advice = Vec::new();
     for subject in subjects {
@@ -195,7 +196,7 @@ async fn what_to_rotate(client: &Client, subjects: &[String]) -> Vec<String> {
         let lines: String = reach.iter().filter_map(effects::to_rotate).collect();
         advice.extend((!lines.is_empty()).then(|| {
             format!(
-                "{subject} could get the values of these secrets; consider rotating them:{lines}"
+                "{subject} had access to these secrets; consider rotating them:{lines}"
             )
         }));
     }
@@ -222,7 +223,7 @@ async fn group(host: &Host, command: GroupCommand) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
     client.update_group(&group, &add, &remove).await?;
     out::line(&group)?;
-    // A slip in the name makes a new group.
+    // Point out a group without bindings, since a typo in the name creates a new group.
     let is_unbound = |one: &client::Subject| one.name == group.as_str() && one.bindings.is_empty();
     if !add.is_empty() && client.subjects().await.is_ok_and(|all| all.iter().any(is_unbound)) {
         out::line(format_args!(
@@ -237,7 +238,7 @@ async fn login_line(host: &Host, addr: String, rotate: bool, yes: bool) -> Resul
         if !io::stdin().is_terminal() {
             return Err(AccessError::NobodyToAsk.into());
         }
-        let question = "All logins will end, and everybody will need the new line. Go on?";
+        let question = "Everyone will be logged out and will need the new login line. Continue?";
         if !confirm::is_confirmed(host, question) {
             return Err(AccessError::Cancelled.into());
         }

@@ -1,5 +1,5 @@
-//! `coffer audit`: who did what, and whether the record of it is whole. All commands that show records ask the same question, each
-//! with defaults of its own.
+//! `coffer audit`: searching and verifying the audit log. The subcommands that list records share
+//! one query, with different defaults.
 
 mod readers;
 mod record;
@@ -20,16 +20,16 @@ use crate::page::Page;
 use crate::private_file::{self, WriteError};
 use crate::{clock, out};
 
-/// Why not all is shown.
+/// An error from an audit query.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 enum AuditError {
     #[error(
-        "cofferd ended the stream; with --cursor-file, the same command goes on where it stopped"
+        "cofferd closed the stream; with --cursor-file, rerun the command to resume where it stopped"
     )]
     Ended,
-    #[error("cannot read a cursor from {}: remove it to begin anew", .0.display())]
+    #[error("cannot read a cursor from {}; delete the file to start over", .0.display())]
     Cursor(PathBuf),
-    #[error("--until is before --since: no record can be in between")]
+    #[error("--until is before --since, so no record can match")]
     Reversed,
 }
 
@@ -65,7 +65,7 @@ async fn reads(
     records: bool,
     mut args: QueryArgs,
 ) -> Result<(), Failure> {
-    // Whoever gives a value to a service can have it printed, and not every open is recorded.
+    // Count grants to services too: a service can print the value, and not every open is recorded.
     const WAYS_TO_READ: [&str; 5] = [
         "Secrets/Read",
         "Configs/Inspect",
@@ -90,7 +90,7 @@ async fn reads(
     readers::summarize(host, query, args.format.as_deref()).await
 }
 
-/// `logs` and `node` hold unless others were typed.
+/// Builds the query. `logs` and `node` are defaults that flags can override.
 fn query(args: &QueryArgs, logs: &[&str], node: &str) -> Result<AuditQuery, AuditError> {
     let (logs, now) = (if args.changes { &["changes"] } else { logs }, clock::now_ns());
     let [since, until] = [args.since, args.until].map(|at| at.map(|at| at.seen_from(now)));
@@ -116,7 +116,8 @@ fn query(args: &QueryArgs, logs: &[&str], node: &str) -> Result<AuditQuery, Audi
     })
 }
 
-/// Half of an answer must not look like all of it: what is missing is said at once, and the command fails in the end.
+/// Prints the matching records. Missing records are reported immediately and make the command fail
+/// at the end, so that partial results never look complete.
 async fn show(
     host: &Host,
     query: AuditQuery,
@@ -124,7 +125,7 @@ async fn show(
     cursor_file: Option<&Path>,
     warn_at: Option<u32>,
 ) -> Result<(), Failure> {
-    // From a known beginning, -n ends a follower, too.
+    // With a known starting point, -n also limits --follow.
     let is_endless =
         query.follow && (query.limit == 0 || query.since.is_none() && query.after.is_none());
     let mut answers = Client::connect(host).await?.audit(query).await?;
@@ -155,7 +156,7 @@ async fn show(
     }
     if warn_at == Some(count) {
         out::error_line(format_args!(
-            "only {count} records are shown, and there may be more: leave out -n to see all"
+            "only {count} records are shown, and there may be more; omit -n to see them all"
         ));
     }
     if is_endless { Err(AuditError::Ended.into()) } else { shown }
@@ -170,7 +171,7 @@ fn load_cursor(path: &Path) -> Result<Option<AuditCursor>, AuditError> {
     Ok(Some(AuditCursor { numbers: numbers.into_iter().collect() }))
 }
 
-/// In one step: a follower that is killed must not lose its place.
+/// Saves the cursor atomically, so that a killed follower does not lose its position.
 fn store_cursor(path: &Path, cursor: AuditCursor) -> Result<(), WriteError> {
     let (numbers, draft) =
         (serde_json::Value::from_iter(cursor.numbers), path.with_added_extension("new"));

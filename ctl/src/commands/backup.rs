@@ -1,4 +1,5 @@
-//! `coffer backup`: bytes go from the daemon to a file, or from a file to the daemon, which seals and opens.
+//! `coffer backup`: streams data between a file and the daemon, which does the encryption and
+//! decryption.
 
 mod key;
 mod keygen;
@@ -20,38 +21,38 @@ use crate::limits::BACKUP_START_BYTES;
 use crate::out;
 use target::Target;
 
-/// Why a backup is not saved, read or restored, as far as that is decided here.
+/// A client-side error from a backup command.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum BackupError {
-    #[error("{file} is there already; nothing was saved")]
+    #[error("{file} already exists; nothing was saved")]
     Exists { file: String },
-    #[error("a backup is not text: give a file, or send standard output to one")]
+    #[error("refusing to write a backup to the terminal; specify a file or redirect standard output")]
     Terminal,
-    #[error("a private key is not for the screen: give a file, or send standard output to one")]
+    #[error("refusing to print a private key to the terminal; specify a file or redirect standard output")]
     KeyOnTerminal,
-    #[error("cofferd makes the key, and is neither beside coffer nor in PATH: run this on a node")]
+    #[error("generating a key requires cofferd, which was not found next to coffer or in PATH; run this on a node")]
     NoDaemon,
-    #[error("cofferd has made no key: {0}")]
+    #[error("cofferd failed to generate a key: {0}")]
     NoKey(String),
     #[error("cannot write {file}: {reason}")]
     Write { file: String, reason: String },
     #[error("cannot read {file}: {reason}")]
     Read { file: String, reason: String },
-    #[error("{file} is longer than any key or list of recipients")]
+    #[error("{file} is too large to be a key or a recipient list")]
     TooLong { file: String },
     #[error("{file} is empty")]
     Empty { file: String },
     #[error("{file} is not text")]
     NotText { file: String },
-    #[error("the passphrase is missing: give --passphrase-file, or run this on a terminal")]
+    #[error("the passphrase is missing: pass --passphrase-file, or run this in a terminal")]
     NoPassphrase,
-    #[error("standard input can be read once: the backup, or what opens it")]
+    #[error("cannot read both the backup and its key from standard input")]
     StdinTwice,
-    #[error("unknown format {0}: 'json' is known, and no --format at all")]
+    #[error("unknown format {0}: only 'json' is supported")]
     Format(String),
 }
 
-/// Runs one of the verbs.
+/// Runs a `coffer backup` subcommand.
 pub(crate) async fn run(host: &Host, command: BackupCommand) -> Result<(), Failure> {
     match command {
         BackupCommand::Keygen { file } => keygen::keygen(&file),
@@ -121,7 +122,7 @@ async fn verify(
     if format.is_json() {
         return Ok(out::text(document(&header))?);
     }
-    let text = format!("{}Verified    whole; {values} sealed values opened", lines(&header));
+    let text = format!("{}Verified    intact; {values} values decrypted", lines(&header));
     Ok(out::line(text)?)
 }
 
@@ -138,38 +139,33 @@ async fn restore(
     let restored = sent.map_err(|error| failure(path, error))?;
     out::progress(restored_text(&restored))?;
     if let Some(key) = &restored.unlock_key {
-        lock::print_and_activate(&client, "\nThe unlock key is new as well. ", key).await?;
+        lock::print_and_activate(&client, "\nThe unlock key has also been rotated. ", key).await?;
         client.await_lock().await?;
     }
     if client.subjects().await.is_ok_and(|all| all.iter().any(|one| !one.is_group)) {
         out::line(
-            "\nRights are as they were when the backup was made: people whom you removed or suspended since can log in\n\
-             again. Check them now: coffer access ls",
+            "\nPermissions were restored too, so anyone you removed or suspended after the\nbackup can log in again. Check them now: coffer access ls",
         )?;
     }
     Ok(())
 }
 
-/// Tells a person who waits what for.
+/// Tells an interactive user that key derivation will take a moment.
 fn say_what_takes_long(passphrase: &[u8]) {
     let text = what_takes_long(passphrase, io::stderr().is_terminal());
     text.into_iter().for_each(out::error_line);
 }
 
-/// A key is derived from a passphrase slowly, so that nobody tries very many.
+/// Returns the key derivation notice, if one is needed. Derivation is deliberately slow, to resist
+/// brute-force attacks.
 fn what_takes_long(passphrase: &[u8], is_terminal: bool) -> Option<&'static str> {
     let is_said = is_terminal && !passphrase.is_empty();
-    is_said.then_some("Deriving the key from the passphrase: this takes some seconds ...")
+    is_said.then_some("Deriving the key from the passphrase; this takes a few seconds...")
 }
 
 fn restored_text(restored: &Restored) -> String {
     format!(
-        "Swarm restored: current node ({}) is now its only manager.\n\n{}\n\
-         The recovery epoch is {}: managers of before are refused. Join tokens are new, and the data key is being\n\
-         made anew. Nodes of before have to leave and join again:\n\n    \
-         coffer swarm leave --force                (there)\n    \
-         coffer swarm join-token manager           (here; then the command that it shows, there)\n\n\
-         Never start managers of before again, and never restore the same backup on two nodes.",
+        "Swarm restored: current node ({}) is now its only manager.\n\n{}\nThe recovery epoch is {}, so the old managers will be rejected.\nThe join tokens have been rotated, and a data key rotation is in progress.\nExisting nodes must leave and rejoin:\n\n    coffer swarm leave --force         (on each node)\n    coffer swarm join-token manager    (here; run its output on the node)\n\nNever restart the old managers, and never restore the same backup on two nodes.",
         restored.node_id,
         lines(&restored.header),
         restored.recovery_epoch,
@@ -233,7 +229,7 @@ mod tests {
     }
 
     #[test]
-    fn a_person_who_waits_for_a_passphrase_is_told_so() {
+    fn key_derivation_notice_needs_terminal_and_passphrase() {
         for (passphrase, is_terminal, is_said) in [
             (&b"correct horse"[..], true, true),
             (b"correct horse", false, false),
@@ -245,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn a_header_is_four_lines() {
+    fn header_renders_as_four_lines() {
         assert_eq!(
             lines(&header()),
             "Cluster     C\nTaken       1970-01-01T00:00:01.5Z from manager N\n\
@@ -254,7 +250,7 @@ mod tests {
     }
 
     #[test]
-    fn what_came_back_is_told_with_what_to_do_next() {
+    fn restore_output_includes_next_steps() {
         let restored = Restored {
             header: header(),
             node_id: "M".to_owned(),

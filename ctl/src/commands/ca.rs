@@ -1,4 +1,4 @@
-//! `coffer swarm ca`: the root's certificate, what it signed, and what of that was taken back.
+//! `coffer swarm ca`: the root certificate, and the certificates it has issued and revoked.
 
 use coffer_proto::v1::{Certificate, VerifyCertificateLogResponse};
 use data_encoding::HEXLOWER;
@@ -26,14 +26,14 @@ const COLUMNS: &[Column] = &[
     hidden("Chain", "CHAIN"),
 ];
 
-/// The log of certificates does not hold.
+/// The error for a certificate log that fails verification.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the log of certificates is not whole: {0}. Look at it on the other managers, too: 'coffer swarm ca log --verify'"
+    "the certificate log failed verification: {0}. Run 'coffer swarm ca log --verify' on the other managers too"
 )]
 pub(crate) struct ChainBroken(String);
 
-/// Shows what was issued or taken back, or is about the root itself.
+/// Runs a `swarm ca` subcommand. Without one, shows or rotates the root CA.
 pub(crate) async fn run(host: &Host, args: CaArgs) -> Result<(), Failure> {
     let Some(command) = args.command else {
         return root::run(host, args.root).await;
@@ -91,9 +91,9 @@ fn verdict(report: VerifyCertificateLogResponse) -> Result<String, ChainBroken> 
     let head = HEXLOWER.encode(&head);
     match (broken.as_str(), first) {
         ("", 0) => Ok("0 certificates".to_owned()),
-        ("", 1) => Ok(format!("{count} certificates, all of them, chain whole, head {head}")),
+        ("", 1) => Ok(format!("{count} certificates in total, chain intact, head {head}")),
         ("", _) => Ok(format!(
-            "certificates {first} to {count}, chain whole, head {head}; earlier ones are not known on this manager"
+            "certificates {first} to {count}, chain intact, head {head}; this manager has no earlier entries"
         )),
         _ => Err(ChainBroken(broken)),
     }
@@ -104,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_verdict_says_from_where_on_the_chain_holds() {
+    fn verdict_reports_verified_range() {
         let report = |first, broken: &str| VerifyCertificateLogResponse {
             first,
             count: 9,
@@ -114,17 +114,17 @@ mod tests {
         };
         for (report, expected) in [
             (report(0, ""), Ok("0 certificates")),
-            (report(1, ""), Ok("9 certificates, all of them, chain whole, head ab")),
+            (report(1, ""), Ok("9 certificates in total, chain intact, head ab")),
             (
                 report(4, ""),
                 Ok(
-                    "certificates 4 to 9, chain whole, head ab; earlier ones are not known on this manager",
+                    "certificates 4 to 9, chain intact, head ab; this manager has no earlier entries",
                 ),
             ),
             (
                 report(0, "certificate 7 is missing"),
                 Err(
-                    "the log of certificates is not whole: certificate 7 is missing. Look at it on the other managers, too: 'coffer swarm ca log --verify'",
+                    "the certificate log failed verification: certificate 7 is missing. Run 'coffer swarm ca log --verify' on the other managers too",
                 ),
             ),
         ] {

@@ -1,4 +1,4 @@
-//! `coffer completion`: what shells need to complete its words, and what they ask each time.
+//! `coffer completion`: the shell completion scripts and the hidden command that they call.
 
 use std::time::Duration;
 
@@ -13,7 +13,7 @@ use crate::exit::Failure;
 use crate::host::Host;
 use crate::out;
 
-/// Somebody waits with his fingers on the keys.
+/// The timeout for fetching names. It is short because the user is in the middle of typing.
 const PATIENCE: Duration = Duration::from_secs(1);
 
 const BASH: &str = r#"_coffer() {
@@ -36,7 +36,7 @@ compdef _coffer coffer
 
 const FISH: &str = "complete -c coffer -a '(coffer complete -- (commandline -opc)[2..] (commandline -ct) 2>/dev/null)'\n";
 
-/// Prints the script of a shell.
+/// Prints the completion script for `shell`.
 pub(crate) fn script(shell: Shell) -> Result<(), Failure> {
     Ok(out::text(match shell {
         Shell::Bash => BASH,
@@ -45,7 +45,8 @@ pub(crate) fn script(shell: Shell) -> Result<(), Failure> {
     })?)
 }
 
-/// Prints what begins as the last word does. Without a cluster to ask, that is nothing.
+/// Prints the completions for the last word. Object names are offered only if the cluster is
+/// reachable.
 pub(crate) async fn complete(host: &Host, typed: &[String]) -> Result<(), Failure> {
     let begun = typed.last().map_or("", String::as_str);
     let words = match complete::next(&args::command(), typed) {

@@ -1,4 +1,4 @@
-//! `coffer context`: the clusters that this user knows. No daemon is asked.
+//! `coffer context`: manages the user's saved clusters without contacting a daemon.
 
 use crate::args::{ContextCommand, ListArgs};
 use crate::client::Labels;
@@ -17,7 +17,7 @@ const COLUMNS: &[Column] = &[
     hidden("Current", "CURRENT"),
 ];
 
-/// Runs one of the verbs.
+/// Runs a `coffer context` subcommand.
 pub(crate) fn run(choice: &Choice, command: ContextCommand) -> Result<(), Failure> {
     match command {
         ContextCommand::Ls(args) => list(choice, &args),
@@ -41,12 +41,13 @@ fn list(choice: &Choice, args: &ListArgs) -> Result<(), Failure> {
     Listing { columns: COLUMNS, rows }.print(&format)
 }
 
-/// As far as this machine knows: the managers may have ended a login before its time.
+/// Returns a context's table cells from local data. The managers may have revoked a login that
+/// looks valid here.
 fn cells(name: &ContextName) -> [String; 3] {
     let Ok(context) = Context::load(name) else { return ["", "damaged", ""].map(str::to_owned) };
     let login = match Session::load(name) {
         None => "logged out".to_owned(),
-        Some(_) if context.session_until <= clock::now_ns() => "ended".to_owned(),
+        Some(_) if context.session_until <= clock::now_ns() => "expired".to_owned(),
         Some(_) => format!("until {}", human::to_the_second(context.session_until)),
     };
     [context.identity, login, context.addrs.join(", ")]
@@ -59,7 +60,7 @@ fn choose(name: &str) -> Result<(), Failure> {
     };
     context::choose(chosen.as_ref())?;
     if let Some(variable) = Choice::overriding_variable() {
-        out::error_line(format_args!("{variable} is set, and goes first: unset it."));
+        out::error_line(format_args!("{variable} is set and overrides this context; unset it."));
     }
     Ok(out::line(name)?)
 }
@@ -95,7 +96,7 @@ fn env(choice: &Choice) -> Result<(), Failure> {
     ))?)
 }
 
-/// One word for a shell, whatever is in it.
+/// Quotes `text` as a single shell word.
 fn quoted(text: &str) -> String {
     format!("'{}'", text.replace('\'', r"'\''"))
 }

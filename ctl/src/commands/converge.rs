@@ -1,6 +1,6 @@
-//! Waits until a service runs as it was asked to, and says how far it is.
+//! Waits for a service to converge and prints its progress.
 //!
-//! Interrupted, it leaves the service alone: the cluster goes on without an onlooker.
+//! Interrupting the wait does not affect the service.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -59,7 +59,7 @@ async fn watch(client: &Client, service_id: &str, quiet: bool) -> Result<(), Fai
             Some(at) if at <= Instant::now() => break,
             Some(at) => match timeout_at(at, changes.changed()).await {
                 Ok(changed) => changed?,
-                // Silence may be that of a manager that is cut off: the last word is asked for.
+                // A partitioned manager would also send nothing, so fetch the state once more.
                 Err(_) => {
                     changes = client.watch_service(service_id).await?;
                     changes.changed().await?
@@ -74,7 +74,8 @@ async fn watch(client: &Client, service_id: &str, quiet: bool) -> Result<(), Fai
     }
 }
 
-/// How a job ended, once no task of it is left to run. One that no node takes has not.
+/// Returns a job's outcome once it has no tasks left to run. A job that cannot be scheduled has not
+/// finished.
 fn job_end(service: &Service) -> Option<Result<(), ServiceError>> {
     let (job, wanted) = (service.job?, service.desired_tasks);
     if job.completed + job.failed < wanted || wanted == 0 && !service.obstacle.is_empty() {
@@ -84,7 +85,7 @@ fn job_end(service: &Service) -> Option<Result<(), ServiceError>> {
     Some(if failed == 0 { Ok(()) } else { Err(ServiceError::JobFailed { name, failed, wanted }) })
 }
 
-/// As long as the service's own rules watch a new task.
+/// Returns the monitor period from the service's update or rollback policy.
 fn watched_for(service: &Service) -> Duration {
     let update = service.update.as_ref();
     let goes_back = update
@@ -99,7 +100,7 @@ fn paused(service: &Service) -> Option<ServiceError> {
     Some(ServiceError::Paused(what, update.message.clone()))
 }
 
-/// What was said last, so that nothing is said twice.
+/// The last progress printed, used to avoid repeating lines.
 #[derive(Default)]
 struct Progress {
     counted: Option<(u64, u64)>,
@@ -110,7 +111,7 @@ struct Progress {
 }
 
 impl Progress {
-    /// Takes in the tasks as they are, and gives the lines that are new.
+    /// Records the current tasks and returns any new progress lines.
     fn observe(&mut self, service: &Service, tasks: &[Task]) -> Vec<String> {
         let mut lines = Vec::new();
         let rollback = service.update.as_ref().filter(|update| {
@@ -126,7 +127,7 @@ impl Progress {
             let is_new = self.errors.insert(place.clone(), error.clone()).as_ref() != Some(&error);
             lines.extend(is_new.then(|| format!("{place}/{wanted}: {error}")));
         }
-        // A task that was to end has done so.
+        // A completed task counts as up unless the service always restarts its tasks.
         let ends = service.spec.restart.condition != RestartCondition::Always;
         let is_up = |task: &&Task| {
             let runs = task.current() == TaskState::Running && task.desired() == TaskState::Running;
@@ -136,7 +137,7 @@ impl Progress {
         let up = u64::try_from(up.len()).unwrap_or(u64::MAX).min(wanted);
         let up = service.job.map_or(up, |job| job.completed);
         self.is_complete = up == wanted && service.job.is_none();
-        // Whoever waits for a node is told that he does.
+        // Tell the user if tasks are waiting for a suitable node.
         let obstacle = if self.is_complete { "" } else { &service.obstacle };
         if self.obstacle != *obstacle {
             obstacle.clone_into(&mut self.obstacle);
@@ -148,7 +149,7 @@ impl Progress {
         let how = if service.job.is_some() { " completed" } else { "" };
         lines.push(format!("overall progress: {up} out of {wanted} tasks{how}"));
         if self.is_complete {
-            // Whole seconds, and never none.
+            // Round up to whole seconds.
             let secs = watched_for(service).as_millis().div_ceil(1_000);
             lines
                 .push(format!("verify: Waiting {secs} seconds to verify that tasks are stable..."));
@@ -157,7 +158,7 @@ impl Progress {
     }
 }
 
-/// The last error of each slot that has one.
+/// Returns the latest error for each slot that has one.
 fn latest_errors(tasks: &[Task]) -> BTreeMap<String, String> {
     let of_now = tasks.iter().filter(|task| !task.is_outdated);
     let mut failed: Vec<_> = of_now.filter(|task| is_failure(task)).collect();
@@ -165,7 +166,7 @@ fn latest_errors(tasks: &[Task]) -> BTreeMap<String, String> {
     failed.into_iter().map(|task| (task.place(), describe(task))).collect()
 }
 
-/// Whoever was told to end has not failed, whatever the exit code.
+/// Returns whether a task failed. The exit code is ignored if the task was asked to stop.
 fn is_failure(task: &Task) -> bool {
     let is_done = (task.current(), task.desired()) == (TaskState::Complete, TaskState::Complete);
     let ended_itself =
@@ -175,7 +176,7 @@ fn is_failure(task: &Task) -> bool {
 
 fn describe(task: &Task) -> String {
     match (task.error.as_str(), task.exit_code) {
-        ("", Some(code)) => format!("task: the command ended with exit code {code}"),
+        ("", Some(code)) => format!("task: the command exited with code {code}"),
         (error, _) => error.to_owned(),
     }
 }
@@ -231,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn progress_is_said_once_for_each_change() {
+    fn progress_is_printed_once_per_change() {
         let mut progress = Progress::default();
         let [starting, running, failed] =
             [TaskState::Starting, TaskState::Running, TaskState::Failed];
@@ -260,9 +261,9 @@ mod tests {
         assert!(progress.is_complete);
     }
 
-    /// After a rollback, tasks from before are of the specification that counts again.
+    /// This matters after a rollback, when the stopped tasks match the current spec again.
     #[test]
-    fn a_task_that_was_told_to_end_is_no_failure() {
+    fn stopped_task_is_not_a_failure() {
         for (state, expected) in [(TaskState::Shutdown, 0), (TaskState::Complete, 1)] {
             let ended = Task { exit_code: Some(143), ..task(1, state, "") };
             assert_eq!(latest_errors(&[ended]).len(), expected, "{state:?}");
@@ -270,7 +271,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_of_no_tasks_is_complete_at_once() {
+    fn zero_replica_service_converges_immediately() {
         let mut progress = Progress::default();
         let lines = progress.observe(&service(0, None), &[]);
         assert_eq!(lines.first().map(String::as_str), Some("overall progress: 0 out of 0 tasks"));
@@ -278,7 +279,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pause_ends_the_waiting_and_a_rollback_is_said() {
+    fn rollback_is_reported_and_pause_stops_waiting() {
         let back = service(1, Some(Stage::Going));
         let lines = Progress::default().observe(&back, &[]);
         assert_eq!(lines, ["rollback: task x", "overall progress: 0 out of 1 tasks"]);

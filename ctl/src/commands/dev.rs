@@ -1,4 +1,4 @@
-//! `coffer dev`: the main job in one command, on a throw-away cluster that leaves nothing behind.
+//! `coffer dev`: a one-command demo on a temporary cluster that cleans up after itself.
 
 mod daemon;
 mod place;
@@ -17,29 +17,28 @@ use daemon::Daemon;
 pub(crate) use daemon::find as find_daemon;
 use place::Place;
 
-/// Why the show could not go on.
+/// An error from `coffer dev`.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum DevError {
     #[error(
-        "cofferd is neither beside coffer nor in PATH; build it with 'cargo build' in the \
-         source tree, or put its folder into PATH"
+        "cannot find cofferd next to coffer or in PATH; build it with 'cargo build' in the source tree, or add its directory to PATH"
     )]
     NoDaemon,
-    #[error("cannot make a temporary directory in {}: {reason}", .parent.display())]
+    #[error("cannot create a temporary directory in {}: {reason}", .parent.display())]
     Place { parent: PathBuf, reason: String },
     #[error("cannot start {}: {reason}", .binary.display())]
     Start { binary: PathBuf, reason: String },
-    #[error("cofferd ended by itself ({status}); it said:\n{last_lines}")]
+    #[error("cofferd exited unexpectedly ({status}); its last output was:\n{last_lines}")]
     Died { status: String, last_lines: String },
-    #[error("cofferd does not answer after {secs} seconds: {reason}; it said:\n{last_lines}")]
+    #[error("cofferd did not respond within {secs} seconds: {reason}; its last output was:\n{last_lines}")]
     NotReady { secs: u64, reason: String, last_lines: String },
     #[error("cofferd could not be stopped: {0}")]
     Stop(String),
-    #[error("the task does not run: {0}")]
+    #[error("the task is not running: {0}")]
     Task(String),
     #[error("the task {missed} within {secs} seconds; it is {state}")]
     NoOutput { missed: &'static str, secs: u64, state: String },
-    #[error("cannot remove {}: {reason}; remove it by hand", .directory.display())]
+    #[error("cannot remove {}: {reason}; delete it manually", .directory.display())]
     Remains { directory: PathBuf, reason: String },
     #[error(
         "the temporary directory's path is too long for a socket: {0}; set XDG_RUNTIME_DIR to a shorter one"
@@ -47,7 +46,7 @@ pub(crate) enum DevError {
     Socket(HostError),
 }
 
-/// Runs the show and cleans up, whatever came of it.
+/// Runs the demo and always cleans up afterward.
 pub(crate) async fn run(args: &DevArgs) -> Result<(), Failure> {
     let mut signals = Signals::listen().map_err(Failure::to_start)?;
     let binary = daemon::find().ok_or(DevError::NoDaemon)?;
@@ -55,7 +54,7 @@ pub(crate) async fn run(args: &DevArgs) -> Result<(), Failure> {
     let host =
         Host::parse(&format!("unix://{}", place.socket().display())).map_err(DevError::Socket)?;
     let mut daemon = Daemon::start(&binary, &place)?;
-    out::line(format_args!("A throw-away cluster of one node, in {}\n", place.root().display()))?;
+    out::line(format_args!("Starting a temporary single-node cluster in {}\n", place.root().display()))?;
     let shown = tokio::select! {
         shown = stay(args, &host, &mut daemon) => shown,
         () = signals.next() => Ok(()),
@@ -65,17 +64,17 @@ pub(crate) async fn run(args: &DevArgs) -> Result<(), Failure> {
     shown?;
     stopped?;
     removed?;
-    Ok(out::line("\nStopped. Nothing of it is left.")?)
+    Ok(out::line("\nStopped. The temporary cluster has been removed.")?)
 }
 
-/// The show itself, and then, unless told to end, until the daemon ends.
+/// Runs the demo and then, unless `--exit` was passed, waits for the daemon to exit.
 async fn stay(args: &DevArgs, host: &Host, daemon: &mut Daemon) -> Result<(), Failure> {
     let client = daemon.ready(host).await?;
     tokio::select! {
         shown = show::run(&client) => shown?,
         died = daemon.ended() => return Err(died.into()),
     }
-    // A connection that is held would only delay the daemon's end.
+    // An open connection would delay the daemon's shutdown.
     drop(client);
     if args.exit {
         return Ok(());
@@ -90,18 +89,12 @@ fn farewell(host: &Host) -> String {
         None => String::new(),
     };
     format!(
-        "The cluster stays up until Ctrl-C. To try things in a second terminal:\n\n{path}  \
-         export COFFER_HOST={}\n  \
-         coffer service ps first-service\n  \
-         coffer secret inspect first-secret       (everything about it but the value)\n  \
-         coffer secret versions first-secret\n  \
-         coffer secret rollback first-secret      (its tasks read the first value again)\n  \
-         coffer secret rm first-secret            (refused: a service uses it)\n",
+        "The cluster stays up until Ctrl-C. To explore it from a second terminal:\n\n{path}  export COFFER_HOST={}\n  coffer service ps first-service\n  coffer secret inspect first-secret       (shows everything but the value)\n  coffer secret versions first-secret\n  coffer secret rollback first-secret      (restores the first value)\n  coffer secret rm first-secret            (fails, because a service uses it)\n",
         quoted(&host.to_string())
     )
 }
 
-/// The folder of this program, unless the shell looks there anyway.
+/// Returns this executable's directory, unless it is already in `PATH`.
 fn path_to_add() -> Option<String> {
     let folder = std::env::current_exe().ok()?.parent()?.to_owned();
     let is_listed = |path| std::env::split_paths(&path).any(|listed: PathBuf| listed == folder);
@@ -112,7 +105,7 @@ fn path_to_add() -> Option<String> {
     }
 }
 
-/// A word that a shell takes as it is: quoted only if it has to be.
+/// Quotes `word` for a shell if necessary.
 fn quoted(word: &str) -> String {
     let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "/._-:@+,=".contains(letter);
     if word.chars().all(is_plain) {
@@ -141,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_word_is_quoted_only_if_a_shell_would_change_it() {
+    fn words_are_quoted_only_when_needed() {
         for (word, expected) in [
             ("unix:///tmp/a-1/coffer.sock", "unix:///tmp/a-1/coffer.sock"),
             ("/a b", "'/a b'"),

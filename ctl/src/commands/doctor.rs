@@ -1,4 +1,4 @@
-//! `coffer doctor`: looks over this machine, with a daemon or without, and says of each thing how it is and what to do.
+//! `coffer doctor`: checks this machine's setup and suggests fixes. Works without a daemon.
 
 mod cluster;
 mod flushes;
@@ -15,22 +15,22 @@ use crate::host::Host;
 use crate::out;
 use crate::page::{Page, Tone};
 
-/// Why the findings are not shown, or end in a no.
+/// An error from `coffer doctor`.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum DoctorError {
-    #[error("unknown format {0}: 'json' is known, and no --format at all")]
+    #[error("unknown format {0}: only 'json' is supported")]
     Format(String),
 }
 
-/// How bad it is.
+/// The severity of a finding.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Grade {
     Fine,
-    /// It works, and could be better or safer.
+    /// Working, but could be better or safer.
     Poor,
-    /// It does not work, or is not safe.
+    /// Broken or unsafe.
     Bad,
-    /// Not to be seen by this user.
+    /// Could not be checked by this user.
     Unseen,
 }
 
@@ -45,14 +45,14 @@ impl Grade {
     }
 }
 
-/// One thing that was looked at.
+/// The result of one check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Finding {
     what: &'static str,
     grade: Grade,
-    /// How it is.
+    /// A description of what was found.
     found: String,
-    /// What to do. Empty if nothing is to be done.
+    /// The suggested fix, or empty if none is needed.
     cure: String,
 }
 
@@ -75,7 +75,7 @@ impl Finding {
     }
 }
 
-/// Looks and shows.
+/// Runs the checks and prints the findings.
 pub(crate) async fn run(host: &Host, args: &DoctorArgs) -> Result<(), Failure> {
     if args.time_flushes {
         return Ok(flushes::time(&args.state_dir)?);
@@ -143,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_finding_has_a_line_and_its_cure_another() {
+    fn findings_and_hints_get_separate_lines() {
         let findings = [
             Finding::fine("kernel", "6.18"),
             Finding::bad("clock", "it is\nwrong", "set it"),

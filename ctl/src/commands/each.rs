@@ -1,10 +1,11 @@
-//! Commands that take several names or IDs: what can be done is done, then comes what was wrong with the others.
+//! Helpers for commands that take several names or IDs. They try every item and report the errors
+//! at the end.
 
 use crate::client::CallError;
 use crate::exit::{self, Failure};
 use crate::out;
 
-/// Does it with each, and prints those with which it went well, as they were typed.
+/// Runs `call` on each reference, and prints the references that succeed.
 pub(super) async fn print_done(
     references: &[String],
     call: impl AsyncFn(&str) -> Result<(), CallError>,
@@ -19,7 +20,7 @@ pub(super) async fn print_done(
     exit::all(errors)
 }
 
-/// Asks for each.
+/// Looks up each reference, collecting the results and errors.
 pub(super) async fn find<T>(
     references: &[String],
     call: impl AsyncFn(&str) -> Result<T, CallError>,

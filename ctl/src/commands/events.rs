@@ -1,4 +1,4 @@
-//! `coffer events`: one line for each change of an object, from an index or a moment on.
+//! `coffer events`: prints one line per change, starting at an index or a time.
 
 use coffer_proto::v1::Event;
 use serde_json::{Value, json};
@@ -15,7 +15,7 @@ use crate::{clock, human, out};
 const KINDS: &[&str] = &["secret", "config", "service", "node", "swarm", "token"];
 const ACTIONS: &[&str] = &["create", "update", "remove"];
 
-/// Why events are not shown, or no longer.
+/// An error from `coffer events`.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum EventsError {
     #[error("invalid filter '{0}'; use type= or event=")]
@@ -23,19 +23,16 @@ pub(crate) enum EventsError {
     #[error("invalid filter '{key}={value}'; use {}", .known.join(", "))]
     UnknownValue { key: String, value: String, known: &'static [&'static str] },
     #[error(
-        "{refusal}\n\
-         Older events are gone: what happened behind that index is no longer remembered as a whole.\n\
-         List what is there anew, then go on with 'coffer events' (from now), or with \
-         'coffer events --since 0' (from the oldest that is remembered)."
+        "{refusal}\nSome events after that index are no longer retained.\nList the current objects again, then run 'coffer events' for new events, or 'coffer events --since 0' for all retained events."
     )]
     Gone { refusal: String },
-    #[error("cofferd ended the stream; go on with 'coffer events --since {0}'")]
+    #[error("cofferd closed the stream; resume with 'coffer events --since {0}'")]
     Ended(u64),
-    #[error("cofferd ended the stream before anything happened; go on with 'coffer events'")]
+    #[error("cofferd closed the stream before sending any events; run 'coffer events' again")]
     EndedAtOnce,
 }
 
-/// Prints events until there are no more, or for ever.
+/// Prints events until the requested range ends, or indefinitely when following.
 pub(crate) async fn watch(host: &Host, args: &EventsArgs) -> Result<(), Failure> {
     let wanted = Wanted::parse(&args.filters)?;
     let span = Span::of(args, clock::now_ns());
@@ -50,7 +47,7 @@ pub(crate) async fn watch(host: &Host, args: &EventsArgs) -> Result<(), Failure>
         out::error_line(text);
     }
     let mut events = found.stream;
-    // From 0 on is from the oldest one: it names none.
+    // Index 0 means "from the oldest event" and is not a real position.
     let mut last = span.after.filter(|after| *after > 0);
     loop {
         let next = match newest {
@@ -69,7 +66,7 @@ pub(crate) async fn watch(host: &Host, args: &EventsArgs) -> Result<(), Failure>
         if span.is_over(event.at) {
             return Ok(());
         }
-        // What happened together has one index, and some of it may not have come.
+        // Resume from the previous index, because more events with this index may still be pending.
         last = Some(event.index.saturating_sub(1));
         if span.has_begun(event.at) && wanted.accepts(&event) {
             out::line(shown(&format, &event)?)?;
@@ -77,10 +74,10 @@ pub(crate) async fn watch(host: &Host, args: &EventsArgs) -> Result<(), Failure>
     }
 }
 
-/// From when to when events are shown. Moments are nanoseconds since 1970.
+/// The range of events to show. Times are in Unix nanoseconds.
 #[derive(Debug, PartialEq, Eq)]
 struct Span {
-    /// What the daemon is asked for: events behind this index, or only what comes.
+    /// The index to stream after, or `None` for new events only.
     after: Option<u64>,
     since: Option<i64>,
     until: Option<i64>,
@@ -92,7 +89,7 @@ impl Span {
         let (after, since) = match args.since {
             Some(Since::Index(index)) => (Some(index), None),
             Some(Since::Moment(moment)) => (Some(0), Some(moment.seen_from(now))),
-            // An end alone is for what happened before it.
+            // `--until` without `--since` starts at the oldest event.
             None => (until.map(|_| 0), None),
         };
         Self { after, since, until }
@@ -106,13 +103,12 @@ impl Span {
         self.until.is_some_and(|until| at > until)
     }
 
-    /// What is said if events of this time are forgotten.
+    /// Returns a warning if events in this range have been discarded.
     fn missing(&self, forgotten_until: i64) -> Option<String> {
         let is_missing = self.since.is_some_and(|since| forgotten_until >= since);
         is_missing.then(|| {
             format!(
-                "This manager no longer remembers events up to {}. \
-                 The audit goes back further: coffer audit --changes",
+                "This manager has discarded events up to {}. For older history, run: coffer audit --changes",
                 human::rfc3339(forgotten_until)
             )
         })
@@ -123,7 +119,7 @@ fn ended(last: Option<u64>) -> EventsError {
     last.map_or(EventsError::EndedAtOnce, EventsError::Ended)
 }
 
-/// Only a refusal of the index is told in other words.
+/// Adds a hint to out-of-range errors, and passes other errors through.
 fn gone(error: CallError) -> Failure {
     match &error {
         CallError::Refused { refusal: Refusal::OutOfRange, .. } => {
@@ -133,7 +129,7 @@ fn gone(error: CallError) -> Failure {
     }
 }
 
-/// Which events are shown: of each kind of filter one has to fit.
+/// An event filter. For each key, an event must match at least one value.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Wanted {
     kinds: Vec<String>,
@@ -164,7 +160,7 @@ impl Wanted {
     }
 }
 
-/// JSON has Docker's keys and a template Docker's names, which differ in their first letters.
+/// Formats an event. As in Docker, JSON keys and template fields differ in capitalization.
 fn shown(format: &LineFormat, event: &Event) -> Result<String, Failure> {
     let fields = match format {
         LineFormat::Json => fields(event, ["scope", "time", "timeNano", "index"]),
@@ -175,7 +171,7 @@ fn shown(format: &LineFormat, event: &Event) -> Result<String, Failure> {
     Ok(format.render(&fields, || plain(event))?)
 }
 
-/// Returns its name, and what changed.
+/// Returns the object's name and changed fields.
 fn attributes(event: &Event) -> Labels {
     let mut attributes = event.changes.clone();
     attributes.insert("name".to_owned(), event.name.clone());
@@ -221,7 +217,7 @@ mod tests {
     }
 
     #[test]
-    fn a_span_begins_and_ends_with_its_moments() {
+    fn span_includes_both_endpoints() {
         let (hour, now) = (3_600_000_000_000, 1_795_206_672_000_000_000);
         let span = Span { after: Some(0), since: Some(now - hour), until: Some(now) };
         for (at, has_begun, is_over) in [
@@ -233,8 +229,7 @@ mod tests {
             assert_eq!((span.has_begun(at), span.is_over(at)), (has_begun, is_over), "{at}");
         }
         assert_eq!(span.missing(now - hour - 1), None);
-        let text = "This manager no longer remembers events up to 2026-11-20T20:31:12Z. \
-                    The audit goes back further: coffer audit --changes";
+        let text = "This manager has discarded events up to 2026-11-20T20:31:12Z. For older history, run: coffer audit --changes";
         assert_eq!(span.missing(now).as_deref(), Some(text));
         let from_an_index = Span { since: None, until: None, ..span };
         assert_eq!(from_an_index.missing(now), None);
@@ -247,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn an_event_is_a_line_an_object_or_what_the_template_says() {
+    fn event_renders_as_text_json_or_template() {
         for (format, expected) in [
             (None, "2026-11-20T20:31:12.500000000Z secret create i (name=n)"),
             (
@@ -264,7 +259,7 @@ mod tests {
     }
 
     #[test]
-    fn filters_of_one_key_are_alternatives_and_of_two_keys_not() {
+    fn filters_match_any_value_of_every_key() {
         for (filters, kind, action, expected) in [
             (&[][..], "node", "update", true),
             (&[("type", "secret")], "secret", "update", true),
@@ -279,7 +274,7 @@ mod tests {
     }
 
     #[test]
-    fn filters_that_can_fit_nothing_are_refused() {
+    fn invalid_filters_are_rejected() {
         for (key, value, expected) in [
             ("bogus", "x", "invalid filter 'bogus'; use type= or event="),
             (

@@ -1,4 +1,5 @@
-//! `coffer export`: values as a tar archive, sealed with age on this machine. Nothing is written before it is sealed.
+//! `coffer export`: writes values to a tar archive that is encrypted locally with age. Plaintext is
+//! never written.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -14,26 +15,26 @@ use crate::host::Host;
 use crate::human::NS_PER_SEC;
 use crate::{clock, out, private_file};
 
-/// Everything in an archive fills whole blocks, and two empty ones end it.
+/// The tar block size. Entries are padded to whole blocks, and two empty blocks end the archive.
 const BLOCK_BYTES: usize = 512;
 
-/// Why nothing is exported.
+/// An error from `coffer export`.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 enum ExportError {
-    /// It is not repeated: it may be a private key.
+    /// Holds the recipient's position rather than its text, which might be a private key.
     #[error(
-        "recipient {0} is no public key of age (age1...): 'age-keygen' and 'coffer backup keygen' make one"
+        "recipient {0} is not an age public key (age1...); generate one with 'age-keygen' or 'coffer backup keygen'"
     )]
     Recipient(usize),
-    #[error("an export is not text: name a file with -o FILE, or send standard output to one")]
+    #[error("refusing to write an archive to the terminal; pass -o FILE or redirect standard output")]
     Terminal,
-    #[error("there is no secret to export: 'coffer secret ls' lists those that you may see")]
+    #[error("no secrets to export; 'coffer secret ls' lists the ones you can see")]
     Nothing,
     #[error("secret {0} is named twice")]
     Twice(String),
 }
 
-/// Exports all of them, or leaves no file.
+/// Exports the secrets, and deletes the output file on failure.
 pub(crate) async fn run(host: &Host, args: ExportArgs) -> Result<(), Failure> {
     let parse = |(number, text): (usize, &String)| {
         text.trim().parse::<x25519::Recipient>().map_err(|_| ExportError::Recipient(number))
@@ -61,7 +62,8 @@ pub(crate) async fn run(host: &Host, args: ExportArgs) -> Result<(), Failure> {
     Ok(out::line(format_args!("Exported {} secret{plural} to {}.", names.len(), path.display()))?)
 }
 
-/// An archive that is cut short lacks its last seal, and age says so when it is opened.
+/// Writes the encrypted archive. An interrupted archive lacks its final chunk, which age detects
+/// when decrypting.
 async fn seal(
     client: &Client,
     names: &[String],
@@ -84,7 +86,8 @@ async fn seal(
     Ok(())
 }
 
-/// Not by `tar::Builder`: it would end an archive that failed as if it were whole, and copy values through a buffer of its own.
+/// Appends one entry. Avoids `tar::Builder`, which would make a failed archive look complete and
+/// would copy values into its own buffer.
 fn append(archive: &mut impl Write, read: &ReadSecret) -> io::Result<()> {
     let value = read.value.expose();
     let mut header = tar::Header::new_ustar();

@@ -1,6 +1,8 @@
-//! `coffer import`: secrets from `.env` files, directories, a Docker Swarm, Vault and OpenBao.
+//! `coffer import`: imports secrets from `.env` files, directories, Docker Swarm, Vault and
+//! OpenBao.
 //!
-//! Values are in buffers that are wiped, from where they are read to the request that carries them. None is written anywhere.
+//! From the moment they are read until they are sent, values stay in buffers that are wiped on
+//! drop. They are never written to disk.
 
 mod dir;
 mod docker;
@@ -23,7 +25,7 @@ use crate::exit::Failure;
 use crate::host::Host;
 use crate::plaintext::{Plaintext, ReadError};
 
-/// Imports from one of the places.
+/// Runs a `coffer import` subcommand.
 pub(crate) async fn run(host: &Host, command: ImportCommand) -> Result<(), Failure> {
     match command {
         ImportCommand::Env { import, file } => Box::pin(env::import(host, &import, &file)).await,
@@ -35,7 +37,7 @@ pub(crate) async fn run(host: &Host, command: ImportCommand) -> Result<(), Failu
     }
 }
 
-/// A secret's value that is a part of a text. Its buffer goes on, and is not copied.
+/// Converts `text` to a secret value, reusing its buffer to avoid a copy.
 fn value_of(place: &str, mut text: Zeroizing<String>) -> Result<Plaintext, ReadError> {
     let bytes = Zeroizing::new(std::mem::take(&mut *text).into_bytes());
     Plaintext::of_bytes(Class::Secret, place, bytes)

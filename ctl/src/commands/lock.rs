@@ -11,11 +11,10 @@ use crate::host::{Host, Reading};
 use crate::plaintext::ReadError;
 use crate::{out, prompt};
 
-/// An unlock key has 52 characters.
+/// The input limit, well above an unlock key's 52 characters.
 const KEY_BYTES_MAX: usize = 1_024;
 
-const MAY_BE_OLD: &str = "Without a majority of managers, this is what this manager knows. It may be old: \
-                          the key may have been rotated while this manager was away.";
+const MAY_BE_OLD: &str = "The managers have no quorum, so this is the last key known to this manager. It may be stale if the key was rotated while this manager was offline.";
 
 const STILL_PENDING: &str = "This is the active key. A new key is pending: run \
                              'coffer swarm unlock-key' without --quiet to show and activate it.";
@@ -24,7 +23,7 @@ const WAS_PENDING: &str = "This key was pending because an earlier command did n
 const MAY_BE_PENDING: &str = "The new unlock key may not be active. Keep it and any previous key \
                               until 'coffer swarm unlock-key' succeeds.";
 
-/// Why a command about autolock goes no further. Swarm's words.
+/// An error from an autolock command. Messages match Docker Swarm's where possible.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum LockError {
     #[error("Error: This node is not part of a swarm")]
@@ -41,7 +40,7 @@ pub(crate) enum LockError {
     NotPrinted(String),
 }
 
-/// What is said of the unlock key.
+/// Returns the unlock key with instructions for using it.
 fn unlock_text(key: &str) -> String {
     format!(
         "To unlock a swarm manager after it restarts, run the `coffer swarm unlock`\n\
@@ -61,7 +60,8 @@ pub(crate) async fn print_and_activate(
     activate_if_printed(client, key, printed).await
 }
 
-/// Activates a key only if printing it succeeded: a disk that is locked under an unseen key is lost.
+/// Activates a key only if it was printed, since a disk locked with a key that nobody has seen is
+/// unrecoverable.
 async fn activate_if_printed(
     client: &Client,
     key: &PendingKey,
@@ -86,13 +86,11 @@ async fn wait_for_disks(client: &Client, is_first_key: bool) -> Result<(), Failu
     let AwaitLockResponse { old_audit, unconfirmed } = client.await_lock().await?;
     if is_first_key {
         out::error_line(
-            "This manager's disk is locked, and its log, snapshot and node key are new. The data \
-             key will be rotated in a few seconds. Old copies of this disk still hold the CA's \
-             key: run 'coffer swarm ca --rotate'.",
+            "This manager's disk is locked, and its log, snapshot and node key have been replaced. The data key will be rotated in a few seconds. Old copies of this disk still contain the CA key, so run 'coffer swarm ca --rotate'.",
         );
         if old_audit {
             out::error_line(
-                "Records of the audit from before stay under the earlier disk key; they hold no value.",
+                "Existing audit records remain encrypted with the previous disk key; they contain no secret values.",
             );
         }
     }
@@ -130,7 +128,7 @@ pub(crate) async fn unlock_key(host: &Host, rotate: bool, quiet: bool) -> Result
     }
     let preface = if rotate { "Successfully rotated manager unlock key.\n\n" } else { "" };
     let printed = print(preface, &pending.text).and_then(|()| {
-        // The cluster forgets the previous key at the activation.
+        // Print the previous key now, because the cluster discards it on activation.
         let Some(previous) = previous else { return Ok(()) };
         let text = "Managers that are locked or down now still need the previous key:";
         out::line(format_args!("\n{text} {}", previous.as_str()))
@@ -142,8 +140,9 @@ pub(crate) async fn unlock_key(host: &Host, rotate: bool, quiet: bool) -> Result
     wait_for_disks(&client, active.is_none()).await
 }
 
-/// Returns the cluster's keys. Without a leader, returns the active key that this manager knows:
-/// the missing managers may be locked, and nothing can be activated.
+/// Returns the cluster's unlock keys. Without a leader, falls back to this manager's copy of the
+/// active key, which may be needed to unlock the other managers. A pending key cannot be activated
+/// then.
 async fn known_keys(host: &Host, client: &Client) -> Result<UnlockKeys, CallError> {
     tokio::select! {
         biased;
@@ -169,7 +168,7 @@ pub(crate) async fn unlock(host: &Host) -> Result<(), Failure> {
     open(&client).await
 }
 
-/// Asks for the unlock key, and unlocks with it.
+/// Reads the unlock key and unlocks the manager.
 pub(crate) async fn open(client: &Client) -> Result<(), Failure> {
     let typed = if std::io::stdin().is_terminal() {
         prompt::ask_once("Enter unlock key: ").map_err(ReadError::from)?
@@ -180,10 +179,10 @@ pub(crate) async fn open(client: &Client) -> Result<(), Failure> {
     Ok(client.unlock(text.trim()).await?)
 }
 
-/// The first line, without its end.
+/// Reads the first line, without its newline.
 fn one_line(mut input: impl Read) -> Result<Zeroizing<Vec<u8>>, Failure> {
     let mut line = Zeroizing::new(Vec::with_capacity(KEY_BYTES_MAX));
-    // Byte by byte: a buffer would have to be wiped.
+    // Read one byte at a time, to avoid another buffer that would need wiping.
     let mut byte = Zeroizing::new([0]);
     while input.read(&mut byte[..]).map_err(Failure::of_input)? > 0 && byte[0] != b'\n' {
         if line.len() == KEY_BYTES_MAX {
@@ -200,7 +199,7 @@ mod tests {
 
     // Case 34.
     #[test]
-    fn one_line_is_read_and_no_more_than_a_key_may_have() {
+    fn key_input_is_one_line_of_limited_length() {
         for (input, expected) in [(&b"key\nrest"[..], &b"key"[..]), (b"key", b"key"), (b"", b"")] {
             assert_eq!(one_line(input).unwrap().as_slice(), expected);
         }
@@ -209,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn the_texts_are_swarms() {
+    fn unlock_text_matches_docker() {
         assert_eq!(
             unlock_text("SWMKEY-1-x"),
             "To unlock a swarm manager after it restarts, run the `coffer swarm unlock`\n\

@@ -1,4 +1,5 @@
-//! `coffer login` and `logout`: an SSH key, a JWT or a token vouches for a fresh key, which the managers then know as a session.
+//! `coffer login` and `logout`. A login uses an SSH key, JWT or token to register a fresh session
+//! key with the managers.
 
 mod oidc;
 mod program;
@@ -24,38 +25,37 @@ use crate::{human, out, plaintext, prompt};
 use program::{Credential, CredentialError};
 pub(super) use program::{JWT_VARIABLE, POD_FOLDER};
 
-/// Nobody is there to repeat a program's command: it waits so long, and tries again, while a manager elects or fetches keys.
+/// Retry delays for unattended logins, which ride out a leader election or an issuer key fetch.
 const PROGRAM_PAUSES: [Duration; 3] =
     [Duration::from_secs(1), Duration::from_secs(2), Duration::from_secs(4)];
 
-/// What vouches for the key.
+/// The method used to authenticate a session key.
 enum Way {
     Ssh,
-    /// The provider; empty for the only one.
+    /// OIDC with the named provider, or with the only one if the name is empty.
     Oidc(String),
     Program(Credential),
 }
 
-/// A key that has become a session.
+/// A newly registered session and the manager's response.
 type Entered = (Session, Answered<LoginResponse>);
 
-/// Why no manager is asked.
+/// A client-side login error.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 enum LoginError {
     #[error(
-        "the daemon of this machine needs no login. For another cluster, run 'coffer login LINE' with the line of \
-         'coffer access invite', or choose it with 'coffer context use NAME'"
+        "the local daemon needs no login. For a remote cluster, run 'coffer login LINE' with the line from 'coffer access invite', or select it with 'coffer context use NAME'"
     )]
     Local,
     #[error(
-        "the context '{0}' is there, with another API root. To replace it, add '--name {0}'; to keep it, give another name"
+        "context '{0}' already exists with a different API root. To replace it, add '--name {0}'; to keep it, choose another name"
     )]
     Taken(String),
-    #[error("the manager named no OIDC provider: log in with an SSH key")]
+    #[error("the manager returned no OIDC provider; log in with an SSH key")]
     NoOidc,
 }
 
-/// Logs in: by a line, or again to the context in use.
+/// Logs in with a login line, or renews the current context's login.
 pub(crate) async fn login(choice: &Choice, mut args: LoginArgs) -> Result<(), Failure> {
     let Some(typed) = args.line.take().map(Zeroizing::new) else {
         let host = choice.host()?;
@@ -70,11 +70,11 @@ pub(crate) async fn login(choice: &Choice, mut args: LoginArgs) -> Result<(), Fa
     context::choose(Some(&name))?;
     match Choice::overriding_variable() {
         Some(variable) => out::error_line(format_args!(
-            "{variable} is set, and goes first: unset it, or add '--context {}' to commands.",
+            "{variable} is set and overrides this context; unset it, or add '--context {}' to your commands.",
             name.as_str()
         )),
         None => out::line(
-            "Commands go there from now on; 'coffer context use local' returns to this machine. 'coffer whoami' shows your rights.",
+            "This is now your current context. Run 'coffer whoami' to see your permissions,\nor 'coffer context use local' to switch back to this machine.",
         )?,
     }
     Ok(())
@@ -85,14 +85,15 @@ fn read_line(typed: &str) -> Result<LoginLine, Failure> {
         return Ok(LoginLine::parse(typed)?);
     }
     let bytes = if io::stdin().is_terminal() {
-        prompt::ask_once("The line (not shown): ")?
+        prompt::ask_once("Login line (hidden): ")?
     } else {
         plaintext::read_file(Path::new("-"), LOGIN_LINE_BYTES_MAX).map_err(Failure::of_input)?
     };
     Ok(LoginLine::parse(str::from_utf8(&bytes).map_err(|_| LoginLineError)?.trim())?)
 }
 
-/// The context that a line is for, at the line's address alone. Unless it is named, a line changes no context of another root.
+/// Builds the context for a login line, with only that line's address. A context with a different
+/// root is replaced only if it is named explicitly.
 fn context_for(line: &LoginLine, named: Option<&str>) -> Result<Context, Failure> {
     let all: Vec<_> = context::names().iter().filter_map(|name| Context::load(name).ok()).collect();
     let same = all.iter().find(|known| RootDigest::of(&known.root) == line.root);
@@ -117,13 +118,13 @@ fn context_for(line: &LoginLine, named: Option<&str>) -> Result<Context, Failure
     })
 }
 
-/// The host of an address, if that can be a name.
+/// Derives a context name from an address's host, falling back to `cluster`.
 fn default_name(addr: &str) -> Result<ContextName, ContextError> {
     let host = addr.rsplit_once(':').map_or(addr, |(host, _)| host);
     ContextName::parse(host).or_else(|_| ContextName::parse("cluster"))
 }
 
-/// Makes a session, and keeps it with its context.
+/// Creates a session and saves it with its context.
 async fn enter(
     mut context: Context,
     root: RootDigest,
@@ -136,7 +137,7 @@ async fn enter(
         Way::Ssh => ssh_key(&context, args.key.as_deref())?,
         Way::Oidc(_) | Way::Program(_) => PathBuf::new(),
     };
-    // An invitation is good once: what could fail behind it fails here.
+    // Create the directories first, so that a failure does not waste a one-time invitation.
     session::create_folder(&context.name)?;
     context::create_folder()?;
     let (session, Answered { answer, addr, root }) = match way {
@@ -165,7 +166,8 @@ async fn enter(
     Ok(context.name)
 }
 
-/// A flag goes first, then how a person logged in last, then what a program finds. Invitations are for people.
+/// Picks the login method. Flags take precedence, then the context's last interactive method, then
+/// machine credentials. Invitations never use auto-detected machine credentials.
 fn way_of(args: &LoginArgs, context: &Context, is_invited: bool) -> Result<Way, Failure> {
     if let Some(typed) = Credential::typed(args)? {
         return Ok(Way::Program(typed));
@@ -193,7 +195,7 @@ async fn by_ssh(context: &Context, root: RootDigest, code: &str) -> Result<Enter
     Ok((session, answered.map_err(|error| refused(error, &context.ssh_key))?))
 }
 
-/// The context learns the provider's name.
+/// Logs in with OIDC, and records the provider's name in the context.
 async fn by_oidc(
     context: &mut Context,
     root: RootDigest,
@@ -212,7 +214,8 @@ async fn by_oidc(
     Ok((session, answered))
 }
 
-/// Each try has a key of its own: one whose answer was lost may be a session already.
+/// Logs in with machine credentials. Each attempt uses a new key, since an attempt whose response
+/// was lost may have registered its key.
 async fn as_program(
     context: &Context,
     root: RootDigest,
@@ -257,7 +260,7 @@ fn refused(error: CallError, key: &Path) -> Failure {
             if message.contains("SSH") =>
         {
             Failure::from(error).with_note(format_args!(
-                "The SSH key was {}; '--key FILE' takes another one.",
+                "The SSH key was {}; pass '--key FILE' to use a different one.",
                 key.display()
             ))
         }
@@ -265,8 +268,9 @@ fn refused(error: CallError, key: &Path) -> Failure {
     }
 }
 
-/// The manager that answered comes first: it is the one that Docker's client is sent to. Then those that the cluster has now,
-/// then those of before, among which the line's may be the only one that leads through a firewall.
+/// Orders a context's addresses. The manager that responded comes first, since the Docker CLI uses
+/// that one. The cluster's current addresses follow, and then the old ones, because the login
+/// line's address may be the only route through a firewall.
 fn addrs(answered: String, before: &[String], others: Vec<String>) -> Vec<String> {
     let others = others.into_iter().filter(|addr| is_addr(addr)).take(ADDRS_MAX / 2);
     let mut addrs = vec![answered];
@@ -278,7 +282,7 @@ fn addrs(answered: String, before: &[String], others: Vec<String>) -> Vec<String
     addrs
 }
 
-/// Ends the session. Its key is deleted even if no manager can be told.
+/// Logs out. The session key is deleted even if no manager is reachable.
 pub(crate) async fn logout(host: &Host) -> Result<(), Failure> {
     let name = &host.context().ok_or(LoginError::Local)?.name;
     let told = async { Client::connect(host).await?.logout().await }.await;
@@ -288,7 +292,7 @@ pub(crate) async fn logout(host: &Host) -> Result<(), Failure> {
             Ok(out::line(format_args!("Logged out of {}.", name.as_str()))?)
         }
         Err(error) => Err(Failure::from(error).with_note(
-            "The key of your login is deleted here. The managers may accept a copy of it until the login ends.",
+            "Your local session key was deleted, but the managers may accept a copy of it until the session expires.",
         )),
     }
 }
@@ -298,7 +302,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_context_is_called_after_its_host() {
+    fn default_context_name_is_the_host() {
         for (addr, expected) in [
             ("vault.example.com:2376", "vault.example.com"),
             ("10.0.0.1:2376", "10.0.0.1"),
@@ -310,7 +314,7 @@ mod tests {
     }
 
     #[test]
-    fn the_manager_that_answered_comes_first_and_none_twice() {
+    fn addresses_are_deduplicated_with_responder_first() {
         let all = |addrs: &[&str]| addrs.iter().map(|addr| (*addr).to_owned()).collect::<Vec<_>>();
         let others = all(&["c:1", "$(reboot):1", "b:1"]);
         assert_eq!(addrs("b:1".to_owned(), &all(&["a:1", "b:1"]), others), ["b:1", "c:1", "a:1"]);

@@ -1,4 +1,4 @@
-//! `coffer service logs`: what the tasks wrote, each line with the task that wrote it.
+//! `coffer service logs`: prints task output, prefixing each line with its task.
 
 use coffer_proto::v1::{LogStream, LogsChunk};
 use serde_json::json;
@@ -10,10 +10,10 @@ use crate::exit::Failure;
 use crate::host::Host;
 use crate::{clock, human, out};
 
-/// Prints lines until there are no more; what went to standard error goes there again.
+/// Prints log lines until the stream ends. Lines from a task's standard error go to standard error.
 pub(crate) async fn show(host: &Host, args: &LogsArgs) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
-    // The lines carry no name, and the widest slot is not known before the last line.
+    // Fetch the service first for its name and slot width, which the log lines do not provide.
     let service = client.inspect_service(&args.reference).await?;
     let look = Look {
         service: service.spec.name.to_string(),
@@ -42,7 +42,7 @@ pub(crate) async fn show(host: &Host, args: &LogsArgs) -> Result<(), Failure> {
     Ok(())
 }
 
-/// How lines are to look.
+/// Formatting options for log lines.
 pub(crate) struct Look {
     pub(crate) service: String,
     pub(crate) widest_slot: usize,
@@ -51,7 +51,8 @@ pub(crate) struct Look {
 }
 
 impl Look {
-    /// `web.1.0123456789ab@host    | `, so wide that the bars of all slots stand in one column.
+    /// Returns a prefix such as `web.1.0123456789ab@host | `, padded so that the bars line up
+    /// across slots.
     pub(crate) fn prefix(&self, line: &LogsChunk) -> String {
         let time = if self.timestamps { human::rfc3339(line.at) + " " } else { String::new() };
         let id =
@@ -67,7 +68,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_names_its_task_and_its_node() {
+    fn prefix_includes_task_and_node() {
         let line = |slot| LogsChunk {
             task_id: "t".repeat(25),
             slot,

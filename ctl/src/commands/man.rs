@@ -58,7 +58,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_visible_command_has_a_page_with_its_help() {
+    fn every_visible_command_has_a_man_page() {
         let named = |command: Command| {
             let name = Man::new(command.clone()).get_filename();
             (name, String::from_utf8(page(command).unwrap()).unwrap())
@@ -68,13 +68,13 @@ mod tests {
             assert!(!pages.contains_key(hidden), "{hidden}");
         }
         for (page, expected) in [
-            ("coffer.1", "Manage secrets: "),
+            ("coffer.1", "Manage secrets"),
             ("coffer-swarm-ca-log.1", MARK),
             ("coffer-secret-rm.1", "coffer\\-secret\\-rm \\- Remove one or more secrets"),
             ("coffer-secret-create.1", "Secret labels"),
             ("coffer-secret-create.1", "COFFER_HOST"),
             ("coffer-config-rm.1", ".nf\nExample:\n  coffer config rm nginx\n.fi\n"),
-            ("coffer-run.1", "Exits with what the command exits with"),
+            ("coffer-run.1", "Runs the command on this node and waits for it to finish"),
             ("coffer-completion.1", "fish"),
         ] {
             assert!(pages[page].contains(expected), "{expected:?} is not in:\n{}", pages[page]);

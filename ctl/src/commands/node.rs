@@ -1,4 +1,4 @@
-//! `coffer node`: the nodes of the cluster.
+//! `coffer node`: lists and manages the cluster's nodes.
 
 mod pretty;
 pub(crate) mod renew;
@@ -50,13 +50,13 @@ pub(crate) async fn list(host: &Host, args: &ListArgs, filter: &FilterArgs) -> R
     Listing { columns: COLUMNS, rows }.print(&format)
 }
 
-/// Returns a word with its first letter in upper case, as tables show it.
+/// Capitalizes the first letter of `word`, for display in tables.
 fn capitalized(word: &str) -> String {
     let (first, rest) = word.split_at_checked(1).unwrap_or_default();
     first.to_uppercase() + rest
 }
 
-/// Returns `Leader`, `Reachable` and so on; nothing for a worker.
+/// Returns a status such as `Leader` or `Reachable`, or an empty string for a worker.
 fn manager_status(node: &Node) -> String {
     let word = |manager: &ManagerStatus| {
         if manager.leader { "leader" } else { manager.reachability().word() }
@@ -66,7 +66,7 @@ fn manager_status(node: &Node) -> String {
 
 fn row(node: Node, self_id: &str) -> Row {
     let is_self = node.id == self_id;
-    let silence = if node.engine_silent_since == 0 { "" } else { " (Docker does not answer)" };
+    let silence = if node.engine_silent_since == 0 { "" } else { " (Docker not responding)" };
     let cells = vec![
         node.id.clone(),
         node.hostname.clone(),
@@ -80,14 +80,14 @@ fn row(node: Node, self_id: &str) -> Row {
     Row { cells, labels: Labels::new(), mark: if is_self { " *" } else { "  " } }
 }
 
-/// Why a node command is refused before the daemon is asked.
+/// An invalid argument to a node command.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum NodeError {
-    #[error("invalid availability {0}: active, pause and drain are known")]
+    #[error("invalid availability {0}: expected active, pause or drain")]
     Availability(String),
     #[error("unknown role {0}")]
     Role(String),
-    #[error("invalid label {0}: KEY=VALUE is wanted")]
+    #[error("invalid label {0}: expected KEY=VALUE")]
     Label(String),
 }
 
@@ -111,7 +111,7 @@ pub(crate) async fn inspect(
     exit::all(errors)
 }
 
-/// Returns Docker's object, with the fields that only Coffer has.
+/// Returns Docker's node JSON, extended with Coffer's own fields.
 fn document(node: &Node) -> Value {
     let mut document = objects::node(node);
     let engine = &mut document["Description"]["Engine"];
@@ -123,12 +123,12 @@ fn document(node: &Node) -> Value {
     document
 }
 
-/// Makes workers managers. Stops at the first that it cannot.
+/// Promotes workers to managers, stopping at the first failure.
 pub(crate) async fn promote(host: &Host, references: &[String]) -> Result<(), Failure> {
     change_role(host, references, NodeRole::Manager).await
 }
 
-/// Makes managers workers. Stops at the first that it cannot.
+/// Demotes managers to workers, stopping at the first failure.
 pub(crate) async fn demote(host: &Host, references: &[String]) -> Result<(), Failure> {
     change_role(host, references, NodeRole::Worker).await
 }
@@ -152,7 +152,7 @@ async fn change_role(host: &Host, references: &[String], role: NodeRole) -> Resu
     Ok(())
 }
 
-/// Changes a node, and prints what was typed.
+/// Updates a node and prints its reference.
 pub(crate) async fn update(host: &Host, args: UpdateNodeArgs) -> Result<(), Failure> {
     let availability =
         |word: String| Availability::from_word(&word).ok_or(NodeError::Availability(word));
@@ -180,7 +180,7 @@ pub(crate) async fn update(host: &Host, args: UpdateNodeArgs) -> Result<(), Fail
     Ok(out::line(reference)?)
 }
 
-/// Confirms what nodes say of themselves, and prints it. Stops at the first that it cannot.
+/// Confirms and prints each node's hostname and engine labels, stopping at the first failure.
 pub(crate) async fn confirm(host: &Host, references: &[String]) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
     for reference in references {
@@ -193,7 +193,7 @@ pub(crate) async fn confirm(host: &Host, references: &[String]) -> Result<(), Fa
     Ok(())
 }
 
-/// Lets a node come back, and says how it does.
+/// Allows a node to rejoin, and prints instructions.
 pub(crate) async fn reenroll(host: &Host, args: ReenrollArgs) -> Result<(), Failure> {
     let ReenrollArgs { ttl, quiet, reference } = args;
     let ReenrollNodeResponse { node_id: id, token, advertise_addr: address, .. } =
@@ -204,18 +204,18 @@ pub(crate) async fn reenroll(host: &Host, args: ReenrollArgs) -> Result<(), Fail
     let lasts = i64::try_from(ttl).unwrap_or(i64::MAX).saturating_mul(1_000_000_000);
     let lasts = human::duration(lasts).to_lowercase();
     out::line(format_args!(
-        "Node {id} may come back by itself for {lasts}, with the files that it has."
+        "Node {id} can rejoin automatically for {lasts}, using its existing files."
     ))?;
-    // A manager gets none.
+    // Managers do not get a token.
     if !token.is_empty() {
         out::line(format_args!(
-            "If they are gone, it is the same node again after:\n\n    coffer swarm join --token {token} {address}\n"
+            "If it has lost those files, run this on it to rejoin as the same node:\n\n    coffer swarm join --token {token} {address}\n"
         ))?;
     }
     Ok(())
 }
 
-/// Removes each node that can go, then says what was wrong with the others.
+/// Removes the nodes, reporting any errors at the end.
 pub(crate) async fn remove(host: &Host, force: bool, references: &[String]) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
     each::print_done(references, async |reference| client.remove_node(reference, force).await).await
@@ -226,7 +226,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_own_node_is_marked_and_an_engine_that_does_not_answer_is_shown() {
+    fn list_marks_self_and_unresponsive_engine() {
         let node = |id: &str, manager| Node {
             id: id.to_owned(),
             hostname: format!("host-{id}"),
@@ -241,9 +241,7 @@ mod tests {
         let table = Listing { columns: COLUMNS, rows }.render(&Format::Table).unwrap();
         assert_eq!(
             table,
-            "ID        HOSTNAME   STATUS    AVAILABILITY   MANAGER STATUS   ENGINE VERSION\n\
-             a *       host-a     Ready     Active         Leader           0.1.0\n\
-             b         host-b     Ready     Active                          0.1.0 (Docker does not answer)\n"
+            "ID        HOSTNAME   STATUS    AVAILABILITY   MANAGER STATUS   ENGINE VERSION\na *       host-a     Ready     Active         Leader           0.1.0\nb         host-b     Ready     Active                          0.1.0 (Docker not responding)\n"
         );
     }
 }

@@ -1,4 +1,4 @@
-//! `coffer secret read` and `coffer exec`: values for a pipe, a file or a command of this machine.
+//! `coffer secret read` and `coffer exec`: deliver values to a pipe, a file or a local command.
 
 use std::ffi::OsStr;
 use std::io::{self, IsTerminal as _, Write as _};
@@ -13,15 +13,15 @@ use crate::host::Host;
 use crate::human::os_error;
 use crate::{out, private_file};
 
-/// As shells have them.
+/// The conventional shell exit codes.
 const CODE_CANNOT_RUN: u8 = 126;
 const CODE_NOT_FOUND: u8 = 127;
 
-/// Why a value is not handed on.
+/// An error from delivering a value.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 enum HandOnError {
     #[error(
-        "a secret is not shown on a terminal unless you add --show; or send it to a pipe, or to a file with -o FILE"
+        "refusing to print a secret to the terminal; add --show, use a pipe, or write it to a file with -o FILE"
     )]
     Terminal,
     #[error("the value of {0} is not text: write it to a file with -o FILE")]
@@ -29,12 +29,13 @@ enum HandOnError {
     #[error("the variable {0} is given twice")]
     Twice(String),
     #[error(
-        "the value of {0} has a zero byte, which no variable can hold: use 'coffer secret read {0} -o FILE'"
+        "the value of {0} contains a NUL byte and cannot be an environment variable; use 'coffer secret read {0} -o FILE'"
     )]
     ZeroByte(String),
 }
 
-/// Writes one value as it is. What would be refused here is not read, and so is not in the audit.
+/// Writes one value unchanged. The terminal check comes first, so that a refused command is not
+/// audited as a read.
 pub(crate) async fn read(host: &Host, args: &ReadSecretArgs) -> Result<(), Failure> {
     let is_screen = args.output.is_none() && io::stdout().is_terminal();
     if is_screen && !args.show {
@@ -53,7 +54,8 @@ pub(crate) async fn read(host: &Host, args: &ReadSecretArgs) -> Result<(), Failu
     }
 }
 
-/// Becomes the command, with values in its environment. Returns only if that fails.
+/// Replaces this process with the command, with the values in its environment. Returns only on
+/// failure.
 pub(crate) async fn exec(host: &Host, args: ExecArgs) -> Result<(), Failure> {
     let (variables, secrets): (Vec<_>, Vec<_>) = args.variables.into_iter().unzip();
     let is_twice = |one| variables.iter().filter(|other| *other == one).count() > 1;

@@ -1,6 +1,6 @@
-//! `coffer swarm ca`: shows the root, changes it, and says how far that is.
+//! `coffer swarm ca`: shows or rotates the root CA and reports progress.
 //!
-//! Interrupted, it leaves the rotation alone: the managers go on without an onlooker.
+//! Interrupting the command does not stop a rotation.
 
 mod progress;
 
@@ -19,7 +19,7 @@ use crate::plaintext::Plaintext;
 use crate::signals::Signals;
 use crate::{human, out};
 
-/// What cannot be asked for. The texts are Docker's where it has one.
+/// An error from a root CA command. Messages match Docker's where possible.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RootError {
     #[error("`--{0}` flag requires the `--rotate` flag to update the CA")]
@@ -35,24 +35,24 @@ pub(crate) enum RootError {
     )]
     NoExternalCertificate,
     #[error(
-        "cacert= names another root than the one in use: change to it with: coffer swarm ca --rotate --ca-cert FILE --external-ca SPEC"
+        "cacert= does not match the current root CA; to switch to it, run: coffer swarm ca --rotate --ca-cert FILE --external-ca SPEC"
     )]
     OtherRoot,
     #[error(
-        "a new swarm's external CA signs by a root of its own: name its certificate with cacert=FILE, once"
+        "an external CA for a new swarm needs its root certificate: specify cacert=FILE exactly once"
     )]
     NoRootOfExternal,
     #[error(
-        "'none' says that the managers sign, and stands alone, in: coffer swarm update --external-ca none"
+        "'none' is only valid on its own, as in: coffer swarm update --external-ca none"
     )]
     NoneAmongOthers,
     #[error("file contents must be in PEM format")]
     NoPem,
-    #[error("no rotation of the root goes on")]
+    #[error("no root CA rotation is in progress")]
     Nothing,
 }
 
-/// Runs it.
+/// Runs `coffer swarm ca` without a subcommand.
 pub(crate) async fn run(host: &Host, args: RootArgs) -> Result<(), Failure> {
     if let Some(flag) = args.needs_rotate() {
         return Err(RootError::NeedsRotate(flag).into());
@@ -78,7 +78,7 @@ pub(crate) async fn run(host: &Host, args: RootArgs) -> Result<(), Failure> {
         let rotation = status.rotation.ok_or(RootError::Nothing)?;
         return progress::show(&rotation);
     }
-    // Exactly the bytes whose digest stands in the join tokens.
+    // Print the exact bytes whose digest appears in the join tokens.
     print_pem("Certificate", &client.root().await?, args.format)
 }
 
@@ -104,19 +104,19 @@ async fn rotate(host: &Host, args: RootArgs) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
     for name in client.rotate_root(wanted).await? {
         out::error_line(format_args!(
-            "Manager {name} did not answer and was demoted, so that the other managers can replace their peer keys."
+            "Manager {name} was unreachable and has been demoted, so that the other managers can rotate their peer keys."
         ));
     }
     follow(&client, args.detach, args.quiet).await
 }
 
-/// The addresses of an external CA.
+/// Returns the URLs of the external CAs.
 fn urls(external: &[ExternalCa]) -> Result<Vec<String>, RootError> {
     let urls: Option<Vec<_>> = external.iter().map(|one| one.url.clone()).collect();
     urls.ok_or(RootError::NoneAmongOthers)
 }
 
-/// The root of a new swarm whose certificates an external CA signs, if there is one.
+/// Returns the rotation that moves a new swarm to an external CA, if one was specified.
 pub(crate) fn external_root(external: &[ExternalCa]) -> Result<Option<RootWanted>, Failure> {
     let urls = urls(external)?;
     let files: Vec<_> = external.iter().filter_map(|one| one.certificate.as_deref()).collect();
@@ -134,16 +134,16 @@ pub(crate) fn external_root(external: &[ExternalCa]) -> Result<Option<RootWanted
     }
 }
 
-/// Changes the root, and waits until that is done.
+/// Rotates the root CA and waits for the rotation to finish.
 pub(crate) async fn change_to(client: &Client, wanted: RootWanted) -> Result<(), Failure> {
     client.rotate_root(wanted).await?;
     watch(client, true).await
 }
 
-/// Says who signs by the root in use.
+/// Sets the external CAs for the current root.
 pub(crate) async fn sign_by(client: &Client, external: &[ExternalCa]) -> Result<(), Failure> {
     let external = match external {
-        // The managers themselves.
+        // `none` means that the managers sign.
         [ExternalCa { url: None, .. }] => &[],
         external => external,
     };
@@ -166,7 +166,7 @@ fn read_certificate(path: &Path) -> Result<String, Failure> {
     Ok(text.ok_or(RootError::NoPem)?)
 }
 
-/// Waits for the end, unless told not to.
+/// Waits for the rotation to finish, unless `detach` is set.
 async fn follow(client: &Client, detach: bool, quiet: bool) -> Result<(), Failure> {
     if detach {
         return Ok(());
@@ -176,8 +176,7 @@ async fn follow(client: &Client, detach: bool, quiet: bool) -> Result<(), Failur
         watched = watch(client, quiet) => watched,
         () = signals.next() => {
             out::error_line(
-                "Operation continuing in background.\n\
-                 Use `coffer swarm ca --status` to check progress, `coffer swarm ca --abort` to take it back.",
+                "Operation continuing in background.\nUse `coffer swarm ca --status` to check progress, or `coffer swarm ca --abort` to abort.",
             );
             Ok(())
         }
@@ -198,13 +197,13 @@ async fn watch(client: &Client, quiet: bool) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Who signs, if it is not the managers.
+/// Describes the external CA, if there is one.
 fn signer(status: &RootStatusResponse) -> Option<String> {
     let urls = status.external.join(", ");
     (!urls.is_empty()).then(|| format!("Certificates are signed by the external CA at {urls}."))
 }
 
-/// Where the old key may still be, and what no rotation changes by itself.
+/// Returns advice on remaining copies of the old key, and on other keys that may need rotating.
 fn advice(status: &RootStatusResponse, was_compromised: bool) -> Vec<String> {
     let mut lines = Vec::new();
     for node in status.away.iter().map(progress::node_name) {
@@ -214,15 +213,15 @@ fn advice(status: &RootStatusResponse, was_compromised: bool) -> Vec<String> {
     }
     let backups = match Some(status.backup_at).filter(|at| *at > 0) {
         Some(at) => format!(
-            "Backups hold the old root's key, too, those until {} at least: make new ones, and destroy the old.",
+            "Backups taken up to at least {} also contain the old root key. Take new backups and destroy the old ones.",
             human::rfc3339(at)
         ),
-        None => "Backups that were made before hold the old root's key, too.".to_owned(),
+        None => "Earlier backups also contain the old root key.".to_owned(),
     };
     lines.push(backups);
     if was_compromised {
         lines.push(
-            "Whoever has the old key may have more: see also `coffer swarm rotate-keys` and `coffer swarm unlock-key --rotate`."
+            "Other keys may have leaked too. Consider running `coffer swarm rotate-keys` and `coffer swarm unlock-key --rotate`."
                 .to_owned(),
         );
     }
@@ -240,11 +239,11 @@ mod tests {
     }
 
     #[test]
-    fn who_may_still_hold_the_old_key_is_named() {
+    fn advice_lists_remaining_copies_of_old_key() {
         let away = vec![node("n4", "host")];
         let status = RootStatusResponse { away, ..RootStatusResponse::default() };
         let said = advice(&status, true).join("\n");
-        for part in ["Manager n4 (host) is down", "Backups that were made before", "rotate-keys"] {
+        for part in ["Manager n4 (host) is down", "Earlier backups", "rotate-keys"] {
             assert!(said.contains(part), "{said}");
         }
     }

@@ -1,4 +1,4 @@
-//! `coffer run`: a service of one task in the foreground. Its output is this program's, and so is its end.
+//! `coffer run`: runs a single-task service in the foreground, forwarding its output and exit code.
 
 mod name;
 
@@ -20,16 +20,16 @@ use crate::limits::POLL_EVERY;
 use crate::signals::Signals;
 use crate::{chance, out};
 
-/// What is still on its way once the command has ended comes soon.
+/// How long to wait for remaining output after the command exits.
 const LAST_LINES_PATIENCE: Duration = Duration::from_secs(2);
 
-/// How a command ended: the exit code is its own.
+/// An unsuccessful outcome of the command.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum RunError {
-    /// It has said itself what was wrong.
+    /// The command exited with this code and has printed its own error.
     Ended(u8),
     NotStarted(String, u8),
-    /// Its service was removed.
+    /// The command's service was removed.
     Gone,
 }
 
@@ -40,12 +40,12 @@ impl From<RunError> for Failure {
             RunError::NotStarted(why, code) => {
                 Self::new(format_args!("the command was not started: {why}")).with_code(code)
             }
-            RunError::Gone => Self::new("the command is gone: its service was removed"),
+            RunError::Gone => Self::new("the command's service was removed"),
         }
     }
 }
 
-/// Runs a command to its end, or to Ctrl-C.
+/// Runs a command until it exits or the user presses Ctrl-C.
 pub(crate) async fn run(host: &Host, args: RunArgs) -> Result<(), Failure> {
     service::refuse_duplicates(&args.secrets, &args.configs)?;
     let env = args.env.settle()?;
@@ -71,7 +71,7 @@ pub(crate) async fn run(host: &Host, args: RunArgs) -> Result<(), Failure> {
     settings.apply(&mut spec)?;
     let task = Arc::make_mut(&mut spec.task);
     service::grant_files(&client, task, [args.secrets, args.configs]).await?;
-    // A rotation does not begin it anew.
+    // A rotation must not restart the command.
     task.settle_follow(Follow::Pinned);
     let mut signals = Signals::listen().map_err(Failure::to_start)?;
     let id = if is_named {
@@ -80,7 +80,7 @@ pub(crate) async fn run(host: &Host, args: RunArgs) -> Result<(), Failure> {
         Box::pin(name::create_service(host, &client, spec)).await?
     };
     let ended = Box::pin(attend(&client, &id, &mut signals)).await;
-    // Whatever came of it, nothing of it stays.
+    // Remove the service regardless of the outcome.
     let removed = client.remove_service(&id).await;
     match ended? {
         0 => Ok(removed?),
@@ -88,14 +88,15 @@ pub(crate) async fn run(host: &Host, args: RunArgs) -> Result<(), Failure> {
     }
 }
 
-/// Hands on what the command says, and ends it when this program is told to end.
+/// Forwards the command's output, and stops the command when this process receives a signal.
 async fn attend(client: &Client, id: &str, signals: &mut Signals) -> Result<u8, Failure> {
     let mut lines = client.logs(id, true, None, 0).await?;
     let (mut changes, mut said, mut obstacle) = (client.watch_service(id).await?, 0, String::new());
     let mut is_stopped = false;
     loop {
         tokio::select! {
-            // What it said comes before what became of it: with its end the daemon may forget both.
+            // Handle output before status changes, since the daemon may discard both once the task
+            // exits.
             biased;
             line = lines.next() => {
                 let line = line?.ok_or(RunError::Gone)?;
@@ -125,7 +126,7 @@ async fn attend(client: &Client, id: &str, signals: &mut Signals) -> Result<u8, 
     }
 }
 
-/// Says once what the command waits for.
+/// Prints the reason that the task is pending, whenever it changes.
 fn tell_obstacle(now: String, told: &mut String) {
     if now != *told {
         *told = now;
@@ -135,7 +136,7 @@ fn tell_obstacle(now: String, told: &mut String) {
     }
 }
 
-/// What a command that is over exited with.
+/// Returns the exit code of a finished task.
 fn ended(state: TaskState, code: Option<i32>, error: &str) -> Result<u8, RunError> {
     let code = code.map(|code| u8::try_from(code).unwrap_or(u8::MAX));
     match code {
@@ -144,10 +145,10 @@ fn ended(state: TaskState, code: Option<i32>, error: &str) -> Result<u8, RunErro
     }
 }
 
-/// What the command exited with; nothing while it runs.
+/// Returns the command's exit code, or `None` while it is running.
 fn code(tasks: &[Task], is_stopped: bool) -> Result<Option<u8>, RunError> {
     let Some(task) = tasks.iter().max_by_key(|task| task.status_at) else {
-        // One that was to end is forgotten then.
+        // The daemon discards a task once it has been scaled away.
         return Ok(is_stopped.then_some(130));
     };
     if !task.current().has_ended() {
@@ -156,7 +157,8 @@ fn code(tasks: &[Task], is_stopped: bool) -> Result<Option<u8>, RunError> {
     ended(task.current(), task.exit_code, &task.error).map(Some)
 }
 
-/// Everything that the command said is there by now; how much that is, is asked for.
+/// Prints the remaining output. The log is complete by now, so a second query gives the number of
+/// lines to expect.
 async fn last_lines(
     client: &Client,
     id: &str,
@@ -170,7 +172,7 @@ async fn last_lines(
         count += 1;
     }
     loop {
-        // Of a command that was told to end the daemon may know nothing any more.
+        // The count may be too low for a stopped task, whose log the daemon may have discarded.
         let patience = match said < count {
             true => LAST_LINES_PATIENCE,
             false if is_stopped => POLL_EVERY,
@@ -189,7 +191,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_end_of_the_command_is_this_programs() {
+    fn exit_code_follows_task_state() {
         let task = |state: TaskState, exit_code, error: &str| Task {
             id: "t".to_owned(),
             service_name: "run".to_owned(),

@@ -22,10 +22,10 @@ pub(crate) use change::{
 };
 pub(crate) use error::ServiceError;
 
-/// Characters of an ID in a list.
+/// The display width of a truncated ID.
 pub(crate) const SHORT_ID: usize = 12;
 
-/// Characters of a command in a list, without its quotes.
+/// The display width of a truncated command, excluding quotes.
 pub(crate) const SHORT_COMMAND: usize = 30;
 
 const COLUMNS: &[Column] = &[
@@ -39,7 +39,7 @@ const COLUMNS: &[Column] = &[
 
 const FILTERS: &[&str] = &["id", "label", "mode", "name"];
 
-/// Lists services in the natural order of their names.
+/// Lists services, naturally sorted by name.
 pub(crate) async fn list(host: &Host, args: &ListArgs, filter: &FilterArgs) -> Result<(), Failure> {
     Format::parse(args.format.as_deref(), args.quiet)?;
     parse_filters(&filter.filters, FILTERS)?;
@@ -49,7 +49,7 @@ pub(crate) async fn list(host: &Host, args: &ListArgs, filter: &FilterArgs) -> R
     show(services, args, filter)
 }
 
-/// Shows those services as a list that the filters let through.
+/// Prints the services that match the filters.
 pub(crate) fn show(
     mut services: Vec<Service>,
     args: &ListArgs,
@@ -81,7 +81,7 @@ fn row(service: &Service) -> Row {
     Row { cells, labels: labels.clone(), mark: "" }
 }
 
-/// `1/2`; of a job, as in Docker, `1/2 (3/10 completed)`.
+/// Formats the replica count as Docker does: `1/2`, or `1/2 (3/10 completed)` for a job.
 fn replicas(service: &Service) -> String {
     let running = format!("{}/{}", service.running_tasks, service.tasks_at_once());
     let Some(job) = service.job else { return running };
@@ -89,7 +89,7 @@ fn replicas(service: &Service) -> String {
     format!("{running} ({}/{} completed{failed})", job.completed, service.desired_tasks)
 }
 
-/// An image and its arguments, or a command.
+/// Returns a service's image and arguments, or its command.
 pub(crate) fn started(spec: &ServiceSpec) -> String {
     let image = spec.task.image.as_ref().map(|image| image.reference.as_str());
     let words = spec.task.command.iter().map(String::as_str);
@@ -104,7 +104,7 @@ pub(crate) fn quoted(text: &str) -> String {
     format!("\"{text}\"")
 }
 
-/// Shows each service that is there, then what was wrong with the others.
+/// Prints the services, reporting any errors at the end.
 pub(crate) async fn inspect(
     host: &Host,
     is_pretty: bool,
@@ -124,7 +124,7 @@ pub(crate) async fn inspect(
     exit::all(errors)
 }
 
-/// Removes each service that can be removed, and prints what was asked for.
+/// Removes the services and prints each reference that succeeded.
 pub(crate) async fn remove(host: &Host, references: &[String]) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
     each::print_done(references, async |reference| client.remove_service(reference).await).await
@@ -186,7 +186,7 @@ mod tests {
     }
 
     #[test]
-    fn a_service_is_listed_with_its_tasks_and_a_short_command() {
+    fn list_shows_replicas_and_truncated_command() {
         let table = Listing { columns: COLUMNS, rows: vec![row(&service())] };
         assert_eq!(
             table.render(&Format::Table).unwrap(),

@@ -1,6 +1,6 @@
-//! `coffer stack`: services with their secrets and configs, made and changed together.
+//! `coffer stack`: manages services together with their secrets and configs.
 //!
-//! A stack is a label on its parts and nothing else, the same that Docker's client uses.
+//! A stack is just a label on its objects, the same label that the Docker CLI uses.
 
 mod deploy;
 mod undo;
@@ -25,22 +25,22 @@ use crate::limits::COMPOSE_BYTES_MAX;
 use crate::listing::{Column, Format, Listing, Row, shown};
 use crate::{natural, out};
 
-/// Why a stack is not what it should be.
+/// An error from a stack command.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum StackError {
-    /// Docker's words.
+    /// The message matches Docker's.
     #[error("open {file}: {reason}")]
     File { file: String, reason: String },
     #[error("nothing found in stack: {0}")]
     Absent(String),
     #[error(
-        "{class} {name} is there with another driver or template driver, which cannot change; give it another name in the file"
+        "{class} {name} already exists with a different driver or template driver, which cannot be changed; rename it in the Compose file"
     )]
     OtherKind { class: Class, name: String },
-    #[error("{0} {1} is there, and is not this stack's: {2}")]
+    #[error("{0} {1} already exists and does not belong to this stack: {2}")]
     Foreign(String, String, &'static str),
     #[error(
-        "the files name no service, and --prune would remove all of them: for that there is coffer stack rm {0}"
+        "the Compose files define no services, so --prune would remove them all; to do that, run: coffer stack rm {0}"
     )]
     PruneAll(String),
     #[error("{class} {key}: the environment variable {variable} is not set")]
@@ -75,7 +75,7 @@ pub(crate) async fn run(host: &Host, command: StackCommand) -> Result<(), Failur
     }
 }
 
-/// The services of one stack, in the natural order of their names.
+/// Returns a stack's services, naturally sorted by name.
 async fn of_stack(client: &Client, stack: &str) -> Result<Vec<Service>, Failure> {
     let mut services = client.list_services().await?;
     services.retain(|service| {
@@ -119,7 +119,7 @@ fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok()
 }
 
-/// Paths in files are relative to the first of these.
+/// Returns the first Compose file's directory, which relative paths are resolved against.
 fn folder_of(args: &ComposeArgs) -> PathBuf {
     let first = args.compose_files.first().filter(|file| *file != "-").map(Path::new);
     let folder = first.and_then(Path::parent).unwrap_or_else(|| Path::new(""));
@@ -129,7 +129,7 @@ fn folder_of(args: &ComposeArgs) -> PathBuf {
 fn read_files(args: &ComposeArgs) -> Result<Vec<File>, StackError> {
     let read = |name: &String| {
         let mut text = Zeroizing::new(String::new());
-        // One byte more shows that there are too many.
+        // Read one extra byte to detect oversized files.
         let bytes_max = u64::try_from(COMPOSE_BYTES_MAX + 1).unwrap_or(u64::MAX);
         let done = if name == "-" {
             std::io::stdin().take(bytes_max).read_to_string(&mut text)
@@ -145,7 +145,7 @@ fn read_files(args: &ComposeArgs) -> Result<Vec<File>, StackError> {
     args.compose_files.iter().map(read).collect()
 }
 
-/// Removes all parts of each stack, in Docker's order.
+/// Removes each stack's objects, in the same order as Docker.
 async fn remove(host: &Host, stacks: &[String]) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
     let mut errors = Vec::new();
@@ -170,7 +170,7 @@ async fn remove(host: &Host, stacks: &[String]) -> Result<(), Failure> {
     exit::all(errors)
 }
 
-/// The filter that finds a stack's secrets or configs.
+/// Returns a filter that matches a stack's secrets or configs.
 fn of_label(stack: &str) -> Vec<(String, String)> {
     vec![("label".to_owned(), format!("{STACK_LABEL}={stack}"))]
 }

@@ -1,4 +1,4 @@
-//! `coffer status`: one screen that says how the cluster stands and what to do about it.
+//! `coffer status`: summarizes the cluster's health and suggests fixes.
 
 use coffer_core::time::approximate;
 use serde_json::json;
@@ -10,17 +10,17 @@ use crate::human::holdings;
 use crate::page::{Page, Tone};
 use crate::{clock, out, table};
 
-/// The cluster answers and is not healthy.
+/// The exit code when the cluster responds but is unhealthy.
 const CODE_UNHEALTHY: u8 = 2;
 
-/// Why the screen is not shown, or ends in a no.
+/// An error from `coffer status`.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum StatusError {
-    #[error("unknown format {0}: 'json' is known, and no --format at all")]
+    #[error("unknown format {0}: only 'json' is supported")]
     Format(String),
 }
 
-/// Shows the screen.
+/// Prints the cluster's status.
 pub(crate) async fn show(
     host: &Host,
     format: Option<&str>,
@@ -45,7 +45,7 @@ fn is_healthy(status: &StatusResponse) -> bool {
     !troubles(status).iter().any(|warning| warning.urgent)
 }
 
-/// What is to be looked at, on whatever kind of node.
+/// Returns the warnings for a manager, a locked manager or a worker.
 pub(super) fn troubles(status: &StatusResponse) -> Vec<Warning> {
     let urgent = |text: &str, cure: &str| {
         vec![Warning { text: text.to_owned(), cure: cure.to_owned(), urgent: true }]
@@ -226,7 +226,7 @@ fn controllers_page(mut page: Page, all: &[ControllerState], now: u64) -> Page {
     page
 }
 
-/// How often, where, and how old the newest is.
+/// Describes the backup schedule and the age of the latest backup.
 fn backups_text(backups: &BackupState, now: u64) -> String {
     let plan = match backups.every_secs {
         0 => "not scheduled; see 'coffer swarm update --help'".to_owned(),
@@ -269,7 +269,7 @@ fn behind(one: &ManagerState, status: &StatusResponse) -> Option<u64> {
     Some(status.last.saturating_sub(one.matched?))
 }
 
-/// Against the clock of the manager that answers.
+/// Formats a manager's clock offset relative to the responding manager.
 fn clock_of(one: &ManagerState, status: &StatusResponse) -> String {
     match one.clock_ahead_ms {
         _ if one.node_id == status.node_id => "here".to_owned(),
@@ -354,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn each_controller_has_a_line_with_its_last_failure() {
+    fn controllers_are_listed_with_last_failure() {
         let controller = |name: &str, succeeded_at, next_at| ControllerState {
             name: name.to_owned(),
             succeeded_at,
@@ -374,12 +374,12 @@ mod tests {
     }
 
     #[test]
-    fn a_node_without_controllers_says_where_they_run() {
+    fn empty_controller_list_points_to_managers() {
         assert!(controllers_screen(&[], 100).contains("they run on managers"));
     }
 
     #[test]
-    fn the_screen_says_who_leads_and_who_is_behind() {
+    fn screen_shows_leader_and_replication_lag() {
         let text = screen(&status(vec![]), DAY_SECS);
         for part in [
             "term 3",
@@ -397,7 +397,7 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_that_has_ended_is_told_in_a_whole_sentence() {
+    fn screen_shows_certificate_expiry() {
         let mut status = status(vec![]);
         status.root_end = 30 * DAY_SECS;
         let ends = "certificate expires in 9 days, root CA expires in 29 days";
@@ -411,7 +411,7 @@ mod tests {
     }
 
     #[test]
-    fn a_manager_without_a_state_yet_counts_nothing() {
+    fn new_manager_shows_no_object_counts() {
         let mut status = status(vec![]);
         (status.nodes, status.managers[0].certificate_end, status.root_end) = (0, 0, DAY_SECS);
         let text = screen(&status, 0);
@@ -420,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn a_locked_manager_says_so_and_nothing_else() {
+    fn locked_manager_shows_only_unlock_hint() {
         let mut status = status(vec![]);
         (status.locked, status.autolock) = (true, true);
         let text = screen(&status, 0);
@@ -431,7 +431,7 @@ mod tests {
     }
 
     #[test]
-    fn a_time_has_the_largest_unit_that_fits_twice() {
+    fn duration_uses_largest_unit_that_fits_twice() {
         for (secs, expected) in [
             (0, "0 seconds"),
             (1, "1 second"),
@@ -444,7 +444,7 @@ mod tests {
     }
 
     #[test]
-    fn the_age_of_the_last_backup_is_shown_and_nobody_is_said_to_have_opened_it() {
+    fn backup_age_is_shown_without_claiming_verification() {
         let mut status = status(vec![]);
         assert!(screen(&status, 0).contains("Backups   not scheduled; see 'coffer swarm update"));
         let backups = status.backups.get_or_insert_default();
@@ -459,7 +459,7 @@ mod tests {
     }
 
     #[test]
-    fn a_warning_comes_with_its_cure() {
+    fn warnings_are_shown_with_hints() {
         let (text, cure) = ("it burns".to_owned(), "put it out".to_owned());
         let text = screen(&status(vec![Warning { text, cure, urgent: true }]), 0);
         assert!(text.ends_with("\n!! it burns\n   put it out\n"), "{text}");

@@ -1,4 +1,4 @@
-//! `coffer swarm`: the first manager, and the tokens that others would join with.
+//! `coffer swarm`: creating, joining, updating and leaving a cluster.
 
 use std::io::{IsTerminal, Read};
 
@@ -13,31 +13,29 @@ use crate::exit::Failure;
 use crate::host::Host;
 use crate::{clock, human, out};
 
-/// What stands above the reason.
-const SWARM_WITHOUT_EXTERNAL: &str = "This node is a manager of a new swarm, whose managers sign by a root of their own. \
-    Change that once the external CA signs: coffer swarm ca --rotate --ca-cert FILE --external-ca SPEC";
-/// What a new cluster's founder is told below Swarm's own text.
-const FIRST_PERSON: &str = "\nTo let a person in from another machine, run \"coffer access invite NAME --role admin --names '*'\".\n\
-    That needs a manager with --api-addr: see 'coffer access --help'.";
-/// A token has 85 characters.
+/// Printed before the error when `init` succeeds but switching to the external CA fails.
+const SWARM_WITHOUT_EXTERNAL: &str = "The swarm was created with this node as its manager, but it is using its own root CA. Once the external CA is working, run: coffer swarm ca --rotate --ca-cert FILE --external-ca SPEC";
+/// The hint printed after Docker's `swarm init` output.
+const FIRST_PERSON: &str = "\nTo give someone remote access, run \"coffer access invite NAME --role admin --names '*'\".\nThis requires a manager with --api-addr; see 'coffer access --help'.";
+/// The input limit, well above a token's 85 characters.
 const TOKEN_BYTES_MAX: u64 = 1_024;
 
-/// Why a swarm command is refused before the daemon is asked.
+/// An error from a swarm command.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum SwarmError {
     #[error("unknown role {0}")]
     UnknownRole(String),
-    #[error("a token is needed: take the command that 'coffer swarm join-token manager' shows")]
+    #[error("a join token is required: use the command printed by 'coffer swarm join-token manager'")]
     NoToken,
-    #[error("the token on standard input is longer than any token")]
+    #[error("the token on standard input is too long")]
     LongToken,
     #[error(
-        "forcing a new cluster asks first, and standard input is not a terminal; give -y (--yes) if it is meant"
+        "forcing a new cluster requires confirmation, but standard input is not a terminal; pass --yes to confirm"
     )]
     NobodyToAsk,
-    #[error("nothing is to be changed: see coffer swarm update --help")]
+    #[error("nothing to update; see 'coffer swarm update --help'")]
     NoChange,
-    #[error("invalid availability {0}: active, pause and drain are known")]
+    #[error("invalid availability {0}: expected active, pause or drain")]
     Availability(String),
     #[error(
         "Timeout was reached before node joined. The attempt to join the swarm will continue in the \
@@ -61,7 +59,8 @@ pub(crate) async fn init(
     let client = Client::connect(host).await?;
     let (mut made, unlock_key) = client.init(advertise_addr, autolock, volumes, settings).await?;
     if let Some(wanted) = brought {
-        // It is founded under a root of its own: the external CA is asked by a node of the swarm.
+        // The swarm starts with its own root, because only a swarm node can contact the external
+        // CA.
         if let Err(error) = root::change_to(&client, wanted).await {
             out::error_line(SWARM_WITHOUT_EXTERNAL);
             // The swarm exists, and its disk is already locked.
@@ -80,24 +79,24 @@ pub(crate) async fn init(
     }
 }
 
-/// Makes a cluster of what this manager holds, after showing what that is.
+/// Shows this manager's data, and then creates a new cluster from it.
 pub(crate) async fn force_new_cluster(host: &Host, is_sure: bool) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
     let mut status = client.status().await?;
     if status.locked {
-        // What it holds cannot be read without the key. Unlocking waits for no other manager.
+        // The data cannot be read while locked. Unlocking does not depend on other managers.
         lock::open(&client).await?;
         status = client.status().await?;
     }
-    out::progress("Asking the other managers ...")?;
-    // Refused if they went on without this one.
+    out::progress("Contacting the other managers...")?;
+    // This fails if the other managers have continued without this one.
     let remains = client.ask_before_force().await?;
     out::progress(remains_text(&status, &remains, clock::now_ns()))?;
     if !is_sure {
         if !std::io::stdin().is_terminal() {
             return Err(SwarmError::NobodyToAsk.into());
         }
-        confirm::ask(host, "Go on?")?;
+        confirm::ask(host, "Continue?")?;
     }
     let made = client.force_new_cluster().await?;
     Ok(out::line(init_text(&made))?)
@@ -106,9 +105,7 @@ pub(crate) async fn force_new_cluster(host: &Host, is_sure: bool) -> Result<(), 
 fn remains_text(status: &StatusResponse, remains: &RemainsFound, now_ns: i64) -> String {
     let others: Vec<_> = remains.asked.iter().map(asked_text).collect();
     format!(
-        "This manager holds cluster {} up to entry {} of term {}, changed last {}: {}.\n\
-         What other managers acknowledged after that is lost. These are fenced off for ever, and join \
-         again as new nodes:\n{}",
+        "This manager has cluster {} up to entry {} of term {}, last changed {}: {}.\nAny later writes acknowledged by other managers will be lost.\nThese managers will be permanently fenced off and must rejoin as new nodes:\n{}",
         status.cluster_id,
         remains.last_index,
         remains.term,
@@ -120,11 +117,11 @@ fn remains_text(status: &StatusResponse, remains: &RemainsFound, now_ns: i64) ->
 
 fn asked_text(one: &ManagerAsked) -> String {
     let answer = match one {
-        ManagerAsked { answers: false, .. } => "does not answer",
+        ManagerAsked { answers: false, .. } => "unreachable",
         ManagerAsked { is_stranger: true, .. } => {
-            "a manager answers there with an unknown key, and has no leader either"
+            "reachable, but has an unknown key and no leader"
         }
-        ManagerAsked { .. } => "answers, and has no leader either",
+        ManagerAsked { .. } => "reachable, but also has no leader",
     };
     let name = if one.hostname.is_empty() { &one.node_id } else { &one.hostname };
     format!("  {name}  {}  {answer}", one.addr)
@@ -151,7 +148,7 @@ pub(crate) fn join_text(role: NodeRole, token: &str, address: &str) -> String {
     )
 }
 
-/// Makes this node one of a cluster's.
+/// Joins this node to a cluster.
 pub(crate) async fn join(host: &Host, args: JoinArgs) -> Result<(), Failure> {
     let availability = Availability::from_word(&args.availability)
         .ok_or(SwarmError::Availability(args.availability))?;
@@ -178,7 +175,7 @@ fn typed_token() -> Result<String, Failure> {
     Ok(token.trim().to_owned())
 }
 
-/// This node forgets the cluster.
+/// Leaves the cluster and deletes this node's cluster data.
 pub(crate) async fn leave(host: &Host, force: bool) -> Result<(), Failure> {
     if Client::connect(host).await?.leave(force).await? {
         out::error_line(
@@ -189,7 +186,7 @@ pub(crate) async fn leave(host: &Host, force: bool) -> Result<(), Failure> {
     Ok(out::line("Node left the swarm.")?)
 }
 
-/// Shows a standing token, alone or in the command that uses it.
+/// Prints a default join token, either by itself or as a full join command.
 pub(crate) async fn join_token(
     host: &Host,
     role: &str,
@@ -219,7 +216,7 @@ pub(crate) async fn join_token(
     Ok(out::line(join_text(role, token, &tokens.advertise_addr))?)
 }
 
-/// Changes what holds for the whole cluster: all that is asked for, or nothing if some of it is refused.
+/// Updates cluster-wide settings. If any change would be rejected, none is applied.
 pub(crate) async fn update(host: &Host, args: UpdateSwarmArgs) -> Result<(), Failure> {
     let is_external = !args.external_ca.is_empty();
     let is_update = args.autolock.is_some() || !args.settings.is_empty();
@@ -227,7 +224,7 @@ pub(crate) async fn update(host: &Host, args: UpdateSwarmArgs) -> Result<(), Fai
         return Err(SwarmError::NoChange.into());
     }
     let client = Client::connect(host).await?;
-    // What comes first changes nothing if it is refused. The rest must not be refused after it.
+    // Dry-run every change after the first, so that a rejection cannot leave a partial update.
     if is_external && args.is_about_backups() {
         client.schedule_backups(&args, true).await?;
     }
@@ -253,7 +250,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_texts_are_swarms() {
+    fn init_output_matches_docker() {
         let [node_id, worker_token, advertise_addr] = ["N", "T", "A"].map(str::to_owned);
         assert_eq!(
             init_text(&InitResponse {

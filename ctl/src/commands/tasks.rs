@@ -1,4 +1,5 @@
-//! `coffer service ps` and `node ps`: tasks, the ended ones below their successors, and those that no node takes.
+//! `coffer service ps` and `node ps`. Lists finished tasks under their replacements, and includes
+//! tasks that cannot be scheduled.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
@@ -31,19 +32,19 @@ const COLUMNS: &[Column] = &[
     hidden("ContainerID", "CONTAINER ID"),
 ];
 
-/// Characters of an error in a list, without its quotes.
+/// The display width of a truncated error, excluding quotes.
 const SHORT_ERROR: usize = 30;
 
-/// The same of why a task did not start: with less of it nobody knows what to do.
+/// The display width of a startup error, which needs more room to be useful.
 const SHORT_REASON: usize = 80;
 
-/// How such a reason begins. The task's state says it already.
+/// The prefix of startup errors. It is stripped because the task's state says the same.
 const NOT_STARTED: &str = "starting the task failed: ";
 
-/// In place of a command. The cluster keeps what tasks run, and what they ran before that.
+/// The placeholder for an unknown command. The cluster keeps only the current and previous specs.
 const FORGOTTEN: &str = "(no longer known)";
 
-/// Whose tasks are listed.
+/// The services or nodes whose tasks to list.
 pub(crate) enum Of<'a> {
     Services(&'a [String]),
     Nodes(&'a [String]),
@@ -51,7 +52,7 @@ pub(crate) enum Of<'a> {
 
 const FILTERS: &[&str] = &["desired-state", "id", "name", "node"];
 
-/// Lists the tasks of each service or node that is there, then what was wrong with the others.
+/// Lists the tasks of each service or node, reporting any errors at the end.
 pub(crate) async fn list(host: &Host, args: &TaskListArgs, of: Of<'_>) -> Result<(), Failure> {
     let TaskListArgs { list, filter, no_trunc } = args;
     let format = Format::parse(list.format.as_deref(), list.quiet)?;
@@ -61,12 +62,12 @@ pub(crate) async fn list(host: &Host, args: &TaskListArgs, of: Of<'_>) -> Result
     let filters = parse_filters(&resolve_nodes(&client, &filter.filters).await?, FILTERS)?;
     let (mut rows, mut errors) = (Vec::new(), Vec::new());
     let now = clock::now_ns();
-    // The mark of the past is for people: a template gets plain names.
+    // Mark old tasks only in tables; templates get plain names.
     let indent = matches!(format, Format::Table);
     let (Of::Services(references) | Of::Nodes(references)) = of;
     for reference in references {
         let tasks = match of {
-            // What waits has no ID yet.
+            // Unscheduled tasks have no ID yet.
             Of::Services(_) if matches!(format, Format::Ids) => client.tasks(reference).await,
             Of::Services(_) => tasks_and_waiting(&client, reference).await,
             Of::Nodes(_) => client.tasks_on(reference).await,
@@ -109,8 +110,8 @@ async fn tasks_and_waiting(client: &Client, reference: &str) -> Result<Vec<Task>
     Ok(tasks)
 }
 
-/// A task without a node for each slot that is empty because no node takes one, as Docker has it, with the scheduler's reason.
-/// Of each slot the newest task comes first.
+/// Returns a placeholder task for each slot that cannot be scheduled, with the scheduler's reason,
+/// as Docker does. `tasks` must list each slot's newest task first.
 fn waiting(service: &Service, tasks: &[Task]) -> Vec<Task> {
     let spec = &service.spec;
     if service.obstacle.is_empty() || spec.is_global() {
@@ -146,14 +147,15 @@ fn is_wanted(filters: &Pairs, task: &Task) -> bool {
         && filters.admits("desired-state", |state| state == task.desired().word().to_lowercase())
 }
 
-/// How rows are to look.
+/// Formatting options for task rows.
 struct Look {
     now: i64,
     no_trunc: bool,
     indent: bool,
 }
 
-/// By service and slot; in a slot the one that is to run comes first, then the latest.
+/// Builds rows sorted by service and slot. Within a slot, the desired task comes first, followed by
+/// the others from newest to oldest.
 fn rows_of(mut tasks: Vec<Task>, look: &Look) -> Vec<Row> {
     tasks.sort_by(|a, b| {
         let order = |task: &Task| {
@@ -174,13 +176,13 @@ fn rows_of(mut tasks: Vec<Task>, look: &Look) -> Vec<Row> {
 fn row(task: &Task, name: String, look: &Look) -> Row {
     let cut =
         |text: &str, max| if look.no_trunc { text.to_owned() } else { table::ellipsis(text, max) };
-    // Why a task waits says what to do about it.
+    // Never truncate a pending task's reason, since it tells the user what to fix.
     let is_waiting = task.current() == TaskState::Pending;
     let most = if task.current() == TaskState::Rejected { SHORT_REASON } else { SHORT_ERROR };
     let error = task.error.strip_prefix(NOT_STARTED).unwrap_or(&task.error);
     let error = if is_waiting { error.to_owned() } else { cut(error, most) };
     let state = match task.status_at {
-        // Nobody knows since when.
+        // The time of the last state change is unknown.
         0 => task.current().word().to_owned(),
         at => format!("{} {}", task.current().word(), human::age(look.now, at).to_lowercase()),
     };
@@ -242,7 +244,7 @@ mod tests {
     }
 
     #[test]
-    fn ended_tasks_stand_below_their_successor() {
+    fn finished_tasks_are_listed_under_their_replacement() {
         let look = Look { now: 100 * SEC, no_trunc: false, indent: true };
         let listing = Listing { columns: COLUMNS, rows: rows_of(tasks(), &look) };
         let error = format!("\"{}\u{2026}\"", "e".repeat(29));
@@ -276,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slot_that_no_node_takes_is_shown_with_the_whole_reason() {
+    fn unschedulable_slot_shows_full_reason() {
         let why = "no suitable node (scheduling constraints not satisfied on 3 nodes)";
         let (shutdown, running) = (TaskState::Shutdown, TaskState::Running);
         let mut all = vec![
@@ -291,7 +293,7 @@ mod tests {
         let mut service = service(why);
         assert_eq!(slots(&service, &all), [2, 3, 4]);
         service.spec.restart.condition = RestartCondition::OnFailure;
-        assert_eq!(slots(&service, &all), [2, 4], "the third has done its work");
+        assert_eq!(slots(&service, &all), [2, 4], "slot 3 has completed");
         let more = waiting(&service, &all);
         all.extend(more);
         let rows = rows_of(all, &Look { now: 100 * SEC, no_trunc: false, indent: true });
@@ -301,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn why_a_task_did_not_start_can_be_read() {
+    fn startup_errors_get_a_wider_column() {
         let why = "exec: \"/srv/web\": no such file, or its interpreter is missing";
         let rejected = task("a", 1, TaskState::Rejected, TaskState::Shutdown, 10);
         let long = Task {
@@ -316,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn a_command_that_is_not_kept_any_more_is_no_empty_one() {
+    fn unknown_command_shows_placeholder() {
         let old = task("a", 1, TaskState::Shutdown, TaskState::Shutdown, 10);
         let old = Task { command: String::new(), is_outdated: true, ..old };
         let rows = rows_of(vec![old], &Look { now: SEC, no_trunc: false, indent: true });
@@ -324,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_is_cut_if_so_asked() {
+    fn no_trunc_shows_full_values() {
         let look = Look { now: 100 * SEC, no_trunc: true, indent: false };
         let rows = rows_of(tasks(), &look);
         let cells: Vec<_> = rows.iter().filter_map(|row| row.cells.get(1)).collect();

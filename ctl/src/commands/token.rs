@@ -1,4 +1,5 @@
-//! `coffer swarm join-token create`, `ls` and `revoke`: tokens beside the two standing ones.
+//! `coffer swarm join-token create`, `ls` and `revoke`: join tokens other than the two default
+//! ones.
 
 use coffer_proto::v1::Token;
 
@@ -20,7 +21,7 @@ const COLUMNS: &[Column] = &[
     shown("Created", "CREATED"),
 ];
 
-/// Runs one of the verbs.
+/// Runs a `join-token` subcommand.
 pub(crate) async fn run(host: &Host, command: TokenCommand) -> Result<(), Failure> {
     match command {
         TokenCommand::Create(args) => create(host, args).await,
@@ -42,7 +43,7 @@ async fn create(host: &Host, args: CreateTokenArgs) -> Result<(), Failure> {
     Ok(out::line(lasting(&made.listed.unwrap_or_default()))?)
 }
 
-/// What a new token is called, and what ends it.
+/// Describes a new token's limits and how to revoke it.
 fn lasting(token: &Token) -> String {
     let id = &token.id;
     let uses = match token.uses_max {
@@ -58,7 +59,7 @@ fn lasting(token: &Token) -> String {
         }
     };
     format!(
-        "It is shown this once, and lets in {uses} {end}. To end it before, run 'coffer swarm join-token revoke {id}'."
+        "This token is shown only once. It is valid for {uses} {end}.\nTo revoke it, run 'coffer swarm join-token revoke {id}'."
     )
 }
 
@@ -82,7 +83,7 @@ fn row(token: Token, now_ns: i64) -> Row {
     Row { cells, labels: Labels::new(), mark: "" }
 }
 
-/// When it ends or has ended, and when it was made.
+/// Formats a token's expiry and creation times.
 fn times(token: &Token, now_ns: i64) -> [String; 2] {
     let expires = match token.ends_at {
         None => "never".to_owned(),
@@ -112,11 +113,11 @@ mod tests {
     const HOUR: i64 = 3_600_000_000_000;
 
     #[test]
-    fn a_new_token_says_what_ends_it() {
+    fn new_token_output_shows_limits() {
         for (ends_at, uses_max, text) in [
-            (None, None, "any number of nodes until it is revoked. "),
-            (Some(6 * HOUR), Some(1), "one node for 6 hours. "),
-            (Some(30_000_000_000), Some(3), "3 nodes for 30 seconds. "),
+            (None, None, "any number of nodes until it is revoked.\n"),
+            (Some(6 * HOUR), Some(1), "one node for 6 hours.\n"),
+            (Some(30_000_000_000), Some(3), "3 nodes for 30 seconds.\n"),
         ] {
             let said = lasting(&token(ends_at, uses_max));
             assert!(said.contains(text) && said.ends_with("revoke t'."), "{said}");
@@ -124,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn a_list_says_how_often_a_token_was_used_and_when_it_ends() {
+    fn list_shows_uses_and_expiry() {
         for (ends_at, uses_max, uses, expires) in [
             (None, None, "1", "never"),
             (Some(7 * HOUR), Some(2), "1/2", "in 6 hours"),

@@ -1,6 +1,7 @@
-//! `coffer secret` and `coffer config`: the same verbs over objects with versions.
+//! The subcommands shared by `coffer secret` and `coffer config`.
 //!
-//! The two differ by their class alone. `secret read` is not here: no config needs it.
+//! The two differ only in their class. `secret read` is implemented elsewhere, since configs do not
+//! need it.
 
 mod change;
 pub(crate) mod confirm;
@@ -25,37 +26,36 @@ use crate::host::Host;
 use crate::plaintext::Plaintext;
 use crate::{folder, out};
 
-/// Why a command is refused before the daemon is asked to act.
+/// A client-side error from a secret or config command.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum VersionedError {
     #[error("cannot supply extra formatting options to the pretty template")]
     PrettyAndFormat,
-    #[error("give one {0} and its file, or NAME=FILE for each {0} that is to change")]
+    #[error("expected one {0} and its file, or NAME=FILE for each {0} to rotate")]
     RotateForm(Class),
     #[error("'{0}' is not of the form NAME=FILE")]
     RotatePair(String),
-    #[error("'-' is given {0} times, and standard input holds one value")]
+    #[error("'-' was passed {0} times, but standard input can supply only one value")]
     StdinTwice(usize),
-    #[error("--generate is for secrets: 'coffer config inspect' would show the password")]
+    #[error("--generate is only for secrets: 'coffer config inspect' would show the password")]
     GeneratedConfig,
-    #[error("the value of {0} is nothing but a newline")]
+    #[error("the value of {0} contains only a newline")]
     OnlyNewline(String),
-    #[error("--if-version is for one {0}: each has a version index of its own")]
+    #[error("--if-version works with only one {0}, because each has its own version index")]
     ExpectedOfMany(Class),
-    #[error("the version behind '@' is missing in '{0}'; leave both out for the pending one")]
+    #[error("missing version after '@' in '{0}'; omit the '@' to activate the pending version")]
     VersionMissing(String),
     #[error("key {key} doesn't exist in {class}'s labels")]
     NoLabel { class: Class, key: String },
     #[error(
-        "destroying a version asks first, and standard input is not a terminal; \
-         give -y (--yes) if it is meant"
+        "destroying a version requires confirmation, but standard input is not a terminal; pass --yes to confirm"
     )]
     NobodyToAsk,
-    #[error("cancelled; nothing was destroyed")]
+    #[error("canceled; nothing was destroyed")]
     Cancelled,
 }
 
-/// Runs one verb.
+/// Runs a secret or config subcommand.
 pub(crate) async fn run(host: &Host, class: Class, command: ValueCommand) -> Result<(), Failure> {
     match command {
         ValueCommand::Create(args) => create(host, class, args).await,
@@ -85,7 +85,7 @@ pub(crate) async fn run(host: &Host, class: Class, command: ValueCommand) -> Res
     }
 }
 
-/// Creates one object, or one of each file in a directory, and prints the IDs.
+/// Creates one object, or one per file in a directory, and prints the IDs.
 async fn create(host: &Host, class: Class, args: CreateArgs) -> Result<(), Failure> {
     let CreateArgs { labels, template_driver, version_limit, from_dir, name, file, .. } = args;
     let name = name.unwrap_or_default();
@@ -125,7 +125,7 @@ fn read_values(
     Ok(vec![(name, value)])
 }
 
-/// A random password, for a secret alone: configs are shown.
+/// Generates a random password. Fails for configs, whose values are visible.
 fn generate(class: Class, length: usize) -> Result<Plaintext, VersionedError> {
     match class {
         Class::Secret => Ok(Plaintext::generated(length)),

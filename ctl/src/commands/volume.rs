@@ -1,5 +1,5 @@
-//! `coffer volume`: secrets for containers that are nobody's tasks, and who reads them. A volume is a service of its name whose
-//! tasks do nothing: the node of each serves what the task reads to its Docker Engine.
+//! `coffer volume`: secrets for containers that Coffer does not run. A volume is a service with the
+//! same name and idle tasks. Each task's node serves that task's secrets to its Docker Engine.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -36,22 +36,22 @@ const READER_COLUMNS: &[Column] = &[
     shown("OnRotation", "ON ROTATION"),
 ];
 
-/// How long a new task of a changed volume is watched. It does nothing that could fail later.
+/// The update monitor period for volume tasks. It is short because an idle task cannot fail later.
 const WATCHED_NS: u64 = 1_000_000_000;
 
-/// The most nodes that a hint names.
+/// The maximum number of nodes listed in a hint.
 const NODES_NAMED_MAX: usize = 5;
 
-/// Why nothing is done with a volume, or not all is known of it.
+/// An error from a volume command.
 #[derive(Debug, thiserror::Error)]
 enum VolumeError {
     #[error(transparent)]
     Call(#[from] CallError),
-    #[error("{0} is a service, and no volume: use coffer service")]
+    #[error("{0} is a service, not a volume: use 'coffer service'")]
     Service(String),
 }
 
-/// Runs one of the verbs.
+/// Runs a `coffer volume` subcommand.
 pub(crate) async fn run(host: &Host, command: VolumeCommand) -> Result<(), Failure> {
     match command {
         VolumeCommand::Create(args) => Box::pin(create(host, args)).await,
@@ -64,11 +64,11 @@ pub(crate) async fn run(host: &Host, command: VolumeCommand) -> Result<(), Failu
     }
 }
 
-/// Creates the service, and says how containers get the volume.
+/// Creates the volume's service and prints how to mount it.
 async fn create(host: &Host, args: CreateVolumeArgs) -> Result<(), Failure> {
     let CreateVolumeArgs { name, secrets, configs, constraints, wait } = args;
     service::refuse_duplicates(&secrets, &configs)?;
-    // They are files of one directory here.
+    // In a volume, secrets and configs share one directory.
     let all = [secrets.as_slice(), configs.as_slice()].concat();
     grant::refuse_duplicates(Class::Config, &all)?;
     let task =
@@ -129,7 +129,8 @@ async fn statuses(client: &Client, volumes: &[Service]) -> Result<Vec<VolumeStat
     Ok(all)
 }
 
-/// Names the nodes that do not serve volumes to Docker. That is no error: systemd needs no driver.
+/// Lists the nodes that do not serve volumes to Docker. This is only a hint, since systemd units
+/// need no driver.
 fn hint_at_unserved(statuses: &[VolumeStatus]) {
     let nodes: BTreeSet<&String> = statuses.iter().flat_map(|one| &one.unserved_nodes).collect();
     if nodes.is_empty() {
@@ -141,8 +142,7 @@ fn hint_at_unserved(statuses: &[VolumeStatus]) {
         (nodes.len() > NODES_NAMED_MAX).then(|| format!("{} more", nodes.len() - NODES_NAMED_MAX)),
     );
     out::error_line(format_args!(
-        "Docker cannot mount volumes on {}: there, put COFFERD_VOLUMES=1 into /etc/default/coffer \
-         and run 'systemctl restart coffer'. Units of systemd do not need that.",
+        "Docker cannot mount volumes on {}. On those nodes, add COFFERD_VOLUMES=1 to /etc/default/coffer and run 'systemctl restart coffer'. This is not needed for systemd units.",
         named.join(", ")
     ));
 }
@@ -153,7 +153,7 @@ fn row(volume: &Service) -> Row {
         let names = spec.task.files_of(class).map(|grant| grant.name.to_string());
         names.collect::<Vec<_>>().join(", ")
     };
-    // The task of a node that is down counts as running, but not as desired.
+    // A task on a node that is down counts as running, but not as desired.
     let (running, desired) = (volume.running_tasks, volume.desired_tasks);
     let cells = vec![
         spec.name.to_string(),
@@ -165,7 +165,7 @@ fn row(volume: &Service) -> Row {
     Row { cells, labels: labels.clone(), mark: "" }
 }
 
-/// Lists the containers and units of volumes, and then warns of what may be missing.
+/// Lists the containers and units that use volumes, and warns if the list may be incomplete.
 async fn list_readers(
     host: &Host,
     format: Option<&str>,
@@ -221,7 +221,7 @@ fn rows_of(volume: &str, status: &VolumeStatus) -> Vec<Row> {
     consumers.into_iter().map(row).collect()
 }
 
-/// Removes each volume that nobody reads, and prints what was asked for.
+/// Removes the volumes and prints each reference that succeeded. Volumes in use require `force`.
 async fn remove(host: &Host, force: bool, references: &[String]) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
     let mut errors = Vec::new();
@@ -239,7 +239,7 @@ async fn remove_one(client: &Client, force: bool, reference: &str) -> Result<(),
     Ok(client.remove_volume(reference, force).await?)
 }
 
-/// All volumes, in the natural order of their names.
+/// Returns all volumes, naturally sorted by name.
 async fn volumes(client: &Client) -> Result<Vec<Service>, CallError> {
     let mut volumes = client.list_services().await?;
     volumes.retain(|service| service.spec.is_volume());

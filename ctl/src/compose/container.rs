@@ -1,4 +1,4 @@
-//! What is asked for around a service's containers, in the words of compose files.
+//! Parses a service's container options from a Compose file.
 
 use std::collections::BTreeMap;
 
@@ -11,7 +11,7 @@ use super::network::Networks;
 use super::{Around, checked_labels};
 use crate::args::{capability, parse_bytes, parse_cpus, parse_port};
 
-/// What is read of a service here.
+/// The service keys that this module handles.
 pub(super) const KNOWN: &[&str] = &[
     "cap_add",
     "cap_drop",
@@ -33,10 +33,10 @@ pub(super) const KNOWN: &[&str] = &[
 ];
 
 const MESH: &str =
-    "there is no routing mesh: ports are published on the nodes that run a task, and there alone";
-const GENERIC: &str = "nodes have processors and memory, and nothing else is counted";
+    "there is no routing mesh: ports are published only on the nodes that run a task";
+const GENERIC: &str = "the only node resources are CPU and memory";
 
-/// Storage and networks that the file names beside its services.
+/// The file's top-level volumes and networks.
 pub(super) struct Beside {
     pub(super) volumes: BTreeMap<String, Volume>,
     pub(super) networks: Networks,
@@ -50,7 +50,7 @@ fn map<'a, T>(
     place.member(name).map(read).transpose()
 }
 
-/// One volume of the file: where it is external, its name is all that is known of it.
+/// Parses a top-level volume. For an external volume, only the name is used.
 pub(super) fn volume(
     key: &str,
     place: &Place<'_>,
@@ -58,7 +58,7 @@ pub(super) fn volume(
 ) -> Result<Volume, ComposeError> {
     let own = format!("{}_{key}", around.stack);
     if !place.is_mapping() {
-        // `data:` alone.
+        // A bare key, such as `data:`.
         return Ok(Volume {
             name: own,
             labels: checked_labels(None, around.stack)?,
@@ -151,7 +151,7 @@ pub(super) fn read(
     })
 }
 
-/// `/cache:size=64m,mode=1777`.
+/// Parses a tmpfs mount such as `/cache:size=64m,mode=1777`.
 fn memory_at(text: &str) -> Option<Mount> {
     let (target, options) = text.split_once(':').unwrap_or((text, ""));
     let (mut bytes, mut mode) = (0, 0);
@@ -166,7 +166,7 @@ fn memory_at(text: &str) -> Option<Mount> {
     Some(Mount { target: target.to_owned(), is_read_only: false, source })
 }
 
-/// What is said of a service's input and output: a command takes that, too, with a warning.
+/// Parses the TTY, stdin and logging options. Plain commands also accept them, with a warning.
 pub(super) fn read_streams(
     place: &Place<'_>,
     options: &mut ContainerOptions,
@@ -181,7 +181,7 @@ pub(super) fn read_streams(
     Ok(())
 }
 
-/// Limits, and reservations.
+/// Returns the resource limits and reservations.
 pub(super) fn read_resources(place: &Place<'_>) -> Result<(Limits, Limits), ComposeError> {
     place.only(&["limits", "reservations"])?;
     let read = |limits: Place<'_>| {
@@ -193,7 +193,7 @@ pub(super) fn read_resources(place: &Place<'_>) -> Result<(Limits, Limits), Comp
         }
         limits.only(&["cpus", "memory", "pids"])?;
         let cpus = map(&limits, "cpus", |cpus| {
-            parse_cpus(&cpus.text()?).map_err(|_| cpus.no("a number of processors such as 0.5"))
+            parse_cpus(&cpus.text()?).map_err(|_| cpus.no("a number of CPUs such as 0.5"))
         });
         let memory = map(&limits, "memory", |memory| memory.bytes());
         let pids = map(&limits, "pids", |pids| pids.number());
@@ -222,20 +222,20 @@ fn read_ulimits(place: &Place<'_>) -> Result<Vec<Ulimit>, ComposeError> {
             (Some(soft), Some(hard)) => {
                 Ok(Ulimit { name, soft: number(&soft)?, hard: number(&hard)? })
             }
-            _ => Err(place.no("a number, or soft and hard")),
+            _ => Err(place.no("a number, or a mapping with soft and hard")),
         }
     };
     place.members()?.into_iter().map(read).collect()
 }
 
-/// A volume that the file names.
+/// Looks up a top-level volume by name.
 fn named(name: &str, place: &Place<'_>, known: &Beside) -> Result<Volume, ComposeError> {
     let volume = known.volumes.get(name).cloned();
     volume
-        .ok_or_else(|| place.no("a volume of the file's volumes, or a path with / or . before it"))
+        .ok_or_else(|| place.no("a volume defined in the file, or a path starting with '/' or '.'"))
 }
 
-/// `data:/var/lib`, `/srv:/srv:ro`, `/cache`.
+/// Parses the short mount syntax, such as `data:/var/lib`, `/srv:/srv:ro` or `/cache`.
 fn short_mount(place: &Place<'_>, known: &Beside) -> Result<Mount, ComposeError> {
     let text = place.text()?;
     let parts: Vec<_> = text.split(':').collect();
@@ -250,7 +250,7 @@ fn short_mount(place: &Place<'_>, known: &Beside) -> Result<Mount, ComposeError>
         match word {
             "ro" => is_read_only = true,
             "nocopy" => skips_copy = true,
-            // Marks for systems with SELinux, and for Docker's own on other machines.
+            // Ignore the SELinux and Docker Desktop options.
             "rw" | "z" | "Z" | "cached" | "delegated" | "consistent" => {}
             _ => return Err(place.no("[SOURCE:]TARGET[:ro]")),
         }
@@ -265,7 +265,7 @@ fn short_mount(place: &Place<'_>, known: &Beside) -> Result<Mount, ComposeError>
     Ok(Mount { target: target.to_owned(), is_read_only, source })
 }
 
-/// The short form, or a mapping.
+/// Parses a mount in the short or long syntax.
 fn read_mount(place: &Place<'_>, known: &Beside) -> Result<Mount, ComposeError> {
     if place.is_text() {
         return short_mount(place, known);
@@ -320,7 +320,7 @@ fn read_source(place: &Place<'_>, known: &Beside) -> Result<Source, ComposeError
     }
 }
 
-/// Whether nobody is to ask, not even as the image says.
+/// Returns whether health checks are disabled, including the image's own.
 fn has_no_health_check(place: &Place<'_>) -> Result<bool, ComposeError> {
     let Some(check) = place.member("healthcheck") else { return Ok(false) };
     let is_off = check.member("disable").map(|off| off.truth()).transpose()?;
@@ -329,7 +329,7 @@ fn has_no_health_check(place: &Place<'_>) -> Result<bool, ComposeError> {
     Ok(is_off.unwrap_or(false) || words == ["NONE"])
 }
 
-/// `8080:80`, `80`, or a mapping.
+/// Parses a port given as `8080:80`, `80` or a mapping.
 fn read_port(place: &Place<'_>, warnings: &mut Vec<String>) -> Result<Port, ComposeError> {
     let no = || place.no("a port such as 8080:80, without an address or a range");
     let mut has_mesh = true;

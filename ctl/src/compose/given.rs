@@ -1,4 +1,4 @@
-//! One place of a compose file, and what can be read there. Whatever is wrong is said with the way to it.
+//! Typed access to the nodes of a Compose document. Errors include the path to the node.
 
 use std::fmt::Display;
 
@@ -7,17 +7,17 @@ use serde_json::Value;
 
 use crate::args::{Words, parse_bytes, parse_duration, parse_share, parse_words};
 
-/// Why a compose file cannot be followed. No text has a value in it.
+/// An error in a Compose file. Messages never include secret values.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ComposeError {
     #[error("{file}: {reason}")]
     Syntax { file: String, reason: String },
     #[error("{path} must be {expected}")]
     Type { path: String, expected: &'static str },
-    /// Docker's words.
+    /// The message matches Docker's.
     #[error("{path} Additional property {key} is not allowed")]
     Unknown { path: String, key: String },
-    #[error("{path} is not done here: {instead}")]
+    #[error("{path} is not supported: {instead}")]
     NotDone { path: String, instead: &'static str },
     #[error("invalid interpolation format for {path}; you may need to escape any $ with another $")]
     Variable { path: String },
@@ -25,7 +25,7 @@ pub(crate) enum ComposeError {
     VariableMissing { name: String, reason: String },
     #[error("{path} needs exactly one of file, environment, content, driver and external")]
     Source { path: String },
-    #[error("{path} is external: it cannot have {key} here")]
+    #[error("{path} is external, so it cannot set {key}")]
     External { path: String, key: &'static str },
     #[error("{path}: there is no {class} {name} in the file's {class}s")]
     Undefined { path: String, class: coffer_core::secret::Class, name: String },
@@ -33,7 +33,7 @@ pub(crate) enum ComposeError {
     Refused { path: String, reason: String },
 }
 
-/// A value, and the way to it from the top.
+/// A value in a Compose document, with its path from the root.
 #[derive(Clone)]
 pub(super) struct Place<'a> {
     path: String,
@@ -55,20 +55,20 @@ impl<'a> Place<'a> {
         Self { path, value }
     }
 
-    /// What stands under a name; nothing if that is null.
+    /// Returns the named member, or `None` if it is missing or null.
     pub(super) fn member(&self, name: &str) -> Option<Self> {
         let value = self.value.get(name).filter(|value| !value.is_null())?;
         Some(self.below(name, value))
     }
 
-    /// All members, without the extensions that everybody may put anywhere.
+    /// Returns all members except `x-` extensions.
     pub(super) fn members(&self) -> Result<Vec<(&'a str, Self)>, ComposeError> {
         let members = self.value.as_object().ok_or_else(|| self.no("a mapping"))?;
         let named = members.iter().filter(|(name, _)| !name.starts_with("x-"));
         Ok(named.map(|(name, value)| (name.as_str(), self.below(name, value))).collect())
     }
 
-    /// Refuses names that mean nothing.
+    /// Rejects keys that are not in `known`.
     pub(super) fn only(&self, known: &[&str]) -> Result<(), ComposeError> {
         let unknown = self.members()?.into_iter().find(|(name, _)| !known.contains(name));
         match unknown {
@@ -87,16 +87,16 @@ impl<'a> Place<'a> {
         self.value.is_object()
     }
 
-    /// An amount of memory; a number alone is bytes.
+    /// Parses a size. A bare number is in bytes.
     pub(super) fn bytes(&self) -> Result<u64, ComposeError> {
-        parse_bytes(&self.text()?).map_err(|_| self.no("an amount such as 512m"))
+        parse_bytes(&self.text()?).map_err(|_| self.no("a size such as 512m"))
     }
 
     pub(super) fn is_text(&self) -> bool {
         self.value.is_string()
     }
 
-    /// A text; numbers and truths are taken as they are written.
+    /// Returns the value as a string, converting numbers and booleans.
     pub(super) fn text(&self) -> Result<String, ComposeError> {
         match self.value {
             Value::String(text) => Ok(text.clone()),
@@ -106,7 +106,7 @@ impl<'a> Place<'a> {
         }
     }
 
-    /// A number, which a variable may have given as a text.
+    /// Parses a number. Strings are also accepted, since variables expand to strings.
     pub(super) fn number(&self) -> Result<u64, ComposeError> {
         let number = self.value.as_u64().or_else(|| self.value.as_str()?.parse().ok());
         number.ok_or_else(|| self.no("a whole number"))
@@ -116,7 +116,7 @@ impl<'a> Place<'a> {
         u32::try_from(self.number()?).map_err(|_| self.no("a smaller number"))
     }
 
-    /// From 0 to 1, in parts of a thousand.
+    /// Parses a number from 0 to 1 into thousandths.
     pub(super) fn permille(&self) -> Result<u32, ComposeError> {
         parse_share(&self.text()?).map_err(|_| self.no("a number from 0 to 1"))
     }
@@ -130,18 +130,18 @@ impl<'a> Place<'a> {
         }
     }
 
-    /// Nanoseconds.
+    /// Parses a duration into nanoseconds.
     pub(super) fn time(&self) -> Result<u64, ComposeError> {
         let parsed = self.value.as_str().and_then(|text| parse_duration(text).ok());
-        parsed.ok_or_else(|| self.no("a time such as 10s or 1m30s"))
+        parsed.ok_or_else(|| self.no("a duration such as 10s or 1m30s"))
     }
 
-    /// One of the words of a specification.
+    /// Parses one of the keywords of `T`.
     pub(super) fn word<T: Word>(&self, expected: &'static str) -> Result<T, ComposeError> {
         T::parse_word(&self.text()?).ok_or_else(|| self.no(expected))
     }
 
-    /// What a text stands for.
+    /// Parses a string with `parse`, adding the path to any error.
     pub(super) fn parsed<T, E: Display>(
         &self,
         parse: impl FnOnce(&str) -> Result<T, E>,
@@ -159,7 +159,7 @@ impl<'a> Place<'a> {
         Ok(list.iter().enumerate().map(place).collect())
     }
 
-    /// A list of texts, or one alone.
+    /// Parses a list of strings, or a single string.
     pub(super) fn texts(&self) -> Result<Vec<String>, ComposeError> {
         if self.is_text() {
             return Ok(vec![self.text()?]);
@@ -167,7 +167,7 @@ impl<'a> Place<'a> {
         self.list()?.iter().map(Self::text).collect()
     }
 
-    /// A command: its words, or a line that is split as a shell would split it.
+    /// Parses a command, given as a list or as a string that is split like a shell command.
     pub(super) fn words(&self) -> Result<Vec<String>, ComposeError> {
         if !self.is_text() {
             return self.texts();
@@ -176,7 +176,7 @@ impl<'a> Place<'a> {
         Ok(words)
     }
 
-    /// Names and what they are set to, as a mapping or as a list of `NAME=VALUE`.
+    /// Parses a mapping or a list of `NAME=VALUE` entries.
     pub(super) fn pairs(&self) -> Result<Vec<(String, Option<String>)>, ComposeError> {
         if self.value.is_array() {
             let pair = |text: String| match text.split_once('=') {

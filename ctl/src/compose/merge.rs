@@ -1,16 +1,16 @@
-//! Several compose files as one: what a later one says goes over what the earlier ones said.
+//! Merges Compose files, with later files overriding earlier ones.
 
 use std::path::{Path, PathBuf};
 
 use serde_json::{Map, Value};
 
-/// Lists that are one thing, not a number of things.
+/// Lists that are replaced as a whole instead of merged.
 const WHOLE: &[&str] = &["command", "entrypoint", "test"];
 
-/// Lists of `NAME=VALUE` that may be mappings as well.
+/// Keys that accept either a mapping or a list of `NAME=VALUE` entries.
 const PAIRS: &[&str] = &["environment", "labels", "sysctls"];
 
-/// Gives what can be written in two ways one form.
+/// Converts settings that have two syntaxes to a single form.
 pub(super) fn normalize(value: &mut Value) {
     match value {
         Value::Object(members) => {
@@ -39,7 +39,8 @@ fn to_mapping(pairs: &mut Value) {
     *pairs = list.iter().filter_map(Value::as_str).map(pair).collect::<Map<_, _>>().into();
 }
 
-/// Puts one document over another one. Services are merged, key by key; other parts have their members replaced whole.
+/// Merges `above` into `below`. Services are merged key by key, while entries in other sections are
+/// replaced.
 pub(super) fn over(below: &mut Value, above: Value) {
     let (Value::Object(below), Value::Object(above)) = (below, above) else { return };
     for (part, members) in above {
@@ -58,7 +59,7 @@ pub(super) fn over(below: &mut Value, above: Value) {
     }
 }
 
-/// What a later file says of a service, over what is known of it.
+/// Recursively merges a service override.
 fn deepen(below: &mut Value, above: Value) {
     match (below, above) {
         (Value::Object(below), Value::Object(above)) => {
@@ -77,7 +78,7 @@ fn deepen(below: &mut Value, above: Value) {
     }
 }
 
-/// What a later file adds to a list, or has there instead.
+/// Appends entries to a list, replacing any that have the same key.
 fn lengthen(name: &str, below: &mut Vec<Value>, above: Vec<Value>) {
     for value in above {
         let new = name_of(name, &value);
@@ -86,7 +87,7 @@ fn lengthen(name: &str, below: &mut Vec<Value>, above: Vec<Value>) {
     }
 }
 
-/// Makes the paths of files independent of where they are read.
+/// Resolves relative paths against `folder`.
 pub(super) fn anchor(document: &mut Value, folder: &Path) {
     let Some(parts) = document.as_object_mut() else { return };
     let services = parts.get_mut("services").and_then(Value::as_object_mut);
@@ -103,7 +104,7 @@ pub(super) fn anchor(document: &mut Value, folder: &Path) {
     }
 }
 
-/// A path of the node that a container sees is one of this folder, too, if it begins with a dot.
+/// Resolves bind mount sources that start with a dot against `folder`.
 fn anchor_mounts(folder: &Path, service: &mut Value) {
     let mounts = service.get_mut("volumes").and_then(Value::as_array_mut);
     for mount in mounts.into_iter().flatten() {
@@ -118,13 +119,13 @@ fn anchor_mounts(folder: &Path, service: &mut Value) {
 
 fn join(folder: &Path, file: &mut Value) {
     if let Some(path) = file.as_str().map(|path| folder.join(path)) {
-        // Without the dots in it.
+        // Drop `.` components.
         *file = path.components().collect::<PathBuf>().to_string_lossy().into();
     }
 }
 
-/// What tells one of a list from the others: the place of a mount, the node's port, the source of a secret, or the whole
-/// of it.
+/// Returns a list entry's merge key: a mount's target, a published port, a secret's source, or else
+/// the whole entry.
 fn name_of(list: &str, value: &Value) -> Value {
     let said =
         |key: &str| value.get(key).map(|said| Value::from(said.to_string().replace('"', "")));
@@ -149,7 +150,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_place_and_one_port_have_what_the_last_file_says() {
+    fn mounts_and_ports_are_merged_by_key() {
         let mut below = json!({ "services": { "web": {
             "volumes": ["data:/data", "cache:/cache:ro"],
             "ports": ["8080:80", "53:53"],
@@ -172,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn a_later_file_goes_over_an_earlier_one() {
+    fn later_file_overrides_earlier_file() {
         let below = json!({ "secrets": { "db": { "file": "x" } }, "services": { "web": {
             "image": "nginx:1",
             "command": ["a", "b"],

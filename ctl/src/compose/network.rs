@@ -1,4 +1,5 @@
-//! The networks of a stack. A service that names none is in `default`, and is found in each by its key.
+//! Stack networks. A service that lists none joins `default`. In each network, the service's key is
+//! an alias for it.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +9,7 @@ use super::given::{ComposeError, Place};
 
 const DEFAULT: &str = "default";
 
-/// The names of a file's networks, by their keys.
+/// A map from Compose network keys to network names.
 pub(super) struct Networks(BTreeMap<String, String>);
 
 impl Networks {
@@ -25,7 +26,7 @@ impl Networks {
         Ok(Self(names))
     }
 
-    /// Where the containers of the service with this key are.
+    /// Returns a service's network mode and attachments.
     pub(super) fn of_service(
         &self,
         key: &str,
@@ -53,12 +54,12 @@ impl Networks {
         if joined.is_empty() {
             joined.push((DEFAULT.to_owned(), Vec::new()));
         }
-        // Their order means nothing, and another one would replace all tasks.
+        // Sort the list so that reordering it does not replace every task.
         joined.sort();
         let (mut network, mut attachments) = (Network::default(), Vec::new());
         for (known, mut aliases) in joined {
             let name = self.0.get(&known).ok_or_else(|| {
-                service.refused(format_args!("network {known} is not among the file's networks"))
+                service.refused(format_args!("network {known} is not defined in the file"))
             })?;
             if let Some(predefined) = Network::predefined(name) {
                 network = predefined;
@@ -74,7 +75,7 @@ impl Networks {
 
 fn name_of(key: &str, place: &Place<'_>, stack: &str) -> Result<String, ComposeError> {
     let name_in = |place: &Place<'_>| place.member("name").map(|name| name.text()).transpose();
-    // An empty one comes from a variable that is not set.
+    // An unset variable produces an empty name.
     let name = name_in(place)?.filter(|name| !name.is_empty());
     if let Some(external) = place.member("external") {
         let older = name_in(&external)?;
@@ -94,7 +95,7 @@ fn warn_of_others(
     for (_, member) in members.iter().filter(|(name, _)| !known.contains(name)) {
         let path = member.path();
         warnings.push(format!(
-            "{path} is ignored: a network is a plain bridge on each node, with a way out"
+            "{path} is ignored: networks are plain per-node bridges with outbound access"
         ));
     }
     Ok(())

@@ -1,4 +1,4 @@
-//! One service of a stack: the same specification that `coffer service create` makes of its flags.
+//! Parses a Compose service into the same spec that `coffer service create` builds from flags.
 
 use std::path::Path;
 
@@ -14,7 +14,7 @@ use super::{Around, Beside, StackValue, checked_labels, container};
 use crate::environment;
 use crate::grant::{self, GrantRequest, MODE_DEFAULT, parse_mode};
 
-/// What is read of a service.
+/// The service keys that this module handles.
 const KNOWN: &[&str] = &[
     "image",
     "command",
@@ -37,7 +37,7 @@ const KNOWN: &[&str] = &[
     "stdin_open",
 ];
 
-/// What means nothing in a swarm; Docker passes over it, too.
+/// Keys that have no meaning in a swarm. Docker ignores them too.
 const IGNORED: &[&str] = &[
     "build",
     "container_name",
@@ -51,24 +51,24 @@ const IGNORED: &[&str] = &[
     "pull_policy",
 ];
 
-const POWER: &str = "a container gets more rights by cap_add alone";
+const POWER: &str = "extra privileges can only be granted with cap_add";
 
-/// What would be missed if it were passed over, and why it is not there.
+/// Unsupported keys that are too important to ignore, each with a hint.
 const NOT_DONE: &[(&[&str], &str)] = &[
-    (&["mac_address"], "a container has the network that its node's engine gives it"),
-    (&["shm_size"], "mount a tmpfs at /dev/shm below volumes"),
-    (&["cgroup_parent"], "its node's engine decides that"),
+    (&["mac_address"], "the node's engine configures the container's network interface"),
+    (&["shm_size"], "mount a tmpfs at /dev/shm under 'volumes'"),
+    (&["cgroup_parent"], "the node's engine chooses the cgroup"),
     (&["devices", "privileged", "security_opt", "pid", "ipc"], POWER),
     (&["userns_mode", "cgroupns_mode", "credential_spec"], POWER),
 ];
 
-/// What is to be made, but for the IDs of what it reads.
+/// A service whose secret and config IDs have not been resolved yet.
 pub(crate) struct StackService {
     pub(crate) spec: ServiceSpec,
-    /// Their sources are names in the cluster.
+    /// Each `source` is a name in the cluster, not a Compose key.
     pub(crate) secrets: Vec<GrantRequest>,
     pub(crate) configs: Vec<GrantRequest>,
-    /// What its image is fetched with from its registry.
+    /// The secret that holds registry credentials.
     pub(crate) registry: Option<GrantRequest>,
 }
 
@@ -99,11 +99,11 @@ pub(super) fn read(
     };
     let mut start = read_start(key, place, beside, around, warnings)?;
     if start.image.is_empty() {
-        // A command of the nodes, which no image begins.
+        // Without an image, the entrypoint is just the start of the command.
         let entrypoint = std::mem::take(&mut start.entrypoint);
         task.command.splice(..0, entrypoint);
         if task.command.is_empty() {
-            return Err(place.no("a service with an image, or with a command of the nodes"));
+            return Err(place.no("a service with an image or a command"));
         }
     }
     task.set_start(start).map_err(|error| place.refused(error))?;
@@ -112,7 +112,7 @@ pub(super) fn read(
     let name = ServiceName::parse(&format!("{}_{key}", around.stack));
     let mut spec = ServiceSpec::of(name.map_err(|error| place.refused(error))?, task);
     if let Some(rule) = place.member("restart") {
-        // Said below deploy, too, it counts there.
+        // `deploy.restart_policy` overrides this if both are set.
         spec.restart = plain_restart(&rule)?;
     }
     match place.member("deploy") {
@@ -131,7 +131,7 @@ fn words(place: &Place<'_>, name: &str) -> Result<Vec<String>, ComposeError> {
     Ok(place.member(name).map(|one| one.words()).transpose()?.unwrap_or_default())
 }
 
-/// The image with all that is said around it; of a command, its limits.
+/// Parses the image and its container options, or the limits of a plain command.
 fn read_start(
     key: &str,
     place: &Place<'_>,
@@ -156,11 +156,11 @@ fn read_start(
         let reserved = resources.and_then(|resources| resources.member("reservations"));
         let of_images = container::KNOWN.iter().find_map(|name| place.member(name)).or(reserved);
         if let Some(member) = of_images {
-            let (path, instead) = (member.path().to_owned(), "it is for services with an image");
+            let (path, instead) = (member.path().to_owned(), "it only applies to services with an image");
             return Err(ComposeError::NotDone { path, instead });
         }
         let ignored = |one: Place<'_>| {
-            format!("{} is ignored: a command has the network of its node", one.path())
+            format!("{} is ignored: commands use the node's network", one.path())
         };
         warnings.extend(place.member("networks").map(ignored));
     } else {
@@ -172,7 +172,7 @@ fn read_start(
     Ok(start)
 }
 
-/// What a text stands for, unless it is empty.
+/// Parses a string member, treating an empty string as missing.
 fn said<T, E: std::fmt::Display>(
     place: &Place<'_>,
     name: &str,
@@ -190,7 +190,7 @@ fn refuse(place: &Place<'_>, warnings: &mut Vec<String>) -> Result<(), ComposeEr
             return Err(ComposeError::NotDone { path: member.path().to_owned(), instead });
         }
         if IGNORED.contains(&name) {
-            warnings.push(format!("{} is passed over", member.path()));
+            warnings.push(format!("{} is ignored", member.path()));
         } else if ![KNOWN, container::KNOWN, IGNORED].iter().any(|known| known.contains(&name)) {
             let path = place.path().to_owned();
             return Err(ComposeError::Unknown { path, key: name.to_owned() });
@@ -199,7 +199,8 @@ fn refuse(place: &Place<'_>, warnings: &mut Vec<String>) -> Result<(), ComposeEr
     Ok(())
 }
 
-/// Files first, then what stands in the file itself. A name alone takes the value of whoever deploys.
+/// Merges `env_file` and then `environment`. A bare name takes its value from the caller's
+/// environment.
 fn environment(place: &Place<'_>, around: &Around<'_>) -> Result<Vec<String>, ComposeError> {
     let mut pairs = Vec::new();
     if let Some(files) = place.member("env_file") {
@@ -215,7 +216,7 @@ fn environment(place: &Place<'_>, around: &Around<'_>) -> Result<Vec<String>, Co
         pairs.extend(environment.pairs()?);
     }
     let mut env = environment::settle(pairs, around.variables);
-    // Their order means nothing, and another one would replace all tasks.
+    // Sort the list so that reordering it does not replace every task.
     env.sort();
     Ok(env)
 }
@@ -265,7 +266,7 @@ fn health(place: &Place<'_>) -> Result<Option<Health>, ComposeError> {
 fn read_deploy(place: &Place<'_>, stack: &str, spec: &mut ServiceSpec) -> Result<(), ComposeError> {
     place.only(&[
         "mode",
-        // Of the container.
+        // Parsed with the container options.
         "resources",
         "replicas",
         "labels",
@@ -281,7 +282,7 @@ fn read_deploy(place: &Place<'_>, stack: &str, spec: &mut ServiceSpec) -> Result
     spec.mode = mode.transpose()?.unwrap_or_default();
     let replicas = place.member("replicas");
     if spec.is_global() && replicas.is_some() {
-        return Err(place.no("without replicas if its mode is global"));
+        return Err(place.no("specified without replicas when its mode is global"));
     }
     let replicas = replicas.map(|replicas| replicas.number()).transpose()?.unwrap_or(1);
     spec.replicas = if spec.is_global() { 0 } else { replicas };
@@ -330,7 +331,8 @@ fn read_rules(place: &Place<'_>) -> Result<UpdateRules, ComposeError> {
     })
 }
 
-/// The short form: `no`, `always`, `unless-stopped`, `on-failure` or `on-failure:3`.
+/// Parses the short restart syntax: `no`, `always`, `unless-stopped`, `on-failure` or
+/// `on-failure:3`.
 fn plain_restart(place: &Place<'_>) -> Result<RestartPolicy, ComposeError> {
     let text = place.text()?;
     let (word, attempts) = text.split_once(':').unwrap_or((&text, "0"));
@@ -340,7 +342,7 @@ fn plain_restart(place: &Place<'_>) -> Result<RestartPolicy, ComposeError> {
         "on-failure" => RestartCondition::OnFailure,
         _ => return Err(place.no("no, always, unless-stopped or on-failure")),
     };
-    let attempts_max = attempts.parse().map_err(|_| place.no("a number behind on-failure"))?;
+    let attempts_max = attempts.parse().map_err(|_| place.no("on-failure:N, where N is a number"))?;
     Ok(RestartPolicy { condition, attempts_max, ..RestartPolicy::default() })
 }
 
@@ -367,7 +369,7 @@ fn read_placement(place: &Place<'_>, spec: &mut ServiceSpec) -> Result<(), Compo
     let spreads = place.member("preferences").map(|list| list.list()).transpose()?;
     for preference in spreads.unwrap_or_default() {
         preference.only(&["spread"])?;
-        let spread = preference.member("spread").ok_or_else(|| preference.no("a spread"))?;
+        let spread = preference.member("spread").ok_or_else(|| preference.no("a mapping with 'spread'"))?;
         preferences.push(format!("spread={}", spread.text()?));
     }
     let placement = Placement::parse(&constraints.unwrap_or_default(), &preferences);
@@ -376,7 +378,7 @@ fn read_placement(place: &Place<'_>, spec: &mut ServiceSpec) -> Result<(), Compo
     Ok(())
 }
 
-/// What Docker has no words for.
+/// Parses the `x-coffer` extension.
 fn read_own(place: &Place<'_>, task: &mut TaskSpec) -> Result<Option<GrantRequest>, ComposeError> {
     place.only(&["secret_update", "secret_signal", "isolation", "registry_secret"])?;
     let update = place.member("secret_update");
@@ -388,13 +390,13 @@ fn read_own(place: &Place<'_>, task: &mut TaskSpec) -> Result<Option<GrantReques
         task.delivery = isolation.word("shared, strict or memory")?;
     }
     let registry = place.member("registry_secret").map(|secret| {
-        // By its name in the cluster: it is no file of the task.
+        // This is a name in the cluster rather than a Compose key, since the secret is not mounted.
         grant::parse(&secret.text()?).map_err(|_| secret.no("the name of a secret"))
     });
     registry.transpose()
 }
 
-/// What the service reads: a key of the file, or that with where and for whom.
+/// Parses a service's secrets or configs, in the short or long syntax.
 fn grants(
     class: Class,
     place: &Place<'_>,

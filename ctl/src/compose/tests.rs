@@ -1,4 +1,4 @@
-//! Compose files as people write them, and what becomes of them.
+//! Tests that parse realistic Compose files.
 
 use coffer_core::service::{
     FailureAction, Follow, Limits, Network, Order, Protocol, RestartCondition, Source as Mounted,
@@ -63,10 +63,10 @@ fn stack(text: &str) -> Result<Stack, ComposeError> {
 }
 
 #[test]
-fn a_service_is_what_its_flags_would_make_it() {
+fn service_spec_matches_compose_file() {
     let stack = stack(WHOLE).unwrap();
     assert_eq!(stack.warnings, [""; 0]);
-    let [web, job] = &stack.services[..] else { panic!("there are two") };
+    let [web, job] = &stack.services[..] else { panic!("expected two services") };
     let spec = &web.spec;
     let task = &spec.task;
     assert_eq!((spec.name.as_str(), task.start().image.as_str()), ("shop_web", "nginx:1.27"));
@@ -110,7 +110,7 @@ fn a_service_is_what_its_flags_would_make_it() {
 }
 
 #[test]
-fn values_come_from_where_the_file_says() {
+fn parses_every_value_source() {
     let stack = stack(WHOLE).unwrap();
     let shown = stack.secrets.iter().map(|secret| {
         let source = match &secret.source {
@@ -133,7 +133,7 @@ fn values_come_from_where_the_file_says() {
 }
 
 #[test]
-fn what_is_shown_deploys_the_same_and_says_no_more_than_the_file() {
+fn config_output_round_trips_without_expanding_secrets() {
     let shown = shown(&document(&[WHOLE], true).unwrap()).unwrap();
     assert!(shown.contains("x ${TAG:-}$$y"), "{shown}");
     let [first, again] = [WHOLE, &shown].map(|text| document(&[text], false).unwrap());
@@ -142,7 +142,7 @@ fn what_is_shown_deploys_the_same_and_says_no_more_than_the_file() {
 }
 
 #[test]
-fn later_files_go_over_earlier_ones() {
+fn later_files_override_earlier_files() {
     let document = document(
         &["services: { a: { image: x, environment: [A=1] } }", "services: { a: { image: y } }"],
         false,
@@ -152,7 +152,7 @@ fn later_files_go_over_earlier_ones() {
 }
 
 #[test]
-fn what_cannot_be_done_is_said_with_its_place_and_without_values() {
+fn errors_include_path_but_no_values() {
     for (text, expected) in [
         ("[]", "f: top-level object must be a mapping"),
         ("", "f: top-level object must be a mapping"),
@@ -167,11 +167,11 @@ fn what_cannot_be_done_is_said_with_its_place_and_without_values() {
         ("secrets: { a: { content: [hunter2] } }", "secrets.a.content must be a string"),
         (
             "secrets: { a: { external: true, labels: {} } }",
-            "secrets.a is external: it cannot have labels here",
+            "secrets.a is external, so it cannot set labels",
         ),
         (
             "secrets: { a: { driver: x, driver_opts: { a: b } } }",
-            "secrets.a.driver_opts is not done here: a driver gets the secret's name and labels, and no options",
+            "secrets.a.driver_opts is not supported: drivers receive only the secret's name and labels",
         ),
         ("bogus: 1", "(root) Additional property bogus is not allowed"),
         (
@@ -180,7 +180,7 @@ fn what_cannot_be_done_is_said_with_its_place_and_without_values() {
         ),
         (
             "services: { a: {} }",
-            "services.a must be a service with an image, or with a command of the nodes",
+            "services.a must be a service with an image or a command",
         ),
         (
             "services: { a: { image: x, deploy: { replicas: many } } }",
@@ -211,7 +211,7 @@ fn what_cannot_be_done_is_said_with_its_place_and_without_values() {
 }
 
 #[test]
-fn what_no_container_can_have_is_said_with_its_place() {
+fn invalid_container_options_report_their_path() {
     for (text, expected) in [
         (
             "services: { a: { image: x, ports: ['10.0.0.1:80:80'] } }",
@@ -219,19 +219,19 @@ fn what_no_container_can_have_is_said_with_its_place() {
         ),
         (
             "services: { a: { image: x, deploy: { resources: { limits: { cpus: few } } } } }",
-            "services.a.deploy.resources.limits.cpus must be a number of processors such as 0.5",
+            "services.a.deploy.resources.limits.cpus must be a number of CPUs such as 0.5",
         ),
         (
             "services: { a: { command: x, volumes: [/a] } }",
-            "services.a.volumes is not done here: it is for services with an image",
+            "services.a.volumes is not supported: it only applies to services with an image",
         ),
         (
             "services: { a: { image: x, volumes: ['data:/a'] } }",
-            "services.a.volumes.[0] must be a volume of the file's volumes, or a path with / or . before it",
+            "services.a.volumes.[0] must be a volume defined in the file, or a path starting with '/' or '.'",
         ),
         (
             "services: { a: { command: x, deploy: { resources: { reservations: { cpus: 1 } } } } }",
-            "services.a.deploy.resources.reservations is not done here: it is for services with an image",
+            "services.a.deploy.resources.reservations is not supported: it only applies to services with an image",
         ),
         (
             "services: { a: { image: x, tmpfs: ['/a:uid=5'] } }",
@@ -244,7 +244,7 @@ fn what_no_container_can_have_is_said_with_its_place() {
 }
 
 #[test]
-fn a_container_is_started_as_the_file_says() {
+fn parses_container_options() {
     let stack = stack(
         r#"
 services:
@@ -266,7 +266,7 @@ networks: { outside: { external: true, name: host } }
 "#,
     )
     .unwrap();
-    let [web] = &stack.services[..] else { panic!("there is one") };
+    let [web] = &stack.services[..] else { panic!("expected one service") };
     let options = &web.spec.task.image.as_ref().unwrap().options;
     let mounts = options.mounts.iter().map(|mount| {
         let source = match &mount.source {
@@ -290,14 +290,14 @@ networks: { outside: { external: true, name: host } }
     assert_eq!((options.network, options.is_read_only), (Network::Host, true));
     assert_eq!(options.oom_score_adj, -500);
     assert_eq!((options.ulimits.len(), options.dns.hosts.join(" ")), (2, "db:10.0.0.1".to_owned()));
-    assert_eq!(options.labels.as_map().len(), 2, "its own, and the stack's");
+    assert_eq!(options.labels.as_map().len(), 2, "expected the file's label and the stack label");
     assert_eq!(web.registry.as_ref().unwrap().source, "ghcr");
     let [warning] = &stack.warnings[..] else { panic!("{:?}", stack.warnings) };
     assert!(warning.starts_with("there is no routing mesh"), "{warning}");
 }
 
 #[test]
-fn containers_are_found_by_their_keys_in_the_networks_that_they_name_or_in_the_default_one() {
+fn services_join_networks_with_key_as_alias() {
     let stack = stack(
         "
 services:
@@ -325,5 +325,5 @@ networks: { inner: { internal: true, name: '' }, outer: { external: true, name: 
         ["networks.inner.internal", "services.web.networks.inner.ipv4_address", "services.cron"]
     );
     let unknown = self::stack("services: { db: { image: box, networks: [typo] } }");
-    assert!(unknown.is_err_and(|error| error.to_string().contains("network typo is not among")));
+    assert!(unknown.is_err_and(|error| error.to_string().contains("network typo is not defined")));
 }

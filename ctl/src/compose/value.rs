@@ -1,4 +1,4 @@
-//! Secrets and configs of a stack: what they are called, and where their values come from.
+//! Parses the names and sources of a stack's secrets and configs.
 
 use std::path::PathBuf;
 
@@ -9,26 +9,26 @@ use super::given::{ComposeError, Place};
 use super::{Around, labelled};
 use crate::client::Labels;
 
-/// One secret or config that services of the stack may read.
+/// A secret or config declared in a Compose file.
 pub(crate) struct StackValue {
-    /// In the file.
+    /// The key in the Compose file.
     pub(crate) key: String,
-    /// In the cluster.
+    /// The name in the cluster.
     pub(crate) name: String,
     pub(crate) labels: Labels,
     pub(crate) template_driver: String,
     pub(crate) source: Source,
 }
 
-/// Where a value comes from. Has no Debug, on purpose.
+/// The source of a value. Deliberately does not implement `Debug`.
 pub(crate) enum Source {
     File(PathBuf),
-    /// A variable of whoever deploys.
+    /// A variable in the caller's environment.
     Environment(String),
     Content(Zeroizing<String>),
-    /// A plugin of the managers.
+    /// A secret driver plugin on the managers.
     Driver(String),
-    /// It is there already, and is not the stack's.
+    /// An existing object that the stack does not own.
     External,
 }
 
@@ -54,13 +54,13 @@ pub(super) fn read(
 ) -> Result<StackValue, ComposeError> {
     place.only(if class == Class::Secret { SECRET } else { CONFIG })?;
     if let Some(options) = place.member("driver_opts") {
-        let instead = "a driver gets the secret's name and labels, and no options";
+        let instead = "drivers receive only the secret's name and labels";
         return Err(ComposeError::NotDone { path: options.path().to_owned(), instead });
     }
     let text = |name: &str| place.member(name).map(|member| member.text()).transpose();
     let mut name = text("name")?;
     let is_external = match place.member("external") {
-        // An older form has the name inside.
+        // The legacy syntax is `external: { name: ... }`.
         Some(external) if external.member("name").is_some() => {
             name = external.member("name").map(|name| name.text()).transpose()?;
             true

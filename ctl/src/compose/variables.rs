@@ -1,4 +1,5 @@
-//! Variables in a compose file: `$NAME`, `${NAME}`, and what is to happen if one is not set.
+//! Variable interpolation in Compose files: `$NAME`, `${NAME}`, and the modifiers for unset
+//! variables.
 
 use std::collections::BTreeSet;
 
@@ -6,20 +7,20 @@ use serde_json::Value;
 
 use super::given::ComposeError;
 
-/// `${A:-${B:-...}}` inside each other.
+/// The maximum nesting depth of `${A:-${B:-...}}`.
 const DEPTH_MAX: usize = 8;
 
-/// Parts whose texts have variables, as in Docker.
+/// The sections in which variables are expanded, as in Docker.
 const PARTS: &[&str] = &["services", "secrets", "configs", "networks", "volumes"];
 
-/// The caller's variables, and which were asked for in vain.
+/// The caller's environment, and the referenced variables that were not set.
 pub(super) struct Variables<'a> {
     known: &'a dyn Fn(&str) -> Option<String>,
     is_shown: bool,
     missing: BTreeSet<String>,
 }
 
-/// Why a text is not filled in.
+/// An error from expanding a string.
 #[derive(Debug, PartialEq, Eq)]
 enum Wrong {
     Form,
@@ -31,7 +32,7 @@ impl<'a> Variables<'a> {
         Self { known, is_shown, missing: BTreeSet::new() }
     }
 
-    /// Fills in all texts of a document.
+    /// Expands the variables in every string of a document.
     pub(super) fn fill(&mut self, document: &mut Value) -> Result<(), ComposeError> {
         let Some(parts) = document.as_object_mut() else { return Ok(()) };
         for (name, part) in parts.iter_mut().filter(|(name, _)| PARTS.contains(&name.as_str())) {
@@ -49,7 +50,7 @@ impl<'a> Variables<'a> {
                         ComposeError::VariableMissing { name, reason }
                     }
                 })?;
-                // What is shown can be read again.
+                // Escape `$` so that the printed document can be parsed again.
                 *text = if self.is_shown { filled.replace('$', "$$") } else { filled };
             }
             Value::Array(list) => {
@@ -95,7 +96,7 @@ impl<'a> Variables<'a> {
         Ok(filled)
     }
 
-    /// What stands between the braces: a name, and perhaps what to do about it.
+    /// Expands the contents of `${...}`, which are a name and an optional modifier.
     fn expanded(&mut self, inside: &str, depth: usize) -> Result<String, Wrong> {
         if depth == DEPTH_MAX {
             return Err(Wrong::Form);
@@ -103,7 +104,7 @@ impl<'a> Variables<'a> {
         let (name, rule) = name_of(inside).ok_or(Wrong::Form)?;
         let known = (self.known)(name);
         let (known, rule) = match rule.strip_prefix(':') {
-            // An empty one counts as not set.
+            // With a colon, an empty variable counts as unset.
             Some(rule) if !rule.is_empty() => (known.filter(|value| !value.is_empty()), rule),
             Some(_) => return Err(Wrong::Form),
             None => (known, rule),
@@ -131,14 +132,14 @@ impl<'a> Variables<'a> {
         value.unwrap_or_default()
     }
 
-    /// One line for each variable that is empty because nobody set it.
+    /// Returns a warning for each unset variable.
     pub(super) fn warnings(self) -> Vec<String> {
-        let warning = |name| format!("the variable {name} is not set: it is taken for empty");
+        let warning = |name| format!("the variable {name} is not set; using an empty string");
         self.missing.into_iter().map(warning).collect()
     }
 }
 
-/// `{A:-{x}}rest`: what stands inside, and what follows.
+/// Splits `{A:-{x}}rest` into the text inside the outer braces and the rest.
 fn braced(text: &str) -> Option<(&str, &str)> {
     let mut open = 0_usize;
     for (at, letter) in text.char_indices() {
@@ -152,7 +153,7 @@ fn braced(text: &str) -> Option<(&str, &str)> {
     None
 }
 
-/// A name, and what follows.
+/// Splits off a leading variable name.
 fn name_of(text: &str) -> Option<(&str, &str)> {
     let is_name = |letter: char| letter == '_' || letter.is_ascii_alphanumeric();
     let end = text.find(|letter| !is_name(letter)).unwrap_or(text.len());
@@ -166,7 +167,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn variables_are_filled_in_by_their_rules() {
+    fn expands_variables_and_modifiers() {
         let known = |name: &str| match name {
             "A" => Some("a".to_owned()),
             "EMPTY" => Some(String::new()),

@@ -1,5 +1,5 @@
-//! Which daemon a command goes to: `-H`, `--context`, `COFFER_HOST`, `COFFER_CONTEXT`, the context that was chosen last, in
-//! this order.
+//! Selects the daemon for a command. The order of precedence is `-H`, `--context`, `COFFER_HOST`,
+//! `COFFER_CONTEXT`, and then the current context.
 
 use super::{Host, HostError};
 use crate::context::{self, Context, ContextError, ContextName, LOCAL};
@@ -7,7 +7,8 @@ use crate::context::{self, Context, ContextError, ContextName, LOCAL};
 const HOST_VARIABLE: &str = "COFFER_HOST";
 const CONTEXT_VARIABLE: &str = "COFFER_CONTEXT";
 
-/// What the command line and the environment say. No file is read before a command needs a daemon.
+/// The daemon selected by flags and the environment. No file is read until a command needs a
+/// daemon.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Choice {
     Socket(String),
@@ -16,7 +17,7 @@ pub(crate) enum Choice {
     Current,
 }
 
-/// Why a command has no daemon to go to.
+/// An error from selecting a daemon.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ChoiceError {
     #[error(transparent)]
@@ -24,13 +25,12 @@ pub(crate) enum ChoiceError {
     #[error(transparent)]
     Context(#[from] ContextError),
     #[error(
-        "this command is for the daemon of the machine that it runs on, and the context in use is '{0}': \
-         run it on a node of that cluster, or add '--context local' if this machine is meant"
+        "this command only works with the local daemon, but the current context is '{0}': run it on a node of that cluster, or add '--context local' to use this machine"
     )]
     NotLocal(String),
 }
 
-/// A word with where it came from.
+/// A flag's value and its source.
 pub(crate) enum Said {
     Typed(String),
     Inherited(String),
@@ -38,7 +38,7 @@ pub(crate) enum Said {
 }
 
 impl Choice {
-    /// What goes first of a host and a context.
+    /// Chooses between a host and a context by precedence.
     pub(crate) fn new(host: Said, context: Said) -> Self {
         match (host, context) {
             (Said::Typed(host), _) => Self::Socket(host),
@@ -49,7 +49,7 @@ impl Choice {
         }
     }
 
-    /// The daemon, on this machine or on another one.
+    /// Returns the selected daemon, local or remote.
     pub(crate) fn host(&self) -> Result<Host, ChoiceError> {
         match self.remote_name() {
             Some(name) => Ok(Host::of(Context::load(&ContextName::parse(&name)?)?)),
@@ -57,7 +57,8 @@ impl Choice {
         }
     }
 
-    /// The daemon, for a command that must neither go to another machine nor be taken for one that did.
+    /// Returns the daemon for a local-only command. Fails if a remote context is selected, since
+    /// the user probably meant that cluster.
     pub(crate) fn local_host(&self) -> Result<Host, ChoiceError> {
         match self.remote_name() {
             Some(name) => Err(ChoiceError::NotLocal(name)),
@@ -65,7 +66,7 @@ impl Choice {
         }
     }
 
-    /// The daemon of this machine, whatever context is in use.
+    /// Returns the local daemon, regardless of the context.
     pub(crate) fn socket(&self) -> Result<Host, HostError> {
         match self {
             Self::Socket(host) => Host::parse(host),
@@ -73,7 +74,7 @@ impl Choice {
         }
     }
 
-    /// The context in use; none if a socket is named.
+    /// Returns the selected context's name, or `None` if a socket was specified.
     pub(crate) fn context_name(&self) -> Option<String> {
         match self {
             Self::Socket(_) => None,
@@ -82,12 +83,12 @@ impl Choice {
         }
     }
 
-    /// The context that `--context` names.
+    /// Returns the value of `--context`, if it was passed.
     pub(crate) fn typed_context(&self) -> Option<&str> {
         if let Self::Typed(name) = self { Some(name) } else { None }
     }
 
-    /// The variable that keeps further commands from going to the context that is chosen now.
+    /// Returns the environment variable that overrides the current context, if one is set.
     pub(crate) fn overriding_variable() -> Option<&'static str> {
         let is_set = |name: &&str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
         [HOST_VARIABLE, CONTEXT_VARIABLE].into_iter().find(is_set)

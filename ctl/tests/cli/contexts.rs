@@ -1,17 +1,17 @@
-//! Which daemon a command goes to, and what is said about logins and rights without one.
+//! Tests for context selection, and for login and access errors that need no daemon.
 
 use std::fs;
 
 use crate::support::{Run, Scratch, coffer, run};
 use crate::verbs::printed;
 
-/// A user with the contexts `prod` and `test`, who is logged in to neither.
+/// A user who has the contexts `prod` and `test` and is logged out of both.
 struct User(Scratch);
 
 impl User {
     fn new() -> Self {
         let home = Scratch::new();
-        fs::create_dir_all(home.path(".config/coffer/contexts")).expect("the directory is ours");
+        fs::create_dir_all(home.path(".config/coffer/contexts")).expect("create the contexts directory");
         for (name, until) in [("prod", 1_000_000_000), ("test", i64::MAX)] {
             let text = format!(
                 r#"{{"Addresses": ["{name}:2376", "b:1"], "Root": "", "Identity": "alice", "SSHKey": "/nowhere", "SessionUntil": {until}}}"#
@@ -34,7 +34,7 @@ impl User {
 }
 
 #[test]
-fn flags_go_before_variables_and_these_before_the_chosen_context() {
+fn precedence_is_flags_then_environment_then_current_context() {
     let user = User::new();
     assert_eq!(user.types("context use prod"), printed("prod\n"));
     let (host, context) = (("COFFER_HOST", "unix:///env"), ("COFFER_CONTEXT", "test"));
@@ -53,7 +53,7 @@ fn flags_go_before_variables_and_these_before_the_chosen_context() {
 }
 
 #[test]
-fn contexts_are_listed_chosen_and_removed() {
+fn contexts_can_be_listed_selected_and_removed() {
     let user = User::new();
     user.types("context use test");
     let table = "NAME      IDENTITY   LOGIN        ADDRESSES\n\
@@ -69,16 +69,16 @@ fn contexts_are_listed_chosen_and_removed() {
 }
 
 #[test]
-fn a_login_that_has_ended_has_an_exit_code_of_its_own() {
+fn expired_login_exits_with_4() {
     let user = User::new();
     for (line, text) in [
         (
             "--context prod secret ls",
-            "your login to prod ended at 1970-01-01T00:00:01Z: run 'coffer login --context prod'\n",
+            "your login to prod expired at 1970-01-01T00:00:01Z: run 'coffer login --context prod'\n",
         ),
         (
             "--context test can-i read audit",
-            "your login to test has ended: run 'coffer login --context test'\n",
+            "your login to test is no longer valid: run 'coffer login --context test'\n",
         ),
     ] {
         let run = user.types(line);
@@ -87,7 +87,7 @@ fn a_login_that_has_ended_has_an_exit_code_of_its_own() {
 }
 
 #[test]
-fn commands_for_this_machine_are_refused_while_a_context_is_in_use() {
+fn local_only_commands_reject_remote_context() {
     let user = User::new();
     user.types("context use prod");
     for line in [
@@ -98,13 +98,13 @@ fn commands_for_this_machine_are_refused_while_a_context_is_in_use() {
         "backup save --recipient r -",
     ] {
         let run = user.types(line);
-        let is_refused = run.stderr.contains("the context in use is 'prod'");
+        let is_refused = run.stderr.contains("the current context is 'prod'");
         assert!(run.code == Some(1) && is_refused, "{line}: {run:?}");
     }
 }
 
 #[test]
-fn what_cannot_work_is_refused_with_what_to_do() {
+fn login_and_access_errors_include_hints() {
     let user = User::new();
     user.0.file(".config/coffer/contexts/cut.json", b"{");
     let line = |addr: &str| format!("login coffer://{addr}/{}", "0".repeat(50));
@@ -112,21 +112,21 @@ fn what_cannot_work_is_refused_with_what_to_do() {
         ("login", 1, "needs no login"),
         ("logout", 1, "needs no login"),
         ("login coffer://a:1/code", 1, "expected the whole line"),
-        (&line("new:1"), 1, "make one with 'ssh-keygen -t ed25519'"),
+        (&line("new:1"), 1, "create one with 'ssh-keygen -t ed25519'"),
         (&line("prod:2376"), 1, "add '--name prod'"),
         ("login --context prod", 1, "cannot use the SSH key /nowhere"),
         ("context use none", 1, "there is no context 'none'"),
         ("context rm local", 1, "is built in"),
-        ("--context ../x secret ls", 1, "invalid name of a context"),
+        ("--context ../x secret ls", 1, "invalid context name"),
         ("--context cut secret ls", 1, "run 'coffer context rm cut'"),
-        ("access login-line --rotate", 1, "give -y (--yes)"),
+        ("access login-line --rotate", 1, "pass --yes to confirm"),
         ("access grant bob reader shop*", 125, "'shop-*', not 'shop*'"),
         ("access grant bob boss a", 125, "unknown role"),
         ("access grant bob reader a --for 1h --until never", 125, "cannot be used with"),
         ("access invite bob --role reader", 125, "--names"),
         ("access invite bob --for 1h", 125, "--role"),
         ("access update bob", 125, "--add-user"),
-        ("can-i read node/a", 125, "write 'node' alone"),
+        ("can-i read node/a", 125, "use just 'node'"),
     ] {
         let run = user.types(line);
         assert!(run.code == Some(code) && run.stderr.contains(text), "{line}: {run:?}");
@@ -134,7 +134,7 @@ fn what_cannot_work_is_refused_with_what_to_do() {
 }
 
 #[test]
-fn the_roles_are_a_table_that_says_what_use_is_worth() {
+fn roles_table_explains_use_permission() {
     let said = User::new().types("access roles").stdout;
     let deployer =
         "deployer    s u         s r u w x   s r w x   s         s         -         -\n";

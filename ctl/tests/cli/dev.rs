@@ -1,4 +1,4 @@
-//! `coffer dev` around a stand-in for `cofferd`: its show, its failures, and that nothing is left.
+//! Tests for `coffer dev` with a stub `cofferd`, covering the demo, failures and cleanup.
 
 use std::fs;
 use std::io::{BufRead, BufReader, Read};
@@ -10,11 +10,12 @@ use rustix::process::{Pid, Signal, kill_process};
 use crate::fake::{Fake, daemon_script};
 use crate::support::{Scratch, install, run};
 
-/// A folder with `coffer`, a runtime directory, and this script as `cofferd`.
+/// Creates a directory containing `coffer`, a runtime directory, and `script` installed as
+/// `cofferd`.
 fn installed(script: Option<&str>) -> Scratch {
     let scratch = Scratch::new();
     install(Path::new(env!("CARGO_BIN_EXE_coffer")), &scratch.path("coffer"));
-    fs::create_dir(scratch.path("run")).expect("the folder is new");
+    fs::create_dir(scratch.path("run")).expect("create the runtime directory");
     if let Some(script) = script {
         install(&scratch.file("script", script.as_bytes()), &scratch.path("cofferd"));
     }
@@ -28,11 +29,11 @@ fn dev(scratch: &Scratch, args: &[&str]) -> Command {
 }
 
 fn leftovers(scratch: &Scratch) -> usize {
-    fs::read_dir(scratch.path("run")).expect("the folder is there").count()
+    fs::read_dir(scratch.path("run")).expect("read the runtime directory").count()
 }
 
 #[test]
-fn the_show_goes_the_whole_way_and_leaves_nothing() {
+fn demo_runs_to_completion_and_cleans_up() {
     let fake = Fake::start();
     let notes = Scratch::new();
     let scratch = installed(Some(&daemon_script(&fake.socket(), &notes.path("args"))));
@@ -42,7 +43,7 @@ fn the_show_goes_the_whole_way_and_leaves_nothing() {
         "   $ coffer swarm init\n   Swarm initialized: current node (",
         "   $ echo 'hello from coffer ",
         "first-service.1.tttttttttttt@host    | hello from coffer ",
-        "\nStopped. Nothing of it is left.\n",
+        "\nStopped. The temporary cluster has been removed.\n",
     ];
     if fs::File::options().read(true).write(true).open("/dev/fuse").is_ok() {
         parts.extend([
@@ -53,7 +54,7 @@ fn the_show_goes_the_whole_way_and_leaves_nothing() {
             "@host    | (the task now sleeps)\n",
         ]);
     } else {
-        parts.push("(/dev/fuse cannot be opened here");
+        parts.push("(/dev/fuse is unavailable");
     }
     for part in parts {
         assert!(run.stdout.contains(part), "{part:?} in {}", run.stdout);
@@ -65,7 +66,7 @@ fn the_show_goes_the_whole_way_and_leaves_nothing() {
 }
 
 #[test]
-fn it_stays_until_it_is_asked_to_end() {
+fn cluster_stays_up_until_signaled() {
     let fake = Fake::start();
     let notes = Scratch::new();
     let scratch = installed(Some(&daemon_script(&fake.socket(), &notes.path("args"))));
@@ -79,32 +80,31 @@ fn it_stays_until_it_is_asked_to_end() {
             assert_ne!(
                 output.read_line(&mut line).unwrap(),
                 0,
-                "the show ends with the export line"
+                "the demo exited before printing the export line"
             );
         }
         kill_process(Pid::from_child(&child), signal).unwrap();
         let mut rest = String::new();
         output.read_to_string(&mut rest).unwrap();
         assert_eq!(child.wait().unwrap().code(), Some(0), "{signal:?}");
-        assert!(rest.ends_with("Stopped. Nothing of it is left.\n"), "{rest}");
+        assert!(rest.ends_with("Stopped. The temporary cluster has been removed.\n"), "{rest}");
         assert_eq!(leftovers(&scratch), 0);
         *fake.kept() = crate::fake::Kept::default();
     }
 }
 
 #[test]
-fn a_daemon_that_dies_at_once_is_quoted() {
+fn early_daemon_exit_shows_its_output() {
     let scratch =
         installed(Some("#!/bin/sh\necho user namespaces are not allowed here >&2\nexit 3\n"));
     let run = run(dev(&scratch, &["--exit"]), b"");
-    let expected = "cofferd ended by itself (exit status: 3); it said:\n\
-                    user namespaces are not allowed here\n";
+    let expected = "cofferd exited unexpectedly (exit status: 3); its last output was:\nuser namespaces are not allowed here\n";
     assert_eq!((run.code, run.stderr.as_str()), (Some(1), expected));
     assert_eq!(leftovers(&scratch), 0);
 }
 
 #[test]
-fn a_daemon_that_was_not_built_is_said_with_what_to_do() {
+fn missing_daemon_error_suggests_building_it() {
     let scratch = installed(None);
     let mut command = dev(&scratch, &["--exit"]);
     command.env("PATH", scratch.path("run"));

@@ -1,4 +1,4 @@
-//! `coffer doctor` on this machine, whatever it is like: it needs no daemon and no right.
+//! Tests for `coffer doctor` that work on any machine, without a daemon or privileges.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -6,29 +6,29 @@ use std::process::Command;
 
 use serde_json::Value;
 
-/// What it says of one thing, and how it ended.
+/// Runs `coffer doctor` and returns its JSON output and exit code.
 fn doctor(args: &[&str]) -> (Value, Option<i32>) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_coffer"));
     command.env_remove("COFFER_HOST").args(["-H", "unix:///nowhere/coffer.sock", "doctor"]);
-    let output = command.args(["--format", "json"]).args(args).output().expect("it starts");
+    let output = command.args(["--format", "json"]).args(args).output().expect("run coffer");
     assert!(output.stderr.is_empty(), "{output:?}");
-    let said = serde_json::from_slice(&output.stdout).expect("it is JSON");
+    let said = serde_json::from_slice(&output.stdout).expect("the output should be JSON");
     (said, output.status.code())
 }
 
 fn finding<'a>(said: &'a Value, what: &str) -> &'a Value {
-    let all = said["Findings"].as_array().expect("a list");
+    let all = said["Findings"].as_array().expect("Findings should be an array");
     all.iter().find(|one| one["What"] == what).unwrap_or_else(|| panic!("{what}: {said}"))
 }
 
 #[test]
-fn the_doctor_names_each_thing_and_its_cure_and_ends_with_what_it_found() {
+fn doctor_reports_findings_hints_and_exit_code() {
     let name = format!("coffer-doctor-{}", std::process::id());
     let folder = std::env::temp_dir().join(name);
     fs::create_dir(&folder).unwrap();
     let state_dir = folder.join("state");
     let path = state_dir.to_str().unwrap();
-    // A loopback address that nobody else has.
+    // Derive a loopback address from the PID to avoid conflicts.
     let [.., second, third] = std::process::id().to_be_bytes();
     let addr = format!("127.66.{second}.{third}:2377");
     let args = ["--state-dir", path, "--listen-addr", &addr];
@@ -36,7 +36,7 @@ fn the_doctor_names_each_thing_and_its_cure_and_ends_with_what_it_found() {
     let all = said["Findings"].as_array().unwrap();
     for one in all {
         let is_fine = one["Grade"] == "fine";
-        assert_eq!(one["Cure"] == "", is_fine, "a cure where one is due: {one}");
+        assert_eq!(one["Cure"] == "", is_fine, "expected a hint exactly when there is a problem: {one}");
         assert_ne!(one["Found"], "", "{one}");
     }
     for what in
@@ -59,6 +59,6 @@ fn the_doctor_names_each_thing_and_its_cure_and_ends_with_what_it_found() {
     let state = finding(&said, "state");
     assert_eq!(state["Grade"], "bad");
     assert_eq!(state["Cure"], format!("chmod 0700 {path}"));
-    assert!(fs::read_dir(&state_dir).unwrap().next().is_none(), "nothing is left behind");
+    assert!(fs::read_dir(&state_dir).unwrap().next().is_none(), "doctor left files behind");
     fs::remove_dir_all(&folder).unwrap();
 }

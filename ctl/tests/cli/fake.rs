@@ -1,4 +1,5 @@
-//! A daemon that keeps a few objects in memory and answers with Swarm's texts. It runs nothing.
+//! A fake daemon that keeps a few objects in memory and responds with Docker Swarm's messages. It
+//! runs no tasks.
 
 mod services;
 mod streams;
@@ -40,25 +41,25 @@ pub(crate) const TASK: &str = "tttttttttttttttttttttttttt";
 /// 2026-11-20T20:31:12.518797996Z
 const CREATED_AT: i64 = 1_795_206_672_518_797_996;
 
-/// What the fake keeps.
+/// The fake daemon's state.
 #[derive(Default)]
 pub(crate) struct Kept {
     initialized: bool,
-    /// By name.
+    /// Keyed by name.
     pub(crate) secrets: BTreeMap<String, Stored>,
     pub(crate) configs: BTreeMap<String, Stored>,
     pub(crate) services: BTreeMap<String, v1::Service>,
-    /// Oldest first. What is behind an index before the first one is forgotten.
+    /// Sorted oldest first. Events before the first one count as discarded.
     pub(crate) events: Vec<v1::Event>,
     pub(crate) events_end: bool,
-    /// When the last event happened that is forgotten.
+    /// The time of the newest discarded event.
     pub(crate) forgotten_until: i64,
     pub(crate) records: Vec<v1::AuditRecord>,
-    /// Answered one by one, the last for ever.
+    /// Key statuses to return in order. The last one repeats.
     pub(crate) keys: VecDeque<v1::KeyStatus>,
     pub(crate) key_rotations: usize,
     pub(crate) node_updates: Vec<v1::UpdateNodeRequest>,
-    /// Whether a list of nodes is never answered.
+    /// Whether node list requests hang forever.
     pub(crate) is_silent: bool,
 }
 
@@ -66,7 +67,7 @@ fn pending(key: &str) -> v1::PendingUnlockKey {
     v1::PendingUnlockKey { key: key.to_owned(), version: 1 }
 }
 
-/// A running fake and its socket.
+/// A running fake daemon and its socket.
 pub(crate) struct Fake {
     scratch: Scratch,
     kept: Arc<Mutex<Kept>>,
@@ -81,9 +82,9 @@ impl Fake {
             .worker_threads(1)
             .enable_all()
             .build()
-            .expect("a runtime starts");
+            .expect("build the runtime");
         let entered = runtime.enter();
-        let listener = UnixListener::bind(scratch.path("fake.sock")).expect("the socket is new");
+        let listener = UnixListener::bind(scratch.path("fake.sock")).expect("bind the socket");
         drop(entered);
         runtime.spawn(serve(listener, Answers(Arc::clone(&kept))));
         Self { scratch, kept, _runtime: runtime }
@@ -94,7 +95,7 @@ impl Fake {
     }
 
     pub(crate) fn kept(&self) -> MutexGuard<'_, Kept> {
-        self.kept.lock().expect("no holder panicked")
+        self.kept.lock().expect("the lock is not poisoned")
     }
 
     /// Runs `coffer` against this daemon.
@@ -103,7 +104,7 @@ impl Fake {
     }
 }
 
-/// A `cofferd` that only leads to a socket that is served already, and notes how it was started.
+/// Returns a stub `cofferd` script that records its arguments and symlinks to an existing socket.
 pub(crate) fn daemon_script(socket: &Path, notes: &Path) -> String {
     format!(
         "#!/bin/sh\necho \"$@\" > {}\n\
@@ -120,7 +121,7 @@ async fn serve(listener: UnixListener, answers: Answers) {
         Some((accepted, listener))
     });
     let server = tonic::transport::Server::builder();
-    server.serve_with_incoming(answers, Box::pin(incoming)).await.expect("the fake serves");
+    server.serve_with_incoming(answers, Box::pin(incoming)).await.expect("the fake daemon failed");
 }
 
 #[derive(Clone)]
@@ -128,7 +129,7 @@ struct Answers(Arc<Mutex<Kept>>);
 
 impl Answers {
     fn kept(&self) -> MutexGuard<'_, Kept> {
-        self.0.lock().expect("no holder panicked")
+        self.0.lock().expect("the lock is not poisoned")
     }
 }
 
@@ -158,7 +159,7 @@ impl Service<http::Request<Body>> for Answers {
 
 type Answer<T> = Result<Response<T>, Status>;
 
-#[expect(clippy::unnecessary_wraps, reason = "every call answers with a result")]
+#[expect(clippy::unnecessary_wraps, reason = "every handler returns a Result")]
 fn answer<T>(message: T) -> Answer<T> {
     Ok(Response::new(message))
 }
@@ -240,7 +241,7 @@ impl Swarm for Answers {
             return Err(Status::invalid_argument("invalid join token"));
         }
         let role = v1::NodeRole::Manager.into();
-        // A manager at the port 1 never reaches the new one.
+        // Port 1 simulates a manager that cannot reach the joining node.
         let done = !asked.remote.ends_with(":1");
         answer(v1::JoinResponse { node_id: NODE.to_owned(), role, done })
     }

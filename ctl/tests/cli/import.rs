@@ -1,4 +1,4 @@
-//! `coffer import` against the fake daemon, and small servers that answer as Vault and a Docker Engine do.
+//! Tests for `coffer import`, using the fake daemon and stub Vault and Docker Engine servers.
 
 use std::io::{Read, Write};
 use std::net::TcpListener;
@@ -13,10 +13,10 @@ use crate::verbs::printed;
 
 const LINES: &str = "{{.Source}}|{{.Name}}|{{.Result}}|{{.Detail}}";
 
-/// A path, and what is answered there: the status and the text.
+/// A request path with its response status and body.
 type Page = (&'static str, u16, &'static str);
 
-/// The beginning of each request.
+/// The request line and headers of each request received.
 type Asked = Arc<Mutex<Vec<String>>>;
 
 fn answer(mut stream: impl Read + Write, pages: &[Page], asked: &Asked) {
@@ -24,21 +24,21 @@ fn answer(mut stream: impl Read + Write, pages: &[Page], asked: &Asked) {
     while !head.ends_with(b"\r\n\r\n") && stream.read(&mut byte).is_ok_and(|count| count == 1) {
         head.push(byte[0]);
     }
-    let head = String::from_utf8(head).expect("it is text");
+    let head = String::from_utf8(head).expect("the request should be UTF-8");
     let path = head.split(' ').nth(1).unwrap_or_default();
     let page = pages.iter().find(|(known, ..)| *known == path);
     let (_, status, text) = page.copied().unwrap_or(("", 404, "{\"errors\":[]}"));
     let length = text.len();
     let answer = format!("HTTP/1.1 {status} x\r\nContent-Length: {length}\r\n\r\n{text}");
-    asked.lock().expect("no holder panicked").push(head);
-    // Whoever asked may have gone.
+    asked.lock().expect("the lock is not poisoned").push(head);
+    // The client may have disconnected.
     stream.write_all(answer.as_bytes()).ok();
 }
 
-/// Serves pages as long as the test runs, and gives the address.
+/// Serves `pages` for the rest of the test, and returns the address and request log.
 fn serve(pages: &'static [Page]) -> (String, Asked) {
-    let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
-    let address = format!("http://{}", listener.local_addr().expect("it has one"));
+    let listener = TcpListener::bind("127.0.0.1:0").expect("bind a free port");
+    let address = format!("http://{}", listener.local_addr().expect("the listener has an address"));
     let asked = Asked::default();
     let noted = Arc::clone(&asked);
     thread::spawn(move || {
@@ -47,27 +47,20 @@ fn serve(pages: &'static [Page]) -> (String, Asked) {
     (address, asked)
 }
 
-/// What a run says that could not import one value.
+/// Returns the expected result of an import in which one value failed.
 fn one_failed(lines: &str) -> Run {
-    let stderr = "1 value was not imported: the report says why\n".to_owned();
+    let stderr = "1 value was not imported; see the report for details\n".to_owned();
     Run { code: Some(1), stdout: lines.to_owned(), stderr }
 }
 
 #[test]
-fn each_variable_of_an_env_file_becomes_a_secret_and_what_does_not_is_told() {
+fn env_import_creates_secrets_and_reports_skips() {
     let (fake, scratch) = (Fake::start(), Scratch::new());
     let text =
         b"DB=one\nexport KEY=\"a\\nb\" # c\nEMPTY=\nURL=x-$HOST\n_BAD=hunter2\nDB='two'\nHOME\n";
     let file = scratch.file(".env", text).display().to_string();
     let args = ["import", "env", "--label", "from=env", "--format", LINES, &file];
-    let lines = "line 1||skipped|DB has another value in line 6\n\
-                 line 2|KEY|created|\n\
-                 line 3|EMPTY|skipped|it is empty\n\
-                 line 4|URL|created|'$' was not filled in: check this value\n\
-                 line 5|_BAD|failed|invalid name, only 64 [a-zA-Z0-9-_.] characters allowed, and the start and end \
-                 character must be [a-zA-Z0-9]\n\
-                 line 6|DB|created|\n\
-                 line 7||skipped|HOME has no value here, but in the environment\n";
+    let lines = "line 1||skipped|DB is redefined on line 6\nline 2|KEY|created|\nline 3|EMPTY|skipped|it is empty\nline 4|URL|created|'$' was not expanded: check this value\nline 5|_BAD|failed|invalid name, only 64 [a-zA-Z0-9-_.] characters allowed, and the start and end character must be [a-zA-Z0-9]\nline 6|DB|created|\nline 7||skipped|HOME takes its value from the environment\n";
     assert_eq!(fake.run(&args, b""), one_failed(lines));
     let kept = fake.kept();
     for (name, value) in [("DB", &b"two"[..]), ("KEY", b"a\nb"), ("URL", b"x-$HOST")] {
@@ -78,7 +71,7 @@ fn each_variable_of_an_env_file_becomes_a_secret_and_what_does_not_is_told() {
 }
 
 #[test]
-fn a_file_that_is_not_understood_imports_nothing_and_shows_no_value() {
+fn invalid_env_file_imports_and_leaks_nothing() {
     let fake = Fake::start();
     let run = fake.run(&["import", "env", "-"], b"A=1\nhunter2\n!\n");
     let text = "-, line 3: expected NAME=value, with letters, digits, '_', '.' and '-' in the name; nothing was \
@@ -88,7 +81,7 @@ fn a_file_that_is_not_understood_imports_nothing_and_shows_no_value() {
 }
 
 #[test]
-fn what_exists_is_left_alone_unless_it_is_to_be_rotated() {
+fn existing_secrets_change_only_with_rotate() {
     let fake = Fake::start();
     let import = |args: &[&str]| {
         let import = ["import", "env", "--format", "{{.Name}} {{.Result}}"];
@@ -111,7 +104,7 @@ fn what_exists_is_left_alone_unless_it_is_to_be_rotated() {
 }
 
 #[test]
-fn a_dry_run_says_that_it_was_one() {
+fn dry_run_prints_notice() {
     let run = Fake::start().run(&["import", "env", "--prefix", "shop-", "--dry-run", "-"], b"A=1");
     let text = "FROM      NAME      RESULT    DETAIL\nline 1    shop-A    new       \n\n1 new\n\
                 This was a dry run: nothing was changed.\n";
@@ -119,7 +112,7 @@ fn a_dry_run_says_that_it_was_one() {
 }
 
 #[test]
-fn each_file_of_a_directory_becomes_a_secret() {
+fn dir_import_creates_one_secret_per_file() {
     let (fake, scratch) = (Fake::start(), Scratch::new());
     for (name, text) in [("key", "a"), ("echoed", "b\n"), (".hidden", "c"), ("none", "")] {
         scratch.file(name, text.as_bytes());
@@ -127,12 +120,7 @@ fn each_file_of_a_directory_becomes_a_secret() {
     fs::create_dir(scratch.path("more")).unwrap();
     symlink("/etc/hostname", scratch.path("link")).unwrap();
     let folder = scratch.path("").display().to_string();
-    let lines = ".hidden||skipped|a hidden file\n\
-                 echoed|echoed|created|it ends with a newline, which was kept\n\
-                 key|key|created|\n\
-                 link||skipped|a link that leads out of the directory\n\
-                 more||skipped|a directory: import it by itself\n\
-                 none|none|skipped|it is empty\n";
+    let lines = ".hidden||skipped|a hidden file\nechoed|echoed|created|it ends with a newline, which was kept\nkey|key|created|\nlink||skipped|a symlink that points outside the directory\nmore||skipped|a directory: import it separately\nnone|none|skipped|it is empty\n";
     assert_eq!(fake.run(&["import", "dir", "--format", LINES, &folder], b""), printed(lines));
     assert_eq!(fake.kept().secrets["echoed"].values[&1], b"b\n");
 }
@@ -150,17 +138,14 @@ const KV: &[Page] = &[
 ];
 
 #[test]
-fn each_key_below_a_path_of_vault_becomes_a_secret() {
+fn vault_import_creates_one_secret_per_key() {
     let fake = Fake::start();
     let (address, asked) = serve(KV);
     let import = |mount: &str, path: &str| {
         let place = ["--address", &address, "--token-file", "-", "--mount", mount, path];
         fake.run(&[&["import", "vault", "--format", LINES][..], &place].concat(), b"t0k\n")
     };
-    let lines = "app/db password|app-db-password|created|\n\
-                 app/db port|app-db-port|created|no text, but JSON, as it stands there\n\
-                 app/old||skipped|it was deleted\n\
-                 app/sub/x||failed|permission denied\n";
+    let lines = "app/db password|app-db-password|created|\napp/db port|app-db-port|created|not a string: imported as raw JSON\napp/old||skipped|it was deleted\napp/sub/x||failed|permission denied\n";
     assert_eq!(import("kv", "app"), one_failed(lines));
     assert_eq!(import("first", "db"), printed("db password|db-password|created|\n"));
     let kept = fake.kept();
@@ -185,7 +170,7 @@ const SWARM: &[Page] = &[
 ];
 
 #[test]
-fn a_dry_run_lists_what_an_old_swarm_has_and_asks_for_no_more() {
+fn docker_dry_run_sends_only_get_requests() {
     let (fake, scratch, asked) = (Fake::start(), Scratch::new(), Asked::default());
     let listener = UnixListener::bind(scratch.path("docker.sock")).unwrap();
     let noted = Arc::clone(&asked);
@@ -199,7 +184,7 @@ fn a_dry_run_lists_what_an_old_swarm_has_and_asks_for_no_more() {
     };
     let all = "config web|web|new|\nsecret api|api|new|\nsecret db|db|new|\n";
     assert_eq!(import(&["--configs"]), printed(all));
-    let lines = "other||failed|the old swarm has nothing of this name\nsecret db|db|new|\n";
+    let lines = "other||failed|not found in the old swarm\nsecret db|db|new|\n";
     assert_eq!(import(&["db", "other"]), one_failed(lines));
     assert!(asked.lock().unwrap().iter().all(|head| head.starts_with("GET ")));
 }

@@ -1,4 +1,5 @@
-//! The real `coffer`, run as a user runs it: against nothing, strangers, and a small fake daemon.
+//! Tests that run the real `coffer` binary against no daemon, unrelated servers and a small fake
+//! daemon.
 
 mod contexts;
 mod dev;

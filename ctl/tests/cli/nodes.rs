@@ -1,11 +1,11 @@
-//! Joining, leaving, nodes and the status screen against the fake daemon.
+//! Tests for joining, leaving, node commands and `coffer status`, using the fake daemon.
 
 use crate::fake::{Fake, NODE};
 use crate::support::Run;
 use crate::verbs::{failed, printed};
 
 #[test]
-fn a_node_joins_with_a_token_from_the_line_or_from_standard_input() {
+fn join_reads_token_from_flag_or_stdin() {
     let fake = Fake::start();
     let joined = printed("This node joined a swarm as a manager.\n");
     let join = |token, addr| ["swarm", "join", "--token", token, addr];
@@ -19,16 +19,16 @@ fn a_node_joins_with_a_token_from_the_line_or_from_standard_input() {
 }
 
 #[test]
-fn a_token_that_is_too_long_or_missing_is_refused_before_anything_is_sent() {
+fn missing_or_oversized_token_is_rejected_locally() {
     let fake = Fake::start();
     let none = fake.run(&["swarm", "join", "10.0.0.1:2377"], b"");
-    assert!(none.code == Some(1) && none.stderr.contains("a token is needed"), "{none:?}");
+    assert!(none.code == Some(1) && none.stderr.contains("a join token is required"), "{none:?}");
     let long = fake.run(&["swarm", "join", "--token", "-", "10.0.0.1:2377"], &[b'a'; 5_000]);
-    assert!(long.code == Some(1) && long.stderr.contains("longer than any token"), "{long:?}");
+    assert!(long.code == Some(1) && long.stderr.contains("token on standard input is too long"), "{long:?}");
 }
 
 #[test]
-fn a_node_leaves_with_force_alone() {
+fn leave_requires_force() {
     let fake = Fake::start();
     assert_eq!(fake.run(&["swarm", "leave", "--force"], b""), printed("Node left the swarm.\n"));
     let text = "Error response from daemon: Use `--force` to ignore this message.\n";
@@ -36,7 +36,7 @@ fn a_node_leaves_with_force_alone() {
 }
 
 #[test]
-fn a_token_that_is_rotated_is_shown_as_swarm_shows_it() {
+fn token_rotation_output_matches_docker() {
     let fake = Fake::start();
     let shown = "Successfully rotated worker join token.\n\n\
                  To add a worker to this swarm, run the following command:\n\n    \
@@ -47,10 +47,10 @@ fn a_token_that_is_rotated_is_shown_as_swarm_shows_it() {
 }
 
 #[test]
-fn a_node_is_let_back_and_a_worker_also_without_its_files() {
+fn reenroll_prints_join_token_only_for_workers() {
     let fake = Fake::start();
     let manager = fake.run(&["node", "reenroll", "host"], b"");
-    let may = "may come back by itself for 24 hours, with the files that it has.\n";
+    let may = "can rejoin automatically for 24 hours, using its existing files.\n";
     assert!(manager.code == Some(0) && manager.stdout.ends_with(may), "{manager:?}");
     let worker = fake.run(&["node", "reenroll", "hand"], b"");
     let join = "    coffer swarm join --token SWMTKN-1-again 127.0.0.1:2377\n";
@@ -60,14 +60,14 @@ fn a_node_is_let_back_and_a_worker_also_without_its_files() {
 }
 
 #[test]
-fn a_node_is_confirmed_as_what_it_said() {
+fn confirm_sends_reported_hostname() {
     let confirmed = Fake::start().run(&["node", "confirm", "hand"], b"");
     assert_eq!(confirmed.code, Some(0), "{confirmed:?}");
     assert!(confirmed.stdout.ends_with(" is confirmed as hand.\n"), "{confirmed:?}");
 }
 
 #[test]
-fn nodes_are_filtered_by_the_labels_of_their_engine_and_by_their_own() {
+fn nodes_filter_by_engine_and_node_labels() {
     let fake = Fake::start();
     let all = printed(&format!("{NODE}\n"));
     for (filter, expected) in [
@@ -82,7 +82,7 @@ fn nodes_are_filtered_by_the_labels_of_their_engine_and_by_their_own() {
 }
 
 #[test]
-fn promoting_and_demoting_say_what_they_did_and_what_was_so_already() {
+fn promote_and_demote_report_changes_and_no_ops() {
     let fake = Fake::start();
     for (args, text) in [
         (["node", "promote", "hand"], "Node hand promoted to a manager in the swarm.\n"),
@@ -97,7 +97,7 @@ fn promoting_and_demoting_say_what_they_did_and_what_was_so_already() {
 }
 
 #[test]
-fn an_update_says_what_changes_and_prints_what_was_typed() {
+fn node_update_sends_changes_and_prints_reference() {
     let fake = Fake::start();
     let args = ["node", "update", "--availability", "drain", "--label-add", "a=b", "host"];
     assert_eq!(fake.run(&args, b""), printed("host\n"));
@@ -119,7 +119,7 @@ fn an_update_says_what_changes_and_prints_what_was_typed() {
 }
 
 #[test]
-fn the_own_node_is_changed_and_removed_as_self() {
+fn update_and_rm_resolve_self() {
     let fake = Fake::start();
     let update = ["node", "update", "--label-add", "a=b", "self"];
     assert_eq!(fake.run(&update, b""), printed("self\n"));
@@ -130,7 +130,7 @@ fn the_own_node_is_changed_and_removed_as_self() {
 }
 
 #[test]
-fn nodes_are_removed_one_by_one_and_the_refusals_come_last() {
+fn node_rm_reports_each_result() {
     let fake = Fake::start();
     let forced = fake.run(&["node", "rm", "--force", "a", "b"], b"");
     assert_eq!(forced, printed("a\nb\n"));
@@ -139,7 +139,7 @@ fn nodes_are_removed_one_by_one_and_the_refusals_come_last() {
 }
 
 #[test]
-fn inspect_shows_a_node_in_dockers_shape() {
+fn node_inspect_matches_docker_format() {
     let fake = Fake::start();
     let run = fake.run(
         &["node", "inspect", "--format", "{{.Description.Hostname}} {{.Spec.Role}}", "host"],
@@ -149,14 +149,14 @@ fn inspect_shows_a_node_in_dockers_shape() {
     let run = fake.run(&["node", "inspect", "nobody"], b"");
     assert_eq!(run, failed("[]\n", "Error response from daemon: node nobody not found\n"));
     let run = fake.run(&["node", "inspect", "--pretty", "host", "nobody", "hand"], b"");
-    let (host, hand) = run.stdout.split_once("\n\n").expect("a line is free between two nodes");
+    let (host, hand) = run.stdout.split_once("\n\n").expect("nodes should be separated by a blank line");
     assert!(host.contains("Hostname:           host\n") && host.contains("manager"), "{host}");
     assert!(hand.contains("Hostname:           hand\n") && hand.contains("worker"), "{hand}");
     assert_eq!(run.stderr, "Error response from daemon: node nobody not found\n");
 }
 
 #[test]
-fn the_exit_code_of_status_tells_healthy_from_not() {
+fn status_exit_code_reflects_health() {
     let fake = Fake::start();
     let Run { code, stdout, stderr } = fake.run(&["status"], b"");
     assert_eq!((code, stderr.as_str()), (Some(2), ""));

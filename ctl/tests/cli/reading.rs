@@ -1,4 +1,4 @@
-//! Values on their way out, against the fake daemon: `secret read`, `secret edit`, `exec` and `export`.
+//! Tests for `secret read`, `secret edit`, `exec` and `export`, using the fake daemon.
 
 use std::fs;
 use std::io::{Read as _, Write as _};
@@ -10,7 +10,7 @@ use crate::fake::Fake;
 use crate::support::{Run, Scratch, coffer, run};
 use crate::verbs::{failed, printed};
 
-/// A daemon with these secrets.
+/// Starts a fake daemon that has the given secrets.
 fn fake_with(secrets: &[(&str, &[u8])]) -> Fake {
     let fake = Fake::start();
     for (name, value) in secrets {
@@ -20,11 +20,11 @@ fn fake_with(secrets: &[(&str, &[u8])]) -> Fake {
 }
 
 fn mode(path: &Path) -> u32 {
-    fs::metadata(path).expect("it is there").permissions().mode() & 0o777
+    fs::metadata(path).expect("the file should exist").permissions().mode() & 0o777
 }
 
 #[test]
-fn a_value_is_read_as_it_is_to_a_pipe_or_a_private_file() {
+fn read_writes_exact_bytes_to_pipe_or_private_file() {
     let (fake, scratch) = (fake_with(&[("a", b"one")]), Scratch::new());
     fake.said(&["secret", "rotate", "a", "-"], b"two\0");
     assert_eq!(fake.said(&["secret", "read", "a"], b""), "two\0");
@@ -39,9 +39,9 @@ fn a_value_is_read_as_it_is_to_a_pipe_or_a_private_file() {
 }
 
 #[test]
-fn a_value_is_shown_on_a_terminal_only_when_asked_twice() {
+fn read_to_terminal_requires_show() {
     if Command::new("script").arg("--version").output().is_err() {
-        let text = "SKIPPED: a_value_is_shown_on_a_terminal_only_when_asked_twice: needs script";
+        let text = "SKIPPED: read_to_terminal_requires_show: needs script";
         writeln!(std::io::stderr(), "{text}").ok();
         return;
     }
@@ -53,11 +53,11 @@ fn a_value_is_shown_on_a_terminal_only_when_asked_twice() {
         script.args(["-qec", &line, "/dev/null"]);
         run(script, b"").stdout
     };
-    assert!(screen("").starts_with("a secret is not shown on a terminal unless you add --show"));
+    assert!(screen("").starts_with("refusing to print a secret to the terminal; add --show"));
     assert_eq!(screen("--show"), "horse [2J\r\n");
 }
 
-/// Runs `coffer secret edit a` with this line for a shell as the editor.
+/// Runs `coffer secret edit a` with a shell command as the editor.
 fn edit(fake: &Fake, editor: &str) -> Run {
     let mut command = coffer();
     command.args(["secret", "edit", "a", "-H"]).arg(format!("unix://{}", fake.socket().display()));
@@ -66,17 +66,17 @@ fn edit(fake: &Fake, editor: &str) -> Run {
 }
 
 #[test]
-fn a_secret_is_edited_in_memory_and_gets_no_newline() {
+fn secret_edit_uses_tmpfs_and_adds_no_newline() {
     let fake = fake_with(&[("a", b"one")]);
     assert_eq!(edit(&fake, "echo two >"), printed("a version 2\n"));
     assert_eq!(fake.kept().secrets["a"].values[&2], b"two");
-    let same = "a has this value already: nothing was changed\n";
+    let same = "a already has this value: nothing was changed\n";
     assert_eq!(edit(&fake, "echo two >"), printed(same));
     assert_eq!(edit(&fake, "stat -f -c %T"), printed(&format!("tmpfs\n{same}")));
 }
 
 #[test]
-fn the_file_of_an_edit_is_removed_after_sigquit() {
+fn edit_file_is_removed_after_sigquit() {
     let fake = fake_with(&[("a", b"one")]);
     let run = edit(&fake, "kill -QUIT $PPID; echo");
     let file = Path::new(run.stdout.lines().next().unwrap());
@@ -84,7 +84,7 @@ fn the_file_of_an_edit_is_removed_after_sigquit() {
 }
 
 #[test]
-fn an_edited_secret_is_not_kept_if_somebody_else_was_faster() {
+fn conflicting_secret_edit_is_discarded() {
     let fake = fake_with(&[("a", b"one")]);
     let (coffer, socket) = (env!("CARGO_BIN_EXE_coffer"), fake.socket());
     let other =
@@ -97,7 +97,7 @@ fn an_edited_secret_is_not_kept_if_somebody_else_was_faster() {
 }
 
 #[test]
-fn a_command_finds_values_in_its_environment_and_its_exit_code_is_its_own() {
+fn exec_sets_variables_and_forwards_exit_code() {
     let fake = fake_with(&[("a", b"1"), ("b", b"2 2"), ("c", b"3"), ("zero", b"\0")]);
     let exec = |line: &str, script: &str| {
         fake.run(&[line.split(' ').collect(), vec![script]].concat(), b"")
@@ -108,7 +108,7 @@ fn a_command_finds_values_in_its_environment_and_its_exit_code_is_its_own() {
     for (line, code, text) in [
         ("exec --secret A=a --", 127, "cannot run /nowhere: no such file"),
         ("exec --secret A=a --secret A=b --", 1, "the variable A is given twice"),
-        ("exec --secret A=zero --", 1, "the value of zero has a zero byte"),
+        ("exec --secret A=zero --", 1, "the value of zero contains a NUL byte"),
         ("exec --secret A=none --", 1, "secret none not found"),
         ("exec --secret a --", 125, "expected VARIABLE=SECRET"),
         ("exec --secret A=a@ --", 125, "expected SECRET or SECRET@VERSION"),
@@ -119,7 +119,7 @@ fn a_command_finds_values_in_its_environment_and_its_exit_code_is_its_own() {
 }
 
 #[test]
-fn an_export_opens_with_age_and_tar_and_is_imported_again() {
+fn export_round_trips_through_age_tar_and_import() {
     let large = vec![7; 70_000];
     let values: [(&str, &[u8]); 3] = [("s-a", b"1"), ("s-b", &[0xff; 512]), ("s-c", &large)];
     let (fake, scratch) = (fake_with(&values), Scratch::new());
@@ -143,7 +143,7 @@ fn an_export_opens_with_age_and_tar_and_is_imported_again() {
 }
 
 #[test]
-fn an_export_that_fails_leaves_no_file_and_replaces_none() {
+fn failed_export_creates_and_overwrites_nothing() {
     let (fake, scratch) = (fake_with(&[("a", b"1"), ("b", b"2")]), Scratch::new());
     let recipient = age::x25519::Identity::generate().to_public().to_string();
     let (new, old) = (scratch.path("new"), scratch.file("old", b"old"));
@@ -151,7 +151,7 @@ fn an_export_that_fails_leaves_no_file_and_replaces_none() {
         (recipient.as_str(), &new, &["a", "b", "none"][..], "secret none not found"),
         (&recipient, &new, &["a", "A"], "secret a is named twice"),
         (&recipient, &old, &[], "file exists"),
-        ("AGE-SECRET-KEY-1X", &new, &[], "recipient 1 is no public key of age"),
+        ("AGE-SECRET-KEY-1X", &new, &[], "recipient 1 is not an age public key"),
     ] {
         let export = ["export", "-r", recipient, "-o", file.to_str().unwrap()];
         let run = fake.run(&[&export, names].concat(), b"");

@@ -1,4 +1,5 @@
-//! Every refused command line: its text, its exit code, and that nothing was printed as a result.
+//! Tests that rejected commands print the right error, set the exit code and write nothing to
+//! standard output.
 
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
@@ -10,7 +11,7 @@ use std::{fs, thread};
 
 use crate::support::{Run, Scratch, coffer, install, run, run_at};
 
-/// A user without rights.
+/// The UID of an unprivileged user.
 const NOBODY: u32 = 65_534;
 
 fn refused(args: &[&str]) -> Run {
@@ -18,7 +19,7 @@ fn refused(args: &[&str]) -> Run {
     run_at(&scratch.path("none.sock"), args, b"")
 }
 
-/// Each does not parse: its usage is shown and the exit code is 125.
+/// Asserts that each command fails to parse, prints its usage and exits with 125.
 fn assert_not_parsed(table: &[(&[&str], &str)]) {
     for (args, expected) in table {
         let run = refused(args);
@@ -29,7 +30,7 @@ fn assert_not_parsed(table: &[(&[&str], &str)]) {
 }
 
 #[test]
-fn a_command_line_that_does_not_parse_ends_with_125_and_the_usage() {
+fn parse_errors_print_usage_and_exit_125() {
     assert_not_parsed(&[
         (&["bogus"], "unrecognized subcommand 'bogus'"),
         (&["secret", "bogus"], "unrecognized subcommand 'bogus'"),
@@ -53,7 +54,7 @@ fn a_command_line_that_does_not_parse_ends_with_125_and_the_usage() {
 }
 
 #[test]
-fn a_secret_or_config_command_that_does_not_parse_ends_with_125_and_the_usage() {
+fn secret_and_config_parse_errors_exit_125() {
     assert_not_parsed(&[
         (&["secret", "ls", "--bogus"], "unexpected argument '--bogus'"),
         (&["secret", "ls", "-f", "bogus"], "bad format of filter (expected name=value)"),
@@ -80,7 +81,7 @@ fn a_secret_or_config_command_that_does_not_parse_ends_with_125_and_the_usage() 
 }
 
 #[test]
-fn a_command_about_versions_that_does_not_parse_ends_with_125_and_the_usage() {
+fn version_command_parse_errors_exit_125() {
     assert_not_parsed(&[
         (&["secret", "rotate"], "Usage: coffer secret rotate [OPTIONS] SECRET"),
         (&["config", "rotate"], "Usage: coffer config rotate [OPTIONS] CONFIG"),
@@ -99,16 +100,16 @@ fn a_command_about_versions_that_does_not_parse_ends_with_125_and_the_usage() {
 }
 
 #[test]
-fn a_service_command_that_does_not_parse_ends_with_125_and_the_usage() {
+fn service_parse_errors_exit_125() {
     let with_secret = |secret| ["service", "create", "--name", "n", "--secret", secret, "true"];
     assert_not_parsed(&[
         (&["service", "create", "--name", "n"], "-- COMMAND>"),
         (&["service", "create", "--name", "n", "--replicas", "-1", "true"], "-1"),
         (&with_secret("source=a,bogus=1"), "invalid field in secret request: bogus"),
-        (&with_secret("a@"), "the version behind '@' is missing in 'a@'"),
+        (&with_secret("a@"), "missing version after '@' in 'a@'"),
         (
             &["service", "create", "--publish", "target=80,mode=ingress", "nginx"],
-            "this swarm has no routing mesh: publish a port of the nodes with mode=host",
+            "this swarm has no routing mesh: use mode=host to publish the port on each node",
         ),
         (
             &["service", "update", "--mount-add", "type=bind,target=/a", "web"],
@@ -116,12 +117,12 @@ fn a_service_command_that_does_not_parse_ends_with_125_and_the_usage() {
         ),
         (
             &["service", "create", "--endpoint-mode", "vip", "web"],
-            "--endpoint-mode is not done here: there are no virtual addresses",
+            "--endpoint-mode is not supported: there are no virtual IPs",
         ),
-        (&["service", "create", "--network", "container:db", "x"], "invalid name of a network"),
+        (&["service", "create", "--network", "container:db", "x"], "invalid network name"),
         (
             &["service", "create", "--name", "n", "--restart-delay", "5", "x"],
-            "expected a time such as 500ms, 10s, 1m30s or 2h",
+            "expected a duration such as 500ms, 10s, 1m30s or 2h",
         ),
         (&["service", "logs", "-n", "some", "web"], "expected a number of lines, or 'all'"),
         (&["service", "logs"], "<SERVICE>"),
@@ -129,7 +130,7 @@ fn a_service_command_that_does_not_parse_ends_with_125_and_the_usage() {
 }
 
 #[test]
-fn a_usage_names_no_flag_that_nobody_typed() {
+fn usage_omits_flags_set_by_environment() {
     let mut command = coffer();
     command.args(["service", "rm"]).env("COFFER_HOST", "unix:///none.sock");
     let text = "error: the following required arguments were not provided:\n  <SERVICE>...\n\n\
@@ -140,7 +141,7 @@ fn a_usage_names_no_flag_that_nobody_typed() {
 }
 
 #[test]
-fn help_and_version_are_a_success() {
+fn help_and_version_exit_successfully() {
     for (args, expected) in [
         (&["--help"][..], "Usage: coffer"),
         (&["--version"], "coffer 0."),
@@ -157,7 +158,7 @@ fn help_and_version_are_a_success() {
 }
 
 #[test]
-fn a_group_of_commands_named_alone_shows_what_is_in_it() {
+fn bare_command_group_lists_subcommands() {
     let groups = ["secret", "config", "swarm", "node", "service"];
     let typed = groups.iter().map(std::slice::from_ref).chain([&[][..]]);
     for args in typed {
@@ -179,7 +180,8 @@ fn a_group_of_commands_named_alone_shows_what_is_in_it() {
     }
 }
 
-/// Each is refused with this text and exit code 1, before any daemon is needed.
+/// Asserts that each command fails with the given message and exit code 1, without needing a
+/// daemon.
 fn assert_refused(table: &[(&[&str], &str)]) {
     for (args, expected) in table {
         let run = refused(args);
@@ -190,7 +192,7 @@ fn assert_refused(table: &[(&[&str], &str)]) {
 }
 
 #[test]
-fn a_secret_without_a_usable_value_is_refused() {
+fn invalid_secret_values_are_rejected() {
     let scratch = Scratch::new();
     let empty = scratch.file("empty", b"").display().to_string();
     let large = scratch.file("large", &vec![b'x'; 512_000]).display().to_string();
@@ -222,7 +224,7 @@ fn a_secret_without_a_usable_value_is_refused() {
 }
 
 #[test]
-fn a_config_without_a_usable_value_is_refused_in_dockers_words() {
+fn invalid_config_values_get_docker_errors() {
     let scratch = Scratch::new();
     let large = scratch.file("large", &vec![b'x'; 1_024_000]).display().to_string();
     assert_refused(&[
@@ -236,11 +238,11 @@ fn a_config_without_a_usable_value_is_refused_in_dockers_words() {
         ),
         (
             &["config", "create", "a", "--generate"],
-            "--generate is for secrets: 'coffer config inspect' would show the password",
+            "--generate is only for secrets: 'coffer config inspect' would show the password",
         ),
         (
             &["config", "rotate", "a", "--generate"],
-            "--generate is for secrets: 'coffer config inspect' would show the password",
+            "--generate is only for secrets: 'coffer config inspect' would show the password",
         ),
         (
             &["config", "create", "a", "nofile"],
@@ -259,38 +261,36 @@ fn a_config_without_a_usable_value_is_refused_in_dockers_words() {
 }
 
 #[test]
-fn a_change_of_versions_that_is_not_clear_is_refused() {
+fn ambiguous_version_changes_are_rejected() {
     assert_refused(&[
         (
             &["secret", "rotate", "a", "f", "g"],
-            "give one secret and its file, or NAME=FILE for each secret that is to change",
+            "expected one secret and its file, or NAME=FILE for each secret to rotate",
         ),
         (&["secret", "rotate", "a=f", "g"], "'g' is not of the form NAME=FILE"),
         (&["secret", "rotate", "a=", "b=f"], "'a=' is not of the form NAME=FILE"),
         (
             &["config", "rotate", "a=-", "b=-"],
-            "'-' is given 2 times, and standard input holds one value",
+            "'-' was passed 2 times, but standard input can supply only one value",
         ),
         (
             &["secret", "rotate", "--if-version", "7", "a=f", "b=f"],
-            "--if-version is for one secret: each has a version index of its own",
+            "--if-version works with only one secret, because each has its own version index",
         ),
         (
             &["secret", "activate", "a", "b@"],
-            "the version behind '@' is missing in 'b@'; leave both out for the pending one",
+            "missing version after '@' in 'b@'; omit the '@' to activate the pending version",
         ),
         (
             &["config", "destroy", "--version", "1", "a"],
-            "destroying a version asks first, and standard input is not a terminal; \
-             give -y (--yes) if it is meant",
+            "destroying a version requires confirmation, but standard input is not a terminal; pass --yes to confirm",
         ),
     ]);
 }
 
 #[test]
-fn formats_and_filters_that_cannot_be_used_are_refused() {
-    let not_understood = "template parsing error: '{{if .ID}}' is not understood: use {{.Field}}, \
-                          {{.Label \"key\"}}, {{index .Field \"key\"}}, {{json .}} and plain text";
+fn invalid_formats_and_filters_are_rejected() {
+    let not_understood = "template parsing error: '{{if .ID}}' is not supported: use {{.Field}}, {{.Label \"key\"}}, {{index .Field \"key\"}}, {{json .}} and plain text";
     assert_refused(&[
         (
             &["secret", "inspect", "--pretty", "-f", "{{.ID}}", "a"],
@@ -301,7 +301,7 @@ fn formats_and_filters_that_cannot_be_used_are_refused() {
         (&["events", "--format", "{{if .ID}}x{{end}}"], not_understood),
         (
             &["audit", "--since", "1h", "--until", "2h"],
-            "--until is before --since: no record can be in between",
+            "--until is before --since, so no record can match",
         ),
         (&["audit", "tail", "--format", "{{"], "template parsing error: unclosed action after ''"),
         (&["events", "--filter", "bogus=1"], "invalid filter 'bogus'; use type= or event="),
@@ -313,7 +313,7 @@ fn formats_and_filters_that_cannot_be_used_are_refused() {
 }
 
 #[test]
-fn a_swarm_or_a_service_that_cannot_be_is_refused() {
+fn invalid_swarm_and_service_options_are_rejected() {
     let secrets = ["--secret", "a", "--secret", "src=b,target=a"];
     assert_refused(&[
         (&["swarm", "join-token", "bogus"], "unknown role bogus"),
@@ -323,11 +323,11 @@ fn a_swarm_or_a_service_that_cannot_be_is_refused() {
         ),
         (
             &["swarm", "ca", "--rotate", "--external-ca", "none"],
-            "'none' says that the managers sign, and stands alone, in: coffer swarm update --external-ca none",
+            "'none' is only valid on its own, as in: coffer swarm update --external-ca none",
         ),
         (
             &["swarm", "init", "--external-ca", "protocol=cfssl,url=https://ca/"],
-            "a new swarm's external CA signs by a root of its own: name its certificate with cacert=FILE, once",
+            "an external CA for a new swarm needs its root certificate: specify cacert=FILE exactly once",
         ),
         (
             &[&["service", "create", "--name", "n"][..], &secrets, &["x"]].concat(),
@@ -337,7 +337,7 @@ fn a_swarm_or_a_service_that_cannot_be_is_refused() {
 }
 
 #[test]
-fn a_host_that_is_no_unix_socket_is_refused() {
+fn invalid_host_urls_are_rejected() {
     let long = format!("unix:///{}", "p".repeat(200));
     for (host, expected) in [
         (
@@ -346,7 +346,7 @@ fn a_host_that_is_no_unix_socket_is_refused() {
              unix:///run/coffer/coffer.sock; for another machine, see 'coffer login --help'",
         ),
         ("/a.sock", "invalid host '/a.sock': write it as a URL, unix:///a.sock"),
-        (&long, "invalid host: the path of the socket has 201 bytes, a Unix socket allows 107"),
+        (&long, "invalid host: the socket path is 201 bytes long, but the limit is 107"),
     ] {
         for by_flag in [true, false] {
             let mut command = coffer();
@@ -363,14 +363,14 @@ fn a_host_that_is_no_unix_socket_is_refused() {
 }
 
 #[test]
-fn a_daemon_that_is_not_there_is_named_with_what_to_do() {
+fn unreachable_daemon_error_includes_hint() {
     let scratch = Scratch::new();
     let dead = scratch.path("dead.sock");
     drop(UnixListener::bind(&dead).unwrap());
     let plain = scratch.file("plain.sock", b"text");
     let none = scratch.path("none.sock");
-    let start = "is it running? start it with 'systemctl start coffer' or 'cofferd', or try 'coffer dev'; for a cluster elsewhere, see 'coffer login --help'";
-    let elsewhere = "give the path of cofferd's socket with -H";
+    let start = "is it running? Start it with 'systemctl start coffer' or 'cofferd', or try 'coffer dev'. For a remote cluster, see 'coffer login --help'";
+    let elsewhere = "pass the path to cofferd's socket with -H";
     for (socket, reason, advice) in [
         (&dead, "connection refused", start),
         (&none, "no such socket", start),
@@ -385,12 +385,13 @@ fn a_daemon_that_is_not_there_is_named_with_what_to_do() {
 }
 
 #[test]
-fn a_socket_that_others_keep_closed_is_named_with_what_to_do() {
+fn socket_permission_error_includes_hint() {
     let scratch = Scratch::new();
     let socket = scratch.path("closed.sock");
     let _listener = UnixListener::bind(&socket).unwrap();
     fs::set_permissions(&socket, PermissionsExt::from_mode(0o000)).unwrap();
-    // Root is let in everywhere, so that it has to step down, to where it can start a copy.
+    // Root bypasses permissions, so run as `nobody`, using a copy of the binary that this user can
+    // execute.
     let copy = scratch.path("coffer");
     install(Path::new(env!("CARGO_BIN_EXE_coffer")), &copy);
     let mut command = Command::new(copy);
@@ -407,7 +408,7 @@ fn a_socket_that_others_keep_closed_is_named_with_what_to_do() {
 }
 
 #[test]
-fn a_listener_that_talks_something_else_is_named() {
+fn non_grpc_listener_is_reported() {
     let scratch = Scratch::new();
     for (name, greeting) in [
         ("http.sock", &b"HTTP/1.1 400 Bad Request\r\nContent-Length: 0\r\n\r\n"[..]),
@@ -418,7 +419,7 @@ fn a_listener_that_talks_something_else_is_named() {
         let stranger = thread::spawn(move || {
             let (mut stream, _) = listener.accept().unwrap();
             stream.write_all(greeting).unwrap();
-            // Held open until the other side has had enough.
+            // Keep the connection open until the client closes it.
             std::io::copy(&mut stream, &mut std::io::sink()).ok();
         });
         let run = run_at(&socket, &["secret", "ls"], b"");
@@ -429,14 +430,14 @@ fn a_listener_that_talks_something_else_is_named() {
 
 fn assert_no_proper_answer(run: &Run, socket: &Path) {
     assert_eq!((run.code, run.stdout.as_str()), (Some(1), ""));
-    let start = format!("no proper answer from unix://{}: ", socket.display());
+    let start = format!("no valid response from unix://{}: ", socket.display());
     assert!(run.stderr.starts_with(&start), "{}", run.stderr);
-    let end = "; is it the socket of cofferd, and is cofferd well? look at its log\n";
+    let end = "; make sure this is cofferd's socket, and check its log\n";
     assert!(run.stderr.ends_with(end), "{}", run.stderr);
 }
 
 #[test]
-fn a_listener_that_hangs_up_is_named() {
+fn closed_connection_is_reported() {
     let scratch = Scratch::new();
     let socket = scratch.path("short.sock");
     let listener = UnixListener::bind(&socket).unwrap();

@@ -1,4 +1,4 @@
-//! Events, the audit and the rotation of keys against the fake daemon.
+//! Tests for events, the audit log and key rotation, using the fake daemon.
 
 use std::io::{BufRead, BufReader, Read};
 use std::process::{Command, Stdio};
@@ -19,7 +19,7 @@ fn event(index: u64, kind: &str, action: &str) -> v1::Event {
     v1::Event { index, at: AT, kind, action, id, name, ..v1::Event::default() }
 }
 
-/// A cluster in which this happened.
+/// Starts a fake cluster with the given event history.
 fn with_events(events: &[v1::Event], end: bool) -> Fake {
     let fake = Fake::start();
     assert_eq!(fake.run(&["swarm", "init"], b"").code, Some(0));
@@ -42,8 +42,8 @@ fn line(kind: &str, action: &str, index: u64) -> String {
 }
 
 #[test]
-fn events_behind_an_index_are_shown_as_lines() {
-    // Whether the daemon ends the stream or leaves it open makes no difference.
+fn events_after_index_are_printed() {
+    // The output is the same whether the daemon closes the stream or leaves it open.
     for end in [true, false] {
         let fake = with_events(&some_events(), end);
         let run = fake.run(&["events", "--since", "5", "--no-follow"], b"");
@@ -81,8 +81,8 @@ fn events_are_filtered_and_formatted() {
 }
 
 #[test]
-fn events_are_shown_between_two_moments_and_it_is_said_if_the_first_are_forgotten() {
-    // 2020-09-13T12:26:40Z, and a minute between two.
+fn time_range_filters_events_and_warns_about_gaps() {
+    // Events are one minute apart, starting at 2020-09-13T12:26:40Z.
     let at = |minutes: i64| (1_600_000_000 + 60 * minutes) * 1_000_000_000;
     let numbers = [(1, 0), (2, 1), (3, 2), (4, 3)];
     let events = numbers
@@ -101,45 +101,41 @@ fn events_are_shown_between_two_moments_and_it_is_said_if_the_first_are_forgotte
     fake.kept().forgotten_until = at(0);
     assert_eq!(shown(second, &["--until", third]), printed("2\n3\n"));
     let run = shown("2020-09-13T12:26:40Z", &["--until", third]);
-    let said = "This manager no longer remembers events up to 2020-09-13T12:26:40Z. \
-                The audit goes back further: coffer audit --changes\n";
+    let said = "This manager has discarded events up to 2020-09-13T12:26:40Z. For older history, run: coffer audit --changes\n";
     assert_eq!((run.code, run.stdout.as_str()), (Some(0), "1\n2\n3\n"));
     assert_eq!(run.stderr, said);
 }
 
 #[test]
-fn nothing_is_waited_for_if_nothing_happened_behind_the_index() {
+fn no_follow_exits_immediately_without_newer_events() {
     let fake = with_events(&some_events(), false);
     assert_eq!(fake.run(&["events", "--since", "9", "--no-follow"], b""), printed(""));
 }
 
 #[test]
-fn events_that_are_forgotten_are_said_with_how_to_go_on() {
+fn discarded_events_error_explains_how_to_resume() {
     let fake = with_events(&some_events(), true);
     for follow in [&["--no-follow"][..], &[]] {
         let run = fake.run(&[&["events", "--since", "3"], follow].concat(), b"");
-        let text = "Error response from daemon: index 3 is no longer remembered\n\
-                    Older events are gone: what happened behind that index is no longer remembered as a whole.\n\
-                    List what is there anew, then go on with 'coffer events' (from now), or with \
-                    'coffer events --since 0' (from the oldest that is remembered).\n";
+        let text = "Error response from daemon: index 3 is no longer remembered\nSome events after that index are no longer retained.\nList the current objects again, then run 'coffer events' for new events, or 'coffer events --since 0' for all retained events.\n";
         assert_eq!(run, failed("", text));
     }
 }
 
 #[test]
-fn a_stream_that_the_daemon_ends_is_said_with_where_to_go_on() {
+fn closed_stream_error_includes_resume_index() {
     let fake = with_events(&some_events(), true);
     let run = fake.run(&["events", "--since", "6"], b"");
-    let text = "cofferd ended the stream; go on with 'coffer events --since 8'\n";
+    let text = "cofferd closed the stream; resume with 'coffer events --since 8'\n";
     assert_eq!(run, failed(&line("service", "remove", 9), text));
-    let text = "cofferd ended the stream before anything happened; go on with 'coffer events'\n";
+    let text = "cofferd closed the stream before sending any events; run 'coffer events' again\n";
     assert_eq!(fake.run(&["events"], b""), failed("", text));
 }
 
 #[test]
-fn a_stream_ends_with_its_reader_though_nothing_more_happens() {
+fn idle_stream_exits_when_stdout_closes() {
     let fake = with_events(&some_events(), false);
-    // If it goes on, it is ended, and the code is another one.
+    // If the command hangs, `timeout` kills it and returns a nonzero exit code.
     let mut command = Command::new("timeout");
     command.arg("60").arg(coffer().get_program()).args(["events", "--since", "6", "-H"]);
     command.arg(format!("unix://{}", fake.socket().display()));
@@ -167,7 +163,7 @@ fn record(number: u64, outcome: u32) -> v1::AuditRecord {
 }
 
 #[test]
-fn the_last_records_are_a_table_or_a_template() {
+fn audit_tail_renders_table_or_template() {
     let fake = Fake::start();
     fake.kept().records = vec![record(1, 0), record(2, 5)];
     let header = "TIME                             WHO                 UID          PID       CALL                      OUTCOME              OBJECTS\n";
@@ -180,12 +176,12 @@ fn the_last_records_are_a_table_or_a_template() {
     assert_eq!(fake.run(&["audit", "tail"], b""), printed(&table));
     let run = fake.run(&["audit", "tail", "-f", "--format", "{{.Number}}"], b"");
     let text =
-        "cofferd ended the stream; with --cursor-file, the same command goes on where it stopped\n";
+        "cofferd closed the stream; with --cursor-file, rerun the command to resume where it stopped\n";
     assert_eq!(run, failed("1\n2\n", text));
 }
 
 #[test]
-fn an_empty_response_does_not_pass_verification() {
+fn empty_response_fails_verification() {
     let text = "cofferd returned no result, so nothing was verified\n";
     assert_eq!(Fake::start().run(&["audit", "verify", "--since", "line"], b""), failed("", text));
 }
@@ -195,7 +191,7 @@ fn status(values_left: u64, epochs_kept: &[u32]) -> v1::KeyStatus {
 }
 
 #[test]
-fn a_rotation_of_keys_is_followed_to_its_end() {
+fn rotate_keys_waits_for_completion() {
     let fake = Fake::start();
     let going = [status(1_234, &[1, 2]), status(1_234, &[1, 2]), status(0, &[1, 2])];
     fake.kept().keys = going.into_iter().chain([status(0, &[2])]).collect();
@@ -207,7 +203,7 @@ fn a_rotation_of_keys_is_followed_to_its_end() {
 }
 
 #[test]
-fn a_rotation_of_keys_can_be_left_to_the_background() {
+fn rotate_keys_can_continue_in_background() {
     let fake = Fake::start();
     fake.kept().keys = [status(7, &[1, 2])].into();
     let going = "re-encrypting values with the new data key: 7 left\n";

@@ -1,11 +1,11 @@
-//! Runs `coffer` and gives what it wrote; makes directories that go away.
+//! Helpers for running `coffer` and creating temporary directories.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-/// What a run ended with.
+/// The exit code and output of a command.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Run {
     pub(crate) code: Option<i32>,
@@ -13,25 +13,25 @@ pub(crate) struct Run {
     pub(crate) stderr: String,
 }
 
-/// The binary with a clean environment.
+/// Returns a `coffer` command with a clean environment.
 pub(crate) fn coffer() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_coffer"));
     command.env_remove("COFFER_HOST").env_remove("XDG_RUNTIME_DIR");
-    // The contexts of whoever runs the tests are not theirs to use.
+    // Keep tests away from the developer's own contexts.
     command.env_remove("COFFER_CONTEXT").env("XDG_CONFIG_HOME", "/nonexistent");
     command
 }
 
-/// Runs it to its end with so much on standard input.
+/// Runs `command` to completion with `input` on standard input.
 pub(crate) fn run(mut command: Command, input: &[u8]) -> Run {
     command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-    let mut child = command.spawn().expect("the binary starts");
+    let mut child = command.spawn().expect("spawn the command");
     let mut stdin = child.stdin.take().expect("standard input is a pipe");
-    // A command that does not read its input may be gone by now.
+    // A command that ignores its input may have exited already.
     stdin.write_all(input).ok();
     drop(stdin);
-    let output = child.wait_with_output().expect("the run ends");
-    let text = |bytes| String::from_utf8(bytes).expect("the output is text");
+    let output = child.wait_with_output().expect("wait for the command");
+    let text = |bytes| String::from_utf8(bytes).expect("the output should be UTF-8");
     Run { code: output.status.code(), stdout: text(output.stdout), stderr: text(output.stderr) }
 }
 
@@ -42,14 +42,14 @@ pub(crate) fn run_at(socket: &Path, args: &[&str], input: &[u8]) -> Run {
     run(command, input)
 }
 
-/// Copies a program. Another process writes the copy: a descriptor of ours could be inherited by
-/// what another test starts just then, and a file that is open for writing cannot be run.
+/// Copies an executable using a separate process. If this process opened the file, another test's
+/// child could inherit the descriptor, and a file that is open for writing cannot be executed.
 pub(crate) fn install(from: &Path, to: &Path) {
     let status = Command::new("install").arg("-m").arg("755").arg(from).arg(to).status();
-    assert!(status.expect("install is there").success(), "{} is copied", from.display());
+    assert!(status.expect("run install").success(), "cannot copy {}", from.display());
 }
 
-/// A directory that goes away with what it holds.
+/// A temporary directory that is removed recursively on drop.
 pub(crate) struct Scratch(PathBuf);
 
 impl Scratch {
@@ -57,7 +57,7 @@ impl Scratch {
         static COUNT: AtomicUsize = AtomicUsize::new(0);
         let count = COUNT.fetch_add(1, Ordering::Relaxed);
         let path = std::env::temp_dir().join(format!("coffer-cli-{}-{count}", std::process::id()));
-        std::fs::create_dir(&path).expect("the directory is new");
+        std::fs::create_dir(&path).expect("create the directory");
         Self(path)
     }
 
@@ -65,10 +65,10 @@ impl Scratch {
         self.0.join(name)
     }
 
-    /// A file with this content.
+    /// Writes a file and returns its path.
     pub(crate) fn file(&self, name: &str, content: &[u8]) -> PathBuf {
         let path = self.path(name);
-        std::fs::write(&path, content).expect("the file is written");
+        std::fs::write(&path, content).expect("write the file");
         path
     }
 }

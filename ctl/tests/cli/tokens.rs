@@ -1,10 +1,10 @@
-//! Join tokens beside the standing ones, and the root, against the fake daemon.
+//! Tests for additional join tokens and the root CA, using the fake daemon.
 
 use crate::fake::{Fake, ROOT};
 use crate::verbs::{failed, printed};
 
 #[test]
-fn a_new_token_is_shown_in_the_command_that_uses_it_or_alone() {
+fn create_prints_join_command_or_bare_token() {
     let fake = Fake::start();
     let create = |more: &[&str]| {
         let args = ["swarm", "join-token", "create", "--role"];
@@ -13,8 +13,8 @@ fn a_new_token_is_shown_in_the_command_that_uses_it_or_alone() {
     let command = "To add a manager to this swarm, run the following command:\n\n    \
                    coffer swarm join --token SWMTKN-1-f 127.0.0.1:2377\n\n";
     let how = |lets_in| {
-        let end = "To end it before, run 'coffer swarm join-token revoke tok3'.\n";
-        printed(&format!("{command}It is shown this once, and lets in {lets_in}. {end}"))
+        let end = "To revoke it, run 'coffer swarm join-token revoke tok3'.\n";
+        printed(&format!("{command}This token is shown only once. It is valid for {lets_in}.\n{end}"))
     };
     assert_eq!(create(&["manager"]), how("any number of nodes for 24 hours"));
     let twice = create(&["manager", "--ttl", "30m", "--uses", "2"]);
@@ -25,7 +25,7 @@ fn a_new_token_is_shown_in_the_command_that_uses_it_or_alone() {
 }
 
 #[test]
-fn tokens_are_listed_the_newest_first_and_never_shown() {
+fn tokens_are_listed_newest_first_without_secrets() {
     let fake = Fake::start();
     let ls = |more: &[&str]| fake.run(&[&["swarm", "join-token", "ls"][..], more].concat(), b"");
     assert_eq!(ls(&["-q"]), printed("tok2\ntok1\n"));
@@ -40,7 +40,7 @@ fn tokens_are_listed_the_newest_first_and_never_shown() {
 }
 
 #[test]
-fn the_root_is_shown_byte_for_byte() {
+fn root_certificate_is_printed_verbatim() {
     let fake = Fake::start();
     assert_ne!(fake.run(&["swarm", "ca"], b"").code, Some(0), "there is no cluster yet");
     fake.run(&["swarm", "init"], b"");
@@ -48,24 +48,24 @@ fn the_root_is_shown_byte_for_byte() {
 }
 
 #[test]
-fn each_token_that_can_be_is_revoked() {
+fn revoke_continues_after_error() {
     let fake = Fake::start();
     let run = fake.run(&["swarm", "join-token", "revoke", "other", "tok1"], b"");
     assert_eq!(run, failed("tok1\n", "Error response from daemon: token other not found\n"));
 }
 
 #[test]
-fn what_no_token_can_be_is_refused_before_anything_is_sent() {
+fn invalid_token_options_are_rejected_locally() {
     let fake = Fake::start();
     for (more, text) in [
         (&["--role", "leader"][..], "unknown role leader"),
         (&[], "--role <ROLE>"),
-        (&["--role", "worker", "--ttl", "tomorrow"], "a number and its unit"),
+        (&["--role", "worker", "--ttl", "tomorrow"], "expected a duration such as 90s"),
         (&["--role", "worker", "--uses", "0"], "--uses <N>"),
     ] {
         let run = fake.run(&[&["swarm", "join-token", "create"][..], more].concat(), b"");
         assert!(run.code != Some(0) && run.stderr.contains(text), "{run:?}");
     }
     let both = fake.run(&["swarm", "join-token", "--rotate", "ls"], b"");
-    assert_eq!(both, failed("", "unknown role ls\n"), "only standing tokens are made anew");
+    assert_eq!(both, failed("", "unknown role ls\n"), "only the default tokens can be rotated");
 }

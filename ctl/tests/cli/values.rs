@@ -1,4 +1,4 @@
-//! Versions of secrets and configs against the fake daemon: the same verbs for both.
+//! Tests for secret and config versions, using the fake daemon.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -11,18 +11,18 @@ use crate::verbs::{failed, printed};
 const CLASSES: [&str; 2] = ["secret", "config"];
 
 impl Fake {
-    /// Runs a command that prints something, and gives what it printed.
+    /// Runs a command, asserts that it succeeds, and returns its standard output.
     pub(crate) fn said(&self, args: &[&str], input: &[u8]) -> String {
         let run = self.run(args, input);
         assert_eq!((run.code, run.stderr.as_str()), (Some(0), ""), "{args:?}");
         run.stdout
     }
 
-    /// Two tasks of the service "web" hold this version.
+    /// Makes two tasks of the `web` service hold `version`.
     fn hold(&self, class: &str, name: &str, version: u32) {
         let mut kept = self.kept();
         let shelf = if class == "secret" { &mut kept.secrets } else { &mut kept.configs };
-        shelf.get_mut(name).expect("it was made").holders = vec![(version, "web".to_owned(), 2)];
+        shelf.get_mut(name).expect("the object should exist").holders = vec![(version, "web".to_owned(), 2)];
     }
 
     fn versions(&self, class: &str, name: &str) -> String {
@@ -31,7 +31,7 @@ impl Fake {
 }
 
 #[test]
-fn a_config_is_shown_with_its_value() {
+fn config_inspect_includes_value() {
     let fake = Fake::start();
     let text = b"port = 80\n\xff";
     fake.said(&["config", "create", "-l", "env=prod", "web", "-"], text);
@@ -51,7 +51,7 @@ fn a_config_is_shown_with_its_value() {
 }
 
 #[test]
-fn the_largest_config_goes_in_and_its_value_comes_out() {
+fn maximum_size_config_round_trips() {
     let fake = Fake::start();
     let largest = vec![b'x'; 1_023_999];
     fake.said(&["config", "create", "big", "-"], &largest);
@@ -61,7 +61,7 @@ fn the_largest_config_goes_in_and_its_value_comes_out() {
 }
 
 #[test]
-fn a_filter_that_the_daemon_does_not_know_is_refused_by_it() {
+fn daemon_rejects_unknown_filter() {
     let fake = Fake::start();
     for (class, key) in [("secret", "bogus"), ("config", "bogus"), ("config", "names")] {
         let run = fake.run(&[class, "ls", "-f", &format!("{key}=x")], b"");
@@ -71,7 +71,7 @@ fn a_filter_that_the_daemon_does_not_know_is_refused_by_it() {
 }
 
 #[test]
-fn each_regular_file_of_a_directory_becomes_one_object() {
+fn from_dir_creates_one_object_per_regular_file() {
     let fake = Fake::start();
     let scratch = Scratch::new();
     scratch.file("b-key", b"second");
@@ -95,7 +95,7 @@ fn each_regular_file_of_a_directory_becomes_one_object() {
 }
 
 #[test]
-fn a_directory_is_created_whole_or_not_at_all() {
+fn from_dir_is_atomic() {
     let fake = Fake::start();
     fake.said(&["secret", "create", "b", "-"], b"v");
     let scratch = Scratch::new();
@@ -107,9 +107,9 @@ fn a_directory_is_created_whole_or_not_at_all() {
     assert_eq!(fake.kept().secrets.len(), 1);
 }
 
-/// A directory of files of these sizes.
+/// Creates a directory with files of the given sizes.
 fn folder_of(scratch: &Scratch, name: &str, sizes: &[usize]) -> String {
-    fs::create_dir(scratch.path(name)).expect("the directory is new");
+    fs::create_dir(scratch.path(name)).expect("create the directory");
     for (number, size) in sizes.iter().enumerate() {
         scratch.file(&format!("{name}/{number}"), &vec![b'x'; *size]);
     }
@@ -117,7 +117,7 @@ fn folder_of(scratch: &Scratch, name: &str, sizes: &[usize]) -> String {
 }
 
 #[test]
-fn a_directory_without_values_is_refused_with_the_reason() {
+fn from_dir_rejects_missing_or_empty_input() {
     let fake = Fake::start();
     let scratch = Scratch::new();
     let none = scratch.path("none").display().to_string();
@@ -135,27 +135,25 @@ fn a_directory_without_values_is_refused_with_the_reason() {
 }
 
 #[test]
-fn a_directory_that_is_too_large_for_one_request_is_refused_with_the_figure() {
+fn oversized_directory_error_includes_size() {
     let fake = Fake::start();
     let scratch = Scratch::new();
     let large = folder_of(&scratch, "large", &[500_000; 9]);
     let text = format!(
-        "the files in {large} have 4500000 bytes together, and one request takes 4194304 (4 MiB); \
-         nothing was created\n"
+        "the files in {large} total 4500000 bytes, but the limit per request is 4194304 (4 MiB); nothing was created\n"
     );
     let run = fake.run(&["secret", "create", "--from-dir", &large], b"");
     assert_eq!(run, failed("", &text));
-    // Values that fill a request to the last byte: their frames and names no longer fit.
+    // The values alone fill the request exactly, leaving no room for names and framing.
     let close = folder_of(&scratch, "close", &[&[500_000; 8][..], &[194_304]].concat());
-    let text = "the values make a request of 4194439 bytes, and one may have 4194304 (4 MiB); \
-                nothing was sent: use several commands\n";
+    let text = "the request is 4194439 bytes, but the limit is 4194304 (4 MiB); nothing was sent. Split the values across several commands\n";
     let run = fake.run(&["secret", "create", "--from-dir", &close], b"");
     assert_eq!(run, failed("", text));
     assert!(fake.kept().secrets.is_empty());
 }
 
 #[test]
-fn rotate_adds_a_version_that_is_current_at_once() {
+fn rotate_activates_new_version_immediately() {
     let fake = Fake::start();
     for class in CLASSES {
         fake.said(&[class, "create", "a", "-"], b"one");
@@ -173,12 +171,12 @@ fn rotate_adds_a_version_that_is_current_at_once() {
 }
 
 #[test]
-fn a_value_that_is_current_already_makes_no_version_unless_it_is_wanted() {
+fn unchanged_value_creates_no_version_by_default() {
     let fake = Fake::start();
     for class in CLASSES {
         fake.said(&[class, "create", "a", "-"], b"one");
         for (flags, expected) in [
-            (&[][..], "a has this value already: nothing was changed\n"),
+            (&[][..], "a already has this value: nothing was changed\n"),
             (&["--force"], "a version 2\n"),
             (&["--label", "blue"], "a version 3\n"),
             (&["--activate=false"], "a version 4\n"),
@@ -189,7 +187,7 @@ fn a_value_that_is_current_already_makes_no_version_unless_it_is_wanted() {
     }
 }
 
-/// Runs `coffer config edit web` with this line for a shell as the editor.
+/// Runs `coffer config edit web` with a shell command as the editor.
 fn edit(fake: &Fake, editor: &str) -> Run {
     let mut command = coffer();
     command.args(["config", "edit", "web", "-H"]);
@@ -199,15 +197,15 @@ fn edit(fake: &Fake, editor: &str) -> Run {
 }
 
 #[test]
-fn a_config_is_edited_in_a_private_file_and_rotated_if_it_was_changed() {
+fn config_edit_uses_private_file_and_rotates_changes() {
     let fake = Fake::start();
     fake.said(&["config", "create", "web", "-"], b"port = 80\nhost = a\n");
     assert_eq!(edit(&fake, "sed -i s/80/8080/"), printed("web version 2\n"));
     assert_eq!(fake.kept().configs["web"].values[&2], b"port = 8080\nhost = a\n");
     let looked = edit(&fake, "stat -c '%a %n'").stdout;
     let (found, rest) = looked.split_once('\n').unwrap();
-    assert_eq!(rest, "web has this value already: nothing was changed\n");
-    let path = Path::new(found.strip_prefix("600 ").expect("it is private"));
+    assert_eq!(rest, "web already has this value: nothing was changed\n");
+    let path = Path::new(found.strip_prefix("600 ").expect("the file should have mode 600"));
     assert!(path.ends_with("web") && !path.parent().unwrap().exists(), "{found}");
     let refused = "the editor 'false' failed (exit status: 1): nothing was changed; \
                    set EDITOR to use another one\n";
@@ -216,7 +214,7 @@ fn a_config_is_edited_in_a_private_file_and_rotated_if_it_was_changed() {
 }
 
 #[test]
-fn an_edited_text_is_kept_if_somebody_else_was_faster() {
+fn conflicting_config_edit_is_kept() {
     let fake = Fake::start();
     fake.said(&["config", "create", "web", "-"], b"port = 80\nhost = a\n");
     let other = format!(
@@ -226,7 +224,7 @@ fn an_edited_text_is_kept_if_somebody_else_was_faster() {
     );
     let run = edit(&fake, &other);
     assert_eq!((run.code, run.stdout.as_str()), (Some(1), "web version 2\n"));
-    let start = "Error response from daemon: update out of sequence\nyour text is kept";
+    let start = "Error response from daemon: update out of sequence\nyour edits are saved";
     assert!(run.stderr.starts_with(start), "{}", run.stderr);
     let path = Path::new(run.stderr.split_whitespace().last().unwrap());
     assert_eq!(fs::read(path).unwrap(), b"port = 8080\nhost = a\n");
@@ -260,11 +258,11 @@ fn several_objects_are_rotated_in_one_request() {
 }
 
 #[test]
-fn a_random_password_is_made_and_never_shown() {
+fn generated_password_is_never_printed() {
     let fake = Fake::start();
     for name in ["a", "b"] {
         let said = fake.said(&["secret", "create", name, "--generate"], b"");
-        assert_eq!(said.trim_end().len(), 25, "it is an ID: {said}");
+        assert_eq!(said.trim_end().len(), 25, "expected only an ID: {said}");
     }
     let said = fake.said(&["secret", "rotate", "a", "b", "--generate", "40"], b"");
     assert_eq!(said, "a version 2\nb version 2\n");
@@ -273,11 +271,11 @@ fn a_random_password_is_made_and_never_shown() {
     let made: Vec<_> = made.into_iter().flat_map(|versions| versions.values()).collect();
     assert_eq!(made.iter().map(|password| password.len()).collect::<Vec<_>>(), [32, 40, 32, 40]);
     assert!(made.iter().all(|password| password.iter().all(u8::is_ascii_alphanumeric)));
-    assert!(made[0] != made[2] && made[1] != made[3], "each has its own");
+    assert!(made[0] != made[2] && made[1] != made[3], "the passwords should differ");
 }
 
 #[test]
-fn generate_stands_before_or_behind_the_name_with_or_without_a_length() {
+fn generate_works_in_any_position_with_optional_length() {
     let fake = Fake::start();
     for (typed, name, length) in [
         (&["--generate", "a"][..], "a", 32),
@@ -295,7 +293,7 @@ fn generate_stands_before_or_behind_the_name_with_or_without_a_length() {
 }
 
 #[test]
-fn a_newline_that_echo_wrote_is_spoken_of_or_taken_away() {
+fn trailing_newline_is_reported_or_trimmed() {
     let fake = Fake::start();
     let scratch = Scratch::new();
     let file = scratch.file("f", b"two\n").display().to_string();
@@ -309,7 +307,7 @@ fn a_newline_that_echo_wrote_is_spoken_of_or_taken_away() {
         assert_eq!((run.code, run.stderr), (Some(0), format!("the value of a {cure}\n")));
         fake.said(&[class, "rotate", "--trim-newline", &both[0], &both[1]], b"three\n\n");
         let run = fake.run(&[class, "rotate", "--trim-newline", "a", "-"], b"\n");
-        let text = "the value of a is nothing but a newline\n";
+        let text = "the value of a contains only a newline\n";
         assert_eq!(run, failed("", text));
     }
     let kept = fake.kept();
@@ -321,7 +319,7 @@ fn a_newline_that_echo_wrote_is_spoken_of_or_taken_away() {
 }
 
 #[test]
-fn a_rotation_that_is_too_large_for_one_request_is_not_sent() {
+fn oversized_rotation_is_not_sent() {
     let fake = Fake::start();
     let scratch = Scratch::new();
     let file = scratch.file("f", &vec![b'x'; 1_000_000]).display().to_string();
@@ -330,11 +328,11 @@ fn a_rotation_that_is_too_large_for_one_request_is_not_sent() {
         ["config", "rotate"].into_iter().chain(typed.iter().map(String::as_str)).collect();
     let run = fake.run(&words, b"");
     assert_eq!(run.code, Some(1));
-    assert!(run.stderr.starts_with("the values make a request of 5000"), "{}", run.stderr);
+    assert!(run.stderr.starts_with("the request is 5000"), "{}", run.stderr);
 }
 
 #[test]
-fn a_rotation_of_something_that_has_changed_is_refused() {
+fn stale_if_version_is_rejected() {
     let fake = Fake::start();
     fake.said(&["secret", "create", "a", "-"], b"one");
     let rotate = ["secret", "rotate", "--if-version", "11", "a", "-"];
@@ -345,7 +343,7 @@ fn a_rotation_of_something_that_has_changed_is_refused() {
 }
 
 #[test]
-fn a_pending_version_waits_until_it_is_activated() {
+fn pending_version_requires_activation() {
     let fake = Fake::start();
     for class in CLASSES {
         fake.said(&[class, "create", "a", "-"], b"one");
@@ -364,7 +362,7 @@ fn a_pending_version_waits_until_it_is_activated() {
 }
 
 #[test]
-fn versions_are_a_table_numbers_or_json() {
+fn versions_render_as_table_numbers_or_json() {
     let fake = Fake::start();
     fake.said(&["secret", "create", "a", "-"], b"four");
     fake.said(&["secret", "rotate", "a", "-"], b"seven..");
@@ -384,7 +382,7 @@ fn versions_are_a_table_numbers_or_json() {
 }
 
 #[test]
-fn whose_tasks_hold_which_version_is_shown() {
+fn version_holders_are_shown() {
     let fake = Fake::start();
     fake.said(&["secret", "create", "a", "-"], b"one");
     fake.hold("secret", "a", 1);
@@ -399,7 +397,7 @@ fn whose_tasks_hold_which_version_is_shown() {
 }
 
 #[test]
-fn a_version_is_destroyed_only_if_it_is_meant() {
+fn destroy_requires_confirmation_and_force_when_held() {
     let fake = Fake::start();
     for class in CLASSES {
         fake.said(&[class, "create", "a", "-"], b"one");
@@ -420,7 +418,7 @@ fn a_version_is_destroyed_only_if_it_is_meant() {
 }
 
 #[test]
-fn update_changes_labels_and_the_number_of_versions() {
+fn update_changes_labels_and_version_limit() {
     let fake = Fake::start();
     for class in CLASSES {
         fake.said(&[class, "create", "-l", "old=1", "-l", "env=dev", "a", "-"], b"one");

@@ -1,4 +1,4 @@
-//! Each verb against the fake daemon: what goes over the wire, what is shown, how it ends.
+//! Tests each command's requests, output and exit code against the fake daemon.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -15,15 +15,12 @@ pub(crate) fn failed(stdout: &str, stderr: &str) -> Run {
 }
 
 #[test]
-fn init_and_join_token_print_swarms_texts() {
+fn init_and_join_token_output_matches_docker() {
     let fake = Fake::start();
     let worker = "To add a worker to this swarm, run the following command:\n\n    \
                   coffer swarm join --token SWMTKN-1-w 127.0.0.1:2377\n\n";
     let init = format!(
-        "Swarm initialized: current node ({NODE}) is now a manager.\n\n{worker}\
-         To add a manager to this swarm, run 'coffer swarm join-token manager' and follow the instructions.\n\n\
-         To let a person in from another machine, run \"coffer access invite NAME --role admin --names '*'\".\n\
-         That needs a manager with --api-addr: see 'coffer access --help'.\n"
+        "Swarm initialized: current node ({NODE}) is now a manager.\n\n{worker}To add a manager to this swarm, run 'coffer swarm join-token manager' and follow the instructions.\n\nTo give someone remote access, run \"coffer access invite NAME --role admin --names '*'\".\nThis requires a manager with --api-addr; see 'coffer access --help'.\n"
     );
     assert_eq!(fake.run(&["swarm", "init"], b""), printed(&init));
     let again = "Error response from daemon: This node is already part of a swarm.\n";
@@ -33,7 +30,7 @@ fn init_and_join_token_print_swarms_texts() {
 }
 
 #[test]
-fn a_value_goes_in_from_standard_input_or_a_file_whole_and_unchanged() {
+fn create_stores_exact_bytes_from_stdin_or_file() {
     let fake = Fake::start();
     let value = b"line\0\xff\n";
     let run = fake.run(&["secret", "create", "-l", "env=prod", "-l", "old", "a", "-"], value);
@@ -54,7 +51,7 @@ fn a_value_goes_in_from_standard_input_or_a_file_whole_and_unchanged() {
 }
 
 #[test]
-fn a_word_in_the_place_of_the_file_is_a_file_and_never_a_value() {
+fn file_argument_is_never_treated_as_value() {
     let fake = Fake::start();
     let run = fake.run(&["secret", "create", "a", "the-value"], b"");
     let text = "error reading from the-value: open the-value: no such file or directory\n";
@@ -63,7 +60,7 @@ fn a_word_in_the_place_of_the_file_is_a_file_and_never_a_value() {
 }
 
 #[test]
-fn autolock_is_shown_in_swarms_texts() {
+fn autolock_output_matches_docker() {
     let fake = Fake::start();
     assert_eq!(fake.run(&["swarm", "unlock-key"], b""), failed("", "no unlock key is set\n"));
     let unlock = |key| {
@@ -78,7 +75,7 @@ fn autolock_is_shown_in_swarms_texts() {
     assert!(init.stdout.ends_with(&format!("'coffer access --help'.\n\n{}", unlock("SWMKEY-1-k"))));
     let on = fake.run(&["swarm", "update", "--autolock=true"], b"");
     assert_eq!(on.stdout, format!("Swarm updated.\n{}", unlock("SWMKEY-1-k")));
-    assert!(on.stderr.contains("Old copies of this disk still hold the CA's key"), "{}", on.stderr);
+    assert!(on.stderr.contains("Old copies of this disk still contain the CA key"), "{}", on.stderr);
     let off = fake.run(&["swarm", "update", "--autolock=false"], b"");
     assert_eq!(off, printed("Swarm updated.\n"));
     assert_eq!(fake.run(&["swarm", "unlock-key", "-q"], b""), printed("SWMKEY-1-k\n"));
@@ -89,7 +86,7 @@ fn autolock_is_shown_in_swarms_texts() {
 }
 
 #[test]
-fn a_name_that_is_taken_is_refused_in_swarms_words() {
+fn duplicate_name_error_matches_docker() {
     let fake = Fake::start();
     fake.run(&["secret", "create", "a", "-"], b"v");
     let run = fake.run(&["secret", "create", "a", "-"], b"v");
@@ -97,7 +94,7 @@ fn a_name_that_is_taken_is_refused_in_swarms_words() {
 }
 
 #[test]
-fn secrets_of_all_pages_are_listed_in_natural_order() {
+fn list_fetches_all_pages_in_natural_order() {
     let fake = Fake::start();
     for name in ["key-10", "key-9", "other"] {
         fake.run(&["secret", "create", name, "-"], b"v");
@@ -118,7 +115,7 @@ fn secrets_of_all_pages_are_listed_in_natural_order() {
 }
 
 #[test]
-fn inspect_shows_what_is_there_before_the_error() {
+fn inspect_prints_found_objects_despite_errors() {
     let fake = Fake::start();
     fake.run(&["secret", "create", "a", "-"], b"v");
     let time = "2026-11-20T20:31:12.518797996Z";
@@ -138,7 +135,7 @@ fn inspect_shows_what_is_there_before_the_error() {
 }
 
 #[test]
-fn rm_goes_on_after_an_error() {
+fn rm_continues_after_error() {
     let fake = Fake::start();
     fake.run(&["secret", "create", "a", "-"], b"v");
     let missing = |name| format!("Error response from daemon: secret {name} not found\n");
@@ -148,7 +145,7 @@ fn rm_goes_on_after_an_error() {
 }
 
 #[test]
-fn the_own_node_is_marked_in_the_list() {
+fn node_list_marks_current_node() {
     let fake = Fake::start();
     let table = format!(
         "ID                            HOSTNAME   STATUS    AVAILABILITY   MANAGER STATUS   ENGINE VERSION\n\
@@ -159,7 +156,7 @@ fn the_own_node_is_marked_in_the_list() {
 }
 
 #[test]
-fn a_service_is_created_with_its_grants() {
+fn service_create_sends_grants() {
     let fake = Fake::start();
     fake.run(&["secret", "create", "Db", "-"], b"v");
     let grant = "source=db,target=pw,uid=5,mode=0400";
@@ -177,7 +174,7 @@ fn a_service_is_created_with_its_grants() {
 }
 
 #[test]
-fn a_rotation_restarts_a_command_with_a_secret_in_its_environment_unless_told_otherwise() {
+fn env_secret_defaults_to_restart_on_rotation() {
     let fake = Fake::start();
     fake.run(&["secret", "create", "db", "-"], b"v");
     let said = |name: &str| {
@@ -186,7 +183,7 @@ fn a_rotation_restarts_a_command_with_a_secret_in_its_environment_unless_told_ot
         (variable.unwrap_or_default(), spec.follow.map_or(0, |follow| follow.how))
     };
     let secret = "source=db,env=DB";
-    // What cannot be, the daemon refuses.
+    // The CLI sends even invalid combinations, and leaves it to the daemon to reject them.
     for (name, more, how) in [
         ("live", &["--secret-update", "live"][..], 0),
         ("pinned", &["--secret-update", "pinned"], 2),
@@ -203,7 +200,7 @@ fn a_rotation_restarts_a_command_with_a_secret_in_its_environment_unless_told_ot
 }
 
 #[test]
-fn variables_come_from_files_and_those_that_are_typed_count_more() {
+fn env_flags_override_env_files() {
     let (fake, scratch) = (Fake::start(), Scratch::new());
     let text = "\u{feff}# A comment\n\n  A=1\nB=\"two # \" \nC=3\nHOME\nNOT_SET_ANYWHERE\n";
     let file = scratch.file("env", text.as_bytes());
@@ -219,7 +216,7 @@ fn variables_come_from_files_and_those_that_are_typed_count_more() {
     for (text, expected) in [
         (
             &b"A=1\nno name=hunter2\n"[..],
-            "env, line 2: expected NAME=VALUE or NAME, without a blank",
+            "env, line 2: expected NAME=VALUE or NAME, with no whitespace",
         ),
         (b"=hunter2", "env, line 1: expected NAME=VALUE"),
         (b"A=\xff", "env: stream did not contain valid UTF-8"),
@@ -234,7 +231,7 @@ fn variables_come_from_files_and_those_that_are_typed_count_more() {
 }
 
 #[test]
-fn a_version_behind_the_name_goes_into_the_grant() {
+fn version_suffix_is_sent_in_grant() {
     let fake = Fake::start();
     fake.run(&["secret", "create", "db", "-"], b"v");
     let grants = ["--secret", "db@3", "--secret", "source=DB@blue,target=pw"];
@@ -250,10 +247,10 @@ fn a_version_behind_the_name_goes_into_the_grant() {
 }
 
 #[test]
-fn a_service_that_names_no_secret_exactly_is_refused() {
+fn service_secret_requires_exact_name() {
     let fake = Fake::start();
     fake.run(&["secret", "create", "a", "-"], b"v");
-    // The second one is the beginning of an ID, which the daemon would find.
+    // The second name is an ID prefix, which the daemon would match.
     for name in ["none", "000"] {
         let run = fake.run(&["service", "create", "--name", "web", "--secret", name, "true"], b"");
         assert_eq!(run, failed("", &format!("secret not found: {name}\n")));
@@ -262,7 +259,7 @@ fn a_service_that_names_no_secret_exactly_is_refused() {
 }
 
 #[test]
-fn a_service_is_waited_for_and_its_progress_is_said() {
+fn service_create_waits_and_prints_progress() {
     let fake = Fake::start();
     let run = fake.run(&["service", "create", "--name", "web", "true"], b"");
     let id = "sssssssssssssssssssssssss";
@@ -287,7 +284,7 @@ fn services_and_tasks_are_listed_inspected_and_removed() {
     let tasks = "web.1 host Running \"sleep 9\"\nweb.2 host Running \"sleep 9\"\n";
     assert_eq!(fake.run(&["service", "ps", "--format", format, "web"], b""), printed(tasks));
     let run = fake.run(&["service", "inspect", "--pretty", "web"], b"");
-    assert!(run.code == Some(0) && run.stdout.contains("Tasks         2 of 2 run\n"), "{run:?}");
+    assert!(run.code == Some(0) && run.stdout.contains("Tasks         2 of 2 running\n"), "{run:?}");
     let run = fake.run(&["service", "inspect", "-f", "{{.Spec.Mode}}", "web"], b"");
     assert_eq!(run, printed("map[Replicated:map[Replicas:2]]\n"));
     let missing = "Error response from daemon: service none not found\n";
@@ -296,7 +293,7 @@ fn services_and_tasks_are_listed_inspected_and_removed() {
 }
 
 #[test]
-fn log_lines_name_their_task_and_keep_their_stream() {
+fn log_lines_keep_task_prefix_and_stream() {
     let fake = Fake::start();
     fake.run(&["secret", "create", "a", "-"], b"what the task read\n");
     fake.run(&["service", "create", "-d", "--name", "web", "true"], b"");
@@ -308,7 +305,7 @@ fn log_lines_name_their_task_and_keep_their_stream() {
 }
 
 #[test]
-fn a_reader_that_has_seen_enough_is_no_error() {
+fn closed_stdout_is_not_an_error() {
     let fake = Fake::start();
     let mut command = coffer();
     command.args(["node", "ls", "-H"]).arg(format!("unix://{}", fake.socket().display()));
@@ -319,7 +316,7 @@ fn a_reader_that_has_seen_enough_is_no_error() {
 }
 
 #[test]
-fn what_was_asked_for_is_done_whether_or_not_anybody_reads_of_it() {
+fn secret_rm_finishes_with_closed_stdout() {
     let fake = Fake::start();
     for name in ["a", "b", "c"] {
         fake.run(&["secret", "create", name, "-"], b"v");
@@ -335,7 +332,7 @@ fn what_was_asked_for_is_done_whether_or_not_anybody_reads_of_it() {
 }
 
 #[test]
-fn a_service_is_changed_scaled_and_rolled_back() {
+fn service_can_be_updated_scaled_and_rolled_back() {
     let fake = Fake::start();
     fake.run(&["secret", "create", "new", "-"], b"v");
     let create = ["service", "create", "-d", "--name", "web", "-e", "A=1", "-e", "B=2"];
@@ -363,7 +360,7 @@ fn a_service_is_changed_scaled_and_rolled_back() {
 }
 
 #[test]
-fn a_shell_completes_words_and_names() {
+fn bash_completes_commands_and_names() {
     let fake = Fake::start();
     for name in ["db-password", "db-user", "other"] {
         fake.run(&["secret", "create", name, "-"], b"x");
@@ -389,7 +386,7 @@ fn a_shell_completes_words_and_names() {
         ("coffer service create --secret o", "other\n"),
         ("coffer stack deploy -c x", "\n"),
     ] {
-        // It gives up after a second, so that a shell never waits for long.
+        // Retry, because completion times out after one second to keep the shell responsive.
         let tries: Vec<_> =
             (0..10).map(|_| complete(typed)).take_while(|got| got != expected).collect();
         assert!(tries.len() < 10, "{typed}: {tries:?}");

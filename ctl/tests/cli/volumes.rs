@@ -1,4 +1,4 @@
-//! Volumes against the fake daemon: the services behind them.
+//! Tests for volumes and their underlying services, using the fake daemon.
 
 use std::process::Stdio;
 
@@ -7,7 +7,7 @@ use crate::support::coffer;
 use crate::verbs::{failed, printed};
 
 #[test]
-fn a_volume_is_created_changed_listed_and_removed() {
+fn volume_can_be_created_updated_listed_and_removed() {
     let fake = Fake::start();
     for name in ["db-password", "api-key"] {
         fake.run(&["secret", "create", name, "-"], b"v");
@@ -32,7 +32,7 @@ fn a_volume_is_created_changed_listed_and_removed() {
 }
 
 #[test]
-fn all_volumes_are_removed_whether_or_not_anybody_reads_of_it() {
+fn volume_rm_finishes_with_closed_stdout() {
     let fake = Fake::start();
     fake.run(&["secret", "create", "pw", "-"], b"v");
     for name in ["a", "b"] {
@@ -49,17 +49,17 @@ fn all_volumes_are_removed_whether_or_not_anybody_reads_of_it() {
 }
 
 #[test]
-fn a_service_is_no_volume() {
+fn volume_commands_exclude_ordinary_services() {
     let fake = Fake::start();
     fake.run(&["service", "create", "-d", "--name", "web", "--", "true"], b"");
-    let refused = failed("", "web is a service, and no volume: use coffer service\n");
+    let refused = failed("", "web is a service, not a volume: use 'coffer service'\n");
     assert_eq!(fake.run(&["volume", "rm", "web"], b""), refused);
     assert_eq!(fake.run(&["volume", "ls", "-q"], b""), printed(""));
     assert!(fake.kept().services.contains_key("web"));
 }
 
 #[test]
-fn files_of_a_volume_have_names_of_their_own() {
+fn volume_file_names_must_be_unique() {
     let fake = Fake::start();
     let create = ["volume", "create", "shop", "--secret", "app", "--config", "app"];
     let run = fake.run(&create, b"");
@@ -67,9 +67,9 @@ fn files_of_a_volume_have_names_of_their_own() {
 }
 
 #[test]
-fn a_volume_sets_no_variable_and_says_what_to_leave_out() {
+fn volume_rejects_env_field() {
     let fake = Fake::start();
-    let advice = "a volume has only files, and sets no environment variable: leave out env=DB";
+    let advice = "volumes cannot set environment variables: remove env=DB";
     for (verb, flag) in [("create", "--secret"), ("update", "--secret-add")] {
         let run = fake.run(&["volume", verb, "shop", flag, "source=x,env=DB"], b"");
         assert!(run.code != Some(0) && run.stderr.contains(advice), "{run:?}");

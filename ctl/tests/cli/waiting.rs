@@ -1,4 +1,4 @@
-//! What is said while an answer does not come.
+//! Tests for the notices printed while waiting for a response.
 
 use std::io::{BufRead, BufReader, Write};
 use std::process::{Command, Stdio};
@@ -6,41 +6,41 @@ use std::process::{Command, Stdio};
 use crate::fake::Fake;
 use crate::support::coffer;
 
-const FOR_MANAGERS: &str = "waiting for the managers: they have no leader at the moment";
-const STALE_ADVICE: &str = "; --stale shows what this manager knows";
+const FOR_MANAGERS: &str = "waiting for the managers to elect a leader";
+const STALE_ADVICE: &str = "; use --stale to read this manager's local copy";
 
-/// Runs a command at a terminal until it says this; or to its end, if it never does.
+/// Runs a command in a terminal and returns whether it prints `text` before exiting.
 fn says_at_a_terminal(fake: &Fake, args: &str, text: &str) -> bool {
     let (coffer, socket) = (env!("CARGO_BIN_EXE_coffer"), fake.socket());
     let line = format!("'{coffer}' -H 'unix://{}' {args}", socket.display());
     let mut command = Command::new("script");
     command.args(["-qec", &line, "/dev/null"]).stdin(Stdio::null()).stdout(Stdio::piped());
-    let mut child = command.spawn().expect("script starts");
-    let said = BufReader::new(child.stdout.take().expect("it is a pipe")).lines();
+    let mut child = command.spawn().expect("spawn script");
+    let said = BufReader::new(child.stdout.take().expect("stdout is piped")).lines();
     let is_said = said.map_while(Result::ok).any(|line| line.trim_end() == text);
-    // With its terminal the command goes, too.
-    child.kill().expect("it is a child of this test");
-    child.wait().expect("it ends");
+    // Closing the terminal also stops the command.
+    child.kill().expect("kill the child");
+    child.wait().expect("wait for the child");
     is_said
 }
 
 #[test]
-fn a_late_answer_is_waited_for_aloud_at_a_terminal() {
+fn slow_response_prints_notice_on_terminal() {
     if Command::new("script").arg("--version").output().is_err() {
-        let text = "SKIPPED: a_late_answer_is_waited_for_aloud_at_a_terminal: needs script";
+        let text = "SKIPPED: slow_response_prints_notice_on_terminal: needs script";
         writeln!(std::io::stderr(), "{text}").ok();
         return;
     }
     let fake = Fake::start();
     fake.kept().is_silent = true;
-    // Nobody has founded a cluster there: the fake says that it has no leader.
+    // Before `swarm init`, the fake daemon reports that there is no leader.
     assert!(says_at_a_terminal(&fake, "node ls", &format!("{FOR_MANAGERS}{STALE_ADVICE}")));
     assert_eq!(fake.run(&["swarm", "init"], b"").code, Some(0));
-    assert!(says_at_a_terminal(&fake, "node ls", "waiting for the daemon to answer"));
+    assert!(says_at_a_terminal(&fake, "node ls", "waiting for the daemon to respond"));
 }
 
 #[test]
-fn a_missing_leader_is_told_of_without_a_terminal_and_stale_is_advised_where_it_helps() {
+fn missing_leader_notice_suggests_stale_when_useful() {
     let fake = Fake::start();
     fake.kept().is_silent = true;
     for (flags, advice) in [(&[][..], STALE_ADVICE), (&["--stale"], "")] {

@@ -1,4 +1,4 @@
-//! Answers in the kernel's form: what `stat` tells, and extended attributes.
+//! Builds FUSE replies for `stat` and extended attributes.
 
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
@@ -8,7 +8,7 @@ use super::BLOCK_BYTES;
 use crate::errno::errno;
 use crate::tree::{Attributes, Refusal};
 
-/// Answers an extended attribute by the kernel's two-step protocol: first the size, then the bytes.
+/// Replies with an extended attribute. The kernel asks for the size first, and then for the value.
 pub(super) fn answer_attribute(reply: ReplyXattr, size: u32, value: Result<Vec<u8>, Refusal>) {
     match value {
         Err(refusal) => reply.error(errno(refusal)),

@@ -1,6 +1,7 @@
-//! Opening: is the caller inside, which version does it get, is it written down.
+//! Handles opens by checking the caller's access, pinning a version and recording the attempt.
 //!
-//! It is shared by the server, which asks it, and by the file system's owner, who changes the tree.
+//! The gate is shared between the server, which queries it, and the file system's owner, which
+//! changes the tree.
 
 use std::sync::Arc;
 use std::time::Instant;
@@ -15,7 +16,7 @@ use crate::notice::Pending;
 use crate::server::returning::{Returning, Step};
 use crate::tree::{Door, Found, Listing, News, Refusal, Tree};
 
-/// Who sent a request.
+/// The sender of a request.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Caller {
     tid: u32,
@@ -41,17 +42,18 @@ impl Gate {
         Self { tree: RwLock::new(tree), returning: Mutex::default(), opens, pending }
     }
 
-    /// The tree, to ask.
+    /// Locks the tree for reading.
     pub(crate) fn tree(&self) -> RwLockReadGuard<'_, Tree> {
         self.tree.read()
     }
 
-    /// The tree, to change.
+    /// Locks the tree for writing.
     pub(crate) fn tree_mut(&self) -> RwLockWriteGuard<'_, Tree> {
         self.tree.write()
     }
 
-    /// Finds a name for a caller. What a thread that was sent back finds is held for its open.
+    /// Looks up a name. If the thread is retrying after `ESTALE`, the result is pinned until it
+    /// opens the file.
     pub(crate) fn lookup(
         &self,
         caller: Caller,
@@ -63,7 +65,7 @@ impl Gate {
         if !is_sent_back {
             return self.tree().lookup(parent, name);
         }
-        // Found and held in one step, or the version could be gone in between.
+        // Look up and pin under one lock, or the version could disappear in between.
         let found = {
             let mut tree = self.tree_mut();
             let found = tree.lookup(parent, name);
@@ -83,7 +85,7 @@ impl Gate {
         found
     }
 
-    /// Opens a node for a caller: decide, pin the version, write it down. Any doubt is a no.
+    /// Checks the caller's access, pins the version and records the open. Fails closed.
     pub(crate) fn open(&self, caller: Caller, ino: Ino) -> Result<(), Refusal> {
         let step = self.returning.lock().forget(caller.tid);
         let is_held = held(step) == Some(ino);
@@ -91,7 +93,8 @@ impl Gate {
         if opened.is_err() || !is_held {
             self.release_all(held(step));
         }
-        // A thread is sent back once: one that has just come back did not look the name up again.
+        // Track only one retry. A thread that gets `ESTALE` on its retry did not look the name up
+        // again.
         if opened == Err(Refusal::Stale) && step.is_none() {
             let now = Instant::now();
             let swept = {
@@ -109,13 +112,12 @@ impl Gate {
         let door = self.tree().door(ino, is_held)?;
         let outcome = outcome(door.admitted.as_ref(), caller);
         if outcome != OpenOutcome::Admitted {
-            // The answer is no whether or not the record is kept.
+            // Access is denied whether or not the record is stored.
             audit::tell(self.opens.as_ref(), record(door, caller, outcome));
             return Err(Refusal::Stranger);
         }
         if !is_held {
-            // The version may have been superseded meanwhile; then the kernel comes back for the
-            // next.
+            // If the version was superseded in the meantime, the kernel retries with the new one.
             self.tree_mut().open(ino)?;
         }
         match audit::tell(self.opens.as_ref(), record(door, caller, outcome)) {
@@ -129,14 +131,14 @@ impl Gate {
         }
     }
 
-    /// Opens the node that tells of changes. Gives how many there were.
+    /// Checks an open of `..events`, and returns the number of changes so far.
     pub(crate) fn watch(&self, caller: Caller, ino: Ino) -> Option<Result<News, Refusal>> {
         let (news, admitted) = self.tree().news(ino)?;
         let is_inside = outcome(admitted.as_ref(), caller) == OpenOutcome::Admitted;
         Some(if is_inside { Ok(news) } else { Err(Refusal::Stranger) })
     }
 
-    /// Lets go of what is held for threads that did not come back.
+    /// Releases the nodes pinned for threads that never retried.
     pub(crate) fn sweep(&self) {
         let swept = self.returning.lock().sweep(Instant::now());
         self.release_all(swept);
@@ -148,27 +150,27 @@ impl Gate {
         }
     }
 
-    /// Counts a descriptor out. Pages that a private map left behind are dropped by another thread.
+    /// Decrements a node's open count. Another thread drops any pages left by a private mapping.
     pub(crate) fn release(&self, ino: Ino) {
         if self.tree_mut().release(ino) {
             self.pending.add(ino);
         }
     }
 
-    /// Tells the owner who waits for changes.
+    /// Reports the poll handles of all waiters to the owner.
     pub(crate) fn waiting(&self, waiters: &[u64]) -> bool {
         self.opens.waiting(waiters)
     }
 
-    /// Ends the thread that tells notices, once nothing is served any more.
+    /// Stops the notification thread once the server has shut down.
     pub(crate) fn close(&self) {
         self.pending.close();
     }
 
-    /// The names in a directory, for a caller who may open what is in it.
+    /// Lists a directory, if the caller is allowed to open its files.
     pub(crate) fn listing(&self, caller: Caller, ino: Ino) -> Result<Arc<Listing>, Refusal> {
         let (listing, admitted) = self.tree().listing(ino)?;
-        // The root has nothing to hide: it lists nothing.
+        // The root always lists as empty, so it needs no access check.
         if ino == ROOT || outcome(admitted.as_ref(), caller) == OpenOutcome::Admitted {
             Ok(listing)
         } else {
@@ -238,7 +240,8 @@ mod tests {
         }]
     }
 
-    /// A gate with one subtree at version 1, its directory, and a caller who is inside.
+    /// Returns a gate with one subtree at version 1, the subtree's ID and directory, and an
+    /// admitted caller.
     fn gate() -> (Gate, SubtreeId, Ino, Caller) {
         let id = SubtreeId::from_random([1; 8]);
         let mut tree = Tree::new(NodeIds::new([2; 16]));
@@ -254,7 +257,7 @@ mod tests {
     }
 
     #[test]
-    fn a_caller_who_was_sent_back_gets_what_it_finds_even_if_that_is_superseded_next() {
+    fn retried_open_succeeds_despite_another_rotation() {
         let (gate, id, top, caller) = gate();
         let first = find(&gate, caller, top);
         gate.tree_mut().replace(id, files(2)).unwrap();
@@ -262,14 +265,14 @@ mod tests {
         let second = find(&gate, caller, top);
         gate.tree_mut().replace(id, files(3)).unwrap();
         assert_eq!(gate.open(caller, second), Ok(()));
-        // Once only: the next open is a new one, and must not see an old version.
+        // The pin applies only once. The next open must not see an old version.
         assert_eq!(gate.open(caller, second), Err(Refusal::Stale));
         let third = find(&gate, caller, top);
         assert_eq!(gate.open(caller, third), Ok(()));
     }
 
     #[test]
-    fn what_is_held_for_a_caller_is_let_go_when_it_opens_something_else() {
+    fn pin_is_released_when_caller_opens_another_node() {
         let (gate, id, top, caller) = gate();
         let first = find(&gate, caller, top);
         gate.tree_mut().replace(id, files(2)).unwrap();
@@ -282,7 +285,7 @@ mod tests {
 
     // Case D24.
     #[test]
-    fn a_caller_who_is_not_visible_is_a_stranger() {
+    fn invisible_caller_is_denied() {
         let (gate, _, top, caller) = gate();
         let ino = find(&gate, caller, top);
         let unseen = Caller { tid: 0, ..caller };

@@ -1,60 +1,62 @@
-//! Threads that were sent back from a superseded node to look the name up again.
+//! Tracks threads that got `ESTALE` for a superseded node and are about to retry the lookup.
 //!
-//! The kernel repeats an open only once. If the version changes again between the second lookup and
-//! the second open, the call would fail although the file was there all the time. So what the second
-//! lookup finds is held for that thread until its open, which began before the change and may get it.
+//! The kernel retries an open only once. If the version changed again between the second lookup and
+//! the second open, the call would fail even though the file existed throughout. The result of the
+//! second lookup is therefore pinned until the thread opens it. This is safe because the call began
+//! before the change.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use crate::nodeid::Ino;
 
-/// The most threads that are remembered; beyond, an open may fail as stale.
+/// The maximum number of threads tracked. Beyond this, an open may fail with `ESTALE`.
 const THREADS_MAX: usize = 1024;
 
-/// How long a thread is remembered. The kernel comes back at once, unless the thread is starved.
+/// How long a thread is tracked. The kernel retries immediately unless the thread is starved.
 const REMEMBERED: Duration = Duration::from_secs(1);
 
-/// How far a thread has come.
+/// The progress of a thread's retry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// It was told to look again.
+    /// The thread received `ESTALE`.
     SentBack,
-    /// It has found this node, which is held for it.
+    /// The thread looked up this node, which is now pinned for it.
     Holds(Ino),
 }
 
-/// The threads between the two opens, by number.
+/// The threads that are between their first and second open, by thread ID.
 #[derive(Default)]
 pub(crate) struct Returning {
     threads: BTreeMap<u32, (Step, Instant)>,
 }
 
 impl Returning {
-    /// A thread was told that the node it opens is superseded.
+    /// Records that a thread received `ESTALE`.
     pub(crate) fn send_back(&mut self, tid: u32, now: Instant) {
         if self.threads.len() < THREADS_MAX {
             self.threads.insert(tid, (Step::SentBack, now));
         }
     }
 
-    /// True if the thread was sent back a moment ago, so that what it finds now is to be held.
+    /// Returns whether the thread received `ESTALE` recently, in which case its next lookup must be
+    /// pinned.
     pub(crate) fn is_sent_back(&self, tid: u32, now: Instant) -> bool {
         self.threads.get(&tid).is_some_and(|(_, since)| !is_over(*since, now))
     }
 
-    /// The thread has found a node, which is held for it now. Gives back the one held before.
+    /// Records the node pinned for a thread, and returns the previously pinned node.
     pub(crate) fn hold(&mut self, tid: u32, ino: Ino, now: Instant) -> Option<Ino> {
         held(self.threads.insert(tid, (Step::Holds(ino), now)))
     }
 
-    /// The thread opens, or has lost its way: it is forgotten. Gives back how far it had come; what
-    /// it held is the caller's now.
+    /// Stops tracking a thread after its open or a failed lookup, and returns its state. The caller
+    /// takes ownership of any pinned node.
     pub(crate) fn forget(&mut self, tid: u32) -> Option<Step> {
         self.threads.remove(&tid).map(|(step, _)| step)
     }
 
-    /// Forgets everybody who has not come back in time. Gives back the nodes held for them.
+    /// Removes the threads that did not retry in time, and returns their pinned nodes.
     pub(crate) fn sweep(&mut self, now: Instant) -> Vec<Ino> {
         let gone = self.threads.extract_if(.., |_, (_, since)| is_over(*since, now));
         gone.filter_map(|(_, entry)| held(Some(entry))).collect()
@@ -77,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_thread_that_was_sent_back_holds_what_it_finds_until_it_opens() {
+    fn retrying_thread_keeps_its_pin_until_it_opens() {
         let now = Instant::now();
         let mut returning = Returning::default();
         assert!(!returning.is_sent_back(7, now));
@@ -90,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn a_thread_that_stays_away_is_swept() {
+    fn expired_retries_are_swept() {
         let now = Instant::now();
         let late = now + Duration::from_secs(2);
         let mut returning = Returning::default();
@@ -104,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn only_so_many_threads_are_remembered() {
+    fn number_of_tracked_threads_is_limited() {
         let now = Instant::now();
         let mut returning = Returning::default();
         for tid in 0..5000 {

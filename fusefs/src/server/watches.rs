@@ -1,4 +1,4 @@
-//! Who waits for a change: the open descriptors of `..events`. Each knows what it was told last.
+//! Tracks the open descriptors of `..events`, and the last change that each one has seen.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -7,21 +7,21 @@ use parking_lot::Mutex;
 
 use crate::name::SubtreeId;
 
-/// The most descriptors of `..events` that one task may have open, and all of them: whoever goes on with a file system is
-/// told of each in one small message.
+/// The limits on open `..events` descriptors, per task and in total. The full list must fit in one
+/// small message for the process that takes over the file system.
 const OF_TASK_MAX: usize = 64;
 const ALL_MAX: usize = 900;
-/// Once half of all are open, a task gets no more than this: a few tasks cannot take them from the others.
+/// The per-task limit once half of the total is in use, so that a few tasks cannot starve the rest.
 const SHARE: usize = 4;
 
 struct Watch {
     subtree: SubtreeId,
-    /// How often the subtree had changed when this one was told last.
+    /// The subtree's change count when this descriptor last read it.
     seen: u64,
     text: Arc<str>,
-    /// The kernel's number for whoever waits here, once somebody did.
+    /// The kernel's poll handle, once the descriptor has been polled.
     waiter: Option<u64>,
-    /// Whether whoever goes on after this process would know of it.
+    /// Whether the poll handle has been saved for the next daemon.
     is_told: bool,
 }
 
@@ -35,7 +35,7 @@ impl Watch {
 pub(crate) struct Watches(Mutex<BTreeMap<u64, Watch>>);
 
 impl Watches {
-    /// A new descriptor; false if there are too many, or if the task has its share of them.
+    /// Registers a descriptor. Returns `false` if the total or per-task limit has been reached.
     pub(crate) fn open(&self, handle: u64, subtree: SubtreeId, seen: u64) -> bool {
         let mut watches = self.0.lock();
         let of_task = watches.values().filter(|watch| watch.subtree == subtree).count();
@@ -51,7 +51,8 @@ impl Watches {
         self.0.lock().remove(&handle);
     }
 
-    /// What a descriptor reads: from the start what is shown now, later the rest of that.
+    /// Returns the text for a read. A read at offset 0 takes a new snapshot, and later offsets
+    /// continue from it.
     pub(crate) fn read(
         &self,
         handle: u64,
@@ -60,7 +61,7 @@ impl Watches {
         now: impl FnOnce() -> (u64, Arc<str>),
     ) -> Arc<str> {
         let mut watches = self.0.lock();
-        // One that was opened before this process served has no entry yet.
+        // A descriptor opened under a previous daemon has no entry yet.
         let is_known = watches.contains_key(&handle);
         if offset > 0 && is_known {
             return watches.get(&handle).map_or_else(|| "".into(), |watch| Arc::clone(&watch.text));
@@ -71,7 +72,8 @@ impl Watches {
         text
     }
 
-    /// Notes who waits. If that is not told yet, all who wait are: in order, so that the last word is the whole one.
+    /// Registers a waiter. If it has not been reported yet, reports the full list of waiters. This
+    /// happens under the lock, so that the latest report is always complete.
     pub(crate) fn wait(&self, handle: u64, waiter: u64, tell: impl FnOnce(&[u64]) -> bool) {
         let mut watches = self.0.lock();
         let Some(watch) = watches.get_mut(&handle) else { return };
@@ -85,12 +87,13 @@ impl Watches {
         }
     }
 
-    /// Whether a descriptor has something to read that it was not told yet. One that is not known has.
+    /// Returns whether a descriptor has unread changes. An unknown descriptor is assumed to have
+    /// some.
     pub(crate) fn has_news(&self, handle: u64, changes: u64) -> bool {
         self.0.lock().get(&handle).is_none_or(|watch| watch.seen != changes)
     }
 
-    /// Those who wait for a subtree.
+    /// Returns the poll handles for one subtree, or for all of them.
     pub(crate) fn waiters(&self, subtree: Option<SubtreeId>) -> Vec<u64> {
         let watches = self.0.lock();
         let meant = watches.values().filter(|one| subtree.is_none_or(|id| one.subtree == id));
@@ -107,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn a_descriptor_has_news_until_it_has_read_them_from_the_start() {
+    fn descriptor_stays_readable_until_read_from_the_start() {
         let watches = Watches::default();
         assert!(watches.open(1, id(1), 5));
         assert!(!watches.has_news(1, 5));
@@ -116,11 +119,11 @@ mod tests {
         assert_eq!(&*watches.read(1, id(1), 2, || (7, "a 3\n".into())), "a 2\n");
         assert!(!watches.has_news(1, 6));
         watches.close(1);
-        assert!(watches.has_news(1, 6), "what is not known may have missed something");
+        assert!(watches.has_news(1, 6), "an unknown descriptor may have missed a change");
     }
 
     #[test]
-    fn those_who_wait_are_told_of_once_each() {
+    fn each_waiter_is_reported_once() {
         let watches = Watches::default();
         assert!(watches.open(1, id(1), 0) && watches.open(2, id(2), 0));
         let told = |handle, waiter, is_kept| {
@@ -133,23 +136,23 @@ mod tests {
         };
         assert_eq!(told(1, 71, true), Some(vec![71]));
         assert_eq!(told(2, 72, false), Some(vec![71, 72]));
-        assert_eq!(told(2, 72, true), Some(vec![71, 72]), "the last word was lost");
+        assert_eq!(told(2, 72, true), Some(vec![71, 72]), "a failed report should be retried");
         assert_eq!(told(2, 72, true), None);
         assert_eq!(watches.waiters(Some(id(2))), [72]);
         assert_eq!(watches.waiters(None), [71, 72]);
     }
 
     #[test]
-    fn one_task_has_a_bounded_number_of_them() {
+    fn watches_per_task_are_limited() {
         let watches = Watches::default();
         let opened = (0..100).filter(|handle| watches.open(*handle, id(1), 0)).count();
         assert_eq!(opened, OF_TASK_MAX);
-        assert!(watches.open(1000, id(2), 0), "another task has its own");
+        assert!(watches.open(1000, id(2), 0), "the limit should apply to each task separately");
     }
 
     // Case 54.
     #[test]
-    fn many_tasks_that_take_all_they_can_leave_a_share_to_others() {
+    fn greedy_tasks_cannot_exhaust_the_watches() {
         let watches = Watches::default();
         let mut handles = 0_u64..;
         let mut open = |task| watches.open(handles.next().unwrap(), id(task), 0);

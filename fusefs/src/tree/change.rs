@@ -1,7 +1,7 @@
-//! How a subtree comes, changes in one step, and goes.
+//! Publishes, atomically replaces, and withdraws subtrees.
 //!
-//! Each change names the nodes of which the kernel may hold something that is no longer true; telling
-//! it is the caller's business.
+//! Each change returns the nodes for which the kernel's cache may be stale. The caller must notify
+//! the kernel.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::AtomicBool;
@@ -16,25 +16,25 @@ use crate::name::{FileName, SubtreeId};
 use crate::namespace::Inside;
 use crate::nodeid::{Domain, Ino, NodeIds, ROOT};
 
-/// What the kernel should forget after a change.
+/// The kernel cache entries to invalidate after a change.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Change {
-    /// Nodes whose attributes may differ now.
+    /// Nodes whose attributes may have changed.
     pub(crate) attributes: Vec<Ino>,
-    /// Nodes whose bytes must not be read from the page cache any more.
+    /// Nodes whose contents must be dropped from the page cache.
     pub(crate) pages: Vec<Ino>,
 }
 
 type Files = BTreeMap<FileName, File>;
 
-/// What a name in a directory stands for: a file, or the files below it with the rest of their names.
+/// A directory entry, which is either a file or a subdirectory's files with their relative paths.
 enum Named<'a> {
     File(&'a File),
     Directory(Vec<(&'a str, &'a File)>),
 }
 
 impl Tree {
-    /// Shows a new subtree.
+    /// Publishes a new subtree.
     pub(crate) fn publish(&mut self, id: SubtreeId, files: Vec<File>) -> Result<(), PublishError> {
         if self.subtrees.contains_key(&id) {
             return Err(PublishError::AlreadyPlanted);
@@ -54,9 +54,9 @@ impl Tree {
         Ok(())
     }
 
-    /// Changes all files of a subtree in one step. A file of a version that was there before keeps
-    /// its node and its bytes. What is gone stays readable for its open descriptors only if the
-    /// subtree still shows its secret, and not past [`OLD_BYTES_MAX`].
+    /// Replaces all files in a subtree atomically. A file whose version is unchanged keeps its node
+    /// and contents. A replaced version stays readable through open descriptors only while the
+    /// subtree still contains its secret, and only up to [`OLD_BYTES_MAX`].
     pub(crate) fn replace(
         &mut self,
         id: SubtreeId,
@@ -84,7 +84,7 @@ impl Tree {
         Ok(change)
     }
 
-    /// From now on those inside may open, and nobody else.
+    /// Allows only the processes in `inside` to open the subtree's files.
     pub(crate) fn admit(
         &mut self,
         id: SubtreeId,
@@ -95,7 +95,7 @@ impl Tree {
         Ok(())
     }
 
-    /// Takes one version away, also from descriptors that are open.
+    /// Revokes one version, including for open descriptors.
     pub(crate) fn revoke(&mut self, id: SubtreeId, object: &str, version: u64) -> Change {
         let mut change = Change::default();
         let Some(subtree) = self.subtrees.get_mut(&id) else { return change };
@@ -120,7 +120,7 @@ impl Tree {
         change
     }
 
-    /// Takes the whole subtree away, also from descriptors that are open.
+    /// Removes a subtree and revokes its open descriptors.
     pub(crate) fn withdraw(&mut self, id: SubtreeId) -> Change {
         let mut change = Change::default();
         let Some(subtree) = self.subtrees.remove(&id) else { return change };
@@ -134,7 +134,7 @@ impl Tree {
         change
     }
 
-    /// Takes every subtree away.
+    /// Removes every subtree.
     pub(crate) fn clear(&mut self) -> Change {
         let mut change = Change::default();
         let ids: Vec<SubtreeId> = self.subtrees.keys().copied().collect();
@@ -146,7 +146,7 @@ impl Tree {
         change
     }
 
-    /// Which revision a set of files is.
+    /// Returns the revision for a set of files, reusing the current or previous one if it matches.
     fn revision_of(&mut self, id: SubtreeId, files: &Files) -> Revision {
         let digest = digest(&self.ids, files);
         let same = self.subtrees.get(&id).and_then(|subtree| {
@@ -159,8 +159,8 @@ impl Tree {
         })
     }
 
-    /// Puts the files into the top directory and into that of their revision. Gives back the nodes
-    /// that were there before with other attributes.
+    /// Adds the files to both the top-level directory and their revision's directory. Returns the
+    /// existing nodes whose attributes changed.
     fn show(&mut self, id: SubtreeId, files: &Files) -> Vec<Ino> {
         let Some(subtree) = self.subtrees.get_mut(&id) else { return Vec::new() };
         subtree.summary.take();
@@ -172,8 +172,9 @@ impl Tree {
         changed
     }
 
-    /// Makes a directory show these files, by their names below it. A directory that was in it keeps its node while any file
-    /// is in that: a process may stand there, or have it open.
+    /// Fills a directory with files, given by relative path. An existing subdirectory keeps its
+    /// node as long as it contains any file, because a process may have it open or use it as its
+    /// working directory.
     fn fill(
         &mut self,
         directory: Ino,
@@ -184,7 +185,7 @@ impl Tree {
     ) {
         let modified_ns = files.iter().map(|(_, file)| file.modified_ns).max().unwrap_or(0);
         let before = self.directories.get(&directory).map(|one| Arc::clone(&one.listing));
-        // What is new to the kernel needs no notice.
+        // A new directory is not cached yet, so it needs no invalidation.
         changed.extend(before.as_ref().map(|_| directory));
         let before = before.unwrap_or_default();
         let mut entries = Vec::new();
@@ -213,7 +214,7 @@ impl Tree {
         self.directories.insert(directory, Directory { subtree: id, listing, modified_ns });
     }
 
-    /// Removes directories with all that are in them, and gives their nodes. Their files are the caller's business.
+    /// Removes directories recursively and returns their nodes. The caller must remove their files.
     fn remove_directories(&mut self, outermost: impl IntoIterator<Item = Ino>) -> Vec<Ino> {
         let all = self.directories_below(outermost);
         for ino in &all {
@@ -239,7 +240,7 @@ impl Tree {
         {
             changed.push(ino);
         }
-        // A version keeps the bytes that it came with: an open descriptor may be half through them.
+        // Keep the version's original contents, since a reader may be partway through them.
         let kept = before.as_ref().and_then(Leaf::content).map(Arc::clone);
         let content = kept.unwrap_or_else(|| Arc::clone(&file.content));
         let leaf = Leaf {
@@ -257,7 +258,7 @@ impl Tree {
         ino
     }
 
-    /// Lets go of every leaf that no directory of the subtree shows.
+    /// Retires every leaf that is no longer in any of the subtree's directories.
     fn retire(&mut self, id: SubtreeId, objects: &BTreeSet<&str>, change: &mut Change) {
         let Some(subtree) = self.subtrees.get(&id) else { return };
         let is_granted = |leaf: &Leaf| objects.contains(leaf.identity.object.as_str());
@@ -274,15 +275,16 @@ impl Tree {
         for ino in gone {
             match self.leaves.get_mut(&ino) {
                 Some(leaf) if is_granted(leaf) && leaf.opens > 0 => leaf.supersede(changes),
-                // Nothing to tell the kernel: its name leads elsewhere now, and attributes that
-                // were forgotten could only be asked for in vain, in the middle of an open.
+                // No invalidation is needed, since the name now resolves to another node. Dropping
+                // the cached attributes would only cause a pointless request in the middle of an
+                // open.
                 Some(leaf) if is_granted(leaf) => self.remove_leaf(id, ino),
                 Some(_) | None => self.take_away(id, ino, change),
             }
         }
     }
 
-    /// Returns the open leaves that were superseded before the last change: when, and their sizes.
+    /// Returns the change number, ID and size of each open leaf superseded before the last change.
     fn old_leaves(&self, id: SubtreeId) -> impl Iterator<Item = (u64, Ino, u64)> {
         let subtree = self.subtrees.get(&id);
         let changes = subtree.map_or(0, |subtree| subtree.changes);
@@ -299,8 +301,8 @@ impl Tree {
         self.old_leaves(id).map(|(.., size)| in_pages(size.try_into().unwrap_or(0))).sum()
     }
 
-    /// Takes the oldest versions from open descriptors, until the others fit. What the last change superseded stays: somebody
-    /// may be half through it.
+    /// Revokes the oldest open versions until the rest fit within the limit. Versions superseded by
+    /// the last change are kept, since a reader may be partway through them.
     fn end_oldest(&mut self, id: SubtreeId, change: &mut Change) {
         let mut newest_first: Vec<_> = self.old_leaves(id).collect();
         newest_first.sort_unstable_by(|a, b| b.cmp(a));
@@ -313,7 +315,7 @@ impl Tree {
         }
     }
 
-    /// Ends a leaf, also for open descriptors, and keeps its id from being used under them.
+    /// Revokes a leaf, including for open descriptors. Its ID stays reserved until they are closed.
     fn take_away(&mut self, id: SubtreeId, ino: Ino, change: &mut Change) {
         match self.leaves.get_mut(&ino) {
             Some(leaf) if leaf.opens > 0 => {
@@ -339,7 +341,7 @@ impl Tree {
         }
     }
 
-    /// The id for a leaf: that of the node that is the same already, else a free one.
+    /// Returns the ID of an identical existing leaf, or else a free ID.
     fn claim_leaf(&self, id: SubtreeId, identity: &Identity) -> Ino {
         let (domain, digest) = match identity.place {
             Place::Top => (Domain::TopFile, 0),
@@ -365,7 +367,8 @@ impl Tree {
         self.claim(domain, &[&id.number().to_le_bytes(), &digest.to_le_bytes()], |_| false)
     }
 
-    /// The first id of the series for these parts that is free or the same thing already.
+    /// Hashes `parts` with increasing salts until the ID is free or already refers to the same
+    /// node.
     fn claim(&self, domain: Domain, parts: &[&[u8]], is_same: impl Fn(Ino) -> bool) -> Ino {
         let mut salt: u64 = 0;
         loop {
@@ -383,7 +386,8 @@ impl Tree {
 }
 
 impl Leaf {
-    /// A version that was superseded before stays as old as it is.
+    /// Marks a current version as superseded. An already superseded version keeps its change
+    /// number.
     fn supersede(&mut self, changes: u64) {
         if let Standing::Current(content) = &self.standing {
             self.standing = Standing::Superseded(Arc::clone(content), changes);
@@ -410,7 +414,8 @@ fn by_name(files: Vec<File>) -> Result<Files, PublishError> {
     }
 }
 
-/// The names of one directory. No name is both a file's and a directory's: [`by_name`] has seen to that.
+/// Groups files by their first path component. [`by_name`] has already checked that no name is both
+/// a file and a directory.
 fn by_first_part<'a>(files: Vec<(&'a str, &'a File)>) -> BTreeMap<&'a str, Named<'a>> {
     let mut names = BTreeMap::new();
     for (name, file) in files {
@@ -426,7 +431,7 @@ fn by_first_part<'a>(files: Vec<(&'a str, &'a File)>) -> BTreeMap<&'a str, Named
     names
 }
 
-/// A number for the whole set: names, secrets and versions.
+/// Hashes the names, secret IDs and versions of a set of files.
 fn digest(ids: &NodeIds, files: &Files) -> u64 {
     let numbers = |file: &File| [file.version.to_le_bytes(), file.blend.to_le_bytes()].concat();
     let versions: Vec<_> = files.values().map(numbers).collect();

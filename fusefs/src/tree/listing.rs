@@ -1,9 +1,9 @@
-//! The names in a directory, in order. Most have a few, and there are several directories for each task: a tree of nodes would
-//! take more room than what is in it.
+//! Sorted directory listings. Most directories are small and each task has several, so a tree
+//! structure would use more memory than the entries themselves.
 
 use crate::nodeid::Ino;
 
-/// One name in a directory.
+/// A directory entry.
 #[derive(Clone)]
 pub(crate) struct Entry {
     pub(crate) name: Box<str>,
@@ -11,12 +11,12 @@ pub(crate) struct Entry {
     pub(crate) is_directory: bool,
 }
 
-/// Names and nodes of one directory.
+/// The entries of one directory.
 #[derive(Clone, Default)]
 pub(crate) struct Listing(Box<[Entry]>);
 
 impl Listing {
-    /// Takes names in their order, each once.
+    /// Builds a listing from entries that are already sorted and unique.
     pub(super) fn of(sorted: impl Iterator<Item = Entry>) -> Self {
         Self(sorted.collect())
     }
@@ -38,7 +38,7 @@ impl Listing {
         self.iter().filter(|entry| entry.is_directory).map(|entry| entry.ino)
     }
 
-    /// The same without some of its files.
+    /// Returns a copy with all directories, but only the files that match `stays`.
     pub(super) fn only(&self, stays: impl Fn(Ino) -> bool) -> Self {
         Self::of(self.iter().filter(|entry| entry.is_directory || stays(entry.ino)).cloned())
     }

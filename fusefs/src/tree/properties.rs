@@ -1,5 +1,5 @@
-//! What holds after any sequence of changes: nobody reads another version's bytes, nothing that was
-//! taken away is read, and nothing is kept without a reason.
+//! Property tests for the tree. After any sequence of changes, no descriptor reads the wrong
+//! version, nothing revoked is readable, and no node is leaked.
 
 use proptest::prelude::*;
 
@@ -40,12 +40,12 @@ fn id(subtree: u8) -> SubtreeId {
     SubtreeId::from_random([subtree + 1; 8])
 }
 
-/// The bytes of a version: of its secret and number alone.
+/// Returns a version's contents, which depend only on its secret and version number.
 fn value(object: u8, version: u8) -> [u8; 2] {
     [object, version]
 }
 
-/// Some are in directories, and one is called as a directory of others is.
+/// Includes nested files, and one file whose name collides with a directory.
 const NAMES: [&str; 5] = ["one", "two", "sub/one", "sub/deep/one", "sub/deep"];
 
 fn file((name, object, version): (u8, u8, u8)) -> File {
@@ -63,7 +63,7 @@ fn file((name, object, version): (u8, u8, u8)) -> File {
     }
 }
 
-/// A descriptor: its node, and the bytes that it may read, until they are taken from it.
+/// An open descriptor, with its node and the contents that it should read until revoked.
 struct Held {
     ino: Ino,
     bytes: Vec<u8>,
@@ -111,7 +111,7 @@ fn open(tree: &mut Tree, id: SubtreeId, name: u8, through_set: bool) -> Option<H
     let bytes = read(tree, ino).unwrap();
     let door = tree.door(ino, false).unwrap();
     let expected = [door.object.as_bytes()[1] - b'0', u8::try_from(door.version).unwrap()];
-    assert_eq!(bytes, expected, "what is opened is what the door says");
+    assert_eq!(bytes, expected, "the contents should match the audited secret and version");
     Some(Held { ino, bytes, is_dead: false })
 }
 
@@ -123,7 +123,7 @@ fn invariant_a_descriptor_reads_its_version_or_nothing_for_ever(tree: &Tree, hel
     for held in held {
         match read(tree, held.ino) {
             Ok(bytes) => {
-                assert!(!held.is_dead, "a descriptor came back to life");
+                assert!(!held.is_dead, "a revoked descriptor became readable again");
                 assert_eq!(bytes, held.bytes);
             }
             Err(refusal) => {
@@ -139,7 +139,7 @@ fn invariant_nothing_is_kept_without_a_reason(tree: &Tree) {
         tree.directories.values().flat_map(|directory| directory.listing.files()).collect();
     for (ino, leaf) in &tree.leaves {
         let is_current = matches!(leaf.standing, Standing::Current(_));
-        assert_eq!(is_current, shown.contains(ino), "only what is shown can be opened");
+        assert_eq!(is_current, shown.contains(ino), "only listed files should be current");
         assert!(is_current || leaf.opens > 0);
     }
     assert!(shown.iter().all(|ino| tree.leaves.contains_key(ino)));
@@ -148,7 +148,7 @@ fn invariant_nothing_is_kept_without_a_reason(tree: &Tree) {
         sets.map(|set| set.directory).chain([subtree.top])
     });
     let reached: BTreeSet<Ino> = tree.directories_below(outermost).into_iter().collect();
-    assert!(reached.iter().eq(tree.directories.keys()), "no directory is lost, or left over");
+    assert!(reached.iter().eq(tree.directories.keys()), "a directory is missing or was leaked");
     let known: usize = tree.subtrees.values().map(|subtree| subtree.leaves.len()).sum();
     assert!(known <= tree.leaves.len());
 }
@@ -157,7 +157,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 400, failure_persistence: None, ..Default::default() })]
 
     #[test]
-    fn any_sequence_of_changes_keeps_the_promises(steps in prop::collection::vec(step(), 1..40)) {
+    fn invariants_hold_after_any_sequence_of_changes(steps in prop::collection::vec(step(), 1..40)) {
         let mut tree = Tree::new(NodeIds::new([3; 16]));
         let mut world = World::default();
         for step in steps {

@@ -1,10 +1,10 @@
-//! What the tree answers, without any kernel: lookups, versions, switching, taking away.
+//! Tests of lookups, versions, replacement and revocation in the tree, without the kernel.
 
 use std::collections::BTreeSet;
 
 use super::*;
 
-// A derive on anything that holds a file would print or compare a secret.
+// Otherwise, a derive on any type that holds a file could print or compare a secret.
 static_assertions::assert_not_impl_any!(File: std::fmt::Debug, PartialEq);
 
 fn id(number: u8) -> SubtreeId {
@@ -46,7 +46,7 @@ fn bytes(tree: &Tree, ino: Ino) -> Result<Vec<u8>, Refusal> {
 }
 
 #[test]
-fn a_planted_file_is_found_with_its_attributes() {
+fn lookup_returns_published_file_with_attributes() {
     let mut tree = tree();
     tree.publish(id(1), vec![file("token", "s1", 3, b"abc")]).unwrap();
     let directory = top(&tree, id(1));
@@ -69,7 +69,7 @@ fn a_planted_file_is_found_with_its_attributes() {
 }
 
 #[test]
-fn a_lookup_says_why_not() {
+fn failed_lookups_return_specific_errors() {
     let mut tree = tree();
     tree.publish(id(1), vec![file("token", "s1", 1, b"abc")]).unwrap();
     let directory = top(&tree, id(1));
@@ -90,18 +90,18 @@ fn a_lookup_says_why_not() {
 }
 
 #[test]
-fn the_root_lists_nothing_and_knows_subtrees_by_their_exact_name() {
+fn root_lists_nothing_and_requires_exact_subtree_names() {
     let mut tree = tree();
     tree.publish(id(1), vec![file("token", "s1", 1, b"abc")]).unwrap();
     assert!(tree.listing(ROOT).unwrap().0.iter().next().is_none());
     assert_eq!(tree.subtree_named(id(2).segment().as_bytes()), Err(Refusal::NoEntry));
     assert_eq!(tree.subtree_named(b""), Err(Refusal::NoEntry));
     let found = tree.subtree_named(id(1).segment().as_bytes()).unwrap();
-    assert!(!found.lasting, "another process must not find the name remembered");
+    assert!(!found.lasting, "the name must not be cached where another process could find it");
 }
 
 #[test]
-fn a_read_gives_the_part_that_was_asked_for() {
+fn read_returns_the_requested_range() {
     let mut tree = tree();
     tree.publish(id(1), vec![file("token", "s1", 1, b"abcdef")]).unwrap();
     let ino = at(&tree, top(&tree, id(1)), "token").unwrap();
@@ -119,7 +119,7 @@ fn a_read_gives_the_part_that_was_asked_for() {
 }
 
 #[test]
-fn a_directory_is_not_read_or_opened_as_a_file() {
+fn directory_cannot_be_opened_as_a_file() {
     let mut tree = tree();
     tree.publish(id(1), vec![]).unwrap();
     for ino in [ROOT, top(&tree, id(1))] {
@@ -130,7 +130,7 @@ fn a_directory_is_not_read_or_opened_as_a_file() {
 }
 
 #[test]
-fn other_bytes_of_the_same_version_are_another_file() {
+fn different_contents_for_same_version_get_new_node() {
     let mut tree = tree();
     let blend = |blend, bytes| File { blend, ..file("app", "s1", 1, bytes) };
     tree.publish(id(1), vec![blend(5, b"old")]).unwrap();
@@ -143,7 +143,7 @@ fn other_bytes_of_the_same_version_are_another_file() {
 }
 
 #[test]
-fn an_open_descriptor_keeps_its_version_and_a_new_open_is_sent_to_the_next() {
+fn rotation_affects_only_new_opens() {
     let mut tree = tree();
     tree.publish(id(1), vec![file("token", "s1", 1, b"old")]).unwrap();
     let directory = top(&tree, id(1));
@@ -161,7 +161,7 @@ fn an_open_descriptor_keeps_its_version_and_a_new_open_is_sent_to_the_next() {
     assert_eq!(bytes(&tree, new), Ok(b"newer".to_vec()));
 
     tree.release(old);
-    // The kernel may ask for its attributes in the middle of the next open.
+    // The kernel may request the old node's attributes in the middle of the next open.
     assert_eq!(tree.attributes(old).map(|of| of.size), Ok(3));
     assert_eq!(tree.attribute(old, b"user.secret.id"), Err(Refusal::Stale));
     assert_eq!(bytes(&tree, old), Err(Refusal::Revoked));
@@ -169,7 +169,7 @@ fn an_open_descriptor_keeps_its_version_and_a_new_open_is_sent_to_the_next() {
 
 // Case 50.
 #[test]
-fn open_descriptors_keep_no_more_than_a_bound_of_old_versions() {
+fn memory_for_old_open_versions_is_limited() {
     let mut tree = tree();
     let half = vec![7; usize::try_from(OLD_BYTES_MAX / 2).unwrap()];
     tree.publish(id(1), vec![file("token", "s1", 1, &half)]).unwrap();
@@ -183,12 +183,12 @@ fn open_descriptors_keep_no_more_than_a_bound_of_old_versions() {
         assert_eq!(change.pages.len(), usize::from(version > 4), "version {version}");
     }
     let is_readable = opened.iter().map(|ino| bytes(&tree, *ino).is_ok()).collect::<Vec<_>>();
-    assert_eq!(is_readable, [false, false, true, true, true], "the newest, and two before it");
+    assert_eq!(is_readable, [false, false, true, true, true], "only the three newest should be readable");
     assert_eq!(tree.old_bytes(id(1)), 2 * half.len());
 }
 
 #[test]
-fn a_version_that_comes_back_has_its_node_again() {
+fn restored_version_gets_its_original_node_id() {
     let mut tree = tree();
     tree.publish(id(1), vec![file("token", "s1", 1, b"one")]).unwrap();
     let directory = top(&tree, id(1));
@@ -202,7 +202,7 @@ fn a_version_that_comes_back_has_its_node_again() {
 }
 
 #[test]
-fn the_bytes_of_a_version_do_not_change() {
+fn version_contents_are_immutable() {
     let mut tree = tree();
     tree.publish(id(1), vec![file("token", "s1", 1, b"one")]).unwrap();
     let ino = at(&tree, top(&tree, id(1)), "token").unwrap();
@@ -211,11 +211,11 @@ fn the_bytes_of_a_version_do_not_change() {
     let change = tree.replace(id(1), vec![other]).unwrap();
     assert_eq!(bytes(&tree, ino), Ok(b"one".to_vec()));
     assert_eq!(tree.attributes(ino).map(|of| of.mode), Ok(0o400));
-    assert!(change.attributes.contains(&ino), "the kernel must ask for the mode again");
+    assert!(change.attributes.contains(&ino), "the cached mode should be invalidated");
 }
 
 #[test]
-fn a_secret_that_is_no_longer_shown_is_taken_from_open_descriptors() {
+fn removing_a_secret_revokes_open_descriptors() {
     let mut tree = tree();
     tree.publish(id(1), vec![file("a", "s1", 1, b"one"), file("b", "s2", 1, b"two")]).unwrap();
     let directory = top(&tree, id(1));
@@ -228,7 +228,7 @@ fn a_secret_that_is_no_longer_shown_is_taken_from_open_descriptors() {
     assert_eq!(bytes(&tree, b), Ok(b"two".to_vec()));
     assert_eq!(at(&tree, directory, "a"), Err(Refusal::NoEntry));
 
-    // It comes back, and the old descriptor stays dead.
+    // Restoring the secret does not make the old descriptor readable again.
     tree.replace(id(1), vec![file("a", "s1", 1, b"one"), file("b", "s2", 1, b"two")]).unwrap();
     let again = at(&tree, directory, "a").unwrap();
     assert_ne!(again, a);
@@ -237,7 +237,7 @@ fn a_secret_that_is_no_longer_shown_is_taken_from_open_descriptors() {
 }
 
 #[test]
-fn a_withdrawn_subtree_is_gone_for_everybody() {
+fn withdrawn_subtree_is_inaccessible() {
     let mut tree = tree();
     tree.publish(id(1), vec![file("a", "s1", 1, b"one")]).unwrap();
     tree.publish(id(2), vec![file("a", "s1", 1, b"one")]).unwrap();
@@ -255,13 +255,13 @@ fn a_withdrawn_subtree_is_gone_for_everybody() {
 
     let other = at(&tree, top(&tree, id(2)), "a").unwrap();
     assert_eq!(bytes(&tree, other), Ok(b"one".to_vec()));
-    // The last release frees what was kept for the descriptor.
+    // The last release frees the node that was kept for the descriptor.
     tree.release(ino);
     assert_eq!(tree.leaves.keys().filter(|leaf| **leaf == ino).count(), 0);
 }
 
 #[test]
-fn one_version_is_revoked_and_the_others_stay() {
+fn revoking_one_version_keeps_the_others() {
     let mut tree = tree();
     tree.publish(id(1), vec![file("a", "s1", 1, b"one"), file("b", "s1", 2, b"two")]).unwrap();
     let directory = top(&tree, id(1));
@@ -276,7 +276,7 @@ fn one_version_is_revoked_and_the_others_stay() {
 }
 
 #[test]
-fn the_set_directory_is_of_one_revision() {
+fn data_directory_holds_a_single_revision() {
     let files = |version| {
         let value = [b'0' + u8::try_from(version).unwrap()];
         vec![file("cert", "s1", version, &value), file("key", "s2", version, &value)]
@@ -285,13 +285,13 @@ fn the_set_directory_is_of_one_revision() {
     tree.publish(id(1), files(1)).unwrap();
     let directory = top(&tree, id(1));
     let found = tree.lookup(directory, SET_DIRECTORY.as_bytes()).unwrap();
-    assert!(!found.lasting, "a path through it must reach the newest revision");
+    assert!(!found.lasting, "a path through ..data must reach the newest revision");
     let first = found.attributes.ino;
     tree.replace(id(1), files(2)).unwrap();
     let second = at(&tree, directory, SET_DIRECTORY).unwrap();
     assert_ne!(first, second);
 
-    // Whoever is in the directory of the revision before opens that one's files, whole.
+    // A process in the previous revision's directory still gets that revision's complete set.
     for (set, expected) in [(first, b"1"), (second, b"2")] {
         for name in ["cert", "key"] {
             let ino = at(&tree, set, name).unwrap();
@@ -299,7 +299,7 @@ fn the_set_directory_is_of_one_revision() {
             assert_eq!(bytes(&tree, ino), Ok(expected.to_vec()), "{name}");
         }
     }
-    // Two steps later it is gone, but not from open descriptors.
+    // After two changes the revision is gone, but open descriptors can still read it.
     let held = at(&tree, first, "cert").unwrap();
     tree.replace(id(1), files(3)).unwrap();
     assert_eq!(at(&tree, first, "cert"), Err(Refusal::NoEntry));
@@ -309,7 +309,7 @@ fn the_set_directory_is_of_one_revision() {
 }
 
 #[test]
-fn the_revision_before_does_not_show_a_secret_that_was_taken_away() {
+fn previous_revision_hides_removed_secrets() {
     let mut tree = tree();
     tree.publish(id(1), vec![file("a", "s1", 1, b"one"), file("b", "s2", 1, b"two")]).unwrap();
     let directory = top(&tree, id(1));
@@ -320,7 +320,7 @@ fn the_revision_before_does_not_show_a_secret_that_was_taken_away() {
 }
 
 #[test]
-fn going_to_and_fro_between_two_revisions_leaves_nothing_behind() {
+fn repeated_replacement_does_not_leak_nodes() {
     let mut tree = tree();
     tree.publish(id(1), vec![file("a", "s1", 1, b"one")]).unwrap();
     for round in 2..50 {
@@ -330,7 +330,7 @@ fn going_to_and_fro_between_two_revisions_leaves_nothing_behind() {
     for version in 3..50 {
         tree.replace(id(1), vec![file("a", "s1", version, b"one")]).unwrap();
     }
-    // One at the top, one in each of two sets.
+    // One leaf at the top level, and one in each of the two revisions.
     assert_eq!(tree.leaves.len(), 3);
     assert_eq!(tree.directories.len(), 3);
     assert_eq!(tree.subtrees[&id(1)].leaves.len(), 3);
@@ -343,7 +343,7 @@ fn going_to_and_fro_between_two_revisions_leaves_nothing_behind() {
 }
 
 #[test]
-fn nodes_differ_between_subtrees_and_repeat_with_the_key() {
+fn node_ids_are_deterministic_and_unique_per_subtree() {
     let mut first = tree();
     let mut second = tree();
     for tree in [&mut first, &mut second] {
@@ -357,7 +357,7 @@ fn nodes_differ_between_subtrees_and_repeat_with_the_key() {
 }
 
 #[test]
-fn a_set_of_files_that_cannot_be_shown_changes_nothing() {
+fn invalid_file_set_leaves_the_tree_unchanged() {
     let mut tree = tree();
     let twice = || vec![file("a", "s1", 1, b"one"), file("a", "s2", 1, b"two")];
     let many = || {
@@ -379,7 +379,7 @@ fn a_set_of_files_that_cannot_be_shown_changes_nothing() {
 }
 
 #[test]
-fn a_door_tells_who_may_open_and_what() {
+fn open_target_reports_the_file_and_access_scope() {
     let mut tree = tree();
     tree.publish(id(1), vec![file("a", "s1", 4, b"one")]).unwrap();
     let ino = at(&tree, top(&tree, id(1)), "a").unwrap();
@@ -399,7 +399,7 @@ fn a_door_tells_who_may_open_and_what() {
 }
 
 #[test]
-fn attributes_tell_the_secret_and_its_version() {
+fn xattrs_report_secret_id_and_version() {
     let mut tree = tree();
     tree.publish(id(1), vec![file("a", "s1", 4, b"one")]).unwrap();
     let directory = top(&tree, id(1));
@@ -414,7 +414,7 @@ fn attributes_tell_the_secret_and_its_version() {
 }
 
 #[test]
-fn only_reads_into_the_page_cache_ask_for_its_pages_to_be_dropped() {
+fn only_page_cache_reads_trigger_page_invalidation() {
     for is_for_pages in [true, false] {
         let mut tree = tree();
         tree.publish(id(1), vec![file("a", "s1", 1, b"one")]).unwrap();
@@ -422,13 +422,13 @@ fn only_reads_into_the_page_cache_ask_for_its_pages_to_be_dropped() {
         tree.open(ino).unwrap();
         tree.open(ino).unwrap();
         tree.read(ino, 0, 4096, is_for_pages).unwrap();
-        assert!(!tree.release(ino), "somebody still has it open");
+        assert!(!tree.release(ino), "another descriptor is still open");
         assert_eq!(tree.release(ino), is_for_pages);
     }
 }
 
 #[test]
-fn the_room_is_that_of_the_subtree() {
+fn statfs_reports_usage_of_the_subtree() {
     let mut tree = tree();
     tree.publish(id(1), vec![file("a", "s1", 1, b"one"), file("b", "s2", 1, b"four")]).unwrap();
     let directory = top(&tree, id(1));
@@ -440,7 +440,7 @@ fn the_room_is_that_of_the_subtree() {
 }
 
 #[test]
-fn a_directory_keeps_its_node_while_its_files_change_and_goes_with_the_last_one() {
+fn directory_keeps_its_node_until_it_is_empty() {
     let mut tree = tree();
     let files = |version| vec![file("a/b/key", "s1", version, b"x"), file("a-z", "s2", 1, b"yz")];
     tree.publish(id(1), files(1)).unwrap();
@@ -455,7 +455,7 @@ fn a_directory_keeps_its_node_while_its_files_change_and_goes_with_the_last_one(
     assert_eq!(at(&tree, outer, "b"), Ok(inner));
     assert_ne!(at(&tree, inner, "key").unwrap(), first);
     assert_eq!(&*tree.versions(id(1)), "a-z 1\na/b/key 2\n");
-    assert!(Arc::ptr_eq(&tree.versions(id(1)), &tree.versions(id(1))), "it is computed once");
+    assert!(Arc::ptr_eq(&tree.versions(id(1)), &tree.versions(id(1))), "the summary should be cached");
     let both = vec![file("a/b/key", "s1", 1, b"x"), file("a/b", "s2", 1, b"y")];
     let refused = PublishError::FileAndDirectory { name: "a/b".to_owned() };
     assert_eq!(tree.replace(id(1), both), Err(refused));

@@ -1,13 +1,15 @@
-//! The same calls on a task's secrets and on the same files in a tmpfs that is mounted read-only: whatever a program asks,
-//! it gets the same bytes and the same errors.
+//! Runs the same system calls against a task's secrets and against the same files on a read-only
+//! tmpfs, and checks that both return the same data and errors.
 //!
-//! What differs, and why:
-//! - Nobody can share a writable map, and a read-only map of a shared kind is refused (ENODEV): pages of a secret that
-//!   outlive its descriptor could not be taken back. Private maps work. Maps need unsafe code, so none are here.
-//! - `listxattr` tells of the secret and its version. A tmpfs has no attributes of its own.
-//! - `epoll` takes a file (a tmpfs says EPERM) because `..events` can be waited for.
-//! - `st_blocks` counts bytes, not pages. The directory is nobody's to write, 0555.
-//! - `..data` and `..events` can be opened and are not listed.
+//! Known differences:
+//! - Shared mappings are rejected, even read-only ones (`ENODEV`), because pages that outlive their
+//!   descriptor could not be revoked. Private mappings work. Mappings need unsafe code, so they are
+//!   not tested here.
+//! - `listxattr` lists attributes for the secret's ID and version. A tmpfs has no built-in
+//!   attributes.
+//! - `epoll` accepts our files, because `..events` supports polling. A tmpfs returns `EPERM`.
+//! - `st_blocks` is based on bytes, not pages. The directory has mode 0555.
+//! - `..data` and `..events` can be opened but are not listed.
 
 use std::fs;
 use std::os::fd::{AsFd as _, OwnedFd};
@@ -58,7 +60,7 @@ const FLAGS: [OFlags; 16] = [
     OFlags::WRONLY.union(OFlags::APPEND),
 ];
 
-/// One call. Descriptors are named by the order in which they were opened.
+/// A system call. Descriptors are indexed in the order in which they were opened.
 #[derive(Clone, Debug)]
 enum Call {
     Open { name: usize, flags: usize },
@@ -83,14 +85,14 @@ enum Call {
     Write(usize),
 }
 
-/// What came of it, as far as both have to agree.
+/// The parts of a call's result that must match on both file systems.
 #[derive(Debug, PartialEq, Eq)]
 enum Answer {
     Done,
     Number(u64),
     Bytes(Vec<u8>),
     Names(Vec<String>),
-    /// Mode, owner, group, links, size, time of change.
+    /// Mode, owner, group, link count, size and modification time.
     File(u32, u32, u32, u64, i64, (i64, u64)),
     Directory,
 }
@@ -143,7 +145,7 @@ fn calls() -> impl Strategy<Value = Vec<Call>> {
     prop::collection::vec(call, 1..60)
 }
 
-/// A tree, and what is open in it.
+/// A mount and its open descriptors.
 struct Side {
     tree: OwnedFd,
     open: Vec<OwnedFd>,
@@ -218,7 +220,7 @@ fn on_open(fd: &OwnedFd, call: &Call) -> Result<Answer, Errno> {
             bytes.truncate(read);
             Ok(Answer::Bytes(bytes))
         }
-        // Places in a directory are each file system's own.
+        // Directory offsets are specific to each file system.
         Call::Seek(..) if rustix::fs::fstat(fd).map(facts)? == Answer::Directory => {
             Ok(Answer::Directory)
         }
@@ -227,7 +229,8 @@ fn on_open(fd: &OwnedFd, call: &Call) -> Result<Answer, Errno> {
         Call::Lock(_, lock) => done(rustix::fs::flock(fd, *lock)),
         Call::CopyOut(_, length) => {
             let out = rustix::fs::memfd_create("out", MemfdFlags::CLOEXEC)?;
-            // Between two file systems the kernel may refuse: by any of these a program falls back to reading.
+            // The kernel may reject a copy across file systems. Programs fall back to reading after
+            // any of these errors.
             match rustix::fs::copy_file_range(fd, None, &out, None, *length) {
                 Ok(_) | Err(Errno::XDEV | Errno::OPNOTSUPP | Errno::INVAL) => Ok(Answer::Done),
                 Err(other) => Err(other),
@@ -243,7 +246,7 @@ fn on_open(fd: &OwnedFd, call: &Call) -> Result<Answer, Errno> {
         Call::Advise(_) => done(rustix::fs::fadvise(fd, 0, None, Advice::WillNeed)),
         Call::ChangeMode(_) => done(rustix::fs::fchmod(fd, Mode::RWXU)),
         Call::Write(_) => rustix::io::write(fd, b"x").map(count),
-        other => unreachable!("{other:?} is on no descriptor"),
+        other => unreachable!("{other:?} does not take a descriptor"),
     }
 }
 
@@ -265,7 +268,7 @@ fn list(tree: &OwnedFd) -> Result<Answer, Errno> {
     Ok(Answer::Names(names))
 }
 
-/// The same files in a tmpfs, read-only.
+/// Creates a read-only tmpfs that contains `files`.
 fn tmpfs(files: &[coffer_fusefs::File]) -> OwnedFd {
     let context = rustix::mount::fsopen("tmpfs", FsOpenFlags::FSOPEN_CLOEXEC).unwrap();
     rustix::mount::fsconfig_create(context.as_fd()).unwrap();
@@ -291,7 +294,7 @@ fn tmpfs(files: &[coffer_fusefs::File]) -> OwnedFd {
 
 // Cases 63, 65, 69, D34, D48, D49.
 #[test]
-fn every_call_gives_what_a_tmpfs_gives() {
+fn system_calls_behave_as_on_tmpfs() {
     if !can_mount_as_host_root() {
         return;
     }
@@ -310,12 +313,13 @@ fn every_call_gives_what_a_tmpfs_gives() {
                 let (mut ours, mut theirs) = (again(&published.tree), again(&plain));
                 for call in &calls {
                     let (given, expected) = (ours.call(call), theirs.call(call));
-                    // Before Linux 6.6 a tmpfs has no user attributes, so it cannot be the model.
+                    // Before Linux 6.6, tmpfs does not support user attributes, so it cannot serve
+                    // as the reference.
                     let expected = match (call, expected) {
                         (Call::Attribute(_), Err(Errno::OPNOTSUPP)) => Err(Errno::NODATA),
                         (_, expected) => expected,
                     };
-                    prop_assert!(given == expected, "{call:?}: {given:?}, a tmpfs: {expected:?}");
+                    prop_assert!(given == expected, "{call:?} returned {given:?}, but {expected:?} on tmpfs");
                 }
                 Ok(())
             },

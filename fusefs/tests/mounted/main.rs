@@ -1,5 +1,5 @@
-//! Real mounts: what a task sees, and what others must not. It needs root and the FUSE device, and
-//! says so aloud when it skips.
+//! Tests with real mounts, covering what a task can see and what other processes cannot. They need
+//! root and the FUSE device, and print a message when skipped.
 
 #![cfg(test)]
 
@@ -27,7 +27,7 @@ use coffer_memory::Guarded;
 use parking_lot::Mutex;
 use rustix::io::Errno;
 
-/// Keeps every record, or loses them all.
+/// An observer that collects records, and optionally reports them all as lost.
 #[derive(Default)]
 struct Recorder {
     records: Mutex<Vec<OpenRecord>>,
@@ -47,27 +47,28 @@ impl Opens for Recorder {
     }
 }
 
-/// Nothing, after saying why, if mounts cannot be made here.
+/// Returns whether FUSE can be mounted here, and prints the skip reason if not.
 fn can_mount() -> bool {
     coffer_fusefs::probe().inspect_err(|error| skip(&error.to_string())).is_ok()
 }
 
-/// As above, for what needs every user of the host: a user namespace maps only some of them, and
-/// the kernel keeps handle calls and ended connections for the host's own root.
+/// Like `can_mount`, but also requires the host's user namespace. Other user namespaces map only
+/// some users, and only the host's root may use file handles or abort connections.
 fn can_mount_as_host_root() -> bool {
     let map = fs::read_to_string("/proc/self/uid_map").unwrap();
     let is_host = map.split_whitespace().eq(["0", "0", "4294967295"]);
     if !is_host {
-        skip("this is a user namespace");
+        skip("running in a user namespace");
     }
     is_host && can_mount()
 }
 
 fn skip(reason: &str) {
-    // Past the harness, which keeps what a passing test prints to itself. The thread has the test's name.
+    // Write directly, because the harness hides the output of passing tests. The thread is named
+    // after the test.
     let test = thread::current();
     let line = format!("SKIPPED: {}: {reason}\n", test.name().unwrap_or("mounted"));
-    io::stderr().write_all(line.as_bytes()).expect("standard error takes a line");
+    io::stderr().write_all(line.as_bytes()).expect("stderr should be writable");
 }
 
 fn started(opens: Arc<dyn Opens>) -> FileSystem {
@@ -79,7 +80,7 @@ fn started_for(opens: Arc<dyn Opens>, alone: Option<Alone>) -> FileSystem {
     FileSystem::start(Options { key: [5; 16], threads, opens, alone }).unwrap()
 }
 
-/// A subtree that was never used before.
+/// Returns an unused subtree ID.
 fn fresh_id() -> SubtreeId {
     static NEXT: AtomicU64 = AtomicU64::new(0x1122_3344_5566_7788);
     SubtreeId::from_random(NEXT.fetch_add(1, Ordering::Relaxed).to_le_bytes())
@@ -100,7 +101,7 @@ fn file(name: &str, version: u64, bytes: &[u8]) -> File {
     }
 }
 
-/// A started file system with one subtree, open to this process, and its detached mount.
+/// A running file system with one subtree that this process may open, and its detached mount.
 struct Published {
     system: FileSystem,
     id: SubtreeId,
@@ -119,7 +120,7 @@ impl Published {
         Self { system, id, tree, recorder }
     }
 
-    /// A path to a name in the mount that also works for other processes.
+    /// Returns a path into the mount that other processes can also use.
     fn path(&self, name: &str) -> PathBuf {
         path_in(&self.tree, name)
     }
@@ -137,11 +138,11 @@ fn errno(fault: &io::Error) -> Errno {
     Errno::from_raw_os_error(fault.raw_os_error().unwrap())
 }
 
-/// Asks until the answer is yes.
+/// Polls until `ask` returns `true`.
 fn soon(what: &str, mut ask: impl FnMut() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(10);
     while !ask() {
-        assert!(Instant::now() < deadline, "{what} did not happen in 10 s");
+        assert!(Instant::now() < deadline, "timed out after 10 s: {what}");
         thread::yield_now();
     }
 }

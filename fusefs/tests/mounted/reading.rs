@@ -1,4 +1,4 @@
-//! What a task reads: content, attributes, versions while they change.
+//! Tests of reading file contents and attributes, including during rotation.
 
 use std::io::{Read as _, Seek as _, SeekFrom};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
@@ -16,7 +16,7 @@ fn names(path: impl AsRef<std::path::Path>) -> Vec<String> {
 }
 
 #[test]
-fn a_file_shows_its_content_mode_owner_and_time() {
+fn file_has_expected_contents_mode_owner_and_mtime() {
     if !can_mount_as_host_root() {
         return;
     }
@@ -34,7 +34,7 @@ fn a_file_shows_its_content_mode_owner_and_time() {
 
 // Case D35.
 #[test]
-fn a_directory_lists_its_files_in_order_and_nothing_else() {
+fn directory_lists_only_its_files_in_order() {
     if !can_mount() {
         return;
     }
@@ -50,7 +50,7 @@ fn a_directory_lists_its_files_in_order_and_nothing_else() {
 
 // Cases D22, D29, D37.
 #[test]
-fn names_that_are_not_there_are_not_there_and_long_ones_are_too_long() {
+fn missing_and_overlong_names_return_errors() {
     if !can_mount() {
         return;
     }
@@ -59,7 +59,7 @@ fn names_that_are_not_there_are_not_there_and_long_ones_are_too_long() {
     assert_eq!(published.read("token/below"), Err(Errno::NOTDIR));
     assert_eq!(published.read(&"n".repeat(255)), Err(Errno::NOENT));
     assert_eq!(published.read(&"n".repeat(256)), Err(Errno::NAMETOOLONG));
-    // A name that comes later is seen at once, so its absence was not remembered.
+    // A name that is added later is visible immediately, so the failed lookup was not cached.
     let files = vec![file("token", 1, b"x"), file("other", 1, b"here")];
     published.system.replace(published.id, files).unwrap();
     assert_eq!(published.read("other"), Ok(b"here".to_vec()));
@@ -67,7 +67,7 @@ fn names_that_are_not_there_are_not_there_and_long_ones_are_too_long() {
 
 // Cases 65, D34.
 #[test]
-fn any_part_of_a_long_file_can_be_read() {
+fn large_file_supports_random_access() {
     if !can_mount() {
         return;
     }
@@ -88,7 +88,7 @@ fn any_part_of_a_long_file_can_be_read() {
 }
 
 #[test]
-fn extended_attributes_tell_the_secret_and_its_version() {
+fn xattrs_report_secret_id_and_version() {
     if !can_mount() {
         return;
     }
@@ -111,7 +111,7 @@ fn extended_attributes_tell_the_secret_and_its_version() {
 }
 
 #[test]
-fn the_file_system_tells_its_size() {
+fn statfs_reports_size_and_file_count() {
     if !can_mount() {
         return;
     }
@@ -122,7 +122,7 @@ fn the_file_system_tells_its_size() {
 
 // Cases 64, D32.
 #[test]
-fn a_descriptor_keeps_its_version_and_a_path_shows_the_new_one_at_once() {
+fn rotation_updates_paths_but_not_open_descriptors() {
     if !can_mount() {
         return;
     }
@@ -136,14 +136,14 @@ fn a_descriptor_keeps_its_version_and_a_path_shows_the_new_one_at_once() {
     assert_eq!(old.read(&mut bytes).unwrap(), 5);
     assert_eq!(&bytes[..5], b"first");
     assert_eq!(old.metadata().unwrap().len(), 5);
-    // A rollback shows the first again, also where the second is held.
+    // A rollback restores the first version, even if the second is still held.
     published.system.replace(published.id, vec![file("token", 1, b"first")]).unwrap();
     assert_eq!(published.read("token"), Ok(b"first".to_vec()));
 }
 
 // Case 64.
 #[test]
-fn a_set_is_read_whole_through_one_descriptor_of_its_directory() {
+fn data_directory_descriptor_gives_a_consistent_snapshot() {
     if !can_mount() {
         return;
     }
@@ -164,11 +164,11 @@ fn a_set_is_read_whole_through_one_descriptor_of_its_directory() {
 
 // Cases 64, D31.
 #[test]
-fn a_spinning_reader_sees_whole_versions_and_never_an_old_one() {
+fn concurrent_reader_never_sees_torn_or_stale_data() {
     if !can_mount() {
         return;
     }
-    // Every byte of a version is the same, and versions differ in length.
+    // Each version repeats a single byte, and versions differ in length.
     let value = |version: u64| {
         let byte = u8::try_from(version % 251).unwrap();
         vec![byte; 3000 + usize::try_from(version % 7).unwrap() * 1000]
@@ -183,7 +183,7 @@ fn a_spinning_reader_sees_whole_versions_and_never_an_old_one() {
             let bytes = published.read("token").unwrap();
             let most = newest.load(Ordering::SeqCst) + 1;
             let is_one = (least..=most).any(|version| bytes == value(version));
-            assert!(is_one, "torn or old: {} bytes, {least}..{most}", bytes.len());
+            assert!(is_one, "torn or stale read of {} bytes; expected a version in {least}..{most}", bytes.len());
             reads += 1;
         }
         reads
@@ -203,7 +203,7 @@ fn a_spinning_reader_sees_whole_versions_and_never_an_old_one() {
 
 // Cases 66, D37.
 #[test]
-fn what_is_taken_away_fails_at_once_for_open_descriptors() {
+fn revocation_immediately_fails_open_descriptors() {
     if !can_mount() {
         return;
     }
@@ -217,14 +217,14 @@ fn what_is_taken_away_fails_at_once_for_open_descriptors() {
     assert_eq!(first(&b), Ok(3));
 
     published.system.revoke(published.id, "object of b", 2);
-    assert_eq!(first(&b), Ok(3), "another version was meant");
+    assert_eq!(first(&b), Ok(3), "revoking a different version should have no effect");
     published.system.revoke(published.id, "object of b", 1);
     assert_eq!(first(&b), Err(Errno::ACCESS));
     assert_eq!(published.read("b"), Err(Errno::NOENT));
 }
 
 #[test]
-fn a_withdrawn_subtree_fails_at_once_for_everything_that_is_open() {
+fn withdrawal_immediately_fails_open_descriptors() {
     if !can_mount() {
         return;
     }
@@ -246,7 +246,7 @@ fn a_withdrawn_subtree_fails_at_once_for_everything_that_is_open() {
 
 // Case D15.
 #[test]
-fn a_stopped_file_system_fails_every_mount_of_it_at_once() {
+fn stopping_the_file_system_fails_all_mounts() {
     if !can_mount_as_host_root() {
         return;
     }
@@ -262,7 +262,7 @@ fn a_stopped_file_system_fails_every_mount_of_it_at_once() {
 }
 
 #[test]
-fn files_in_directories_change_with_the_others_by_fuse_and_in_memory() {
+fn nested_files_rotate_atomically_in_both_backends() {
     if !can_mount() {
         return;
     }
@@ -287,7 +287,7 @@ fn files_in_directories_change_with_the_others_by_fuse_and_in_memory() {
         kinds.sort();
         assert_eq!(kinds, [("cert".into(), false), ("private".into(), true)]);
     }
-    // Enough changes for the first revision to go, with its directories.
+    // Make enough changes for the first revision and its directories to be removed.
     (3..20).for_each(|version| in_memory.replace(&files(version)).unwrap());
     assert!(!crate::path_in(trees[1], "..1").exists());
     in_memory.empty();

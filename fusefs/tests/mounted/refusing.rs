@@ -1,4 +1,4 @@
-//! What nobody may do: write, open without a record, or open before being admitted.
+//! Tests that writes, unaudited opens, and opens before admission are rejected.
 
 use std::fs;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use crate::{Published, Recorder, can_mount, errno, file, fresh_id, path_in, star
 
 // Cases 63, D49.
 #[test]
-fn every_kind_of_write_is_refused() {
+fn all_write_operations_are_rejected() {
     if !can_mount() {
         return;
     }
@@ -30,10 +30,10 @@ fn every_kind_of_write_is_refused() {
     for (what, tried) in [
         ("write", open("token", OFlags::WRONLY)),
         ("read and write", open("token", OFlags::RDWR)),
-        ("truncate at open", open("token", OFlags::RDONLY | OFlags::TRUNC)),
+        ("truncate on open", open("token", OFlags::RDONLY | OFlags::TRUNC)),
         ("append", open("token", OFlags::WRONLY | OFlags::APPEND)),
         ("create", open("new", OFlags::WRONLY | OFlags::CREATE)),
-        ("nameless file", open(".", OFlags::RDWR | OFlags::TMPFILE)),
+        ("temporary file", open(".", OFlags::RDWR | OFlags::TMPFILE)),
         ("unlink", rustix::fs::unlinkat(tree, "token", AtFlags::empty())),
         ("rename", rustix::fs::renameat(tree, "token", tree, "other")),
         ("link", rustix::fs::linkat(tree, "token", tree, "other", AtFlags::empty())),
@@ -52,7 +52,7 @@ fn every_kind_of_write_is_refused() {
 }
 
 #[test]
-fn nobody_opens_before_somebody_is_admitted() {
+fn opens_are_denied_before_admission() {
     if !can_mount() {
         return;
     }
@@ -73,7 +73,7 @@ fn nobody_opens_before_somebody_is_admitted() {
 }
 
 #[test]
-fn a_record_says_who_opened_which_version() {
+fn audit_record_identifies_caller_and_version() {
     if !can_mount() {
         return;
     }
@@ -95,18 +95,18 @@ fn a_record_says_who_opened_which_version() {
     assert_eq!(published.recorder.records(), [expected(1), expected(2)]);
 }
 
-/// Panics at every record.
+/// An observer that panics on every record.
 struct Broken;
 
 impl Opens for Broken {
     fn opened(&self, _record: OpenRecord) -> Recorded {
-        std::panic::panic_any("the audit is broken, as this test wants it")
+        std::panic::panic_any("simulated audit failure")
     }
 }
 
 // Cases D9, D30.
 #[test]
-fn an_open_that_cannot_be_recorded_is_refused() {
+fn open_fails_if_it_cannot_be_audited() {
     if !can_mount() {
         return;
     }
@@ -125,7 +125,7 @@ fn an_open_that_cannot_be_recorded_is_refused() {
 }
 
 #[test]
-fn a_subtree_that_is_not_there_is_refused_everywhere() {
+fn operations_on_unknown_subtree_fail() {
     if !can_mount() {
         return;
     }

@@ -1,5 +1,5 @@
-//! Walls: between tasks, against processes outside, against made-up file handles, and towards the
-//! host's own mounts.
+//! Tests of isolation from other tasks, outside processes, forged file handles, and the host's
+//! mounts.
 
 use std::io::{Read as _, Write as _};
 use std::os::fd::AsFd as _;
@@ -21,7 +21,7 @@ use crate::{
     soon, started_for,
 };
 
-/// A process that is the first of its own PID namespace, alive until this is dropped.
+/// A new PID namespace, whose init process runs until this value is dropped.
 struct Namespace {
     outer: Child,
     init: u32,
@@ -37,7 +37,7 @@ impl Namespace {
             .unwrap();
         let children = format!("/proc/{0}/task/{0}/children", outer.id());
         let mut init = None;
-        soon("the first process of the namespace", || {
+        soon("the namespace's init process has started", || {
             let text = fs::read_to_string(&children).unwrap();
             init = text.split_whitespace().next().map(|number| number.parse().unwrap());
             init.is_some()
@@ -45,7 +45,7 @@ impl Namespace {
         Self { outer, init: init.unwrap() }
     }
 
-    /// Runs a command with a new process inside.
+    /// Runs a command inside the namespace.
     fn run(&self, args: &[&str]) -> std::process::Output {
         let target = self.init.to_string();
         Command::new("nsenter").args(["--target", &target, "--pid"]).args(args).output().unwrap()
@@ -61,7 +61,7 @@ impl Drop for Namespace {
 
 // Cases 62, D17.
 #[test]
-fn only_processes_in_the_admitted_namespace_or_below_it_may_open() {
+fn only_admitted_and_nested_namespaces_can_open_files() {
     if !can_mount() {
         return;
     }
@@ -77,14 +77,14 @@ fn only_processes_in_the_admitted_namespace_or_below_it_may_open() {
     let far_below = ["unshare", "--pid", "--fork", "unshare", "--pid", "--fork", "cat", path];
     assert_eq!(inside.run(&far_below).stdout, b"sesame");
 
-    assert_eq!(published.read("token"), Err(Errno::ACCESS), "the host's own namespace");
+    assert_eq!(published.read("token"), Err(Errno::ACCESS), "the host namespace should be denied");
     for args in [&["cat", path][..], &below] {
         let output = elsewhere.run(args);
         assert!(output.stdout.is_empty());
         assert!(String::from_utf8_lossy(&output.stderr).contains("Permission denied"));
     }
     let listed = elsewhere.run(&["ls", published.path("").to_str().unwrap()]);
-    assert!(listed.stdout.is_empty(), "not even names");
+    assert!(listed.stdout.is_empty(), "outsiders should not see file names");
 
     let outcomes: Vec<OpenOutcome> =
         published.recorder.records().iter().map(|record| record.outcome).collect();
@@ -94,14 +94,14 @@ fn only_processes_in_the_admitted_namespace_or_below_it_may_open() {
 
 // Case D27.
 #[test]
-fn modes_and_groups_count_inside() {
+fn file_permissions_apply_inside_the_namespace() {
     if !can_mount_as_host_root() {
         return;
     }
     let mut token = file("token", 1, b"sesame");
     (token.uid, token.gid, token.mode) = (12_345, 54_321, 0o440);
     let published = Published::with(vec![token]);
-    // From a mount of its own: the way through this process's descriptors is closed to others.
+    // Attach the mount, because other users cannot reach it through this process's descriptors.
     let output = in_private_mounts(&published, |place| {
         let path = place.join("token");
         let cat = |user: &str, groups: &str| {
@@ -115,13 +115,13 @@ fn modes_and_groups_count_inside() {
     assert_eq!(output, [b"sesame".to_vec(), b"sesame".to_vec(), vec![]]);
 }
 
-/// Attaches the published mount in a mount namespace of its own, and runs something there.
+/// Attaches the mount in a private mount namespace, and calls `run` with its path.
 fn in_private_mounts<R: Send>(published: &Published, run: impl FnOnce(&Path) -> R + Send) -> R {
     let place = std::env::temp_dir().join(format!("fusefs-{}", published.id.number()));
     fs::create_dir(&place).unwrap();
     let result = thread::scope(|scope| {
         let attached = scope.spawn(|| {
-            #[expect(deprecated, reason = "safe with these flags, and a form without unsafe")]
+            #[expect(deprecated, reason = "safe with these flags, and avoids an unsafe block")]
             rustix::thread::unshare(UnshareFlags::FS | UnshareFlags::NEWNS).unwrap();
             let private = MountPropagationFlags::PRIVATE | MountPropagationFlags::REC;
             rustix::mount::mount_change("/", private).unwrap();
@@ -137,7 +137,7 @@ fn in_private_mounts<R: Send>(published: &Published, run: impl FnOnce(&Path) -> 
 }
 
 #[test]
-fn an_attached_subtree_is_harmless_read_only_and_unseen_by_the_host() {
+fn attached_subtree_is_restricted_and_hidden_from_host() {
     if !can_mount() {
         return;
     }
@@ -163,7 +163,7 @@ fn an_attached_subtree_is_harmless_read_only_and_unseen_by_the_host() {
 
 // Case D23.
 #[test]
-fn no_other_subtree_is_reached_from_inside_one() {
+fn subtree_cannot_reach_other_subtrees() {
     if !can_mount() {
         return;
     }
@@ -176,17 +176,17 @@ fn no_other_subtree_is_reached_from_inside_one() {
     for path in [format!("../{segment}/token"), format!("../../{segment}/token"), segment] {
         assert_eq!(published.read(&path), Err(Errno::NOENT), "{path}");
     }
-    assert_eq!(published.read("../token"), Ok(b"mine".to_vec()), "up stays where it is");
+    assert_eq!(published.read("../token"), Ok(b"mine".to_vec()), "`..` should not leave the subtree");
     let seen = in_private_mounts(&published, |place| {
         let ls = Command::new("ls").arg(place.join("..data/../..")).output().unwrap();
         String::from_utf8(ls.stdout).unwrap()
     });
-    assert!(seen.contains("fusefs-"), "above the mount is the place that it is attached to");
+    assert!(seen.contains("fusefs-"), "`..` should lead to the parent of the mount point");
 }
 
 // Case D50.
 #[test]
-fn the_hidden_root_lists_nothing_and_answers_only_the_daemon() {
+fn hidden_root_is_accessible_only_to_the_daemon() {
     if !can_mount() {
         return;
     }
@@ -195,7 +195,7 @@ fn the_hidden_root_lists_nothing_and_answers_only_the_daemon() {
     assert_eq!(fs::read_dir(path_in(&root, "")).unwrap().count(), 0);
     let segment = format!("{:016x}", published.id.number());
     let path = path_in(&root, &format!("{segment}/token"));
-    assert_eq!(fs::read(&path).unwrap(), b"sesame", "the daemon's own threads");
+    assert_eq!(fs::read(&path).unwrap(), b"sesame", "the daemon's own threads should have access");
     let output = Command::new("cat").arg(&path).output().unwrap();
     let message = String::from_utf8_lossy(&output.stderr);
     assert!(message.contains("No such file"), "{message}");
@@ -204,7 +204,7 @@ fn the_hidden_root_lists_nothing_and_answers_only_the_daemon() {
 
 // Cases 67, D33.
 #[test]
-fn a_private_map_dies_when_its_subtree_is_felled() {
+fn withdrawal_invalidates_private_mappings() {
     if !can_mount() {
         return;
     }
@@ -236,23 +236,23 @@ fn a_private_map_dies_when_its_subtree_is_felled() {
 
 // Cases D16, D42.
 #[test]
-fn a_made_up_file_handle_opens_nothing() {
+fn forged_file_handle_is_rejected() {
     if !can_mount_as_host_root() {
         return;
     }
     let open_by_handle = match std::env::consts::ARCH {
         "x86_64" => "304",
         "aarch64" => "265",
-        _ => return skip("the numbers of the handle calls are not known for this machine"),
+        _ => return skip("the open_by_handle_at syscall number is unknown for this architecture"),
     };
     let published = Published::with(vec![file("token", 1, b"sesame")]);
-    // Looked up and open, so that the kernel has the node in its cache: the attacker's best case.
+    // Keep the file open so that the kernel caches its node, which is the attacker's best case.
     let held = fs::File::open(published.path("token")).unwrap();
     let ino = std::os::unix::fs::MetadataExt::ino(&held.metadata().unwrap());
     // From here on the file belongs to another task.
     let owner = Namespace::new();
     published.system.admit(published.id, PidNamespace::of(owner.init).unwrap()).unwrap();
-    // The attacker's own directory is the way into the shared superblock.
+    // The attacker reaches the shared superblock through its own directory.
     let own = fresh_id();
     published.system.publish(own, vec![]).unwrap();
     published.system.admit(own, PidNamespace::of(std::process::id()).unwrap()).unwrap();
@@ -268,7 +268,7 @@ fn a_made_up_file_handle_opens_nothing() {
         .arg(path_in(&own, ""))
         .arg(ino.to_string())
         .output();
-    let Ok(output) = output else { return skip("perl is needed to make up a file handle") };
+    let Ok(output) = output else { return skip("perl is needed to forge a file handle") };
     let told = String::from_utf8(output.stdout).unwrap();
     let fault = String::from_utf8_lossy(&output.stderr);
     let no_export = fuser::InitFlags::FUSE_NO_EXPORT_SUPPORT.bits();
@@ -280,7 +280,7 @@ fn a_made_up_file_handle_opens_nothing() {
 }
 
 #[test]
-fn each_mount_of_a_subtree_is_a_mount_of_its_own() {
+fn mounts_of_a_subtree_are_independent() {
     if !can_mount_as_host_root() {
         return;
     }
@@ -292,14 +292,14 @@ fn each_mount_of_a_subtree_is_a_mount_of_its_own() {
     let flags = OFlags::PATH | OFlags::CLOEXEC;
     let dir = rustix::fs::openat(&second, ".", flags, Mode::empty()).unwrap();
     drop(second);
-    // What is open holds the mount.
+    // The open descriptor keeps the mount alive.
     assert_eq!(fs::read(path_in(&dir, "token")).unwrap(), b"sesame");
     system.stop().unwrap();
 }
 
 // Case D45.
 #[test]
-fn a_superblock_of_its_own_lets_nobody_else_in_not_even_root() {
+fn exclusive_superblock_denies_other_users_including_root() {
     if !can_mount_as_host_root() {
         return;
     }
@@ -320,7 +320,7 @@ fn a_superblock_of_its_own_lets_nobody_else_in_not_even_root() {
             let mut command = Command::new("setpriv");
             command.args(ids).arg("--clear-groups").arg("cat").arg(&path).output().unwrap()
         };
-        // Before the owner, who fills the kernel's memory of names.
+        // Try root first, before the owner's lookup populates the kernel's name cache.
         let root = fs::read(&path).map_err(|fault| errno(&fault));
         let mine = cat("12345", "54321").stdout;
         let listed = fs::read_dir(place).map_err(|fault| errno(&fault)).map(Iterator::count);
@@ -336,7 +336,7 @@ fn a_superblock_of_its_own_lets_nobody_else_in_not_even_root() {
 
 // Case D15.
 #[test]
-fn a_file_system_says_that_somebody_ended_it() {
+fn file_system_detects_an_external_abort() {
     if !can_mount_as_host_root() {
         return;
     }
@@ -344,12 +344,12 @@ fn a_file_system_says_that_somebody_ended_it() {
     assert!(!published.system.has_ended());
     let valve = published.system.valve().unwrap();
     rustix::io::write(valve, b"1").unwrap();
-    soon("the end of its service", || published.system.has_ended());
+    soon("the file system has stopped", || published.system.has_ended());
 }
 
 // Cases 66, D18, D19.
 #[test]
-fn a_descriptor_that_is_handed_on_reads_until_it_is_taken_away() {
+fn passed_descriptor_is_readable_until_revoked() {
     if !can_mount() {
         return;
     }
@@ -362,7 +362,8 @@ fn a_descriptor_that_is_handed_on_reads_until_it_is_taken_away() {
         command.stdin(opened.try_clone().unwrap()).output().unwrap().stdout
     };
     let opened = fs::File::open(published.path("token")).unwrap();
-    // Who is let in may say what he read, so he may hand on what he opened. The record names him.
+    // An admitted process can share what it reads, so it may also share its descriptor. The audit
+    // record names the process that opened the file.
     assert_eq!(cat(&opened), b"sesame");
     let opened = fs::File::open(published.path("token")).unwrap();
     published.system.revoke(published.id, "object of token", 1);
@@ -379,10 +380,10 @@ fn flood(published: &Published, is_over: &AtomicBool) {
     }
 }
 
-/// The others wait no longer than a machine with much to do makes them wait.
+/// Other tasks should see no more latency than on any busy machine.
 // Case D21.
 #[test]
-fn a_task_that_opens_and_lists_without_end_keeps_nobody_from_reading() {
+fn request_flood_does_not_starve_other_tasks() {
     if !can_mount() {
         return;
     }

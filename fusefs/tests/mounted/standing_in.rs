@@ -1,4 +1,4 @@
-//! The files in memory that stand in for FUSE.
+//! Tests of the in-memory files that are used when FUSE is unavailable.
 
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -12,7 +12,7 @@ use crate::{can_mount, can_mount_as_host_root, file, path_in};
 
 // Case D28.
 #[test]
-fn files_in_memory_are_as_given_and_read_only() {
+fn ram_files_keep_metadata_and_are_read_only() {
     if !can_mount_as_host_root() {
         return;
     }
@@ -41,14 +41,14 @@ fn files_in_memory_are_as_given_and_read_only() {
 }
 
 #[test]
-fn two_files_of_one_name_are_refused_in_memory_too() {
+fn ram_files_reject_duplicate_names() {
     if !can_mount() {
         return;
     }
     let twice = [file("token", 1, b"x"), file("token", 2, b"y")];
     let fault = RamFiles::publish(&twice).err().unwrap();
     assert_eq!(fault.kind(), std::io::ErrorKind::AlreadyExists);
-    // What was there before stays whole.
+    // A failed replacement leaves the existing files intact.
     let files = RamFiles::publish(&[file("token", 1, b"x")]).unwrap();
     files.replace(&twice).unwrap_err();
     files.replace(&[file("token", 3, b"z")]).unwrap();
@@ -56,7 +56,7 @@ fn two_files_of_one_name_are_refused_in_memory_too() {
 }
 
 #[test]
-fn files_in_memory_change_together_under_a_spinning_reader() {
+fn ram_files_rotate_atomically_during_reads() {
     if !can_mount() {
         return;
     }
@@ -74,7 +74,7 @@ fn files_in_memory_change_together_under_a_spinning_reader() {
                 assert!(bytes.len() == 3000 && bytes.iter().all(|byte| *byte == bytes[0]));
                 let set = rustix::fs::openat(&tree, "..data", flags, Mode::empty()).unwrap();
                 let read = |name| fs::read(path_in(&set, name)).ok();
-                // A set stays for a while.
+                // A replaced revision is kept only briefly, so the files may be gone.
                 let is_whole = read("a").zip(read("b")).is_none_or(|(a, b)| a == b);
                 assert!(is_whole);
                 reads.fetch_add(1, Ordering::SeqCst);
@@ -82,7 +82,8 @@ fn files_in_memory_change_together_under_a_spinning_reader() {
         });
         for version in 2..200 {
             files.replace(&both(version)).unwrap();
-            // The last 16 revisions stay: a reader who is on the way must not be overtaken by more.
+            // Only the last 16 revisions are kept, so do not get further ahead of the reader than
+            // that.
             let before = reads.load(Ordering::SeqCst);
             while version % 8 == 0 && reads.load(Ordering::SeqCst) == before {
                 assert!(!reader.is_finished(), "the reader failed");
@@ -94,7 +95,7 @@ fn files_in_memory_change_together_under_a_spinning_reader() {
     });
     let mut first = [0; 2];
     held.read_exact_at(&mut first, 0).unwrap();
-    assert_eq!(first, [1, 1], "what is open stays as it was");
+    assert_eq!(first, [1, 1], "an open descriptor should keep its contents");
 
     let resumed = RamFiles::resume(files.root().try_clone_to_owned().unwrap()).unwrap();
     resumed.replace(&both(200)).unwrap();

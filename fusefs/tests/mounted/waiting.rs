@@ -1,4 +1,4 @@
-//! Who waits for a change, and is woken by it.
+//! Tests of change notifications.
 
 use std::fs::File;
 use std::os::fd::AsFd as _;
@@ -11,7 +11,7 @@ use rustix::io::Errno;
 
 use crate::{Published, can_mount, can_mount_as_host_root, errno, file, path_in};
 
-/// Whether there is something to read within so many milliseconds.
+/// Returns whether `events` becomes readable within `ms` milliseconds.
 fn has_news(events: &File, ms: u32) -> bool {
     let timeout = Timespec { tv_sec: (ms / 1000).into(), tv_nsec: (ms % 1000 * 1_000_000).into() };
     let mut asked = [PollFd::new(events, PollFlags::IN)];
@@ -25,7 +25,7 @@ fn told(events: &File) -> String {
 }
 
 #[test]
-fn whoever_waits_for_events_is_woken_by_a_change_and_told_the_versions() {
+fn polling_events_wakes_on_change_and_reports_versions() {
     if !can_mount() {
         return;
     }
@@ -34,7 +34,7 @@ fn whoever_waits_for_events_is_woken_by_a_change_and_told_the_versions() {
     assert!(!has_news(&events, 0));
     thread::scope(|scope| {
         let waiter = scope.spawn(|| has_news(&events, 10_000));
-        // Whether it waits already or not, it hears of it.
+        // The waiter sees the change whether or not it has started polling.
         published
             .system
             .replace(published.id, vec![file("a", 2, b"x"), file("b", 7, b"y")])
@@ -42,18 +42,18 @@ fn whoever_waits_for_events_is_woken_by_a_change_and_told_the_versions() {
         assert!(waiter.join().unwrap());
     });
     assert_eq!(told(&events), "a 2\nb 7\n");
-    assert!(!has_news(&events, 0), "it was told");
-    // The same again is no change.
+    assert!(!has_news(&events, 0), "the change has already been read");
+    // Publishing the same files again does not count as a change.
     published.system.replace(published.id, vec![file("a", 2, b"x"), file("b", 7, b"y")]).unwrap();
     assert!(!has_news(&events, 0));
     published.system.withdraw(published.id);
-    assert!(has_news(&events, 10_000), "nobody waits for what is gone");
+    assert!(has_news(&events, 10_000), "withdrawing the subtree should wake waiters");
     let fault = events.read_at(&mut [0; 9], 0).map_err(|fault| errno(&fault));
     assert_eq!(fault, Err(Errno::ACCESS));
 }
 
 #[test]
-fn events_are_read_like_any_file_and_are_not_listed() {
+fn events_file_is_readable_but_not_listed() {
     if !can_mount() {
         return;
     }
@@ -62,14 +62,14 @@ fn events_are_read_like_any_file_and_are_not_listed() {
     assert_eq!(published.read("..data/..events"), Err(Errno::NOENT));
     assert_eq!(published.read("..events/x"), Err(Errno::NOTDIR));
     let all: Vec<_> = (0..100).map_while(|_| File::open(published.path("..events")).ok()).collect();
-    assert!(all.len() < 100, "one task cannot take them all");
+    assert!(all.len() < 100, "the per-task limit should apply");
     assert_eq!(published.read("a"), Ok(b"x".to_vec()));
 }
 
-/// What file watchers in programs look for: the rename over `..data`.
+/// Application file watchers look for the rename over `..data`.
 // Case D36.
 #[test]
-fn files_in_memory_change_by_a_rename_that_watchers_see() {
+fn inotify_sees_ram_file_rotation_as_a_rename() {
     if !can_mount_as_host_root() {
         return;
     }

@@ -1,4 +1,4 @@
-//! A CA that answers rightly, and with one defect each.
+//! Tests with valid external CA responses, and with responses that each have one defect.
 
 use super::*;
 use crate::csr;
@@ -16,7 +16,7 @@ fn answer(der: &[u8]) -> String {
 }
 
 #[test]
-fn what_is_asked_is_what_swarm_asks() {
+fn sign_request_matches_swarm_format() {
     let key = new_key();
     let request = csr::make(&key).unwrap();
     let asked: Value = serde_json::from_str(&ask(&WANTED, request.as_bytes())).unwrap();
@@ -26,7 +26,7 @@ fn what_is_asked_is_what_swarm_asks() {
         json!({ "CN": NODE, "names": [{ "OU": "swarm-manager", "O": CLUSTER }] })
     );
     assert_eq!(asked["certificate_request"], request.as_str());
-    // A request in DER is sent in PEM all the same.
+    // A DER request is converted to PEM.
     let der = pem::blocks(&request, "CERTIFICATE REQUEST").unwrap().remove(0);
     let asked: Value = serde_json::from_str(&ask(&WANTED, &der)).unwrap();
     let sent = asked["certificate_request"].as_str().unwrap();
@@ -34,7 +34,7 @@ fn what_is_asked_is_what_swarm_asks() {
 }
 
 #[test]
-fn a_certificate_that_the_cluster_would_have_issued_is_taken() {
+fn valid_certificate_is_accepted() {
     let (root, key) = (Root::new(), new_key().public_key());
     let leaf = root.leaf(&plan(Role::Manager), &key);
     let taken = take(answer(&leaf).as_bytes(), &WANTED, &key, &root.pem, NOW).unwrap();
@@ -43,7 +43,7 @@ fn a_certificate_that_the_cluster_would_have_issued_is_taken() {
 }
 
 #[test]
-fn a_certificate_that_is_not_what_was_asked_for_is_refused() {
+fn mismatched_certificate_is_rejected() {
     let (root, key) = (Root::new(), new_key().public_key());
     let issue = |plan: &LeafPlan<'_>| root.leaf(plan, &key);
     let of = |role| plan(role);
@@ -60,7 +60,7 @@ fn a_certificate_that_is_not_what_was_asked_for_is_refused() {
         (issue(&LeafPlan { node: "another", ..of(Role::Manager) }), AnswerError::Subject),
         (issue(&LeafPlan { cluster: "another", ..of(Role::Manager) }), AnswerError::Subject),
         (root.leaf(&of(Role::Manager), &new_key().public_key()), AnswerError::Key),
-        // Who asks for a certificate looks for that name.
+        // Nodes check for the name `swarm-ca` when they request a certificate.
         (
             forge(|params| {
                 params.subject_alt_names.retain(
@@ -100,7 +100,7 @@ fn a_certificate_that_is_not_what_was_asked_for_is_refused() {
 }
 
 #[test]
-fn an_answer_without_a_certificate_says_what_is_wrong_with_it() {
+fn response_without_certificate_gives_specific_error() {
     let (root, key) = (Root::new(), new_key().public_key());
     let leaf = fixture::to_pem(&root.leaf(&plan(Role::Manager), &key));
     let of =
@@ -123,11 +123,11 @@ fn an_answer_without_a_certificate_says_what_is_wrong_with_it() {
         assert_eq!(refused, Err(expected), "{body:.80}");
     }
     let refused = AnswerError::Refused { code: Some(1003) }.to_string();
-    assert_eq!(refused, "the CA refuses, with code 1003: its own log says why");
+    assert_eq!(refused, "the CA rejected the request with code 1003: check the CA's log");
 }
 
 #[test]
-fn a_root_is_vouched_for_by_an_external_one_or_is_not() {
+fn external_cross_certificate_is_validated() {
     let (old, key) = (Root::new(), new_key());
     let plan =
         RootPlan { cluster: CLUSTER, generation: 2, now_secs: NOW, serial: [9; SERIAL_BYTES] };
@@ -152,7 +152,7 @@ fn a_root_is_vouched_for_by_an_external_one_or_is_not() {
     assert_eq!(taken(&cross, &other.pem, &old.pem), Err(AnswerError::Key));
     let foreign = taken(&cross, &new.pem, &other.pem);
     assert_eq!(foreign, Err(AnswerError::Certificate(IdentityError::Signature)));
-    // The same text, but in other bytes.
+    // The subject has the same text but a different encoding.
     let renamed = Root { pem: issue_root(&plan, &new.key).unwrap(), key: new_key() };
     assert_eq!(taken(&cross, &renamed.pem, &old.pem), Err(AnswerError::Subject));
     let leaf = old.leaf(&fixture::plan(Role::Manager), &new_key().public_key());

@@ -1,4 +1,4 @@
-//! Judging: what makes a certificate unbelievable, one change at a time.
+//! Tests of certificate verification, with one defect at a time.
 
 use super::*;
 use crate::cross;
@@ -13,7 +13,7 @@ use rcgen::{
 
 type Change = fn(&mut CertificateParams);
 
-/// One certificate, made with a change, judged when the root was new.
+/// Issues a certificate with `change` applied, and verifies it at the root's creation time.
 fn judged(root: &Root, change: Change) -> Result<Claim, IdentityError> {
     verify_chain(&[&root.forge(change)], &root.pem, NOW)
 }
@@ -27,7 +27,7 @@ fn assert_judged(rows: &[(&str, Change, Result<(), IdentityError>)]) {
 }
 
 fn add_unit(params: &mut CertificateParams, unit: &str) {
-    // By another way, or it would replace the one that is there.
+    // Use the raw OID, because the named type would replace the existing OU.
     params.distinguished_name.push(DnType::CustomDnType(vec![2, 5, 4, 11]), unit);
 }
 
@@ -46,7 +46,7 @@ fn dns(params: &mut CertificateParams, name: &str) {
 
 // Cases C31, C32.
 #[test]
-fn a_subject_has_each_part_once() {
+fn subject_requires_each_attribute_exactly_once() {
     let subject = Err(IdentityError::Subject);
     assert_judged(&[
         ("nothing", |_| {}, Ok(())),
@@ -59,7 +59,7 @@ fn a_subject_has_each_part_once() {
             Err(IdentityError::Role),
         ),
         (
-            "unit in capitals",
+            "uppercase unit",
             |params| {
                 params.distinguished_name.push(DnType::OrganizationalUnitName, "SWARM-MANAGER");
             },
@@ -99,24 +99,24 @@ fn a_subject_has_each_part_once() {
 
 // Cases C14, C31, C32.
 #[test]
-fn ids_in_a_subject_are_plain_text() {
+fn subject_ids_must_be_lowercase_alphanumeric() {
     let (subject, id) = (Err(IdentityError::Subject), Err(IdentityError::Id));
     assert_judged(&[
-        ("space behind", |params| common_name(params, "n0de56789abcdefghijklmnop "), id),
+        ("trailing space", |params| common_name(params, "n0de56789abcdefghijklmnop "), id),
         ("capitals", |params| common_name(params, "N0DE56789ABCDEFGHIJKLMNOP"), id),
-        ("looks alike", |params| common_name(params, "n0de56789abcdefghijklmn\u{43e}p"), id),
+        ("lookalike character", |params| common_name(params, "n0de56789abcdefghijklmn\u{43e}p"), id),
         ("nul", |params| common_name(params, "n0de56789abcdefghijklmnop\0"), id),
         ("long", |params| common_name(params, "n".repeat(64)), id),
         ("none", |params| common_name(params, ""), id),
         (
-            "of two bytes a letter",
+            "BMPString encoding",
             |params| {
                 common_name(params, DnValue::BmpString(NODE.try_into().unwrap()));
             },
             subject,
         ),
         (
-            "of an old alphabet",
+            "TeletexString encoding",
             |params| {
                 common_name(params, DnValue::TeletexString(NODE.try_into().unwrap()));
             },
@@ -134,7 +134,7 @@ fn ids_in_a_subject_are_plain_text() {
 
 // Cases C31, C32.
 #[test]
-fn alternative_names_are_those_of_the_subject() {
+fn alternative_names_must_match_the_subject() {
     let wrong = Err(IdentityError::Names);
     let id = format!("spiffe://{CLUSTER}.coffer.internal/node/{NODE}");
     let root = Root::new();
@@ -153,14 +153,14 @@ fn alternative_names_are_those_of_the_subject() {
     }
     assert_judged(&[
         (
-            "another's URI too",
+            "extra URI",
             |params| {
                 params.subject_alt_names.push(SanType::URI("spiffe://a/b".try_into().unwrap()));
             },
             wrong,
         ),
         (
-            "the URI twice",
+            "duplicate URI",
             |params| {
                 let again = params.subject_alt_names.last().unwrap().clone();
                 params.subject_alt_names.push(again);
@@ -174,17 +174,17 @@ fn alternative_names_are_those_of_the_subject() {
             },
             Ok(()),
         ),
-        ("another's DNS name", |params| dns(params, "another"), wrong),
-        ("the other role's", |params| dns(params, "swarm-worker"), wrong),
+        ("another node's DNS name", |params| dns(params, "another"), wrong),
+        ("the other role's DNS name", |params| dns(params, "swarm-worker"), wrong),
         (
-            "an address",
+            "IP address",
             |params| {
                 params.subject_alt_names.push(SanType::IpAddress([127, 0, 0, 1].into()));
             },
             wrong,
         ),
         (
-            "not its role's",
+            "missing role name",
             |params| {
                 params.subject_alt_names.remove(0);
             },
@@ -192,7 +192,7 @@ fn alternative_names_are_those_of_the_subject() {
         ),
         ("none", |params| params.subject_alt_names.clear(), wrong),
         (
-            "a worker as authority",
+            "worker with the CA name",
             |params| {
                 params.distinguished_name.push(DnType::OrganizationalUnitName, "swarm-worker");
                 params.subject_alt_names.remove(0);
@@ -205,27 +205,27 @@ fn alternative_names_are_those_of_the_subject() {
 
 // Case C34.
 #[test]
-fn uses_are_those_of_a_node() {
+fn key_usages_must_match_the_node_profile() {
     use ExtendedKeyUsagePurpose::{Any, ClientAuth, ServerAuth};
     let purpose = Err(IdentityError::Purpose);
     let usage = Err(IdentityError::KeyUsage);
     let authority = Err(IdentityError::Authority);
     assert_judged(&[
-        ("server alone", |params| params.extended_key_usages = vec![ServerAuth], purpose),
-        ("client alone", |params| params.extended_key_usages = vec![ClientAuth], purpose),
+        ("server only", |params| params.extended_key_usages = vec![ServerAuth], purpose),
+        ("client only", |params| params.extended_key_usages = vec![ClientAuth], purpose),
         ("any", |params| params.extended_key_usages = vec![Any], purpose),
         ("none", |params| params.extended_key_usages.clear(), purpose),
         ("no usage", |params| params.key_usages.clear(), usage),
         ("other usage", |params| params.key_usages = vec![KeyUsagePurpose::KeyAgreement], usage),
-        ("signs others", |params| params.key_usages.push(KeyUsagePurpose::KeyCertSign), usage),
-        ("as stock", |params| params.key_usages.push(KeyUsagePurpose::KeyEncipherment), Ok(())),
+        ("certificate signing", |params| params.key_usages.push(KeyUsagePurpose::KeyCertSign), usage),
+        ("key encipherment, as in Swarm", |params| params.key_usages.push(KeyUsagePurpose::KeyEncipherment), Ok(())),
         ("authority", |params| params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained), authority),
-        ("not said", |params| params.is_ca = IsCa::NoCa, authority),
+        ("no basic constraints", |params| params.is_ca = IsCa::NoCa, authority),
     ]);
 }
 
 #[test]
-fn extensions_that_nothing_follows_are_refused_if_they_insist() {
+fn unsupported_critical_and_duplicate_extensions_are_rejected() {
     let refused = Err(IdentityError::Certificate(CertificateError::Extension));
     assert_judged(&[
         (
@@ -246,7 +246,7 @@ fn extensions_that_nothing_follows_are_refused_if_they_insist() {
             refused,
         ),
         (
-            "constraints on names",
+            "name constraints",
             |params| {
                 let permitted_subtrees = vec![GeneralSubtree::DnsName(NODE.to_owned())];
                 params.name_constraints =
@@ -255,7 +255,7 @@ fn extensions_that_nothing_follows_are_refused_if_they_insist() {
             refused,
         ),
         (
-            "key usage twice",
+            "duplicate key usage",
             |params| {
                 params.custom_extensions =
                     vec![CustomExtension::from_oid_content(&[2, 5, 29, 15], vec![3, 2, 7, 0x80])];
@@ -263,7 +263,7 @@ fn extensions_that_nothing_follows_are_refused_if_they_insist() {
             Err(IdentityError::KeyUsage),
         ),
         (
-            "constraints twice",
+            "duplicate basic constraints",
             |params| {
                 params.custom_extensions =
                     vec![CustomExtension::from_oid_content(&[2, 5, 29, 19], vec![0x30, 0])];
@@ -271,7 +271,7 @@ fn extensions_that_nothing_follows_are_refused_if_they_insist() {
             Err(IdentityError::Authority),
         ),
         (
-            "purposes twice",
+            "duplicate extended key usage",
             |params| {
                 params.custom_extensions =
                     vec![CustomExtension::from_oid_content(&[2, 5, 29, 37], vec![0x30, 0])];
@@ -282,7 +282,7 @@ fn extensions_that_nothing_follows_are_refused_if_they_insist() {
 }
 
 #[test]
-fn keys_of_other_kinds_are_refused() {
+fn unsupported_key_types_are_rejected() {
     let root = Root::new();
     for algorithm in [&rcgen::PKCS_ECDSA_P384_SHA384, &rcgen::PKCS_ED25519] {
         let key = KeyPair::generate_for(algorithm).unwrap();
@@ -296,7 +296,7 @@ fn keys_of_other_kinds_are_refused() {
 
 // Case C16.
 #[test]
-fn serial_numbers_that_are_not_allowed_are_refused() {
+fn invalid_serial_numbers_are_rejected() {
     let root = Root::new();
     let refused = Err(IdentityError::Certificate(CertificateError::Serial));
     for (serial, expected) in [
@@ -315,7 +315,7 @@ fn serial_numbers_that_are_not_allowed_are_refused() {
 
 // Cases C22, C23, C28.
 #[test]
-fn a_certificate_holds_from_its_first_second_to_its_last() {
+fn validity_period_is_inclusive() {
     let root = Root::new();
     let start = NOW + 10 * DAY;
     let plan = LeafPlan { now_secs: start, ..plan(Role::Worker) };
@@ -335,7 +335,8 @@ fn a_certificate_holds_from_its_first_second_to_its_last() {
     ] {
         assert_eq!(verify_chain(&[&leaf], &root.pem, now).map(|_| ()), expected, "at {now}");
     }
-    // Longer than its root, which nobody issues: it ends with it.
+    // We never issue a certificate that outlives its root, but one that does must expire with the
+    // root.
     let long = root.forge(|params| params.not_after = rcgen::date_time_ymd(2099, 1, 1));
     assert_eq!(verify_chain(&[&long], &root.pem, ROOT_END).map(|_| ()), Ok(()));
     let late = verify_chain(&[&long], &root.pem, ROOT_END + 1);
@@ -344,29 +345,29 @@ fn a_certificate_holds_from_its_first_second_to_its_last() {
 
 // Cases C29, C30.
 #[test]
-fn only_a_roots_own_signature_counts() {
+fn certificate_must_be_signed_by_a_trusted_root() {
     let root = Root::new();
     let other = Root::new();
     let key = new_key();
     let leaf = root.leaf(&plan(Role::Manager), &key.public_key());
     let both = [other.pem.as_str(), &root.pem].concat();
     assert_eq!(verify_chain(&[&leaf], &both, NOW), verify_chain(&[&leaf], &root.pem, NOW));
-    // The same texts, from another cluster.
+    // Another cluster's root is not accepted, even with the same cluster ID.
     assert_eq!(verify_chain(&[&leaf], &other.pem, NOW), Err(IdentityError::UnknownIssuer));
 
-    // Another key under the root's very name.
+    // Sign with a different key under the root's exact name.
     let public = new_key().public_key();
     let params = leaf::params(&plan(Role::Manager), &public, NOW + DAY).unwrap();
     let impostor = Root { pem: root.pem.clone(), key: new_key() };
     let forged = impostor.sign(&params, &public);
     assert_eq!(verify_chain(&[&forged], &root.pem, NOW), Err(IdentityError::Signature));
-    // Two roots may have one name: the one that signed is found.
+    // If two roots share a name, the one that signed is found.
     let twin = fixture::to_pem(&twin_of(&root, &impostor));
     let twins = [twin.as_str(), &root.pem].concat();
-    assert!(verify_chain(&[&leaf], &twins, NOW).is_ok(), "signed by the second");
-    assert!(verify_chain(&[&forged], &twins, NOW).is_ok(), "signed by the first");
+    assert!(verify_chain(&[&leaf], &twins, NOW).is_ok(), "signed by the second root");
+    assert!(verify_chain(&[&forged], &twins, NOW).is_ok(), "signed by the first root");
 
-    // A manager's key is no authority, whatever stands behind in the chain.
+    // A manager's key cannot act as a CA, even if its certificate is in the chain.
     let below = Root { pem: fixture::to_pem(&leaf), key };
     let grandchild = below.sign(&params, &public);
     let chain = [grandchild.as_slice(), &leaf];
@@ -375,7 +376,7 @@ fn only_a_roots_own_signature_counts() {
     assert_eq!(verify_chain(&[own.der()], &root.pem, NOW), Err(IdentityError::UnknownIssuer));
 }
 
-/// A root certificate with the first one's name and the second one's key.
+/// Returns a root certificate with the name of `root` and the key of `impostor`.
 fn twin_of(root: &Root, impostor: &Root) -> Vec<u8> {
     let key = impostor.key.public_key();
     let mut params = leaf::params(&plan(Role::Manager), &key, ROOT_END).unwrap();
@@ -393,7 +394,7 @@ fn twin_of(root: &Root, impostor: &Root) -> Vec<u8> {
 
 // Cases C29, C30.
 #[test]
-fn a_certificate_of_another_cluster_under_the_same_root_says_so() {
+fn claim_reports_a_foreign_cluster_id() {
     let root = Root::new();
     let plan = LeafPlan { cluster: "another", ..plan(Role::Worker) };
     let leaf = root.leaf(&plan, &new_key().public_key());
@@ -401,7 +402,7 @@ fn a_certificate_of_another_cluster_under_the_same_root_says_so() {
 }
 
 #[test]
-fn roots_have_to_be_authorities() {
+fn roots_must_be_ca_certificates() {
     let root = Root::new();
     let leaf = root.leaf(&plan(Role::Worker), &new_key().public_key());
     let refused = Err(IdentityError::Root(CertificateError::NoAuthority));
@@ -414,7 +415,7 @@ fn roots_have_to_be_authorities() {
         ("other key usage", |params| {
             params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         }),
-        ("key usage alone", |params| params.key_usages.push(KeyUsagePurpose::KeyCertSign)),
+        ("key usage only", |params| params.key_usages.push(KeyUsagePurpose::KeyCertSign)),
     ];
     for (name, change) in changes {
         let wrong = fixture::to_pem(&root.forge(change));
@@ -427,10 +428,10 @@ fn roots_have_to_be_authorities() {
     assert_eq!(verify_chain(&[&leaf], "", NOW), Err(IdentityError::RootPem(PemError::Empty)));
 }
 
-/// Each of its roots was signed by the one before.
+/// Each root is cross-signed by its predecessor.
 // Case C54.
 #[test]
-fn a_node_that_slept_through_rotations_believes_by_cross_certificates() {
+fn cross_certificates_bridge_missed_rotations() {
     let roots: [Root; 3] = [1, 2, 3].map(|generation| Root::of(generation, NOW));
     let [first, second, third] = &roots;
     let leaf = third.leaf(&plan(Role::Manager), &new_key().public_key());
@@ -442,39 +443,39 @@ fn a_node_that_slept_through_rotations_believes_by_cross_certificates() {
         ("one link", &both[..2], second, Ok(())),
         ("two links", &both, first, Ok(())),
         ("in any order", &[&leaf, &by_first, &by_second], first, Ok(())),
-        ("with one too many", &[&leaf, &leaf, &by_second, &by_first], first, Ok(())),
+        ("with an extra certificate", &[&leaf, &leaf, &by_second, &by_first], first, Ok(())),
         ("a link is missing", &both[..2], first, Err(IdentityError::UnknownIssuer)),
         ("no link", &both[..1], second, Err(IdentityError::UnknownIssuer)),
     ] {
         assert_eq!(judged(chain, root), expected, "{name}");
     }
-    // Roots that vouch for each other lead nowhere by themselves.
+    // A cycle of cross-signed roots does not establish trust.
     let round =
         [&leaf[..], &by_second, &second.crossed_by(third, NOW), &third.crossed_by(second, NOW)];
     assert_eq!(judged(&round, first), Err(IdentityError::UnknownIssuer));
     let ended = verify_chain(&both, &first.pem, ROOT_END + 1);
-    assert_eq!(ended, Err(IdentityError::UnknownIssuer), "links end, too");
+    assert_eq!(ended, Err(IdentityError::UnknownIssuer), "expired cross certificates should be ignored");
 }
 
 // Case 19.
 #[test]
-fn only_an_authority_is_a_link_and_only_the_key_that_signed_counts() {
+fn intermediate_must_be_a_ca_and_the_actual_signer() {
     let (old, new) = (Root::of(1, NOW), Root::of(2, NOW));
     let leaf = new.leaf(&plan(Role::Manager), &new_key().public_key());
     let link = new.crossed_by(&old, NOW);
     verify_chain(&[&leaf, &link], &old.pem, NOW).unwrap();
     let refused =
         |chain: &[&[u8]], roots: &str| verify_chain(chain, roots, NOW).map(|_| ()).unwrap_err();
-    // Whoever names a link has to be signed by it, too.
+    // Naming the intermediate as the issuer is not enough without its signature.
     let forged = Root { pem: new.pem.clone(), key: new_key() }.forge(|_| {});
     assert_eq!(refused(&[&forged, &link], &old.pem), IdentityError::UnknownIssuer);
-    // The window is over: the old root is gone, and so is who comes by it.
+    // Once the rotation window closes and the old root is removed, its certificates are rejected.
     let late = old.leaf(&plan(Role::Manager), &new_key().public_key());
     assert_eq!(
         refused(&[&late, &old.crossed_by(&Root::of(3, NOW), NOW)], &new.pem),
         IdentityError::UnknownIssuer
     );
-    // The new root's name, and another key.
+    // This root has the new root's name but a different key.
     let twin = Root { pem: new.forged_twin(), key: new_key() };
     assert_eq!(refused(&[&leaf], &twin.pem), IdentityError::Signature);
     let public = new.key.public_key();
@@ -486,7 +487,7 @@ fn only_an_authority_is_a_link_and_only_the_key_that_signed_counts() {
     };
     verify_chain(&[&leaf, &under(|_| {})], &old.pem, NOW).unwrap();
     let changes: [(&str, Change); 3] = [
-        ("no authority", |params| params.is_ca = IsCa::ExplicitNoCa),
+        ("not a CA", |params| params.is_ca = IsCa::ExplicitNoCa),
         ("no key usage", |params| params.key_usages.clear()),
         ("other key usage", |params| params.key_usages = vec![KeyUsagePurpose::CrlSign]),
     ];
@@ -499,12 +500,12 @@ fn only_an_authority_is_a_link_and_only_the_key_that_signed_counts() {
     }
     let anchor = [fixture::to_pem(&leaf), old.pem.clone()].concat();
     let no_authority = IdentityError::Root(CertificateError::NoAuthority);
-    assert_eq!(refused(&[&leaf, &link], &anchor), no_authority, "a leaf as an anchor");
+    assert_eq!(refused(&[&leaf, &link], &anchor), no_authority, "a leaf must not be a trust anchor");
 }
 
 // Case C40.
 #[test]
-fn chains_and_certificates_are_bounded() {
+fn chain_length_and_certificate_size_are_limited() {
     let root = Root::new();
     let leaf = root.leaf(&plan(Role::Worker), &new_key().public_key());
     for (count, is_fine) in [(0, false), (1, true), (4, true), (5, false), (200, false)] {
@@ -524,7 +525,7 @@ fn chains_and_certificates_are_bounded() {
 }
 
 #[test]
-fn no_byte_of_a_certificate_can_be_changed() {
+fn changing_any_byte_invalidates_the_certificate() {
     let root = Root::new();
     let leaf = root.leaf(&plan(Role::Manager), &new_key().public_key());
     for place in 0..leaf.len() {

@@ -1,4 +1,5 @@
-//! Roots with one defect each: by our writer where it can make it, by OpenSSL's otherwise (`vectors/`).
+//! Tests with roots that each have one defect. They are generated with rcgen where possible, and
+//! otherwise with OpenSSL (see `vectors/`).
 
 use super::*;
 use crate::crl::{CrlPlan, issue_crl};
@@ -24,7 +25,7 @@ fn params() -> CertificateParams {
     params
 }
 
-/// A root and its key in PEM, made with a change.
+/// Generates a root with `change` applied, and returns its certificate and key as PEM.
 fn made(change: Change) -> (String, String) {
     let mut params = params();
     change(&mut params);
@@ -45,7 +46,7 @@ fn refused(certificate_pem: &str, key_pem: Option<&str>, current: &Root, now_sec
 }
 
 #[test]
-fn a_good_root_is_taken_with_its_key_or_without() {
+fn valid_root_is_accepted_with_or_without_key() {
     let (root, key) = made(|_| {});
     let current = Root::new();
     let taken = |key_pem| {
@@ -54,7 +55,7 @@ fn a_good_root_is_taken_with_its_key_or_without() {
         import(&wanted, &SystemRandom::new()).unwrap()
     };
     assert!(taken(None).is_none());
-    let document = taken(Some(&key)).expect("it was brought");
+    let document = taken(Some(&key)).expect("a key was supplied");
     let random = SystemRandom::new();
     let signing = SigningKey::parse(document.expose(), &random).unwrap();
     let der = only(&root).unwrap();
@@ -63,27 +64,27 @@ fn a_good_root_is_taken_with_its_key_or_without() {
 
 // Case C62.
 #[test]
-fn each_defect_of_a_root_has_its_own_words() {
+fn each_root_defect_has_a_specific_error() {
     let current = Root::new();
     let rows: [(&str, Change); 9] = [
-        ("of an authority", |params| params.is_ca = IsCa::ExplicitNoCa),
-        ("of an authority", |params| params.is_ca = IsCa::NoCa),
-        ("chains of 0 more", |params| params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0))),
-        ("may not sign others", |params| params.key_usages = vec![KeyUsagePurpose::CrlSign]),
-        ("may not sign others", |params| params.key_usages.clear()),
-        ("limits names", |params| {
+        ("not marked as a CA", |params| params.is_ca = IsCa::ExplicitNoCa),
+        ("not marked as a CA", |params| params.is_ca = IsCa::NoCa),
+        ("path length constraint of 0", |params| params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0))),
+        ("cannot sign other certificates", |params| params.key_usages = vec![KeyUsagePurpose::CrlSign]),
+        ("cannot sign other certificates", |params| params.key_usages.clear()),
+        ("has name constraints", |params| {
             let permitted_subtrees = vec![GeneralSubtree::DnsName("internal".to_owned())];
             let excluded_subtrees = Vec::new();
             params.name_constraints =
                 Some(NameConstraints { permitted_subtrees, excluded_subtrees });
         }),
-        ("not known: 1.2.3.4", |params| {
+        ("unknown critical extension: 1.2.3.4", |params| {
             let mut extension = CustomExtension::from_oid_content(&[1, 2, 3, 4], vec![5, 0]);
             extension.set_criticality(true);
             params.custom_extensions.push(extension);
         }),
         ("no subject", |params| params.distinguished_name = DistinguishedName::new()),
-        ("expires too soon: in 31535999 s", |params| {
+        ("expires too soon: 31535999 s", |params| {
             let end_secs = NOW + ROOT_LEFT_MIN_SECS - 1;
             crate::profile::number_and_date(params, [9; SERIAL_BYTES], NOW, end_secs);
         }),
@@ -99,16 +100,16 @@ fn each_defect_of_a_root_has_its_own_words() {
     let own = Root::of(2, NOW);
     let twin = own.forged_twin();
     for (text, certificate, key, current, now_secs) in [
-        ("no PEM", "", None, &current, NOW),
+        ("not valid PEM", "", None, &current, NOW),
         ("multiple certificates", twice.as_str(), None, &current, NOW),
         ("expired 1 s ago", &root, None, &current, ROOT_END + 1),
         ("not valid for another 1 s", &root, None, &current, NOW - HOUR - 1),
         ("expires too soon", &root, None, &current, ROOT_END - 364 * DAY),
-        ("not one unencrypted PKCS #8 key", &root, Some(sec1.as_str()), &current, NOW),
-        ("not one unencrypted PKCS #8 key", &root, Some("no key"), &current, NOW),
+        ("must be a single unencrypted PKCS #8 key", &root, Some(sec1.as_str()), &current, NOW),
+        ("must be a single unencrypted PKCS #8 key", &root, Some("no key"), &current, NOW),
         ("certificate key mismatch", &root, Some(&other), &current, NOW),
         ("identical key", &own.pem, None, &own, NOW),
-        ("name of the root in use", &twin, None, &own, NOW),
+        ("same subject as the current root CA", &twin, None, &own, NOW),
     ] {
         let said = refused(certificate, key, current, now_secs);
         assert!(said.contains(text), "{text}: {said:?}");
@@ -116,16 +117,16 @@ fn each_defect_of_a_root_has_its_own_words() {
     let others_key = new_key();
     let under = current.sign(&params(), &others_key);
     let said = refused(&crate::tests::fixture::to_pem(&under), None, &Root::new(), NOW);
-    assert_eq!(said, "the desired CA certificate is not signed by its own key");
+    assert_eq!(said, "the desired CA certificate is not self-signed");
 }
 
 #[test]
-fn a_root_that_openssl_made_is_taken() {
+fn openssl_root_is_accepted() {
     let (root, other) = (include_str!("../../vectors/root-openssl.pem"), Root::new());
     assert_eq!(refused(root, None, &other, NOW), "");
 }
 
-/// Roots and keys that OpenSSL made.
+/// Roots and keys generated by OpenSSL.
 const OTHERS: [(&str, &str); 2] = [
     (
         include_str!("../../vectors/authority-p384.pem"),
@@ -138,12 +139,12 @@ const OTHERS: [(&str, &str); 2] = [
 ];
 
 #[test]
-fn roots_of_p_384_and_rsa_sign_nodes_and_are_vouched_for() {
+fn p384_and_rsa_roots_can_issue_and_cross_sign() {
     let (current, random) = (Root::new(), SystemRandom::new());
     for (pem, key_pem) in OTHERS {
         let (certificate_pem, current_pem) = (pem, current.pem.as_str());
         let wanted = Import { certificate_pem, key_pem: Some(key_pem), current_pem, now_secs: NOW };
-        let document = import(&wanted, &random).unwrap().expect("it was brought");
+        let document = import(&wanted, &random).unwrap().expect("a key was supplied");
         let key = SigningKey::parse(document.expose(), &random).unwrap();
         let node = new_key().public_key();
         let leaf = leaf::issue_leaf(&plan(Role::Worker), &node, pem, &key).unwrap();
@@ -151,7 +152,8 @@ fn roots_of_p_384_and_rsa_sign_nodes_and_are_vouched_for() {
         assert_eq!(verify_chain(&[&leaf], pem, NOW).unwrap().key, node.digest());
         let unknown = verify_chain(&[&leaf], current_pem, NOW);
         assert_eq!(unknown, Err(IdentityError::UnknownIssuer));
-        // Whoever knows the old root alone believes it by that one's word, and the other way round.
+        // A peer that trusts only the old root accepts the new one through a cross certificate, and
+        // vice versa.
         let link = |subject_pem, issuer_pem, key: &SigningKey<'_>| {
             let serial = [5; SERIAL_BYTES];
             let plan = CrossPlan { subject_pem, issuer_pem, now_secs: NOW, serial };
@@ -167,7 +169,7 @@ fn roots_of_p_384_and_rsa_sign_nodes_and_are_vouched_for() {
 }
 
 #[test]
-fn no_byte_of_a_root_of_another_kind_can_be_changed() {
+fn changing_any_byte_invalidates_p384_and_rsa_roots() {
     let current = Root::new();
     for (pem, _) in OTHERS {
         let der = only(pem).unwrap();
@@ -182,16 +184,16 @@ fn no_byte_of_a_root_of_another_kind_can_be_changed() {
 
 // Case C62.
 #[test]
-fn roots_of_other_forms_are_refused_by_what_they_are() {
+fn unsupported_root_formats_have_specific_errors() {
     let current = Root::new();
     for (text, pem) in [
-        ("of X.509 version 1", include_str!("../../vectors/root-version-1.pem")),
-        ("signed over MD5", include_str!("../../vectors/root-md5.pem")),
-        ("signed over SHA-1", include_str!("../../vectors/root-sha1.pem")),
-        ("an RSA key of 1024 bits", include_str!("../../vectors/root-rsa-1024.pem")),
-        ("a key of another kind (1.3.101.112)", include_str!("../../vectors/root-ed25519.pem")),
-        ("several values in one part", include_str!("../../vectors/root-multi-valued.pem")),
-        ("a part of its subject twice", include_str!("../../vectors/root-repeated-name.pem")),
+        ("uses X.509 version 1", include_str!("../../vectors/root-version-1.pem")),
+        ("signed with MD5", include_str!("../../vectors/root-md5.pem")),
+        ("signed with SHA-1", include_str!("../../vectors/root-sha1.pem")),
+        ("a 1024-bit RSA key", include_str!("../../vectors/root-rsa-1024.pem")),
+        ("an unsupported key type (1.3.101.112)", include_str!("../../vectors/root-ed25519.pem")),
+        ("multi-valued RDN", include_str!("../../vectors/root-multi-valued.pem")),
+        ("duplicate attribute in its subject", include_str!("../../vectors/root-repeated-name.pem")),
     ] {
         let said = refused(pem, None, &current, NOW);
         assert!(said.contains(text), "{text}: {said:?}");
@@ -199,7 +201,7 @@ fn roots_of_other_forms_are_refused_by_what_they_are() {
 }
 
 #[test]
-fn no_byte_of_a_root_can_be_changed() {
+fn changing_any_byte_invalidates_the_root() {
     let current = Root::new();
     let (root, _) = made(|_| {});
     let der = only(&root).unwrap();

@@ -1,4 +1,4 @@
-//! The log of what was issued: what it keeps, and what it notices.
+//! Tests of the issuance log's contents and tamper detection.
 
 use data_encoding::HEXLOWER;
 use proptest::prelude::*;
@@ -17,7 +17,7 @@ fn facts(number: u8) -> Facts {
     }
 }
 
-/// A chain of so many records.
+/// Builds a chain of `count` records.
 fn chain(count: u8) -> Vec<Record> {
     let mut records: Vec<Record> = Vec::new();
     for number in 0..count {
@@ -34,7 +34,7 @@ fn verified(records: &[Record], whole: &[Record]) -> Result<Option<u64>, ChainEr
 }
 
 #[test]
-fn of_a_certificate_is_kept_what_tells_it_from_others() {
+fn summary_holds_the_identifying_fields() {
     let root = Root::new();
     let key = new_key().public_key();
     for role in [Role::Worker, Role::Manager] {
@@ -64,7 +64,7 @@ fn of_a_certificate_is_kept_what_tells_it_from_others() {
 }
 
 #[test]
-fn a_record_is_written_as_it_always_was_and_reads_in_no_other_way() {
+fn record_encoding_is_stable_and_canonical() {
     for subject in [
         Subject::Unread,
         Subject::Authority,
@@ -76,14 +76,14 @@ fn a_record_is_written_as_it_always_was_and_reads_in_no_other_way() {
         let bytes = record.encode();
         assert_eq!(Record::decode(&bytes), Some(record.clone()));
         for cut in 0..bytes.len() {
-            assert_eq!(Record::decode(&bytes[..cut]), None, "cut at {cut}");
+            assert_eq!(Record::decode(&bytes[..cut]), None, "truncated at {cut}");
         }
         assert_eq!(Record::decode(&[&bytes[..], &[0]].concat()), None);
     }
     let record = Record::after(6, Digest([3; DIGEST_BYTES]), NOW, facts(7));
     let bytes = record.encode();
     for kind in [0, 1] {
-        // Behind the version, the number and the time. Neither of these has an ID.
+        // The kind follows the version, number and time. Neither of these kinds may have an ID.
         let mut named = bytes.clone();
         named[17] = kind;
         assert_eq!(Record::decode(&named), None, "{kind}");
@@ -97,13 +97,13 @@ fn a_record_is_written_as_it_always_was_and_reads_in_no_other_way() {
     assert_eq!(written, (GOLDEN.0, GOLDEN.1.to_owned()));
 }
 
-/// Length and digest of the bytes of one record.
+/// The expected length and digest of one encoded record.
 const GOLDEN: (usize, &str) =
     (159, "97cc69f751601ebb12e15ece4d8071356f99c97d7d8063cdba7049a771d6fa9d");
 
 // Case C78.
 #[test]
-fn a_chain_holds_whole_and_from_any_record_on() {
+fn chain_verifies_from_any_starting_record() {
     let whole = chain(5);
     assert_eq!(verified(&whole, &whole), Ok(Some(1)));
     for from in 1..5 {
@@ -114,7 +114,7 @@ fn a_chain_holds_whole_and_from_any_record_on() {
 
 // Case C78.
 #[test]
-fn a_record_that_is_missing_changed_or_put_in_is_noticed() {
+fn missing_changed_and_extra_records_are_detected() {
     let whole = chain(5);
     for gone in 1..5 {
         let mut cut = whole.clone();
@@ -128,7 +128,7 @@ fn a_record_that_is_missing_changed_or_put_in_is_noticed() {
         changed[at].facts.not_after_secs += 1;
         let number = whole[at].number;
         assert_eq!(verified(&changed, &whole), Err(ChainError::Changed { number }), "{at}");
-        // Somebody who writes the rest anew comes to another end.
+        // Recomputing the rest of the chain produces a different head.
         for later in at..5 {
             let before = later.checked_sub(1).map_or(CHAIN_START, |before| changed[before].chain);
             changed[later].chain = changed[later].chained(before);
@@ -142,7 +142,7 @@ fn a_record_that_is_missing_changed_or_put_in_is_noticed() {
 
 proptest! {
     #[test]
-    fn whatever_reads_is_written_back_the_same(bytes in prop::collection::vec(any::<u8>(), 0..220)) {
+    fn decoded_records_reencode_identically(bytes in prop::collection::vec(any::<u8>(), 0..220)) {
         if let Some(record) = Record::decode(&bytes) {
             prop_assert_eq!(record.encode(), bytes);
         }
@@ -150,7 +150,7 @@ proptest! {
 
     // Case C78.
     #[test]
-    fn no_byte_of_a_record_can_be_changed(at in 0_usize..190, flip in 1_u8..) {
+    fn changing_any_byte_of_a_record_is_detected(at in 0_usize..190, flip in 1_u8..) {
         let whole = chain(3);
         let mut bytes = whole[1].encode();
         let at = at % bytes.len();

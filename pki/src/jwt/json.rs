@@ -1,15 +1,17 @@
-//! JSON that has one meaning: parsers disagree on an object that repeats a key, so none is taken.
+//! Strict JSON parsing. Objects with duplicate keys are rejected, because parsers disagree on their
+//! meaning.
 
 use serde_json::{Map, Value};
 
-/// An object in which no object repeats a key.
+/// Parses an object, rejecting duplicate keys at any depth.
 pub(super) fn object(bytes: &[u8]) -> Option<Map<String, Value>> {
     let value: Value = serde_json::from_slice(bytes).ok()?;
     let is_whole = members_written(bytes) == members_read(&value);
     if let (Value::Object(object), true) = (value, is_whole) { Some(object) } else { None }
 }
 
-/// In valid JSON each member has one colon outside of strings, and nothing else has.
+/// Counts the object members in valid JSON text, where each colon outside a string marks exactly
+/// one member.
 fn members_written(json: &[u8]) -> usize {
     let (mut is_in_string, mut is_escaped) = (false, false);
     let colons = json.iter().filter(|byte| {
@@ -20,7 +22,7 @@ fn members_written(json: &[u8]) -> usize {
     colons.count()
 }
 
-/// The parser bounds the depth.
+/// Counts the object members in a parsed value. The parser's depth limit bounds the recursion.
 fn members_read(value: &Value) -> usize {
     match value {
         Value::Object(all) => all.values().map(members_read).fold(all.len(), usize::saturating_add),
@@ -34,7 +36,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_key_that_is_repeated_is_found_however_it_is_spelled() {
+    fn duplicate_keys_are_rejected_even_when_escaped() {
         for (text, is_taken) in [
             (r#"{"a":"b:\":\\","c":[{"a":1},{"a":{}}]}"#, true),
             (r#"{"a":1,"a":1}"#, false),

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use super::{JwtError, json};
 use crate::pem::{decode_url, encode_url};
 
-/// Issuers have two or three.
+/// The maximum number of keys in a set. Issuers typically have two or three.
 pub const KEYS_MAX: usize = 100;
 const KEY_ID_BYTES_MAX: usize = 255;
 /// 2,048 to 8,192 bits.
@@ -30,7 +30,7 @@ impl Algorithm {
     }
 }
 
-/// The keys of an issuer that can verify a JWT: one at least.
+/// A non-empty set of an issuer's JWT verification keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeySet(Vec<(Option<String>, Key)>);
 
@@ -40,21 +40,21 @@ enum Key {
     P256 { x: [u8; 32], y: [u8; 32] },
 }
 
-/// Keys that cannot be used.
+/// An error from parsing a JWKS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KeySetError {
     #[error("expected the keys as a JWKS: JSON that begins with {{\"keys\":[")]
     Malformed,
-    #[error("there are more than {KEYS_MAX} keys")]
+    #[error("the key set has more than {KEYS_MAX} keys")]
     TooMany,
-    #[error("there is a private key among the keys: give the public ones alone")]
+    #[error("the key set contains a private key: provide only public keys")]
     Private,
     #[error("none of the keys is for RS256 (2048 bits or more) or ES256")]
     Empty,
 }
 
 impl KeySet {
-    /// Takes a JWKS. Keys for other uses and algorithms are passed over.
+    /// Parses a JWKS, ignoring keys for other uses or algorithms.
     pub fn parse(bytes: &[u8]) -> Result<Self, KeySetError> {
         let document = json::object(bytes).ok_or(KeySetError::Malformed)?;
         let all = document.get("keys").and_then(Value::as_array).ok_or(KeySetError::Malformed)?;
@@ -68,12 +68,12 @@ impl KeySet {
         if usable.is_empty() { Err(KeySetError::Empty) } else { Ok(Self(usable)) }
     }
 
-    /// How many there are.
+    /// Returns the number of keys.
     pub fn count(&self) -> usize {
         self.0.len()
     }
 
-    /// As a JWKS with nothing but what is used.
+    /// Serializes the keys as a JWKS with only the fields that we use.
     pub fn to_json(&self) -> String {
         let keys = self.0.iter().map(|(id, key)| match key {
             Key::Rsa { n, e } => {
@@ -86,7 +86,7 @@ impl KeySet {
         json!({"keys": keys.collect::<Vec<_>>()}).to_string()
     }
 
-    /// A token without a key's ID means the only key.
+    /// Verifies a signature. A token may omit the key ID only if the set has a single key.
     pub(super) fn verify(
         &self,
         id: Option<&str>,
@@ -122,7 +122,7 @@ impl Key {
 
 fn key_from(jwk: &Value) -> Option<(Option<String>, Key)> {
     let text = |name| jwk.get(name).and_then(Value::as_str);
-    // Some issuers pad, and write a zero before a number.
+    // Some issuers add base64 padding, or a leading zero to numbers.
     let bytes = |name| decode_url(text(name)?.trim_end_matches('='));
     let number = |name| Some(bytes(name)?.into_iter().skip_while(|byte| *byte == 0).collect());
     let key = match (text("kty")?, text("crv")) {

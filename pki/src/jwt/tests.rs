@@ -1,4 +1,4 @@
-//! Each check of a JWT, with a token that fails it alone.
+//! Tests each JWT check with a token that fails only that check.
 
 use ring::hmac;
 use ring::rand::SystemRandom;
@@ -14,7 +14,7 @@ assert_not_impl_any!(Jwt<'_>: Clone, std::fmt::Debug, std::fmt::Display, Partial
 const NOW: u64 = 1_800_000_000;
 const EXPECTED: Expected<'_> = Expected { issuer: "https://ci", audience: "coffer:c", nonce: None };
 
-/// Signed by `openssl dgst -sha256 -sign`, with the key of this modulus.
+/// A token signed with `openssl dgst -sha256 -sign`, using the key whose modulus follows.
 const BY_OPENSSL: &str = "\
 eyJhbGciOiJSUzI1NiIsImtpZCI6InJzYSIsInR5cCI6IkpXVCJ9.eyJpc3MiOiJodHRwczovL2NpIiwiYXVkIjoiY29mZmV\
 yOmMiLCJpYXQiOjE4MDAwMDAwMDAsImV4cCI6MTgwMDAwMDMwMCwic3ViIjoiam9iIn0.f9_JZdHxZED_T1YkCCtjTtSlRu2\
@@ -47,7 +47,7 @@ impl Signer {
         format!("{signed}.{}", encode_url(signature.as_ref()))
     }
 
-    /// A good token, but for these changes.
+    /// Signs a valid token with the given header and claim overrides.
     fn sign(&self, header: Value, claims: Value) -> String {
         let good = json!({"iss": "https://ci", "aud": "coffer:c", "iat": NOW, "exp": NOW + 300});
         let header = changed(json!({"alg": "ES256", "kid": "ec", "typ": "JWT"}), header);
@@ -59,7 +59,7 @@ impl Signer {
     }
 }
 
-/// `null` removes a member.
+/// Merges `changes` into `object`. A `null` removes the member.
 fn changed(mut object: Value, changes: Value) -> Value {
     let members = object.as_object_mut().unwrap();
     members.extend(changes.as_object().unwrap().clone());
@@ -80,7 +80,7 @@ fn verified(token: &str, keys: &KeySet) -> Result<(), JwtError> {
 }
 
 #[test]
-fn a_token_of_either_algorithm_holds_and_none_with_a_character_changed() {
+fn rs256_and_es256_tokens_verify_unless_modified() {
     let signer = Signer::new();
     let keys = KeySet::parse(signer.keys().to_json().as_bytes()).unwrap();
     assert_eq!(keys, signer.keys());
@@ -95,7 +95,7 @@ fn a_token_of_either_algorithm_holds_and_none_with_a_character_changed() {
 }
 
 #[test]
-fn a_token_of_another_form_is_refused() {
+fn malformed_tokens_are_rejected() {
     let signer = Signer::new();
     let (good, header) = (signer.sign(json!({}), json!({})), r#"{"alg":"ES256","kid":"ec"}"#);
     let claims = r#"{"iss":"https://ci","aud":"coffer:c","exp":1800000300}"#;
@@ -105,10 +105,10 @@ fn a_token_of_another_form_is_refused() {
         ("four parts", format!("{good}.")),
         ("padding", format!("{good}==")),
         ("a newline", format!("{good}\n")),
-        ("base64 that is not for URLs", BY_OPENSSL.replace('-', "+").replace('_', "/")),
-        ("a header twice", signer.sign_text(&header.replace('{', r#"{"alg":"none","#), claims)),
-        ("a claim twice", signer.sign_text(header, &claims.replace('{', r#"{"aud":"other","#))),
-        ("no object", signer.sign_text(header, "[]")),
+        ("standard base64", BY_OPENSSL.replace('-', "+").replace('_', "/")),
+        ("duplicate header", signer.sign_text(&header.replace('{', r#"{"alg":"none","#), claims)),
+        ("duplicate claim", signer.sign_text(header, &claims.replace('{', r#"{"aud":"other","#))),
+        ("not an object", signer.sign_text(header, "[]")),
     ] {
         assert_eq!(verified(&token, &signer.keys()), Err(JwtError::Malformed), "{case}");
     }
@@ -117,7 +117,7 @@ fn a_token_of_another_form_is_refused() {
 }
 
 #[test]
-fn each_check_of_the_header_refuses_by_itself() {
+fn each_header_check_is_enforced() {
     let signer = Signer::new();
     for (header, expected) in [
         (json!({"typ": null}), Ok(())),
@@ -141,11 +141,11 @@ fn each_check_of_the_header_refuses_by_itself() {
         );
     }
     let unnamed = signer.sign(json!({"kid": null}), json!({}));
-    assert_eq!(verified(&unnamed, &keys(&[signer.jwk()]).unwrap()), Ok(()), "the only key");
+    assert_eq!(verified(&unnamed, &keys(&[signer.jwk()]).unwrap()), Ok(()), "the key ID should be optional with a single key");
 }
 
 #[test]
-fn a_token_cannot_bring_its_own_key_or_be_signed_with_a_public_one() {
+fn embedded_keys_and_algorithm_confusion_are_rejected() {
     let (signer, forger) = (Signer::new(), Signer::new());
     let brought = forger.sign(json!({"jwk": forger.jwk(), "jku": "https://forger"}), json!({}));
     assert_eq!(verified(&brought, &signer.keys()), Err(JwtError::Signature));
@@ -157,7 +157,7 @@ fn a_token_cannot_bring_its_own_key_or_be_signed_with_a_public_one() {
 }
 
 #[test]
-fn each_check_of_the_claims_refuses_by_itself() {
+fn each_claim_check_is_enforced() {
     let (signer, own) = (Signer::new(), || "coffer:c".to_owned());
     for (claims, expected) in [
         (json!({"iss": "https://ci/"}), Err(JwtError::Issuer)),
@@ -191,7 +191,7 @@ fn each_check_of_the_claims_refuses_by_itself() {
 }
 
 #[test]
-fn an_id_token_holds_for_the_key_of_its_nonce_alone() {
+fn id_token_nonce_must_match_the_session_key() {
     let (signer, [own, other]) = (Signer::new(), [1, 2].map(|n| KeyDigest::from_bytes([n; 32])));
     for (said, expected) in
         [(Some(&own), Ok(())), (Some(&other), Err(JwtError::Nonce)), (None, Err(JwtError::Nonce))]
@@ -204,7 +204,7 @@ fn an_id_token_holds_for_the_key_of_its_nonce_alone() {
 }
 
 #[test]
-fn claims_are_text_also_behind_a_pointer_but_lists_are_not() {
+fn scalar_claims_resolve_by_name_or_json_pointer() {
     let all = json!({"a": "x", "n": 7, "b": true, "l": ["x", 1], "k/8": {"s": {"uid": "u"}}});
     let claims = Claims(all.as_object().unwrap());
     let texts =
@@ -215,7 +215,7 @@ fn claims_are_text_also_behind_a_pointer_but_lists_are_not() {
 }
 
 #[test]
-fn keys_that_cannot_verify_are_passed_over_and_private_ones_refused() {
+fn unusable_keys_are_ignored_and_private_keys_rejected() {
     let short = encode_url(&[0xff; 128]);
     for change in
         [json!({"use": "enc"}), json!({"alg": "PS256"}), json!({"n": short}), json!({"kty": "oct"})]
@@ -229,7 +229,7 @@ fn keys_that_cannot_verify_are_passed_over_and_private_ones_refused() {
 }
 
 #[test]
-fn what_others_wrote_is_escaped_and_cut() {
+fn untrusted_text_is_escaped_and_truncated() {
     assert_eq!(quoted("a\"\n\u{202e}"), r#""a\"\n\u{202e}""#);
     assert_eq!(quoted(&"\n".repeat(999)).len(), 254 + 2);
 }

@@ -1,4 +1,4 @@
-//! Issuing: what a node's certificate says, byte for byte, and what is not issued.
+//! Tests of the exact contents of node certificates, and of the inputs that are rejected.
 
 use super::*;
 use crate::identity::{Claim, verify_chain};
@@ -7,7 +7,7 @@ use rcgen::BasicConstraints;
 use ring::rand::SystemRandom;
 
 #[test]
-fn what_is_issued_is_believed() {
+fn issued_certificate_passes_verification() {
     let root = Root::new();
     for role in [Role::Worker, Role::Manager] {
         let public = new_key().public_key();
@@ -26,11 +26,11 @@ fn what_is_issued_is_believed() {
 }
 
 #[test]
-fn what_a_nodes_certificate_says_is_written_as_it_always_was() {
+fn node_certificate_encoding_is_stable() {
     let random = SystemRandom::new();
     let root_key = SigningKey::parse(&fixture::bytes_of(fixture::KEY), &random).unwrap();
     let root = fixture::root_at(&root_key, NOW);
-    // The key of the certificate is the first point of the curve.
+    // Use the curve's generator point as the public key.
     let point = fixture::bytes_of(concat!(
         "046b17d1f2e12c4247f8bce6e563a440f277037d812deb33a0f4a13945d898c296",
         "4fe342e2fe1a7f9b8ee7eb4a7c0f9e162bce33576b315ececbb6406837bf51f5",
@@ -47,7 +47,7 @@ fn what_a_nodes_certificate_says_is_written_as_it_always_was() {
 }
 
 #[test]
-fn names_and_issuer_are_exactly_these() {
+fn certificate_has_expected_names_and_issuer() {
     let root = Root::new();
     let root_der = fixture::only(&root.pem);
     let root_read = Certificate::read_authority(&root_der).unwrap();
@@ -58,7 +58,7 @@ fn names_and_issuer_are_exactly_these() {
         let der = root.leaf(&plan(role), &new_key().public_key());
         let leaf = Certificate::read(&der).unwrap();
         let issuer = leaf.parsed.issuer().as_raw();
-        assert_eq!(issuer, root_read.parsed.subject().as_raw(), "byte for byte");
+        assert_eq!(issuer, root_read.parsed.subject().as_raw(), "the issuer must match byte for byte");
         assert_eq!(
             leaf.parsed.subject().to_string(),
             format!("O={CLUSTER}, OU={subject}, CN={NODE}")
@@ -71,7 +71,7 @@ fn names_and_issuer_are_exactly_these() {
         expected.push(format!("URI(spiffe://{CLUSTER}.coffer.internal/node/{NODE})"));
         assert_eq!(found, expected);
         let usage = leaf.parsed.key_usage().unwrap().unwrap();
-        assert_eq!((usage.critical, usage.value.flags), (true, 1), "digital signature alone");
+        assert_eq!((usage.critical, usage.value.flags), (true, 1), "the only key usage should be digital signature");
         let constraints = leaf.parsed.basic_constraints().unwrap().unwrap();
         assert_eq!((constraints.critical, constraints.value.ca), (true, false));
     }
@@ -79,7 +79,7 @@ fn names_and_issuer_are_exactly_these() {
 
 // Cases C17, C18.
 #[test]
-fn a_lifetime_is_kept_cut_at_the_roots_end_or_refused() {
+fn lifetime_is_bounded_by_minimum_and_root_expiry() {
     let root = Root::new();
     let public = new_key().public_key();
     for (lifetime, now, end) in [
@@ -102,9 +102,9 @@ fn a_lifetime_is_kept_cut_at_the_roots_end_or_refused() {
                 assert_eq!(dates, (now - HOUR, end), "lifetime {lifetime}");
             }
             None => {
-                let error = made.expect_err("too short").to_string();
+                let error = made.expect_err("the lifetime is too short").to_string();
                 let expected =
-                    format!("certificate lifetime is {lifetime} s, at least 3600 s are needed");
+                    format!("certificate lifetime is {lifetime} s; the minimum is 3600 s");
                 assert_eq!(error, expected);
             }
         }
@@ -113,8 +113,8 @@ fn a_lifetime_is_kept_cut_at_the_roots_end_or_refused() {
 
 // Cases C17, C18.
 #[test]
-fn dates_from_2050_on_are_read_as_they_were_written() {
-    // 2049-12-31 23:59:59, a leap day of 2052, the last of 2099.
+fn dates_after_2049_round_trip() {
+    // Covers the boundary between 2049 and 2050, the leap year 2052, and the end of 2099.
     for now in [2_524_607_999, 2_524_608_000, 2_592_000_000, 4_102_444_799] {
         let key = new_key();
         let root = Root { pem: fixture::root_at(&key, now), key };
@@ -127,7 +127,7 @@ fn dates_from_2050_on_are_read_as_they_were_written() {
 
 // Case C11.
 #[test]
-fn nothing_is_issued_that_would_not_be_believed() {
+fn issuance_fails_with_unusable_root_or_key() {
     let root = Root::new();
     let other = Root::new();
     let public = new_key().public_key();
@@ -142,7 +142,7 @@ fn nothing_is_issued_that_would_not_be_believed() {
             &root.pem,
             &other.key,
             public,
-            "signing key is not the root certificate's",
+            "signing key does not match the root certificate",
         ),
         (
             "other root",
@@ -150,7 +150,7 @@ fn nothing_is_issued_that_would_not_be_believed() {
             &other.pem,
             &root.key,
             public,
-            "signing key is not the root certificate's",
+            "signing key does not match the root certificate",
         ),
         (
             "root's key",
@@ -158,11 +158,11 @@ fn nothing_is_issued_that_would_not_be_believed() {
             &root.pem,
             &root.key,
             root.key.public_key(),
-            "a node cannot have the root's key",
+            "a node cannot use the same key as the root CA",
         ),
         ("two roots", worker(), &both, &root.key, public, "expected one root certificate, found 2"),
-        ("no PEM", worker(), &String::new(), &root.key, public, "root certificate is no PEM"),
-        ("a leaf", worker(), &leaf, &root.key, public, "root certificate cannot sign"),
+        ("invalid PEM", worker(), &String::new(), &root.key, public, "root certificate is not valid PEM"),
+        ("a leaf", worker(), &leaf, &root.key, public, "root certificate cannot be used for signing"),
         (
             "expired",
             LeafPlan { now_secs: ROOT_END + 5, ..worker() },
@@ -195,7 +195,7 @@ fn nothing_is_issued_that_would_not_be_believed() {
 
 // Case C14.
 #[test]
-fn nothing_but_an_id_reaches_a_name() {
+fn invalid_ids_are_rejected() {
     let root = Root::new();
     let public = new_key().public_key();
     let worker = || plan(Role::Worker);
@@ -211,7 +211,7 @@ fn nothing_but_an_id_reaches_a_name() {
 
 // Cases 23, C16.
 #[test]
-fn serial_numbers_are_positive_and_of_full_length_whatever_was_drawn() {
+fn serial_numbers_are_always_positive_and_full_length() {
     let root = Root::new();
     let public = new_key().public_key();
     for (drawn, first) in [(0x00, 0x40), (0xff, 0x7f), (0x80, 0x40), (0x3f, 0x7f)] {
@@ -223,9 +223,9 @@ fn serial_numbers_are_positive_and_of_full_length_whatever_was_drawn() {
     }
 }
 
-/// A root whose subject has the same part twice: the writer keeps one of them.
+/// If a root's subject repeats an attribute, rcgen keeps only one of the values.
 #[test]
-fn a_root_whose_name_would_be_lost_is_refused() {
+fn root_with_duplicate_subject_attribute_is_rejected() {
     let key = new_key();
     let mut params = CertificateParams::default();
     let mut subject = DistinguishedName::new();

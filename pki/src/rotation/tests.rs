@@ -1,4 +1,5 @@
-//! The rotation's rules as tables, and whole rotations of random worlds: nobody who is there ever stands alone.
+//! Table tests for the rotation rules, and randomized simulations which check that live nodes
+//! always trust each other.
 
 use proptest::prelude::*;
 use std::collections::BTreeSet;
@@ -29,7 +30,7 @@ fn step(rotation: Rotation, nodes: &BTreeMap<u32, Standing>, now_secs: u64) -> S
 }
 
 #[test]
-fn each_phase_has_its_signer_its_trust_and_its_turn() {
+fn each_phase_has_expected_signer_trust_and_ack() {
     use Phase::{Prepared, Reissuing, Retiring, Trusting, Withdrawing};
     for (phase, signer, trusted, turn) in [
         (Prepared, OLD, (true, false), None),
@@ -41,7 +42,7 @@ fn each_phase_has_its_signer_its_trust_and_its_turn() {
         let rotation = rotation(Manner::Careful, phase);
         assert_eq!((rotation.signer(), rotation.trusted()), (signer, trusted), "{phase:?}");
         assert_eq!(rotation.turn().map(|ack| ack.turn), turn, "{phase:?}");
-        assert!(rotation.trusts(rotation.signer()), "who signs is trusted: {phase:?}");
+        assert!(rotation.trusts(rotation.signer()), "the signer should be trusted in {phase:?}");
         assert!(!rotation.trusts(Generation(3)));
     }
     for (manner, old, new) in [
@@ -56,7 +57,7 @@ fn each_phase_has_its_signer_its_trust_and_its_turn() {
 }
 
 #[test]
-fn phases_follow_each_other_and_whoever_comes_second_changes_nothing() {
+fn phases_advance_in_order_and_stale_transitions_fail() {
     use Phase::{Prepared, Reissuing, Retiring, Trusting, Withdrawing};
     let all = [Prepared, Trusting, Reissuing, Retiring, Withdrawing];
     let follows = [(Prepared, Trusting), (Trusting, Reissuing), (Reissuing, Retiring)];
@@ -74,7 +75,7 @@ fn phases_follow_each_other_and_whoever_comes_second_changes_nothing() {
 }
 
 #[test]
-fn one_rotation_goes_on_at_one_time_and_no_generation_comes_twice() {
+fn rotations_are_exclusive_and_never_reuse_generations() {
     let begin = |running: Option<&Rotation>, last| {
         Rotation::begin(running, 9, (OLD, Generation(last)), Manner::Careful, NOW)
     };
@@ -86,7 +87,7 @@ fn one_rotation_goes_on_at_one_time_and_no_generation_comes_twice() {
 
 // Case C56.
 #[test]
-fn a_rotation_is_taken_back_in_each_phase_in_which_it_can_be() {
+fn abort_result_depends_on_mode_and_phase() {
     use Phase::{Prepared, Reissuing, Retiring, Trusting, Withdrawing};
     let since_secs = NOW + 1;
     let back = |phase| Ok(Some(Rotation { id: 8, since_secs, ..rotation(Manner::Careful, phase) }));
@@ -110,14 +111,14 @@ fn a_rotation_is_taken_back_in_each_phase_in_which_it_can_be() {
 }
 
 #[test]
-fn all_that_are_there_are_waited_for_and_who_is_not_is_named() {
+fn rotation_waits_for_live_nodes_and_reports_stale_ones() {
     let careful = |phase| rotation(Manner::Careful, phase);
     let worker = |issuer, turn| node(Rank::Worker, issuer, turn);
     let both = nodes([worker(OLD, 1), worker(OLD, 0)]);
     assert_eq!(step(careful(Phase::Prepared), &both, NOW), Step::Enter(Phase::Trusting));
     assert_eq!(step(careful(Phase::Trusting), &both, NOW + 599), Step::Wait);
     let late = step(careful(Phase::Trusting), &both, NOW + 600);
-    assert_eq!(late, Step::Enter(Phase::Reissuing), "there are cross certificates");
+    assert_eq!(late, Step::Enter(Phase::Reissuing), "cross certificates should cover the late node");
     let told = nodes([worker(OLD, 1), worker(OLD, 1)]);
     assert_eq!(step(careful(Phase::Trusting), &told, NOW), Step::Enter(Phase::Reissuing));
     let half = nodes([worker(NEW, 1), worker(OLD, 1)]);
@@ -125,7 +126,7 @@ fn all_that_are_there_are_waited_for_and_who_is_not_is_named() {
     assert_eq!(outlook.step, Step::Renew(vec![1]));
     assert_eq!((outlook.counted, outlook.trusting, outlook.certified), (2, 2, 1));
     assert_eq!(outlook.missing, [1]);
-    // Its grace is over: it comes back by itself, and blocks nothing.
+    // After its grace period, a node no longer blocks the rotation and catches up on its own.
     let mut away = half.clone();
     away.get_mut(&0).unwrap().seen_secs = NOW + 1;
     let outlook = careful(Phase::Reissuing).look(&away, &OPTIONS, NOW + DAY + 1);
@@ -133,7 +134,7 @@ fn all_that_are_there_are_waited_for_and_who_is_not_is_named() {
     let for_all = Options { is_for_all: true, ..OPTIONS };
     let outlook = careful(Phase::Reissuing).look(&away, &for_all, NOW + 30 * DAY);
     assert_eq!((outlook.step, outlook.stale), (Step::Renew(vec![1]), vec![]));
-    // It comes back while trust is taken from the old root.
+    // The node reconnects while the old root is being retired.
     assert_eq!(step(careful(Phase::Retiring), &half, NOW), Step::Renew(vec![1]));
     let retired = nodes([worker(NEW, 2), worker(NEW, 1)]);
     assert_eq!(step(careful(Phase::Retiring), &retired, NOW + 600), Step::Wait);
@@ -151,21 +152,21 @@ fn all_that_are_there_are_waited_for_and_who_is_not_is_named() {
 
 // Case C60.
 #[test]
-fn what_a_node_said_of_another_rotation_counts_for_nothing() {
+fn acks_from_other_rotations_are_ignored() {
     let trusting = rotation(Manner::Careful, Phase::Trusting);
     let said = |rotation, turn| {
         let ack = Some(Ack { rotation, turn });
         nodes([Standing { ack, ..node(Rank::Worker, OLD, 0) }])
     };
-    assert_eq!(step(trusting, &said(6, 2), NOW), Step::Wait, "an old one");
+    assert_eq!(step(trusting, &said(6, 2), NOW), Step::Wait, "an old acknowledgment should be ignored");
     assert_eq!(step(trusting, &said(7, 1), NOW), Step::Enter(Phase::Reissuing));
-    // Late, doubled and reordered ones: the greatest counts.
+    // With late, duplicate or reordered acknowledgments, the highest one wins.
     let acks = [Some(Ack { rotation: 7, turn: 2 }), None, Some(Ack { rotation: 6, turn: 2 })];
     assert_eq!(acks.into_iter().max().unwrap(), Some(Ack { rotation: 7, turn: 2 }));
 }
 
 #[test]
-fn managers_change_first_and_whoever_leads_last_and_alone() {
+fn managers_renew_first_and_the_leader_last() {
     let reissuing = rotation(Manner::Careful, Phase::Reissuing);
     let ranks = [Rank::Leader, Rank::Worker, Rank::Manager, Rank::Worker];
     let mut all = nodes(ranks.map(|rank| node(rank, OLD, 1)));
@@ -174,27 +175,27 @@ fn managers_change_first_and_whoever_leads_last_and_alone() {
         all.get_mut(&id).unwrap().asked_secs = Some(NOW);
     }
     assert_eq!(step(reissuing, &all, NOW + 59), Step::Wait);
-    assert_eq!(step(reissuing, &all, NOW + 60), Step::Renew(vec![2, 1, 3]), "asked again");
+    assert_eq!(step(reissuing, &all, NOW + 60), Step::Renew(vec![2, 1, 3]), "the request should be repeated");
     for id in [1, 2, 3] {
         all.get_mut(&id).unwrap().issuer = NEW;
     }
     assert_eq!(step(reissuing, &all, NOW + 60), Step::Renew(vec![0]));
     let many: BTreeMap<_, _> = (0..100).map(|id| (id, node(Rank::Worker, OLD, 1))).collect();
-    let Step::Renew(batch) = step(reissuing, &many, NOW) else { panic!("they are asked") };
+    let Step::Renew(batch) = step(reissuing, &many, NOW) else { panic!("expected a renewal batch") };
     assert_eq!(batch, (0..30).collect::<Vec<_>>());
     let harsh = rotation(Manner::Compromised, Phase::Reissuing);
-    let Step::Renew(batch) = step(harsh, &many, NOW) else { panic!("they are asked") };
+    let Step::Renew(batch) = step(harsh, &many, NOW) else { panic!("expected a renewal batch") };
     assert_eq!(batch.len(), 100);
 }
 
-/// With a key in other hands nobody is waited for long, whoever answers.
+/// With a compromised key, every wait is short regardless of which nodes respond.
 #[test]
-fn a_compromised_root_is_gone_within_a_minute_and_what_it_signed_is_refused() {
+fn compromised_root_is_denied_within_a_minute() {
     let mut world = World::new(3);
     world.begin(Manner::Compromised);
     let started = world.now_secs;
     while world.rotation.is_some() {
-        // The first node hears of it; the others are silent, and still counted.
+        // Only the first node syncs. The others are silent, but still counted.
         world.hear(0);
         world.drive();
         world.now_secs += 1;
@@ -202,27 +203,27 @@ fn a_compromised_root_is_gone_within_a_minute_and_what_it_signed_is_refused() {
     }
     assert_eq!((world.steady, world.denied.contains(&OLD)), (NEW, true));
     assert_eq!(world.nodes[0].leaf, NEW);
-    assert_eq!(world.nodes[0].voucher, None, "the old key vouches for nothing");
+    assert_eq!(world.nodes[0].voucher, None, "the old key must not cross-sign");
 }
 
-/// A node of a model: what is on its disk.
+/// The persistent state of a simulated node.
 #[derive(Clone, Debug)]
 struct Node {
     trust: BTreeSet<Generation>,
     leaf: Generation,
-    /// Who vouches for the root of its certificate, beside it.
+    /// The issuer of the cross certificate in the node's chain.
     voucher: Option<Generation>,
     seen_secs: u64,
     asked_secs: Option<u64>,
     ack: Option<Ack>,
 }
 
-/// A cluster of a model.
+/// A simulated cluster.
 #[derive(Clone, Debug)]
 struct World {
     nodes: Vec<Node>,
     rotation: Option<Rotation>,
-    /// Who signs while nothing goes on, and who vouched for that in the last rotation.
+    /// The signer between rotations, and the root that cross-signed it in the last rotation.
     steady: Generation,
     voucher: Option<Generation>,
     last_used: Generation,
@@ -259,7 +260,8 @@ impl World {
         }
     }
 
-    /// A node is heard of, and hears what holds now: also by the way back, if its certificate is not believed any more.
+    /// Syncs a node with the current state. A node whose certificate is no longer trusted recovers
+    /// and gets a new one.
     fn hear(&mut self, n: usize) {
         let (steady, rotation) = (self.steady, self.rotation);
         let signer = rotation.map_or(steady, |rotation| rotation.signer());
@@ -289,7 +291,7 @@ impl World {
         self.nodes.iter().map(standing).enumerate().collect()
     }
 
-    /// The leader looks, and does what is to be done.
+    /// Evaluates the rotation as the leader would, and performs the next action.
     fn drive(&mut self) {
         let Some(rotation) = self.rotation else { return };
         match rotation.look(&self.standings(), &OPTIONS, self.now_secs).step {
@@ -313,7 +315,7 @@ impl World {
         }
     }
 
-    /// Whether each believes each other's certificate, of those that are waited for.
+    /// Returns whether all live nodes trust each other's certificates.
     fn is_whole(&self) -> bool {
         let is_there = |node: &&Node| self.now_secs - node.seen_secs <= OPTIONS.grace_secs;
         let there: Vec<_> = self.nodes.iter().filter(is_there).collect();
@@ -349,7 +351,7 @@ proptest! {
 
     // Cases 25, C54, C55.
     #[test]
-    fn nobody_who_is_there_ever_stands_alone(
+    fn live_nodes_always_trust_each_other(
         events in prop::collection::vec(event(), 1..120),
     ) {
         let mut world = World::new(4);
@@ -363,7 +365,8 @@ proptest! {
             }
             prop_assert!(world.is_whole(), "after {event:?}: {world:?}");
         }
-        // Whatever happened: once everybody is heard of again, it comes to its end, and all are alike.
+        // Once all nodes are reachable again, the rotation must finish with every node in the same
+        // state.
         for _ in 0..40 {
             (0..4).for_each(|n| world.hear(n));
             world.drive();

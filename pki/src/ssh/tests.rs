@@ -1,4 +1,5 @@
-//! Signatures that OpenSSH 9.2 made, and those of a key in hardware as its protocol describes them.
+//! Tests with signatures from OpenSSH 9.2, and with hardware key signatures built from the protocol
+//! specification.
 
 use ring::signature::{Ed25519KeyPair, KeyPair as _};
 
@@ -22,7 +23,7 @@ const SIGNED: [(&str, &str); 3] = [
 ];
 
 #[test]
-fn a_signature_names_its_key_as_openssh_does() {
+fn fingerprint_matches_openssh() {
     for (armored, expected) in SIGNED {
         let key = verify(armored, NAMESPACE, MESSAGE).unwrap();
         assert_eq!((key.to_string().as_str(), Fingerprint::parse(expected)), (expected, Some(key)));
@@ -30,7 +31,7 @@ fn a_signature_names_its_key_as_openssh_does() {
 }
 
 #[test]
-fn a_signature_for_something_else_or_by_a_short_key_is_refused() {
+fn wrong_namespace_message_or_short_key_is_rejected() {
     for (armored, key) in SIGNED {
         assert_eq!(verify(armored, "git", MESSAGE), Err(SignatureError), "{key}");
         assert_eq!(verify(armored, NAMESPACE, b"another"), Err(SignatureError), "{key}");
@@ -40,20 +41,20 @@ fn a_signature_for_something_else_or_by_a_short_key_is_refused() {
 }
 
 #[test]
-fn a_signature_with_any_byte_changed_or_missing_is_refused() {
+fn modified_or_truncated_signature_is_rejected() {
     for (armored, key) in SIGNED {
         let bytes = pem::blocks(armored, "SSH SIGNATURE").unwrap().remove(0);
         for at in 0..bytes.len() {
             let mut changed = bytes.clone();
             changed[at] ^= 1;
             assert_eq!(signer(&changed, NAMESPACE, MESSAGE), None, "{key} at {at}");
-            assert_eq!(signer(&bytes[..at], NAMESPACE, MESSAGE), None, "{key} cut at {at}");
+            assert_eq!(signer(&bytes[..at], NAMESPACE, MESSAGE), None, "{key} truncated at {at}");
         }
     }
 }
 
 #[test]
-fn a_key_in_hardware_counts_only_if_it_was_touched() {
+fn hardware_key_requires_user_presence() {
     let strings =
         |parts: &[&[u8]]| parts.iter().flat_map(|one| with_length(one)).collect::<Vec<_>>();
     let (kind, pair) =

@@ -1,4 +1,4 @@
-//! For tests: a cluster's root, its nodes' certificates, and such as nobody would issue.
+//! Test fixtures for root certificates, and for valid and forged node certificates.
 
 use rcgen::{CertificateParams, Issuer};
 use ring::digest;
@@ -14,14 +14,14 @@ use crate::root::{RootPlan, SERIAL_BYTES, issue_root};
 
 pub(crate) const CLUSTER: &str = "0123456789abcdefghijklmno";
 pub(crate) const NODE: &str = "n0de56789abcdefghijklmnop";
-/// When the root was made. In January 2027.
+/// The root's creation time, in January 2027.
 pub(crate) const NOW: u64 = 1_800_000_000;
 pub(crate) const HOUR: u64 = 3_600;
 pub(crate) const DAY: u64 = 24 * HOUR;
-/// When the root ends.
+/// The root's expiry time.
 pub(crate) const ROOT_END: u64 = NOW + 3_650 * DAY;
 
-/// A key of tests alone: PKCS #8, in hexadecimal.
+/// A test-only PKCS #8 key, in hexadecimal.
 pub(crate) const KEY: &str = concat!(
     "308187020100301306072a8648ce3d020106082a8648ce3d030107046d306b0201010420d840e20e",
     "04b5ac537c2d893fcdbb387a950defb7a39820631ffdd352e953962ca14403420004a469250f5d24",
@@ -34,7 +34,7 @@ pub(crate) fn bytes_of(hex: &str) -> Vec<u8> {
     pairs.map(|pair| u8::from_str_radix(pair, 16).unwrap()).collect()
 }
 
-/// A key that lives as long as the tests.
+/// Generates a key with a `'static` lifetime.
 pub(crate) fn new_key() -> SigningKey<'static> {
     let random: &'static SystemRandom = Box::leak(Box::new(SystemRandom::new()));
     let document = KeyDocument::generate(random).unwrap();
@@ -53,7 +53,7 @@ impl Root {
         Self { pem: root_at(&key, NOW), key }
     }
 
-    /// The root of a later generation.
+    /// Creates a root with the given generation.
     pub(crate) fn of(generation: u32, now_secs: u64) -> Self {
         let key = new_key();
         let serial = [9; SERIAL_BYTES];
@@ -61,26 +61,26 @@ impl Root {
         Self { pem: issue_root(&plan, &key).unwrap(), key }
     }
 
-    /// A root certificate with this one's name and another key.
+    /// Returns a root certificate with the same name but a different key.
     pub(crate) fn forged_twin(&self) -> String {
         let root = only(&self.pem);
         let params = cross::params_like(&Certificate::read(&root).unwrap()).unwrap();
         params.self_signed(&new_key()).unwrap().pem()
     }
 
-    /// This root, signed by another one, in DER.
+    /// Returns this root cross-signed by `issuer`, as DER.
     pub(crate) fn crossed_by(&self, issuer: &Self, now_secs: u64) -> Vec<u8> {
         let (subject_pem, issuer_pem) = (&self.pem, &issuer.pem);
         let plan = CrossPlan { subject_pem, issuer_pem, now_secs, serial: [5; SERIAL_BYTES] };
         only(&cross_sign(&plan, &issuer.key).unwrap())
     }
 
-    /// An honest certificate.
+    /// Issues a valid node certificate.
     pub(crate) fn leaf(&self, plan: &LeafPlan<'_>, public: &PublicKey) -> Vec<u8> {
         only(&leaf::issue_leaf(plan, public, &self.pem, &self.key).unwrap())
     }
 
-    /// A manager's certificate with something changed.
+    /// Issues a manager certificate with `change` applied.
     pub(crate) fn forge(&self, change: impl FnOnce(&mut CertificateParams)) -> Vec<u8> {
         let public = new_key().public_key();
         let mut params = leaf::params(&plan(Role::Manager), &public, NOW + DAY).unwrap();
@@ -99,13 +99,13 @@ impl Root {
     }
 }
 
-/// A root certificate for a key, made at some time.
+/// Issues a root certificate for `key` at the given time.
 pub(crate) fn root_at(key: &SigningKey<'_>, now_secs: u64) -> String {
     let plan = RootPlan { cluster: CLUSTER, generation: 1, now_secs, serial: [9; SERIAL_BYTES] };
     issue_root(&plan, key).unwrap()
 }
 
-/// What is asked for in most tests.
+/// Returns the certificate plan that most tests use.
 pub(crate) fn plan(role: Role) -> LeafPlan<'static> {
     LeafPlan {
         cluster: CLUSTER,
@@ -117,19 +117,20 @@ pub(crate) fn plan(role: Role) -> LeafPlan<'static> {
     }
 }
 
-/// The one certificate of a PEM.
+/// Decodes PEM text that holds exactly one certificate.
 pub(crate) fn only(pem: &str) -> Vec<u8> {
     let mut all = pem_to_der(pem).unwrap();
     assert_eq!(all.len(), 1, "{pem}");
     all.remove(0)
 }
 
-/// A certificate as PEM.
+/// Encodes a certificate as PEM.
 pub(crate) fn to_pem(der: &[u8]) -> String {
     pem::format(pem::CERTIFICATE, der)
 }
 
-/// Length and digest of what is signed in a certificate. The signature behind it is random.
+/// Returns the length and digest of a certificate's signed part, which excludes the randomized
+/// signature.
 pub(crate) fn said(pem: &str) -> (usize, String) {
     let der = only(pem);
     let certificate = Certificate::read(&der).unwrap();

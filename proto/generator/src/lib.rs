@@ -1,5 +1,5 @@
-//! Holds `proto/src/generated` to the `.proto` files: what comes of them is checked in, so that nobody who builds Coffer needs
-//! a compiler for them. After a change of one:
+//! Checks that `proto/src/generated` matches the `.proto` files. The generated code is checked in
+//! so that building Coffer needs no protobuf compiler. After changing a `.proto` file, run:
 //!
 //! ```text
 //! COFFER_WRITE_PROTO=1 cargo test -p coffer-proto-generator
@@ -17,7 +17,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_checked_in_is_what_the_files_say() {
+    fn generated_code_is_up_to_date() {
         let made = Path::new(env!("OUT_DIR"));
         let known = Path::new(env!("CARGO_MANIFEST_DIR")).join("../src/generated");
         if std::env::var_os("COFFER_WRITE_PROTO").is_some() {
@@ -31,7 +31,7 @@ mod tests {
                 [made, &known].map(|folder| fs::read_to_string(folder.join(&name)).unwrap());
             assert!(
                 made == known,
-                "{name} is old: COFFER_WRITE_PROTO=1 cargo test -p coffer-proto-generator"
+                "{name} is out of date: run COFFER_WRITE_PROTO=1 cargo test -p coffer-proto-generator"
             );
         }
     }

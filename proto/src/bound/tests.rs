@@ -1,4 +1,4 @@
-//! What is refused, what is read, and that a call's message can be stored.
+//! Tests of the decoding limits, including that any accepted API message can also be stored.
 
 use prost::Message;
 
@@ -25,18 +25,18 @@ fn taken(shape: &Shape, bytes: &[u8]) -> usize {
 }
 
 #[test]
-fn messages_of_a_million_parts_are_refused() {
+fn messages_with_millions_of_elements_are_rejected() {
     let in_command = |number, inside: &[u8]| field(2, &field(number, inside));
     for (what, message) in [
         ("values", in_command(11, &many(&field(2, b"")))),
         ("labels", in_command(11, &field(2, &many(&field(3, b"\x0a\x03abc"))))),
         ("values with a label", in_command(11, &many(&field(2, &field(3, b""))))),
         ("texts", in_command(19, &many(&field(2, b"a")))),
-        ("texts without a letter", in_command(19, &many(&field(2, b"")))),
+        ("empty strings", in_command(19, &many(&field(2, b"")))),
         ("reports", in_command(16, &many(&field(2, &field(3, &field(1, b"")))))),
         ("packed numbers", field(3, &field(1, &field(1, &vec![1; 4 << 20])))),
         ("numbers", field(3, &field(1, &many(b"\x08\x01")))),
-        ("reports in parts", field(2, &many(&field(16, &field(2, b""))))),
+        ("reports split across fields", field(2, &many(&field(16, &field(2, b""))))),
     ] {
         let refused = decode_stored::<stored::Entry>(&message[..]).unwrap_err();
         let is_bound = matches!(refused, BoundError::TooMuch(STORED_MEMORY_BYTES_MAX));
@@ -45,8 +45,8 @@ fn messages_of_a_million_parts_are_refused() {
 }
 
 #[test]
-fn large_messages_of_few_parts_are_read() {
-    // A config with as many versions as are kept, of the largest size.
+fn large_messages_with_few_elements_are_accepted() {
+    // A config with the maximum number of versions, each of the maximum size.
     let text = vec![7; 1_024_000];
     let sealed = stored::Sealed { epoch: 1, nonce: vec![1; 24], text: text.into() };
     let version = stored::Version { number: 1, created_at: 1, sealed: Some(sealed) };
@@ -58,8 +58,8 @@ fn large_messages_of_few_parts_are_read() {
 }
 
 #[test]
-fn what_a_call_may_bring_can_be_stored() {
-    // As many objects as one request takes, as many labels as fit the memory of the call beside them.
+fn largest_request_fits_the_storage_limit() {
+    // Use the maximum number of objects per request, with as many labels as the API limit allows.
     const OBJECTS: usize = 10_000;
     let label = |n: usize| (format!("{n:04}"), String::new());
     let mut called = v1::CreateValuesRequest::default();
@@ -84,18 +84,18 @@ fn what_a_call_may_bring_can_be_stored() {
     assert!(called < MESSAGE_MEMORY_BYTES_MAX, "{called}");
     let more = stored.saturating_sub(called);
     assert!(more < STORED_MEMORY_BYTES_MAX - MESSAGE_MEMORY_BYTES_MAX, "{more} bytes more");
-    // And can be sent on to the leader.
+    // The command must also fit when it is forwarded to the leader.
     assert_eq!(v1::ProposeRequest::MEMORY_BYTES_MAX, STORED_MEMORY_BYTES_MAX);
 }
 
 #[test]
-fn small_messages_need_no_look() {
+fn small_messages_cannot_exceed_the_limit() {
     fn worst(shape: &Shape) -> usize {
-        // An element takes two bytes at least.
+        // An encoded element takes at least two bytes.
         let of = |(_, kind): &(u32, Kind)| match kind {
             Kind::One(shape) => worst(shape),
             Kind::List(shape) => (LIST_ROOM * shape.bytes / 2).max(worst(shape)),
-            // The first of a map that is itself in an element: four bytes.
+            // The first entry of a map inside an element takes four bytes.
             Kind::Map(shape) => MAP_ROOM_FIRST * shape.bytes / 4,
             Kind::Text | Kind::Texts | Kind::Numbers => 64,
         };
@@ -113,10 +113,10 @@ fn small_messages_need_no_look() {
 }
 
 #[test]
-fn what_is_cut_or_no_message_is_refused_without_a_panic() {
+fn truncated_or_invalid_input_does_not_panic() {
     let message = many(&field(11, &field(2, b"abc")));
     for length in (message.len() - 50)..message.len() {
-        // Any outcome, but no panic.
+        // Any result is fine as long as there is no panic.
         drop(bound::<stored::Command>(&message[..length], 1 << 30));
     }
     for bytes in [
@@ -145,53 +145,53 @@ static OUTSIDE: Shape = Shape {
     ],
 };
 
-/// A field of the wire types that say their own length.
+/// Encodes a field whose wire type has no length prefix.
 fn number(field: u8, wire_type: u8, bytes: &[u8]) -> Vec<u8> {
     [&[field << 3 | wire_type], bytes].concat()
 }
 
 #[test]
-fn each_part_takes_its_room() {
+fn each_field_kind_has_the_expected_cost() {
     let label = field(9, b"");
     for (what, message, room) in [
         ("nothing", vec![], 0),
-        ("a message in its parent's struct", field(4, b""), 0),
-        ("an element, and room for three more", field(3, b""), 4 * 100 + 32),
+        ("an inline message", field(4, b""), 0),
+        ("one list element, with capacity for four", field(3, b""), 4 * 100 + 32),
         ("two", [field(3, b""), field(3, b"")].concat(), 2 * (4 * 100 + 32)),
         ("a map's first entry", field(2, b""), 12 * 100 + 32),
-        ("and its second", [field(2, b""), field(2, b"")].concat(), 15 * 100 + 2 * 32),
-        ("the first of each map", [field(1, b""), field(2, b"")].concat(), 2 * (12 * 100 + 32)),
-        ("of each message", [field(4, &label), field(4, &label)].concat(), 2 * (12 * 100 + 32)),
-        ("a text", field(5, b"abc"), 32),
-        ("a text without a letter", field(5, b""), 0),
-        ("one of several texts", field(6, b"abc"), 4 * 24 + 32),
-        ("the same without a letter", field(6, b""), 4 * 24),
+        ("two entries in one map", [field(2, b""), field(2, b"")].concat(), 15 * 100 + 2 * 32),
+        ("the first entries of two maps", [field(1, b""), field(2, b"")].concat(), 2 * (12 * 100 + 32)),
+        ("map entries in two messages", [field(4, &label), field(4, &label)].concat(), 2 * (12 * 100 + 32)),
+        ("a string", field(5, b"abc"), 32),
+        ("an empty string", field(5, b""), 0),
+        ("a string in a list", field(6, b"abc"), 4 * 24 + 32),
+        ("an empty string in a list", field(6, b""), 4 * 24),
         ("a number", number(7, 0, &[0x80, 0x01]), 4 * 8),
-        ("a long number", number(7, 1, &[0xff; 8]), 4 * 8),
-        ("a number of four bytes", number(7, 5, &[0xff; 4]), 4 * 8),
+        ("an eight-byte number", number(7, 1, &[0xff; 8]), 4 * 8),
+        ("a four-byte number", number(7, 5, &[0xff; 4]), 4 * 8),
         ("three numbers in one field", field(7, &[1, 2, 3]), 3 * 4 * 8),
-        ("two of two bytes each", field(7, &[0x80, 0x01, 0xff, 0x01]), 2 * 4 * 8),
-        ("two of eight", field(7, &[0xff; 16]), 2 * 4 * 8),
-        ("numbers where none are known", number(8, 0, &[1]), 0),
-        ("what is not known", field(8, &[0xff; 300]), 0),
-        ("a group, which is passed over", [number(8, 3, b""), number(8, 4, b"")].concat(), 0),
+        ("two packed two-byte numbers", field(7, &[0x80, 0x01, 0xff, 0x01]), 2 * 4 * 8),
+        ("two packed eight-byte numbers", field(7, &[0xff; 16]), 2 * 4 * 8),
+        ("an unknown numeric field", number(8, 0, &[1]), 0),
+        ("an unknown length-delimited field", field(8, &[0xff; 300]), 0),
+        ("a group, which is skipped", [number(8, 3, b""), number(8, 4, b"")].concat(), 0),
     ] {
         assert_eq!(taken(&OUTSIDE, &message), room, "{what}");
-        // And the next part is found behind it.
+        // The next field must still be parsed correctly.
         let followed = [message, field(5, b"abc")].concat();
-        assert_eq!(taken(&OUTSIDE, &followed), room + 32, "{what}, and a text");
+        assert_eq!(taken(&OUTSIDE, &followed), room + 32, "{what}, followed by a string");
     }
 }
 
 #[test]
-fn a_message_that_takes_all_of_its_room_is_read() {
+fn message_exactly_at_the_limit_is_accepted() {
     let one = field(3, b"");
     assert!(Room(432).message(&OUTSIDE, &one).is_ok());
     assert!(matches!(Room(431).message(&OUTSIDE, &one), Err(Refused::Full)));
 }
 
 #[test]
-fn a_number_that_is_cut_is_no_message() {
+fn truncated_numbers_are_malformed() {
     for (wire_type, bytes) in [(0, &[0x80][..]), (1, &[0; 7]), (5, &[0; 3]), (6, &[0; 8]), (7, &[])]
     {
         let refused = Room(1 << 30).message(&OUTSIDE, &number(7, wire_type, bytes));
@@ -200,30 +200,30 @@ fn a_number_that_is_cut_is_no_message() {
 }
 
 #[test]
-fn what_is_looked_at_begins_behind_the_small_messages() {
+fn only_messages_above_the_threshold_are_scanned() {
     let broken = vec![0xff; SMALL_BYTES + 1];
-    assert!(bound::<stored::Entry>(&broken[1..], 0).is_ok(), "prost says that it is none");
+    assert!(bound::<stored::Entry>(&broken[1..], 0).is_ok(), "small malformed messages are left for prost to reject");
     assert!(matches!(bound::<stored::Entry>(&broken, 1 << 30), Err(BoundError::Malformed)));
 }
 
 #[test]
-fn stored_bytes_in_pieces_are_refused() {
+fn non_contiguous_buffers_are_rejected() {
     let entry = stored::Entry::default().encode_to_vec();
     let whole = [field(1, b""), entry].concat();
     let (first, second) = whole.split_at(1);
     let refused = decode_stored::<stored::SnapshotRecord>(Buf::chain(first, second));
-    assert!(matches!(refused, Err(BoundError::Malformed)), "they would be read past the bound");
+    assert!(matches!(refused, Err(BoundError::Malformed)), "later chunks would bypass the limit");
 }
 
 #[test]
-fn a_refusal_says_what_to_do_and_has_its_cause() {
+fn errors_have_expected_messages_and_sources() {
     use std::error::Error;
     let most = BoundError::TooMuch(MESSAGE_MEMORY_BYTES_MAX);
     assert!(most.to_string().ends_with("more than 40 MiB: split it into smaller ones"), "{most}");
     assert!(BoundError::TooMuch(STORED_MEMORY_BYTES_MAX).to_string().contains(" 56 MiB"));
-    assert_eq!(BoundError::Malformed.to_string(), "the message is not protobuf");
+    assert_eq!(BoundError::Malformed.to_string(), "the message is not valid protobuf");
     assert!(most.source().is_none() && BoundError::Malformed.source().is_none());
     let other = decode_stored::<stored::Entry>(&b"\x0a"[..]).unwrap_err();
-    assert_eq!(other.to_string(), "the message is not of its kind");
+    assert_eq!(other.to_string(), "the message does not match the expected type");
     assert!(other.source().is_some());
 }

@@ -1,5 +1,7 @@
-//! What rights cost, with 1,000 identities and 10,000 bindings: the CPU for each creation and read beside a version without them, in
-//! pairs; one decision; and a list of what one may see among 100,000 secrets. Needs root, to call as somebody else.
+//! Benchmarks access control with 1,000 identities and 10,000 bindings. It compares the CPU time
+//! per create and read with a version that has no access control, in paired runs. It also times a
+//! single decision, and a filtered list over 100,000 secrets. Needs root in order to call as other
+//! users.
 
 use std::error::Error;
 use std::hint::black_box;
@@ -29,26 +31,26 @@ const IDENTITIES: u32 = 1_000;
 const BINDINGS_EACH: u32 = 10;
 const FIRST_UID: u32 = 20_000;
 const CLIENTS: usize = 64;
-/// The names that the first identity's last binding reaches.
+/// The name prefix covered by the first identity's last binding.
 const OWN: &str = "team0-9";
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
-/// Measures what rights cost.
+/// Measures the cost of access control.
 #[derive(Parser)]
 struct Args {
-    /// The daemon's program, if it is not beside this one
+    /// Path to cofferd, if it is not in the same directory as this program
     #[arg(long)]
     cofferd: Option<PathBuf>,
-    /// The daemon of a version without rights for people
+    /// Path to a cofferd version without access control, as the baseline
     #[arg(long)]
     before: PathBuf,
-    /// Seconds of each cell
+    /// Duration of each measurement, in seconds
     #[arg(long, default_value_t = 2.0)]
     secs: f64,
     #[arg(long, default_value_t = 10)]
     pairs: usize,
-    /// Where folders are made
+    /// Directory for temporary files
     #[arg(long, default_value = ".")]
     dir: PathBuf,
     #[arg(long)]
@@ -65,7 +67,7 @@ async fn main() -> Result<()> {
     let mut pairs = Vec::new();
     for pair in 0..args.pairs {
         let mut cells = [[0.0; 2]; 2];
-        // Who comes first changes with every pair.
+        // Alternate which side goes first.
         for side in [pair % 2, 1 - pair % 2] {
             cells[side] =
                 cpu_us([&args.before, &cofferd][side], &dir, side == 1, args.secs).await?;
@@ -73,7 +75,7 @@ async fn main() -> Result<()> {
         pairs.push(cells);
     }
     let mut table = Table::new(&["what", "before us", "now us", "ratio median", "target"]);
-    for (at, what) in ["CPU for a creation", "CPU for a read"].into_iter().enumerate() {
+    for (at, what) in ["CPU per create", "CPU per read"].into_iter().enumerate() {
         let [before, now] = [0, 1].map(|side| median(pairs.iter().map(|cells| cells[side][at])));
         let ratio = median(pairs.iter().map(|[before, now]| now[at] / before[at]));
         table.row(vec![json!(what), json!(before), json!(now), json!(ratio), json!("1.05")]);
@@ -88,7 +90,7 @@ async fn main() -> Result<()> {
     Ok(())
 }
 
-/// The manager's CPU for one creation, and for one read, by somebody who is not root.
+/// Returns the manager's CPU time per create and per read, for a non-root caller.
 async fn cpu_us(program: &Path, dir: &Path, has_rights: bool, secs: f64) -> Result<[f64; 2]> {
     let daemon = Daemon::found(program, dir).await?;
     if has_rights {
@@ -119,7 +121,7 @@ fn bindings_of(identity: u32) -> impl Iterator<Item = v1::Binding> {
     })
 }
 
-/// Each identity is a user of the manager, and has its rights by its own bindings alone.
+/// Maps each identity to a local user on the manager, with permissions only from its own bindings.
 async fn bind_all(daemon: &Daemon) -> Result<()> {
     let mut access = AccessClient::new(daemon.connect().await?);
     for role in ["developer", "operator"] {
@@ -149,7 +151,8 @@ async fn bind(
     Ok(())
 }
 
-/// From a login to the answer, for each identity in turn, by its last binding.
+/// Times an access decision, starting from the login. It cycles through the identities, and matches
+/// each one's last binding.
 fn decision_us() -> Result<f64> {
     let (mut policy, node) = (Policy::empty(), NodeId::from_entropy([1; 17]));
     for number in 0..IDENTITIES {
@@ -172,7 +175,7 @@ fn decision_us() -> Result<f64> {
     Ok(start.elapsed().as_secs_f64() * 1e6 / count as f64)
 }
 
-/// As the caller sees it, who may see a hundredth of the secrets: those whose names come last.
+/// Returns the list latency for a caller who may see only the 1% of secrets that sort last.
 async fn list_us(program: &Path, dir: &Path) -> Result<f64> {
     let daemon = Daemon::found(program, dir).await?;
     bind_all(&daemon).await?;

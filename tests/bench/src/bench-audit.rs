@@ -1,5 +1,5 @@
-//! Questions over ten million audit records of a year: how long `coffer audit` takes, and what a start costs. The records are
-//! written into the files of a manager that does not run. They take 2.5 GB.
+//! Benchmarks `coffer audit` queries and daemon startup with ten million audit records spanning a
+//! year. The records are written directly into a stopped manager's files, and take 2.5 GB.
 
 use std::error::Error;
 use std::path::{Path, PathBuf};
@@ -27,15 +27,15 @@ const SPAN_NS: u64 = 360 * 86_400 * 1_000_000_000;
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
-/// Measures questions about the audit.
+/// Measures audit queries.
 #[derive(Parser)]
 struct Args {
-    /// The daemon's program, if it is not beside this one; `coffer` is beside it
+    /// Path to cofferd, if it is not next to this program; `coffer` must be in the same directory
     #[arg(long)]
     cofferd: Option<PathBuf>,
     #[arg(long, default_value_t = 10_000_000)]
     records: u64,
-    /// Where folders are made
+    /// Directory for temporary files
     #[arg(long, default_value = ".")]
     dir: PathBuf,
     #[arg(long)]
@@ -77,9 +77,9 @@ async fn main() -> Result<()> {
     let full = succeeds("secret create --generate 16 two", begun).await?;
     let readable = succeeds("audit -n 1", begun).await?;
     for (what, seconds, target) in [
-        ("a start and a write, without records", empty, None),
-        ("a start and a write", full, Some(empty + 2.0)),
-        ("a start and a question", readable, None),
+        ("startup to first write, empty audit log", empty, None),
+        ("startup to first write", full, Some(empty + 2.0)),
+        ("startup to first query", readable, None),
     ] {
         table.row(vec![json!(what), json!(seconds), json!(null), json!(target)]);
     }
@@ -92,7 +92,7 @@ async fn main() -> Result<()> {
         "audit --who user-7 --since 30d".to_owned(),
         "audit --who nobody --since 365d".to_owned(),
         "audit --since 200d --until 4799h".to_owned(),
-        // Each of the two is in many runs of records, and few records have both.
+        // Each filter matches many blocks of records, but few records match both.
         "audit --who user-7 --call rotate --since 365d".to_owned(),
     ] {
         let runs = [coffer(&line)?, coffer(&line)?, coffer(&line)?];
@@ -114,10 +114,10 @@ async fn main() -> Result<()> {
 }
 
 fn secret(number: u64) -> ObjectId {
-    ObjectId::parse(&format!("{number:025}")).expect("it has 25 digits")
+    ObjectId::parse(&format!("{number:025}")).expect("the ID has 25 digits")
 }
 
-/// Nine reads for each rotation, of any secret, by anybody.
+/// Writes records for random secrets and users, with nine reads per rotation.
 fn fill(state_dir: &Path, count: u64) -> Result<()> {
     let files = Files::read(&state_dir.join("cluster"), None)?;
     let node = Some(files.membership.node);

@@ -1,5 +1,5 @@
-//! How secrets reach tasks: what a read costs beside a tmpfs, how soon a rotation is seen, what a reader feels when its
-//! daemon is killed, what a task's mount takes. As root, with FUSE.
+//! Benchmarks secret delivery: read latency compared with tmpfs, rotation latency, read stalls when
+//! the daemon is killed, and the cost of a task's mount. Needs root and FUSE.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -26,22 +26,22 @@ use serde_json::json;
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 
-/// Measures how secrets reach tasks
+/// Measures the delivery of secrets to tasks
 #[derive(Parser)]
 struct Args {
-    /// Rotations
+    /// Number of rotations
     #[arg(long, default_value_t = 100)]
     rotations: usize,
-    /// Simulated workers with a task each; 0 leaves them out
+    /// Number of simulated workers, each with one task; 0 skips this measurement
     #[arg(long, default_value_t = 1_000)]
     agents: usize,
-    /// Times that a daemon is killed
+    /// Number of times to kill the daemon
     #[arg(long, default_value_t = 20)]
     kills: usize,
-    /// The daemon's program, if it is not beside this one
+    /// Path to cofferd, if it is not in the same directory as this program
     #[arg(long)]
     cofferd: Option<PathBuf>,
-    /// Where folders are made: any user must be able to enter it, and it must not be below /tmp or /run
+    /// Directory for temporary files; must be accessible to all users and not under /tmp or /run
     #[arg(long, default_value = ".")]
     dir: PathBuf,
     #[arg(long)]
@@ -81,7 +81,7 @@ fn row(table: &mut Table, what: &str, mut latencies: Latencies) {
     table.row([vec![json!(what)], figures.to_vec(), vec![json!("ms")]].concat());
 }
 
-/// A thousand subtrees, each with a mount.
+/// Measures the time and memory needed to publish and mount 1,000 subtrees.
 fn mounts(table: &mut Table) -> Result<(), Failure> {
     struct Nobody;
     impl coffer_fusefs::Opens for Nobody {
@@ -116,20 +116,20 @@ fn mounts(table: &mut Table) -> Result<(), Failure> {
     }
     let took = start.elapsed();
     let [ours, kernel] = [own_memory() - before, kernel_memory() - kernel].map(|bytes| bytes / 1e6);
-    row(table, "a task's files and their mount", latencies);
+    row(table, "publish and mount one task's files", latencies);
     let all = json!(took.as_secs_f64() * 1e3);
     let one = |what: &str, figure, unit: &str| {
         vec![json!(what), json!(figure), json!(null), json!(null), json!(null), json!(unit)]
     };
-    table.row(one("a thousand of them", all, "ms"));
-    table.row(one("our memory for each", json!(ours), "KB"));
-    table.row(one("the kernel's for each", json!(kernel), "KB"));
+    table.row(one("publish and mount for 1,000 tasks", all, "ms"));
+    table.row(one("process memory per task", json!(ours), "KB"));
+    table.row(one("kernel memory per task", json!(kernel), "KB"));
     drop(mounts);
     system.stop()?;
     Ok(())
 }
 
-/// Resident bytes of this process.
+/// Returns this process's resident memory in bytes.
 fn own_memory() -> f64 {
     field("/proc/self/status", &["VmRSS"])
 }
@@ -150,7 +150,7 @@ fn field(file: &str, names: &[&str]) -> f64 {
 struct Bench<'a> {
     args: &'a Args,
     cofferd: PathBuf,
-    /// This program where any user can run it, and where tasks write.
+    /// A directory that holds a world-executable copy of this program, and the tasks' output.
     place: daemon::Scratch,
 }
 
@@ -165,7 +165,7 @@ impl<'a> Bench<'a> {
         Ok(Self { args, cofferd, place })
     }
 
-    /// A directory for what tasks of one kind write.
+    /// Creates the output directory for tasks in the given mode.
     fn out(&self, mode: &str) -> Result<PathBuf, Failure> {
         let path = self.place.path().join(mode);
         fs::create_dir_all(&path)?;
@@ -173,7 +173,7 @@ impl<'a> Bench<'a> {
         Ok(path)
     }
 
-    /// A global service that reads secrets.
+    /// Creates a global service that reads the given secrets.
     async fn serve(
         &self,
         wire: &Wire,
@@ -214,7 +214,7 @@ impl<'a> Bench<'a> {
         Ok(out)
     }
 
-    /// What reads cost beside those of a tmpfs.
+    /// Compares read latency with tmpfs.
     async fn opens(&self, table: &mut Table) -> Result<(), Failure> {
         let daemon = Daemon::found(&self.cofferd, &self.args.dir).await?;
         let secrets = SIZES.map(|(name, size)| (name, vec![0xa5; size]));
@@ -223,14 +223,14 @@ impl<'a> Bench<'a> {
         for line in written(&out).lines().filter(|line| *line != "done") {
             let figures: Vec<f64> = line.split(' ').filter_map(|word| word.parse().ok()).collect();
             let [size, threads, ours, theirs] = figures[..] else { return Err("figures".into()) };
-            let what = format!("open, read and close {size} B, {threads} at one time: times tmpfs");
+            let what = format!("open, read and close {size} B, {threads} threads, relative to tmpfs");
             let (ratio, us) = (json!(ours / theirs), json!(ours / 1e3));
             table.row(vec![json!(what), ratio, us, json!(null), json!(null), json!("x, us")]);
         }
         Ok(())
     }
 
-    /// What a reader waits for when its daemon is killed.
+    /// Measures how long a reader stalls when its daemon is killed.
     async fn takeover(&self, table: &mut Table) -> Result<(), Failure> {
         let daemon = Daemon::found_held(&self.cofferd, &self.args.dir).await?;
         let out =
@@ -241,9 +241,9 @@ impl<'a> Bench<'a> {
         for _ in 0..self.args.kills {
             sleep(Duration::from_millis(1_500)).await;
             let before = written(&out).lines().count();
-            let child = daemon.child().ok_or("no daemon under the supervisor")?;
+            let child = daemon.child().ok_or("the supervisor has no running daemon")?;
             kill_process(child, Signal::KILL)?;
-            wait("the reader's wait", || written(&out).lines().count() > before).await?;
+            wait("the reader to report a stall", || written(&out).lines().count() > before).await?;
             sleep(Duration::from_millis(200)).await;
             let written = written(&out);
             if written.contains("failed") {
@@ -252,11 +252,11 @@ impl<'a> Bench<'a> {
             let waits = written.lines().skip(before).filter_map(|line| line.parse::<u64>().ok());
             latencies.push(Duration::from_micros(waits.max().unwrap_or(0)));
         }
-        row(table, "a read while its daemon is killed", latencies);
+        row(table, "read stall when the daemon is killed", latencies);
         Ok(())
     }
 
-    /// From the request to the last of three tasks on three nodes.
+    /// Measures the time from a rotation request until three tasks on three nodes have all seen it.
     async fn rotation(&self, table: &mut Table) -> Result<(), Failure> {
         let managers = Daemon::cluster(&self.cofferd, &self.args.dir, 3).await?;
         let wire = managers[0].connect().await?;
@@ -264,7 +264,7 @@ impl<'a> Bench<'a> {
         wait("all tasks", || written(&out).lines().count() == managers.len()).await?;
         let (acknowledged, sent) = self.rotate(&wire).await?;
         let expected = managers.len() * (sent.len() + 1);
-        wait("all tasks to have seen it", || written(&out).lines().count() >= expected).await.ok();
+        wait("all tasks to see the new value", || written(&out).lines().count() >= expected).await.ok();
         let read = |text: &String| -> Vec<Seen> {
             let seen = |line: &str| {
                 let (value, at) = line.split_once(' ')?;
@@ -273,12 +273,12 @@ impl<'a> Bench<'a> {
             text.lines().filter_map(seen).collect()
         };
         let seen: Vec<_> = texts(&out).iter().map(read).collect();
-        row(table, "a rotation until it is acknowledged", acknowledged);
-        row(table, "until the last of three tasks on three nodes reads it", last(&seen, &sent)?);
+        row(table, "rotation acknowledged", acknowledged);
+        row(table, "rotation seen by three tasks on three nodes", last(&seen, &sent)?);
         Ok(())
     }
 
-    /// The same with many workers.
+    /// Measures rotation latency with many simulated workers.
     async fn agents(&self, table: &mut Table) -> Result<(), Failure> {
         let managers = Daemon::cluster(&self.cofferd, &self.args.dir, 3).await?;
         let wire = managers[0].connect().await?;
@@ -291,7 +291,7 @@ impl<'a> Bench<'a> {
             let live = told::live(manager.addr(), token.clone(), roots.clone(), number, sender);
             tokio::spawn(async move {
                 if let Err(error) = live.await {
-                    eprintln!("a worker ended: {error}");
+                    eprintln!("a worker failed: {error}");
                 }
             });
             sleep(Duration::from_millis(3)).await;
@@ -309,12 +309,12 @@ impl<'a> Bench<'a> {
             behind -= usize::from(next.0 == sent.len());
             all[number].push(next);
         }
-        let what = format!("until the last of {} workers has it", self.args.agents);
+        let what = format!("rotation seen by all {} workers", self.args.agents);
         row(table, &what, last(&all, &sent)?);
         Ok(())
     }
 
-    /// Rotates one after the other. Gives how long each took, and when it was asked for.
+    /// Rotates the secret repeatedly. Returns the latency and start time of each request.
     async fn rotate(&self, wire: &Wire) -> Result<(Latencies, Vec<Seen>), Failure> {
         let mut client = SecretsClient::new(wire.clone());
         let (mut latencies, mut sent) = (Latencies::default(), Vec::new());
@@ -329,27 +329,28 @@ impl<'a> Bench<'a> {
             client.rotate(request).await?;
             latencies.push(start.elapsed());
             sent.push((number, at));
-            // Each is a rotation of its own: with many workers the last one takes part of a second.
+            // Pause so that rotations do not overlap. With many workers, each takes a sizable
+            // fraction of a second.
             sleep(Duration::from_millis(if self.args.agents > 0 { 700 } else { 100 })).await;
         }
         Ok((latencies, sent))
     }
 }
 
-/// From each value's request until the last one saw it, or one after it.
+/// Returns the time from each request until every reader had seen that value or a later one.
 fn last(seen: &[Vec<Seen>], sent: &[Seen]) -> Result<Latencies, Failure> {
     let mut latencies = Latencies::default();
     for (value, asked) in sent {
         let first = |one: &Vec<Seen>| one.iter().find(|(seen, _)| seen >= value).map(|(_, at)| *at);
         let ends: Option<Vec<u128>> = seen.iter().map(first).collect();
         let end =
-            ends.and_then(|ends| ends.into_iter().max()).ok_or("a rotation did not reach all")?;
+            ends.and_then(|ends| ends.into_iter().max()).ok_or("a rotation did not reach every reader")?;
         latencies.push(Duration::from_nanos(end.saturating_sub(*asked).try_into()?));
     }
     Ok(latencies)
 }
 
-/// What each task wrote into a directory.
+/// Returns each task's output from a directory.
 fn texts(out: &Path) -> Vec<String> {
     let files = fs::read_dir(out).into_iter().flatten().flatten();
     files.filter_map(|file| fs::read_to_string(file.path()).ok()).collect()
@@ -363,7 +364,7 @@ async fn wait(what: &str, mut is_there: impl FnMut() -> bool) -> Result<(), Fail
     let start = Instant::now();
     while !is_there() {
         if start.elapsed() > Duration::from_secs(60) {
-            return Err(format!("{what} did not come").into());
+            return Err(format!("timed out waiting for {what}").into());
         }
         sleep(Duration::from_millis(20)).await;
     }

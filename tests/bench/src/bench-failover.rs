@@ -1,8 +1,8 @@
-//! How long a cluster acknowledges nothing when its leader is killed, or is asked to end: managers beside etcd.
+//! Compares write downtime in Coffer and etcd when the leader is killed or stopped gracefully.
 //!
-//! Clients at the other nodes write all the time, each write given up and made anew after a moment. What counts
-//! is the time from the signal to the first acknowledgement after it (killed), or the longest time without any
-//! (asked to end).
+//! Clients on the other nodes write continuously, and retry each write after a short timeout. After
+//! a kill, we measure from the signal to the next acknowledgment. For a graceful stop, we measure
+//! the longest gap between acknowledgments.
 
 use std::error::Error;
 use std::io;
@@ -18,31 +18,31 @@ use clap::Parser;
 use rustix::process::Signal;
 use serde_json::json;
 
-/// Measures changes of the leader
+/// Measures leader failover
 #[derive(Parser)]
 struct Args {
-    /// How often the leader goes, for each cluster
+    /// Number of failovers per cluster
     #[arg(long, default_value_t = 50)]
     rounds: usize,
-    /// Asks the leader to end (SIGTERM) instead of killing it
+    /// Stop the leader with SIGTERM instead of killing it
     #[arg(long)]
     planned: bool,
-    /// Managers, and nodes of etcd
+    /// Number of managers, and of etcd nodes
     #[arg(long, default_value_t = 3)]
     servers: u16,
-    /// Clients at each node
+    /// Number of clients per node
     #[arg(long, default_value_t = 4)]
     clients: usize,
-    /// The daemon's program, if it is not beside this one
+    /// Path to cofferd, if it is not in the same directory as this program
     #[arg(long)]
     cofferd: Option<PathBuf>,
-    /// etcd's program, if it is not in PATH; Debian's package is unpacked if there is none
+    /// Path to etcd; defaults to the one in PATH, or else unpacks Debian's package
     #[arg(long)]
     etcd: Option<PathBuf>,
-    /// Measures the managers alone
+    /// Skip the comparison with etcd
     #[arg(long)]
     alone: bool,
-    /// Where folders are made
+    /// Directory for temporary files
     #[arg(long, default_value = ".")]
     dir: PathBuf,
     #[arg(long)]
@@ -86,7 +86,7 @@ async fn measure(args: &Args) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Has the leader go once, and waits until all nodes serve again.
+/// Triggers one failover, and waits until all nodes are serving again.
 async fn change<O: Office>(args: &Args, nodes: &mut O, round: usize) -> io::Result<Duration> {
     let leader = office::leader(nodes).await?;
     let writers = probes::start(nodes, leader, args.clients, round).await?;

@@ -1,5 +1,5 @@
-//! What identity costs: signing a certificate beside the bare signatures, certificates of a cluster of three, and whole
-//! handshakes beside those of bare rustls.
+//! Benchmarks the PKI: certificate signing compared with raw signatures, issuance in a
+//! three-manager cluster, and full handshakes compared with plain rustls.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -11,33 +11,33 @@ use bench::{Failure, handshakes, machine, signing};
 use clap::Parser;
 use serde_json::{Value, json};
 
-/// Measures what identity costs
+/// Measures certificate issuance and TLS handshakes
 #[derive(Parser)]
 struct Args {
-    /// Seconds of each cell
+    /// Duration of each measurement, in seconds
     #[arg(long, default_value_t = 2.0)]
     secs: f64,
-    /// Rounds; the best and the median of each cell are shown
+    /// Number of rounds; the best and median results are reported
     #[arg(long, default_value_t = 5)]
     rounds: usize,
-    /// Managers
+    /// Number of managers
     #[arg(long, default_value_t = 3)]
     servers: u16,
-    /// Nodes that stand connected, and clients that shake hands at one time
+    /// Number of connected nodes, and of concurrent handshake clients
     #[arg(long, default_value_t = 64)]
     nodes: usize,
-    /// Threads of this program
+    /// Number of client threads
     #[arg(long, default_value_t = 2)]
     threads: usize,
-    /// The daemon's program, if it is not beside this one
+    /// Path to cofferd, if it is not in the same directory as this program
     #[arg(long)]
     cofferd: Option<PathBuf>,
-    /// Where folders are made
+    /// Directory for temporary files
     #[arg(long, default_value = ".")]
     dir: PathBuf,
     #[arg(long)]
     json: bool,
-    /// Serves bare TLS with the keys of a file: this program starts itself so
+    /// Run a plain TLS server with the keys from this file (used internally)
     #[arg(long, hide = true)]
     bare: Option<PathBuf>,
 }
@@ -58,7 +58,7 @@ fn main() -> Result<(), Failure> {
     Ok(())
 }
 
-/// Figures of one cell, round by round.
+/// The results of one measurement in each round.
 #[derive(Default)]
 struct Cell(Vec<f64>);
 
@@ -96,7 +96,7 @@ async fn measure(args: &Args) -> Result<Table, Failure> {
         bare.0.push(signed.bare);
     }
     table.row(ours.row("request to certificate, one thread", Some(&bare)));
-    table.row(opened.row("the same, root key opened for each", Some(&bare)));
+    table.row(opened.row("request to certificate, opening the root key each time", Some(&bare)));
     table.row(bare.row("one verification and one signature", None));
 
     let program = args.cofferd.clone().unwrap_or_else(|| sibling("cofferd"));
@@ -114,7 +114,7 @@ async fn measure(args: &Args) -> Result<Table, Failure> {
     let what = format!("certificates, {} managers, {} nodes", args.servers, args.nodes);
     table.row(issued.row(&what, None));
     table.row(vec![
-        json!("CPU of all managers for one, us"),
+        json!("total manager CPU per certificate, us"),
         json!(null),
         json!(median(used)),
         json!(null),
@@ -139,7 +139,7 @@ async fn measure(args: &Args) -> Result<Table, Failure> {
         let other = shaken(&bare_server.client, bare_server.addr.clone()).await?;
         bare.0.push(other / secs.as_secs_f64());
     }
-    table.row(ours.row("handshakes, both sides' certificates", Some(&bare)));
-    table.row(bare.row("the same, bare rustls", None));
+    table.row(ours.row("mutual TLS handshakes", Some(&bare)));
+    table.row(bare.row("mutual TLS handshakes, plain rustls", None));
     Ok(table)
 }

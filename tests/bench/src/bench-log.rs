@@ -1,5 +1,5 @@
-//! The log alone: durable appends of sealed records by 1, 8, 64, 256 callers, beside a bare loop of
-//! write and flush on a file of zeros in the same run.
+//! Benchmarks durable appends of sealed records to the log, with 1, 8, 64 and 256 callers. The
+//! baseline, measured in the same run, is a plain write-and-flush loop on a zero-filled file.
 
 use std::error::Error;
 use std::fs::File;
@@ -18,39 +18,40 @@ use coffer_storage::log::{self, LogKey, LogWriter, Position, Record, Submission}
 use serde_json::json;
 use tokio::runtime::Runtime;
 
-/// Bytes of the bare loop's file; it goes round.
+/// The size of the baseline's file. Writes wrap around at the end.
 const BARE_BYTES: u64 = 64 << 20;
-/// Each write of the bare loop starts a block of its own, as each batch of the log does.
+/// Each baseline write starts on a new block, as each log batch does.
 const BLOCK: u64 = 4096;
-/// Entries behind this many are purged, so that segments are used again as in the daemon.
+/// The number of entries to retain. Older ones are purged, so that segments are recycled as in the
+/// daemon.
 const KEPT: u64 = 65_536;
 
-/// Measures the log alone.
+/// Measures the log in isolation.
 #[derive(Parser)]
 struct Args {
-    /// Seconds of each cell
+    /// Duration of each measurement, in seconds
     #[arg(long, default_value_t = 2.0)]
     secs: f64,
-    /// Rounds; the best and the median of each cell are shown
+    /// Number of rounds; the best and median results are reported
     #[arg(long, default_value_t = 3)]
     rounds: usize,
-    /// Bytes of one record
+    /// Size of each record, in bytes
     #[arg(long, default_value_t = 1024)]
     size: usize,
-    /// Numbers of callers
+    /// Caller counts to measure
     #[arg(long, value_delimiter = ',', default_values_t = [1, 8, 64, 256])]
     callers: Vec<usize>,
-    /// Threads that the callers share
+    /// Number of threads shared by the callers
     #[arg(long, default_value_t = 2)]
     threads: usize,
-    /// Where the files are made
+    /// Directory for temporary files
     #[arg(long, default_value = ".")]
     dir: PathBuf,
     #[arg(long)]
     json: bool,
 }
 
-/// One cell of one round.
+/// The result of one measurement in one round.
 struct Cell {
     per_second: f64,
     latencies: [f64; 2],
@@ -114,7 +115,7 @@ fn measure(args: &Args, runtime: &Runtime, home: &Path) -> Result<Table, Box<dyn
 
 fn best(cells: &[Cell]) -> &Cell {
     let by_rate = |a: &&Cell, b: &&Cell| a.per_second.total_cmp(&b.per_second);
-    cells.iter().max_by(by_rate).expect("there is a round")
+    cells.iter().max_by(by_rate).expect("at least one round has run")
 }
 
 fn add(table: &mut Table, what: &str, callers: usize, cells: &[Cell], base: (f64, f64)) {
@@ -135,7 +136,7 @@ fn add(table: &mut Table, what: &str, callers: usize, cells: &[Cell], base: (f64
     ]);
 }
 
-/// A file whose blocks are all written.
+/// Creates a zero-filled file with all blocks allocated.
 fn zeroed(path: &Path) -> std::io::Result<File> {
     let file = File::create_new(path)?;
     let zeros = vec![0; 1 << 20];
@@ -163,7 +164,7 @@ fn bare_loop(file: &File, size: usize, secs: Duration) -> std::io::Result<Cell> 
     Ok(Cell::of(latencies, start.elapsed(), &meter))
 }
 
-/// The log and the place of its next entry: entries are handed over in their order.
+/// The log writer and the next index, locked together so that entries are submitted in order.
 struct Tail {
     writer: LogWriter,
     next: u64,
@@ -189,7 +190,7 @@ fn log_cell(
     let salts = Box::new(entropy::random::<32>);
     let (_, writer) = log::open(folder, key, log::Options::default(), salts, fault)?;
     let tail = Arc::new(Mutex::new(Tail { writer, next: 1 }));
-    // What is counted starts when segments have begun to be used again.
+    // Warm up until segments are being recycled.
     runtime.block_on(all(&tail, callers, size, secs.div_f64(4.0)));
     let (meter, start) = (Meter::start(&[]), Instant::now());
     let latencies = runtime.block_on(all(&tail, callers, size, secs));
@@ -199,14 +200,14 @@ fn log_cell(
     Ok(cell)
 }
 
-/// All callers at once, each with one record under way.
+/// Runs all callers concurrently, each with one record in flight.
 async fn all(tail: &Arc<Mutex<Tail>>, callers: usize, size: usize, secs: Duration) -> Latencies {
     let end = Instant::now() + secs;
     let callers: Vec<_> =
         (0..callers).map(|_| tokio::spawn(caller(Arc::clone(tail), size, end))).collect();
     let mut latencies = Latencies::default();
     for caller in callers {
-        latencies.merge(caller.await.expect("a caller does not panic"));
+        latencies.merge(caller.await.expect("the caller task should not panic"));
     }
     latencies
 }

@@ -1,5 +1,6 @@
-//! Logins of pipelines a second, at three managers. Each is what a job does: a new key, a new connection with a whole handshake,
-//! and a JWT signed with RS256. The JWTs are signed beforehand. Needs `openssl`, to make the issuer's key.
+//! Benchmarks CI logins per second against three managers. Like a real job, each login uses a new
+//! key, a new connection with a full handshake, and an RS256 JWT. The JWTs are signed in advance.
+//! Needs `openssl` to generate the issuer's key.
 
 use std::error::Error;
 use std::path::PathBuf;
@@ -35,23 +36,24 @@ const ISSUER: &str = "https://token.actions.githubusercontent.com";
 
 type Result<T> = std::result::Result<T, Box<dyn Error>>;
 
-/// Measures logins by JWT.
+/// Measures JWT logins.
 #[derive(Parser)]
 struct Args {
-    /// The daemon's program, if it is not beside this one
+    /// Path to cofferd, if it is not in the same directory as this program
     #[arg(long)]
     cofferd: Option<PathBuf>,
-    /// Seconds of each round. Past 50,000 logins in all, each ends an older session
+    /// Duration of each round, in seconds. After 50,000 logins, each new one evicts an older
+    /// session
     #[arg(long, default_value_t = 10.0)]
     secs: f64,
     #[arg(long, default_value_t = 6)]
     rounds: usize,
-    /// Jobs that log in at the same time, spread over the managers
+    /// Number of concurrent jobs, spread across the managers
     #[arg(long, default_value_t = 96)]
     clients: usize,
     #[arg(long, default_value_t = 1_000)]
     pipelines: usize,
-    /// Where folders are made
+    /// Directory for temporary files
     #[arg(long, default_value = ".")]
     dir: PathBuf,
     #[arg(long)]
@@ -93,7 +95,7 @@ async fn main() -> Result<()> {
     Ok(())
 }
 
-/// Adds the issuer and the pipelines, and gives a JWT for each of these.
+/// Registers the issuer and the pipelines, and returns one JWT per pipeline.
 async fn trust(manager: &Daemon, pipelines: usize) -> Result<Vec<String>> {
     let made = Command::new("openssl")
         .args(["genpkey", "-algorithm", "RSA"])
@@ -131,7 +133,7 @@ async fn trust(manager: &Daemon, pipelines: usize) -> Result<Vec<String>> {
             "sub": format!("repo:shop/{id}:environment:production"), "jti": format!("{id:036}"),
             "repository_id": id.to_string(), "environment": "production",
         });
-        // GitHub's have some thirty.
+        // GitHub's tokens have about thirty claims.
         (0..24).for_each(|n| {
             claims[format!("another_claim_{n}")] = json!("of thirty bytes, more or less")
         });
@@ -145,7 +147,7 @@ async fn trust(manager: &Daemon, pipelines: usize) -> Result<Vec<String>> {
     Ok(jwts)
 }
 
-/// Logs in as one pipeline after the other.
+/// A client that logs in as each pipeline in turn.
 struct Job {
     addr: String,
     jwts: Arc<[String]>,
@@ -158,7 +160,7 @@ impl Client for Job {
         let tcp = TcpStream::connect(&self.addr).await?;
         tcp.set_nodelay(true)?;
         let stream =
-            tls.connect(ServerName::try_from(SERVER_NAME).expect("it is a name"), tcp).await?;
+            tls.connect(ServerName::try_from(SERVER_NAME).expect("the server name is valid"), tcp).await?;
         let wire = Wire::over(stream, &Uri::from_static("https://coffer-api")).await?;
         self.next += 1;
         let jwt = self.jwts[self.next % self.jwts.len()].clone();
@@ -182,7 +184,8 @@ fn new_session() -> Result<TlsConnector> {
     Ok(TlsConnector::from(Arc::new(config)))
 }
 
-/// Verifies nothing: on one machine, what the clients use is not there for the managers.
+/// Skips certificate verification, because the clients compete with the managers for CPU on one
+/// machine.
 #[derive(Debug)]
 struct Anybody;
 

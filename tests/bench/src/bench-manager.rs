@@ -1,5 +1,6 @@
-//! Managers beside etcd with TLS, one of each or a cluster of each: durable creations of 1 KiB by 1, 64, 256
-//! clients, or reads, in one run, alternating. Both start anew in each round.
+//! Compares Coffer with etcd over TLS, as single nodes or as clusters. It measures durable 1 KiB
+//! creates or reads with 1, 64 and 256 clients. The two systems alternate within one run, and both
+//! start fresh in each round.
 
 use std::error::Error;
 use std::path::PathBuf;
@@ -13,61 +14,61 @@ use bench::load::{Cell, connections, load};
 use clap::{Parser, ValueEnum};
 use serde_json::{Value, json};
 
-/// What is asked.
+/// The operation to measure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 enum What {
-    /// Durable creations, at the leader
+    /// Durable creates on the leader
     Create,
-    /// Linearizable reads, at the leader
+    /// Linearizable reads on the leader
     Read,
-    /// Linearizable reads, at another node
+    /// Linearizable reads on a follower
     ReadFollower,
 }
 
-/// Measures managers beside etcd.
+/// Compares managers with etcd.
 #[derive(Parser)]
 struct Args {
-    /// Seconds of each cell
+    /// Duration of each measurement, in seconds
     #[arg(long, default_value_t = 3.0)]
     secs: f64,
-    /// Rounds; the best and the median of each cell are shown
+    /// Number of rounds; the best and median results are reported
     #[arg(long, default_value_t = 5)]
     rounds: usize,
-    /// Bytes of one value
+    /// Size of each value, in bytes
     #[arg(long, default_value_t = 1024)]
     size: usize,
-    /// Managers, and nodes of etcd
+    /// Number of managers, and of etcd nodes
     #[arg(long, default_value_t = 1)]
     servers: u16,
-    /// What is asked
+    /// Operation to measure
     #[arg(long, value_enum, default_value_t = What::Create)]
     what: What,
-    /// Numbers of clients
+    /// Client counts to measure
     #[arg(long, value_delimiter = ',', default_values_t = [1, 64, 256])]
     clients: Vec<usize>,
-    /// Secrets of one request; above 1, etcd stands aside
+    /// Number of secrets per request; etcd is skipped if this is more than 1
     #[arg(long, default_value_t = 1)]
     batch: usize,
-    /// Threads of this program
+    /// Number of client threads
     #[arg(long, default_value_t = 2)]
     threads: usize,
-    /// The daemon's program, if it is not beside this one
+    /// Path to cofferd, if it is not in the same directory as this program
     #[arg(long)]
     cofferd: Option<PathBuf>,
-    /// etcd's program, if it is not in PATH; Debian's package is unpacked if there is none
+    /// Path to etcd; defaults to the one in PATH, or else unpacks Debian's package
     #[arg(long)]
     etcd: Option<PathBuf>,
-    /// Measures the manager alone
+    /// Skip the comparison with etcd
     #[arg(long)]
     alone: bool,
-    /// Where folders are made
+    /// Directory for temporary files
     #[arg(long, default_value = ".")]
     dir: PathBuf,
     #[arg(long)]
     json: bool,
 }
 
-/// All rounds of one number of clients.
+/// The results of all rounds for one client count.
 struct Cells {
     clients: usize,
     coffer: Vec<Cell>,
@@ -100,7 +101,7 @@ async fn measure(args: &Args) -> Result<(), Box<dyn Error>> {
             None => None,
         };
         for cells in &mut cells {
-            // Who comes first changes with every round.
+            // Alternate which side goes first.
             if round % 2 == 0 {
                 cells.coffer.push(ours(args, &managers, etcd.as_ref(), cells.clients).await?);
             }
@@ -116,7 +117,7 @@ async fn measure(args: &Args) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// What is read.
+/// The name of the value that the read benchmarks fetch.
 const READ: &str = "read";
 
 fn pids(managers: &[Daemon]) -> Vec<u32> {
@@ -205,7 +206,7 @@ fn table(args: &Args, cells: &[Cells]) -> Table {
     table
 }
 
-/// Best to best, and the median of each round's ratio.
+/// Returns the ratio of the best results, and the median of the per-round ratios.
 fn ratios(coffer: &[Cell], etcd: &[Cell]) -> [f64; 2] {
     let rounds = coffer.iter().zip(etcd).map(|(ours, theirs)| ours.per_second / theirs.per_second);
     [best(coffer).per_second / best(etcd).per_second, median(rounds)]
@@ -213,7 +214,7 @@ fn ratios(coffer: &[Cell], etcd: &[Cell]) -> [f64; 2] {
 
 fn best(cells: &[Cell]) -> &Cell {
     let by_rate = |a: &&Cell, b: &&Cell| a.per_second.total_cmp(&b.per_second);
-    cells.iter().max_by(by_rate).expect("there is a round")
+    cells.iter().max_by(by_rate).expect("at least one round has run")
 }
 
 fn row(

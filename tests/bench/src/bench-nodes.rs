@@ -1,5 +1,5 @@
-//! A thousand workers that renew their certificates at one time, and that follow a rotation of the root: what the
-//! creation of secrets feels of it.
+//! Measures how secret creation is affected when 1,000 workers renew their certificates at once,
+//! and during a root CA rotation.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -25,25 +25,25 @@ use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-/// Measures what the creation of secrets feels of many nodes
+/// Measures the effect of many nodes on secret creation
 #[derive(Parser)]
 struct Args {
-    /// Workers
+    /// Number of workers
     #[arg(long, default_value_t = 1_000)]
     nodes: usize,
-    /// Managers
+    /// Number of managers
     #[arg(long, default_value_t = 3)]
     servers: u16,
-    /// Clients that create secrets all the time
+    /// Number of clients that create secrets continuously
     #[arg(long, default_value_t = 4)]
     clients: usize,
-    /// Seconds of the quiet cell, and of others at least
+    /// Duration of the idle baseline, in seconds
     #[arg(long, default_value_t = 10.0)]
     secs: f64,
-    /// The daemon's program, if it is not beside this one
+    /// Path to cofferd, if it is not in the same directory as this program
     #[arg(long)]
     cofferd: Option<PathBuf>,
-    /// Where folders are made
+    /// Directory for temporary files
     #[arg(long, default_value = ".")]
     dir: PathBuf,
     #[arg(long)]
@@ -54,7 +54,8 @@ fn main() -> Result<(), Failure> {
     let args = Args::parse();
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build()?;
-    // Nodes have machines of their own: their work must not take a core from who is measured.
+    // Real nodes run on their own machines, so the simulated ones must not take CPU from the
+    // managers.
     let elsewhere = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .on_thread_start(|| {
@@ -79,7 +80,7 @@ async fn measure(args: &Args, elsewhere: &Handle) -> Result<Table, Failure> {
     for (_, manager) in (0..args.nodes).zip(managers.iter().cycle()) {
         let (addr, token, roots) = (manager.addr(), token.clone(), roots.clone());
         elsewhere.spawn(agents::live(addr, token, roots, wished.clone(), Arc::clone(&renewed)));
-        // So that they do not all fail in the first second.
+        // Stagger the joins, so that they do not all fail in the first second.
         sleep(Duration::from_millis(2)).await;
     }
     let mut nodes = NodesClient::new(managers[0].connect().await?);
@@ -135,7 +136,7 @@ async fn measure(args: &Args, elsewhere: &Handle) -> Result<Table, Failure> {
     Ok(table)
 }
 
-/// Creates secrets while something goes on, for so long at least.
+/// Creates secrets while `event` runs, and for at least `least`.
 async fn cell(
     table: &mut Table,
     quiet_p99: &mut Option<f64>,

@@ -1,5 +1,5 @@
-//! One manager with many secrets: how fast they are made, what they take, how long a restart lasts, what
-//! a page costs, how long a snapshot keeps writes waiting; and `State::apply` by itself.
+//! Benchmarks one manager with many secrets: creation rate, memory use, restart time, list latency,
+//! and write stalls during snapshots. It also times `State::apply` in isolation.
 
 use std::error::Error;
 use std::path::{Path, PathBuf};
@@ -17,44 +17,44 @@ use coffer_proto::v1::secrets_client::SecretsClient;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-/// Pages that are asked for.
+/// The number of list requests to time.
 const PAGES: usize = 500;
-/// Idle before memory is read.
+/// How long to stay idle before measuring memory.
 const SETTLE: Duration = Duration::from_secs(2);
 const MIB: f64 = 1_048_576.0;
 
 /// Measures one manager with many secrets.
 #[derive(Parser)]
 struct Args {
-    /// How many secrets
+    /// Number of secrets
     #[arg(long, default_value_t = 100_000)]
     secrets: usize,
-    /// Bytes of one value
+    /// Size of each value, in bytes
     #[arg(long, default_value_t = 1024)]
     size: usize,
-    /// Secrets of one request
+    /// Number of secrets per request
     #[arg(long, default_value_t = 1_000)]
     batch: usize,
-    /// Clients that make them at once
+    /// Number of concurrent clients
     #[arg(long, default_value_t = 4)]
     clients: usize,
-    /// Snapshots that are waited for while one client creates
+    /// Number of snapshots to wait for while one client creates secrets
     #[arg(long, default_value_t = 2)]
     snapshots: usize,
-    /// The longest that they are waited for, in seconds
+    /// Timeout for those snapshots, in seconds
     #[arg(long, default_value_t = 40.0)]
     patience: f64,
-    /// The daemon's program, if it is not beside this one
+    /// Path to cofferd, if it is not in the same directory as this program
     #[arg(long)]
     cofferd: Option<PathBuf>,
-    /// Where folders are made
+    /// Directory for temporary files
     #[arg(long, default_value = ".")]
     dir: PathBuf,
     #[arg(long)]
     json: bool,
 }
 
-/// Figures under their names.
+/// A table of named results.
 struct Report(Table);
 
 impl Report {
@@ -74,9 +74,9 @@ fn main() -> Result<(), Box<dyn Error>> {
     let applied = applying::measure(args.secrets, args.size)?;
     let ns = |time: Duration| json!(time.as_nanos());
     report.add("State::apply of a create", ns(applied.alone), "ns");
-    report.add("the same, a view every 16", ns(applied.published), "ns");
-    report.add("pause for a snapshot, longest", ns(applied.pause), "ns");
-    report.add("CPU time of the client", json!(own.as_secs_f64()), "s");
+    report.add("State::apply, publishing a view every 16", ns(applied.published), "ns");
+    report.add("longest snapshot pause", ns(applied.pause), "ns");
+    report.add("client CPU time", json!(own.as_secs_f64()), "s");
     report.0.print(args.json);
     Ok(())
 }
@@ -88,8 +88,8 @@ async fn measure(args: &Args, report: &mut Report) -> Result<(), Box<dyn Error>>
     memory(report, &manager, "idle");
     let meter = Meter::start(&[manager.pid()]);
     fill(args, &manager, report).await?;
-    report.add("neighbours meanwhile", json!(meter.used().neighbours * 100.0), "%");
-    report.add("CPU of the daemon", json!(meter.used().servers[0].as_secs_f64()), "s");
+    report.add("CPU used by other processes", json!(meter.used().neighbours * 100.0), "%");
+    report.add("daemon CPU time", json!(meter.used().servers[0].as_secs_f64()), "s");
     memory(report, &manager, "just filled");
     tokio::time::sleep(SETTLE).await;
     memory(report, &manager, "filled");
@@ -99,8 +99,8 @@ async fn measure(args: &Args, report: &mut Report) -> Result<(), Box<dyn Error>>
         manager.restart(signal)?;
         let started = Instant::now();
         let first = list(&mut SecretsClient::new(manager.connect().await?)).await?;
-        assert!(first, "the secrets are there again");
-        let name = format!("end by {what}");
+        assert!(first, "the secrets should survive a restart");
+        let name = format!("shutdown after {what}");
         report.add(&name, json!((started - ended).as_secs_f64() * 1e3), "ms");
         let name = format!("start to first page after {what}");
         report.add(&name, json!(started.elapsed().as_secs_f64() * 1e3), "ms");
@@ -110,7 +110,7 @@ async fn measure(args: &Args, report: &mut Report) -> Result<(), Box<dyn Error>>
 }
 
 fn memory(report: &mut Report, manager: &Daemon, when: &str) {
-    for (name, what) in [("VmRSS", "resident"), ("VmHWM", "resident at most")] {
+    for (name, what) in [("VmRSS", "resident"), ("VmHWM", "peak resident")] {
         let bytes = manager.memory(name) as f64 / MIB;
         report.add(&format!("{what}, {when}"), json!(bytes), "MiB");
     }
@@ -140,7 +140,7 @@ async fn fill(args: &Args, manager: &Daemon, report: &mut Report) -> Result<(), 
     Ok(())
 }
 
-/// Asks for the first page; true if it is full.
+/// Requests the first page, and returns whether it is full.
 async fn list(client: &mut SecretsClient<Wire>) -> Result<bool, tonic::Status> {
     let request = ListValuesRequest { limit: 100, ..ListValuesRequest::default() };
     Ok(client.list(request).await?.into_inner().values.len() == 100)
@@ -151,7 +151,7 @@ async fn pages(manager: &Daemon, report: &mut Report) -> Result<(), Box<dyn Erro
     let mut latencies = Latencies::default();
     for _ in 0..PAGES {
         let asked = Instant::now();
-        assert!(list(&mut client).await?, "the first page is full");
+        assert!(list(&mut client).await?, "the first page should be full");
         latencies.push(asked.elapsed());
     }
     let [p50, p99] = latencies.percentiles([0.5, 0.99]);
@@ -160,7 +160,7 @@ async fn pages(manager: &Daemon, report: &mut Report) -> Result<(), Box<dyn Erro
     Ok(())
 }
 
-/// The names of snapshots: the newest finished one, and one that is being written.
+/// Returns the name of the newest finished snapshot, and whether another is being written.
 fn snapshots(folder: &Path) -> (Option<String>, bool) {
     let entries = std::fs::read_dir(folder).into_iter().flatten().filter_map(Result::ok);
     let names: Vec<_> =
@@ -169,10 +169,11 @@ fn snapshots(folder: &Path) -> (Option<String>, bool) {
     (finished, names.iter().any(|name| name.ends_with(".new")))
 }
 
-/// One client creates, steadily; a creation during which a snapshot was being written counts apart.
+/// Creates secrets continuously with one client, and separately reports the requests that overlap a
+/// snapshot.
 async fn pauses(args: &Args, manager: &Daemon, report: &mut Report) -> Result<(), Box<dyn Error>> {
     let folder = manager.state_dir().join("cluster").join("snapshots");
-    // Larger values than usual, so that the log fills up while one client creates.
+    // Use larger values than usual, so that one client can fill the log.
     let mut creator = Creator::new(manager.connect().await?, "p".to_owned(), 1, 16 * 1024);
     let (mut apart, mut during) = (Latencies::default(), Latencies::default());
     let (mut last, _) = snapshots(&folder);

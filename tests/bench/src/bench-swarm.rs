@@ -1,6 +1,7 @@
-//! Managers beside Docker Swarm, three of each: durable creations of secrets at the leader, small ones by 1 and by
-//! 64 clients, large ones by 4, in one run, alternating. Both start anew in each round. Needs root, for Swarm's
-//! engines live in network namespaces.
+//! Compares three Coffer managers with three Docker Swarm managers. It measures durable secret
+//! creation on the leader, using small values with 1 and 64 clients, and large values with 4. The
+//! two systems alternate within one run, and both start fresh in each round. Needs root, because
+//! the Swarm engines run in network namespaces.
 
 use std::error::Error;
 use std::path::{Path, PathBuf};
@@ -15,41 +16,41 @@ use bench::{api, rotating};
 use clap::Parser;
 use serde_json::{Value, json};
 
-/// Clients, and the bytes of each value.
+/// The client count and value size for each measurement.
 const CELLS: [(usize, usize); 3] = [(1, 1_024), (64, 1_024), (4, 500_000)];
 
-/// Measures managers beside Docker Swarm.
+/// Compares managers with Docker Swarm.
 #[derive(Parser)]
 struct Args {
-    /// Seconds of each cell
+    /// Duration of each measurement, in seconds
     #[arg(long, default_value_t = 2.0)]
     secs: f64,
-    /// Rounds; the best and the median of each cell are shown
+    /// Number of rounds; the best and median results are reported
     #[arg(long, default_value_t = 5)]
     rounds: usize,
-    /// Instead: so many new passwords for a service that runs
+    /// Instead, measure this many password rotations for a running service
     #[arg(long)]
     rotations: Option<usize>,
-    /// Instead: Docker's API on both, and a list of so many secrets
+    /// Instead, measure the Docker API on both systems, listing this many secrets
     #[arg(long)]
     api: Option<usize>,
-    /// Managers of each cluster
+    /// Number of managers per cluster
     #[arg(long, default_value_t = 3)]
     servers: u16,
-    /// The daemon's program, if it is not beside this one
+    /// Path to cofferd, if it is not in the same directory as this program
     #[arg(long)]
     cofferd: Option<PathBuf>,
-    /// A folder with Debian's packages unpacked; they are downloaded if there is none
+    /// Directory with the unpacked Debian packages; they are downloaded if this is omitted
     #[arg(long)]
     engines: Option<PathBuf>,
-    /// Where folders are made
+    /// Directory for temporary files
     #[arg(long, default_value = ".")]
     dir: PathBuf,
     #[arg(long)]
     json: bool,
 }
 
-/// All rounds of one number of clients.
+/// The results of all rounds for one client count.
 #[derive(Default)]
 struct Rounds {
     coffer: Vec<Cell>,
@@ -91,7 +92,7 @@ async fn measure(args: &Args) -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// A new password for a running service, on both.
+/// Measures password rotation for a running service on both systems.
 async fn rotate(
     args: &Args,
     cofferd: &Path,
@@ -130,7 +131,7 @@ async fn measure_round(
     let managers = Daemon::cluster(cofferd, dir, args.servers).await?;
     let swarm = Swarm::start(engines, dir, args.servers).await?;
     for (cell, (clients, bytes)) in rounds.iter_mut().zip(CELLS) {
-        // Who comes first changes with every round.
+        // Alternate which side goes first.
         for turn in 0..2 {
             if (turn + round).is_multiple_of(2) {
                 cell.coffer.push(ours(args, &managers, &swarm, clients, bytes).await?);
@@ -206,7 +207,7 @@ fn table(rounds: &[Rounds]) -> Table {
 
 fn best(cells: &[Cell]) -> &Cell {
     let by_rate = |a: &&Cell, b: &&Cell| a.per_second.total_cmp(&b.per_second);
-    cells.iter().max_by(by_rate).expect("there is a round")
+    cells.iter().max_by(by_rate).expect("at least one round has run")
 }
 
 fn row(

@@ -1,5 +1,5 @@
-//! A whole round with bollard: `clients SOCKET ADDRESS`. Panics where something is not as Docker has it, and says "done" at
-//! the end.
+//! Exercises the Docker API end to end with bollard. Run it as `clients SOCKET ADDRESS`. It panics
+//! if anything differs from Docker, and prints "done" on success.
 
 use std::collections::HashMap;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use bollard::query_parameters::{
 use bollard::{API_DEFAULT_VERSION, Docker};
 use tokio_stream::StreamExt as _;
 
-/// "value".
+/// The base64 encoding of "value".
 const VALUE: &str = "dmFsdWU=";
 
 fn some(text: &str) -> Option<String> {
@@ -25,26 +25,26 @@ fn some(text: &str) -> Option<String> {
 
 #[tokio::main(flavor = "current_thread")]
 async fn main() {
-    let [socket, address] = [1, 2].map(|at| std::env::args().nth(at).expect("SOCKET ADDRESS"));
-    let docker = Docker::connect_with_unix(&socket, 60, API_DEFAULT_VERSION).expect("it is there");
-    let docker = docker.negotiate_version().await.expect("it says which version it speaks");
+    let [socket, address] = [1, 2].map(|at| std::env::args().nth(at).expect("usage: clients SOCKET ADDRESS"));
+    let docker = Docker::connect_with_unix(&socket, 60, API_DEFAULT_VERSION).expect("the socket should exist");
+    let docker = docker.negotiate_version().await.expect("version negotiation should succeed");
     let init = SwarmInitRequest { advertise_addr: Some(address), ..Default::default() };
-    docker.init_swarm(init).await.expect("a cluster is founded");
+    docker.init_swarm(init).await.expect("swarm init should succeed");
     let secret = secrets(&docker).await;
     service(&docker, &secret).await;
-    docker.delete_secret(&secret).await.expect("nobody reads it any more");
-    docker.inspect_secret(&secret).await.expect_err("it is gone");
+    docker.delete_secret(&secret).await.expect("an unused secret should be removable");
+    docker.inspect_secret(&secret).await.expect_err("the secret should be gone");
     let events = EventsOptionsBuilder::default().since("1").until("9999999999").build();
     let mut events = Box::pin(docker.events(Some(events)));
-    let first = events.next().await.expect("there were some").expect("they read");
+    let first = events.next().await.expect("there should be past events").expect("the event should parse");
     assert!(first.actor.and_then(|actor| actor.id).is_some());
     drop(events);
     let leave = LeaveSwarmOptionsBuilder::default().force(true).build();
-    docker.leave_swarm(Some(leave)).await.expect("it leaves");
+    docker.leave_swarm(Some(leave)).await.expect("swarm leave should succeed");
     println!("done");
 }
 
-/// Makes one, and changes its labels. Gives its ID.
+/// Creates a secret, changes its labels, and returns its ID.
 async fn secrets(docker: &Docker) -> String {
     let labels = HashMap::from([("a".to_owned(), "b".to_owned())]);
     let spec = SecretSpec {
@@ -53,24 +53,24 @@ async fn secrets(docker: &Docker) -> String {
         data: some(VALUE),
         ..Default::default()
     };
-    let id = docker.create_secret(spec.clone()).await.expect("it is made").id;
-    let again = docker.create_secret(spec.clone()).await.expect_err("it is there").to_string();
+    let id = docker.create_secret(spec.clone()).await.expect("creating the secret should succeed").id;
+    let again = docker.create_secret(spec.clone()).await.expect_err("a duplicate name should be rejected").to_string();
     assert!(again.contains("409"), "{again}");
     let filters = HashMap::from([("name", vec!["one"])]);
     let wanted = ListSecretsOptionsBuilder::default().filters(&filters).build();
-    let listed = docker.list_secrets(Some(wanted)).await.expect("they are listed");
+    let listed = docker.list_secrets(Some(wanted)).await.expect("listing secrets should succeed");
     assert_eq!(listed.len(), 1);
-    let known = docker.inspect_secret(&id).await.expect("it is there");
-    let shown = known.spec.expect("it has a specification");
-    assert_eq!((shown.labels, shown.data), (Some(labels), None), "its value is not shown");
-    let version = known.version.and_then(|version| version.index).expect("it has a version");
+    let known = docker.inspect_secret(&id).await.expect("the secret should exist");
+    let shown = known.spec.expect("the secret should have a spec");
+    assert_eq!((shown.labels, shown.data), (Some(labels), None), "the value must not be returned");
+    let version = known.version.and_then(|version| version.index).expect("the secret should have a version");
     let changed = SecretSpec { labels: Some(HashMap::new()), data: None, ..spec };
     let options = UpdateSecretOptionsBuilder::default().version(version as i64).build();
-    docker.update_secret(&id, changed, options).await.expect("labels may change");
+    docker.update_secret(&id, changed, options).await.expect("updating the labels should succeed");
     id
 }
 
-/// Runs one that reads the secret, changes it, and removes it.
+/// Creates a service that reads the secret, scales it, and removes it.
 async fn service(docker: &Docker, secret: &str) {
     let file = TaskSpecContainerSpecFile {
         name: some("one"),
@@ -100,11 +100,11 @@ async fn service(docker: &Docker, secret: &str) {
         mode: replicas(1),
         ..Default::default()
     };
-    let made = docker.create_service(spec, None).await.expect("it is made");
-    let id = made.id.expect("it has an ID");
+    let made = docker.create_service(spec, None).await.expect("creating the service should succeed");
+    let id = made.id.expect("the service should have an ID");
     for attempt in 0.. {
-        assert!(attempt < 300, "no task runs");
-        let tasks = docker.list_tasks(None).await.expect("they are listed");
+        assert!(attempt < 300, "timed out waiting for a running task");
+        let tasks = docker.list_tasks(None).await.expect("listing tasks should succeed");
         let runs = |status: &bollard::models::TaskStatus| status.state == Some(TaskState::RUNNING);
         if tasks.iter().any(|task| task.status.as_ref().is_some_and(runs)) {
             break;
@@ -113,14 +113,14 @@ async fn service(docker: &Docker, secret: &str) {
     }
     let options = LogsOptionsBuilder::default().stdout(true).follow(true).build();
     let mut logs = Box::pin(docker.service_logs(&id, Some(options)));
-    let line = logs.next().await.expect("it wrote something").expect("it reads").to_string();
+    let line = logs.next().await.expect("the task should have logged a line").expect("the log line should parse").to_string();
     assert!(line.contains("value"), "{line}");
     drop(logs);
-    docker.delete_secret(secret).await.expect_err("it is in use");
-    let known = docker.inspect_service(&id, None).await.expect("it is there");
-    let version = known.version.and_then(|version| version.index).expect("it has a version");
-    let spec = ServiceSpec { mode: replicas(2), ..known.spec.expect("it has a specification") };
+    docker.delete_secret(secret).await.expect_err("a secret in use should not be removable");
+    let known = docker.inspect_service(&id, None).await.expect("the service should exist");
+    let version = known.version.and_then(|version| version.index).expect("the service should have a version");
+    let spec = ServiceSpec { mode: replicas(2), ..known.spec.expect("the service should have a spec") };
     let options = UpdateServiceOptionsBuilder::default().version(version as i32).build();
-    docker.update_service(&id, spec, options, None).await.expect("it is scaled");
-    docker.delete_service(&id).await.expect("it is removed");
+    docker.update_service(&id, spec, options, None).await.expect("scaling the service should succeed");
+    docker.delete_service(&id).await.expect("removing the service should succeed");
 }

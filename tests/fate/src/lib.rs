@@ -1,14 +1,15 @@
-//! The clocks and the chance of one thread, decided by a seed: for tests that must run the same way twice.
+//! Seeded clocks and randomness for one thread, for tests that must be deterministic.
 //!
-//! Libraries ask the C library for the time and for random bytes. A test binary that links this package asks
-//! here instead, since its own symbols come first. On every thread but those that called `decide` the real
-//! function answers, so that nothing changes for anybody else. Nothing of the product links this.
+//! Libraries get the time and random bytes from libc. A test binary that links this crate calls the
+//! functions here instead, because its own symbols take precedence. Threads that have not called
+//! `make_deterministic` are forwarded to the real functions and are unaffected. No product code
+//! links this crate.
 
 use std::cell::Cell;
 use std::ffi::{CStr, c_char, c_int, c_long, c_uint, c_void};
 use std::sync::atomic::{AtomicI64, AtomicPtr, AtomicU64, Ordering};
 
-/// Seconds since 1970 at which every decided run begins.
+/// The Unix time at which every deterministic run starts.
 pub const EPOCH_SECS: u64 = 1_800_000_000;
 
 thread_local! {
@@ -18,10 +19,10 @@ thread_local! {
 static CHANCE: AtomicU64 = AtomicU64::new(0);
 /// Nanoseconds since the run began.
 static NOW: AtomicU64 = AtomicU64::new(0);
-/// By how much the wall clock of whoever runs now is off, in nanoseconds.
+/// The wall clock skew of the currently running node, in nanoseconds.
 static OFF: AtomicI64 = AtomicI64::new(0);
 
-/// From here on, this thread's clocks and chance come from the seed alone.
+/// Makes this thread's clocks and randomness depend only on `seed` from now on.
 pub fn decide(seed: u64) {
     CHANCE.store(seed, Ordering::Relaxed);
     IS_DECIDED.set(true);
@@ -32,26 +33,26 @@ pub fn set_now(nanos: u64) {
     NOW.store(nanos, Ordering::Relaxed);
 }
 
-/// The time, in nanoseconds since the run began.
+/// Returns the time, in nanoseconds since the run began.
 pub fn now() -> u64 {
     NOW.load(Ordering::Relaxed)
 }
 
-/// Puts the wall clock off by so many nanoseconds; the steady clock is never off.
+/// Skews the wall clock by `nanos`. The monotonic clock is not affected.
 pub fn set_off(nanos: i64) {
     OFF.store(nanos, Ordering::Relaxed);
 }
 
-/// The next number of the seed's own sequence.
+/// Returns the next number in the seeded sequence.
 pub fn number() -> u64 {
-    // The generator "splitmix64": every state gives another number, and all of them come.
+    // This is splitmix64, which produces every 64-bit value exactly once per period.
     let mut mixed = CHANCE.fetch_add(0x9e37_79b9_7f4a_7c15, Ordering::Relaxed);
     mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     mixed ^ (mixed >> 31)
 }
 
-/// JUSTIFICATION: the kernel's layout of a time.
+/// JUSTIFICATION: must match the kernel's `timespec` layout.
 #[repr(C)]
 struct TimeSpec {
     secs: i64,
@@ -72,16 +73,16 @@ unsafe extern "C" {
     fn dlsym(handle: *mut c_void, name: *const c_char) -> *mut c_void;
 }
 
-/// "The next one after this binary's own", as `dlsym` takes it.
+/// `RTLD_NEXT`, which makes `dlsym` skip this binary's own definition.
 const NEXT: isize = -1;
 
-/// The C library's own function of this name, looked up once.
+/// Returns the real libc function with this name, caching the lookup.
 fn real(name: &CStr, found: &AtomicPtr<c_void>) -> *mut c_void {
     let known = found.load(Ordering::Relaxed);
     if !known.is_null() {
         return known;
     }
-    // SAFETY: the name ends with a zero; the handle is the special value that the manual names.
+    // SAFETY: the name is NUL-terminated, and `RTLD_NEXT` is a documented pseudo-handle.
     let address =
         unsafe { dlsym(std::ptr::without_provenance_mut(NEXT.cast_unsigned()), name.as_ptr()) };
     found.store(address, Ordering::Relaxed);
@@ -89,39 +90,40 @@ fn real(name: &CStr, found: &AtomicPtr<c_void>) -> *mut c_void {
 }
 
 fn is_decided() -> bool {
-    // A thread that is ending is nobody's any more.
+    // An exiting thread may have lost its thread-locals, so it uses the real functions.
     IS_DECIDED.try_with(Cell::get).unwrap_or(false)
 }
 
-/// Writes the seed's next bytes.
+/// Fills a buffer from the seeded sequence.
 ///
 /// # Safety
-/// `count` bytes from `bytes` on may be written.
+/// `bytes` must be valid for writes of `count` bytes.
 unsafe fn fill(bytes: *mut u8, count: usize) {
     let mut at = 0;
     while at < count {
         let drawn = number().to_ne_bytes();
         let part = drawn.len().min(count - at);
-        // SAFETY: `at + part` is at most `count`, which the caller vouches for.
+        // SAFETY: `at + part` is at most `count`, and the caller guarantees that many writable
+        // bytes.
         unsafe { std::ptr::copy_nonoverlapping(drawn.as_ptr(), bytes.add(at), part) };
         at += part;
     }
 }
 
-/// Random bytes, as the C library gives them.
+/// Overrides libc's `getrandom`.
 ///
 /// # Safety
-/// As for the function of the C library: `length` bytes from `bytes` on may be written.
+/// As in libc, `bytes` must be valid for writes of `length` bytes.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn getrandom(bytes: *mut c_void, length: usize, flags: c_uint) -> isize {
     static REAL: AtomicPtr<c_void> = AtomicPtr::new(std::ptr::null_mut());
     if is_decided() {
-        // SAFETY: what the caller vouches for.
+        // SAFETY: the caller guarantees that `bytes` is valid for writes of `length` bytes.
         unsafe { fill(bytes.cast(), length) };
         return length.cast_signed();
     }
     type Function = unsafe extern "C" fn(*mut c_void, usize, c_uint) -> isize;
-    // SAFETY: this is the function of that name, and it has this signature.
+    // SAFETY: `real` returns the libc function with this name, which has this signature.
     unsafe {
         std::mem::transmute::<*mut c_void, Function>(real(c"getrandom", &REAL))(
             bytes, length, flags,
@@ -129,10 +131,10 @@ pub unsafe extern "C" fn getrandom(bytes: *mut c_void, length: usize, flags: c_u
     }
 }
 
-/// A system call by its number, as the C library makes it: libraries draw random bytes by it, too.
+/// Overrides libc's `syscall`, because some libraries use it to get random bytes.
 ///
 /// # Safety
-/// As for the function of the C library.
+/// The requirements are the same as for the libc function.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn syscall(
     number: c_long,
@@ -145,7 +147,7 @@ pub unsafe extern "C" fn syscall(
 ) -> c_long {
     static REAL: AtomicPtr<c_void> = AtomicPtr::new(std::ptr::null_mut());
     if number == SYS_GETRANDOM && is_decided() {
-        // SAFETY: of this call the first argument is the place and the second one its length.
+        // SAFETY: the first two arguments of `getrandom` are the buffer and its length.
         unsafe {
             fill(
                 std::ptr::with_exposed_provenance_mut(a.cast_unsigned() as usize),
@@ -155,8 +157,8 @@ pub unsafe extern "C" fn syscall(
         return b;
     }
     type Function = unsafe extern "C" fn(c_long, ...) -> c_long;
-    // SAFETY: this is the function of that name. It takes as many arguments as the call has; those that
-    // nobody passed are whatever stood there, and go unread by the kernel.
+    // SAFETY: `real` returns libc's variadic `syscall`. Arguments that the caller did not pass hold
+    // arbitrary values, but the kernel does not read them.
     unsafe {
         std::mem::transmute::<*mut c_void, Function>(real(c"syscall", &REAL))(
             number, a, b, c, d, e, f,
@@ -164,10 +166,10 @@ pub unsafe extern "C" fn syscall(
     }
 }
 
-/// The time, as the C library tells it.
+/// Overrides libc's `clock_gettime`.
 ///
 /// # Safety
-/// As for the function of the C library: a time may be written to `into`.
+/// As in libc, `into` must be valid for writing a `timespec`.
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn clock_gettime(clock: c_int, into: *mut c_void) -> c_int {
     static REAL: AtomicPtr<c_void> = AtomicPtr::new(std::ptr::null_mut());
@@ -177,7 +179,7 @@ pub unsafe extern "C" fn clock_gettime(clock: c_int, into: *mut c_void) -> c_int
             let since = EPOCH_SECS * 1_000_000_000 + now();
             Some(since.saturating_add_signed(OFF.load(Ordering::Relaxed)))
         }
-        // Some way into the life of the machine: what looks back a little must not meet its beginning.
+        // Start well after boot, so that subtracting a short duration does not underflow.
         CLOCK_MONOTONIC | CLOCK_MONOTONIC_COARSE | CLOCK_BOOTTIME => {
             Some(now() + 1_000_000_000_000)
         }
@@ -186,12 +188,12 @@ pub unsafe extern "C" fn clock_gettime(clock: c_int, into: *mut c_void) -> c_int
     if let Some(nanos) = nanos {
         let secs = (nanos / 1_000_000_000).cast_signed();
         let time = TimeSpec { secs, nanos: (nanos % 1_000_000_000).cast_signed() };
-        // SAFETY: what the caller vouches for.
+        // SAFETY: the caller guarantees that `into` is valid for writing a `timespec`.
         unsafe { into.cast::<TimeSpec>().write(time) };
         return 0;
     }
     type Function = unsafe extern "C" fn(c_int, *mut c_void) -> c_int;
-    // SAFETY: this is the function of that name, and it has this signature.
+    // SAFETY: `real` returns the libc function with this name, which has this signature.
     unsafe {
         std::mem::transmute::<*mut c_void, Function>(real(c"clock_gettime", &REAL))(clock, into)
     }

@@ -1,4 +1,4 @@
-//! libFuzzer's way to `fuzz::targets::request`.
+//! The libFuzzer entry point for `fuzz::targets::request`.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| fuzz::targets::request(data));

@@ -1,4 +1,4 @@
-//! libFuzzer's way to `fuzz::targets::jwt`.
+//! The libFuzzer entry point for `fuzz::targets::jwt`.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| fuzz::targets::jwt(data));

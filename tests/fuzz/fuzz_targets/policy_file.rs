@@ -1,4 +1,4 @@
-//! libFuzzer's way to `fuzz::targets::policy_file`.
+//! The libFuzzer entry point for `fuzz::targets::policy_file`.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| fuzz::targets::policy_file(data));

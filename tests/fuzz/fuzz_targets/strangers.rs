@@ -1,4 +1,4 @@
-//! libFuzzer's way to `fuzz::targets::strangers`.
+//! The libFuzzer entry point for `fuzz::targets::strangers`.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| fuzz::targets::strangers(data));

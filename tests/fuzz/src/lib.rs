@@ -1,4 +1,4 @@
-//! Hostile bytes for every parser of stored or foreign bytes, with libFuzzer or without.
+//! Fuzz targets for every parser of stored or untrusted data. They run with or without libFuzzer.
 
 pub mod mutate;
 pub mod targets;

@@ -1,6 +1,7 @@
-//! Fuzzing without libFuzzer, a test program of the package `tests`: every target for `COFFER_FUZZ_SECS` seconds (1 unless
-//! told), or those that an argument names, one on each processor. A panic ends it with the input as hex;
-//! `COFFER_FUZZ_INPUT=HEX` runs that input alone.
+//! A fuzzer that does not need libFuzzer, built as a test of the `tests` package. It runs every
+//! target, or those named in the arguments, for `COFFER_FUZZ_SECS` seconds each (default 1), one
+//! per CPU. If a target panics, the input is printed as hex. Set `COFFER_FUZZ_INPUT=HEX` to run
+//! only that input.
 
 mod mutate;
 mod targets;
@@ -20,11 +21,11 @@ use mutate::mutant;
 use targets::{ALL, Hostile};
 
 fn main() -> ExitCode {
-    // Asked by tools that list tests.
+    // Tools that enumerate tests pass this flag.
     if std::env::args().any(|word| word == "--list") {
         return ExitCode::SUCCESS;
     }
-    // Options are for cargo's own harness.
+    // Ignore options, which are meant for the standard test harness.
     let named: Vec<String> =
         std::env::args().skip(1).filter(|word| !word.starts_with('-')).collect();
     let seconds = std::env::var("COFFER_FUZZ_SECS").ok().and_then(|text| text.parse().ok());
@@ -51,12 +52,13 @@ fn main() -> ExitCode {
     if is_sound.into_inner() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-/// The next one that nobody has taken.
+/// Takes the next item from a shared iterator.
 fn next<T>(all: &Mutex<impl Iterator<Item = T>>) -> Option<T> {
-    all.lock().expect("nobody panics with it").next()
+    all.lock().expect("the lock should not be poisoned").next()
 }
 
-/// Runs a target on all inputs, then on mutants until the time is over. Gives back what it fell over.
+/// Runs a target on all inputs, and then on mutations until the time is up. Returns the input that
+/// caused a panic, if any.
 fn fuzz(
     name: &str,
     target: Hostile,
@@ -78,20 +80,20 @@ fn fuzz(
     Ok(())
 }
 
-/// The files of a target's folder, and the golden vectors.
+/// Loads a target's corpus directory and its golden vectors.
 fn corpus(name: &str, vectors: &[&str]) -> Vec<Vec<u8>> {
     let here = coffer_tests::binaries::source_tree().join("tests/fuzz");
     let folder = here.join("corpus").join(name);
     let mut paths: Vec<_> = fs::read_dir(&folder)
         .unwrap_or_else(|error| panic!("{}: {error}", folder.display()))
-        .map(|entry| entry.expect("the folder can be listed").path())
+        .map(|entry| entry.expect("the corpus directory should be readable").path())
         .collect();
     paths.sort();
     let read = |path: &Path| fs::read(path).unwrap_or_else(|e| panic!("{}: {e}", path.display()));
     let mut inputs: Vec<_> = paths.iter().map(|path| read(path)).collect();
     for vector in vectors {
         let path = here.join("../../vault/vectors").join(format!("{vector}.hex"));
-        let text = String::from_utf8(read(&path)).expect("vectors are text");
+        let text = String::from_utf8(read(&path)).expect("vectors should be UTF-8");
         inputs.push(from_hex(&text));
     }
     inputs
@@ -99,7 +101,7 @@ fn corpus(name: &str, vectors: &[&str]) -> Vec<Vec<u8>> {
 
 fn from_hex(text: &str) -> Vec<u8> {
     let digits: Vec<u32> = text.chars().filter_map(|digit| digit.to_digit(16)).collect();
-    let byte = |pair: &[u32]| u8::try_from(pair[0] * 16 + pair[1]).expect("two digits are a byte");
+    let byte = |pair: &[u32]| u8::try_from(pair[0] * 16 + pair[1]).expect("two hex digits fit in a byte");
     digits.chunks_exact(2).map(byte).collect()
 }
 

@@ -1,13 +1,13 @@
-//! Mutants of known inputs, by chance that can be had again.
+//! Mutates known inputs using a reproducible random sequence.
 
 use coffer_tests::disk::chance::Chance;
 
-/// Values that lengths and counts break at.
+/// Boundary values that tend to break length and count handling.
 const TURNING_POINTS: [u32; 8] = [0, 1, 15, 16, 0x7fff_ffff, 0x8000_0000, 0xffff_fffe, u32::MAX];
-/// Mutants do not grow beyond this.
+/// The maximum size of a mutated input.
 const BYTES_MAX: usize = 96 << 10;
 
-/// A mutant of one input, with parts of others.
+/// Mutates a random input, sometimes splicing in parts of others.
 pub fn mutant(inputs: &[Vec<u8>], chance: &mut Chance) -> Vec<u8> {
     let mut bytes = inputs[chance.below(inputs.len())].clone();
     for _ in 0..1 + chance.below(4) {
@@ -19,7 +19,7 @@ pub fn mutant(inputs: &[Vec<u8>], chance: &mut Chance) -> Vec<u8> {
 
 fn change(bytes: &mut Vec<u8>, inputs: &[Vec<u8>], chance: &mut Chance) {
     let length = bytes.len();
-    // Heads are where the decisions are.
+    // Favor the start of the input, since headers drive most parsing decisions.
     let near = if chance.toss() { length.min(128) } else { length };
     let at = chance.below(near + 1);
     match chance.below(9) {

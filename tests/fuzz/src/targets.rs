@@ -1,5 +1,6 @@
-//! What is done with hostile bytes: parsed, and what was taken must say what was given. Keys are those of
-//! the golden vectors, so that mutants of these get past the first look.
+//! The fuzz targets. Each parses arbitrary bytes, and checks that any accepted result is consistent
+//! with the input. They use the same keys as the golden vectors, so that mutated vectors get past
+//! the first checks.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,10 +33,10 @@ use coffer_storage::snapshot::read_records;
 use coffer_tests::disk::{FaultyDisk, Image};
 use prost::Message;
 
-/// A function that takes hostile bytes.
+/// A function that processes one fuzz input.
 pub type Hostile = fn(&[u8]);
 
-/// Every target with its name, and the golden vectors that it starts from.
+/// All targets, with their names and the golden vectors that seed them.
 pub const ALL: [(&str, Hostile, &[&str]); 20] = [
     ("audit", audit, &["audit-record"]),
     ("ca_answer", ca_answer, &[]),
@@ -63,7 +64,7 @@ const DISK_KEY: [u8; 32] = [1; 32];
 const OPTIONS: Options =
     Options { segment_bytes: 32 << 10, batch_bytes: 8 << 10, keep_bytes: usize::MAX };
 
-/// A record of the audit, and a checkpoint: without the key nobody makes one.
+/// Fuzzes audit records and checkpoints. A checkpoint must be impossible to forge without the key.
 pub fn audit(data: &[u8]) {
     if let Some(record) = coffer_audit::Record::decode(1, data) {
         assert!(record.actor.note.as_str().is_ascii() && record.touched.len() <= data.len());
@@ -73,7 +74,7 @@ pub fn audit(data: &[u8]) {
     assert!(coffer_core::audit::Checkpoint::parse(&line, &key).is_err());
 }
 
-/// A log: the first 32 KiB are one segment, what follows is the next.
+/// Fuzzes log recovery. The first 32 KiB form one segment, and the rest form the next.
 pub fn log_segment(data: &[u8]) {
     let mut image = Image::default();
     let first = data.len().min(8 << 12);
@@ -82,17 +83,17 @@ pub fn log_segment(data: &[u8]) {
         image.put("0000000000000002.seg", data[first..].to_vec());
     }
     let disk_key =
-        Arc::new(DiskKey::filled(|bytes| bytes.fill(1)).expect("there is memory for a key"));
+        Arc::new(DiskKey::filled(|bytes| bytes.fill(1)).expect("allocating a key should succeed"));
     let key = LogKey { context: b"node".to_vec(), disk_key };
     let folder = Arc::new(FaultyDisk::from(image));
     let opened = log::open(folder, key, OPTIONS, Box::new(|| [9; 32]), Box::new(|_| {}));
     if let Ok((recovered, _writer)) = opened {
-        // Without the key nobody makes an entry; the golden log has one.
+        // Entries cannot be forged without the key, and the golden log has only one.
         assert!(recovered.entries.len() <= 1, "{} entries", recovered.entries.len());
     }
 }
 
-/// A policy file, and its tests. What is wrong is placed on a line that is there.
+/// Fuzzes policy files and their embedded tests. Every error must point to an existing line.
 pub fn policy_file(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     let errors = match PolicyFile::parse(&text) {
@@ -102,9 +103,9 @@ pub fn policy_file(data: &[u8]) {
     assert!(errors.iter().all(|error| (1..=text.lines().count()).contains(&error.line)));
 }
 
-/// A snapshot of the golden cluster.
+/// Fuzzes snapshots, using the golden cluster's keys.
 pub fn snapshot(data: &[u8]) {
-    let ring = Keyring::first(|key| key.fill(3)).expect("there is memory for a key");
+    let ring = Keyring::first(|key| key.fill(3)).expect("allocating a key should succeed");
     let cluster = ClusterId::from_entropy([1; 17]);
     let mut bytes = 0;
     let add = |record: &[u8]| {
@@ -112,33 +113,33 @@ pub fn snapshot(data: &[u8]) {
         Some(())
     };
     if read_records("s", data, &ring, cluster, add).is_ok() {
-        assert!(bytes <= data.len(), "more came out than went in");
+        assert!(bytes <= data.len(), "the output is larger than the input");
     }
 }
 
-/// A keyring under the golden disk key.
+/// Fuzzes keyring files, using the golden disk key.
 pub fn keyring(data: &[u8]) {
     if let Ok(ring) = Keyring::parse(&DISK_KEY, b"here", data) {
         assert_ne!(ring.newest().epoch.0, 0);
     }
 }
 
-/// A disk key's file: its digest is no seal, so that anything may follow.
+/// Fuzzes disk key files. Their digest is not keyed, so any contents can pass it.
 pub fn disk_key(data: &[u8]) {
     if let Ok(key) = DiskKey::parse(data) {
         assert!(data.windows(32).any(|window| window == key.expose()));
     }
 }
 
-/// A node's record under the golden disk key.
+/// Fuzzes node records, using the golden disk key.
 pub fn node(data: &[u8]) {
     if let Ok(membership) = Membership::parse(&DISK_KEY, data) {
-        let nonce = data[16..40].try_into().expect("it was long enough to open");
+        let nonce = data[16..40].try_into().expect("a valid record includes a nonce");
         assert_eq!(membership.to_file(&DISK_KEY, nonce), data);
     }
 }
 
-/// A join token as somebody typed it.
+/// Fuzzes join token parsing.
 pub fn join_token(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else { return };
     if let Ok(token) = JoinToken::parse(text) {
@@ -146,7 +147,7 @@ pub fn join_token(data: &[u8]) {
     }
 }
 
-/// A node's certificate that nobody has looked at yet.
+/// Fuzzes the parsing of unverified node certificates.
 pub fn certificate(data: &[u8]) {
     if let Ok(claim) = Claim::of(data) {
         for id in [&claim.cluster, &claim.node] {
@@ -157,27 +158,29 @@ pub fn certificate(data: &[u8]) {
     }
 }
 
-/// A request for a certificate, in DER or PEM. None gets through but those of the corpus.
+/// Fuzzes DER and PEM CSRs. Only the unmodified ones in the corpus are valid.
 pub fn request(data: &[u8]) {
     if csr::read(data).is_ok() {
         assert!(data.len() <= CSR_BYTES_MAX);
     }
 }
 
-/// What an external CA answers. The corpus has one right answer; a mutant that is taken says the same.
+/// Fuzzes external CA responses. The corpus has one valid response, and any accepted mutation must
+/// have the same node and key.
 pub fn ca_answer(data: &[u8]) {
     let request = include_bytes!("../../../pki/vectors/plain.pem");
-    let public = csr::read(request).expect("it is a request");
+    let public = csr::read(request).expect("the test CSR should be valid");
     let root = include_str!("../../../pki/vectors/authority-p384.pem");
     let wanted = Wanted { cluster: "cluster", node: "node", role: Role::Manager };
     if let Ok(pem) = external::take(data, &wanted, &public, root, 1_800_000_000) {
-        let der = pem_to_der(&pem).expect("it was written here");
-        let claim = Claim::of(&der[0]).expect("it was read before");
+        let der = pem_to_der(&pem).expect("our own PEM output should parse");
+        let claim = Claim::of(&der[0]).expect("an accepted certificate should parse");
         assert_eq!((claim.node.as_str(), claim.key), ("node", public.digest()));
     }
 }
 
-/// What the node port takes from those who prove nothing: each field becomes a checked type, or is refused.
+/// Fuzzes the unauthenticated requests on the node port. Each field must either parse into a
+/// validated type or be rejected.
 pub fn strangers(data: &[u8]) {
     if let Ok(asked) = IssueNodeCertificateRequest::decode(data) {
         request(&asked.csr);
@@ -189,7 +192,7 @@ pub fn strangers(data: &[u8]) {
     GetRootCaCertificateRequest::decode(data).ok();
 }
 
-/// A bundle of certificates: what is taken has no more bytes than its digits say.
+/// Fuzzes PEM bundles. The decoded size must be consistent with the length of the base64 input.
 pub fn pem(data: &[u8]) {
     if Validity::of_first(data).is_some() {
         assert!(data.windows(11).any(|window| window == b"CERTIFICATE"));
@@ -202,7 +205,7 @@ pub fn pem(data: &[u8]) {
     }
 }
 
-/// A root that somebody brings.
+/// Fuzzes the import of a root certificate.
 pub fn root(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else { return };
     let current_pem = include_str!("../../../pki/vectors/root-openssl-2.pem");
@@ -213,7 +216,8 @@ pub fn root(data: &[u8]) {
     }
 }
 
-/// What a stranger sends to log in, and the line that somebody is given for it. The signatures are of another message.
+/// Fuzzes SSH login signatures and login URLs. The signatures in the corpus are for a different
+/// message.
 pub fn login(data: &[u8]) {
     let armored = certificate_pem(data).replace("CERTIFICATE", "SSH SIGNATURE");
     assert!(coffer_pki::ssh::verify(&armored, SSH_NAMESPACE, b"never signed").is_err());
@@ -223,9 +227,10 @@ pub fn login(data: &[u8]) {
     }
 }
 
-/// What programs log in with, and what issuers answer. Lines are also taken as the parts of a JWT, which nobody signed.
+/// Fuzzes program credentials and issuer responses. The input's lines are also encoded as the parts
+/// of a JWT with a bogus signature.
 pub fn jwt(data: &[u8]) {
-    let own = KeySet::parse(include_bytes!("../corpus/jwt/keys")).expect("they are keys");
+    let own = KeySet::parse(include_bytes!("../corpus/jwt/keys")).expect("the corpus keys should be valid");
     let lines = data.split(|byte| *byte == b'\n').chain([&[1; 64][..]]);
     let (made, text) =
         (lines.map(encode_url).collect::<Vec<_>>().join("."), String::from_utf8_lossy(data));
@@ -250,7 +255,7 @@ pub fn jwt(data: &[u8]) {
     }
 }
 
-/// Names of secrets and services, and targets.
+/// Fuzzes secret names, service names and target paths.
 pub fn name(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else { return };
     if let Ok(name) = SecretName::parse(text) {
@@ -266,7 +271,7 @@ pub fn name(data: &[u8]) {
     }
 }
 
-/// Labels: lines of `key=value`.
+/// Fuzzes labels, given as `key=value` lines.
 pub fn labels(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else { return };
     let pairs = text.lines().map(|line| line.split_once('=').unwrap_or((line, "")));
@@ -277,7 +282,7 @@ pub fn labels(data: &[u8]) {
     }
 }
 
-/// An object's ID.
+/// Fuzzes object ID parsing.
 pub fn object_id(data: &[u8]) {
     let Ok(text) = std::str::from_utf8(data) else { return };
     if let Ok(id) = ObjectId::parse(text) {
@@ -285,10 +290,10 @@ pub fn object_id(data: &[u8]) {
     }
 }
 
-/// A template, filled in: it ends, and it does not say what it was told if it fails.
+/// Fuzzes template rendering, which must terminate and must not leak secret values in errors.
 pub fn template(data: &[u8]) {
     let labels = BTreeMap::from([("tier".to_owned(), "front".to_owned())]);
-    let labels = Labels::parse(labels).expect("they are labels");
+    let labels = Labels::parse(labels).expect("the labels should be valid");
     let service = ServiceId::from_entropy([1; 17]);
     let facts =
         Facts { service, service_name: "web".to_owned(), labels, slot: 1, team: String::new() };

@@ -10,7 +10,7 @@ use coffer_pki::root::{RootPlan, issue_root};
 use data_encoding::HEXLOWER;
 pub use tempfile::TempDir as TestFolder;
 
-/// Creates a folder that is removed with the returned value.
+/// Creates a temporary directory that is removed on drop.
 pub fn folder() -> TestFolder {
     TestFolder::with_prefix("coffer-unit-").unwrap()
 }
@@ -19,8 +19,8 @@ fn vector_path(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../../vault/vectors/{name}.hex"))
 }
 
-/// Compares bytes with those in `vault/vectors/NAME.hex`. With `COFFER_WRITE_VECTORS=1` it writes
-/// that file instead, which is for a new format version and never to make a failing test pass.
+/// Compares `bytes` with `vault/vectors/NAME.hex`. With `COFFER_WRITE_VECTORS=1`, writes that file
+/// instead. Use that only for a new format version, never to make a failing test pass.
 pub fn assert_golden(name: &str, bytes: &[u8]) {
     let path = vector_path(name);
     let text: String = bytes.chunks(32).map(|line| HEXLOWER.encode(line) + "\n").collect();
@@ -29,7 +29,7 @@ pub fn assert_golden(name: &str, bytes: &[u8]) {
     }
     let golden =
         fs::read_to_string(&path).unwrap_or_else(|error| panic!("{}: {error}", path.display()));
-    assert_eq!(text, golden, "{name}: these bytes are stored; a change needs a new version");
+    assert_eq!(text, golden, "{name}: changing a stored format requires a new format version");
 }
 
 /// Returns the credentials of a manager in a made-up cluster.
@@ -37,7 +37,7 @@ pub fn credentials(node: &str) -> Credentials {
     credentials_as(node, Role::Manager)
 }
 
-/// Returns the credentials of a node with any role.
+/// Returns the credentials of a node with the given role.
 pub fn credentials_as(node: &str, role: Role) -> Credentials {
     let random = coffer_os::entropy::source();
     let now_secs = coffer_os::clock::now().secs();

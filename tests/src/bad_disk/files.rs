@@ -1,4 +1,5 @@
-//! The files of a bad disk: their numbers, and which of their bytes and names are safe.
+//! Tracks the fault-injecting disk's inode numbers, and which data and directory entries are
+//! durable.
 
 use std::collections::BTreeMap;
 use std::fs::{self, File};
@@ -8,10 +9,10 @@ use std::path::{Path, PathBuf};
 use super::unsafe_yet::Changes;
 use crate::disk::chance::Chance;
 
-/// The number of the root of every FUSE file system.
+/// The root inode number in every FUSE file system.
 pub(super) const ROOT: u64 = 1;
 
-/// A change of names that is not safe yet, as it can be taken back.
+/// An unflushed directory change, with the information needed to undo it.
 enum Naming {
     Made(PathBuf),
     Renamed { from: PathBuf, to: PathBuf, replaced: Option<PathBuf> },
@@ -19,24 +20,24 @@ enum Naming {
     Removed { path: PathBuf, kept: PathBuf },
 }
 
-/// All files.
+/// The state of all files on the disk.
 pub(super) struct Files {
     root: PathBuf,
-    /// Where files are kept that were removed or replaced, until that is safe.
+    /// Holds removed and replaced files until the change is durable.
     attic: PathBuf,
     number_given: u64,
     by_number: BTreeMap<u64, PathBuf>,
     by_path: BTreeMap<PathBuf, u64>,
     changes: BTreeMap<u64, Changes>,
-    /// By folder, oldest first.
+    /// The unflushed changes, each with its directory, oldest first.
     namings: Vec<(PathBuf, Naming)>,
 }
 
 impl Files {
-    /// Over a directory that is there, with another one beside it.
+    /// Wraps an existing backing directory, and creates the attic next to it.
     pub(super) fn below(root: &Path) -> Self {
         let attic = root.with_extension("attic");
-        fs::create_dir(&attic).expect("the directory is ours");
+        fs::create_dir(&attic).expect("the scratch directory should be writable");
         let mut files = Self {
             root: root.to_owned(),
             attic,
@@ -55,12 +56,12 @@ impl Files {
         self.by_path = BTreeMap::from([(self.root.clone(), ROOT)]);
     }
 
-    /// Where a file is.
+    /// Returns the backing path for an inode number.
     pub(super) fn path(&self, number: u64) -> io::Result<PathBuf> {
         self.by_number.get(&number).cloned().ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
-    /// The number of a file.
+    /// Returns the inode number for a path, assigning one if needed.
     pub(super) fn number(&mut self, path: &Path) -> u64 {
         if let Some(number) = self.by_path.get(path) {
             return *number;
@@ -71,23 +72,23 @@ impl Files {
         self.number_given
     }
 
-    /// The changes of a file that are not safe.
+    /// Returns a file's unflushed changes.
     pub(super) fn changes(&mut self, number: u64) -> &mut Changes {
         self.changes.entry(number).or_default()
     }
 
-    /// A file's bytes were flushed.
+    /// Records that a file's data was flushed.
     pub(super) fn is_safe(&mut self, number: u64) {
         self.changes(number).are_safe();
     }
 
-    /// The flush of a file's bytes failed.
+    /// Records that flushing a file's data failed.
     pub(super) fn lose(&mut self, number: u64) {
         let Ok(file) = self.path(number).and_then(|path| open(&path)) else { return };
-        self.changes(number).are_lost(&file).expect("the directory below is good");
+        self.changes(number).are_lost(&file).expect("the backing directory should be usable");
     }
 
-    /// A folder's names were flushed.
+    /// Records that a directory was flushed.
     pub(super) fn names_are_safe(&mut self, number: u64) {
         let Ok(folder) = self.path(number) else { return };
         let (safe, rest): (Vec<_>, Vec<_>) =
@@ -104,24 +105,24 @@ impl Files {
     }
 
     fn note(&mut self, path: &Path, naming: Naming) {
-        let folder = path.parent().expect("it is below the root").to_owned();
+        let folder = path.parent().expect("a path under the root has a parent").to_owned();
         self.namings.push((folder, naming));
     }
 
-    /// A file or folder was made.
+    /// Records the creation of a file or directory.
     pub(super) fn made(&mut self, path: &Path) -> u64 {
         self.note(path, Naming::Made(path.to_owned()));
         self.number(path)
     }
 
-    /// Takes a file or an empty folder away.
+    /// Removes a file or an empty directory.
     pub(super) fn remove(&mut self, path: &Path) -> io::Result<()> {
         let kept = self.keep(path)?;
         self.note(path, Naming::Removed { path: path.to_owned(), kept });
         Ok(())
     }
 
-    /// Moves what is there out of the way.
+    /// Moves `path` to the attic.
     fn keep(&mut self, path: &Path) -> io::Result<PathBuf> {
         let kept = self.attic.join(crate::scratch::random_name());
         fs::rename(path, &kept)?;
@@ -129,7 +130,7 @@ impl Files {
         Ok(kept)
     }
 
-    /// Gives a file or folder another name.
+    /// Renames a file or directory.
     pub(super) fn rename(&mut self, from: &Path, to: &Path) -> io::Result<()> {
         fs::symlink_metadata(from)?;
         let replaced = if to.exists() { Some(self.keep(to)?) } else { None };
@@ -140,7 +141,7 @@ impl Files {
         Ok(())
     }
 
-    /// Has two change places.
+    /// Swaps two paths.
     pub(super) fn exchange(&mut self, one: &Path, other: &Path) -> io::Result<()> {
         self.swap(one, other)?;
         self.note(one, Naming::Exchanged(one.to_owned(), other.to_owned()));
@@ -156,7 +157,7 @@ impl Files {
         Ok(())
     }
 
-    /// Whatever was found below one path is found below another one now.
+    /// Updates the inode maps after everything under `from` has moved to `to`.
     fn moved(&mut self, from: &Path, to: &Path) {
         let below: Vec<(PathBuf, u64)> = self
             .by_path
@@ -165,7 +166,7 @@ impl Files {
             .map(|(path, number)| (path.clone(), *number))
             .collect();
         for (path, number) in below {
-            let rest = path.strip_prefix(from).expect("it starts so");
+            let rest = path.strip_prefix(from).expect("the path starts with this prefix");
             let path_now = if rest.as_os_str().is_empty() { to.to_owned() } else { to.join(rest) };
             self.by_path.remove(&path);
             self.by_path.insert(path_now.clone(), number);
@@ -173,12 +174,12 @@ impl Files {
         }
     }
 
-    /// The power went: bytes and names that were not safe stayed or not, by chance. Of the names in a folder,
-    /// an earlier change never goes while a later one stays.
+    /// Simulates a power loss, in which unflushed data and directory changes survive at random.
+    /// Within a directory, a change survives only if all earlier ones do.
     pub(super) fn after_outage(&mut self, chance: &mut Chance) {
         for (number, changes) in std::mem::take(&mut self.changes) {
             let Ok(file) = self.path(number).and_then(|path| open(&path)) else { continue };
-            changes.after_outage(&file, chance).expect("the directory below is good");
+            changes.after_outage(&file, chance).expect("the backing directory should be usable");
         }
         let mut kept: BTreeMap<PathBuf, usize> = BTreeMap::new();
         for (folder, _) in &self.namings {
@@ -187,18 +188,18 @@ impl Files {
         let mut left = kept.clone();
         kept.values_mut().for_each(|count| *count = chance.below(*count + 1));
         for (folder, naming) in std::mem::take(&mut self.namings).into_iter().rev() {
-            let left = left.get_mut(&folder).expect("it was counted");
+            let left = left.get_mut(&folder).expect("every directory was counted above");
             if *left > kept[&folder] {
                 self.take_back(naming);
             }
             *left -= 1;
         }
-        fs::remove_dir_all(&self.attic).expect("the directory is ours");
-        fs::create_dir(&self.attic).expect("the directory is ours");
+        fs::remove_dir_all(&self.attic).expect("the scratch directory should be writable");
+        fs::create_dir(&self.attic).expect("the scratch directory should be writable");
         self.forget_numbers();
     }
 
-    /// A change inside a folder that was itself not there any more has nothing to take back.
+    /// Undoes a directory change. Errors are ignored, because the directory itself may be gone.
     fn take_back(&mut self, naming: Naming) {
         match naming {
             Naming::Made(path) => {

@@ -1,4 +1,4 @@
-//! The kernel's questions to a bad disk, answered from the directory below it.
+//! The FUSE server for the fault-injecting disk, which serves requests from the backing directory.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -19,7 +19,7 @@ use fuser::{
 
 use super::{Shared, Waiting, lock};
 
-/// Nothing is remembered by the kernel: after an outage everything may be otherwise.
+/// Disables kernel caching, because anything may change after a power loss.
 const NOT_AT_ALL: Duration = Duration::ZERO;
 
 pub(super) struct Server {
@@ -28,7 +28,7 @@ pub(super) struct Server {
     handles_given: AtomicU64,
 }
 
-/// The bytes of a file go past the kernel's cache.
+/// Makes file data bypass the page cache.
 const PLAIN: FopenFlags = FopenFlags::FOPEN_DIRECT_IO;
 
 impl Server {
@@ -44,7 +44,7 @@ impl Server {
         Ok(self.path(parent)?.join(name))
     }
 
-    /// Before anything is changed: whether it can be.
+    /// Checks whether the active faults allow a change.
     fn may_change(&self, is_more: bool) -> io::Result<()> {
         let trouble = self.shared.trouble();
         if trouble.is_off || trouble.fails_writes {
@@ -130,7 +130,7 @@ impl Server {
         lock(&self.shared.files).remove(&path)
     }
 
-    /// A flush: at once, later, or when the disk does not hang any more.
+    /// Completes a flush immediately, after a delay, or once the disk stops hanging.
     fn settle(&self, waiting: Waiting) {
         let trouble = self.shared.trouble();
         if trouble.hangs {
@@ -159,7 +159,7 @@ fn attr(number: u64, found: &Metadata) -> FileAttr {
         ctime: time(found.modified()),
         crtime: time(found.modified()),
         kind,
-        perm: u16::try_from(found.mode() & 0o7777).expect("twelve bits"),
+        perm: u16::try_from(found.mode() & 0o7777).expect("the mode fits in twelve bits"),
         nlink: u32::try_from(found.nlink()).unwrap_or(1),
         uid: found.uid(),
         gid: found.gid(),
@@ -304,11 +304,11 @@ impl Filesystem for Server {
         _: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        let mut bytes = vec![0; usize::try_from(size).expect("it fits")];
+        let mut bytes = vec![0; usize::try_from(size).expect("the size fits in usize")];
         let read = self.opened(handle).and_then(|file| {
             let mut done = 0;
             while done < bytes.len() {
-                let at = offset + u64::try_from(done).expect("it fits");
+                let at = offset + u64::try_from(done).expect("the offset fits in u64");
                 match file.read_at(&mut bytes[done..], at)? {
                     0 => break,
                     more => done += more,
@@ -340,7 +340,7 @@ impl Filesystem for Server {
         }
     }
 
-    /// Of `close`, which stores nothing.
+    /// Handles `close`, which does not make anything durable.
     fn flush(&self, _: &Request, _: INodeNo, _: FileHandle, _: LockOwner, reply: ReplyEmpty) {
         reply.ok();
     }
@@ -382,7 +382,7 @@ impl Filesystem for Server {
         };
         let mut names: Vec<_> = entries.map(|entry| (entry.file_name(), entry.path())).collect();
         names.sort();
-        let skipped = usize::try_from(offset).expect("it fits");
+        let skipped = usize::try_from(offset).expect("the offset fits in usize");
         for (next, (name, path)) in (1..).zip(names).skip(skipped) {
             let kind = if path.is_dir() { FileType::Directory } else { FileType::RegularFile };
             let number = lock(&self.shared.files).number(&path);
@@ -394,7 +394,7 @@ impl Filesystem for Server {
     }
 
     fn statfs(&self, _: &Request, _: INodeNo, reply: ReplyStatfs) {
-        // Always the same room: what a full disk says of itself is another test's.
+        // Always report the same free space. Another test covers what a full disk reports.
         reply.statfs(1 << 24, 1 << 23, 1 << 23, 1 << 20, 1 << 20, 4096, 255, 4096);
     }
 }

@@ -1,4 +1,4 @@
-//! What was written and not flushed: enough to put back what the disk would hold without it.
+//! An undo log of unflushed writes, used to reconstruct what the disk would hold without them.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -7,26 +7,27 @@ use std::os::unix::fs::FileExt;
 
 use crate::disk::chance::Chance;
 
-/// The unit that a disk writes at once.
+/// The unit that a disk writes atomically.
 pub(super) const SECTOR: usize = 512;
 
-/// One write or change of length, as it can be taken back.
+/// The undo record for one write or resize.
 struct Change {
     offset: u64,
     before: Vec<u8>,
     length_before: u64,
 }
 
-/// The changes of one file since it was flushed, oldest first.
+/// A file's changes since its last flush, oldest first.
 #[derive(Default)]
 pub(super) struct Changes {
     changes: Vec<Change>,
-    /// Sectors whose flush failed, as the disk has them. Readers see something else until the power goes.
+    /// The on-disk contents of sectors whose flush failed. Readers see the newer data until a power
+    /// loss.
     lost: BTreeMap<u64, Vec<u8>>,
 }
 
 impl Changes {
-    /// Notes what a write to this place is going to replace.
+    /// Saves the bytes that a write is about to overwrite.
     pub(super) fn before_write(
         &mut self,
         file: &File,
@@ -36,7 +37,8 @@ impl Changes {
         let length_before = file.metadata()?.len();
         let mut before = read(file, offset, count)?;
         let end = offset + as_u64(count);
-        // What was lost there is what the disk holds; the new bytes can be stored again.
+        // Overwriting a lost sector makes it storable again. Its undo data must be what the disk
+        // really holds.
         let covered: Vec<u64> = (offset.div_ceil(as_u64(SECTOR))..end / as_u64(SECTOR)).collect();
         for sector in covered {
             let Some(stored) = self.lost.remove(&sector) else { continue };
@@ -48,7 +50,7 @@ impl Changes {
         Ok(())
     }
 
-    /// The same for a change of length.
+    /// Saves the bytes that a resize is about to discard.
     pub(super) fn before_resize(&mut self, file: &File, length: u64) -> io::Result<()> {
         let length_before = file.metadata()?.len();
         let before = read(file, length, as_usize(length_before.saturating_sub(length)))?;
@@ -56,12 +58,12 @@ impl Changes {
         Ok(())
     }
 
-    /// All of it is stored, but for what was lost before.
+    /// Marks all changes as durable. Sectors that were already lost stay lost.
     pub(super) fn are_safe(&mut self) {
         self.changes.clear();
     }
 
-    /// A flush failed: none of it will be stored.
+    /// Marks all changes as lost, after a failed flush.
     pub(super) fn are_lost(&mut self, file: &File) -> io::Result<()> {
         let (live, stored) = self.images(file)?;
         self.changes.clear();
@@ -73,7 +75,7 @@ impl Changes {
         Ok(())
     }
 
-    /// What the file holds, and what it would without the changes: of one length, with zeros at the end.
+    /// Returns the file's contents with and without the changes, zero-padded to the same length.
     fn images(&self, file: &File) -> io::Result<(Vec<u8>, Vec<u8>)> {
         let mut live = read(file, 0, as_usize(file.metadata()?.len()))?;
         let mut stored = live.clone();
@@ -89,12 +91,12 @@ impl Changes {
         Ok((live, stored))
     }
 
-    /// The power went: of each sector either the new bytes or those before, by chance. The length is one or
-    /// the other.
+    /// Simulates a power loss. Each sector, and the file's length, randomly ends up either new or
+    /// old.
     pub(super) fn after_outage(&self, file: &File, chance: &mut Chance) -> io::Result<()> {
         let (live, stored) = self.images(file)?;
         let sectors = live.chunks(SECTOR).zip(stored.chunks(SECTOR));
-        // Often all or nothing, as with a single write that was under way.
+        // Often keep everything or nothing, as when a single write was in flight.
         let all = (chance.below(3) == 0).then(|| chance.toss());
         for (sector, (live, stored)) in (0_u64..).zip(sectors) {
             if live != stored && !all.unwrap_or_else(|| chance.toss()) {

@@ -1,39 +1,39 @@
-//! What a disk may hold after the power went: everything up to the last barriers, and of what came later
-//! any part.
+//! Models a disk's contents after a power loss. Everything up to the last flushes survives, along
+//! with any part of the later operations.
 
 use super::chance::Chance;
 use super::{FaultyDisk, Image, Operation};
 
-/// The unit that a disk writes at once.
+/// The unit that a disk writes atomically.
 const SECTOR: usize = 512;
-/// The unit that a page cache writes at once.
+/// The unit in which the page cache writes data back.
 const PAGE: usize = 4096;
-/// With so few operations that may be lost, every subset of them is tried.
+/// With at most this many pending operations, every subset is tried.
 const ALL_SUBSETS: usize = 4;
 
-/// What became of one operation that nothing had made safe.
+/// The effect of a power loss on one unflushed operation.
 #[derive(Clone, Copy, Debug)]
 pub enum Fate {
     Kept,
     Lost,
-    /// A write's bytes are lost, and the file got its new size: zeros stand there.
+    /// The write's data is lost, but the file was extended with zeros.
     SizeOnly,
-    /// Only the first bytes of a write were kept.
+    /// Only the first bytes of the write survive.
     Prefix(usize),
-    /// Of a write, the units were kept whose bit is set; the bits are used again and again.
+    /// Only the units whose bit is set survive. The bit pattern repeats for long writes.
     Units {
         bytes: usize,
         bits: u64,
     },
 }
 
-/// A recording, walked through operation by operation.
+/// A replay of a recording, one operation at a time.
 pub struct Outage {
     operations: Vec<Operation>,
     at: usize,
-    /// What is safe.
+    /// The durable contents.
     safe: Image,
-    /// What a reader sees.
+    /// The contents that a reader sees.
     live: Image,
     /// Operations that may be lost, oldest first.
     pending: Vec<usize>,
@@ -46,17 +46,17 @@ impl Outage {
         Self { operations, at: 0, live: safe.clone(), safe, pending: Vec::new() }
     }
 
-    /// How many operations were walked through.
+    /// Returns the number of operations replayed so far.
     pub fn position(&self) -> usize {
         self.at
     }
 
-    /// The operations that are not safe.
+    /// Returns the operations that are not yet durable.
     pub fn pending(&self) -> Vec<&Operation> {
         self.pending.iter().map(|at| &self.operations[*at]).collect()
     }
 
-    /// Walks through one more operation.
+    /// Replays the next operation.
     pub fn step(&mut self) -> Option<Operation> {
         let operation = self.operations.get(self.at)?.clone();
         match &operation {
@@ -90,13 +90,14 @@ impl Outage {
         self.pending.iter().partition(|at| belongs(&self.operations[**at]))
     }
 
-    /// The disk as it is when only the process dies here: all is readable, and may still be lost.
+    /// Returns the disk after a process crash at this point. Pending operations are readable but
+    /// still not durable.
     pub fn killed(&self) -> FaultyDisk {
         let pending = self.pending().into_iter().cloned().collect();
         FaultyDisk::resumed(self.safe.clone(), pending, self.live.clone())
     }
 
-    /// The disk after an outage, with a fate for each pending operation.
+    /// Returns the disk's contents after a power loss, given an outcome for each pending operation.
     pub fn image(&self, fates: &[Fate]) -> Image {
         let mut image = self.safe.clone();
         for (at, fate) in self.pending.iter().zip(fates) {
@@ -105,14 +106,14 @@ impl Outage {
         image
     }
 
-    /// One thing that an outage here may leave.
+    /// Returns one random state that a power loss here could leave.
     pub fn any_image(&self, chance: &mut Chance) -> Image {
         let fates: Vec<_> = self.pending.iter().map(|_| any_fate(chance)).collect();
         self.image(&fates)
     }
 
-    /// What an outage here may leave: every subset where there are few, `random` more beyond, and the last
-    /// write torn in every way that a disk tears.
+    /// Returns states that a power loss here could leave. These are all subsets of the pending
+    /// operations if there are few, `random` random states, and each way of tearing the last write.
     pub fn images(&self, chance: &mut Chance, random: usize) -> Vec<Image> {
         let count = self.pending.len();
         let mut images = Vec::new();
@@ -162,7 +163,7 @@ fn is_write(operation: &Operation, of: Option<usize>) -> bool {
     matches!(operation, Operation::Write { file, .. } if of.is_none_or(|of| of == *file))
 }
 
-/// Whether it changes a name of this very folder.
+/// Returns whether the operation changes an entry directly in `folder`.
 fn is_name_in(operation: &Operation, folder: &str) -> bool {
     let (Operation::Create { name, .. }
     | Operation::Remove { name, .. }
@@ -188,7 +189,7 @@ fn any_fate(chance: &mut Chance) -> Fate {
 
 fn apply(image: &mut Image, operation: &Operation, fate: Fate) {
     let Operation::Write { file, offset, bytes } = operation else {
-        // A name is there or not; there is nothing between.
+        // Directory operations are atomic.
         if !matches!(fate, Fate::Lost) {
             image.apply(operation);
         }

@@ -1,4 +1,4 @@
-# BASE holds packages of Debian, unpacked. NAME is one of the entry points.
+# BASE contains unpacked Debian packages. NAME selects the entry point.
 ARG BASE
 FROM $BASE
 ARG NAME

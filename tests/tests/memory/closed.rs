@@ -1,4 +1,5 @@
-//! Nobody of the same user, and no dump, gets at the daemon's memory.
+//! Tests that neither core dumps nor other processes of the same user can expose the daemon's
+//! memory.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -10,10 +11,10 @@ use coffer_tests::node::{clean, has_user_namespaces, is_root};
 use coffer_tests::{Daemon, Node, Run, binaries, skipped, wait_until};
 use rustix::process::Signal;
 
-/// A user without rights, who need not have a name.
+/// An unprivileged UID, which does not need an account.
 const SOMEBODY: u32 = 61_238;
 
-/// The same command, started by a shell that has done something first.
+/// Wraps `command` in a shell that runs `first` before it.
 fn after(first: &str, command: &Command) -> Command {
     let mut shell = clean(Path::new("sh"));
     shell.args(["-c", &format!("{first}; exec \"$0\" \"$@\"")]);
@@ -23,18 +24,18 @@ fn after(first: &str, command: &Command) -> Command {
 
 // Case 37.
 #[test]
-fn a_daemon_that_breaks_dumps_no_core_whatever_limit_it_was_given() {
+fn crashing_daemon_never_dumps_core() {
     let Some(node) = Node::for_test() else { return };
     let unlimited = "ulimit -c unlimited 2>/dev/null || ulimit -c $(ulimit -Hc)";
     let mut command = after(unlimited, &node.cofferd());
-    // Where a core would come to lie, if the kernel names it plainly.
+    // With a plain core pattern, a dump would be written to the working directory.
     command.current_dir(node.scratch().folder());
     let daemon = Daemon::start(&node, command);
     node.coffer(&["swarm", "init"]).said();
     let limits = fs::read_to_string(format!("/proc/{}/limits", daemon.pid())).unwrap();
     let core = limits.lines().find(|line| line.starts_with("Max core file size")).unwrap();
     let fields: Vec<&str> = core.split_whitespace().collect();
-    assert_eq!(fields[4..6], ["0", "0"], "no limit left to raise: {core}");
+    assert_eq!(fields[4..6], ["0", "0"], "both the soft and hard limits should be 0: {core}");
     let ended = daemon.end_by(Signal::ABORT);
     assert_eq!(ended.status.signal(), Some(Signal::ABORT.as_raw()));
     assert!(!ended.status.core_dumped());
@@ -43,14 +44,14 @@ fn a_daemon_that_breaks_dumps_no_core_whatever_limit_it_was_given() {
     assert_eq!(left.filter(|name| name.starts_with("core")).collect::<Vec<_>>(), [""; 0]);
 }
 
-/// A daemon without root: there nothing but its being non-dumpable stands between it and its equals.
+/// A rootless daemon. Only its non-dumpable flag protects it from other processes of the same user.
 struct Rootless {
     child: Child,
 }
 
 impl Drop for Rootless {
     fn drop(&mut self) {
-        // It has no task and no mount.
+        // Killing the daemon is enough, since it has no tasks or mounts.
         self.child.kill().ok();
         self.child.wait().ok();
     }
@@ -72,13 +73,13 @@ fn rootless(node: &Node) -> Rootless {
     command.current_dir("/").stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
     let child = as_user(&mut command).spawn().unwrap();
     let daemon = Rootless { child };
-    wait_until("it serves", || {
+    wait_until("the daemon is ready", || {
         fs::read_to_string(node.scratch().path("log")).unwrap().contains("serving")
     });
     daemon
 }
 
-/// What a process of the same user hears when it reads a file of another process.
+/// Tries to read one of a process's `/proc` files as the same user.
 fn reading(pid: u32, file: &str) -> Run {
     let mut command = clean(Path::new("head"));
     command.args(["-c", "1", &format!("/proc/{pid}/{file}")]).env("LC_ALL", "C");
@@ -87,12 +88,12 @@ fn reading(pid: u32, file: &str) -> Run {
 
 // Case 37.
 #[test]
-fn another_process_of_the_same_user_cannot_read_the_daemon() {
+fn same_user_cannot_read_daemon_memory() {
     let Some(node) = Node::for_test() else { return };
     if !has_user_namespaces(|command| {
         as_user(command);
     }) {
-        return skipped("needs user namespaces, for a daemon that is not root");
+        return skipped("needs user namespaces to run a rootless daemon");
     }
     let daemon = rootless(&node);
     for file in ["mem", "maps", "environ", "auxv", "io", "syscall", "stack"] {
@@ -103,10 +104,10 @@ fn another_process_of_the_same_user_cannot_read_the_daemon() {
     }
     let descriptors = reading(daemon.child.id(), "fd/0");
     assert_eq!(descriptors.code, Some(1), "{descriptors:?}");
-    // The same look at a process that has not closed itself shows that it is this that keeps them out.
+    // As a control, check that an ordinary dumpable process can be read in the same way.
     let mut other = clean(Path::new("sleep"));
     let mut other = as_user(other.arg("1000")).spawn().unwrap();
-    wait_until("another process of theirs can be read", || {
+    wait_until("an ordinary process of the same user is readable", || {
         reading(other.id(), "maps").code == Some(0)
     });
     other.kill().unwrap();

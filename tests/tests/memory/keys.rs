@@ -1,4 +1,4 @@
-//! Keys in memory: in locked pages, and gone when they are destroyed.
+//! Tests that keys are kept in locked pages, and are erased from memory when destroyed.
 
 use std::fs;
 
@@ -9,11 +9,11 @@ use super::scan::{open_to_us, places};
 
 // Case 38.
 #[test]
-fn keys_are_in_pages_that_are_locked_and_left_out_of_dumps() {
+fn keys_are_locked_and_excluded_from_dumps() {
     let Some(node) = Node::for_test() else { return };
     let Some(daemon) = open_to_us(&node) else { return };
     if daemon.log().contains("memory cannot be locked") {
-        skipped("the limit of locked memory is too low");
+        skipped("the locked memory limit is too low");
         return daemon.end();
     }
     let keys = KeyFiles::of(&node);
@@ -23,8 +23,8 @@ fn keys_are_in_pages_that_are_locked_and_left_out_of_dumps() {
     }
     for region in regions(daemon.pid()).unwrap() {
         let has = |wanted: &str| region.flags.iter().any(|flag| flag == wanted);
-        assert_eq!(has("wf"), has("lo"), "what is guarded is locked: {}", region.line);
-        assert_eq!(has("wf"), has("dd"), "and left out of dumps: {}", region.line);
+        assert_eq!(has("wf"), has("lo"), "guarded pages should be locked: {}", region.line);
+        assert_eq!(has("wf"), has("dd"), "guarded pages should be excluded from dumps: {}", region.line);
     }
     let status = fs::read_to_string(format!("/proc/{}/status", daemon.pid())).unwrap();
     let locked = status.lines().find_map(|line| line.strip_prefix("VmLck:")).unwrap();
@@ -34,12 +34,12 @@ fn keys_are_in_pages_that_are_locked_and_left_out_of_dumps() {
 
 // Case 37.
 #[test]
-fn a_data_key_that_was_destroyed_is_nowhere_in_memory() {
+fn destroyed_data_key_is_erased_from_memory() {
     let Some(node) = Node::for_test() else { return };
     let Some(daemon) = open_to_us(&node) else { return };
     node.secret("db", b"value");
     let old = Trace::of(KeyFiles::of(&node).keyring.newest().bytes);
-    assert!(!places(&daemon, &old).is_empty(), "it is there to be found");
+    assert!(!places(&daemon, &old).is_empty(), "the scan should find the key while it is in use");
     node.coffer(&["swarm", "rotate-keys", "-d"]).said();
     wait_until("one epoch is left", || {
         let ring = KeyFiles::of(&node).keyring;

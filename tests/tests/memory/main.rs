@@ -1,8 +1,8 @@
-//! What stays of a value in the memory of `cofferd`: nothing after the call, and while a task has it,
-//! guarded pages alone.
+//! Tests that `cofferd` keeps no copy of a value after a call, and keeps it only in guarded pages
+//! while a task uses it.
 //!
-//! The daemon's memory is read as root reads it. What this cannot see stands in `docs/keys.md`: buffers of
-//! the kernel, registers that are not saved.
+//! The tests read the daemon's memory as root. `docs/keys.md` describes what they cannot see,
+//! namely kernel buffers and unsaved registers.
 
 mod closed;
 mod keys;

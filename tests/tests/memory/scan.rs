@@ -1,4 +1,4 @@
-//! The search in the daemon's memory and in that of the helpers of its tasks.
+//! Scans the memory of the daemon and its task helpers for secret values.
 
 use std::fs;
 use std::hint::black_box;
@@ -8,37 +8,39 @@ use coffer_tests::trace::{Place, may_read_memory_of};
 use coffer_tests::{Daemon, Node, Run, Trace, skipped, wait_until, wait_until_none};
 use data_encoding::HEXLOWER;
 
-/// A short password, a page and a bit, and nearly the most.
+/// The value sizes to test: a short password, just over a page, and close to the maximum.
 const SIZES: [usize; 3] = [40, 5_000, 500_000];
 
-/// A daemon whose memory may be read; `None`, said aloud, where it may not.
+/// Starts a daemon whose memory we can read. If we lack permission, prints a skip message and
+/// returns `None`.
 pub(crate) fn open_to_us<'a>(node: &'a Node) -> Option<Daemon<'a>> {
     let daemon = node.start_cluster();
     if !may_read_memory_of(daemon.pid()) {
-        skipped("may not read another process's memory (needs root with CAP_SYS_PTRACE)");
+        skipped("cannot read another process's memory (needs root with CAP_SYS_PTRACE)");
         daemon.end();
         return None;
     }
     Some(daemon)
 }
 
-/// Where a trace stands in the daemon and in what it started, but for the tasks themselves.
+/// Finds a trace in the daemon and its helpers, excluding the tasks themselves.
 pub(crate) fn places(daemon: &Daemon<'_>, trace: &Trace) -> Vec<Place> {
     let program = |pid: u32| fs::read_link(format!("/proc/{pid}/exe")).ok();
-    let own = program(daemon.pid()).expect("it runs");
+    let own = program(daemon.pid()).expect("the daemon should be running");
     let helpers = daemon.family().into_iter().map(|one| one.pid);
     let helpers = helpers.filter(|pid| program(*pid).as_ref() == Some(&own));
-    // One that has ended meanwhile has no memory.
+    // Ignore helpers that have exited in the meantime.
     helpers.flat_map(|pid| trace.places_in(pid).unwrap_or_default()).collect()
 }
 
-/// Nothing is left once the client's connection is gone and its buffers are freed.
+/// Waits until no trace remains, which allows time for the connection to close and free its
+/// buffers.
 #[track_caller]
 fn nothing_is_left(daemon: &Daemon<'_>, trace: &Trace, when: &str) {
     wait_until_none(&format!("traces of the value {when}"), || places(daemon, trace));
 }
 
-/// Only guarded pages hold it, and they do.
+/// Asserts that the value is present in guarded pages and nowhere else.
 #[track_caller]
 fn guarded_pages_alone(daemon: &Daemon<'_>, trace: &Trace, when: &str) {
     let mut found = Vec::new();
@@ -46,7 +48,7 @@ fn guarded_pages_alone(daemon: &Daemon<'_>, trace: &Trace, when: &str) {
         found = places(daemon, trace);
         found.iter().filter(|place| !place.is_guarded).cloned().collect()
     });
-    assert!(!found.is_empty(), "{when}: it is there to be found");
+    assert!(!found.is_empty(), "{when}: the scan should find the value");
 }
 
 fn refused(run: Run, text: &str) {
@@ -56,7 +58,7 @@ fn refused(run: Run, text: &str) {
 
 // Case 37.
 #[test]
-fn no_call_leaves_a_value_in_memory() {
+fn api_calls_leave_no_value_in_memory() {
     let Some(node) = Node::for_test() else { return };
     let Some(daemon) = open_to_us(&node) else { return };
     for size in SIZES {
@@ -67,14 +69,14 @@ fn no_call_leaves_a_value_in_memory() {
         reading(&["secret", "create", "db", "-"]).said();
         left("after creating");
         reading(&["secret", "rotate", "db", "-"]).said();
-        left("after it was compared with itself");
+        left("after rotating to the same value");
         reading(&["secret", "rotate", "--force", "db", "-"]).said();
         reading(&["secret", "rotate", "--activate=false", "--label", "blue", "db", "-"]).said();
         left("after rotating");
         refused(reading(&["secret", "create", "db", "-"]), "already exists");
         refused(reading(&["secret", "create", "not/a/name", "-"]), "invalid name");
         refused(reading(&["secret", "rotate", "missing", "-"]), "not found");
-        left("after refusals");
+        left("after rejected requests");
         assert_eq!(node.coffer(&["secret", "read", "db"]).said(), String::from_utf8_lossy(&value));
         left("after its value was read");
         node.coffer(&["secret", "ls"]).said();
@@ -90,7 +92,7 @@ fn no_call_leaves_a_value_in_memory() {
     daemon.end();
 }
 
-/// Their values are shown: they pass through memory once more.
+/// Exercises configs, whose values also pass through memory in responses.
 fn configs(node: &Node, value: &[u8]) {
     node.coffer_reading(&["config", "create", "c", "-"], value).said();
     node.coffer_reading(&["config", "rotate", "--force", "c", "-"], value).said();
@@ -101,7 +103,7 @@ fn configs(node: &Node, value: &[u8]) {
 
 // Case 37.
 #[test]
-fn a_batch_and_a_rotation_of_the_data_key_leave_no_value_in_memory() {
+fn batch_create_and_key_rotation_leave_no_plaintext() {
     let Some(node) = Node::for_test() else { return };
     let Some(daemon) = open_to_us(&node) else { return };
     let trace = Trace::new();
@@ -115,25 +117,25 @@ fn a_batch_and_a_rotation_of_the_data_key_leave_no_value_in_memory() {
     let keyring = node.state_dir().join("cluster/keyring");
     let before = fs::read(&keyring).unwrap();
     node.coffer(&["swarm", "rotate-keys", "-d"]).said();
-    wait_until("the data key is another one", || {
+    wait_until("the data key has been rotated", || {
         let now = fs::read(&keyring).unwrap();
         now != before && now.len() == before.len()
     });
-    nothing_is_left(&daemon, &trace, "after every value was sealed anew");
+    nothing_is_left(&daemon, &trace, "after every value was re-encrypted");
     daemon.end();
 }
 
 // Case 37.
 #[test]
-fn a_value_that_a_task_has_is_in_guarded_pages_alone() {
+fn task_secrets_stay_only_in_guarded_pages() {
     let Some(node) = Node::for_test() else { return };
     if fs::File::options().read(true).write(true).open("/dev/fuse").is_err() {
-        return skipped("needs /dev/fuse: without it the value is in files in memory");
+        return skipped("needs /dev/fuse: without it, the value is stored in in-memory files");
     }
     let Some(daemon) = open_to_us(&node) else { return };
     let (first, second, third) = (Trace::new(), Trace::new(), Trace::new());
     node.coffer_reading(&["secret", "create", "db", "-"], &first.value(70_000)).said();
-    // Reads the file again and again, and tells by its length which version it has.
+    // The task repeatedly prints the file's length, which identifies the version.
     let script = "while :; do wc -c < /run/secrets/db; sleep 0.1; done";
     let create = ["service", "create", "-q", "-d", "--name", "web", "--secret", "db", "--"];
     node.coffer(&[&create[..], &["sh", "-c", script]].concat()).said();
@@ -141,28 +143,28 @@ fn a_value_that_a_task_has_is_in_guarded_pages_alone() {
     guarded_pages_alone(&daemon, &first, "while a task reads it");
     node.coffer_reading(&["secret", "rotate", "db", "-"], &second.value(80_000)).said();
     node.logs_with("web", "80000");
-    guarded_pages_alone(&daemon, &second, "after it was rotated under the task");
-    // The set before the current one stays, for who is reading it just then; no older one does.
+    guarded_pages_alone(&daemon, &second, "after a live rotation");
+    // The previous revision is kept for reads in progress, but older ones are not.
     node.coffer_reading(&["secret", "rotate", "db", "-"], &third.value(90_000)).said();
     node.logs_with("web", "90000");
     guarded_pages_alone(&daemon, &third, "after it was rotated again");
-    nothing_is_left(&daemon, &first, "that the task has no more");
+    nothing_is_left(&daemon, &first, "that the task no longer holds");
     node.coffer(&["service", "rm", "web"]).said();
-    nothing_is_left(&daemon, &second, "of the version before, after the task has ended");
-    nothing_is_left(&daemon, &third, "after the task has ended");
+    nothing_is_left(&daemon, &second, "in the previous version, after the task has stopped");
+    nothing_is_left(&daemon, &third, "after the task has stopped");
     node.coffer(&["secret", "rm", "db"]).said();
     daemon.end();
 }
 
-/// The first process of the task has read it, too, and started the command with it.
+/// The task's init process also reads the value, in order to pass it to the command.
 #[test]
-fn a_value_in_the_environment_of_a_command_stays_in_none_of_its_helpers() {
+fn env_secret_is_erased_from_helper_processes() {
     let Some(node) = Node::for_test() else { return };
     if fs::File::options().read(true).write(true).open("/dev/fuse").is_err() {
-        return skipped("needs /dev/fuse: without it the value is in files in memory");
+        return skipped("needs /dev/fuse: without it, the value is stored in in-memory files");
     }
     let Some(daemon) = open_to_us(&node) else { return };
-    // A text: other bytes are no variable.
+    // Use text, because an environment variable cannot hold arbitrary bytes.
     let trace = Trace::of(format!("{:016x}", random_number()).repeat(9).as_bytes());
     node.coffer_reading(&["secret", "create", "db", "-"], &trace.value(70_000)).said();
     let create = ["service", "create", "-q", "-d", "--name", "web", "--secret", "source=db,env=DB"];
@@ -173,10 +175,10 @@ fn a_value_in_the_environment_of_a_command_stays_in_none_of_its_helpers() {
     daemon.end();
 }
 
-/// Without this the other tests might find nothing because they cannot see.
+/// Guards against the other tests passing only because the scanner is broken.
 // Case 37.
 #[test]
-fn the_search_finds_any_piece_in_any_form() {
+fn scanner_finds_fragments_in_any_encoding() {
     let trace = Trace::new();
     let value = trace.value(300);
     let own = std::process::id();
@@ -187,7 +189,7 @@ fn the_search_finds_any_piece_in_any_form() {
             let mut memory = vec![0_u8; 64];
             memory[shift..shift + piece.len()].copy_from_slice(piece);
             assert!(trace.first_in(&memory).is_some(), "piece {count} at {shift}");
-            assert!(Trace::new().first_in(&memory).is_none(), "another trace is not there");
+            assert!(Trace::new().first_in(&memory).is_none(), "an unrelated trace should not match");
         }
     }
     if may_read_memory_of(own) {

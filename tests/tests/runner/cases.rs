@@ -1,4 +1,4 @@
-//! How a task starts, what it is given, and how its end and its output come back.
+//! Tests of task startup, the task's environment, and the reporting of its exit status and output.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use coffer_runner::{LaunchError, LaunchSpec, SecretVariable, StopError, TaskExit
 use crate::fixture::{Case, DYNAMIC, ROOT, SECRET, said, seen, shell, spec, start};
 use crate::look::{children, lives, until};
 
-/// A table of cases by their names.
+/// Builds a table of named test cases.
 macro_rules! cases {
     ($($name:ident),* $(,)?) => {
         &[$((stringify!($name), || Box::pin($name()))),*]
@@ -54,7 +54,7 @@ async fn the_first_process_ends_as_the_command_does() {
 }
 
 async fn only_three_descriptors_are_inherited() {
-    // Left open for children on purpose, as a careless library might.
+    // Deliberately omit `O_CLOEXEC`, as a careless library might.
     let open = rustix::fs::OFlags::RDONLY;
     let leaked = rustix::fs::open("/etc/passwd", open, rustix::fs::Mode::empty()).unwrap();
     for user in [DYNAMIC, ROOT] {
@@ -72,8 +72,7 @@ async fn nothing_of_the_daemon_is_inherited() {
     let out = said(LaunchSpec { workdir: "/usr".into(), ..shell(DYNAMIC, script) }).await;
     let none = "0000000000000000";
     assert_eq!(out, format!("0022\n0\n0\n/usr\n0\n1\nSigBlk:\t{none}\nSigIgn:\t{none}\n"));
-    // A session keyring of its own is the only one that it holds, where the kernel has keyrings at
-    // all.
+    // If the kernel supports keyrings, the task must hold only its own session keyring.
     let rings = said(shell(DYNAMIC, "cat /proc/keys || true")).await;
     assert!(!rings.contains("_uid"), "{rings}");
 }
@@ -119,18 +118,18 @@ async fn a_host_name_is_the_tasks_own() {
 
 async fn a_command_that_cannot_start_is_told() {
     let rows = [
-        ("no-such-thing", 127, "exec: \"no-such-thing\": not found in the PATH of the task"),
+        ("no-such-thing", 127, "exec: \"no-such-thing\": not found in the task's PATH"),
         ("/no/such", 127, "exec: \"/no/such\": no such file, or its interpreter is missing"),
         (
             "/etc/passwd/x",
             127,
             "exec: \"/etc/passwd/x\": no such file, or its interpreter is missing",
         ),
-        ("/usr", 126, "exec: \"/usr\": not an executable file, or out of the task's reach"),
+        ("/usr", 126, "exec: \"/usr\": not an executable file, or not accessible to the task"),
         (
             "/etc/passwd",
             126,
-            "exec: \"/etc/passwd\": not an executable file, or out of the task's reach",
+            "exec: \"/etc/passwd\": not an executable file, or not accessible to the task",
         ),
     ];
     for (command, code, text) in rows {
@@ -161,13 +160,13 @@ async fn a_mebibyte_of_output_arrives() {
     let script = "head -c 1048576 /dev/zero; head -c 1048576 /dev/zero >&2";
     let end = seen(shell(DYNAMIC, script)).await;
     assert_eq!((end.out.len(), end.err.len()), (1 << 20, 1 << 20));
-    // Unread, and larger than the pipe: the task waits, and can still be stopped.
+    // A task that blocks on a full output pipe can still be stopped.
     let mut task = start(&spec(DYNAMIC, &["yes"])).await.unwrap();
     task.stop_handle().stop(15, Duration::from_secs(9)).await.unwrap();
     assert_eq!(task.wait().await, TaskExit::Signalled(15));
     let mut task = start(&spec(DYNAMIC, &["yes"])).await.unwrap();
     drop(task.take_output());
-    assert_eq!(task.wait().await, TaskExit::Signalled(13), "told by SIGPIPE");
+    assert_eq!(task.wait().await, TaskExit::Signalled(13), "the task should be killed by SIGPIPE");
 }
 
 async fn a_long_environment_arrives() {

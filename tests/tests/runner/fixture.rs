@@ -1,4 +1,4 @@
-//! The tasks and mounts that the runner's tests share, and what they start of their own program.
+//! Tasks and mounts shared by the runner tests, and the helper modes of the test binary.
 
 use std::fs;
 use std::os::fd::{AsFd, AsRawFd, OwnedFd};
@@ -23,11 +23,11 @@ pub(crate) const BASE: u32 = 3 << 20;
 pub(crate) const DYNAMIC: TaskUser = TaskUser::Dynamic { uid: UID, gid: GID };
 pub(crate) const ROOT: TaskUser = TaskUser::NamespacedRoot { base: BASE };
 
-/// Where copies of this program stand that every user may run; in the usual places for it a task
-/// would not find it.
+/// The path prefix for world-executable copies of this binary. Tasks cannot see the usual temporary
+/// directories.
 const COPIES: &str = "/var/lib/coffer-runner-test-";
 
-/// The copy of this program, in a process that was started from it, too.
+/// Returns the path of this binary's copy, even when called from the copy itself.
 pub(crate) fn program() -> &'static str {
     static PATH: OnceLock<String> = OnceLock::new();
     PATH.get_or_init(|| {
@@ -36,7 +36,7 @@ pub(crate) fn program() -> &'static str {
     })
 }
 
-/// The copy, for as long as this lives.
+/// A guard that removes the copy on drop.
 pub(crate) struct Installed;
 
 impl Installed {
@@ -52,21 +52,21 @@ impl Drop for Installed {
     }
 }
 
-/// Seconds to sleep, by which the sleeping process is known: no other process has this number.
+/// Returns a unique sleep duration, which identifies the sleeping process by its arguments.
 pub(crate) fn mark() -> String {
     static COUNT: AtomicUsize = AtomicUsize::new(0);
     let count = COUNT.fetch_add(1, Ordering::Relaxed);
     format!("1{:010}{count:03}", std::process::id())
 }
 
-/// What `attack` prints where it is refused: EINVAL for a mount that is locked, EPERM for a flag
-/// that is.
+/// The output of `attack` when every attempt fails. A locked mount gives `EINVAL`, and a locked
+/// flag gives `EPERM`.
 pub(crate) const REFUSED: &str = "umount /run/secrets: 22\numount /run: 22\n\
                                   umount /proc: 22\numount /tmp: 22\n\
                                   remount /run/secrets: 1\nremount /run: 1\n";
 
-/// Takes all power that a user can give itself, in namespaces of its own, and tries to lift the
-/// mounts.
+/// Gains all capabilities in new user and mount namespaces, and then tries to remove or remount the
+/// task's mounts.
 pub(crate) fn attack(more: &[String]) -> ExitCode {
     coffer_memory::sys::unshare_user().unwrap();
     coffer_memory::sys::unshare_mounts().unwrap();
@@ -103,7 +103,7 @@ pub(crate) fn shell(user: TaskUser, script: &str) -> LaunchSpec {
     spec(user, &["sh", "-c", script])
 }
 
-/// A mount that stands nowhere, with one file for the task's user.
+/// Returns a detached mount with one file owned by the task's user.
 pub(crate) fn secrets(user: TaskUser) -> OwnedFd {
     let context = rustix::mount::fsopen("tmpfs", FsOpenFlags::FSOPEN_CLOEXEC).unwrap();
     rustix::mount::fsconfig_create(context.as_fd()).unwrap();
@@ -122,8 +122,8 @@ pub(crate) fn secrets(user: TaskUser) -> OwnedFd {
     mount
 }
 
-/// A mount of a file system that answers nothing: whoever asks it something waits for ever. With it
-/// comes what keeps it up. None where there is no FUSE.
+/// Returns a FUSE mount that never replies, so that any access blocks forever, and the device that
+/// keeps it alive. Returns `None` without FUSE.
 pub(crate) fn silent_mount() -> Option<(OwnedFd, fs::File)> {
     let device = fs::File::options().read(true).write(true).open("/dev/fuse").ok()?;
     let context = rustix::mount::fsopen("fuse", FsOpenFlags::FSOPEN_CLOEXEC).unwrap();
@@ -149,7 +149,7 @@ pub(crate) struct Seen {
     pub(crate) err: String,
 }
 
-/// Runs a task to its end.
+/// Runs a task to completion.
 pub(crate) async fn seen(spec: LaunchSpec) -> Seen {
     let mut task = start(&spec).await.unwrap();
     let TaskOutput { mut stdout, mut stderr } = task.take_output().unwrap();
@@ -160,14 +160,14 @@ pub(crate) async fn seen(spec: LaunchSpec) -> Seen {
     Seen { exit: task.wait().await, out, err }
 }
 
-/// What a task wrote that ended well.
+/// Runs a task, asserts that it succeeds, and returns its output.
 pub(crate) async fn said(spec: LaunchSpec) -> String {
     let Seen { exit, out, err } = seen(spec).await;
     assert_eq!((exit, err.as_str()), (TaskExit::Exited(0), ""), "{out}");
     out
 }
 
-/// A daemon that starts a task, tells its first process, and waits for its own end.
+/// Acts as a daemon that starts a task, prints its init PID, and waits to be killed.
 pub(crate) fn daemon_to_kill(mark: &str) -> ExitCode {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.block_on(async {

@@ -1,11 +1,11 @@
-//! Looks at this host: which processes there are, and whose. And waiting for what they bring about.
+//! Helpers for inspecting the host's processes and waiting on them.
 
 use std::fs;
 use std::time::{Duration, Instant};
 
 use coffer_tests::wait::PATIENCE;
 
-/// Waits for something that other processes bring about.
+/// Polls until a condition holds.
 pub(crate) async fn until(what: &str, holds: impl Fn() -> bool) {
     let start = Instant::now();
     while !holds() {
@@ -14,7 +14,7 @@ pub(crate) async fn until(what: &str, holds: impl Fn() -> bool) {
     }
 }
 
-/// The processes of this machine whose arguments hold a text, this one excepted.
+/// Returns the other processes whose command line contains `text`.
 pub(crate) fn processes_with(text: &str) -> Vec<u32> {
     let own = std::process::id();
     let pids = fs::read_dir("/proc").unwrap().flatten();
@@ -26,10 +26,10 @@ pub(crate) fn processes_with(text: &str) -> Vec<u32> {
         .collect()
 }
 
-/// The processes that this one started and that are not reaped.
+/// Counts this process's unreaped children.
 pub(crate) fn children() -> usize {
     let tasks = fs::read_dir("/proc/self/task").unwrap().flatten();
-    // A thread may end just then.
+    // A thread may exit while we read.
     let lists =
         tasks.map(|task| fs::read_to_string(task.path().join("children")).unwrap_or_default());
     lists.map(|list| list.split_whitespace().count()).sum()
@@ -41,7 +41,7 @@ pub(crate) fn descriptors() -> usize {
 
 pub(crate) fn lives(pid: u32) -> bool {
     let status = fs::read_to_string(format!("/proc/{pid}/status")).unwrap_or_default();
-    // One that nobody has reaped yet is dead all the same.
+    // A zombie counts as dead.
     !status.is_empty() && !field(&status, "State").starts_with('Z')
 }
 

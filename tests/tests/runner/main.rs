@@ -1,7 +1,7 @@
-//! Real tasks of the process runner, on a real kernel: as root, as root of a user namespace, and
-//! from a daemon without privilege. It brings its own `main`, because the runner starts its own
-//! program again. It needs root and skips aloud without it. `cargo test --test runner -- PART` runs
-//! the tests named so.
+//! Tests the process runner with real tasks on a real kernel: as root, as root in a user namespace,
+//! and from an unprivileged daemon. This test has its own `main`, because the runner re-executes
+//! its own binary. It needs root, and prints a skip message otherwise. `cargo test --test runner --
+//! PART` runs the tests whose names contain `PART`.
 
 mod cases;
 mod fixture;
@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 
 use fixture::Case;
 
-/// How long one case may take.
+/// The timeout for each test case.
 const LIMIT: Duration = Duration::from_mins(1);
 
 fn main() -> ExitCode {
@@ -31,7 +31,7 @@ fn main() -> ExitCode {
         Some("resolver") => run(&[reach::RESOLVER], ""),
         Some("without-privilege") => run(&[rootless::WITHOUT_PRIVILEGE], ""),
         Some("time") => times::time_launches(),
-        // Asked by tools that list tests.
+        // Tools that enumerate tests pass this flag.
         Some("--list") => ExitCode::SUCCESS,
         _ if !rustix::process::geteuid().is_root() => {
             coffer_tests::skipped("needs root");
@@ -48,12 +48,12 @@ fn main() -> ExitCode {
     }
 }
 
-/// Runs the cases whose names hold `part`, and reports as cargo's own harness does.
+/// Runs the cases whose names contain `part`, and reports in the format of the standard harness.
 fn run(tables: &[&[(&str, Case)]], part: &str) -> ExitCode {
-    // As the daemon is.
+    // Become non-dumpable, like the daemon.
     let hardened = rustix::process::DumpableBehavior::NotDumpable;
     rustix::process::set_dumpable_behavior(hardened).unwrap();
-    // One for all: a runtime that ends takes with it what is about to reap the last helper.
+    // Share one runtime, because shutting it down would cancel the task that reaps the last helper.
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     let cases = tables.iter().copied().flatten().copied();
     let (chosen, others): (Vec<_>, Vec<_>) = cases.partition(|(name, _)| name.contains(part));
@@ -62,7 +62,7 @@ fn run(tables: &[&[(&str, Case)]], part: &str) -> ExitCode {
     let mut failed = 0;
     for (name, case) in &chosen {
         let outcome = catch_unwind(|| {
-            runtime.block_on(async { tokio::time::timeout(LIMIT, case()).await.expect("in time") });
+            runtime.block_on(async { tokio::time::timeout(LIMIT, case()).await.expect("the test case timed out") });
         });
         println!("test {name} ... {}", if outcome.is_ok() { "ok" } else { "FAILED" });
         failed += usize::from(outcome.is_err());

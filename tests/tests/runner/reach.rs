@@ -1,4 +1,4 @@
-//! What a task can see and reach, and what it cannot take away.
+//! Tests what a task can see and reach, and which mounts it cannot remove.
 
 use std::io::Write;
 use std::process::Command;
@@ -14,20 +14,20 @@ use crate::fixture::{
 use crate::look::field;
 
 pub(crate) const CASES: &[(&str, Case)] = cases![
-    a_dynamic_user_has_no_power,
-    root_of_a_namespace_is_nobody_outside,
-    the_secrets_are_alone_in_run,
-    secrets_cannot_be_taken_away_or_written,
-    setting_up_asks_nothing_of_the_secrets,
-    a_resolver_below_run_is_kept,
-    the_task_sees_its_own_processes_only,
-    the_first_process_is_out_of_the_tasks_reach,
-    shared_places_are_its_own,
+    dynamic_user_has_no_privileges,
+    namespace_root_is_unprivileged_on_the_host,
+    run_contains_only_secrets,
+    secrets_cannot_be_unmounted_or_written,
+    setup_does_not_access_the_secrets_mount,
+    resolv_conf_under_run_is_kept,
+    task_sees_only_its_own_processes,
+    task_cannot_reach_its_init_process,
+    temporary_directories_are_private,
     hidden_directories_are_empty,
     no_mount_reaches_the_host,
 ];
 
-async fn a_dynamic_user_has_no_power() {
+async fn dynamic_user_has_no_privileges() {
     let status = said(spec(DYNAMIC, &["cat", "/proc/self/status"])).await;
     for set in ["CapInh", "CapPrm", "CapEff", "CapBnd", "CapAmb"] {
         assert_eq!(field(&status, set), "0000000000000000", "{set}");
@@ -39,7 +39,7 @@ async fn a_dynamic_user_has_no_power() {
     assert_eq!(field(&status, "NoNewPrivs"), "1");
 }
 
-async fn root_of_a_namespace_is_nobody_outside() {
+async fn namespace_root_is_unprivileged_on_the_host() {
     let mut task = start(&shell(ROOT, "cat /proc/self/status; exec sleep 1000")).await.unwrap();
     let mut output = task.take_output().unwrap().stdout;
     let mut bytes = vec![0; 4096];
@@ -59,8 +59,9 @@ async fn root_of_a_namespace_is_nobody_outside() {
 }
 
 // Case 4.
-async fn the_secrets_are_alone_in_run() {
-    // What the host has mounted there stays underneath, out of reach, and is told by its device.
+async fn run_contains_only_secrets() {
+    // The host's mounts under /run remain underneath, out of reach. Their device numbers identify
+    // them.
     let device = |line: &str| line.split(' ').nth(2).map(str::to_owned);
     let host = std::fs::read_to_string("/proc/self/mountinfo").unwrap();
     let host: Vec<_> = host.lines().map(device).collect();
@@ -78,7 +79,7 @@ async fn the_secrets_are_alone_in_run() {
 }
 
 // Case D14.
-async fn secrets_cannot_be_taken_away_or_written() {
+async fn secrets_cannot_be_unmounted_or_written() {
     let attempts = [
         "umount /run/secrets",
         "umount -l /run/secrets",
@@ -103,7 +104,7 @@ async fn secrets_cannot_be_taken_away_or_written() {
     }
 }
 
-async fn setting_up_asks_nothing_of_the_secrets() {
+async fn setup_does_not_access_the_secrets_mount() {
     let Some((mount, device)) = silent_mount() else {
         coffer_tests::skipped("there is no /dev/fuse");
         return;
@@ -114,7 +115,7 @@ async fn setting_up_asks_nothing_of_the_secrets() {
     drop(device);
 }
 
-async fn a_resolver_below_run_is_kept() {
+async fn resolv_conf_under_run_is_kept() {
     let script = "mount -t tmpfs none /mnt && cp -a /etc /mnt && mount -t tmpfs none /run \
                   && mkdir -p /run/names/below && echo resolver > /run/names/below/file \
                   && ln -sf ../run/names/below/file /mnt/etc/resolv.conf \
@@ -129,9 +130,9 @@ async fn a_resolver_below_run_is_kept() {
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
 }
 
-pub(crate) const RESOLVER: &[(&str, Case)] = cases![the_resolver_is_there_and_read_only];
+pub(crate) const RESOLVER: &[(&str, Case)] = cases![resolv_conf_is_present_and_read_only];
 
-async fn the_resolver_is_there_and_read_only() {
+async fn resolv_conf_is_present_and_read_only() {
     let script =
         "cat /etc/resolv.conf; find /run | sort; (echo x >> /run/names/below/file) 2> /dev/null";
     for user in [DYNAMIC, ROOT] {
@@ -143,9 +144,9 @@ async fn the_resolver_is_there_and_read_only() {
     }
 }
 
-async fn the_task_sees_its_own_processes_only() {
+async fn task_sees_only_its_own_processes() {
     let out = said(shell(DYNAMIC, "ls /proc > /tmp/p; grep -cE '^[0-9]+$' /tmp/p; echo $$")).await;
-    assert_eq!(out, "3\n2\n", "first process, shell, ls");
+    assert_eq!(out, "3\n2\n", "expected init, the shell and ls");
     for kind in ["pid", "mnt", "ipc"] {
         let own = std::fs::read_link(format!("/proc/self/ns/{kind}")).unwrap();
         let theirs = said(spec(DYNAMIC, &["readlink", &format!("/proc/self/ns/{kind}")])).await;
@@ -159,7 +160,7 @@ async fn the_task_sees_its_own_processes_only() {
 }
 
 // Case 37.
-async fn the_first_process_is_out_of_the_tasks_reach() {
+async fn task_cannot_reach_its_init_process() {
     for user in [DYNAMIC, ROOT] {
         let out = said(shell(user, "kill -9 1; sleep 0.05; kill -TERM 1; echo here")).await;
         assert_eq!(out, "here\n");
@@ -170,7 +171,7 @@ async fn the_first_process_is_out_of_the_tasks_reach() {
     }
 }
 
-async fn shared_places_are_its_own() {
+async fn temporary_directories_are_private() {
     for place in ["/tmp", "/var/tmp", "/dev/shm"] {
         let marker = format!("{place}/coffer-runner-{}", mark());
         std::fs::File::create(&marker).unwrap().write_all(b"host").unwrap();

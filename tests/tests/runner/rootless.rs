@@ -1,5 +1,5 @@
-//! The same from a daemon that is root of a user namespace with a single user in it, and nothing
-//! outside.
+//! Runner tests for a rootless daemon, which is root in a single-user namespace and unprivileged
+//! outside it.
 
 use std::time::Duration;
 
@@ -14,26 +14,26 @@ use crate::look::{children, descriptors, field, kill, parent_of, processes_with,
 const USER: TaskUser = TaskUser::Rootless;
 
 pub(crate) const CASES: &[(&str, Case)] = cases![
-    a_task_ends_as_its_command_does,
-    the_task_has_no_power,
-    the_secrets_are_alone_in_run,
+    task_exits_with_its_commands_status,
+    task_has_no_privileges,
+    run_contains_only_secrets,
     nothing_can_be_unmounted,
     the_daemons_directories_are_hidden,
     the_daemon_is_out_of_reach,
     a_stop_reaches_the_task,
-    a_killed_helper_loses_the_task,
+    task_is_lost_when_its_helper_is_killed,
     another_user_is_refused_clearly,
     many_tasks_leave_nothing_behind,
 ];
 
-pub(crate) const WITHOUT_PRIVILEGE: &[(&str, Case)] = cases![a_daemon_without_privilege_is_told];
+pub(crate) const WITHOUT_PRIVILEGE: &[(&str, Case)] = cases![unprivileged_daemon_gets_a_clear_error];
 
-async fn a_task_ends_as_its_command_does() {
+async fn task_exits_with_its_commands_status() {
     assert_eq!(seen(shell(USER, "exit 7")).await.exit, TaskExit::Exited(7));
     assert_eq!(seen(shell(USER, "kill -9 $$")).await.exit, TaskExit::Signalled(9));
 }
 
-async fn the_task_has_no_power() {
+async fn task_has_no_privileges() {
     let status = said(spec(USER, &["cat", "/proc/self/status"])).await;
     for set in ["CapInh", "CapPrm", "CapEff", "CapBnd", "CapAmb"] {
         assert_eq!(field(&status, set), "0000000000000000", "{set}");
@@ -49,7 +49,7 @@ async fn the_task_has_no_power() {
 }
 
 // Case 4.
-async fn the_secrets_are_alone_in_run() {
+async fn run_contains_only_secrets() {
     let out = said(shell(USER, "ls -A /run; cat /run/secrets/s")).await;
     assert_eq!(out, format!("secrets\n{SECRET}"));
 }
@@ -71,7 +71,7 @@ async fn nothing_can_be_unmounted() {
 }
 
 async fn the_daemons_directories_are_hidden() {
-    // Whose it is does not matter, only that there is something in it.
+    // Any non-empty directory will do, regardless of its owner.
     let path = "/usr/share";
     let hide = vec![path.into()];
     let shown = said(LaunchSpec { hide, ..spec(USER, &["ls", "-A", path]) }).await;
@@ -100,12 +100,12 @@ async fn a_stop_reaches_the_task() {
     assert_eq!(task.wait().await, TaskExit::Signalled(15));
 }
 
-async fn a_killed_helper_loses_the_task() {
+async fn task_is_lost_when_its_helper_is_killed() {
     let mark = mark();
     let mut task = start(&shell(USER, &format!("sleep {mark} & wait"))).await.unwrap();
     kill(parent_of(task.init_pid()));
     assert!(matches!(task.wait().await, TaskExit::Lost(_)));
-    until("all are gone", || processes_with(&mark).is_empty()).await;
+    until("all processes have exited", || processes_with(&mark).is_empty()).await;
 }
 
 async fn another_user_is_refused_clearly() {
@@ -123,18 +123,18 @@ async fn many_tasks_leave_nothing_behind() {
     for _ in 0..20 {
         assert_eq!(said(shell(USER, "echo x")).await, "x\n");
     }
-    until("all are reaped", || children() == 0).await;
+    until("all children are reaped", || children() == 0).await;
     until("all descriptors are closed", || descriptors() <= before).await;
 }
 
-async fn a_daemon_without_privilege_is_told() {
+async fn unprivileged_daemon_gets_a_clear_error() {
     for user in [USER, DYNAMIC, ROOT] {
         let nothing = rustix::fs::memfd_create("x", rustix::fs::MemfdFlags::CLOEXEC).unwrap();
         let error = launch(&spec(user, &["true"]), nothing).await.err().unwrap();
         assert_eq!(
             error.to_string(),
-            "making PID and IPC namespaces: unshare: Operation not permitted (os error 1)"
+            "creating PID and IPC namespaces: unshare: Operation not permitted (os error 1)"
         );
     }
-    until("all are reaped", || children() == 0).await;
+    until("all children are reaped", || children() == 0).await;
 }

@@ -1,4 +1,4 @@
-//! How tasks are stopped, and that nothing of them is left however they or the daemon end.
+//! Tests stopping tasks, and that nothing is left behind no matter how a task or the daemon exits.
 
 use std::io::{BufRead, BufReader};
 use std::os::unix::process::CommandExt;
@@ -12,34 +12,34 @@ use crate::cases::cases;
 use crate::fixture::{Case, DYNAMIC, ROOT, mark, program, said, secrets, seen, shell, spec, start};
 use crate::look::{children, descriptors, kill, lives, parent_of, processes_with, until};
 
-/// A user without rights, who need not have a name.
+/// The ID of an unprivileged user, which does not need an account.
 const SOMEBODY: u32 = 61_236;
 
 pub(crate) const CASES: &[(&str, Case)] = cases![
-    orphans_are_buried,
-    grandchildren_end_with_the_command,
+    orphans_are_reaped,
+    grandchildren_exit_with_the_command,
     a_stop_is_graceful_first,
-    a_stop_kills_when_the_grace_is_over,
-    a_stop_that_comes_too_late_changes_nothing,
-    a_signal_alone_ends_nothing,
-    a_task_that_is_dropped_ends,
-    a_prepared_task_that_is_dropped_ends,
+    stop_kills_after_the_grace_period,
+    late_stop_has_no_effect,
+    handled_signal_does_not_stop_the_task,
+    dropped_task_is_killed,
+    dropped_prepared_task_is_killed,
     a_cancelled_launch_leaves_nothing,
-    a_killed_helper_loses_the_task,
-    a_killed_first_process_is_told,
-    a_killed_daemon_takes_everything_along,
+    task_is_lost_when_its_helper_is_killed,
+    killed_init_process_is_reported,
+    killing_the_daemon_kills_its_tasks,
     many_tasks_leave_nothing_behind,
-    a_test_runs_beside_the_command_and_ends_with_its_time_or_with_the_task,
-    rootless_daemons_have_their_own_tests,
+    health_check_stops_on_timeout_or_task_exit,
+    rootless_cases_pass,
 ];
 
-async fn orphans_are_buried() {
+async fn orphans_are_reaped() {
     let script =
         "for i in 1 2 3 4 5; do (sleep 0.01 &) ; done; sleep 0.3; ps -eo stat= | grep -c Z";
     assert_eq!(seen(shell(DYNAMIC, script)).await.out, "0\n");
 }
 
-async fn grandchildren_end_with_the_command() {
+async fn grandchildren_exit_with_the_command() {
     let mark = mark();
     let script = format!(
         "trap 'exit 0' USR1; sleep {mark} & \
@@ -47,7 +47,7 @@ async fn grandchildren_end_with_the_command() {
          while :; do sleep 0.01; done"
     );
     let mut task = start(&shell(DYNAMIC, &script)).await.unwrap();
-    until("the shells and what they started run", || processes_with(&mark).len() >= 4).await;
+    until("the shells and their children are running", || processes_with(&mark).len() >= 4).await;
     task.stop_handle().signal(10).await.unwrap();
     assert_eq!(task.wait().await, TaskExit::Exited(0));
     assert!(processes_with(&mark).is_empty());
@@ -70,7 +70,7 @@ async fn a_stop_is_graceful_first() {
     assert_eq!(task.wait().await, TaskExit::Exited(3));
 }
 
-async fn a_stop_kills_when_the_grace_is_over() {
+async fn stop_kills_after_the_grace_period() {
     let script = "trap '' TERM; echo ready; while :; do sleep 0.01; done";
     let (mut task, _output) = ready(script).await;
     let start = Instant::now();
@@ -78,11 +78,12 @@ async fn a_stop_kills_when_the_grace_is_over() {
     task.stop_handle().stop(15, Duration::from_millis(200)).await.unwrap();
     assert_eq!(task.wait().await, TaskExit::Signalled(9));
     let took = start.elapsed();
-    // Not by the first, longer grace. How much later is up to how busy the machine is.
+    // The second, shorter grace period applies. The upper bound is loose because the machine may be
+    // busy.
     assert!((200..25_000).contains(&took.as_millis()), "{took:?}");
 }
 
-async fn a_stop_that_comes_too_late_changes_nothing() {
+async fn late_stop_has_no_effect() {
     for micros in (0..1500).step_by(50) {
         let mut task = start(&shell(DYNAMIC, "trap '' TERM; exit 4")).await.unwrap();
         tokio::time::sleep(Duration::from_micros(micros)).await;
@@ -93,7 +94,7 @@ async fn a_stop_that_comes_too_late_changes_nothing() {
     }
 }
 
-async fn a_signal_alone_ends_nothing() {
+async fn handled_signal_does_not_stop_the_task() {
     let script = "trap 'echo hangup' HUP; trap 'exit 5' USR1; echo ready; \
                   while :; do sleep 0.01; done";
     let (mut task, mut output) = ready(script).await;
@@ -111,23 +112,23 @@ async fn a_signal_alone_ends_nothing() {
     assert_eq!(task.wait().await, TaskExit::Signalled(37), "a real-time signal");
 }
 
-async fn a_task_that_is_dropped_ends() {
+async fn dropped_task_is_killed() {
     let mark = mark();
     let task = start(&shell(DYNAMIC, &format!("sleep {mark} & wait"))).await.unwrap();
     let handle = task.stop_handle();
-    until("the command runs", || processes_with(&mark).len() >= 2).await;
+    until("the command is running", || processes_with(&mark).len() >= 2).await;
     drop(task);
-    until("all are gone", || processes_with(&mark).is_empty() && children() == 0).await;
+    until("all processes have exited", || processes_with(&mark).is_empty() && children() == 0).await;
     assert_eq!(handle.signal(1).await, Err(StopError::Ended));
 }
 
 // Case D12.
-async fn a_prepared_task_that_is_dropped_ends() {
+async fn dropped_prepared_task_is_killed() {
     let prepared = launch(&spec(DYNAMIC, &["true"]), secrets(DYNAMIC)).await.unwrap();
     let init = prepared.init_pid();
     assert!(lives(init));
     drop(prepared);
-    until("all are gone", || !lives(init) && children() == 0).await;
+    until("all processes have exited", || !lives(init) && children() == 0).await;
 }
 
 async fn a_cancelled_launch_leaves_nothing() {
@@ -137,27 +138,27 @@ async fn a_cancelled_launch_leaves_nothing() {
         let started = tokio::time::timeout(Duration::from_micros(micros), start(&spec)).await;
         drop(started);
     }
-    until("all are gone", || children() == 0 && processes_with(&mark).is_empty()).await;
+    until("all processes have exited", || children() == 0 && processes_with(&mark).is_empty()).await;
 }
 
-async fn a_killed_helper_loses_the_task() {
+async fn task_is_lost_when_its_helper_is_killed() {
     let mark = mark();
     for user in [DYNAMIC, ROOT] {
         let mut task = start(&shell(user, &format!("sleep {mark} & wait"))).await.unwrap();
-        until("the command runs", || processes_with(&mark).len() >= 2).await;
+        until("the command is running", || processes_with(&mark).len() >= 2).await;
         kill(parent_of(task.init_pid()));
         assert!(matches!(task.wait().await, TaskExit::Lost(_)));
-        until("all are gone", || processes_with(&mark).is_empty()).await;
+        until("all processes have exited", || processes_with(&mark).is_empty()).await;
         until("the helper is reaped", || children() == 0).await;
     }
     let prepared = launch(&spec(DYNAMIC, &["true"]), secrets(DYNAMIC)).await.unwrap();
     let init = prepared.init_pid();
     kill(parent_of(init));
     assert_eq!(prepared.go().await.err(), Some(LaunchError::HelperLost));
-    until("all are gone", || !lives(init)).await;
+    until("the init process has exited", || !lives(init)).await;
 }
 
-async fn a_killed_first_process_is_told() {
+async fn killed_init_process_is_reported() {
     let mark = mark();
     let mut task = start(&shell(DYNAMIC, &format!("sleep {mark} & wait"))).await.unwrap();
     kill(task.init_pid());
@@ -165,11 +166,11 @@ async fn a_killed_first_process_is_told() {
     assert!(processes_with(&mark).is_empty());
     let prepared = launch(&spec(DYNAMIC, &["true"]), secrets(DYNAMIC)).await.unwrap();
     kill(prepared.init_pid());
-    // Either it is dead before it is told to go, or just then.
+    // The init process dies either before or during `go`.
     assert!(prepared.go().await.is_err());
 }
 
-async fn a_killed_daemon_takes_everything_along() {
+async fn killing_the_daemon_kills_its_tasks() {
     let mark = mark();
     let mut daemon = Command::new("/proc/self/exe")
         .args(["daemon-to-kill", &mark])
@@ -180,10 +181,10 @@ async fn a_killed_daemon_takes_everything_along() {
     BufReader::new(daemon.stdout.as_mut().unwrap()).read_line(&mut line).unwrap();
     let init = line.trim().parse().unwrap();
     let helper = parent_of(init);
-    until("the command runs", || processes_with(&mark).len() >= 3).await;
+    until("the command is running", || processes_with(&mark).len() >= 3).await;
     daemon.kill().unwrap();
     daemon.wait().unwrap();
-    until("all are gone", || processes_with(&mark).is_empty()).await;
+    until("all processes have exited", || processes_with(&mark).is_empty()).await;
     until("the helpers are gone", || !lives(init) && !lives(helper)).await;
 }
 
@@ -198,16 +199,16 @@ async fn many_tasks_leave_nothing_behind() {
         }
     }
     assert!(start(&spec(DYNAMIC, &["no-such-thing"])).await.is_err());
-    until("all are reaped", || children() == 0).await;
+    until("all children are reaped", || children() == 0).await;
     until("all descriptors are closed", || descriptors() <= before).await;
 }
 
-async fn rootless_daemons_have_their_own_tests() {
+async fn rootless_cases_pass() {
     let as_somebody = |command: &mut Command| {
         command.uid(SOMEBODY).gid(SOMEBODY);
     };
     if !coffer_tests::node::has_user_namespaces(as_somebody) {
-        let reason = "user namespaces are not allowed for users";
+        let reason = "unprivileged user namespaces are disabled";
         return coffer_tests::skipped(reason);
     }
     let somebody = SOMEBODY.to_string();
@@ -225,7 +226,7 @@ async fn rootless_daemons_have_their_own_tests() {
     }
 }
 
-async fn a_test_runs_beside_the_command_and_ends_with_its_time_or_with_the_task() {
+async fn health_check_stops_on_timeout_or_task_exit() {
     let script = "trap 'touch /tmp/well' USR1; trap 'exit 6' USR2; echo ready; \
                   while :; do sleep 0.01; done";
     let test = ["sh", "-c", "test -e /tmp/well"].map(str::to_owned).to_vec();
@@ -247,6 +248,6 @@ async fn a_test_runs_beside_the_command_and_ends_with_its_time_or_with_the_task(
     assert_eq!(prober.probe(Duration::from_millis(50)).await, Ok(Probed::Late));
     let stop = task.stop_handle();
     let (probed, stopped) = tokio::join!(prober.probe(patience), stop.signal(9));
-    assert_eq!((probed, stopped), (Err(StopError::Ended), Ok(())), "it ends with the task");
+    assert_eq!((probed, stopped), (Err(StopError::Ended), Ok(())), "the probe should stop with the task");
     assert_eq!(task.wait().await, TaskExit::Signalled(9));
 }

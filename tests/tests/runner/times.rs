@@ -1,4 +1,4 @@
-//! What a task costs. Prints it; nothing is tested.
+//! Measures the time and memory that a task costs. Nothing is asserted.
 
 use std::fs;
 use std::process::ExitCode;
@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use crate::fixture::{DYNAMIC, spec, start};
 use crate::look::{field, parent_of};
 
-/// Prints what a task costs: not a test.
+/// Prints launch times and memory use. This is not a test.
 pub(crate) fn time_launches() -> ExitCode {
     let runtime = tokio::runtime::Runtime::new().unwrap();
     runtime.block_on(async {
@@ -46,7 +46,7 @@ pub(crate) fn time_launches() -> ExitCode {
         for task in &mut running {
             task.wait().await;
         }
-        println!("100 ended: {:?}", at.elapsed());
+        println!("100 stopped: {:?}", at.elapsed());
     });
     ExitCode::SUCCESS
 }

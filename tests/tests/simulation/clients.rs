@@ -1,4 +1,5 @@
-//! Clients of one manager, in its own process: their calls are known even if the manager dies under them.
+//! Clients that run inside a manager's process. Their calls are recorded even if the manager dies
+//! mid-call.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -12,14 +13,14 @@ use coffer_core::state::request::RequestId;
 use coffer_manager::{CallError, Manager, NewSecret, NextVersion, Readers, RequestContext};
 use tokio::time::{sleep, timeout};
 
-use crate::history::{Answer, Call, What};
+use crate::history::{CallResult, Call, CallKind};
 use crate::stage::{below, lock, once_in, stage};
 
-/// Configs that are written and read.
+/// The number of configs that clients read and write.
 pub const KEYS: usize = 3;
-/// What a client waits for an answer before it goes on.
+/// How long a client waits for a response.
 const PATIENCE: Duration = Duration::from_secs(3);
-/// Between two calls of a client, in milliseconds at most.
+/// The longest pause between a client's calls, in milliseconds.
 const PAUSE_MS: u64 = 200;
 
 fn name(key: usize) -> String {
@@ -28,17 +29,17 @@ fn name(key: usize) -> String {
 
 fn draft(name: &str) -> NewSecret {
     NewSecret {
-        name: SecretName::parse(name).expect("it is a name"),
+        name: SecretName::parse(name).expect("the name is valid"),
         labels: Labels::default(),
-        limit: VersionLimit::parse(100).expect("it is a limit"),
+        limit: VersionLimit::parse(100).expect("the limit is valid"),
         is_template: false,
         driver: None,
         value: Plaintext::new(b"0".to_vec()),
     }
 }
 
-/// Sends one request to create a config twice. The second must get the first one's answer. For the
-/// registers' writes, the version number hides most duplicates.
+/// Sends the same request to create a config twice. The retry must get the original response.
+/// Register writes cannot check this well, because their version number hides most duplicates.
 pub async fn create_twice(manager: &Manager) {
     let context = RequestContext { request: Some(RequestId([1; 16])), ..RequestContext::default() };
     let create = || manager.create_secrets(context.clone(), Class::Config, vec![draft("twice")]);
@@ -47,16 +48,16 @@ pub async fn create_twice(manager: &Manager) {
     }
 }
 
-/// Makes the registers: the first version of each has the value zero, which no client writes.
+/// Creates the registers. Each starts with the value zero, which no client writes.
 pub async fn create(manager: &Manager) -> Result<(), String> {
     for key in 0..KEYS {
         let draft = draft(&name(key));
         let start = stage().moment();
         let made =
             manager.create_secrets(RequestContext::default(), Class::Config, vec![draft]).await;
-        let made = made.map_err(|error| format!("no register is made: {error}"))?;
-        let answer = Some(Answer { version: 1, index: made.index });
-        let (end, what) = (stage().moment(), What::Write { value: 0, answer });
+        let made = made.map_err(|error| format!("cannot create a register: {error}"))?;
+        let answer = Some(CallResult { version: 1, index: made.index });
+        let (end, what) = (stage().moment(), CallKind::Write { value: 0, answer });
         lock(&stage().calls).push(Call { client: 0, manager: 0, key, start, end, what });
     }
     Ok(())
@@ -86,10 +87,9 @@ pub async fn write_once(node: usize) {
 }
 
 fn any_key() -> usize {
-    usize::try_from(below(KEYS as u64)).expect("it is small")
+    usize::try_from(below(KEYS as u64)).expect("the key fits in usize")
 }
 
-/// One client.
 struct Client {
     manager: Arc<Manager>,
     node: usize,
@@ -100,21 +100,21 @@ impl Client {
         Some(Self { manager: stage().manager(node)?, node })
     }
 
-    fn call(&self, key: usize, start: u64, what: What) -> Call {
+    fn call(&self, key: usize, start: u64, what: CallKind) -> Call {
         Call { client: self.node, manager: self.node, key, start, end: u64::MAX, what }
     }
 
-    /// Writes a value that nobody wrote before.
+    /// Writes a unique value.
     async fn write(&self, key: usize) {
         let value = stage().values.fetch_add(1, Ordering::Relaxed);
         let at = {
             let mut calls = lock(&stage().calls);
-            calls.push(self.call(key, stage().moment(), What::Write { value, answer: None }));
+            calls.push(self.call(key, stage().moment(), CallKind::Write { value, answer: None }));
             calls.len() - 1
         };
         let id =
             || [coffer_fate::number().to_le_bytes(), coffer_fate::number().to_le_bytes()].concat();
-        let request = once_in(2).then(|| RequestId(id().try_into().expect("twice eight")));
+        let request = once_in(2).then(|| RequestId(id().try_into().expect("two u64 values are 16 bytes")));
         let answer = if request.is_some() && once_in(2) {
             self.rotate_twice(key, value, request).await
         } else {
@@ -124,11 +124,11 @@ impl Client {
         stage().acknowledged.fetch_add(1, Ordering::Relaxed);
         stage().note(|| format!("client {} wrote {value}: {answer:?}", self.node));
         let mut calls = lock(&stage().calls);
-        calls[at].what = What::Write { value, answer: Some(answer) };
+        calls[at].what = CallKind::Write { value, answer: Some(answer) };
         calls[at].end = stage().moment();
     }
 
-    async fn rotate(&self, key: usize, value: u64, request: Option<RequestId>) -> Option<Answer> {
+    async fn rotate(&self, key: usize, value: u64, request: Option<RequestId>) -> Option<CallResult> {
         let next = NextVersion {
             reference: name(key),
             value: Plaintext::new(value.to_string().into_bytes()),
@@ -138,26 +138,26 @@ impl Client {
         let writing =
             self.manager.rotate_secrets(context, Class::Config, vec![next], Readers::All, None);
         let changed = timeout(PATIENCE, writing).await.ok()?.ok()?;
-        Some(Answer { version: changed.numbers[0], index: changed.index })
+        Some(CallResult { version: changed.numbers[0], index: changed.index })
     }
 
-    /// One request that is sent twice, as by a client that lost patience: it acts once.
+    /// Sends a request twice, like a client that timed out. It must take effect only once.
     async fn rotate_twice(
         &self,
         key: usize,
         value: u64,
         request: Option<RequestId>,
-    ) -> Option<Answer> {
+    ) -> Option<CallResult> {
         let both = tokio::join!(self.rotate(key, value, request), self.rotate(key, value, request));
         if let (Some(one), Some(other)) = both
             && one.version != other.version
         {
-            stage().wrong(format!("one request made {one:?} and {other:?}"));
+            stage().wrong(format!("one request created both {one:?} and {other:?}"));
         }
         both.0.or(both.1)
     }
 
-    /// Reads what a register holds.
+    /// Reads a register.
     async fn read(&self, key: usize) {
         let start = stage().moment();
         let Ok(Ok(view)) = timeout(PATIENCE, self.manager.read()).await else { return };
@@ -167,16 +167,16 @@ impl Client {
         let version = config.current_version().expect("a register has a current version");
         let opened = match self.manager.open_version(Class::Config, config.id, version) {
             Ok(opened) => opened,
-            // The key of its epoch is on its way here.
+            // The data key for this version's epoch has not arrived yet.
             Err(error) => {
                 return stage().note(|| format!("client {}: {error}", self.node));
             }
         };
-        let text = std::str::from_utf8(opened.expose()).expect("it is text");
-        let value = text.parse().expect("it is a number");
-        let answer = Answer { version: version.number, index: view.applied_index() };
+        let text = std::str::from_utf8(opened.expose()).expect("the value is UTF-8");
+        let value = text.parse().expect("the value is a number");
+        let answer = CallResult { version: version.number, index: view.applied_index() };
         stage().note(|| format!("client {} read {value}: {answer:?}", self.node));
-        let what = What::Read { value, answer };
+        let what = CallKind::Read { value, answer };
         let call = Call { end: stage().moment(), ..self.call(key, start, what) };
         lock(&stage().calls).push(call);
     }

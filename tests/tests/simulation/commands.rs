@@ -1,4 +1,4 @@
-//! The administrative commands, each as one or more calls of a daemon.
+//! The administrative commands, each implemented as one or more calls to a daemon.
 
 use std::sync::Arc;
 
@@ -14,19 +14,19 @@ use crate::node::chain;
 use crate::stage::{below, lock, once_in, stage};
 use crate::task::{Outcome, call};
 
-/// Longer than any command waits by itself, in milliseconds.
+/// Longer than any command's own timeout, in milliseconds.
 const PATIENT_MS: u64 = 120_000;
 
 /// A shell on one machine.
 #[derive(Clone, Copy)]
 pub struct Shell {
     node: usize,
-    /// When the operator presses Ctrl-C, in milliseconds.
+    /// The time until the operator presses Ctrl-C, in milliseconds.
     limit_ms: u64,
 }
 
 impl Shell {
-    /// Returns a shell in which every command runs to its end.
+    /// Returns a shell in which every command runs to completion.
     pub fn patient(node: usize) -> Self {
         Self { node, limit_ms: PATIENT_MS }
     }
@@ -141,7 +141,7 @@ impl Shell {
         .await
     }
 
-    /// Asks for a new data key.
+    /// Rotates the data key.
     pub async fn rotate_data_key(self) -> Outcome {
         self.run("rotate-data-key", "", async move |daemon| {
             let manager = daemon.manager().map_err(chain)?;
@@ -184,7 +184,7 @@ impl Shell {
     }
 }
 
-/// Keeps an unlock key that a command has shown.
+/// Saves an unlock key that a command has shown.
 fn write_down(locked: &Locked) {
     lock(&stage().unlock_keys).push(locked.key.to_text().to_string());
 }

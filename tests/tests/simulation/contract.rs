@@ -1,5 +1,5 @@
-//! The contract: if a majority of each voter set in force are running, unlocked and connected, a
-//! write succeeds within 10 s plus the time to transfer missing data.
+//! Checks the availability contract: if a majority of each active voter set is running, unlocked
+//! and connected, a write succeeds within 10 s plus the time to transfer missing data.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -13,19 +13,19 @@ use crate::{clients, node, task};
 const WRITE_WITHIN_MS: u64 = 10_500;
 /// The time between two attempts to write. The managers take turns.
 const PROBE_EVERY: Duration = Duration::from_millis(250);
-/// The longest pause between two starts, in milliseconds. Longer than any wait of a starting
-/// manager for its peers.
+/// The longest pause between two starts, in milliseconds. It exceeds the time that a starting
+/// manager waits for its peers.
 const START_PAUSE_MS: u64 = 3_000;
 /// How long the survivors get to act on what they last heard from the stopped nodes.
 const AFTERMATH: Duration = Duration::from_secs(1);
 
-/// Leaves only a bare majority running, and requires that it serves.
+/// Leaves only a bare majority running, and checks that it accepts writes.
 pub fn check(world: &mut World<'_>) {
     trouble::heal(world);
-    // A node that is leaving has to finish or give up: its disk cannot be counted on.
+    // A node that is leaving must finish or abort first, because it may erase its disk.
     world.operator.leaver().into_iter().for_each(|node| stop(world, node));
     if once_in(3) {
-        // Some keep running, with whatever they hold in memory.
+        // Some nodes keep running, along with their in-memory state.
         let kept = majority(&[]).unwrap_or_default();
         stage().nodes().filter(|node| !kept.contains(node)).for_each(|node| stop(world, node));
         world.pass(AFTERMATH);
@@ -36,7 +36,7 @@ pub fn check(world: &mut World<'_>) {
     let running: Vec<usize> = stage().nodes().filter(|node| is_up(world, *node)).collect();
     let Some(chosen) = majority(&running) else {
         let sets = lock(&stage().ledger).sets();
-        return stage().wrong(format!("no majority of {sets:?} has its disks any more"));
+        return stage().wrong(format!("no majority of {sets:?} still has its disks"));
     };
     start_slowly(world, &chosen);
     // The second write shows that no pending change takes the majority away again.
@@ -44,13 +44,13 @@ pub fn check(world: &mut World<'_>) {
         world.pass(Duration::from_millis(pause_ms));
         if !takes_write(world) {
             let sets = lock(&stage().ledger).sets();
-            return stage().wrong(format!("machines {chosen:?} of {sets:?} take no write"));
+            return stage().wrong(format!("machines {chosen:?} of {sets:?} accept no writes"));
         }
     }
 }
 
-/// Returns machines that hold a majority of each voter set: those given, and no more others than
-/// needed. Outdated managers are preferred, and come first.
+/// Returns a minimal set of machines that includes `given` and holds a majority of each voter set.
+/// Outdated managers are preferred, and come first.
 fn majority(given: &[usize]) -> Option<Vec<usize>> {
     let ledger = lock(&stage().ledger);
     let mut chosen = shuffled(stage().nodes());
@@ -67,7 +67,8 @@ fn majority(given: &[usize]) -> Option<Vec<usize>> {
     Some(chosen)
 }
 
-/// Starts the majority one by one. Workers, learners and removed managers may start before it.
+/// Starts the majority's machines one by one. Workers, learners and removed managers may start
+/// first.
 fn start_slowly(world: &mut World<'_>, majority: &[usize]) {
     let voters: Vec<usize> = {
         let ledger = lock(&stage().ledger);

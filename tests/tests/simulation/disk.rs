@@ -16,14 +16,16 @@ use zeroize::Zeroizing;
 
 use crate::stage::{digest_of, lock, pick, stage};
 
-/// The folders of a state directory by name. A folder keeps its number when it is renamed.
+/// The subdirectories of a state directory, by name. A directory keeps its number when it is
+/// renamed.
 type Folders = BTreeMap<String, u64>;
 
 /// A disk that holds one state directory. Clones share it.
 #[derive(Clone)]
 pub struct Disk {
     pub files: FaultyDisk,
-    /// The flushed folder names, followed by each later state. Power loss keeps any one of them.
+    /// The flushed directory names, followed by each later state. Any one of these may survive a
+    /// power loss.
     folders: Arc<Mutex<Vec<Folders>>>,
 }
 
@@ -43,7 +45,7 @@ impl Disk {
         Self::new(self.outage().killed(), lock(&self.folders).clone())
     }
 
-    /// Returns the disk after power loss: it keeps any part of the unflushed data, or none.
+    /// Returns the disk after a power loss, with a random part of the unflushed data or none of it.
     pub fn after_power_loss(&self, keeps_any: bool) -> Self {
         let (outage, folders) = (self.outage(), lock(&self.folders));
         let (image, kept) = if keeps_any {
@@ -54,7 +56,7 @@ impl Disk {
         Self::new(image.into(), kept.into_iter().collect())
     }
 
-    /// Returns the number of the cluster's folder. Each join and role change creates a new one.
+    /// Returns the number of the cluster directory. Each join and role change creates a new one.
     pub fn cluster(&self) -> Option<u64> {
         self.number(CLUSTER).ok()
     }
@@ -79,7 +81,7 @@ impl Disk {
         folders.push(next);
     }
 
-    /// Returns the files that lie directly in the state directory.
+    /// Returns the top-level files of the state directory.
     fn top(&self) -> Told {
         Told { name: String::new(), inner: Arc::new(self.files.clone()) }
     }
@@ -173,7 +175,7 @@ impl Folder for Disk {
             let new = [(name.to_owned(), stage().moment())];
             self.change(format!("create {name}"), |folders| folders.extend(new));
         }
-        // The real one flushes here, too.
+        // The real implementation also flushes here.
         self.flush()?;
         self.existing(name)
     }
@@ -183,7 +185,7 @@ impl Folder for Disk {
     }
 }
 
-/// A folder whose changes appear in the trace.
+/// A directory whose changes appear in the trace.
 struct Told {
     name: String,
     inner: Arc<dyn Folder>,

@@ -1,11 +1,11 @@
-//! Whole daemons in one thread, with a simulated network, disk, clock and randomness. One seed
-//! decides the faults and the operator's commands, so the same seed gives the same run. The
-//! daemons' code is the real one, including TLS.
+//! Runs whole daemons in one thread, with a simulated network, disk, clock and randomness. A seed
+//! determines the faults and the operator's commands, so the same seed gives the same run. The
+//! daemons run their real code, including TLS.
 //!
 //! `COFFER_SIM_SEED=17 cargo test -p coffer-tests --test simulation one_seed -- --nocapture`
 //! `COFFER_SIM_SEEDS=500 cargo test -p coffer-tests --test simulation many_seeds -- --nocapture`
 //!
-//! Every seed runs in a process of its own: libraries count things in globals.
+//! Each seed runs in its own process, because some libraries keep global counters.
 
 mod clients;
 mod commands;

@@ -1,4 +1,4 @@
-//! The world as managers see it: turmoil's network, and clocks and ends of our own.
+//! The managers' simulated environment: turmoil's network, plus our own clocks and process exits.
 
 use std::io;
 use std::net::SocketAddr;
@@ -17,7 +17,7 @@ use turmoil::net::{TcpListener, TcpStream};
 
 use crate::stage::{NODES_MAX, below, now_ms, once_in, stage};
 
-/// Stands in for the machine.
+/// A simulated replacement for the operating system.
 pub struct Simulated;
 
 struct Port(Arc<TcpListener>);
@@ -90,7 +90,7 @@ impl Simulation for Simulated {
     fn connect(&self, addr: SocketAddr) -> Later<io::Result<Box<dyn Stream>>> {
         Box::pin(async move {
             if !stage().may_dial(addr) {
-                // It would go on for ever in this very moment.
+                // Otherwise the node would redial forever without simulated time advancing.
                 std::future::pending::<()>().await;
             }
             let dialled = TcpStream::connect(addr).await;
@@ -114,7 +114,7 @@ impl Simulation for Simulated {
     fn flush_takes(&self) -> Duration {
         let Some(node) = stage().current() else { return Duration::ZERO };
         let most = stage().spots[node].flush_ms.load(Ordering::Relaxed);
-        // Now and then a disk is busy.
+        // The disk is occasionally busy.
         let millis = if once_in(50) { 10 * most } else { below(most + 1) };
         stage().spots[node].flushes_until_ms.fetch_max(now_ms() + millis, Ordering::Relaxed);
         Duration::from_millis(millis)
@@ -125,18 +125,19 @@ impl Simulation for Simulated {
     }
 
     fn end(&self, code: i32) {
-        stage().note(|| format!("ends with {code}"));
+        stage().note(|| format!("exits with {code}"));
         if let Some(node) = stage().current() {
             let spot = &stage().spots[node];
             spot.has_ended.store(true, Ordering::Relaxed);
             if !spot.is_disk_bad.load(Ordering::Relaxed) {
-                stage().wrong(format!("node {node} exits with {code} on a sound disk"));
+                stage().wrong(format!("node {node} exits with {code} on a healthy disk"));
             }
         }
     }
 }
 
-/// Learns from turmoil's spans which node runs, and shows the nodes' own words if somebody wants them.
+/// A subscriber that tracks the running node through turmoil's spans, and optionally prints the
+/// nodes' logs.
 pub struct Watcher {
     pub is_told: bool,
 }
@@ -197,7 +198,7 @@ impl Subscriber for Watcher {
     }
 
     fn enter(&self, span: &Id) {
-        let node = usize::try_from(span.into_u64() - 1).expect("it is small");
+        let node = usize::try_from(span.into_u64() - 1).expect("the span ID fits in usize");
         stage().enter(Some(node).filter(|node| *node < NODES_MAX));
     }
 

@@ -24,7 +24,7 @@ pub fn host(node: usize) -> String {
     format!("m{node}")
 }
 
-/// Lives until the node is crashed.
+/// Runs the node until the simulation crashes it.
 pub async fn live(node: usize) -> turmoil::Result {
     let spot = &stage().spots[node];
     if spot.is_away.load(Ordering::Relaxed) {
@@ -33,10 +33,10 @@ pub async fn live(node: usize) -> turmoil::Result {
     match start(node).await {
         Ok(()) => clients::work(node).await,
         Err(error) if spot.is_disk_bad.load(Ordering::Relaxed) => {
-            stage().note(|| format!("does not start: {error}"));
+            stage().note(|| format!("failed to start: {error}"));
             spot.has_ended.store(true, Ordering::Relaxed);
         }
-        Err(error) => stage().wrong(format!("node {node} does not start: {error}")),
+        Err(error) => stage().wrong(format!("node {node} failed to start: {error}")),
     }
     std::future::pending().await
 }
@@ -71,16 +71,16 @@ async fn unlock(daemon: &Daemon) -> Result<(), String> {
     for key in keys.into_iter().rev() {
         match daemon.unlock(key.into(), None).await {
             Err(UnlockError::WrongKey) => {}
-            // The operator had it leave in the meantime.
+            // The operator made the node leave in the meantime.
             Err(UnlockError::NotInACluster) => return Ok(()),
             unlocked => return unlocked.map_err(chain),
         }
     }
-    Err("it is locked under a key that the operator never saw".to_owned())
+    Err("the node is locked with a key that the operator never saw".to_owned())
 }
 
 fn config(node: usize) -> Config {
-    // Small, so that segments are changed and snapshots taken all the time.
+    // Small limits force frequent segment switches and snapshots.
     let log = log::Options { segment_bytes: 96 << 10, batch_bytes: 32 << 10, keep_bytes: 16 << 10 };
     let limits = Limits {
         memory_budget: 64 << 20,
@@ -112,7 +112,8 @@ fn config(node: usize) -> Config {
     }
 }
 
-/// Returns `--manager-addr`. Only machines that have both moved may be unable to find each other.
+/// Returns the `--manager-addr` values. Two machines can lose track of each other only if both have
+/// moved.
 fn hints(node: usize) -> Vec<std::net::SocketAddr> {
     let has_moved = |node: usize| stage().spots[node].moves.load(Ordering::Relaxed) > 0;
     let others = stage().nodes().filter(|other| *other != node && has_moved(*other));

@@ -1,5 +1,6 @@
-//! The operator: gives random commands through any manager, back to back, and often without
-//! waiting for the last one. A manager's disk is wiped only after its demotion has succeeded.
+//! A simulated operator that issues random commands through any manager, back to back, and often
+//! without waiting for the previous one. A manager's disk is wiped only after its demotion has
+//! succeeded.
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -15,7 +16,7 @@ use crate::commands::Shell;
 use crate::stage::{MANAGERS_MAX, Request, below, lock, now_ms, once_in, pick, stage};
 use crate::task::{self, Outcome, pause, until};
 
-/// How long the operator waits at most for a command before giving the next, in milliseconds.
+/// The longest that the operator waits for a command before issuing the next, in milliseconds.
 const WAIT_MS: u64 = 2_000;
 
 type Procedure = Pin<Box<dyn Future<Output = Outcome>>>;
@@ -23,7 +24,7 @@ type Procedure = Pin<Box<dyn Future<Output = Outcome>>>;
 /// The operator and the commands that are running.
 #[derive(Default)]
 pub struct Operator {
-    /// Whether new commands are given.
+    /// Whether the operator issues new commands.
     pub is_active: bool,
     running: Vec<Procedure>,
     next_ms: u64,
@@ -54,7 +55,7 @@ pub async fn form(managers: usize) -> Outcome {
 }
 
 impl Operator {
-    /// Continues the running commands, and gives the next one when it is due.
+    /// Polls the running commands, and issues the next one when it is due.
     pub fn step(&mut self) {
         self.running.retain_mut(|procedure| task::poll(procedure.as_mut()).is_none());
         if self.running.is_empty() {
@@ -79,7 +80,7 @@ impl Operator {
         self.notes.0.borrow().leaver
     }
 
-    /// Picks a command that makes sense by what one manager lists, which may be outdated.
+    /// Picks a sensible command based on one manager's node list, which may be outdated.
     fn choose(&self) -> Option<Procedure> {
         let by = pick(&stage().managers())?;
         let state = stage().manager(by)?.consensus().view().state;
@@ -89,12 +90,12 @@ impl Operator {
         let (managers, workers) = (with(Role::Manager), with(Role::Worker));
         let has_room = managers.len() < MANAGERS_MAX;
         let (manager, worker) = (pick(&managers)?, pick(&workers));
-        // Now and then a worker whose machine is gone.
+        // Occasionally pick a worker whose machine is gone.
         let candidate = worker.filter(|id| stage().machine_of(*id).is_some() || once_in(4));
         let (shell, notes) = (Shell::hasty(by), self.notes.clone());
         let is_off = |node: usize| stage().spots[node].stays_down.load(Ordering::Relaxed);
         if stage().nodes().any(is_off) && once_in(3) {
-            // A manager that is off should miss new keys.
+            // Renew keys while a manager is down, so that it misses the new ones.
             return Some(Box::pin(shell.renew(manager)));
         }
         Some(match below(30) {
@@ -123,8 +124,9 @@ impl Operator {
         })
     }
 
-    /// Runs `swarm leave --force` on a manager. The command deletes the disk even if the others
-    /// cannot be reached, so it is given only if the cluster can lose that disk or nothing is wrong.
+    /// Runs `swarm leave --force` on a manager. The command erases the disk even if the other
+    /// managers are unreachable, so it is issued only if the cluster can afford to lose that disk
+    /// or no fault is active.
     fn leave(&self, node: usize, state: &State) -> Option<Procedure> {
         let id = stage().manager(node)?.node_id();
         let staying = state.managers().filter(|node| node.desired_role() == Role::Manager);
@@ -149,7 +151,7 @@ impl Operator {
         Some(Box::pin(async move {
             let left = shell.leave(true).await;
             stage().needs_calm.store(false, Ordering::Relaxed);
-            // The others may not have heard of it.
+            // The other managers may not know that this one has left.
             while any_shell().await.set_role(id, Role::Worker).await.is_err() {
                 pause(200).await;
             }
@@ -219,5 +221,5 @@ async fn move_machine(node: usize) -> Outcome {
 /// Returns a shell on any manager, once one is running.
 async fn any_shell() -> Shell {
     until(|| !stage().managers().is_empty()).await;
-    Shell::patient(pick(&stage().managers()).expect("one is running"))
+    Shell::patient(pick(&stage().managers()).expect("a manager is running"))
 }

@@ -1,20 +1,20 @@
-//! The simulation (`docs/notes/simulation.md`) finds bugs, too: with each of these, one of the first seeds is red for the
-//! reason that the bug has, and a seed that found one is green without it.
+//! Checks that the simulation (`docs/notes/simulation.md`) finds planted bugs. Each bug must make
+//! one of the first seeds fail for the expected reason, and that seed must pass without the bug.
 
 use std::time::Instant;
 
 use crate::seeds::{self, child};
 
-/// Seeds that may run until one is red. The rarest bug of them is met by every fourth seed.
+/// The number of seeds to try for each bug. One seed in four hits the rarest bug.
 const SEEDS: u64 = 24;
 
-/// A bug, a seed that found it soon when this was written, and what the simulation says of it: one of these.
+/// A bug, a seed that found it quickly at the time of writing, and the messages that indicate it.
 type Found = (&'static str, u64, &'static [&'static str]);
 
-/// Looked for each time.
+/// Bugs that every run looks for.
 const ALWAYS: [Found; 2] = [
-    // Raft's own library may be the first to see that entries are gone, and ends that manager. Such a seed takes ten times as
-    // long: it waits in vain for everybody to go on.
+    // openraft may notice the missing entries first, and stop that manager. Such a seed takes ten
+    // times as long, because it times out waiting for all managers to make progress.
     (
         "acknowledged-before-flush",
         1,
@@ -22,23 +22,23 @@ const ALWAYS: [Found; 2] = [
     ),
     ("stale-read-by-old-leader", 1, &["stale: "]),
 ];
-/// Looked for with `COFFER_PLANTED_SEEDS`.
+/// Bugs that are tested only if `COFFER_PLANTED_SEEDS` is set.
 const AT_LEISURE: [Found; 8] = [
-    ("demoted-voter-shut-out", 1, &["take no write", "unsettled: ", "leaves a calm cluster"]),
-    ("peer-key-used-too-early", 1, &["take no write", "unsettled: "]),
-    ("desired-role-taken-for-actual", 1, &["has its disks any more", "take no write"]),
+    ("demoted-voter-shut-out", 1, &["accept no writes", "unsettled: ", "leaves a calm cluster"]),
+    ("peer-key-used-too-early", 1, &["accept no writes", "unsettled: "]),
+    ("desired-role-taken-for-actual", 1, &["still has its disks", "accept no writes"]),
     ("stale-read-by-follower", 1, &["is gone", "stale: "]),
     ("snapshot-without-newest", 1, &["is gone"]),
     ("retry-applied-twice", 1, &["versions that nobody wrote", "doubled: ", "was applied again"]),
-    // A leader of a term that is over: Raft's own library finds it and ends, and that manager does not go on.
+    // openraft detects the leader from an old term and shuts down, which stops that manager.
     ("vote-forgotten-at-restart", 1, &["exits with 70", "panicked"]),
     ("epoch-lost-at-restart", 1, &["this node's keyring does not have"]),
 ];
 
 #[test]
-fn the_simulation_finds_bugs() {
+fn simulation_finds_planted_bugs() {
     if !cfg!(debug_assertions) {
-        let reason = "needs planted bugs, which an optimized program does not have";
+        let reason = "needs planted bugs, which release builds do not have";
         return coffer_tests::skipped(reason);
     }
     let at_leisure = std::env::var_os("COFFER_PLANTED_SEEDS").map_or(&[][..], |_| &AT_LEISURE);
@@ -58,8 +58,8 @@ fn the_simulation_finds_bugs() {
         println!("{bug}: found by seed {seed} after {took:.1?}: {line}");
         found_by = found_by.max(seed);
     }
-    // The first ones run without a bug anyway, beside this.
+    // Another test already runs the first seeds without a bug.
     if found_by > seeds::SEEDS {
-        assert_eq!(child(found_by, None).err(), None, "seed {found_by} of the sound program");
+        assert_eq!(child(found_by, None).err(), None, "seed {found_by} should pass without a planted bug");
     }
 }

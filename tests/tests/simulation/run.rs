@@ -1,5 +1,5 @@
-//! One run: a cluster is formed, goes through commands and faults, and must then keep the contract
-//! and settle.
+//! One simulation run. A cluster is formed and subjected to commands and faults, and must then meet
+//! the availability contract and settle.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -26,7 +26,7 @@ const WHOLE_WITHIN: Duration = Duration::from_secs(60);
 /// How long commands and faults last, unless `COFFER_SIM_SECONDS` says otherwise.
 const TROUBLE_SECS: u64 = 8;
 
-/// What a run gave.
+/// The result of a run.
 pub struct Ended {
     pub digest: u64,
     pub lines: u64,
@@ -37,7 +37,7 @@ pub struct Ended {
     pub wrong: Vec<String>,
 }
 
-/// The world, and how far it has come.
+/// The running simulation and its operator.
 pub struct World<'a> {
     pub sim: Sim<'a>,
     pub operator: Operator,
@@ -62,10 +62,10 @@ impl World<'_> {
         Self { sim, operator: Operator::default() }
     }
 
-    /// Time goes on by one step.
+    /// Advances simulated time by one tick.
     fn step(&mut self) {
         coffer_fate::set_now(
-            u64::try_from(self.sim.elapsed().as_nanos()).expect("no run takes so long"),
+            u64::try_from(self.sim.elapsed().as_nanos()).expect("the elapsed time fits in u64"),
         );
         self.sim.step().expect("no node's software fails");
         voters::observe();
@@ -73,12 +73,12 @@ impl World<'_> {
         trouble::tend(self);
     }
 
-    /// Goes on for so long.
+    /// Advances simulated time by `time`.
     pub fn pass(&mut self, time: Duration) {
         self.until(time, || false);
     }
 
-    /// Goes on until something is so. Returns whether it came to that in time.
+    /// Runs until the condition holds. Returns `false` on timeout.
     pub fn until(&mut self, within: Duration, mut is_so: impl FnMut() -> bool) -> bool {
         let end = self.sim.elapsed() + within;
         while self.sim.elapsed() < end {
@@ -90,7 +90,7 @@ impl World<'_> {
         is_so()
     }
 
-    /// Runs the world until a task of the operator ends. Returns nothing if that takes too long.
+    /// Runs the simulation until an operator task finishes. Returns `None` on timeout.
     pub fn finish<T>(&mut self, within: Duration, work: impl Future<Output = T>) -> Option<T> {
         let (mut work, mut output) = (std::pin::pin!(work), None);
         self.until(within, || {
@@ -100,15 +100,16 @@ impl World<'_> {
         output
     }
 
-    /// What must come true without faults.
+    /// Records a failure unless the condition holds in time. Use this only while no fault is
+    /// active.
     pub fn must(&mut self, what: &str, within: Duration, is_so: impl FnMut() -> bool) {
         if !self.until(within, is_so) {
-            stage().wrong(format!("not within {within:?}: {what}"));
+            stage().wrong(format!("timed out after {within:?} waiting until {what}"));
         }
     }
 }
 
-/// Since a moment, every manager answered a read and every register was written.
+/// Returns whether every manager served a read and every register was written after `since`.
 fn all_went_on(since: u64) -> bool {
     let calls = lock(&stage().calls);
     let done = |call: &&Call| call.start > since && call.answer().is_some();
@@ -119,14 +120,14 @@ fn all_went_on(since: u64) -> bool {
     stage().managers().into_iter().all(reads) && (0..KEYS).all(writes)
 }
 
-/// Whether all managers have applied the same entries.
+/// Returns whether all managers have applied the same entries.
 fn all_applied_the_same() -> bool {
     let managers = stage().nodes().filter_map(|node| stage().manager(node));
     let applied: Vec<u64> = managers.map(|one| one.consensus().view().applied_index()).collect();
     applied.iter().all(|index| *index == applied[0])
 }
 
-/// Then their states are the same, to the last field.
+/// Checks that all managers have identical states, once they have applied the same entries.
 fn invariant_states_are_equal() {
     let states: Vec<String> = stage()
         .nodes()
@@ -135,18 +136,19 @@ fn invariant_states_are_equal() {
     for (node, state) in states.iter().enumerate().skip(1) {
         let differing = shared(state).zip(shared(&states[0])).find(|(one, other)| one != other);
         if let Some((one, other)) = differing {
-            stage().wrong(format!("manager {node} holds {one:?}, and the first {other:?}"));
+            stage().wrong(format!("manager {node} has {one:?}, but the first manager has {other:?}"));
         }
     }
 }
 
-/// A state's lines, but for what each manager counts for those that wait in its own process.
+/// Returns the lines of a state dump, except the counters that each manager keeps for its local
+/// watchers.
 fn shared(state: &str) -> impl Iterator<Item = &str> {
     let own = ["    workload_index: ", "    delivery_index: "];
     state.lines().filter(move |line| !own.iter().any(|one| line.starts_with(one)))
 }
 
-/// Both checkers of histories.
+/// Runs both history checkers.
 fn invariant_history_is_one_machines(calls: &[Call]) {
     order::violations(calls).into_iter().take(10).for_each(|one| stage().wrong(one));
     for key in 0..KEYS {
@@ -157,7 +159,7 @@ fn invariant_history_is_one_machines(calls: &[Call]) {
     }
 }
 
-/// Turns the bug on that the environment names: in a program that has them.
+/// Enables the planted bug named in the environment. Only debug builds have planted bugs.
 #[cfg(debug_assertions)]
 fn plant() {
     use coffer_core::planted::{Bug, plant};
@@ -165,7 +167,7 @@ fn plant() {
     plant(Bug::parse(&name).expect("COFFER_PLANTED names a bug"));
 }
 
-/// Makes a panic in any task fail the seed: tokio would only end that task.
+/// Makes a panic in any task fail the seed. By default, tokio would only abort that task.
 fn report_panics() {
     let usual = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
@@ -181,11 +183,11 @@ fn live_through(world: &mut World<'_>, managers: usize) -> Option<()> {
     let is_sound = || lock(&stage().wrong).is_empty().then_some(());
     let formed = world.finish(FORMED_WITHIN, operator::form(managers));
     if formed != Some(Ok(())) {
-        stage().wrong(format!("no cluster is formed: {formed:?}"));
+        stage().wrong(format!("cannot form a cluster: {formed:?}"));
     }
     is_sound()?;
     let seconds = std::env::var("COFFER_SIM_SECONDS").ok();
-    let seconds = seconds.map_or(TROUBLE_SECS, |text| text.parse().expect("it is a number"));
+    let seconds = seconds.map_or(TROUBLE_SECS, |text| text.parse().expect("COFFER_SIM_SECONDS is a number"));
     stage().has_clients.store(true, Ordering::Relaxed);
     world.operator.is_active = true;
     trouble::make(world, Duration::from_secs(seconds));
@@ -193,15 +195,15 @@ fn live_through(world: &mut World<'_>, managers: usize) -> Option<()> {
     is_sound()?;
     contract::check(world);
     is_sound()?;
-    // Settling may take long, and what the clients would add to the history is known.
+    // Settling can take a long time, and the clients would add nothing new to the history.
     stage().has_clients.store(false, Ordering::Relaxed);
     settle::check(world);
     is_sound()?;
     let since = stage().moment();
     stage().has_clients.store(true, Ordering::Relaxed);
-    world.must("everybody goes on", WHOLE_WITHIN, || all_went_on(since));
+    world.must("all clients make progress", WHOLE_WITHIN, || all_went_on(since));
     stage().has_clients.store(false, Ordering::Relaxed);
-    world.must("all apply the same entries", WHOLE_WITHIN, all_applied_the_same);
+    world.must("all managers have applied the same entries", WHOLE_WITHIN, all_applied_the_same);
     invariant_states_are_equal();
     invariant_no_follower_introduces_a_key(world);
     invariant_a_repeated_request_acts_once(world);
@@ -221,7 +223,7 @@ fn invariant_no_follower_introduces_a_key(world: &mut World<'_>) {
         manager.act(unknown).await.map(drop).map_err(node::chain)
     });
     if world.finish(WHOLE_WITHIN, proposal) == Some(Ok(())) {
-        stage().wrong(format!("follower {node} put a data key into use that no manager has"));
+        stage().wrong(format!("follower {node} activated a data key that no manager has"));
     }
 }
 
@@ -239,11 +241,11 @@ pub fn run(seed: u64) -> Ended {
     coffer_fate::decide(seed);
     #[cfg(debug_assertions)]
     plant();
-    let managers = usize::try_from(seed % MANAGERS_MAX as u64).expect("it is small") + 1;
-    // One worker, and a spare machine where there is room.
+    let managers = usize::try_from(seed % MANAGERS_MAX as u64).expect("the count fits in usize") + 1;
+    // Add one worker, and a spare machine if there is room.
     stage().set_count(NODES_MAX.min(managers + 2));
     let is_told = std::env::var_os("COFFER_SIM_TELL").is_some();
-    tracing::subscriber::set_global_default(Watcher { is_told }).expect("nobody else listens");
+    tracing::subscriber::set_global_default(Watcher { is_told }).expect("no other subscriber is set");
     coffer_os::simulation::simulate(Box::new(Simulated));
     coffer_storage::home::simulate(disk::home);
     report_panics();
@@ -253,7 +255,7 @@ pub fn run(seed: u64) -> Ended {
     invariant_history_is_one_machines(&calls);
     if !lock(&stage().wrong).is_empty() {
         let kept = std::env::temp_dir().join(format!("coffer-simulated-{seed}.txt"));
-        std::fs::write(&kept, history::text(&calls)).expect("it can be written");
+        std::fs::write(&kept, history::text(&calls)).expect("the history file is writable");
         println!("seed {seed}: the history is in {}", kept.display());
     }
     let (digest, lines) = stage().digest();

@@ -1,4 +1,4 @@
-//! Which seeds run, each in a process of its own, as many at once as there are processors.
+//! Runs the seeds, each in its own process, one per CPU at a time.
 
 use std::process::Command;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,7 +18,7 @@ const SPINS_AFTER: Duration = Duration::from_mins(15);
 #[test]
 fn one_seed() {
     let Some(seed) = number("COFFER_SIM_SEED") else { return };
-    // A thread of its own: the test's own thread may have drawn already.
+    // Use a new thread, because the test's thread may already have drawn random numbers.
     let (done, result) = mpsc::channel();
     thread::spawn(move || done.send(run::run(seed)).ok());
     let ended = result.recv_timeout(SPINS_AFTER).expect("the run neither panics nor spins");
@@ -53,7 +53,7 @@ fn many_seeds_keep_every_invariant() {
     println!("{count} seeds in {took:?}: {:.0} a minute", count as f64 / took.as_secs_f64() * 60.0);
     let failed = failed.into_inner().unwrap_or_else(PoisonError::into_inner);
     let again: Vec<String> = failed.iter().map(|seed| again(*seed)).collect();
-    assert!(failed.is_empty(), "{} seeds failed; again with:\n{}", failed.len(), again.join("\n"));
+    assert!(failed.is_empty(), "{} seeds failed; reproduce with:\n{}", failed.len(), again.join("\n"));
 }
 
 #[test]
@@ -62,23 +62,23 @@ fn the_same_seed_gives_the_same_run() {
         let one = scope.spawn(|| child(TWICE, None));
         (one.join().expect("no panic"), child(TWICE, None))
     });
-    assert_eq!(one.expect("the seed is green"), other.expect("the seed is green"));
+    assert_eq!(one.expect("the seed passes"), other.expect("the seed passes"));
 }
 
 fn number(variable: &str) -> Option<u64> {
     let text = std::env::var(variable).ok()?;
-    Some(text.parse().unwrap_or_else(|_| panic!("{variable} is a number, not {text:?}")))
+    Some(text.parse().unwrap_or_else(|_| panic!("{variable} must be a number, not {text:?}")))
 }
 
-/// How to see one seed again.
+/// Returns the command that reproduces a seed.
 fn again(seed: u64) -> String {
     format!(
         "COFFER_SIM_SEED={seed} cargo test -p coffer-tests --test simulation one_seed -- --nocapture"
     )
 }
 
-/// Runs a seed in a process of its own, with a planted bug if one is named. Gives its line, or all that it said if it
-/// failed.
+/// Runs a seed in its own process, optionally with a planted bug. Returns its summary line, or its
+/// full output if it failed.
 pub(crate) fn child(seed: u64, bug: Option<&str>) -> Result<String, String> {
     let own = std::env::current_exe().expect("this program has a path");
     let ran = Command::new(own)
@@ -87,9 +87,9 @@ pub(crate) fn child(seed: u64, bug: Option<&str>) -> Result<String, String> {
         .env_remove("COFFER_SIM_TELL")
         .envs(bug.map(|bug| ("COFFER_PLANTED", bug)))
         .output()
-        .expect("it starts");
+        .expect("the test binary starts");
     let said = String::from_utf8_lossy(&ran.stdout);
-    // On one processor the harness says the test's name before it, in the same line.
+    // With a single CPU, the harness prints the test name first, on the same line.
     let head = format!("seed {seed}: ");
     let line = said.lines().find_map(|line| line.split_once(&head));
     match line.filter(|_| ran.status.success()) {

@@ -1,5 +1,6 @@
-//! After a history, with every machine running: each node must reach the role that its record asks
-//! for, and every rotation must end. The operator steps in only where the documentation says so.
+//! Checks that the cluster settles once every machine is running. Each node must reach its desired
+//! role, and every rotation must finish. The operator steps in only where the documentation says
+//! so.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -18,7 +19,7 @@ use crate::trouble;
 
 /// How long settling may take, in milliseconds. A root rotation waits 30 s for a silent node.
 const SETTLED_WITHIN_MS: u64 = 90_000;
-/// How long a node gets to find out by itself what became of it, in milliseconds.
+/// How long a node gets to discover its new role without help, in milliseconds.
 const HELP_AFTER_MS: u64 = 4_000;
 const LOOK_EVERY: Duration = Duration::from_millis(100);
 /// How long the operator waits for one repair.
@@ -48,7 +49,7 @@ pub fn check(world: &mut World<'_>) {
     }
 }
 
-/// Returns the leader's machine and what it knows, if no other manager has applied more.
+/// Returns the current leader's machine, state and Raft status, if there is a leader.
 fn leader() -> Option<(usize, State, Standing)> {
     let leads = stage().managers().into_iter().filter_map(|node| {
         let manager = stage().manager(node)?;
@@ -78,7 +79,7 @@ fn unsettled() -> Vec<String> {
     open.extend(stage().nodes().filter(is_starting).map(|node| format!("{node} is starting")));
     let checks = [
         (standing.is_changing, "the voters are changing"),
-        (standing.members.len() != state.managers().count(), "Raft has other members"),
+        (standing.members.len() != state.managers().count(), "Raft's members differ from the managers"),
         (state.oldest_epoch() != state.wanted_epoch(), "the data key is rotating"),
         (state.cluster().is_none_or(|one| one.roots.change.is_some()), "the root is rotating"),
     ];
@@ -103,7 +104,7 @@ fn has_role(daemon: &Daemon, record: &Node, leader: &Standing) -> bool {
     acts && record.role == record.desired_role() && record.status == NodeStatus::Ready
 }
 
-/// Does one thing that needs an operator.
+/// Performs one repair that needs an operator.
 async fn repair(is_late: bool) -> Outcome {
     let (at, state, standing) = leader().ok_or("no leader")?;
     for node in stage().nodes() {
@@ -147,13 +148,13 @@ fn needs_reenrollment(daemon: &Daemon, record: &Node) -> bool {
     is_waiting && record.trust.returns_until_secs == 0
 }
 
-/// Returns whether a node without a vote has no way, by design, to learn who the managers are now.
+/// Returns whether a non-voter has no way, by design, to discover the current managers.
 fn is_stranded(daemon: &Daemon, state: &State, leader: &Standing) -> bool {
     let current = |id: &str, addr: &str| {
         leader.of_node(id).filter(|member| member.is_voter && member.addr == addr)
     };
     if let Some(worker) = daemon.worker() {
-        // Every manager that it knew has moved or was replaced.
+        // Every manager that the worker knew has moved or was replaced.
         return worker
             .known()
             .managers

@@ -16,16 +16,17 @@ use crate::disk::Disk;
 use crate::history::Call;
 use crate::voters::Ledger;
 
-/// The most managers that the operator asks for.
+/// The maximum number of managers that the operator asks for.
 pub const MANAGERS_MAX: usize = 5;
-/// The most machines: the managers and a worker.
+/// The maximum number of machines: all managers plus one worker.
 pub const NODES_MAX: usize = MANAGERS_MAX + 1;
 /// The node port, until a node moves.
 pub const FIRST_PORT: u16 = 2377;
-/// Dials in one simulated second by one node to another: 50 for each purpose, of which there are four, and some for
-/// what comes and goes. A manager that is not there is asked again after a moment.
+/// The limit on dials from one node to another per simulated second. It allows 50 for each of the
+/// four kinds of connection, plus a few short-lived ones. An unreachable manager is retried after a
+/// short pause.
 const DIALS_MAX: u64 = 220;
-/// The value of the running node while the simulator itself is acting.
+/// The marker for "no node", used while the simulator itself is running.
 const NOBODY: usize = usize::MAX;
 
 /// One machine, across restarts.
@@ -34,31 +35,31 @@ pub struct Spot {
     pub disk: Mutex<Disk>,
     /// The running daemon and its runtime.
     pub process: Mutex<Option<(Arc<Daemon>, Handle)>>,
-    /// The node that its disk belongs to.
+    /// The node that this machine's disk belongs to.
     pub id: Mutex<Option<NodeId>>,
-    /// How often it has moved to the next port.
+    /// How many times the daemon has moved to the next port.
     pub moves: AtomicU16,
-    /// What the operator wants done to the machine in the next step.
+    /// The operator's pending request, which is carried out in the next step.
     pub request: Mutex<Option<Request>>,
-    /// Its process ended by itself.
+    /// Whether the daemon has exited on its own.
     pub has_ended: AtomicBool,
-    /// Its machine is up, but the daemon is not running.
+    /// Whether the machine is up without a running daemon.
     pub is_away: AtomicBool,
-    /// It stays down until the end of the history, and so becomes outdated.
+    /// Whether the machine stays down until the faults end, and so becomes outdated.
     pub stays_down: AtomicBool,
-    /// Whether something was done to its disk that may keep it from starting.
+    /// Whether a disk fault may prevent the daemon from starting.
     pub is_disk_bad: AtomicBool,
-    /// Milliseconds that a flush takes at most.
+    /// The maximum duration of a flush, in milliseconds.
     pub flush_ms: AtomicU64,
-    /// When its slowest flush ends.
+    /// The time at which the slowest pending flush completes.
     pub flushes_until_ms: AtomicU64,
-    /// How often its connections were reset.
+    /// How many times the machine's connections have been reset.
     pub resets: AtomicU64,
-    /// Nanoseconds by which its wall clock is off.
+    /// The offset of the wall clock, in nanoseconds.
     pub off: AtomicI64,
 }
 
-/// Work on a machine that only the world can do.
+/// An operation on a machine that only the simulator can perform.
 #[derive(Clone, Copy, Debug)]
 pub enum Request {
     /// Restarts the daemon with another address.
@@ -67,7 +68,7 @@ pub enum Request {
     Wipe,
 }
 
-/// How often a node dialled an address.
+/// Dial counts by node and address.
 type Dials = BTreeMap<(Option<usize>, SocketAddr), u64>;
 
 /// The shared state of one run.
@@ -94,11 +95,11 @@ pub struct Stage {
     pub acknowledged: AtomicU64,
     /// Whether clients are making calls.
     pub has_clients: AtomicBool,
-    /// Whether a fault has not been healed yet.
+    /// Whether a fault is still active.
     pub is_troubled: AtomicBool,
     /// Whether the next fault has to wait for the operator's command.
     pub needs_calm: AtomicBool,
-    /// Until when a connection may be dead because the network dropped part of it.
+    /// The time until which a connection may still be dead because of dropped packets.
     pub lossy_until_ms: AtomicU64,
     /// The current simulated second, and the number of dials in it by node and address.
     dials: Mutex<(u64, Dials)>,
@@ -114,7 +115,7 @@ struct Trace {
 
 static STAGE: OnceLock<Stage> = OnceLock::new();
 
-/// The stage of this process.
+/// Returns this process's shared simulation state.
 pub fn stage() -> &'static Stage {
     STAGE.get_or_init(|| Stage {
         current: AtomicUsize::new(NOBODY),
@@ -126,7 +127,7 @@ pub fn stage() -> &'static Stage {
 
 /// Locks a mutex. Poisoning does not matter: there is one thread, and its panic ends the run.
 pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
-    mutex.lock().expect("nobody panics")
+    mutex.lock().expect("the mutex is not poisoned")
 }
 
 impl Stage {
@@ -139,11 +140,11 @@ impl Stage {
 
     /// Sets the number of machines.
     pub fn set_count(&self, count: usize) {
-        assert!(count <= NODES_MAX, "there are no more spots");
+        assert!(count <= NODES_MAX, "too many machines");
         self.count.store(count, Ordering::Relaxed);
     }
 
-    /// How many machines this run has.
+    /// Returns the number of machines in this run.
     pub fn count(&self) -> usize {
         self.count.load(Ordering::Relaxed)
     }
@@ -160,7 +161,7 @@ impl Stage {
 
     /// Returns a random machine.
     pub fn any(&self) -> usize {
-        usize::try_from(below(self.count() as u64)).expect("it is small")
+        usize::try_from(below(self.count() as u64)).expect("the index fits in usize")
     }
 
     /// Returns the running node.
@@ -216,7 +217,7 @@ impl Stage {
         *count < DIALS_MAX
     }
 
-    /// The next moment of the clients' clock.
+    /// Advances the clients' logical clock and returns a timestamp.
     pub fn moment(&self) -> u64 {
         self.moments.fetch_add(1, Ordering::Relaxed)
     }
@@ -241,10 +242,10 @@ impl Stage {
         self.nodes().find(|node| *lock(&self.spots[*node].id) == Some(id))
     }
 
-    /// Returns the address at which a machine is reached now.
+    /// Returns a machine's current address.
     pub fn addr(&self, node: usize) -> SocketAddr {
         let port = FIRST_PORT + self.spots[node].moves.load(Ordering::Relaxed);
-        SocketAddr::from(([192, 168, 0, u8::try_from(node + 1).expect("it is small")], port))
+        SocketAddr::from(([192, 168, 0, u8::try_from(node + 1).expect("the node number fits in u8")], port))
     }
 
     /// Returns a machine whose manager believes that it is the leader.
@@ -260,10 +261,10 @@ pub fn below(bound: u64) -> u64 {
     coffer_fate::number() % bound
 }
 
-/// Returns any one of the items.
+/// Returns a random item.
 pub fn pick<T: Clone>(items: &[T]) -> Option<T> {
     let at = coffer_fate::number().checked_rem(items.len() as u64)?;
-    Some(items[usize::try_from(at).expect("it is small")].clone())
+    Some(items[usize::try_from(at).expect("the index fits in usize")].clone())
 }
 
 /// Returns the items in a random order.
@@ -285,9 +286,9 @@ pub fn once_in(times: u64) -> bool {
 
 /// Returns a hash of the bytes, for the trace.
 pub fn digest_of(bytes: &[u8]) -> u32 {
-    // Data is sealed, so that any difference shows in its tag, at one end or the other.
+    // The data is sealed, so any difference changes its tag, which is at one of the two ends.
     let edge = bytes.len().min(32);
     let mut hasher = DefaultHasher::new();
     (&bytes[..edge], &bytes[bytes.len() - edge..]).hash(&mut hasher);
-    u32::try_from(hasher.finish() >> 32).expect("half of it is left")
+    u32::try_from(hasher.finish() >> 32).expect("only 32 bits are left")
 }

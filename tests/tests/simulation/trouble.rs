@@ -1,4 +1,4 @@
-//! Faults by the seed, one after the other, and some of them at one time.
+//! Injects faults chosen by the seed, one after another and sometimes overlapping.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -11,25 +11,25 @@ use crate::node::host;
 use crate::run::World;
 use crate::stage::{Request, below, lock, now_ms, once_in, stage};
 
-/// How long one fault lasts at most, in milliseconds: some elections.
+/// The maximum duration of a fault, in milliseconds. It spans several elections.
 const LASTS_MS: u64 = 2_000;
-/// A flush that takes so long counts as a disk that hangs, in milliseconds.
+/// The flush duration at which a disk counts as hung, in milliseconds.
 const HANGS_MS: u64 = 2_500;
-/// How long a fault waits for a change of Raft's membership, in order to hit it.
+/// How long to wait for a Raft membership change, so that the fault can strike during it.
 const CHANGE_WITHIN: Duration = Duration::from_millis(1_500);
 /// How long a fault waits for a command that needs a calm cluster.
 const CALM_WITHIN: Duration = Duration::from_secs(60);
-/// How long keep-alives take to find a connection dead, in milliseconds.
+/// How long keep-alives take to detect a dead connection, in milliseconds.
 const KEEP_ALIVE_MS: u64 = 10_000;
-/// How long a write is waited for before the power of all goes.
+/// How long to wait for an acknowledged write before cutting power to all machines.
 const ACKNOWLEDGED_WITHIN: Duration = Duration::from_millis(500);
-/// How long a flush takes at most on a sound disk, in milliseconds.
+/// The maximum duration of a flush on a healthy disk, in milliseconds.
 pub const FLUSH_MS: u64 = 2;
-/// How long a message takes at most, without trouble.
+/// The maximum message latency when no fault is active.
 pub const LATENCY: Duration = Duration::from_millis(5);
 const KINDS: u64 = 21;
 
-/// Injects faults for so long. The last ones are not healed.
+/// Injects faults for `length`. The last faults are not healed.
 pub fn make(world: &mut World<'_>, length: Duration) {
     let end = world.sim.elapsed() + length;
     loop {
@@ -43,7 +43,7 @@ pub fn make(world: &mut World<'_>, length: Duration) {
         }
         one(world, below(KINDS), victim());
         world.pass(Duration::from_millis(100 + below(LASTS_MS)));
-        // Now and then the next fault comes on top.
+        // Sometimes skip healing, so that the next fault overlaps this one.
         if !once_in(3) {
             heal(world);
             stage().nodes().filter(|node| !stays_down(*node)).for_each(|node| start(world, node));
@@ -70,14 +70,14 @@ fn await_calm(world: &mut World<'_>) {
     world.must("a manager leaves a calm cluster", CALM_WITHIN, is_over);
 }
 
-/// The leader, half of the time.
+/// Picks the leader half of the time, and a random machine otherwise.
 fn victim() -> usize {
     let any = stage().any();
     if once_in(2) { stage().leader().unwrap_or(any) } else { any }
 }
 
 fn one(world: &mut World<'_>, kind: u64, victim: usize) {
-    stage().note(|| format!("trouble {kind} for {victim}"));
+    stage().note(|| format!("fault {kind} on {victim}"));
     let others = || stage().nodes().filter(move |other| *other != victim).map(host);
     let spot = &stage().spots[victim];
     if matches!(kind, 6..=8 | 11) {
@@ -86,7 +86,7 @@ fn one(world: &mut World<'_>, kind: u64, victim: usize) {
     match kind {
         0 | 1 if !stays_down(victim) => {
             kill(world, victim);
-            // It starts again at once, or its machine refuses who dials.
+            // Either the daemon restarts immediately, or its machine refuses connections.
             spot.is_away.store(once_in(2), Ordering::Relaxed);
             world.sim.bounce(host(victim));
         }
@@ -109,32 +109,32 @@ fn one(world: &mut World<'_>, kind: u64, victim: usize) {
         }
         4 | 17 => cut_power_of_slow_disks(world),
         _ => {
-            let secs = i64::try_from(below(7_200)).expect("it is small") - 3_600;
+            let secs = i64::try_from(below(7_200)).expect("the offset fits in i64") - 3_600;
             spot.off.store(secs * 1_000_000_000, Ordering::Relaxed);
         }
     }
 }
 
-/// Returns whether commands can go on without this node.
+/// Returns whether the cluster keeps its majority without this node.
 fn may_stay_down(node: usize) -> bool {
     let others: Vec<usize> = stage().nodes().filter(|other| *other != node).collect();
     lock(&stage().ledger).has_majority(&others)
 }
 
-/// The process dies; what it wrote is still there to be read, and may be lost later.
+/// Kills the process. Its unflushed writes remain readable, but may be lost later.
 fn kill(world: &mut World<'_>, node: usize) {
     let disk = lock(&stage().spots[node].disk).after_kill();
     end(world, node, disk);
 }
 
-/// The power goes: of what was not flushed, the disk keeps what it likes, or nothing at all.
+/// Cuts power. The disk keeps a random part of the unflushed data, or none of it.
 fn cut_power(world: &mut World<'_>, node: usize, keeps_any: bool) {
     let disk = lock(&stage().spots[node].disk).after_power_loss(keeps_any);
     end(world, node, disk);
 }
 
-/// The power of all goes at once, in the moment after an acknowledgement: what is not safe then is missed. If one
-/// disk kept what the others lost, it could hide that.
+/// Cuts power to all machines right after an acknowledgment, to expose any write that was not yet
+/// durable. A single disk that kept the write could hide the bug.
 fn cut_all_power(world: &mut World<'_>) {
     let acknowledged = || stage().acknowledged.load(Ordering::Relaxed);
     let before = acknowledged();
@@ -143,7 +143,7 @@ fn cut_all_power(world: &mut World<'_>) {
     stage().nodes().for_each(|node| cut_power(world, node, keep_any));
 }
 
-/// Every disk has much to do, and then the power of all goes at once.
+/// Slows down every disk, and then cuts power to all machines at once.
 fn cut_power_of_slow_disks(world: &mut World<'_>) {
     let most = 50 + below(300);
     stage().nodes().for_each(|node| stage().spots[node].flush_ms.store(most, Ordering::Relaxed));
@@ -153,9 +153,9 @@ fn cut_power_of_slow_disks(world: &mut World<'_>) {
 
 fn end(world: &mut World<'_>, node: usize, disk: Disk) {
     let spot = &stage().spots[node];
-    // First: what its tasks do to the disk while they are dropped does not happen.
+    // Swap the disk first, to discard anything that the node's tasks write while they are dropped.
     *lock(&spot.disk) = disk;
-    // Nothing happens to one that is down already.
+    // This has no effect on a node that is already down.
     world.sim.crash(host(node));
     lock(&spot.process).take();
     spot.flushes_until_ms.store(0, Ordering::Relaxed);
@@ -164,11 +164,11 @@ fn end(world: &mut World<'_>, node: usize, disk: Disk) {
     stage().note(|| format!("node {node} is down"));
 }
 
-/// From some write or flush on, every one fails: the process has to end.
+/// Makes writes or flushes fail permanently from a random point on. The process must then exit.
 fn fail_disk(node: usize) {
     let spot = &stage().spots[node];
     let disk = lock(&spot.disk);
-    let after = usize::try_from(below(12)).expect("it is small");
+    let after = usize::try_from(below(12)).expect("the count fits in usize");
     let call =
         [Call::Write, Call::Flush, Call::FlushNames][usize::try_from(below(3)).expect("small")];
     disk.files.fail(Failure { call, after, errno: Errno::IO, for_ever: true });
@@ -191,7 +191,7 @@ pub fn heal(world: &mut World<'_>) {
         spot.off.store(0, Ordering::Relaxed);
         let hangs = spot.flushes_until_ms.load(Ordering::Relaxed) > now_ms() + HANGS_MS;
         if hangs || spot.is_disk_bad.load(Ordering::Relaxed) {
-            // Another disk with what was on it, or the same one after a pause.
+            // This models moving the data to a new disk, or the same disk recovering after a pause.
             stop(world, node);
         }
     }

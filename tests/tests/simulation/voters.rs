@@ -1,4 +1,4 @@
-//! The voter sets in force, as an observer of all managers' logs knows them. No node knows as much.
+//! Tracks the active voter sets by observing all managers' logs. No single node has this knowledge.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,7 +16,7 @@ pub struct Ledger {
     applied: u64,
     /// The newest membership known to be committed, and every later one, each with its log index.
     memberships: BTreeSet<(u64, Vec<VoterSet>)>,
-    /// The machine of each Raft ID, and the number of its folder there.
+    /// The machine of each Raft ID, and the number of its cluster directory there.
     places: BTreeMap<u64, (usize, Option<u64>)>,
     /// The end of each machine's log when it last ran.
     last_indexes: [u64; NODES_MAX],
@@ -55,7 +55,7 @@ impl Ledger {
         self.last_indexes[node]
     }
 
-    /// Returns the voter sets in force. One that will never be committed may be among them.
+    /// Returns the active voter sets. They may include one that will never be committed.
     pub fn sets(&self) -> BTreeSet<VoterSet> {
         let sets = self.memberships.iter().flat_map(|(_, sets)| sets);
         sets.filter(|set| !set.is_empty()).cloned().collect()
@@ -67,7 +67,7 @@ impl Ledger {
         (lock(&stage().spots[node].disk).cluster() == folder).then_some(node)
     }
 
-    /// Returns whether these machines hold a majority of each voter set in force.
+    /// Returns whether these machines hold a majority of each active voter set.
     pub fn has_majority(&self, machines: &[usize]) -> bool {
         let is_there = |id: &&u64| self.machine_of(**id).is_some_and(|at| machines.contains(&at));
         self.sets().iter().all(|set| 2 * set.iter().filter(is_there).count() > set.len())
@@ -85,7 +85,7 @@ fn voter_sets(standing: &Standing) -> Vec<VoterSet> {
     sets
 }
 
-/// Records who each machine is, and the membership in each manager's log. Runs after every step.
+/// Records each machine's node ID and the membership in each manager's log. Runs after every step.
 pub fn observe() {
     let mut ledger = lock(&stage().ledger);
     for node in stage().nodes() {

@@ -1,41 +1,42 @@
-//! Rules about `docs/attacks.md` and `SECURITY.md`: the tests that they name exist, and say which cases they show.
+//! Checks that the tests named in `docs/attacks.md` and `SECURITY.md` exist and cite their case
+//! numbers.
 
 use std::collections::BTreeSet;
 
 use crate::tree::{assert_none, read, rust_files};
 
-/// A case of the list: `37`, `c5`.
+/// A case number, such as `37` or `c5`.
 type Number = String;
 
-/// A row of the list: its cases, if it has numbers, and the names of tests in it.
+/// A row of the attack list, with its case numbers (if any) and test names.
 struct Row {
     cases: Vec<Number>,
     tests: Vec<String>,
 }
 
 #[test]
-fn every_test_that_the_list_of_attacks_names_exists() {
+fn tests_named_in_the_attack_list_exist() {
     let known = test_names();
     let named = rows().into_iter().flat_map(|row| row.tests);
     assert_none(
-        "tests in docs/attacks.md that are not there",
+        "docs/attacks.md names tests that do not exist",
         named.filter(|name| !known.contains(name)).collect(),
     );
 }
 
 #[test]
-fn every_test_that_the_promises_name_exists() {
+fn tests_named_in_security_md_exist() {
     let known = test_names();
     let text = read("SECURITY.md");
     let named: Vec<String> = text.lines().flat_map(quoted).collect();
     assert_none(
-        "tests in SECURITY.md that are not there",
+        "SECURITY.md names tests that do not exist",
         named.into_iter().filter(|name| !known.contains(name)).collect(),
     );
 }
 
 #[test]
-fn tests_say_the_numbers_of_the_cases_that_they_show() {
+fn attack_tests_cite_their_case_numbers() {
     let said = said();
     let says = |name: &String, case: &Number| {
         said.iter().any(|(test, cases)| test == name && cases.contains(case))
@@ -46,21 +47,21 @@ fn tests_say_the_numbers_of_the_cases_that_they_show() {
         tests.filter(|name| !row.cases.iter().any(|case| says(name, case))).collect::<Vec<_>>()
     });
     assert_none(
-        "tests in docs/attacks.md that do not say the number of their case",
+        "tests in docs/attacks.md that do not cite their case number",
         silent.collect(),
     );
 }
 
 #[test]
-fn tests_that_say_a_number_stand_in_the_list_of_attacks() {
+fn numbered_tests_appear_in_the_attack_list() {
     let listed: BTreeSet<String> = rows().into_iter().flat_map(|row| row.tests).collect();
     let said = said();
-    assert!(said.len() > 200, "they are found");
+    assert!(said.len() > 200, "too few numbered tests were found");
     let unlisted = said.into_iter().map(|(name, _)| name).filter(|name| !listed.contains(name));
-    assert_none("tests with a number that docs/attacks.md does not name", unlisted.collect());
+    assert_none("tests with a case number that are missing from docs/attacks.md", unlisted.collect());
 }
 
-/// The cases that stand above tests: `// Cases 22, C5.`
+/// Returns each test with the cases cited above it, as in `// Cases 22, C5.`
 fn said() -> Vec<(String, Vec<Number>)> {
     let mut said = Vec::new();
     for file in rust_files() {
@@ -84,7 +85,7 @@ fn rows() -> Vec<Row> {
     cells.map(|(first, rest)| Row { cases: numbers(first), tests: quoted(rest) }).collect()
 }
 
-/// `22, 50`, `C5 to C8`, `35a`, `D3`.
+/// Parses a cell such as `22, 50`, `C5 to C8`, `35a` or `D3`.
 fn numbers(cell: &str) -> Vec<Number> {
     let parts = cell.split(", ").flat_map(|part| {
         let (kind, part) = match part.split_at_checked(1) {
@@ -100,7 +101,7 @@ fn numbers(cell: &str) -> Vec<Number> {
     parts.collect()
 }
 
-/// What stands between grave accents and is as long as a test's name.
+/// Returns the backticked words that look like test names.
 fn quoted(text: &str) -> Vec<String> {
     let quoted = text.split('`').skip(1).step_by(2);
     let names = quoted.filter(|name| {
@@ -111,7 +112,7 @@ fn quoted(text: &str) -> Vec<String> {
     names.map(str::to_owned).collect()
 }
 
-/// The functions of all Rust files, tests among them.
+/// Returns the names of all functions in all Rust files, including tests.
 fn test_names() -> BTreeSet<String> {
     let files = rust_files();
     let lines = files.iter().flat_map(|file| file.text.lines());

@@ -1,4 +1,4 @@
-//! Every call on the wire stands in the table of rights, and nothing else does.
+//! Checks that the permission table lists every RPC and nothing else.
 
 use std::collections::BTreeSet;
 
@@ -6,13 +6,13 @@ use coffer_core::access::CALLS;
 
 use crate::tree::read;
 
-/// The paths of all calls that a description of services has.
+/// Returns the paths of all RPCs in a .proto file.
 fn paths(text: &str) -> BTreeSet<String> {
     let word = |line: &str, before: &str| {
         let rest = line.trim_start().strip_prefix(before)?;
         Some(rest.split([' ', '(', ';']).next()?.to_owned())
     };
-    let package = text.lines().find_map(|line| word(line, "package ")).expect("it has a name");
+    let package = text.lines().find_map(|line| word(line, "package ")).expect("the file declares a package");
     let mut service = String::new();
     let mut paths = BTreeSet::new();
     for line in text.lines() {
@@ -38,17 +38,17 @@ const DESCRIBED: [&str; 8] = [
 
 // Case 8.
 #[test]
-fn every_call_on_the_wire_stands_in_the_table_of_rights() {
+fn permission_table_lists_every_rpc() {
     let described: BTreeSet<_> = DESCRIBED.iter().flat_map(|file| paths(&read(file))).collect();
-    assert!(described.len() > 40, "the calls are found");
+    assert!(described.len() > 40, "too few RPCs were found");
     let known: BTreeSet<String> = CALLS.iter().map(|(_, _, path, _)| (*path).to_owned()).collect();
     assert_eq!(described, known);
 }
 
-/// A service that is served, on the socket or on the node port, has its calls in the files above.
+/// Every service on the socket or the node port must be defined in one of the files above.
 // Case 8.
 #[test]
-fn every_service_that_is_served_is_described() {
+fn every_served_service_has_a_listed_proto_file() {
     let described = DESCRIBED.map(read).concat().to_lowercase();
     let between = |text: &str, before: &str, after: &str| -> BTreeSet<String> {
         let parts = text.split(before).skip(1);

@@ -1,56 +1,55 @@
-//! What is really built, by Cargo.lock: nothing unwanted, and nothing twice without a reason.
+//! Checks Cargo.lock for banned crates and for unexplained duplicate versions.
 //!
-//! Tests of the product may bring what they like: only what is reached by normal and build dependencies
-//! counts. For our own packages the manifests tell these from the others; for crates from the registry
-//! the lock lists no others.
+//! Only normal and build dependencies count, so tests may use any crate. For our own packages, the
+//! manifests identify the dev-dependencies. For registry crates, the lock file omits them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::manifests::{BUILT_WITH, dependencies, product};
 use crate::tree::{assert_none, read};
 
-/// A second TLS, a second crypto library.
+/// Crates that would add a second TLS or crypto library.
 const UNWANTED: &[&str] = &["aws-lc-rs", "aws-lc-sys", "native-tls", "openssl", "openssl-sys"];
 
-/// Crates of which more than one version is built, and why. Exact: a version that is gone is taken off.
+/// Crates that are built in more than one version, with the reason. Stale entries fail the test.
 const TWICE: &[(&str, &str)] = &[
-    ("aead", "age is built with the generation of ciphers before ours"),
-    ("base64", "tonic and the PEM writer of rcgen are a version apart"),
-    ("block-buffer", "openraft's quorum-set hashes with the generation before our cipher's"),
-    ("chacha20", "age is built with the generation of ciphers before ours"),
-    ("chacha20poly1305", "age is built with the generation of ciphers before ours"),
-    ("cipher", "age is built with the generation of ciphers before ours"),
-    ("const-oid", "the older one is of age's P-256, the newer one of a build-time hash"),
-    ("cpufeatures", "openraft's quorum-set hashes with the generation before our cipher's"),
-    ("crypto-common", "openraft's quorum-set hashes with the generation before our cipher's"),
+    ("aead", "age uses the previous generation of cipher crates"),
+    ("base64", "tonic and rcgen's PEM writer are one version apart"),
+    ("block-buffer", "openraft's quorum-set uses an older version than our cipher"),
+    ("chacha20", "age uses the previous generation of cipher crates"),
+    ("chacha20poly1305", "age uses the previous generation of cipher crates"),
+    ("cipher", "age uses the previous generation of cipher crates"),
+    ("const-oid", "age's P-256 uses the older version, and a build-time hash the newer"),
+    ("cpufeatures", "openraft's quorum-set uses an older version than our cipher"),
+    ("crypto-common", "openraft's quorum-set uses an older version than our cipher"),
     (
         "digest",
-        "age and openraft's quorum-set hash with the older one; the newer one is of a build-time hash",
+        "age and openraft's quorum-set use the older version, and a build-time hash the newer",
     ),
-    ("getrandom", "ring is behind the others"),
-    ("hybrid-array", "age's ML-KEM is behind our cipher"),
-    ("inout", "age is built with the generation of ciphers before ours"),
-    ("itertools", "prost is behind openraft"),
-    ("nom", "x509-parser is behind age"),
-    ("poly1305", "age is built with the generation of ciphers before ours"),
-    ("rand", "the older one is of a build script below openraft"),
+    ("getrandom", "ring uses an older version"),
+    ("hybrid-array", "age's ML-KEM uses an older version than our cipher"),
+    ("inout", "age uses the previous generation of cipher crates"),
+    ("itertools", "prost uses an older version than openraft"),
+    ("nom", "x509-parser uses an older version than age"),
+    ("poly1305", "age uses the previous generation of cipher crates"),
+    ("rand", "a build script in openraft's dependencies uses the older version"),
     ("rand_core", "one for each version of rand, one for imbl"),
-    ("r-efi", "comes with getrandom; nothing of it is built on Linux"),
+    ("r-efi", "comes with getrandom; not built on Linux"),
     (
         "sha2",
-        "age hashes with the older one; what embeds its messages, at build time, with the newer one",
+        "age uses the older version, and its build-time message embedding the newer",
     ),
-    ("syn", "derive macros are moving from one to the other; at build time alone"),
-    ("thiserror", "age's reader of message settings, at build time alone"),
-    ("thiserror-impl", "age's reader of message settings, at build time alone"),
-    ("universal-hash", "age is built with the generation of ciphers before ours"),
-    ("windows-sys", "nothing of it is built on Linux"),
+    ("syn", "derive macros are migrating between versions; build time only"),
+    ("thiserror", "used by age's localization settings parser; build time only"),
+    ("thiserror-impl", "used by age's localization settings parser; build time only"),
+    ("universal-hash", "age uses the previous generation of cipher crates"),
+    ("windows-sys", "not built on Linux"),
 ];
 
-/// Name and version.
+/// A package's name and version.
 type Id = (String, String);
 
-/// Every package of the lock, and what it lists.
+/// Every package in the lock file, with its dependencies.
 struct Lock(BTreeMap<Id, Vec<String>>);
 
 impl Lock {
@@ -60,15 +59,15 @@ impl Lock {
         Self(packages.map(|package| (id_of(package), list_of(package))).collect())
     }
 
-    /// An entry of a list is a name, with its version where there are several.
+    /// Resolves a dependency entry, which is a name followed by a version if the name is ambiguous.
     fn resolve(&self, entry: &str) -> Id {
         let mut words = entry.split(' ');
         let (name, version) = (words.next().unwrap(), words.next());
         let fits = |id: &&Id| id.0 == name && version.is_none_or(|version| id.1 == version);
-        self.0.keys().find(fits).unwrap_or_else(|| panic!("{entry} is in the lock")).clone()
+        self.0.keys().find(fits).unwrap_or_else(|| panic!("{entry} is not in Cargo.lock")).clone()
     }
 
-    /// Everything that the product is built from.
+    /// Returns every package that the product is built from.
     fn built(&self) -> BTreeSet<Id> {
         let mut built = BTreeSet::new();
         let mut open: Vec<Id> = product().iter().map(|(name, _)| self.resolve(name)).collect();
@@ -86,7 +85,7 @@ impl Lock {
 fn field<'a>(package: &'a str, name: &str) -> &'a str {
     let start = format!("{name} = \"");
     let line = package.lines().find_map(|line| line.strip_prefix(&start));
-    line.and_then(|rest| rest.strip_suffix('"')).expect("every package has it")
+    line.and_then(|rest| rest.strip_suffix('"')).expect("every package has this field")
 }
 
 fn id_of(package: &str) -> Id {
@@ -100,7 +99,8 @@ fn list_of(package: &str) -> Vec<String> {
     entries.filter(|entry| !entry.is_empty()).map(str::to_owned).collect()
 }
 
-/// Whether one of our packages lists it for more than its tests. Crates of others always do.
+/// Returns whether `entry` is a normal or build dependency of `package`. This is always true for
+/// third-party crates.
 fn is_wanted(package: &str, entry: &str) -> bool {
     let Some((_, folder)) = product().into_iter().find(|(name, _)| name == package) else {
         return true;
@@ -112,9 +112,9 @@ fn is_wanted(package: &str, entry: &str) -> bool {
 }
 
 #[test]
-fn nothing_unwanted_is_built() {
+fn no_banned_crate_is_built() {
     let built = Lock::read().built();
-    assert!(built.len() > 50, "{} packages are too few to be all", built.len());
+    assert!(built.len() > 50, "only {} packages were found", built.len());
     let found = built.iter().filter(|(name, _)| UNWANTED.contains(&name.as_str()));
     assert_none(
         "unwanted crates",
@@ -123,7 +123,7 @@ fn nothing_unwanted_is_built() {
 }
 
 #[test]
-fn nothing_is_built_in_two_versions_without_a_reason() {
+fn duplicate_crate_versions_have_a_reason() {
     let built = Lock::read().built();
     let mut versions: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for (name, version) in &built {
@@ -134,14 +134,14 @@ fn nothing_is_built_in_two_versions_without_a_reason() {
     let new = versions.iter().filter(|(name, _)| !reasoned.contains(*name));
     let mut wrong: Vec<String> = new.map(|(name, them)| format!("{name}: {them:?}")).collect();
     let gone = reasoned.iter().filter(|name| !versions.contains_key(*name));
-    wrong.extend(gone.map(|name| format!("{name}: no longer twice: take it off the list")));
+    wrong.extend(gone.map(|name| format!("{name} is no longer duplicated; remove it from the list")));
     assert_none("crates in more than one version", wrong);
-    assert!(TWICE.iter().all(|(_, reason)| reason.len() > 10), "every reason is given");
+    assert!(TWICE.iter().all(|(_, reason)| reason.len() > 10), "every entry needs a reason");
 }
 
 #[test]
-fn the_stand_in_for_openrafts_histograms_is_built() {
+fn patched_base2histogram_is_used() {
     let lock = read("Cargo.lock");
     let package = lock.split("[[package]]").find(|one| one.contains("name = \"base2histogram\""));
-    assert!(!package.unwrap().contains("registry+"), "`[patch.crates-io]` is not in force");
+    assert!(!package.unwrap().contains("registry+"), "`[patch.crates-io]` is not in effect");
 }

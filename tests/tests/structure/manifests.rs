@@ -1,8 +1,8 @@
-//! The walls between the packages, as their manifests draw them.
+//! Checks the dependency boundaries between packages, as declared in their manifests.
 
 use crate::tree::{assert_none, read};
 
-/// The layers of ARCHITECTURE.md, from the bottom. A package imports only from those before its own.
+/// The layers of ARCHITECTURE.md, bottom first. A package may import only from earlier layers.
 const LAYERS: &[&[&str]] = &[
     &["pki", "proto", "vault/memory", "vault/patches/base2histogram"],
     &["vault/core"],
@@ -18,8 +18,8 @@ const LAYERS: &[&[&str]] = &[
 /// The two packages that do no I/O, read no clock and draw no randomness.
 const PURE: &[&str] = &["pki", "vault/core"];
 
-/// What a pure package may be built or tested with. Each is computation alone, or is handed its time and
-/// randomness; whatever is added here has to be, too.
+/// The crates that a pure package may depend on, even in tests. Each one, including any added
+/// later, must be pure computation or take its time and randomness from the caller.
 const PURE_CRATES: &[&str] = &[
     "base64",
     "chacha20",
@@ -39,7 +39,7 @@ const PURE_CRATES: &[&str] = &[
     "zeroize",
 ];
 
-/// What the nested clippy.toml of a pure package has to ban.
+/// The items that a pure package's own clippy.toml must ban.
 const BANNED: &[&str] = &[
     "SystemTime::now",
     "Instant::now",
@@ -54,11 +54,12 @@ const BANNED: &[&str] = &[
     "HashSet",
 ];
 
-/// Sections that list what a package needs.
+/// The manifest sections that list non-test dependencies.
 pub(crate) const BUILT_WITH: &[&str] = &["dependencies", "build-dependencies"];
 const ALL: &[&str] = &["dependencies", "build-dependencies", "dev-dependencies"];
 
-/// The names in sections of one manifest, those for single targets and the whole workspace among them.
+/// Returns the dependency names in the given sections, including target-specific and workspace
+/// sections.
 pub(crate) fn dependencies(manifest: &str, sections: &[&str]) -> Vec<String> {
     let mut names = Vec::new();
     let mut is_wanted = false;
@@ -74,14 +75,14 @@ pub(crate) fn dependencies(manifest: &str, sections: &[&str]) -> Vec<String> {
     names
 }
 
-/// Returns the folders of all packages.
+/// Returns the directories of all packages.
 fn members() -> Vec<String> {
     let manifest = read("Cargo.toml");
     let (_, list) = manifest.split_once("\nmembers = [").unwrap();
     list.split(']').next().unwrap().split('"').skip(1).step_by(2).map(str::to_owned).collect()
 }
 
-/// Returns the names and folders of the packages that are in the product.
+/// Returns the name and directory of each product package.
 pub(crate) fn product() -> Vec<(String, String)> {
     let named = |folder: String| {
         let manifest = read(&format!("{folder}/Cargo.toml"));
@@ -96,7 +97,7 @@ pub(crate) fn product() -> Vec<(String, String)> {
 fn packages_import_only_from_lower_layers() {
     let layer = |folder: &str| {
         let found = LAYERS.iter().position(|layer| layer.contains(&folder));
-        found.unwrap_or_else(|| panic!("{folder} is in no layer"))
+        found.unwrap_or_else(|| panic!("{folder} is not assigned to a layer"))
     };
     let (product, mut wrong) = (product(), Vec::new());
     for (package, folder) in &product {
@@ -114,7 +115,7 @@ fn packages_import_only_from_lower_layers() {
 }
 
 #[test]
-fn pure_packages_can_do_no_input_or_output() {
+fn pure_packages_cannot_do_io() {
     let mut wrong = Vec::new();
     for package in PURE {
         let manifest = read(&format!("{package}/Cargo.toml"));
@@ -129,7 +130,7 @@ fn pure_packages_can_do_no_input_or_output() {
 }
 
 #[test]
-fn dependencies_are_chosen_in_the_root_manifest_alone() {
+fn only_the_root_manifest_sets_dependency_versions() {
     let mut wrong = Vec::new();
     for package in members() {
         let manifest = read(&format!("{package}/Cargo.toml"));
@@ -139,14 +140,14 @@ fn dependencies_are_chosen_in_the_root_manifest_alone() {
             wrong.extend((!is_shared).then(|| format!("{package}: {name}")));
         }
     }
-    assert_none("versions and features stand in the root manifest", wrong);
+    assert_none("versions and features belong in the root manifest", wrong);
 }
 
 #[test]
-fn nobody_depends_on_a_crate_whose_job_has_another_one() {
+fn redundant_libraries_are_not_used() {
     let refused = ["anyhow", "eyre", "color-eyre", "openssl", "native-tls", "aws-lc-rs", "rand"];
     let manifest = read("Cargo.toml");
     let names = dependencies(&manifest, ALL).into_iter();
     let found = names.filter(|name| refused.contains(&name.as_str()));
-    assert_none("one library for one job", found.collect());
+    assert_none("crates that duplicate a library we already use", found.collect());
 }

@@ -1,8 +1,9 @@
-//! Rules about what has one place: the wire's messages, unsafe code, the clock, randomness.
+//! Checks that wire messages, unsafe code, the clock and randomness are confined to specific files.
 
 use crate::tree::{FOLDERS, File, assert_none, rust_files};
 
-/// Where messages of the wire become checked types, and back. Nothing else names them.
+/// The paths that convert between wire messages and validated types. No other code may use wire
+/// messages.
 const EDGES: &[&str] = &[
     "ctl/",
     "proto/",
@@ -27,10 +28,10 @@ const EDGES: &[&str] = &[
     "vault/src/api/",
 ];
 
-/// These rules, which have to name what they are about.
+/// These tests are exempt, because they have to mention what they search for.
 const RULES: &[&str] = &["tests/tests/structure/"];
 
-/// Lines of files outside some places for which `is_named` holds.
+/// Returns the lines outside `places` that match `is_named`.
 fn named_outside(places: &[&str], is_named: impl Fn(&File, &str) -> bool) -> Vec<String> {
     let files = rust_files();
     let outside = files.iter().filter(|file| !file.is_at(places) && !file.is_at(RULES));
@@ -40,7 +41,7 @@ fn named_outside(places: &[&str], is_named: impl Fn(&File, &str) -> bool) -> Vec
     named.map(|(file, number, line)| format!("{}:{number}: {}", file.path, line.trim())).collect()
 }
 
-/// The same, but for tests.
+/// Like `named_outside`, but ignores test code.
 fn named_by_product_outside(places: &[&str], is_named: impl Fn(&str) -> bool) -> Vec<String> {
     let files = rust_files();
     let outside = files.iter().filter(|file| !file.is_at(places) && !file.is_test());
@@ -51,35 +52,35 @@ fn named_by_product_outside(places: &[&str], is_named: impl Fn(&str) -> bool) ->
 }
 
 #[test]
-fn every_folder_at_the_top_is_known() {
+fn top_level_directories_are_known() {
     let entries = std::fs::read_dir(coffer_tests::binaries::source_tree()).unwrap().flatten();
     let folders = entries.filter(|entry| entry.path().is_dir());
     let names = folders.map(|entry| entry.file_name().to_string_lossy().into_owned());
     let unknown = names.filter(|name| !FOLDERS.contains(&name.as_str()));
-    assert_none("folders at the top that are not known", unknown.collect());
+    assert_none("unknown top-level directories", unknown.collect());
 }
 
 #[test]
-fn messages_of_the_wire_are_named_at_the_edges_alone() {
+fn wire_messages_are_used_only_at_the_edges() {
     let is_crate = |line: &str| line.contains("coffer_proto");
-    assert_none("only edges name proto", named_outside(EDGES, |_, line| is_crate(line)));
+    assert_none("only the paths in EDGES may use the proto crate", named_outside(EDGES, |_, line| is_crate(line)));
 }
 
 #[test]
-fn unsafe_code_is_in_one_package_of_the_product_alone() {
+fn unsafe_code_is_confined_to_one_product_package() {
     let forms =
         ["{", "fn ", "impl", "trait ", "extern "].map(|form| format!("{} {form}", "unsafe"));
     let attribute = format!("#[{}(", "unsafe");
     let is_unsafe = |_: &File, line: &str| {
         forms.iter().any(|form| line.contains(form)) || line.contains(&attribute)
     };
-    // The other one is for tests, and no package of the product may name it.
+    // `tests/fate` is for tests only. No product package may depend on it.
     let places = ["vault/memory/", "tests/fate/"];
-    assert_none("unsafe code is in vault/memory", named_outside(&places, is_unsafe));
+    assert_none("unsafe code belongs in vault/memory", named_outside(&places, is_unsafe));
 }
 
 #[test]
-fn the_clock_is_read_in_one_place_of_each_program() {
+fn each_program_reads_the_clock_in_one_place() {
     let call = ["SystemTime", "now"].join("::");
     let places = ["vault/os/src/clock.rs", "ctl/src/clock.rs"];
     assert_none("clocks", named_outside(&places, |_, line| line.contains(&call)));

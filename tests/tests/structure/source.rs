@@ -1,8 +1,8 @@
-//! Rules for every file: how long it is, how it starts, what may be written in it.
+//! Checks the length, header and contents of every file.
 
 use crate::tree::{File, assert_none, files, read, read_if_there, rust_files};
 
-/// Lines a source file may have before its tests.
+/// The maximum number of lines in a source file, excluding its tests.
 const FILE_LINES_MAX: usize = 600;
 const ARCHITECTURE_LINES_MAX: usize = 120;
 
@@ -15,7 +15,7 @@ fn files_are_short() {
 }
 
 #[test]
-fn files_say_what_they_are_for() {
+fn files_start_with_a_module_comment() {
     let silent = rust_files().into_iter().filter(|file| !file.text.starts_with("//!"));
     assert_none("files start with `//!`", silent.map(|file| file.path).collect());
 }
@@ -30,8 +30,8 @@ fn source_is_ascii() {
 }
 
 #[test]
-fn what_is_left_to_do_names_its_issue() {
-    // Spelled in two parts, or it would be found here.
+fn todos_cite_an_issue() {
+    // Split in two so that the test does not flag this line.
     let word = concat!("TO", "DO");
     let mut loose = Vec::new();
     for file in rust_files() {
@@ -42,7 +42,7 @@ fn what_is_left_to_do_names_its_issue() {
             );
         }
     }
-    assert_none("it is written with the number of an issue, as in (#12), or not at all", loose);
+    assert_none("to-do markers must cite an issue number, as in (#12)", loose);
 }
 
 fn names_issue(rest: &str) -> bool {
@@ -53,7 +53,7 @@ fn names_issue(rest: &str) -> bool {
 }
 
 #[test]
-fn no_file_names_a_place_of_one_machine() {
+fn no_file_contains_machine_specific_paths() {
     let places = [["/", "work/"].concat(), ["/", "home/"].concat()];
     let mut named = Vec::new();
     for file in files() {
@@ -62,18 +62,19 @@ fn no_file_names_a_place_of_one_machine() {
             named.extend(found.then(|| format!("{}:{number}: {line}", file.path)));
         }
     }
-    assert_none("paths of one machine", named);
+    assert_none("machine-specific paths", named);
 }
 
 #[test]
-fn the_architecture_is_told_on_few_pages() {
+fn architecture_document_is_short() {
     let lines = read_if_there("ARCHITECTURE.md").map_or(0, |text| text.lines().count());
     assert!(lines <= ARCHITECTURE_LINES_MAX, "ARCHITECTURE.md has {lines} lines");
 }
 
-/// The gate lets these tests, and no others, be skipped: each of them is a test, and has a reason.
+/// CI allows only the listed tests to be skipped. Each entry must name a real test and give a
+/// reason.
 #[test]
-fn tests_that_may_be_skipped_are_tests_and_have_reasons() {
+fn skippable_tests_exist_and_have_reasons() {
     let list = read("tests/skips.allowed");
     let all = rust_files();
     let is_test = |name: &str| all.iter().any(|file| file.text.contains(&format!("fn {name}()")));

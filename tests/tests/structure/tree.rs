@@ -1,11 +1,11 @@
-//! The source tree, as the rules see it.
+//! Helpers for reading the source tree.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use coffer_tests::binaries::source_tree;
 
-/// Folders at the top, no others: code has its place in one of them.
+/// The only directories allowed at the top level.
 pub(crate) const FOLDERS: &[&str] = &[
     ".cargo",
     ".ci",
@@ -21,53 +21,54 @@ pub(crate) const FOLDERS: &[&str] = &[
     "vault",
 ];
 
-/// A file of the tree: its path from the root, with `/`, and what it holds.
+/// A source file, with its `/`-separated path from the repository root and its contents.
 pub(crate) struct File {
     pub(crate) path: String,
     pub(crate) text: String,
 }
 
 impl File {
-    /// Whether it stands at one of these places: a file, or a folder with its closing `/`.
+    /// Returns whether the file matches one of `places`. Each is a file path, or a directory ending
+    /// in `/`.
     pub(crate) fn is_at(&self, places: &[&str]) -> bool {
         places.iter().any(|place| {
             if place.ends_with('/') { self.path.starts_with(place) } else { self.path == *place }
         })
     }
 
-    /// Whether all of it is tests.
+    /// Returns whether the file contains only tests.
     pub(crate) fn is_test(&self) -> bool {
         self.path.ends_with("/tests.rs") || self.path.split('/').any(|part| part == "tests")
     }
 
-    /// The lines before its `mod tests`, with their numbers. Tests stand last in a file.
+    /// Returns the numbered lines before `mod tests`, which always comes last in a file.
     pub(crate) fn product_lines(&self) -> impl Iterator<Item = (usize, &str)> {
         let lines = (1..).zip(self.text.lines());
         lines.take_while(|(_, line)| !line.starts_with("mod tests"))
     }
 
-    /// All lines but comments, with their numbers.
+    /// Returns all numbered lines except comments.
     pub(crate) fn code_lines(&self) -> impl Iterator<Item = (usize, &str)> {
         (1..).zip(self.text.lines()).filter(|(_, line)| !line.trim_start().starts_with("//"))
     }
 }
 
-/// The text of a file that has to be there.
+/// Reads a file that must exist.
 pub(crate) fn read(path: &str) -> String {
     fs::read_to_string(source_tree().join(path)).unwrap_or_else(|error| panic!("{path}: {error}"))
 }
 
-/// The text of a file, if it is there.
+/// Reads a file if it exists.
 pub(crate) fn read_if_there(path: &str) -> Option<String> {
     fs::read_to_string(source_tree().join(path)).ok()
 }
 
-/// All Rust files.
+/// Returns all Rust files.
 pub(crate) fn rust_files() -> Vec<File> {
     files().into_iter().filter(|file| file.path.ends_with(".rs")).collect()
 }
 
-/// All files of text, but for what cargo and git keep.
+/// Returns all text files, except those that belong to cargo and git.
 pub(crate) fn files() -> Vec<File> {
     let root = source_tree();
     let mut files = Vec::new();
@@ -87,7 +88,7 @@ pub(crate) fn files() -> Vec<File> {
 }
 
 fn is_source(folder: &Path) -> bool {
-    // Nobody writes what is generated.
+    // The rules do not apply to generated files.
     let is_built = folder.iter().any(|name| name == "target" || name == "generated");
     !is_built && folder.iter().next().is_none_or(|top| top != ".git")
 }

@@ -1,4 +1,5 @@
-//! Each warning and each alert has a row in `tests/src/warnings.rs`, whose test is there.
+//! Checks that every warning and alert has a row in `tests/src/warnings.rs` that names an existing
+//! test.
 
 use std::collections::BTreeSet;
 
@@ -16,7 +17,7 @@ fn every_warning_has_a_row_with_a_test() {
         gone.map(|row| row.text.to_owned()).collect(),
     );
     let warnings: Vec<_> = source.split("push(warning(").skip(1).collect();
-    assert!(warnings.len() > 15, "they are found");
+    assert!(warnings.len() > 15, "too few warnings were found");
     let without = warnings.iter().filter(|one| !WARNINGS.iter().any(|row| one.contains(row.text)));
     assert_none(
         "warnings in health.rs without a row in tests/src/warnings.rs",
@@ -34,9 +35,9 @@ fn every_alert_has_a_row() {
     assert_eq!(alerts, rows);
 }
 
-/// What the doctor says is often put together before it is a finding, so findings are counted.
+/// The doctor often builds a message before it creates the finding, so this test compares counts.
 #[test]
-fn every_finding_of_the_doctor_has_a_row() {
+fn every_doctor_finding_has_a_row() {
     let source = read("ctl/src/commands/doctor/judge.rs");
     let source = source.split("#[cfg(test)]").next().unwrap_or_default();
     for (call, is_bad) in [("Finding::bad(", true), ("Finding::poor(", false)] {
@@ -48,7 +49,7 @@ fn every_finding_of_the_doctor_has_a_row() {
 }
 
 #[test]
-fn every_row_of_the_warnings_names_a_test_that_is_there() {
+fn every_warning_row_names_an_existing_test() {
     let files = rust_files();
     let named = WARNINGS.iter().map(|row| row.shown_by).chain(ALERTS.iter().map(|(_, test)| *test));
     let named = named.chain(FINDINGS.iter().map(|row| row.shown_by));
@@ -57,5 +58,5 @@ fn every_row_of_the_warnings_names_a_test_that_is_there() {
         files.iter().any(|file| file.text.contains(&head))
     };
     let gone = named.filter(|test| !is_there(test)).map(str::to_owned);
-    assert_none("tests that are not there", gone.collect());
+    assert_none("tests that do not exist", gone.collect());
 }

@@ -1,4 +1,5 @@
-//! People and pipelines with rights: they log in from other machines, with `coffer` and with Docker's client.
+//! Access control tests. People and pipelines log in from other machines with `coffer` and with
+//! Docker's client.
 
 mod calls;
 mod issuer;

@@ -1,5 +1,5 @@
-//! Attacks on managers by number, as `docs/attacks.md` lists them: by somebody who holds a manager's files, and
-//! by whoever reaches the node port.
+//! The numbered attacks on managers from `docs/attacks.md`. The attacker either has a manager's
+//! files or can reach the node port.
 
 mod audit;
 mod certificates;
@@ -25,33 +25,33 @@ use coffer_tests::cluster::{id, listed, voters};
 use coffer_tests::{Daemon, Node, wait_until};
 use prost::Message;
 
-/// A term that no election of a test comes near.
+/// A term far higher than any election in a test reaches.
 const FAR_TERM: u64 = 1_000_000;
 
-/// Nothing is asked for.
+/// An empty request message.
 #[derive(Clone, PartialEq, Message)]
 struct Empty {}
 
-/// All vote and are known to be there.
+/// Waits until all nodes are voters and listed as ready.
 fn settled(nodes: &[Node]) {
     for node in nodes {
         let own = id(node);
-        wait_until("all vote", || voters(node) == nodes.len());
-        wait_until("all are ready", || listed(&nodes[0], &own).starts_with("Ready"));
+        wait_until("all managers are voters", || voters(node) == nodes.len());
+        wait_until("all nodes are ready", || listed(&nodes[0], &own).starts_with("Ready"));
     }
 }
 
-/// These go on with what they had, and take more.
+/// Asserts that the daemons are still running, accept a write and replicate it.
 fn go_on(nodes: &[&Node], daemons: &mut [&mut Daemon], name: &str) {
     for daemon in daemons {
-        assert!(!daemon.has_ended(), "a manager ended:\n{}", daemon.log());
+        assert!(!daemon.has_ended(), "a manager exited:\n{}", daemon.log());
     }
-    wait_until("a write is taken", || {
+    wait_until("a write succeeds", || {
         let run = nodes[0].coffer_reading(&["config", "create", name, "-"], b"value");
         run.code == Some(0) || run.stderr.contains("already exists")
     });
     for node in nodes {
-        wait_until("everybody reads it", || {
+        wait_until("every manager has the config", || {
             node.coffer(&["config", "inspect", name]).code == Some(0)
         });
     }

@@ -1,5 +1,5 @@
-//! Backups end to end: saved from a running cluster, checked, restored into an empty node; and what is refused
-//! leaves everything as it was.
+//! End-to-end backup tests: saving from a running cluster, verifying, and restoring onto an empty
+//! node. A rejected backup must change nothing.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 
 use coffer_tests::{Node, wait_until};
 
-/// Throw-away keys of age, of these tests alone.
+/// Throwaway age keys, used only by tests.
 const IDENTITY: &str = "AGE-SECRET-KEY-1QURSWPC8QURSWPC8QURSWPC8QURSWPC8QURSWPC8QURSWPC8QURSKMP32K";
 const RECIPIENT: &str = "age1zwlyl6h27gzv0lfntr7fcqrjrzqazap8sy5zylkxwneh7llf0dksu37mwt";
 const OTHER: &str = "AGE-SECRET-KEY-1PYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPYYSJZGFPYYSTFVYXW";
-const REFUSED: &str = "the backup is refused: ";
+const REFUSED: &str = "cannot open the backup: ";
 
 fn file(node: &Node, name: &str, bytes: &[u8]) -> String {
     let path = node.scratch().path(name);
@@ -29,7 +29,7 @@ fn save(node: &Node, name: &str) -> PathBuf {
     path
 }
 
-/// What the command line refuses before anything else: the daemon's words, in one line.
+/// Runs a backup command that must fail without output, and returns its error.
 #[track_caller]
 fn refusal(node: &Node, verb: &str, key: &str, file: &str) -> String {
     let run = node.coffer(&["backup", verb, "-i", key, file]);
@@ -37,7 +37,7 @@ fn refusal(node: &Node, verb: &str, key: &str, file: &str) -> String {
     run.stderr
 }
 
-/// Names and bytes of all files below a folder.
+/// Returns the paths and contents of all files under a directory.
 fn everything(folder: &Path) -> Vec<(PathBuf, Option<Vec<u8>>)> {
     let mut all = Vec::new();
     for entry in fs::read_dir(folder).unwrap().flatten() {
@@ -56,7 +56,7 @@ fn everything(folder: &Path) -> Vec<(PathBuf, Option<Vec<u8>>)> {
 
 // Case 70.
 #[test]
-fn a_cluster_comes_back_on_an_empty_node_with_all_that_it_held() {
+fn restore_recovers_the_whole_cluster_on_an_empty_node() {
     let (Some(old), Some(new)) = (Node::for_test(), Node::for_test()) else { return };
     let daemon = old.start_cluster();
     old.secret("pw", b"first");
@@ -79,14 +79,14 @@ fn a_cluster_comes_back_on_an_empty_node_with_all_that_it_held() {
     let backup = save(&old, "cluster.age");
     let bytes = fs::read(&backup).unwrap();
     let found = |text: &[u8]| bytes.windows(text.len()).any(|window| window == text);
-    assert!(!found(b"a secret that comes back") && !found(b"motd"), "the file is sealed");
+    assert!(!found(b"a secret that comes back") && !found(b"motd"), "the backup should be encrypted");
     let key = file(&new, "key.txt", IDENTITY.as_bytes());
     let backup = text(&backup);
 
     let other = new.start();
     let said = shown(&new, &["backup", "verify", "-i", &key, &backup]);
     assert!(said.contains("Holds       1 secret, 1 config, 1 service, 1 node"), "{said}");
-    assert!(said.contains("whole; 6 sealed values opened"), "{said}");
+    assert!(said.contains("intact; 6 values decrypted"), "{said}");
     let json = shown(&new, &["backup", "inspect", "--format", "json", "-i", &key, &backup]);
     let json: serde_json::Value = serde_json::from_str(&json).unwrap();
     assert_eq!((&json["RecoveryEpoch"], &json["Secrets"]), (&1.into(), &1.into()), "{json}");
@@ -104,10 +104,11 @@ fn a_cluster_comes_back_on_an_empty_node_with_all_that_it_held() {
         .refused_by_daemon("This node is already part of a swarm. Use \"coffer swarm leave\" to leave this swarm and join another one.");
 
     let calls = |node: &Node| node.coffer(&["audit", "tail", "--format", "{{.Call}}"]).said();
-    wait_until("the record says who saved", || calls(&old).contains("Backup/Save"));
-    wait_until("and who restored", || calls(&new).contains("Backup/Restore"));
+    wait_until("the audit log records the save", || calls(&old).contains("Backup/Save"));
+    wait_until("the audit log records the restore", || calls(&new).contains("Backup/Restore"));
 
-    // It is a cluster like any other: it goes on after a start, and can be saved and written to.
+    // The restored cluster behaves like any other. It accepts writes, survives a restart and can be
+    // backed up.
     new.secret("more", b"more");
     other.end();
     let other = new.start();
@@ -120,7 +121,7 @@ fn a_cluster_comes_back_on_an_empty_node_with_all_that_it_held() {
 
 // Case 70.
 #[test]
-fn a_backup_that_is_cut_changed_or_foreign_is_refused_before_anything_is_touched() {
+fn damaged_or_foreign_backup_is_rejected_without_changes() {
     let (Some(old), Some(new)) = (Node::for_test(), Node::for_test()) else { return };
     let daemon = old.start_cluster();
     for n in 0..3 {
@@ -151,10 +152,10 @@ fn a_backup_that_is_cut_changed_or_foreign_is_refused_before_anything_is_touched
         ("flipped", flipped),
         ("longer", [bytes.as_slice(), &[0]].concat()),
         ("twice", [bytes.as_slice(), bytes.as_slice()].concat()),
-        ("cut in the start", bytes[..start.min(100)].to_vec()),
+        ("truncated header", bytes[..start.min(100)].to_vec()),
     ];
     cases.extend((1..=bytes.len() >> 16).map(|n| ("cut", bytes[..n << 16].to_vec())));
-    assert!(cases.len() > 10, "several pieces");
+    assert!(cases.len() > 10, "the backup should span several chunks");
     for (what, bytes) in cases {
         let path = file(&new, "damaged.age", &bytes);
         for verb in ["verify", "restore"] {
@@ -163,12 +164,12 @@ fn a_backup_that_is_cut_changed_or_foreign_is_refused_before_anything_is_touched
         }
     }
     let said = refusal(&new, "restore", &other_key, &text(&backup));
-    assert!(said.contains("this key does not open it"), "{said}");
+    assert!(said.contains("wrong identity or passphrase"), "{said}");
     assert_eq!(everything(&new.state_dir()), before, "nothing was touched");
     let info = new.coffer(&["node", "ls"]);
     assert!(info.stderr.contains("not a swarm manager"), "{info:?}");
 
-    // Into a cluster that is there nothing is restored either; and the node can still be restored into.
+    // Restoring into an existing cluster also fails. The empty node still accepts a valid backup.
     let said = refusal(&old, "restore", &key, &text(&backup));
     assert!(said.contains("already part of a swarm"), "{said}");
     assert_eq!(old.coffer(&["config", "ls", "-q"]).said().lines().count(), 3);
@@ -179,7 +180,7 @@ fn a_backup_that_is_cut_changed_or_foreign_is_refused_before_anything_is_touched
 }
 
 #[test]
-fn a_follower_saves_too_and_managers_of_before_come_back_by_joining_alone() {
+fn follower_saves_backups_and_old_managers_must_rejoin() {
     let (Some(first), Some(second)) = (Node::for_test(), Node::for_test()) else { return };
     let Some(new) = Node::for_test() else { return };
     let (one, two) = (first.start_cluster(), second.start());
@@ -192,7 +193,7 @@ fn a_follower_saves_too_and_managers_of_before_come_back_by_joining_alone() {
     let (old_token, addr) = joining(&first);
     second.coffer(&["swarm", "join", "--token", &old_token, &addr]).said();
     first.secret("pw", b"value");
-    // A follower answers with all that was acknowledged before, by whichever manager.
+    // A follower's backup includes every write that any manager has acknowledged.
     let pass = file(&new, "pass.txt", b"a passphrase of some length\n");
     let path = text(&new.scratch().path("cluster.age"));
     let said = second.coffer(&["backup", "save", "--passphrase-file", &pass, &path]).said();
@@ -200,13 +201,13 @@ fn a_follower_saves_too_and_managers_of_before_come_back_by_joining_alone() {
     let three = new.start();
     let wrong = file(&new, "wrong.txt", b"another passphrase\n");
     let run = new.coffer(&["backup", "verify", "--passphrase-file", &wrong, &path]);
-    assert!(run.stderr.contains("this key does not open it"), "{run:?}");
+    assert!(run.stderr.contains("wrong identity or passphrase"), "{run:?}");
     let key = file(&new, "key.txt", IDENTITY.as_bytes());
     let said = refusal(&new, "verify", &key, &path);
-    assert!(said.contains("sealed under a passphrase"), "{said}");
+    assert!(said.contains("encrypted with a passphrase"), "{said}");
     new.coffer(&["backup", "restore", "--passphrase-file", &pass, &path]).said();
 
-    // The old cluster goes on by itself: neither is told of the other.
+    // The old cluster keeps running. Neither cluster knows about the other.
     assert_eq!(new.coffer(&["node", "ls", "-q"]).said().lines().count(), 1);
     first.secret("later", b"value");
     assert_eq!(new.coffer(&["secret", "ls", "-q"]).said().lines().count(), 1);
@@ -215,7 +216,7 @@ fn a_follower_saves_too_and_managers_of_before_come_back_by_joining_alone() {
     let run = second.coffer(&["swarm", "join", "--token", &old_token, &addr]);
     assert!(run.stderr.contains("A valid join token is necessary"), "{run:?}");
     second.coffer(&["swarm", "join", "--token", &token, &addr]).said();
-    wait_until("it came back as another node", || {
+    wait_until("the manager has rejoined as a new node", || {
         second.coffer(&["node", "ls", "-q"]).stdout.lines().count() == 2
     });
     assert_eq!(second.coffer(&["secret", "ls", "-q"]).said().lines().count(), 1);
@@ -225,7 +226,7 @@ fn a_follower_saves_too_and_managers_of_before_come_back_by_joining_alone() {
 }
 
 #[test]
-fn a_key_pair_that_coffer_has_made_seals_a_backup_and_opens_it() {
+fn generated_key_pair_encrypts_and_decrypts_a_backup() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     let [key, backup] = ["key.txt", "cluster.age"].map(|name| text(&node.scratch().path(name)));
@@ -235,26 +236,26 @@ fn a_key_pair_that_coffer_has_made_seals_a_backup_and_opens_it() {
     assert_eq!(fs::metadata(&key).unwrap().permissions().mode() & 0o777, 0o600);
     node.coffer(&["backup", "save", "-r", made.stdout.trim_end(), &backup]).said();
     let said = node.coffer(&["backup", "verify", "-i", &key, &backup]).said();
-    assert!(said.contains("Verified    whole"), "{said}");
+    assert!(said.contains("Verified    intact"), "{said}");
     node.coffer(&["backup", "keygen", &key])
-        .refused(&format!("{key} is there already; nothing was saved"));
-    // The other way round where the private key goes on through a pipe.
+        .refused(&format!("{key} already exists; nothing was saved"));
+    // When the private key goes to stdout, the public key goes to stderr.
     let piped = node.coffer(&["backup", "keygen", "-"]);
-    assert!(piped.stdout.contains("\nAGE-SECRET-KEY-1"), "it is an identity");
+    assert!(piped.stdout.contains("\nAGE-SECRET-KEY-1"), "stdout should contain the private key");
     assert!(piped.stderr.starts_with("age1") && piped.stderr.lines().count() == 1);
     daemon.end();
 }
 
 // Case 70.
 #[test]
-fn what_is_asked_for_wrongly_saves_nothing() {
+fn invalid_save_request_writes_no_file() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     let path = text(&node.scratch().path("cluster.age"));
     let short = file(&node, "short.txt", b"short\n");
     for (args, expected) in [
-        (vec!["-r", "age1nonsense"], "recipient 1 is no public key of age"),
-        (vec!["--passphrase-file", &short], "fewer than 12 bytes"),
+        (vec!["-r", "age1nonsense"], "recipient 1 is not an age public key"),
+        (vec!["--passphrase-file", &short], "at least 12 bytes"),
         (vec![], "the passphrase is missing"),
     ] {
         let run = node.coffer(&[&["backup", "save"], args.as_slice(), &[&path]].concat());
@@ -264,9 +265,9 @@ fn what_is_asked_for_wrongly_saves_nothing() {
     }
     save(&node, "cluster.age");
     let run = node.coffer(&["backup", "save", "-r", RECIPIENT, &path]);
-    run.refused(&format!("{path} is there already; nothing was saved"));
+    run.refused(&format!("{path} already exists; nothing was saved"));
     daemon.end();
-    // Nothing leaves a node that is in no cluster.
+    // A node that is not in a cluster has nothing to save.
     let empty = Node::for_test().unwrap();
     let daemon = empty.start();
     let run = empty.coffer(&["backup", "save", "-r", RECIPIENT, &path.replace(".age", ".2")]);

@@ -1,5 +1,5 @@
-//! Everything that can be given wrongly: a clear error that says what to do, the right exit code, and
-//! nothing changed.
+//! Checks that invalid input produces a clear, actionable error and the right exit code, and
+//! changes nothing.
 
 mod daemon;
 mod links;
@@ -12,14 +12,14 @@ use std::os::unix::process::CommandExt;
 use coffer_tests::node::is_root;
 use coffer_tests::{Node, Run, binaries, skipped};
 
-/// A user without rights, who need not have a name.
+/// The ID of an unprivileged user, which does not need an account.
 const SOMEBODY: u32 = 61_237;
 
 const BAD_NAME: &str = "invalid name, only 64 [a-zA-Z0-9-_.] characters allowed, and the start and \
                         end character must be [a-zA-Z0-9]";
 const BAD_SIZE: &str = "secret data must be larger than 0 and less than 512000 bytes";
 
-/// All that the cluster holds, in words.
+/// Lists the cluster's secrets, services and nodes as text.
 fn contents(node: &Node) -> String {
     let secrets = node.coffer(&["secret", "ls", "--format", "{{.ID}} {{.Name}}"]).said();
     let services = node.coffer(&["service", "ls", "--format", "{{.ID}} {{.Name}}"]).said();
@@ -29,7 +29,7 @@ fn contents(node: &Node) -> String {
 
 // Case 1.
 #[test]
-fn names_are_held_to_swarms_rule() {
+fn secret_names_follow_swarm_rules() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     let before = contents(&node);
@@ -49,7 +49,7 @@ fn names_are_held_to_swarms_rule() {
 
 // Case 2.
 #[test]
-fn a_name_is_taken_whatever_its_case() {
+fn name_conflicts_are_case_insensitive() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     node.secret("db", b"value");
@@ -63,7 +63,7 @@ fn a_name_is_taken_whatever_its_case() {
 }
 
 #[test]
-fn values_are_held_to_swarms_sizes() {
+fn value_sizes_follow_swarm_limits() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     let before = contents(&node);
@@ -87,7 +87,7 @@ fn values_are_held_to_swarms_sizes() {
     daemon.end();
 }
 
-/// What a task finds is as long as what was given.
+/// Returns the sizes of the two secrets as a task sees them.
 fn sizes_in_a_task(node: &Node) -> String {
     let script = "for f in least most; do cat /run/secrets/$f | wc -c; done; echo done";
     node.service("sizes", &["least", "most"], script);
@@ -97,7 +97,7 @@ fn sizes_in_a_task(node: &Node) -> String {
 }
 
 #[test]
-fn files_that_cannot_be_read_are_named() {
+fn unreadable_file_errors_name_the_file() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     let before = contents(&node);
@@ -108,7 +108,7 @@ fn files_that_cannot_be_read_are_named() {
     create(&folder).refused(&format!("error reading from {folder}: read {folder}: is a directory"));
     let none = "secret file is required: name one, or '-' for standard input";
     node.coffer(&["secret", "create", "value"]).refused(none);
-    // The third word is a file, never the value.
+    // The argument after the name is always a file, never the value.
     create("the value itself").refused(
         "error reading from the value itself: open the value itself: no such file or directory",
     );
@@ -117,7 +117,7 @@ fn files_that_cannot_be_read_are_named() {
 }
 
 #[test]
-fn what_is_not_there_is_said_in_swarms_words() {
+fn not_found_errors_match_swarm() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     node.secret("there", b"value");
@@ -137,7 +137,7 @@ fn what_is_not_there_is_said_in_swarms_words() {
     let create = ["service", "create", "-d", "--name", "web", "--secret", "missing", "--", "true"];
     node.coffer(&create).refused("secret not found: missing");
     assert_eq!(contents(&node), before);
-    // What is there goes, although the other is not.
+    // The existing secret is removed even though the other one is missing.
     let run = node.coffer(&["secret", "rm", "missing", "there"]);
     assert_eq!((run.code, run.stdout.as_str()), (Some(1), "there\n"), "{run:?}");
     daemon.end();
@@ -145,7 +145,7 @@ fn what_is_not_there_is_said_in_swarms_words() {
 
 // Case 1.
 #[test]
-fn services_are_held_to_swarms_rules() {
+fn service_validation_follows_swarm_rules() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     node.secret("pw", b"value");
@@ -175,7 +175,7 @@ fn services_are_held_to_swarms_rules() {
 }
 
 #[test]
-fn before_init_every_command_says_what_to_do() {
+fn commands_before_init_explain_what_to_do() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start();
     let file = node.scratch().file("value", b"value").display().to_string();
@@ -201,12 +201,12 @@ fn before_init_every_command_says_what_to_do() {
     }
     let left = fs::read_dir(node.state_dir()).unwrap().flatten();
     let left: BTreeSet<_> = left.map(|entry| entry.file_name()).collect();
-    assert_eq!(left, ["lock", "opens"].map(Into::into).into(), "the lock, and a place for records");
+    assert_eq!(left, ["lock", "opens"].map(Into::into).into(), "expected only the lock file and the directory for open records");
     daemon.end();
 }
 
 #[test]
-fn a_second_init_is_refused_in_swarms_words() {
+fn second_init_is_rejected_with_swarms_error() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     node.secret("pw", b"value");
@@ -222,7 +222,7 @@ fn a_second_init_is_refused_in_swarms_words() {
 }
 
 #[test]
-fn an_init_with_a_bad_address_founds_nothing() {
+fn init_with_invalid_address_creates_no_cluster() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start();
     for (address, text) in [
@@ -241,9 +241,9 @@ fn an_init_with_a_bad_address_founds_nothing() {
 
 // Case 8.
 #[test]
-fn a_user_without_rights_is_kept_out_and_told_what_to_do() {
+fn unprivileged_user_is_denied_with_a_hint() {
     if !is_root() {
-        return skipped("needs root, to be another user");
+        return skipped("needs root to act as another user");
     }
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();

@@ -1,5 +1,5 @@
-//! A value that was handed over is found where it was asked for, and nowhere else: not on the disk, not
-//! in a log, not in the arguments or the environment of any process.
+//! Checks that a secret value appears only where it was requested, and never on disk, in a log, or
+//! in any process's arguments or environment.
 
 mod later;
 mod search;
@@ -15,16 +15,16 @@ use search::Marker;
 
 // Case 57.
 #[test]
-fn a_value_is_nowhere_but_in_its_task_with_text_logs() {
+fn values_do_not_leak_with_text_logs() {
     a_value_is_nowhere_but_in_its_task("text");
 }
 
 #[test]
-fn a_value_is_nowhere_but_in_its_task_with_json_logs() {
+fn values_do_not_leak_with_json_logs() {
     a_value_is_nowhere_but_in_its_task("json");
 }
 
-/// The daemon says all that it can say.
+/// Starts the daemon with trace logging.
 fn talkative<'a>(node: &'a Node, format: &str) -> Daemon<'a> {
     let mut command = node.cofferd();
     command.args(["--log-level", "trace", "--log-format", format]);
@@ -36,7 +36,7 @@ fn a_value_is_nowhere_but_in_its_task(format: &str) {
     let markers = [Marker::new(), Marker::new()];
     let is_over = AtomicBool::new(false);
     thread::scope(|scope| {
-        // Looks all the time: an argument or a variable is there for a moment only.
+        // Scan continuously, because an argument or variable may exist only briefly.
         let watch = scope.spawn(|| search::watch_processes(&markers, &is_over));
         let passed = Passed(&is_over);
         the_way_of_a_value(&node, &markers, format);
@@ -45,7 +45,7 @@ fn a_value_is_nowhere_but_in_its_task(format: &str) {
     });
 }
 
-/// Ends the watch, also when the test fails.
+/// A guard that stops the process watcher even if the test fails.
 struct Passed<'a>(&'a AtomicBool);
 
 impl Drop for Passed<'_> {
@@ -58,7 +58,7 @@ fn the_way_of_a_value(node: &Node, markers: &[Marker; 2], format: &str) {
     let daemon = talkative(node, format);
     node.coffer(&["swarm", "init"]).said();
     node.secret("by-stdin", markers[0].text().as_bytes());
-    // In a directory of its own, which is not searched: here the value is the user's.
+    // The user's own copy goes in a separate directory, which is not searched.
     let own = Scratch::new();
     let file = own.file("value", markers[1].text().as_bytes()).display().to_string();
     node.coffer(&["secret", "create", "by-file", &file]).word();
@@ -69,7 +69,7 @@ fn the_way_of_a_value(node: &Node, markers: &[Marker; 2], format: &str) {
     nothing_is_found(node, markers, "after a kill");
 
     let daemon = talkative(node, format);
-    wait_until("the task has read it again", || {
+    wait_until("the task has read the values again", || {
         let out = node.coffer(&["service", "logs", "reader"]).stdout;
         markers.iter().all(|marker| out.contains(marker.text()))
     });
@@ -78,12 +78,12 @@ fn the_way_of_a_value(node: &Node, markers: &[Marker; 2], format: &str) {
     let name = node.scratch().name();
     wait_until("the task is gone", || with_argument(name).iter().all(|pid| *pid == daemon.pid()));
     nothing_is_found(node, markers, "after removing");
-    assert!(daemon.log().contains("cluster founded"), "there is a log to search");
+    assert!(daemon.log().contains("cluster created"), "there is a log to search");
     daemon.end();
-    nothing_is_found(node, markers, "after the end");
+    nothing_is_found(node, markers, "after shutdown");
 }
 
-/// The values are where they should be: this proves that they were there to be found.
+/// Reads the values from a task, which proves that they were present and could have leaked.
 fn reading(node: &Node, markers: &[Marker; 2]) {
     let script = format!(
         "cat /run/secrets/by-stdin; echo; cat /run/secrets/by-file; echo; exec sleep 1000; : {}",
@@ -96,7 +96,7 @@ fn reading(node: &Node, markers: &[Marker; 2]) {
     }
 }
 
-/// Searches all files of the node, the daemon's output among them, and all processes.
+/// Searches all of the node's files, including the daemon's output, and all processes.
 fn nothing_is_found(node: &Node, markers: &[Marker], when: &str) {
     let (files, searched) = search::files_with(markers, node.scratch().folder());
     assert_eq!(files, Vec::<String>::new(), "{when}");
@@ -106,11 +106,11 @@ fn nothing_is_found(node: &Node, markers: &[Marker], when: &str) {
 
 // Case 57.
 #[test]
-fn the_search_finds_what_is_there_in_every_form() {
+fn leak_search_finds_every_encoding() {
     let scratch = Scratch::new();
     let marker = Marker::new();
     for (count, form) in marker.forms().iter().enumerate() {
-        // Behind zeros and across a border of blocks, as in a log.
+        // Place the marker after zeros and across a block boundary, as in a log file.
         let mut content = vec![0; 3 * 4096 - 7 + count];
         content.extend_from_slice(form);
         content.extend_from_slice(&[0; 9000]);
@@ -118,7 +118,7 @@ fn the_search_finds_what_is_there_in_every_form() {
         fs::create_dir(&folder).unwrap();
         fs::write(folder.join("file"), content).unwrap();
         let (found, _) = search::files_with(&[Marker::new()], &folder);
-        assert_eq!(found.len(), 0, "another marker is not there");
+        assert_eq!(found.len(), 0, "a different marker should not match");
     }
     let (found, searched) = search::files_with(std::slice::from_ref(&marker), scratch.folder());
     assert_eq!((found.len(), searched), (marker.forms().len(), marker.forms().len()));
@@ -134,7 +134,7 @@ fn processes_are_searched(marker: &Marker) {
     for (mut command, place) in [(by_argument, "cmdline"), (by_variable, "environ")] {
         let mut child = command.stdin(std::process::Stdio::piped()).spawn().unwrap();
         let expected = format!("/proc/{}/{place}", child.id());
-        wait_until("it is found", || find().contains(&expected));
+        wait_until("the marker is found", || find().contains(&expected));
         drop(child.stdin.take());
         child.wait().unwrap();
     }

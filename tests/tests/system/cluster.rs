@@ -1,5 +1,5 @@
-//! Several managers as real processes: joining, any manager takes any request, managers that are killed,
-//! stopped, demoted, away, and keys that change meanwhile.
+//! Multi-manager tests with real processes. They cover joining, request forwarding and key rotation
+//! while managers are killed, stopped, demoted or offline.
 
 mod audit;
 mod away;

@@ -1,5 +1,6 @@
-//! Whether the storage keeps what it acknowledged: outages at every operation, damage at every byte, calls
-//! that fail. All on a disk in memory that knows what a real one may forget.
+//! Checks that storage keeps what it acknowledged, despite a power loss at any operation,
+//! corruption at any byte, and failing calls. The tests use an in-memory disk that models what a
+//! real one may lose.
 
 mod damage;
 mod faults;

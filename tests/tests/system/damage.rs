@@ -1,5 +1,6 @@
-//! Files of a real cluster, damaged or gone: the daemon names the file and the offset, and does not start. What a torn write
-//! cannot be told from is cut and reported. Every single byte is tried beside the code that reads it, and in `crash/damage.rs`.
+//! Damages or removes the files of a real cluster. The daemon must report the file and offset, and
+//! refuse to start. Damage that is indistinguishable from a torn write is truncated and reported.
+//! Byte-by-byte tests are next to each parser and in `crash/damage.rs`.
 
 mod files;
 mod lengths;
@@ -9,21 +10,21 @@ use std::path::PathBuf;
 
 use coffer_tests::Node;
 
-/// A refusal names the file and where in it.
+/// Asserts that an error names the file and an offset.
 #[track_caller]
 fn assert_names(refusal: &str, file: &str, case: &str) {
     assert!(refusal.contains(file), "{case}: the file is not named: {refusal}");
     assert!(refusal.contains("offset "), "{case}: no offset is named: {refusal}");
 }
 
-/// Where the cluster's files are.
+/// Returns the cluster directory.
 fn cluster(node: &Node) -> PathBuf {
     node.state_dir().join("cluster")
 }
 
-/// A cluster that has ended, after three lives: its log has three segments.
+/// Returns a stopped node that has run three times, so that its log has three segments.
 fn ended_cluster() -> Option<Node> {
-    // Small segments: each start reads them whole.
+    // Keep segments small, because each start reads them in full.
     let node = Node::for_test()?.with_log_segments_of(64 << 10);
     node.start_cluster().end();
     for life in 0..2 {

@@ -1,4 +1,4 @@
-//! The real binaries, from founding a cluster to its clean end, with `kill -9` in between.
+//! Tests of the real binaries, from cluster creation to clean shutdown, with `kill -9` in between.
 
 mod canary;
 mod clean_root;
@@ -34,12 +34,12 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 const ID_CHARS: usize = 25;
-/// A user and a group that no host has.
+/// A user and group ID that does not exist on the host.
 const SOMEBODY: u32 = 61_241;
 
-/// Everything that people do with one secret, in the order in which they do it.
+/// Follows a secret through its usual lifecycle.
 #[test]
-fn a_secret_goes_its_whole_way_with_a_kill_between_creating_and_reading() {
+fn secret_lifecycle_survives_a_daemon_kill() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start();
     let said = node.coffer(&["swarm", "init"]).said();
@@ -87,7 +87,7 @@ fn reading_them_in_a_task(node: &Node) {
          echo done; exec sleep 1000; : {}",
         node.scratch().name()
     );
-    // Not detached: it waits, as it does for people, until the service has proved to be stable.
+    // Without `--detach`, the command waits until the service is stable.
     let secret = "source=by-stdin,target=pw,mode=0404";
     let create = ["service", "create", "--name", "web", "--secret", "by-file", "--secret", secret];
     let said = node.coffer(&[&create[..], &["--", "sh", "-c", &script]].concat()).said();
@@ -123,7 +123,7 @@ fn removing_the_service_and_the_secrets(node: &Node) {
 }
 
 #[test]
-fn an_interrupt_ends_the_daemon_as_cleanly_as_a_termination() {
+fn sigint_and_sigterm_both_shut_down_cleanly() {
     let Some(node) = Node::for_test() else { return };
     for signal in [Signal::INT, Signal::TERM] {
         let ended = node.start().end_by(signal);
@@ -133,7 +133,7 @@ fn an_interrupt_ends_the_daemon_as_cleanly_as_a_termination() {
 }
 
 #[test]
-fn every_flag_of_the_daemon_can_be_set_in_its_environment() {
+fn daemon_flags_can_be_set_in_the_environment() {
     let Some(node) = Node::for_test() else { return };
     let mut command = coffer_tests::node::clean(&coffer_tests::binaries::cofferd());
     let address = coffer_tests::node::own_address();
@@ -146,7 +146,7 @@ fn every_flag_of_the_daemon_can_be_set_in_its_environment() {
     let said = node.coffer(&["swarm", "init"]).said();
     assert!(said.contains(" 192.0.2.1:2377\n"), "{said}");
     let log = daemon.log();
-    // The last line may be on its way.
+    // The last line may be incomplete.
     let (lines, _) = log.rsplit_once('\n').unwrap();
     for line in lines.lines() {
         assert!(serde_json::from_str::<Value>(line).is_ok(), "not JSON: {line}");
@@ -156,11 +156,11 @@ fn every_flag_of_the_daemon_can_be_set_in_its_environment() {
 
 // Case D10.
 #[test]
-fn memory_that_cannot_be_locked_is_said_aloud() {
+fn failure_to_lock_memory_is_logged() {
     let Some(node) = Node::for_test() else { return };
     if !coffer_tests::node::is_root() {
         return coffer_tests::skipped(
-            "needs root, which alone may give up the right to lock memory",
+            "needs root to drop the capability to lock memory",
         );
     }
     let daemon = node.cofferd();
@@ -175,12 +175,12 @@ fn memory_that_cannot_be_locked_is_said_aloud() {
     daemon.end();
 }
 
-/// As by somebody who reads the manual later.
+/// An operator may create the group only after starting the daemon.
 #[test]
-fn a_group_that_is_made_while_the_daemon_runs_is_let_in() {
+fn group_created_after_startup_gets_socket_access() {
     let Some(node) = Node::for_test() else { return };
     if !coffer_tests::node::is_root() {
-        return coffer_tests::skipped("needs root, who alone opens the socket to a group");
+        return coffer_tests::skipped("needs root to give a group access to the socket");
     }
     let groups = node.scratch().file("group", b"root:x:0:\n");
     let daemon = node.cofferd();
@@ -196,12 +196,12 @@ fn a_group_that_is_made_while_the_daemon_runs_is_let_in() {
     };
     assert!(answer().contains("permission denied"), "{}", answer());
     std::fs::write(&groups, format!("root:x:0:\ncoffer:x:{SOMEBODY}:\n")).unwrap();
-    wait_until("its members may call", || answer().contains("not a swarm manager"));
+    wait_until("the group's members can connect", || answer().contains("not a swarm manager"));
     daemon.end();
 }
 
 #[test]
-fn a_node_that_leaves_keeps_what_its_help_names_and_nothing_else() {
+fn leave_keeps_only_the_files_listed_in_help() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     node.secret("pw", b"value");
@@ -216,7 +216,7 @@ fn a_node_that_leaves_keeps_what_its_help_names_and_nothing_else() {
 }
 
 #[test]
-fn a_socket_that_a_killed_daemon_left_behind_is_replaced() {
+fn stale_socket_is_replaced() {
     let Some(node) = Node::for_test() else { return };
     node.start_cluster().kill();
     assert!(node.socket().exists());

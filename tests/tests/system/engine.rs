@@ -1,4 +1,4 @@
-//! A stock Docker Engine as a worker of managers that run `cofferd`: it speaks as it always does.
+//! Tests an unmodified Docker Engine as a worker for managers that run `cofferd`.
 
 mod client;
 mod consumers;
@@ -22,18 +22,18 @@ use images::{containers, states};
 const DAY: i64 = 86_400;
 const PORT: u16 = 2377;
 
-/// The manager that the engine is to find, on an address that it reaches.
+/// Returns a manager that listens on an address the engine can reach.
 fn manager(engine: &Engine) -> Option<Node> {
     Some(Node::for_test()?.listening_at(&engine.host(PORT)))
 }
 
 fn inspect(by: &Node, id: &str) -> Value {
     let said = by.coffer(&["node", "inspect", id]).said();
-    let all: Value = serde_json::from_str(&said).expect("it is JSON");
+    let all: Value = serde_json::from_str(&said).expect("the output is valid JSON");
     all[0].clone()
 }
 
-/// The only worker that a manager lists: its ID.
+/// Returns the ID of the only worker that a manager lists.
 fn worker(by: &Node) -> Option<String> {
     let format = "{{.ID}} {{.ManagerStatus}}";
     let lines = by.coffer(&["node", "ls", "--format", format]).stdout;
@@ -42,19 +42,19 @@ fn worker(by: &Node) -> Option<String> {
 }
 
 #[test]
-fn an_engine_joins_as_a_worker_and_is_shown_drained_and_removed() {
+fn engine_joins_as_worker_and_is_drained_and_removed() {
     let Some(engine) = Engine::for_test() else { return };
     let Some(node) = manager(&engine) else { return };
     let daemon = node.start_cluster();
     let refused = engine.join(&engine.host(PORT), &cluster::token(&node, "manager"));
-    assert!(refused.body.contains("a Docker Engine is a worker here"), "{refused:?}");
-    assert_eq!(worker(&node), None, "nothing was issued, and there is no record");
+    assert!(refused.body.contains("a Docker Engine can only join as a worker"), "{refused:?}");
+    assert_eq!(worker(&node), None, "the rejected join should leave no node record");
     let left = engine.leave();
     assert!([200, 503].contains(&left.status), "{left:?}");
     let token = cluster::token(&node, "worker");
     let joined = engine.join(&engine.host(PORT), &token);
     assert_eq!(joined.status, 200, "{joined:?}\n{}", engine.log());
-    let id = wait_for("it is listed", || worker(&node));
+    let id = wait_for("the engine is listed", || worker(&node));
     cluster::wait_listed(&node, &id, "Ready");
     assert_eq!(engine.swarm()["NodeID"], id.as_str());
     let record = inspect(&node, &id);
@@ -64,7 +64,7 @@ fn an_engine_joins_as_a_worker_and_is_shown_drained_and_removed() {
     assert_eq!(described["Engine"]["Labels"]["shelf"], "3", "{record}");
     assert_eq!(described["Platform"]["OS"], "linux", "{record}");
     assert_eq!(record["Spec"]["Role"], "worker");
-    // It follows a rotation of the root, like any other node.
+    // The engine follows a root CA rotation like any other node.
     let rotated = node.coffer(&["swarm", "ca", "--rotate"]);
     assert!(rotated.stdout.contains("rotated TLS certificates: 2/2 nodes"), "{rotated:?}");
     cluster::wait_listed(&node, &id, "Ready");
@@ -79,56 +79,56 @@ fn an_engine_joins_as_a_worker_and_is_shown_drained_and_removed() {
     let kept = node.coffer(&["node", "rm", &id]);
     assert!(kept.stderr.contains("is not down and can't be removed"), "{kept:?}");
     node.coffer(&["node", "rm", "--force", &id]).said();
-    wait_until("it is refused", || engine.log().contains("may not make this call"));
+    wait_until("the removed engine is rejected", || engine.log().contains("may not make this call"));
     assert_eq!(worker(&node), None);
     assert_eq!(engine.leave().status, 200);
-    // As somebody else. The token changed with the root.
+    // The engine rejoins as a new node. The token was rotated along with the root CA.
     let token = cluster::token(&node, "worker");
     assert_eq!(engine.join(&engine.host(PORT), &token).status, 200);
-    let again = wait_for("it is listed", || worker(&node));
+    let again = wait_for("the engine is listed", || worker(&node));
     assert_ne!(again, id);
     daemon.end();
 }
 
-/// Issued by a manager whose clock was 75 days behind, the certificate is four fifths through its life: the engine
-/// renews it as it would any other day, and goes on over new connections.
+/// The manager issues the certificate with its clock 75 days behind, so four fifths of the lifetime
+/// have already passed. The engine should renew it as usual and continue over new connections.
 #[test]
 fn an_engine_renews_its_certificate() {
     let Some(engine) = Engine::for_test() else { return };
     if faketime::library().is_none() {
-        return skipped("needs libfaketime: another time of day");
+        return skipped("needs libfaketime to shift the clock");
     }
     let Some(node) = manager(&engine) else { return };
     let node = {
-        let environment = faketime::environment(&node).expect("it is there");
+        let environment = faketime::environment(&node).expect("libfaketime is installed");
         node.with_environment(environment)
     };
     faketime::step(&node, -75 * DAY);
     let _daemon = node.start_cluster();
     let joined = engine.join(&engine.host(PORT), &cluster::token(&node, "worker"));
     assert_eq!(joined.status, 200, "{joined:?}\n{}", engine.log());
-    let id = wait_for("it is listed", || worker(&node));
+    let id = wait_for("the engine is listed", || worker(&node));
     cluster::wait_listed(&node, &id, "Ready");
     let end = || inspect(&node, &id)["CertificateEnd"].as_u64().unwrap_or_default();
     let first = end();
     faketime::step(&node, 0);
-    wait_until("it has a newer certificate", || end() > first + 70 * DAY.unsigned_abs());
+    wait_until("the engine has a newer certificate", || end() > first + 70 * DAY.unsigned_abs());
     cluster::wait_listed(&node, &id, "Ready");
 }
 
-/// Says what it reads, and ends when it is told to.
+/// A script that prints its secret and configs, and exits on SIGTERM.
 const READER: &str = "echo reads $(cat /run/secrets/pw) $(cat /etc/conf) $(cat /plain) $A; trap 'exit 0' TERM; \
     while :; do sleep 0.1; done";
 
 #[test]
-fn an_engine_runs_services_and_their_secrets_change_with_new_tasks() {
+fn engine_runs_services_and_rotates_by_replacing_tasks() {
     let Some(engine) = Engine::for_test() else { return };
     let Some(image) = engine.image() else { return };
     let Some(node) = manager(&engine) else { return };
     let daemon = node.start_cluster();
     let joined = engine.join(&engine.host(PORT), &cluster::token(&node, "worker"));
     assert_eq!(joined.status, 200, "{joined:?}\n{}", engine.log());
-    let id = wait_for("it is listed", || worker(&node));
+    let id = wait_for("the engine is listed", || worker(&node));
     cluster::wait_listed(&node, &id, "Ready");
     node.secret("pw", b"one");
     node.coffer_reading(&["config", "create", "conf", "-"], b"port=1").said();
@@ -138,52 +138,53 @@ fn an_engine_runs_services_and_their_secrets_change_with_new_tasks() {
         ["--secret", "pw", "--config", "source=conf,target=/etc/conf", "--config", "plain"];
     let create = ["service", "create", "-d", "--name", "web", "-e", "A={{.Service.Name}}"];
     let all = [&create[..], &grants, &[image, "sh", "-c", READER]].concat();
-    wait_until("the cluster knows images", || node.coffer(&all).code == Some(0));
+    wait_until("the cluster supports images", || node.coffer(&all).code == Some(0));
     node.logs_with("web", "reads one port=1 plain web");
-    wait_until("it is well", || states(&node, "web").starts_with("Running"));
+    wait_until("the task is healthy", || states(&node, "web").starts_with("Running"));
     node.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").said();
     node.logs_with("web", "reads two port=1 plain web");
     let running = || {
         let running = |container: &Value| container["State"] == "running";
         containers(&engine).into_iter().filter(running).count()
     };
-    wait_until("the new one alone runs", || running() == 1);
+    wait_until("only the new container is running", || running() == 1);
     let holders = node.coffer(&["secret", "versions", "pw"]).said();
     assert!(holders.lines().any(|line| line.starts_with('2') && line.contains("web")), "{holders}");
-    // What it says of an end is shown as for any other task.
+    // An exit status from the engine is shown like any other task's.
     let once = ["service", "create", "-d", "--restart-condition", "none", "--name"];
     node.coffer(&[&once[..], &["code", image, "sh", "-c", "echo last words; exit 3"]].concat())
         .said();
-    wait_until("it failed", || states(&node, "code").contains("task: non-zero exit (3)"));
+    wait_until("the task has failed", || states(&node, "code").contains("task: non-zero exit (3)"));
     node.logs_with("code", "last words");
-    // The engine runs no template: neither a tenant's, nor one that a tenant's gives.
+    // The engine must never evaluate a template, whether a tenant wrote it or a tenant's template
+    // produced it.
     let quoted = ["quoted", "-e", "A={{`{{.Task.ID}}`}}", image, "sh", "-c", "echo $A"];
     node.coffer(&[&once[..], &quoted].concat()).said();
     node.logs_with("quoted", "{{.Task.ID}}");
     let bomb = "A={{$a := `0123456789`}}{{range 30}}{{$a = print $a $a}}{{end}}";
     node.coffer(&[&once[..], &["bomb", "-e", bomb, image, "true"]].concat()).said();
-    wait_until("the manager rejects it", || states(&node, "bomb").contains("MiB of work"));
+    wait_until("the manager rejects the template", || states(&node, "bomb").contains("MiB of work"));
     node.coffer(&["service", "rm", "quoted", "bomb"]).said();
-    // It takes a terminal and a log driver, and says which container a task has.
+    // The engine accepts a TTY and a log driver, and reports each task's container ID.
     let around = ["service", "create", "-d", "--name", "tty", "--tty", "--log-driver", "local"];
     node.coffer(&[&around[..], &["--stop-grace-period", "0s", image, "sleep", "1000"]].concat())
         .said();
-    let container = wait_for("its container is known", || {
+    let container = wait_for("the container ID is reported", || {
         let shown = node.coffer(&["service", "ps", "--format", "{{.ContainerID}}", "tty"]).said();
         Some(shown.trim().to_owned()).filter(|id| !id.is_empty())
     });
     let known = engine.call("GET", &format!("/containers/{container}/json"), "").unwrap().body;
     assert!(known.contains(r#""Tty":true"#) && known.contains(r#""Type":"local""#), "{known}");
     node.coffer(&["service", "rm", "tty"]).said();
-    // A command of the nodes is nothing for it.
+    // Draining the node stops its containers.
     node.coffer(&["node", "update", "--availability", "drain", &id]).said();
-    wait_until("nothing runs there", || running() == 0);
+    wait_until("no container is running", || running() == 0);
     node.coffer(&["node", "update", "--availability", "active", &id]).said();
-    wait_until("it is back", || states(&node, "web").starts_with("Running"));
+    wait_until("the task is running again", || states(&node, "web").starts_with("Running"));
     node.coffer(&["service", "rm", "web", "code"]).said();
-    wait_until("nothing is left", || containers(&engine).is_empty());
+    wait_until("no container is left", || containers(&engine).is_empty());
     let tasks = || node.coffer(&["node", "ps", "-q", &id]).said();
-    wait_until("nor any word of it", || tasks().is_empty());
+    wait_until("no task is listed", || tasks().is_empty());
     node.coffer(&["secret", "destroy", "-f", "--version", "1", "pw"]).said();
     daemon.end();
 }

@@ -1,7 +1,8 @@
-//! Real managers behind proxies, clients that never stop, and faults by a seed: afterwards the history of what
-//! the clients were told must be one that a single machine could have given, and everybody must go on.
+//! Injects seeded faults into real managers behind proxies while clients run continuously. The
+//! resulting history must be linearizable, and every manager must make progress afterward.
 //!
-//! `COFFER_FAULTS_MINUTES=30 COFFER_SEED=17 cargo test -p coffer-tests --test system faults:: -- --nocapture`
+//! `COFFER_FAULTS_MINUTES=30 COFFER_SEED=17 cargo test -p coffer-tests --test system faults:: --
+//! --nocapture`
 
 mod checks;
 mod clients;
@@ -20,54 +21,54 @@ use coffer_tests::disk::chance::Chance;
 use history::Call;
 use wgl::Verdict;
 
-/// How long faults come in the gate, and with five managers there.
+/// How long faults are injected in CI, with three and with five managers.
 const SHORT: Duration = Duration::from_secs(50);
 const SHORT_OF_FIVE: Duration = Duration::from_secs(25);
 
 // Cases 44, 46.
 #[test]
-fn three_managers_stay_one_machine_whatever_happens_to_them() {
+fn three_managers_stay_linearizable_under_faults() {
     run::<3>("three_managers_stay_one_machine_whatever_happens_to_them", SHORT);
 }
 
 // Cases 44, 46.
 #[test]
-fn five_managers_stay_one_machine_whatever_happens_to_them() {
+fn five_managers_stay_linearizable_under_faults() {
     run::<5>("five_managers_stay_one_machine_whatever_happens_to_them", SHORT_OF_FIVE);
 }
 
-/// Without it no clock steps in the runs above, which would otherwise not be said.
+/// Without libfaketime, the tests above silently omit clock faults. This test makes that visible.
 #[test]
-fn the_clock_of_one_process_can_be_set() {
+fn faketime_shifts_a_single_process_clock() {
     let Some(node) = coffer_tests::Node::for_test() else { return };
     let Some(environment) = coffer_tests::faketime::environment(&node) else {
-        return coffer_tests::skipped("libfaketime is not here and cannot be downloaded");
+        return coffer_tests::skipped("needs libfaketime, which is not installed and cannot be downloaded");
     };
     coffer_tests::faketime::step(&node, -3_600);
     let seconds = |environment: Vec<(String, String)>| {
         let mut date = std::process::Command::new("date");
-        let said = date.arg("+%s").envs(environment).output().expect("date is there").stdout;
-        String::from_utf8_lossy(&said).trim().parse::<i64>().expect("it is a number")
+        let said = date.arg("+%s").envs(environment).output().expect("date is installed").stdout;
+        String::from_utf8_lossy(&said).trim().parse::<i64>().expect("date prints a number")
     };
     let away = seconds(Vec::new()) - seconds(environment);
     assert!((3_590..3_610).contains(&away), "{away} s");
 }
 
-/// How long faults come: as it is asked for, or else for so long.
+/// Returns how long to inject faults: `COFFER_FAULTS_MINUTES` if it is set, and `short` otherwise.
 fn length(short: Duration) -> Duration {
     let minutes = std::env::var("COFFER_FAULTS_MINUTES").ok();
-    let minutes = minutes.map(|text| text.parse::<u64>().expect("this is a number of minutes"));
+    let minutes = minutes.map(|text| text.parse::<u64>().expect("COFFER_FAULTS_MINUTES is a number"));
     minutes.map_or(short, |minutes| Duration::from_secs(60 * minutes))
 }
 
 fn run<const COUNT: usize>(test: &str, short: Duration) {
     if !coffer_tests::node::is_root() {
-        return coffer_tests::skipped("needs root: who dials is read from /proc");
+        return coffer_tests::skipped("needs root: the proxies identify a caller through /proc");
     }
     let length = length(short);
     let seed = Chance::seed();
     println!(
-        "again with: COFFER_SEED={seed} COFFER_FAULTS_MINUTES={} cargo test -p coffer-tests --test system {test} -- --nocapture",
+        "reproduce with: COFFER_SEED={seed} COFFER_FAULTS_MINUTES={} cargo test -p coffer-tests --test system {test} -- --nocapture",
         length.as_secs().div_ceil(60)
     );
     let nodes = ring::nodes::<COUNT>();
@@ -80,7 +81,7 @@ fn run<const COUNT: usize>(test: &str, short: Duration) {
     judge(test, &calls, stuck, seed);
 }
 
-/// Both checkers, and whether everybody went on. The history is kept if one of them says no.
+/// Runs both history checkers and the progress check. Saves the history if any of them fails.
 fn judge(test: &str, calls: &[Call], mut wrong: Vec<String>, seed: u64) {
     wrong.extend(order::violations(calls));
     let mut unknown = 0;
@@ -95,14 +96,14 @@ fn judge(test: &str, calls: &[Call], mut wrong: Vec<String>, seed: u64) {
     let writes = calls.iter().filter(|call| call.is_write());
     let lost = writes.clone().filter(|call| call.answer().is_none()).count();
     println!(
-        "seed {seed}: {} calls, {} writes, {lost} of them of unknown outcome; {unknown} keys of {} not judged by search",
+        "seed {seed}: {} calls, {} writes, {lost} with unknown outcome; the search gave up on {unknown} of {} keys",
         calls.len(),
         writes.count(),
         clients::KEYS
     );
     if !wrong.is_empty() {
         let kept: PathBuf = std::env::temp_dir().join(format!("coffer-{test}-{seed}.txt"));
-        std::fs::write(&kept, history::text(calls)).expect("it can be written");
+        std::fs::write(&kept, history::text(calls)).expect("the history file is writable");
         wrong.truncate(20);
         panic!("seed {seed}, history in {}:\n{}", kept.display(), wrong.join("\n"));
     }

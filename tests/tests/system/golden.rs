@@ -1,7 +1,7 @@
-//! State directories as released versions wrote them: each must be read by this version, whole.
+//! Checks that this version fully reads the state directories written by released versions.
 //!
-//! `tests/golden/format-N` was written once and is never written again; a new format gets a new directory.
-//! The keys in it are those of a throw-away cluster.
+//! Each `tests/golden/format-N` is written once and never changed. A new format gets a new
+//! directory. The keys in them belong to a throwaway cluster.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -18,7 +18,7 @@ use coffer_tests::{Node, Scratch};
 /// The format that this version writes.
 const NEWEST: &str = "format-1";
 
-/// The files below a folder, by their paths in it.
+/// Reads all files under a directory, keyed by relative path.
 fn files_below(folder: &Path) -> BTreeMap<String, Vec<u8>> {
     let mut files = BTreeMap::new();
     for entry in fs::read_dir(folder).unwrap().flatten() {
@@ -33,7 +33,8 @@ fn files_below(folder: &Path) -> BTreeMap<String, Vec<u8>> {
     files
 }
 
-/// What the objects of a class are: name, labels, and for each version its number, labels and value.
+/// Describes each object of a class: its name and labels, and each version's number, labels and
+/// value.
 fn objects(manager: &Manager, class: Class) -> Vec<String> {
     let view = manager.consensus().view();
     let shown = |object: &Versioned| {
@@ -59,7 +60,7 @@ fn objects(manager: &Manager, class: Class) -> Vec<String> {
 }
 
 #[test]
-fn a_state_directory_of_format_1_is_read_whole() {
+fn format_1_state_directory_is_fully_readable() {
     let state_dir = Scratch::new();
     copy("format-1", state_dir.folder());
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
@@ -96,7 +97,7 @@ fn a_state_directory_of_format_1_is_read_whole() {
         assert_eq!(grants, ["db-password"]);
         assert_eq!(view.state.nodes().count(), 1);
         assert_eq!(view.state.epoch().0, 2, "the data key was rotated once");
-        assert!(view.state.requests().iter().count() > 0, "answers are remembered");
+        assert!(view.state.requests().iter().count() > 0, "request results should be kept");
         let chain = manager.check_audit(&[0], &|| true).unwrap()[0].chain;
         let (first, last) = (chain.first, chain.head.number);
         assert!(first == 1 && last > 10, "audit records {first} to {last}");
@@ -104,14 +105,14 @@ fn a_state_directory_of_format_1_is_read_whole() {
     });
 }
 
-/// Writes the directory of the newest format, if it is asked for and not there yet.
+/// With `COFFER_WRITE_GOLDEN`, this writes the newest format's directory, which must not exist yet.
 #[test]
 fn the_newest_format_has_a_golden_directory() {
     let folder = golden::folder(NEWEST);
     if std::env::var_os("COFFER_WRITE_GOLDEN").is_none() {
         return assert!(folder.join(LENGTHS).exists(), "{NEWEST} is missing");
     }
-    assert!(!folder.exists(), "{NEWEST} is there: a new format gets a new directory");
+    assert!(!folder.exists(), "{NEWEST} already exists; a new format needs a new directory");
     let node = Node::for_test().unwrap();
     fill(&node.with_log_segments_of(64 << 10), &folder);
 }
@@ -130,7 +131,7 @@ fn fill(node: &Node, folder: &Path) {
     say(&["secret", "create", "large", "-"], &[b'v'; 60_000]);
     let service = ["service", "create", "--name", "web", "--replicas", "0", "-d"];
     say(&[&service[..], &["--secret", "db-password", "--", "sleep", "1"]].concat(), b"");
-    // Writes a snapshot, too.
+    // This also writes a snapshot.
     say(&["swarm", "rotate-keys"], b"");
     daemon.end();
     let daemon = node.start();

@@ -1,5 +1,5 @@
-//! Calls that no honest client makes: the daemon refuses them, takes little memory for them, records those
-//! that are calls at all, and goes on serving everybody else.
+//! Sends calls that no legitimate client makes. The daemon must reject them in bounded memory,
+//! audit those that are recognizable as calls, and keep serving other clients.
 
 mod connections;
 mod http;
@@ -12,14 +12,14 @@ use std::fs;
 
 use coffer_tests::{Daemon, Node};
 
-/// A field of `/proc/PID/status`, in KiB.
+/// Returns a field of `/proc/PID/status`, in KiB.
 fn kib(daemon: &Daemon<'_>, field: &str) -> u64 {
     let status = fs::read_to_string(format!("/proc/{}/status", daemon.pid())).unwrap();
-    let line = status.lines().find_map(|line| line.strip_prefix(field)).expect("it is there");
+    let line = status.lines().find_map(|line| line.strip_prefix(field)).expect("the field is present");
     line.trim_matches([':', ' ', '\t']).trim_end_matches(" kB").trim().parse().unwrap()
 }
 
-/// It serves as ever, and has not complained of a bug.
+/// Asserts that the daemon still accepts writes and has not panicked.
 #[track_caller]
 fn goes_on(node: &Node, daemon: &Daemon<'_>, name: &str) {
     node.secret(name, b"value");

@@ -10,7 +10,7 @@ use coffer_tests::{Daemon, Node, binaries, wait_for, wait_until};
 /// The exit status of `tests/vm/run` when it cannot download what it needs.
 const UNAVAILABLE: i32 = 77;
 const ISOLATIONS: [&str; 3] = ["shared", "strict", "memory"];
-/// Prints the secret whenever it changes.
+/// A script that prints the secret whenever it changes.
 const READER: &str = "while sleep 0.2; do read now </run/secrets/pw; \
     [ \"$now\" = \"$old\" ] || echo \"reads $now\"; old=$now; done";
 

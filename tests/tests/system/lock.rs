@@ -1,4 +1,5 @@
-//! Autolock: what a locked manager's disk holds, what a locked manager does, and how it is opened again.
+//! Tests autolock: what a locked manager's disk contains, what the manager serves, and how it is
+//! unlocked.
 
 mod disk;
 mod locked;
@@ -17,14 +18,14 @@ use coffer_tests::{Node, Run, wait_until};
 const LOCKED: &str = "Swarm is encrypted and needs to be unlocked before it can be used. \
                       Please use \"coffer swarm unlock\" to unlock it.";
 
-/// The unlock key in what a command showed.
+/// Extracts the unlock key from a command's output.
 #[track_caller]
 fn key_in(said: &str) -> String {
     let line = said.lines().find_map(|line| line.trim().strip_prefix("SWMKEY-1-"));
     format!("SWMKEY-1-{}", line.unwrap_or_else(|| panic!("no unlock key in {said:?}")))
 }
 
-/// Turns autolock on and gives the key. What the daemon adds stands on standard error.
+/// Enables autolock and returns the key. Any notes from the daemon go to stderr.
 #[track_caller]
 fn lock(node: &Node) -> String {
     let run = node.coffer(&["swarm", "update", "--autolock=true"]);
@@ -33,7 +34,7 @@ fn lock(node: &Node) -> String {
     key_in(&run.stdout)
 }
 
-/// Gives a key, once the pause after a wrong one is over.
+/// Submits a key, first waiting out the delay that follows a wrong one.
 fn try_unlock(node: &Node, key: &str) -> Run {
     let mut last = None;
     wait_until("another key may be tried", || {
@@ -42,7 +43,7 @@ fn try_unlock(node: &Node, key: &str) -> Run {
         last = Some(run);
         !is_early
     });
-    last.expect("it was tried once at least")
+    last.expect("at least one attempt was made")
 }
 
 #[track_caller]
@@ -54,9 +55,9 @@ fn disk_key_file(node: &Node) -> Vec<u8> {
     fs::read(node.state_dir().join("cluster").join(diskkey::NAME)).expect("there is a cluster")
 }
 
-/// The version of the unlock key that a node's disk is under.
+/// Returns the version of the unlock key that protects a node's disk.
 fn lock_version(node: &Node) -> Option<u32> {
-    DiskKey::lock_version(&disk_key_file(node)).expect("the file is whole")
+    DiskKey::lock_version(&disk_key_file(node)).expect("the file is intact")
 }
 
 fn parsed(key: &str) -> UnlockKey {
@@ -88,7 +89,7 @@ fn docker(node: &Node, request: &str, body: &str) -> String {
 /// Returns the request line of an update to the swarm's current version.
 fn docker_update(node: &Node, query: &str) -> String {
     let shown = docker(node, "GET /swarm", "");
-    let (_, index) = shown.split_once(r#""Version":{"Index":"#).expect("it has one");
+    let (_, index) = shown.split_once(r#""Version":{"Index":"#).expect("the response has a version");
     let index: String = index.chars().take_while(char::is_ascii_digit).collect();
     format!("POST /swarm/update?version={index}{query}")
 }

@@ -1,5 +1,6 @@
-//! Tests of whole programs and of their disks. They are one program: cargo runs one after the other, and would wait with idle
-//! cores for the last slow test of each. `cargo test -p coffer-tests --test system cluster::` runs one part.
+//! Tests of whole programs and their disks. They share one binary because cargo runs test binaries
+//! sequentially, which would leave cores idle during each binary's slowest test. To run one module,
+//! use `cargo test -p coffer-tests --test system cluster::`.
 
 mod access;
 mod attacks;
@@ -22,12 +23,13 @@ mod planted;
 mod soak;
 mod store;
 
-/// Whether daemons that this user starts deliver through FUSE, rather than as files in memory.
+/// Returns whether daemons started by this user deliver secrets through FUSE rather than as files
+/// in memory.
 fn has_fuse() -> bool {
     std::fs::File::options().read(true).write(true).open("/dev/fuse").is_ok()
 }
 
-/// Whether this user can list a daemon's descriptors. Reports a skip if not.
+/// Returns whether this user can list a daemon's descriptors, and reports a skip if not.
 fn can_inspect_daemons() -> bool {
     let is_root = coffer_tests::node::is_root();
     if !is_root {

@@ -1,4 +1,5 @@
-//! Health, readiness and metrics of running daemons; and that documents, dashboard and alerts name what there is.
+//! Tests the health, readiness and metrics endpoints, and checks that the docs, dashboard and
+//! alerts match them.
 
 mod alerts;
 mod documents;
@@ -10,14 +11,14 @@ mod warnings;
 use coffer_tests::node::own_address;
 use coffer_tests::{Daemon, Node};
 
-/// Starts a node that serves metrics at an address of its own.
+/// Starts a node that serves metrics on a unique address.
 #[track_caller]
 fn start(node: &Node) -> (Daemon<'_>, String) {
     let addr = own_address();
     (start_at(node, &addr), addr)
 }
 
-/// The same at this address.
+/// Starts a node that serves metrics on `addr`.
 #[track_caller]
 fn start_at<'a>(node: &'a Node, addr: &str) -> Daemon<'a> {
     let mut command = node.cofferd();

@@ -28,7 +28,7 @@ use machine::{Machine, Vote};
 use writers::Writes;
 
 const NODES: usize = 5;
-/// The number of commands, and of faults, in the gate.
+/// The number of commands, and of faults, in a CI run.
 const SHORT_RUN: usize = 20;
 /// The time in which a running majority must accept a write.
 const CONTRACT: Duration = Duration::from_secs(10);
@@ -138,14 +138,14 @@ impl<'a> Cluster<'a> {
     /// Starts machines in random order until a majority runs, and waits for a write.
     fn check_majority_serves(&mut self) {
         while !self.has_majority() {
-            let down = self.pick(|machine| !machine.is_running()).expect("all would be a majority");
+            let down = self.pick(|machine| !machine.is_running()).expect("a machine is down if there is no majority");
             self.start(down);
         }
         let start = Instant::now();
         while !self.writes.has_succeeded_since(start) {
             assert!(
                 start.elapsed() < CONTRACT + ALLOWANCE,
-                "a majority runs, but accepts no write:\n{}",
+                "a majority is running, but accepts no writes:\n{}",
                 self.describe()
             );
             thread::sleep(Duration::from_millis(10));
@@ -169,13 +169,13 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// Returns whether a majority runs in every voter set that could be in force.
+    /// Returns whether a majority is running in every voter set that could be active.
     fn has_majority(&self) -> bool {
         let down = self.count(|one| !one.is_running() && one.vote != Vote::No);
         down == 0 || self.count(|one| one.is_running() && one.vote == Vote::Yes) > down
     }
 
-    /// Returns whether a majority is missing in every voter set that could be in force.
+    /// Returns whether a majority is missing in every voter set that could be active.
     fn lacks_majority(&self) -> bool {
         let running = self.count(|one| one.is_running() && one.vote != Vote::No);
         running <= self.count(|one| !one.is_running() && one.vote == Vote::Yes)

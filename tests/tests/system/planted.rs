@@ -1,5 +1,6 @@
-//! Proof that the checks can fail: bugs are built into the program on purpose, and each must be found by its check
-//! within its time, while the same program passes when no bug is on (`docs/notes/faults.md`).
+//! Proves that the checks can fail, using bugs that are planted on purpose. Each bug must be found
+//! by its check in time, and the same binary must pass with no bug enabled
+//! (`docs/notes/faults.md`).
 
 mod alone;
 mod disks;
@@ -12,25 +13,26 @@ use std::time::{Duration, Instant};
 use coffer_tests::wait::PATIENCE;
 use coffer_tests::{BadDisk, Node, binaries};
 
-/// Within so much time a bug is found, on two busy processors.
+/// The time limit for finding a bug on two busy CPUs.
 const FOUND_WITHIN: Duration = Duration::from_secs(60);
 
-/// What a check says: nothing, or what is wrong.
+/// The result of a check, with a description of any violation.
 type Verdict = Result<(), String>;
 
-/// Nodes whose program has one bug, or none.
+/// A factory for nodes that run with one planted bug, or none.
 struct Planted {
     bug: Option<&'static str>,
 }
 
 impl Planted {
-    /// How long to look for what must not be: without a bug there is nothing to find, and the time is spent in vain.
+    /// Returns how long to watch for a violation. The wait is shorter without a bug, because there
+    /// is nothing to find.
     fn look_for(&self, sound: Duration) -> Duration {
         if self.bug.is_some() { PATIENCE } else { sound }
     }
 
     fn node(&self) -> Node {
-        let node = Node::for_test().expect("it was asked whether one can run");
+        let node = Node::for_test().expect("the test has checked that a node can run");
         let environment: Vec<(&str, &str)> =
             self.bug.iter().map(|bug| ("COFFER_PLANTED", *bug)).collect();
         node.running(binaries::cofferd(), &environment).accepting_panics(self.bug.is_some())
@@ -41,35 +43,35 @@ impl Planted {
     }
 
     fn disk(&self, node: &Node) -> BadDisk {
-        BadDisk::under(node).expect("it was asked whether one can be had")
+        BadDisk::under(node).expect("the test has checked that FUSE is available")
     }
 }
 
-/// Whether the program has bugs to turn on. If not, it says aloud that the test is skipped.
+/// Returns whether this build has planted bugs, and reports a skip if not.
 fn has_bugs() -> bool {
     if !cfg!(debug_assertions) {
-        coffer_tests::skipped("needs planted bugs, which an optimized program does not have");
+        coffer_tests::skipped("needs planted bugs, which release builds do not have");
     }
     cfg!(debug_assertions)
 }
 
-/// Runs a check on the sound program and on one with each of these bugs.
+/// Runs a check once without a bug, and once with each of `bugs`.
 fn proves(check: &str, bugs: &[&'static str], run: fn(&Planted) -> Verdict) {
     if !has_bugs() {
         return;
     }
     if !coffer_tests::node::is_root() {
-        return coffer_tests::skipped("needs root: bad disks, and programs that others may start");
+        return coffer_tests::skipped("needs root for faulty disks and for running programs as other users");
     }
     if !std::path::Path::new("/dev/fuse").exists() {
-        return coffer_tests::skipped("needs /dev/fuse: bad disks are file systems of their own");
+        return coffer_tests::skipped("needs /dev/fuse: faulty disks are FUSE file systems");
     }
     for bug in std::iter::once(None).chain(bugs.iter().copied().map(Some)) {
         let start = Instant::now();
         let verdict = run(&Planted { bug });
         let took = start.elapsed();
         match (bug, verdict) {
-            (None, verdict) => assert_eq!(verdict, Ok(()), "{check}: of the sound program"),
+            (None, verdict) => assert_eq!(verdict, Ok(()), "{check} should pass without a planted bug"),
             (Some(bug), Ok(())) => panic!("{check} does not find {bug}"),
             (Some(bug), Err(found)) => {
                 println!("{bug}: found by {check} in {took:.1?}: {found}");
@@ -79,7 +81,7 @@ fn proves(check: &str, bugs: &[&'static str], run: fn(&Planted) -> Verdict) {
     }
 }
 
-/// Each bug, with the check that finds it: the table of `docs/notes/faults.md`.
+/// Each bug with the check that finds it, matching the table in `docs/notes/faults.md`.
 #[cfg(debug_assertions)]
 const FOUND_BY: [(&str, &str); 24] = [
     ("acknowledged-before-flush", "nothing_acknowledged_is_lost_when_the_power_goes"),
@@ -110,10 +112,10 @@ const FOUND_BY: [(&str, &str); 24] = [
 
 #[cfg(debug_assertions)]
 #[test]
-fn every_bug_has_a_check_that_is_told_of() {
+fn every_planted_bug_has_a_documented_check() {
     assert_eq!(coffer_core::planted::Bug::ALL.map(|(_, bug)| bug), FOUND_BY.map(|(bug, _)| bug));
     let told = binaries::source_tree().join("docs/notes/faults.md");
-    let told = std::fs::read_to_string(told).expect("it is there");
+    let told = std::fs::read_to_string(told).expect("docs/notes/faults.md exists");
     for (bug, check) in FOUND_BY {
         let row = told.lines().find(|line| line.contains(&format!("`{bug}`")));
         let row = row.unwrap_or_else(|| panic!("docs/notes/faults.md leaves out {bug}"));

@@ -1,9 +1,10 @@
-//! What shows only after a while. As many writes as three managers take, with snapshots and purging all the time
-//! and followers that stop and come back: consensus must not end by itself. openraft has an open fault there
-//! (#2116: what is applied late is gone from the log already). And tasks that run and run, and strangers who
-//! never stop.
+//! Soak tests for problems that take time to appear. Three managers accept as many writes as they
+//! can, with constant snapshots and purges and with followers that pause and resume. Raft must
+//! never stop on its own. openraft has an open bug here (#2116: entries can be purged before they
+//! are applied). The submodules cover long-running tasks and sustained attacks.
 //!
-//! `COFFER_SOAK_MINUTES=60 COFFER_SOAK_TASKS=1000 cargo test --release -p coffer-tests --test system soak:: -- --nocapture`
+//! `COFFER_SOAK_MINUTES=60 COFFER_SOAK_TASKS=1000 cargo test --release -p coffer-tests --test
+//! system soak:: -- --nocapture`
 
 mod strangers;
 mod tasks;
@@ -21,16 +22,16 @@ use coffer_tests::{Node, Wire, wait_until};
 use prost::Message;
 use rustix::process::Signal;
 
-/// In the gate.
+/// The duration of a CI run.
 const SHORT: Duration = Duration::from_secs(15);
 const WRITERS: usize = 16;
-/// Files of the log so small that a snapshot is due, and the log behind it goes, all the time.
+/// A log segment size small enough to cause constant snapshots and purges.
 const SEGMENT_BYTES: u32 = 64 << 10;
 const PATIENCE: Duration = Duration::from_secs(3);
 
 fn length() -> Duration {
     let minutes = std::env::var("COFFER_SOAK_MINUTES").ok();
-    let minutes = minutes.map(|text| text.parse::<u64>().expect("this is a number of minutes"));
+    let minutes = minutes.map(|text| text.parse::<u64>().expect("COFFER_SOAK_MINUTES is a number"));
     minutes.map_or(SHORT, |minutes| Duration::from_secs(60 * minutes).max(SHORT))
 }
 
@@ -43,7 +44,7 @@ fn create(node: &Node, class: &str, writer: usize) {
     let value = NewValue { spec, value: vec![b'v'; 1_024], version_limit: 2 };
     let request = CreateValuesRequest { values: vec![value], request_id: Vec::new() };
     let path = format!("/coffer.v1.{class}/Create");
-    Wire::of(node).call(&path, request.encode_to_vec()).expect("it is made");
+    Wire::of(node).call(&path, request.encode_to_vec()).expect("the object is created");
 }
 
 fn write(node: &Node, class: &str, writer: usize, is_over: &AtomicBool, done: &AtomicU64) {
@@ -65,13 +66,13 @@ fn write(node: &Node, class: &str, writer: usize, is_over: &AtomicBool, done: &A
 }
 
 #[test]
-fn consensus_outlives_writes_snapshots_and_followers_that_stop() {
+fn raft_survives_heavy_writes_snapshots_and_paused_followers() {
     let length = length();
     let Some(nodes) = nodes::<3>() else { return };
     let nodes = nodes.map(|node| node.with_log_segments_of(SEGMENT_BYTES));
     let mut daemons = form(&nodes);
     for node in &nodes {
-        wait_until("all vote", || voters(node) == 3);
+        wait_until("all managers are voters", || voters(node) == 3);
     }
     (0..WRITERS).for_each(|writer| create(&nodes[0], "Configs", writer));
     let (is_over, done, start) = (AtomicBool::new(false), AtomicU64::new(0), Instant::now());
@@ -87,13 +88,13 @@ fn consensus_outlives_writes_snapshots_and_followers_that_stop() {
         };
         let _over = Over(&is_over);
         let mut round = 0;
-        // On a busy machine it takes longer until there is something to outlive.
+        // A busy machine needs longer to produce enough writes and a snapshot.
         while (start.elapsed() < length
             || start.elapsed() < coffer_tests::wait::PATIENCE && !is_enough())
             && daemons.iter_mut().all(|daemon| !daemon.has_ended())
         {
             let away = (first + 1 + round % 2) % 3;
-            // Some times the log goes on without it for longer than it is kept, some times not.
+            // Some pauses are long enough for the entries that the follower needs to be purged.
             daemons[away].signal(Signal::STOP);
             thread::sleep(Duration::from_millis(if round % 3 == 0 { 2_500 } else { 300 }));
             daemons[away].signal(Signal::CONT);
@@ -103,14 +104,14 @@ fn consensus_outlives_writes_snapshots_and_followers_that_stop() {
     });
     let took = start.elapsed();
     for daemon in &mut daemons {
-        assert!(!daemon.has_ended(), "a manager ended:\n{}", daemon.log());
+        assert!(!daemon.has_ended(), "a manager exited:\n{}", daemon.log());
         assert!(!daemon.log().contains("stopped unexpectedly"), "{}", daemon.log());
     }
     let index = |node| status(node).and_then(|status| status["SnapshotIndex"].as_u64());
     let (done, snapshot) = (done.into_inner(), index(&nodes[first]).unwrap_or_default());
-    println!("{done} writes in {took:.0?}; the newest snapshot stands at {snapshot}");
+    println!("{done} writes in {took:.0?}; the newest snapshot is at index {snapshot}");
     assert!(done > 100 && snapshot > 100, "{done} writes, snapshot at {snapshot}");
     for node in &nodes {
-        wait_until("everybody goes on", || node.coffer(&["config", "ls"]).code == Some(0));
+        wait_until("every manager serves reads", || node.coffer(&["config", "ls"]).code == Some(0));
     }
 }

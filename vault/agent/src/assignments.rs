@@ -1,4 +1,4 @@
-//! A worker's tasks, from the worker's side: what it is given, and what it says of them.
+//! The worker's side of task dispatch: receiving assignments and reporting task status.
 
 use std::sync::Arc;
 
@@ -24,20 +24,20 @@ use tonic::{Status, Streaming};
 
 use super::Value;
 
-/// One part of what a manager says. `None`: it is over.
+/// One assignment message from a manager. A `None` entry means that the task or value was removed.
 pub struct AssignmentUpdate {
-    /// What was said before counts no more.
+    /// Whether this update replaces all earlier ones.
     pub is_whole: bool,
     pub tasks: Vec<(TaskId, Option<Assignment>)>,
     pub values: Vec<(ValueKey, Option<Value>)>,
-    /// The next part belongs to this one.
+    /// Whether the next message continues this update.
     pub goes_on: bool,
 }
 
-/// All that a manager says of this node's tasks.
+/// The stream of this node's assignments from a manager.
 pub struct Assignments {
     stream: Streaming<swarmkit::AssignmentsMessage>,
-    /// What the next message has to build on.
+    /// The sequence marker that the next incremental message must apply to.
     reached: String,
 }
 
@@ -46,14 +46,14 @@ impl Assignments {
         Self { stream, reached: String::new() }
     }
 
-    /// Waits for the next part.
+    /// Waits for the next update.
     pub async fn next(&mut self) -> Result<AssignmentUpdate, Status> {
         let message = self.stream.message().await?;
         let message =
             message.ok_or_else(|| Status::unavailable("the manager ended the session"))?;
         let is_whole = message.r#type() == Type::Complete;
         if !is_whole && message.applies_to != self.reached {
-            return Err(Status::data_loss("something that the manager said got lost"));
+            return Err(Status::data_loss("missed an assignment update from the manager"));
         }
         self.reached = message.results_in;
         let goes_on = message.coffer_goes_on;
@@ -79,13 +79,14 @@ impl Assignments {
 }
 
 fn garbled() -> Status {
-    Status::internal("what the manager says of tasks does not read")
+    Status::internal("cannot parse the task assignments from the manager")
 }
 
 fn assignment_from(task: &swarmkit::Task) -> Result<Assignment, Status> {
     let state = |number| TaskState::from_number(number).ok_or_else(garbled);
     let spec = Some(&task.coffer_spec).filter(|bytes| !bytes.is_empty());
-    // A newer manager may want what this version does not know: the task is refused, and no other.
+    // A newer manager may send a spec that this version does not support. Only that task is then
+    // rejected.
     let spec = spec.and_then(|bytes| task_of_bytes(bytes).ok()).map(Arc::new);
     let about = task.service_annotations.clone().unwrap_or_default();
     let (service_name, slot) = (about.name, task.slot);
@@ -125,7 +126,7 @@ fn value_from(
     Ok((key, Some(Value { created_at, is_template, content: Arc::new(content) })))
 }
 
-/// The way to say how tasks do, within one session.
+/// A client for reporting task status within one session.
 #[derive(Clone)]
 pub(crate) struct Reporter {
     pub(crate) client: DispatcherClient<Channel>,
@@ -158,7 +159,8 @@ impl Reporter {
 fn update_to(report: &TaskReport) -> swarmkit::TaskStatusUpdate {
     let status = &report.status;
     let (held, container) = (report.held.iter().flatten(), status.container.as_ref());
-    // With the container comes an exit code: an end without one must not be taken for a good one.
+    // A container status always includes an exit code. Omit it for a task that stopped without one,
+    // which would otherwise look like a success.
     let is_told = status.exit_code.is_some() || container.is_some() && !status.state.has_ended();
     swarmkit::TaskStatusUpdate {
         task_id: report.task.to_string(),

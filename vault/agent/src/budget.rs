@@ -1,6 +1,6 @@
-//! One budget for all the memory that this daemon holds for tasks: their specifications, values,
-//! files and output. What their own processes take is limited by `--tasks-memory`. The teams also
-//! take turns at the agent's thread.
+//! A single budget for all the memory that this daemon holds for tasks: their specs, values, files
+//! and output. The tasks' own processes are limited by `--tasks-memory` instead. This module also
+//! makes teams take turns on the agent's thread.
 
 use std::collections::BTreeMap;
 use std::num::NonZero;
@@ -15,9 +15,9 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 
 use super::logs::RING_BYTES;
 
-/// One part in so many is for the output of tasks that have ended.
+/// The output of finished tasks gets `1 / ENDED_SHARE` of the budget.
 const ENDED_SHARE: usize = 8;
-/// One part in so many is the most that the services of one prefix can take.
+/// The services of one prefix may use at most `1 / PREFIX_SHARE` of the budget.
 const PREFIX_SHARE: usize = 2;
 /// A specification is held by this daemon, its supervisor and the task's helpers, in several forms.
 const SPEC_COPIES: usize = 8;
@@ -25,28 +25,29 @@ const SPEC_COPIES: usize = 8;
 const VALUE_COPIES: usize = 4;
 /// The current and the previous revision of a file.
 const FILE_COPIES: usize = 2;
-/// The nodes of one file, or the page that it takes at least.
+/// The fixed cost of a file: its file system nodes, or its minimum of one page.
 const FILE_OVERHEAD: usize = 4096;
 
-/// The number of tasks that a team starts at a time, unless there are more cores.
+/// The number of tasks that a team may start concurrently. It rises to the number of cores on
+/// larger machines.
 const STARTS_LEAST: usize = 2;
 
 /// The budget of one node. Clones share it.
 #[derive(Clone)]
 pub struct Budget {
     bytes: usize,
-    /// The bytes in use, by the prefix of the services.
+    /// The bytes in use, by service prefix.
     used: Arc<Mutex<BTreeMap<String, usize>>>,
     queues: Arc<PerKey<String, Queues>>,
 }
 
-/// Where the tasks of one prefix wait for each other.
+/// The queues that the tasks of one prefix share.
 struct Queues {
     turn: Semaphore,
     starts: Semaphore,
 }
 
-/// The share of one task, which only grows, and is returned when this is dropped.
+/// One task's share of the budget. It only grows, and is released on drop.
 pub(super) struct Charge {
     budget: Budget,
     prefix: String,
@@ -54,7 +55,7 @@ pub(super) struct Charge {
     queues: Arc<Queues>,
 }
 
-/// A task that does not fit.
+/// The error for a task that does not fit in the budget.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
     "the task needs {needed} KiB of this node's memory for its specification, files and output, and {free} KiB are free for services named {prefix}*: run fewer or smaller tasks, or raise cofferd's --task-data-memory"
@@ -71,13 +72,13 @@ impl Budget {
         Self { bytes, used: Arc::default(), queues: Arc::default() }
     }
 
-    /// Returns the bytes that the output of ended tasks may take.
+    /// Returns the bytes reserved for the output of finished tasks.
     pub(super) fn for_ended(&self) -> usize {
         self.bytes / ENDED_SHARE
     }
 
-    /// Opens an empty account for a task of a team. For a service that has none, the first word of
-    /// its name stands for it.
+    /// Creates an empty charge for one of a team's tasks. If the service has no team, the first
+    /// word of its name is used instead.
     pub(super) fn open(&self, team: &str, service: &str) -> Charge {
         let word = || service.split(['-', '_', '.']).next().unwrap_or_default();
         let prefix = if team.is_empty() { word() } else { team }.to_ascii_lowercase();
@@ -90,21 +91,22 @@ impl Budget {
 }
 
 impl Charge {
-    /// Waits behind the team's other tasks, and lets those of other teams run first. So a rotation
-    /// for one task waits for one step of a team that has thousands, and not for all of them.
+    /// Waits behind the team's other tasks, and yields to other teams. This way, a team with
+    /// thousands of tasks delays another team's rotation by one step instead of thousands.
     pub(super) async fn take_turn(&self) {
         let _turn = self.queues.turn.acquire().await;
         tokio::task::yield_now().await;
     }
 
-    /// Waits until the team may start another task. It counts as starting while the result is kept.
+    /// Waits until the team may start another task. The task counts as starting until the permit is
+    /// dropped.
     pub(super) async fn begin_start(&self) -> Option<SemaphorePermit<'_>> {
         let start = self.queues.starts.acquire().await.ok();
         self.take_turn().await;
         start
     }
 
-    /// Raises the charge to so many bytes, if the budget has room.
+    /// Raises the charge to `bytes` if the budget has room.
     pub(super) fn raise(&self, bytes: usize) -> Result<(), OverBudget> {
         let used = &mut *self.budget.used.lock();
         let (total, own) = (self.budget.bytes, used.get(&self.prefix).copied().unwrap_or(0));
@@ -119,7 +121,7 @@ impl Charge {
         Ok(())
     }
 
-    /// Charges a task that is running already, even past the budget.
+    /// Charges for a task that is already running, even if that exceeds the budget.
     pub(super) fn force(&self, bytes: usize) {
         self.add(&mut self.budget.used.lock(), bytes);
     }
@@ -146,8 +148,8 @@ pub(super) fn task_cost(spec: &TaskSpec, value_bytes: usize) -> usize {
     RING_BYTES + spec_bytes * SPEC_COPIES + value_bytes * VALUE_COPIES
 }
 
-/// Returns the cost of files. With FUSE they share the bytes of their values, except for templates;
-/// each of the `copies` in memory has its own.
+/// Returns the memory cost of files. FUSE files share their value's bytes unless they are
+/// templates, while each of the in-memory `copies` has its own.
 pub(super) fn files_cost<'a>(files: impl Iterator<Item = &'a File>, copies: usize) -> usize {
     let cost = |file: &File| {
         let copies = copies + usize::from(file.blend != 0);
@@ -161,7 +163,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_team_with_many_tasks_does_not_keep_another_waiting_for_all_of_them() {
+    async fn large_team_does_not_starve_another_team() {
         let (budget, done) = (Budget::new(0), Arc::new(AtomicUsize::new(0)));
         let run = async |charge: Charge, done: Arc<AtomicUsize>| {
             charge.take_turn().await;
@@ -170,11 +172,11 @@ mod tests {
         let step = |service| tokio::spawn(run(budget.open("", service), Arc::clone(&done)));
         (0..1_000).for_each(|_| drop(step("shop-web")));
         let before = step("bank-web").await.unwrap();
-        assert!(before < 100, "it ran after {before} steps");
+        assert!(before < 100, "the other team waited for {before} steps");
     }
 
     #[test]
-    fn one_prefix_gets_half_and_all_together_get_what_ended_tasks_leave() {
+    fn prefix_and_total_limits_are_enforced() {
         let budget = Budget::new(800);
         let [web, api, bank] = ["shop-web", "Shop_api", "bank"].map(|name| budget.open("", name));
         assert_eq!((web.raise(300), web.raise(200), api.raise(100)), (Ok(()), Ok(()), Ok(())));

@@ -1,4 +1,4 @@
-//! What is asked for around a container, in the words of Docker's Engine API.
+//! Translates container options to the Docker Engine API.
 
 use coffer_core::service::{
     Attachment, ContainerOptions, LogDriver, Network, Port, Protocol, Source,
@@ -9,7 +9,7 @@ use serde_json::{Map, Value, json};
 use super::filling::Filler;
 use super::task_start::RunError;
 
-/// What is written as templates in paths and names of volumes is filled in for the task, as Docker does it.
+/// Renders the templates in mount paths and volume names for a task, as Docker does.
 pub(super) fn filled(
     filler: &Filler<'_>,
     options: &ContainerOptions,
@@ -23,25 +23,25 @@ pub(super) fn filled(
             Source::Tmpfs { .. } => {}
         }
     }
-    // What came of it may be what nobody may ask for.
+    // Validate again, because a template may have expanded to something forbidden.
     options.refuse_unfit()?;
     filler.spec().refuse_links(&options)?;
     Ok(options)
 }
 
-/// The part of a container's description that its task does not say otherwise.
+/// Returns the container settings that come from the options rather than from the rest of the task.
 pub(super) fn settings(options: &ContainerOptions) -> Value {
-    // Each of them by name, so that the compiler misses a new one.
+    // List every field, so that adding one causes a compile error here.
     let ContainerOptions {
-        // Labels have those of the task beside them.
+        // These are merged with the task's labels elsewhere.
         labels: _,
         mounts,
         network,
-        // Its names in them are those of its service.
+        // Networks are attached separately, because their aliases depend on the service.
         networks: _,
         ports,
         limits,
-        // What is kept free, the scheduler sees to.
+        // The scheduler handles reservations.
         reserved: _,
         privileges,
         dns,
@@ -97,7 +97,8 @@ pub(super) fn settings(options: &ContainerOptions) -> Value {
     settings
 }
 
-/// Puts the container into its first network, in place of the engine's own. Engines before 25 take no more at its creation.
+/// Attaches the container to its first network instead of the engine's default. Engines before
+/// version 25 accept only one network at creation.
 pub(super) fn with_network(
     mut settings: Value,
     first: Option<&Attachment>,
@@ -120,7 +121,7 @@ fn inside(port: Port) -> String {
     format!("{}/{protocol}", port.target)
 }
 
-/// Keyed by container port; one port can be published several times.
+/// Returns the port bindings, keyed by container port. One port can be published several times.
 fn bindings(ports: &[Port]) -> Value {
     let mut bindings = Map::new();
     for port in ports {
@@ -141,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_engine_is_told_what_was_said_and_nothing_else() {
+    fn only_specified_options_are_sent_to_the_engine() {
         assert_eq!(
             settings(&ContainerOptions::default()),
             json!({"HostConfig": {}, "ExposedPorts": {}})
@@ -185,7 +186,7 @@ mod tests {
                 "OomScoreAdj": 9,
             },
         });
-        // That nothing buries what dies is said, too.
+        // Unlike other `false` options, an explicit `Init: false` is sent.
         let mut told = settings(&options);
         assert_eq!(told["HostConfig"]["Init"].take(), json!(false));
         told["HostConfig"].as_object_mut().unwrap().remove("Init");

@@ -1,5 +1,6 @@
-//! The containers of this node's tasks, as a whole: none goes on that no task has. Mostly each ends with its task; one
-//! whose helper was killed is found here. The same goes for the bridges between them.
+//! Removes this node's containers that no longer belong to a task. A container normally stops with
+//! its task, but is orphaned if its helper is killed. Unused bridge networks are removed in the
+//! same way.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -16,31 +17,33 @@ use rustix::mount::UnmountFlags;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 
-/// Beside the socket: where a container's files are on their way to it.
+/// The name prefix of the directories, next to the socket, where a container's files are staged
+/// while it starts.
 pub(super) const WAY: &str = "way-";
-/// While the engine does not answer.
+/// The retry interval while the engine is unreachable.
 const AGAIN: Duration = Duration::from_secs(5);
 
 pub(super) struct Containers {
     pub engine: Engine,
     pub node_id: String,
     pool: NetworkPool,
-    /// With the names of their networks.
+    /// The tasks that may have a container, with the names of their networks.
     ours: Mutex<BTreeMap<TaskId, Vec<String>>>,
-    /// Held while bridges are made or removed: one that a task has found there stays.
+    /// Held while bridges are created or removed, so that a sweep cannot remove one that a task has
+    /// just found.
     bridges: tokio::sync::Mutex<()>,
-    /// A task is over, or all of this is.
+    /// Notified when a task finishes or this value is dropped.
     ended: Arc<Notify>,
 }
 
-/// A container that is a task's, until this goes.
+/// A guard that protects a task's container from the sweep until it is dropped.
 pub(super) struct Ours {
     all: Arc<Containers>,
     task: TaskId,
 }
 
 impl Containers {
-    /// Begins to look after them. `held` are those that another daemon left.
+    /// Starts the background sweep. `held` lists the tasks inherited from a previous daemon.
     pub(super) fn start(
         engine: Engine,
         node_id: String,
@@ -54,13 +57,13 @@ impl Containers {
         all
     }
 
-    /// From here on a container may be there for this task.
+    /// Registers a task, so that its container and networks are not swept.
     pub(super) fn have(self: &Arc<Self>, task: TaskId, networks: &[Attachment]) -> Ours {
         self.ours.lock().insert(task, networks.iter().map(|one| one.network.clone()).collect());
         Ours { all: Arc::clone(self), task }
     }
 
-    /// Makes those that are not there yet, for a task that `have` was told of.
+    /// Creates any missing bridge networks for a task that was registered with `claim`.
     pub(super) async fn make_bridges(&self, networks: &[Attachment]) -> Result<(), BridgeError> {
         for Attachment { network, .. } in networks {
             let _alone = self.bridges.lock().await;
@@ -92,21 +95,21 @@ impl Drop for Ours {
     }
 }
 
-/// Removes what helpers of a daemon before this one left on their containers' way: mounts that nobody needs any more.
+/// Removes the staging mounts that a previous daemon's helpers left behind.
 pub(super) fn clear_ways(run_dir: &Path) {
     let entries = fs::read_dir(run_dir).into_iter().flatten().flatten();
     let is_way =
         |entry: &fs::DirEntry| entry.file_name().as_encoded_bytes().starts_with(WAY.as_bytes());
     for way in entries.filter(is_way).map(|entry| entry.path()) {
-        // It may be an empty directory alone.
+        // The directory may have nothing mounted on it.
         rustix::mount::unmount(&way, UnmountFlags::DETACH).ok();
         if let Err(error) = fs::remove_dir(&way) {
-            tracing::warn!(way = %way.display(), %error, "the start of a container left files behind");
+            tracing::warn!(way = %way.display(), %error, "cannot remove a container's staging directory");
         }
     }
 }
 
-/// Removes what nobody has, at the start and after each end of a task.
+/// Removes unclaimed containers and bridges, at startup and whenever a task finishes.
 async fn sweep(all: Weak<Containers>) {
     let mut said = String::new();
     while let Some(containers) = all.upgrade() {
@@ -118,7 +121,7 @@ async fn sweep(all: Weak<Containers>) {
             Err(error) => {
                 let error = coffer_os::error_chain::chain(&error);
                 if said != error {
-                    tracing::warn!(error, "containers cannot be listed");
+                    tracing::warn!(error, "cannot list containers");
                     said = error;
                 }
                 sleep(AGAIN).await;

@@ -1,5 +1,5 @@
-//! How files come into a task: by the shared FUSE file system, one of the task's own, or in memory. Which files these are,
-//! `task_files` decides.
+//! Delivers files to a task through the shared FUSE file system, a dedicated one, or memory.
+//! `task_files` decides which files a task gets.
 
 use std::io;
 use std::num::NonZeroUsize;
@@ -19,47 +19,48 @@ use coffer_os::entropy;
 use coffer_runner::supervisor::FILES;
 use coffer_runner::supervisor::client::SupervisorClient;
 
-/// File systems of single tasks on one node: each has threads of its own.
+/// The maximum number of dedicated file systems per node. Each one has its own threads.
 const ALONE_MAX: usize = 200;
-/// How often it is looked whether a task's own file system was ended.
+/// How often to check whether a dedicated file system was aborted.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
-/// What the supervisor calls those who wait for changes in the shared file system.
+/// The name under which the supervisor stores the shared file system's poll waiters.
 pub(super) const WAITERS: &str = "waiters";
 
-/// Files that did not become a task's.
+/// An error from delivering files to a task.
 #[derive(Debug, thiserror::Error)]
 pub enum DeliveryError {
-    #[error("files of the task")]
+    #[error("cannot publish the task's files")]
     Publish(#[from] PublishError),
-    #[error("mount of the task's files")]
+    #[error("cannot mount the task's files")]
     Mount(#[source] io::Error),
-    #[error("a file system of the task's own")]
+    #[error("cannot start a dedicated file system for the task")]
     Alone(#[from] StartError),
     #[error("--isolation strict needs FUSE, which this node does not have")]
     NoFuse,
-    #[error("at most {ALONE_MAX} tasks of a node can use --isolation strict")]
+    #[error("at most {ALONE_MAX} tasks per node can use --isolation strict")]
     TooMany,
 }
 
-/// Files that did not change.
+/// An error from replacing a task's files.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ReplaceError {
     #[error(transparent)]
     Publish(#[from] PublishError),
-    #[error("files in memory")]
+    #[error("cannot replace the files in memory")]
     Memory(#[from] io::Error),
 }
 
-/// What all of it needs: who is told of opens, and whom things are left with.
+/// The state that all delivery methods share, including the log of opens and the supervisor
+/// connection.
 #[derive(Clone, Default)]
 pub struct Means {
     pub opens: OpenLog,
     pub supervisor: SupervisorClient,
-    /// File systems of single tasks.
+    /// The number of dedicated file systems.
     alone: Arc<AtomicUsize>,
 }
 
-/// One of them, until this goes.
+/// A guard that counts one dedicated file system until it is dropped.
 struct Counted(Arc<AtomicUsize>);
 
 impl Counted {
@@ -81,33 +82,33 @@ impl Means {
     }
 }
 
-/// The ways to deliver on this node.
+/// The delivery methods available on this node.
 pub struct Delivery {
-    /// None: files in memory are the only way.
+    /// The shared file system, or `None` if files are delivered in memory.
     shared: Option<Arc<FileSystem>>,
     has_fuse: bool,
     means: Means,
 }
 
-/// Whose files they are.
+/// The task that a set of files belongs to.
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Reader {
     pub task: TaskId,
     pub service: Option<ServiceId>,
-    /// Whom the task runs as.
+    /// The user and group that the task runs as.
     pub user: (u32, u32),
 }
 
-/// One task's secrets or configs as files, until they are taken away.
+/// A directory of one task's secrets or configs. Dropping it removes the files.
 pub(super) struct DeliveredDirectory {
     pub(super) backend: FileBackend,
     means: Means,
-    /// Whether they are to be taken away with this. Before a daemon goes on with a task for good, they are not: it may fail to
-    /// start, and the next one has to find them.
+    /// Whether dropping this removes the files. It is `false` until the daemon has fully adopted an
+    /// inherited task, because the next daemon must find the files if this one fails to start.
     is_ours: bool,
 }
 
-/// What serves them.
+/// The backend that serves a task's files.
 pub(super) enum FileBackend {
     Shared(Arc<FileSystem>, SubtreeId),
     Alone(OwnFileSystem),
@@ -116,7 +117,7 @@ pub(super) enum FileBackend {
 
 /// A file system with the files of one task.
 pub(super) struct OwnFileSystem {
-    /// Taken at the end.
+    /// `None` only during drop.
     system: Option<FileSystem>,
     pub alone: Alone,
     pub key: [u8; 16],
@@ -124,8 +125,8 @@ pub(super) struct OwnFileSystem {
 }
 
 impl Delivery {
-    /// Starts the best way that this kernel has, or files in memory if only they are wanted. A supervisor is left what the next
-    /// daemon needs.
+    /// Starts the best delivery method that the kernel supports, or uses memory if `is_in_memory`
+    /// is set. Saves the state that the next daemon needs with the supervisor.
     pub fn start(has_fuse: bool, is_in_memory: bool, means: Means) -> Result<Self, StartError> {
         let mut shared = None;
         if has_fuse && !is_in_memory {
@@ -142,17 +143,17 @@ impl Delivery {
         Ok(Self { shared, has_fuse, means })
     }
 
-    /// The same with a file system that tasks see already.
+    /// Resumes delivery with a file system that tasks already have mounted.
     pub fn of(shared: Arc<FileSystem>, means: Means) -> Self {
         Self { shared: Some(shared), has_fuse: true, means }
     }
 
-    /// Files in memory, and nobody who is told.
+    /// Delivers files in memory, with no log of opens and no supervisor.
     pub fn in_memory() -> Self {
         Self { shared: None, has_fuse: false, means: Means::default() }
     }
 
-    /// In one word, for the log.
+    /// Returns the name of the delivery method, for logging.
     pub fn name(&self) -> &'static str {
         if self.shared.is_some() { "fuse" } else { "memory" }
     }
@@ -167,20 +168,20 @@ impl Delivery {
         &self.means.opens
     }
 
-    /// Whether somebody ended the shared file system: no task reads anything from it any more.
+    /// Returns whether the shared file system was aborted, in which case no task can read from it.
     pub fn has_ended(&self) -> bool {
         self.shared.as_ref().is_some_and(|shared| shared.has_ended())
     }
 
-    /// Takes every file away from every task.
+    /// Stops the shared file system, which removes its files from all tasks.
     pub fn stop(self) {
         let system = self.shared.and_then(Arc::into_inner);
         if let Some(Err(error)) = system.map(FileSystem::stop) {
-            tracing::warn!(%error, "the file system of secrets did not end cleanly");
+            tracing::warn!(%error, "the secrets file system did not stop cleanly");
         }
     }
 
-    /// Makes one task's files, and the mount that carries them into it.
+    /// Publishes one task's files, and returns the mount to attach inside the task.
     pub(super) fn deliver(
         &self,
         wanted: Wanted,
@@ -225,26 +226,27 @@ impl Delivery {
     }
 }
 
-/// What the supervisor calls those who wait for changes in a file system.
+/// Returns the name under which the supervisor stores a file system's poll waiters.
 pub(super) fn waiters(alone: Option<Alone>) -> String {
     alone.map_or_else(|| WAITERS.to_owned(), |alone| format!("{WAITERS}-{}", alone.id.number()))
 }
 
 pub(super) fn options(key: [u8; 16], alone: Option<Alone>, means: &Means) -> Options {
     let cpus = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
-    // One task is served well by one.
+    // One thread is enough for a single task.
     let threads = if alone.is_some() { 1 } else { cpus.min(4) };
     let threads = NonZeroUsize::new(threads).unwrap_or(NonZeroUsize::MIN);
     let (supervisor, name) = (means.supervisor.clone(), waiters(alone));
     let save_waiters = move |waiters: &[u64]| {
         let note: Vec<u8> = waiters.iter().flat_map(|waiter| waiter.to_le_bytes()).collect();
         let kept = supervisor.keep(&name, &note, &[]);
-        kept.inspect_err(|error| tracing::warn!(%error, "the supervisor does not respond")).is_ok()
+        kept.inspect_err(|error| tracing::warn!(%error, "the supervisor is not responding")).is_ok()
     };
     Options { key, threads, opens: means.opens.teller(Box::new(save_waiters)), alone }
 }
 
-/// Leaves the file system with the supervisor: its way to free readers comes last.
+/// Saves the file system's descriptors with the supervisor. The one that releases blocked readers
+/// must come last.
 fn leave(supervisor: &SupervisorClient, system: &FileSystem, key: &[u8; 16]) -> io::Result<()> {
     let note = [&key[..], &system.offered().to_le_bytes()].concat();
     let files = [Some(system.device()), Some(system.root()), system.namespace(), system.valve()];
@@ -258,17 +260,17 @@ impl OwnFileSystem {
     }
 
     pub(super) fn system(&self) -> &FileSystem {
-        self.system.as_ref().expect("it is taken when this goes, and not before")
+        self.system.as_ref().expect("the file system is only taken during drop")
     }
 }
 
 impl DeliveredDirectory {
-    /// Files that a task has already.
+    /// Wraps files that a previous daemon delivered.
     pub(super) fn again(backend: FileBackend, means: &Means) -> Self {
         Self { backend, means: means.clone(), is_ours: false }
     }
 
-    /// From now on they end with this.
+    /// Takes ownership of the files, so that dropping this removes them.
     pub(super) fn take(&mut self) {
         self.is_ours = true;
     }
@@ -279,7 +281,7 @@ impl DeliveredDirectory {
         }
     }
 
-    /// Returns once somebody ended the task's own file system. Never done for others.
+    /// Waits until the task's dedicated file system is aborted. Never completes for other backends.
     pub(super) async fn ended(&self) {
         let FileBackend::Alone(own) = &self.backend else { return std::future::pending().await };
         while !own.system().has_ended() {
@@ -287,7 +289,7 @@ impl DeliveredDirectory {
         }
     }
 
-    /// The file system that has them, and which part of it they are.
+    /// Returns the FUSE file system and the subtree that hold the files.
     fn system(&self) -> Option<(&FileSystem, SubtreeId)> {
         match &self.backend {
             FileBackend::Shared(system, id) => Some((system.as_ref(), *id)),
@@ -306,7 +308,8 @@ impl DeliveredDirectory {
         }
     }
 
-    /// Descriptors that the next daemon needs for them alone.
+    /// Returns the descriptors that the next daemon needs for this directory, excluding shared
+    /// ones.
     pub(super) fn descriptors(&self) -> Vec<BorrowedFd<'_>> {
         match &self.backend {
             FileBackend::Shared(..) => Vec::new(),
@@ -315,7 +318,7 @@ impl DeliveredDirectory {
         }
     }
 
-    /// Lets the processes of a task, and no others, open the files.
+    /// Allows only the task's processes to open the files.
     pub(super) fn admit(&self, inside: &Inside) -> io::Result<()> {
         let Some((system, id)) = self.system() else { return Ok(()) };
         system.admit(id, inside.clone()).map_err(io::Error::other)
@@ -329,7 +332,7 @@ impl DeliveredDirectory {
         }
     }
 
-    /// Makes the files unreadable, also through descriptors that are open.
+    /// Makes the files unreadable, even through open descriptors.
     pub(super) fn revoke(&self) {
         match &self.backend {
             FileBackend::Memory(files) => files.empty(),
@@ -338,7 +341,7 @@ impl DeliveredDirectory {
         }
     }
 
-    /// Changes all files in one step: a task sees all of the new ones or all of the old ones.
+    /// Replaces all files atomically. A task sees either all the new files or all the old ones.
     pub(super) fn replace(&self, files: Vec<File>) -> Result<(), ReplaceError> {
         match &self.backend {
             FileBackend::Memory(kept) => Ok(kept.replace(&files)?),
@@ -349,7 +352,7 @@ impl DeliveredDirectory {
 }
 
 impl Drop for DeliveredDirectory {
-    /// The task is over: nothing of its files is left, whoever still holds a descriptor.
+    /// Removes the task's files, even if a process still holds a descriptor.
     fn drop(&mut self) {
         if !self.is_ours {
             return;
@@ -364,7 +367,7 @@ impl Drop for DeliveredDirectory {
                 self.means.opens.forget(own.alone.id);
                 self.means.supervisor.forget(&waiters(Some(own.alone)));
                 if let Some(Err(error)) = own.system.take().map(FileSystem::stop) {
-                    tracing::warn!(%error, "a task's own file system did not end cleanly");
+                    tracing::warn!(%error, "a task's dedicated file system did not stop cleanly");
                 }
             }
         }

@@ -1,4 +1,4 @@
-//! What one task sees where its service wrote a template: in its secrets and configs, its environment, its host name.
+//! Renders a task's templates: in its secrets, configs, environment and hostname.
 
 use std::cell::OnceCell;
 use std::collections::BTreeMap;
@@ -18,43 +18,43 @@ use tokio::sync::Semaphore;
 
 use super::work::Value;
 
-/// This node, as templates name it.
+/// The node's details that templates can refer to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Here {
     pub node_id: String,
     pub hostname: String,
 }
 
-/// Why something was not filled in.
+/// An error from rendering a template.
 #[derive(Debug, thiserror::Error)]
 pub enum FillError {
     #[error(transparent)]
     Template(#[from] TemplateError),
-    #[error("cannot fill in templates: the task's service ID or labels are missing or invalid")]
+    #[error("cannot render templates: the task's service ID or labels are missing or invalid")]
     Unknown,
-    #[error("what a template gives for a {class} has less than {end} bytes")]
+    #[error("a rendered {class} template must be smaller than {end} bytes")]
     Long { class: Class, end: usize },
-    #[error("no memory for what a template gives")]
+    #[error("cannot allocate memory for the rendered template")]
     Memory(#[from] GuardError),
 }
 
-/// A file that the task was granted, in the version that it is to have.
+/// A value that the task was granted, at the version that it should have.
 pub struct Part<'a> {
-    /// Where it stands among all that the task was granted.
+    /// The index among the task's grants.
     pub position: usize,
     pub grant: &'a Grant,
     pub version: u32,
     pub value: &'a Value,
 }
 
-/// What the task sees of it.
+/// A value as the task sees it, after rendering.
 pub struct Filled {
     pub value: Value,
-    /// Another number for other versions of what the template names.
+    /// A hash of the versions that the template refers to. It changes when any of them does.
     pub blend: u64,
 }
 
-/// The task and the node that templates are filled in for.
+/// The task and node that templates are rendered for.
 #[derive(Clone)]
 pub struct Recipient {
     pub task: TaskId,
@@ -65,11 +65,11 @@ pub struct Recipient {
     pub platform: Option<(String, String)>,
 }
 
-/// Fills in templates for a recipient, within one allowance of work.
+/// A template renderer for one recipient, with a single work limit for all its templates.
 pub struct Filler<'a> {
     of: &'a Recipient,
     work: Effort,
-    /// The task's variables by name, once a template asks for one.
+    /// The task's environment variables by name, built on first use.
     env: OnceCell<BTreeMap<&'a str, &'a str>>,
 }
 
@@ -80,8 +80,8 @@ impl Recipient {
 
     /// Runs `fill`, and repeats it on another thread if its templates turn out to be expensive.
     ///
-    /// Expensive templates run one at a time. So together they take one core and the memory of
-    /// one, and they delay nothing but each other.
+    /// Expensive templates run one at a time, so together they use one core and one template's
+    /// memory, and delay only each other.
     pub async fn fill<T: Send + 'static>(
         self,
         fill: impl Fn(&Filler<'_>) -> T + Send + 'static,
@@ -121,16 +121,16 @@ impl Filler<'_> {
         })
     }
 
-    /// A text that is no secret.
+    /// Renders non-secret text.
     pub fn text(&self, text: &str) -> Result<String, FillError> {
-        // Most are no templates.
+        // Most strings are not templates.
         if !text.contains("{{") {
             return Ok(text.to_owned());
         }
         Ok(template::fill_text(text, &self.subject()?, &self.work)?)
     }
 
-    /// The environment: templates are behind the equals signs.
+    /// Renders the environment. Only the values may contain templates.
     pub fn env(&self) -> Result<Vec<String>, FillError> {
         let entry = |entry: &String| {
             let (name, value) = entry.split_once('=').unwrap_or((entry, ""));
@@ -139,7 +139,8 @@ impl Filler<'_> {
         self.of.spec.env.iter().map(entry).collect()
     }
 
-    /// A value as the task sees it, which has `all` of these. It is as new as the newest that it was made of.
+    /// Renders a value for a task whose grants are `all`. The result has the creation time of its
+    /// newest input.
     pub fn value(
         &self,
         class: Class,
@@ -150,7 +151,7 @@ impl Filler<'_> {
             return Ok(Filled { value: value.clone(), blend: 0 });
         }
         let (mut created_at, mut blend) = (value.created_at, Context::new(&SHA256));
-        // The last of the same name counts.
+        // If a variable is set twice, the last value wins.
         let env = || self.of.spec.env.iter().filter_map(|entry| entry.split_once('=')).collect();
         let mut answer = |asked: Asked, name: &str| match asked {
             Asked::Value(class) => {
@@ -166,7 +167,7 @@ impl Filler<'_> {
             Asked::Variable => self.env.get_or_init(env).get(name).map(|value| (*value).into()),
         };
         let template = Template::parse_within(value.content.expose(), &self.work)?;
-        // Buffers that this goes through are wiped when they are freed.
+        // Intermediate buffers are wiped when they are freed.
         let filled = template.fill(&self.subject()?, Some(&mut answer), &self.work)?;
         let end = if class.is_secret() { SECRET_BYTES_END } else { CONFIG_BYTES_END };
         if filled.len() >= end {
@@ -213,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn a_config_is_made_of_secrets_and_is_as_new_as_the_newest() {
+    fn rendered_config_includes_secrets_and_takes_newest_timestamp() {
         let spec = TaskSpec {
             env: vec!["AT=a".into(), "AT=db.internal".into(), "HOST={{.Node.Hostname}}-1".into()],
             ..TaskSpec::default()
@@ -239,12 +240,12 @@ mod tests {
         let first = filled(1);
         assert_eq!(first.value.content.expose(), b"db.internal {{raw}} plain");
         assert_eq!(first.value.created_at, Timestamp::from_nanos(7_000_000_000));
-        assert_eq!(first.blend, filled(1).blend, "the next daemon shows the same file");
+        assert_eq!(first.blend, filled(1).blend, "the hash should be stable across daemons");
         assert_ne!(first.blend, filled(2).blend);
         let missing =
             filler.value(Class::Config, &value("{{config \"password\"}}", 5, true), &all(1));
         let error = missing.err().unwrap().to_string();
-        assert_eq!(error, "line 1 of a template: no config of the task has this target");
+        assert_eq!(error, "line 1 of a template: the task has no config with this target");
         let long = "{{$a := secret \"password\"}}{{range 99999}}{{$a}}{{end}}";
         let long = filler.value(Class::Secret, &value(long, 5, true), &all(1));
         assert!(matches!(long, Err(FillError::Long { end: SECRET_BYTES_END, .. })));

@@ -1,5 +1,5 @@
-//! A task as it is left with the supervisor: everything that the next daemon needs to go on with it, and nothing that it would
-//! have to ask the cluster for.
+//! The task state that is saved with the supervisor. It has everything that the next daemon needs
+//! to adopt the task without asking the cluster.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -28,25 +28,25 @@ use super::task_files::{self, DeliveredFiles, Files};
 use super::task_versions::{FileVersions, TaskVersions};
 use super::work::Value;
 
-/// What the supervisor calls tasks, before their IDs.
+/// The prefix of a task's key in the supervisor. The task ID follows it.
 const KEY: &str = "task-";
-/// Descriptors of a task, before those of its files.
+/// The number of descriptors for the task itself. Those for its files follow.
 const TIES: usize = 5;
 
-/// What is written down of a task.
+/// The saved description of a task.
 pub(super) struct Record {
     pub spec: Arc<TaskSpec>,
     pub facts: Option<Arc<Facts>>,
     pub here: Here,
     pub init_pid: u32,
-    /// The user that it was lent, and the group.
+    /// The task's dynamic user ID, which is also its group ID.
     pub uid: u32,
     pub versions: TaskVersions,
     pub secrets: SavedBackend,
     pub configs: Option<SavedBackend>,
 }
 
-/// Which kind of files they are, and what is needed to go on with them beside their descriptors.
+/// The kind of file backend, with the state needed to resume it other than its descriptors.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SavedBackend {
     Shared(SubtreeId),
@@ -72,7 +72,7 @@ impl SavedBackend {
         }
     }
 
-    /// How many descriptors it comes with.
+    /// Returns the number of descriptors saved for this backend.
     fn descriptors(self) -> usize {
         match self {
             Self::Shared(_) => 0,
@@ -106,7 +106,7 @@ impl SavedBackend {
     }
 }
 
-/// A task that goes on without the daemon that started it, and sees its files again.
+/// A task that outlived the daemon that started it, and whose files are being served again.
 pub struct HandedOverTask {
     pub(super) id: TaskId,
     pub(super) record: Record,
@@ -114,26 +114,27 @@ pub struct HandedOverTask {
     pub(super) files: DeliveredFiles,
 }
 
-/// What a task sees.
+/// The files that a task can see.
 pub(super) struct VisibleFiles {
     pub now: Files,
-    /// What it saw before, for who has that open still.
+    /// The previous revision, for processes that still have it open.
     pub former: Option<Files>,
-    /// Who may open it.
+    /// The PID namespace whose processes may open the files.
     pub namespace: PidNamespace,
 }
 
-/// A task that the supervisor kept, before its files are shown again.
+/// A task that the supervisor kept, before its files are served again.
 pub(super) struct SavedTask {
     pub id: TaskId,
     pub record: Record,
     pub ties: Ties,
-    /// Those of its secrets, and of its configs.
+    /// The descriptors for its secrets and for its configs.
     pub descriptors: [Vec<OwnedFd>; 2],
 }
 
 impl Record {
-    /// The message behind its length, then the values: no more copies of them are made than this one.
+    /// Encodes a length-prefixed message followed by the raw values, so that the values are copied
+    /// only once.
     fn encode(&self) -> Vec<u8> {
         let TaskVersions { seen, files, is_healthy, unhealthy, values } = &self.versions;
         let value = |(key, value): (&ValueKey, &Value)| wire::TaskValue {
@@ -157,7 +158,7 @@ impl Record {
             secrets: Some(self.secrets.to_message()),
             configs: self.configs.map(SavedBackend::to_message),
             wanted: files.iter().map(|file| file.shown.unwrap_or(0)).collect(),
-            // All have one, or none has.
+            // Either every file has a previous version or none does.
             former: files.iter().map_while(|file| file.former).collect(),
             values: values.iter().map(value).collect(),
         });
@@ -205,7 +206,7 @@ impl Record {
         })
     }
 
-    /// Leaves the task with the supervisor, as it is described here.
+    /// Saves this record and the task's descriptors with the supervisor.
     pub(super) fn keep(
         &self,
         supervisor: &SupervisorClient,
@@ -215,7 +216,8 @@ impl Record {
     ) -> io::Result<()> {
         let bytes = self.encode();
         let record = match unseen::make(&bytes) {
-            // Off by default before Linux 6.5, where tasks have their secrets as such files anyway.
+            // `memfd_secret` is off by default before Linux 6.5. On those kernels, tasks' secrets
+            // are ordinary in-memory files anyway.
             Err(error) if error.kind() == io::ErrorKind::Unsupported => {
                 coffer_fusefs::ram::nameless_file(&bytes)
             }
@@ -261,13 +263,13 @@ fn key(id: TaskId) -> String {
     format!("{KEY}{id}")
 }
 
-/// The task has ended.
+/// Removes a finished task from the supervisor.
 pub(super) fn forget(supervisor: &SupervisorClient, id: TaskId) {
     supervisor.forget(&key(id));
 }
 
 impl SavedTask {
-    /// Reads what a daemon before this one left; nothing if it is no task.
+    /// Parses an entry that a previous daemon saved. Returns `None` if it is not a task.
     pub(super) fn read(kept: SavedDescriptors) -> io::Result<Option<Self>> {
         let Some(id) = kept.key.strip_prefix(KEY) else { return Ok(None) };
         let id = TaskId::parse(id).map_err(io::Error::other)?;
@@ -285,13 +287,13 @@ impl SavedTask {
         Ok(Some(Self { id, record, ties, descriptors: [own, configs] }))
     }
 
-    /// Ends the task: with the last of its ties its helper ends it.
+    /// Stops the task. Its helper kills it once the last descriptor is closed.
     pub(super) fn end(self, supervisor: &SupervisorClient) {
-        tracing::warn!(task = %self.id, "an orphaned task is stopped");
+        tracing::warn!(task = %self.id, "stopping an orphaned task");
         forget(supervisor, self.id);
     }
 
-    /// What the task sees, and who may open it.
+    /// Rebuilds the task's files, and identifies the namespace that may open them.
     pub(super) fn visible_files(&self) -> io::Result<VisibleFiles> {
         let Record { spec, uid, versions, facts, here, .. } = &self.record;
         let (facts, here) = (facts.clone(), here.clone());
@@ -303,7 +305,8 @@ impl SavedTask {
         };
         let now = files(|file| file.shown)
             .map_err(|error| io::Error::other(coffer_os::error_chain::chain(&error)))?;
-        // Without them the task sees what it is to see; most have never seen anything else.
+        // The previous revision is optional. The current files work without it, and most tasks
+        // never had one.
         let has_changed = versions.files.iter().any(|file| file.former != file.shown);
         let former = has_changed.then(|| files(|file| file.former)).and_then(Result::ok);
         let namespace = File::from(self.ties.namespace.try_clone()?);
@@ -312,10 +315,10 @@ impl SavedTask {
 }
 
 impl HandedOverTask {
-    /// Ends a task that sees its files: they are taken away, too.
+    /// Stops the task and removes its files.
     pub fn end(mut self, supervisor: &SupervisorClient) {
         self.files.take();
-        tracing::warn!(task = %self.id, "an orphaned task is stopped");
+        tracing::warn!(task = %self.id, "stopping an orphaned task");
         forget(supervisor, self.id);
     }
 }
@@ -326,7 +329,7 @@ mod tests {
 
     // Case 31.
     #[test]
-    fn a_record_is_read_as_it_was_written_and_a_cut_one_is_refused() {
+    fn record_round_trips_and_truncation_is_rejected() {
         let content = Arc::new(Guarded::filled(3, |room| room.copy_from_slice(b"abc")).unwrap());
         let object = ObjectId::from_entropy([1; 17]);
         let key = ValueKey { class: Class::Config, object, version: 2 };
@@ -373,7 +376,7 @@ mod tests {
         for length in 0..bytes.len() {
             assert!(Record::decode(&bytes[..length]).is_err(), "{length}");
         }
-        // An unreadable record: the task ends, and another one comes.
+        // If a record is unreadable, the task is stopped and replaced.
         assert!(Record::decode(&[3; 99]).is_err());
     }
 }

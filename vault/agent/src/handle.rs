@@ -1,5 +1,5 @@
-//! The daemon's handle on its agent. The agent lives as long as the node is in a cluster: a
-//! promotion or demotion only exchanges its seat, so tasks keep running.
+//! The daemon's handle to its agent. The agent lives as long as the node is in a cluster. A
+//! promotion or demotion only replaces its role handle, so tasks keep running.
 
 use coffer_os::side_runtime::SideRuntime;
 use tokio::sync::watch;
@@ -29,12 +29,12 @@ impl AgentHandle {
         Self { seat, stop, task }
     }
 
-    /// Releases the current seat. Reports are queued until there is a new one.
+    /// Replaces the role handle. While there is none, reports are queued.
     pub fn set_seat(&self, seat: Option<Seat>) {
         self.seat.send_replace(seat);
     }
 
-    /// Stops all tasks, and reports how they ended if a manager can be reached.
+    /// Stops all tasks, and reports their final states if a manager is reachable.
     pub async fn stop(self) {
         self.stop.send_replace(true);
         // A panic in the agent was already logged.

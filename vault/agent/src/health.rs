@@ -1,4 +1,4 @@
-//! Asks a task whether it is well, as often as its service says.
+//! Runs a task's health check at the interval that its service specifies.
 
 use std::time::Duration;
 
@@ -9,17 +9,17 @@ use serde_json::Value;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
-/// How a task is, as far as is known.
+/// A task's last known health.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Condition {
-    /// It has not answered well yet.
+    /// No check has passed yet.
     Starting,
     Healthy,
-    /// It has to end. Why, in words.
+    /// The task must be stopped, for the given reason.
     Unhealthy(String),
 }
 
-/// What an image says of its containers, as its engine tells it. What it leaves open is as Docker has it.
+/// Parses an image's health check as reported by the engine. Unset fields get Docker's defaults.
 pub(super) fn of_image(check: &Value) -> Option<Health> {
     let test = Some(coffer_runner::test_of(check)).filter(|test| !test.is_empty())?;
     let usual = Health::of(test);
@@ -38,7 +38,8 @@ pub(super) fn of_image(check: &Value) -> Option<Health> {
     })
 }
 
-/// Begins to ask. Without a test every task is well. A container is asked through its engine.
+/// Starts the health checks. A task without a check is always healthy. Containers are checked
+/// through their engine.
 pub(super) fn watch(
     health: Option<Health>,
     (prober, engine): (Prober, Option<Engine>),
@@ -53,7 +54,7 @@ pub(super) fn watch(
     watched
 }
 
-/// Ends with the task, with the one who listens, or with a verdict.
+/// Runs checks until the task exits, the receiver is dropped, or the task is found unhealthy.
 async fn ask(
     health: Health,
     mut prober: Prober,
@@ -76,7 +77,7 @@ async fn ask(
             && let Some(engine) = &engine
             && engine.ping().await.is_err()
         {
-            // Nobody could ask the container: that says nothing of it.
+            // The engine is unreachable, so the failure says nothing about the container.
             continue;
         }
         match checks.take(&health, probed == Probed::Exited(0), since()) {
@@ -99,16 +100,16 @@ async fn ask(
 
 fn failures(retries: u32) -> String {
     if retries == 1 {
-        "its check".to_owned()
+        "its health check".to_owned()
     } else {
-        format!("{retries} checks in a row, the last")
+        format!("{retries} health checks in a row failed; the last")
     }
 }
 
 fn last(probed: Probed) -> String {
     match probed {
-        Probed::Exited(code) => format!("ended with {code}"),
-        Probed::Signalled(signal) => format!("was ended by signal {signal}"),
-        Probed::Late => "took too long".to_owned(),
+        Probed::Exited(code) => format!("exited with code {code}"),
+        Probed::Signalled(signal) => format!("was killed by signal {signal}"),
+        Probed::Late => "timed out".to_owned(),
     }
 }

@@ -1,22 +1,23 @@
-//! What an engine fetches images with: a secret of the user's becomes the words that Docker's engines take.
+//! Converts a user's registry secret into the credentials that a Docker Engine pulls images with.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE};
 use coffer_core::service::ImageRef;
 use serde_json::{Value, json};
 
-/// Where images without a registry in their name come from, as Docker writes it down.
+/// The names that Docker uses for the default registry.
 const DOCKER_HUB: [&str; 3] = ["https://index.docker.io/v1/", "docker.io", "index.docker.io"];
 
-/// A secret that says nothing of a registry.
+/// The error for a secret that has no credentials for the registry.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the secret for its registry is neither USER:PASSWORD nor a config.json that knows the registry"
+    "the registry secret must be USER:PASSWORD, or a config.json with an entry for the image's registry"
 )]
 pub struct NoCredentials;
 
-/// The header `X-Registry-Auth` for an image. A secret is `USER:PASSWORD`, the file that `docker login` writes, or what
-/// Docker's clients send. Empty if that was for another registry: nobody else's password is shown to this one.
+/// Builds the `X-Registry-Auth` header for an image. The secret can be `USER:PASSWORD`, the file
+/// that `docker login` writes, or the JSON that Docker clients send. If that JSON is for another
+/// registry, the header is empty, so that the password does not leak to this one.
 pub fn header(image: &ImageRef, secret: &[u8]) -> Result<String, NoCredentials> {
     let text = std::str::from_utf8(secret).map_err(|_| NoCredentials)?.trim();
     let credentials = match serde_json::from_str::<Value>(text) {
@@ -30,7 +31,7 @@ pub fn header(image: &ImageRef, secret: &[u8]) -> Result<String, NoCredentials> 
     Ok(URL_SAFE.encode(credentials.to_string()))
 }
 
-/// What a login may call the image's registry.
+/// Returns the names under which a login may list the image's registry.
 fn names(image: &ImageRef) -> Vec<&str> {
     match image.host() {
         Some(host) if !DOCKER_HUB.contains(&host) => vec![host],
@@ -38,7 +39,8 @@ fn names(image: &ImageRef) -> Vec<&str> {
     }
 }
 
-/// Whether credentials that name a registry, if they do, are for that of the image.
+/// Returns whether credentials apply to the image's registry. Credentials without an address always
+/// do.
 fn is_for(image: &ImageRef, address: Option<&Value>) -> bool {
     let host = |address: &str| {
         let (_, rest) = address.split_once("://").unwrap_or(("", address));
@@ -58,7 +60,7 @@ fn of_login(image: &ImageRef, known: &Value) -> Result<Value, NoCredentials> {
     let encoded = login["auth"].as_str().ok_or(NoCredentials)?;
     let decoded = STANDARD.decode(encoded).map_err(|_| NoCredentials)?;
     let mut credentials = pair(std::str::from_utf8(&decoded).map_err(|_| NoCredentials)?)?;
-    // Instead of a password, at some.
+    // Some registries use a token instead of a password.
     if let Some(token) = login.get("identitytoken") {
         credentials["identitytoken"] = token.clone();
     }
@@ -75,7 +77,7 @@ mod tests {
     }
 
     #[test]
-    fn credentials_are_told_as_engines_take_them() {
+    fn credentials_are_converted_to_the_engine_format() {
         let expected = json!({"username": "u", "password": "p:w"});
         let auth = STANDARD.encode("u:p:w");
         let login = |host: &str| json!({"auths": {host: {"auth": auth}}}).to_string();

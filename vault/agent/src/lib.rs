@@ -1,5 +1,5 @@
-//! The agent of this node: starts the tasks that were placed here, delivers what they were granted, says
-//! how they do, and stops them.
+//! The node's agent. It starts the tasks that are assigned to this node, delivers their secrets and
+//! configs, reports their status, and stops them.
 
 pub mod assignments;
 mod budget;
@@ -57,29 +57,30 @@ pub use takeover::{HeldError, Inherited, inherit};
 pub(crate) use work::Work;
 pub use work::{Value, Values};
 
-/// How this node runs tasks.
+/// The settings and resources for running tasks on this node.
 pub struct Setup {
     pub delivery: Arc<Delivery>,
     pub logs: Logs,
     pub budget: Budget,
     /// Cleared by `--no-tasks`.
     pub starts_tasks: bool,
-    /// Records which images were pulled with a credential.
+    /// The directory that records which images were pulled with a credential.
     pub private_images: PathBuf,
-    /// The daemon is an ordinary user's, root only in a user namespace.
+    /// Whether the daemon runs as an ordinary user, and is root only in a user namespace.
     pub is_rootless: bool,
-    /// Directories that tasks must find empty.
+    /// Directories that must appear empty to tasks.
     pub hide: Vec<PathBuf>,
     pub confiner: Confiner,
-    /// What runs images, if they are run here.
+    /// The Docker Engine, if this node runs containers.
     pub engine: Option<Engine>,
-    /// The addresses of its containers' networks.
+    /// The address pool for container networks.
     pub network_pool: NetworkPool,
     /// The directory of the daemon's socket.
     pub run_dir: PathBuf,
-    /// Whom tasks are left with, should this process end.
+    /// The supervisor, which keeps tasks running if this process exits.
     pub supervisor: SupervisorClient,
-    /// What tasks read, for containers and units of systemd that are none. Not without root.
+    /// The volumes that serve secrets to containers and systemd units that are not tasks. Requires
+    /// root.
     pub volumes: Option<Arc<Volumes>>,
 }
 
@@ -89,21 +90,21 @@ struct Agent {
     works: watch::Sender<Arc<Work>>,
     setup: Arc<Setup>,
     reports: Reports,
-    /// What each running task is told to do.
+    /// The channel for sending orders to each running task.
     running: BTreeMap<TaskId, watch::Sender<Order>>,
-    /// Every task that this process ever started and the cluster still has: those that it does not run are
-    /// not lost, their end is on its way.
+    /// Every task that this process has started and the cluster still lists. One that is no longer
+    /// running is not lost; its final report is in flight.
     started: BTreeSet<TaskId>,
     users: run::Users,
-    /// Tasks of a daemon before this one that were not taken up yet.
+    /// Tasks from a previous daemon that have not been adopted yet.
     held: BTreeMap<TaskId, (HandedOverTask, run::LentUser)>,
-    /// Whether the cluster has said for certain what is to run here.
+    /// Whether the cluster has confirmed this node's assignments.
     is_known: bool,
     here: Here,
     containers: Option<Arc<Containers>>,
 }
 
-/// Runs the node's tasks until `stop` says so, through any changes of its role; then stops them.
+/// Runs the node's tasks, across any role changes, until `stop` is set. Then stops them.
 async fn serve(
     (node_id, mut seats): (NodeId, Seats),
     setup: Setup,
@@ -138,7 +139,7 @@ async fn serve(
         is_known: false,
     };
     for task in held {
-        // Before anybody new gets one.
+        // Reserve the task's user before any new task can be given it.
         let lent = agent.users.lend_again(task.record.uid);
         agent.held.insert(task.id, (task, lent));
     }
@@ -151,7 +152,7 @@ async fn serve(
             changed = seats.changed() => if changed.is_err() { break },
             _ = stop.wait_for(|stop| *stop) => break,
         }
-        // The previous assignments may hold a manager, which has to close its files.
+        // The previous assignments may keep a manager alive that needs to close its files.
         agent.works.send_replace(Arc::default());
         is_first = false;
     }
@@ -159,13 +160,13 @@ async fn serve(
 }
 
 impl Agent {
-    /// Follows the assignments of one seat, and never returns. Without a seat, tasks keep running
-    /// with the values that they have.
+    /// Follows the assignments from one role handle, and never returns. Without a handle, tasks
+    /// keep running with their current values.
     async fn follow_seat(&mut self, seat: Option<Seat>, is_first: bool) {
         let Some(seat) = seat else { return std::future::pending().await };
         if !is_first {
-            // After a role change the new seat has no assignments yet, or is replaying old ones.
-            // Following them would stop the tasks that are running.
+            // Right after a role change, the new handle has no assignments yet or is replaying old
+            // ones. Following them would stop the running tasks.
             seat.known().await;
             self.is_known = true;
         }
@@ -188,7 +189,7 @@ impl Agent {
         }
     }
 
-    /// Does what is said of this node's tasks.
+    /// Reconciles the running tasks with the node's assignments.
     fn follow(&mut self, seat: &Seat, work: &Arc<Work>) {
         self.running.retain(|_, order| !order.is_closed());
         let tasks = &work.assignments;
@@ -197,7 +198,7 @@ impl Agent {
             self.task(seat, work, *id, task);
         }
         if self.is_known {
-            // The cluster knows nothing of them any more.
+            // Stop inherited tasks that the cluster no longer knows.
             let gone = self.held.extract_if(.., |id, _| !seat.has(*id));
             for (_, held) in gone.collect::<Vec<_>>() {
                 self.go_on(held, Order::Revoke);
@@ -211,9 +212,9 @@ impl Agent {
         self.setup.logs.keep(|id| tasks.contains_key(&id));
     }
 
-    /// Says when to look again.
+    /// Updates the volumes to match the assignments. Returns when to check them again.
     fn keep_volumes(&self, work: &Work) -> Option<Instant> {
-        // Until the cluster has said what is to run here, nothing is taken from anybody.
+        // Do not remove anything until the cluster has confirmed the assignments.
         let volumes = self.setup.volumes.as_ref().filter(|_| self.is_known)?;
         let all = work.assignments.values().filter_map(|task| task.facts.as_ref());
         volumes.assign(all.map(|facts| facts.service_name.clone()).collect());
@@ -244,7 +245,7 @@ impl Agent {
 
     fn start(&mut self, seat: &Seat, work: &Arc<Work>, id: TaskId, task: &Assignment) {
         let Some(spec) = &task.spec else {
-            let unknown = "its service was changed, and what it was to run is not known any more";
+            let unknown = "the service was changed, and this task's specification is no longer available";
             return self.reports.ended(id, TaskState::Rejected, unknown, None);
         };
         if !self.setup.starts_tasks {
@@ -259,10 +260,10 @@ impl Agent {
         self.begin(job, Beginning::New(Arc::clone(work)), Order::Run);
     }
 
-    /// Takes up a task that runs.
+    /// Adopts a running task from a previous daemon.
     fn go_on(&mut self, (held, lent): (HandedOverTask, run::LentUser), order: Order) {
         let (spec, facts) = (Arc::clone(&held.record.spec), held.record.facts.clone());
-        // What it was told of its node stays as it was.
+        // Keep the node details that the task's templates were rendered with.
         let here = held.record.here.clone();
         let job = run::Job { here, ..self.job(held.id, spec, facts, lent) };
         self.begin(job, Beginning::Held(Box::new(held)), order);
@@ -291,9 +292,10 @@ impl Agent {
         tokio::spawn(job.run(beginning, self.works.subscribe(), orders));
     }
 
-    /// Stops all tasks and waits until nothing of them runs, for a bounded time whatever their services say.
+    /// Stops all tasks and waits for them to exit. The wait is bounded regardless of their grace
+    /// periods.
     async fn end(mut self) {
-        // Whoever was not taken up yet would go on without anybody.
+        // Adopt any remaining inherited tasks first, or they would keep running unmanaged.
         for (_, held) in std::mem::take(&mut self.held) {
             self.go_on(held, Order::Stop);
         }
@@ -307,15 +309,16 @@ impl Agent {
     }
 }
 
-/// What is to be said of a task that this process never ran, and that is over without a word of it. It did not end
-/// by itself: rules for restarts and updates do not count it.
+/// Returns the final state to report for a task that this process never ran and whose exit was
+/// never reported. The task did not exit on its own, so restart and update policies do not count
+/// it.
 fn end_of_stranger(reached: TaskState, desired: TaskState) -> Option<(TaskState, &'static str)> {
     if reached.has_ended() {
         None
     } else if desired != TaskState::Running {
         Some((TaskState::Shutdown, ""))
     } else if reached > TaskState::Assigned {
-        Some((TaskState::Shutdown, "the daemon that ran it ended"))
+        Some((TaskState::Shutdown, "the daemon that ran the task exited"))
     } else {
         None
     }
@@ -326,9 +329,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_task_that_ended_with_its_daemon_did_not_fail() {
+    fn task_lost_with_its_daemon_is_not_a_failure() {
         use TaskState::{Assigned, Complete, Running, Shutdown};
-        let lost = "the daemon that ran it ended";
+        let lost = "the daemon that ran the task exited";
         for (state, desired, expected) in [
             (Assigned, Running, None),
             (Assigned, Shutdown, Some((Shutdown, ""))),

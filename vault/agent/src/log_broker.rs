@@ -1,5 +1,5 @@
-//! What tasks of other nodes wrote: asked for by a manager, said by the node. A node listens for such wishes wherever
-//! it has its session.
+//! Routes a manager's log queries to the nodes that run the tasks. Each node listens for queries on
+//! the manager that has its session.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,21 +10,22 @@ use tokio::sync::mpsc;
 
 use super::{LogLine, Range};
 
-/// Lines that wait for a slow reader; the node's ring keeps the rest. There are as many such queues as nodes that answer.
+/// The number of lines buffered for a slow reader, per responding node. The rest stay in the node's
+/// ring buffer.
 const LINES_WAITING_MAX: usize = 4;
 
-/// Which lines of which tasks.
+/// A request for the log lines of some tasks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Wish {
     pub tasks: Vec<TaskId>,
     pub range: Range,
 }
 
-/// What a node is told.
+/// A message to a listening node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Word {
     Say(u64, Wish),
-    /// Nobody listens any more.
+    /// The reader has gone away.
     Enough(u64),
 }
 
@@ -40,16 +41,16 @@ struct Inner {
 
 struct Asked {
     node: NodeId,
-    /// Whom it was said to.
+    /// The listener that the query was sent to.
     listener: u64,
     tasks: Vec<TaskId>,
-    /// Taken by the node that answers; ends with it.
+    /// The node takes this sender when it responds. Dropping it closes the stream.
     lines: mpsc::Sender<Said>,
 }
 
 enum Said {
     Line(LogLine),
-    /// There is no more.
+    /// The node has sent all lines.
     All,
 }
 
@@ -61,9 +62,9 @@ impl Inner {
 }
 
 impl Broker {
-    /// A node listens from now on; what it listened with before hears nothing more.
+    /// Registers a node as a listener, replacing its previous registration.
     pub fn listen(self: &Arc<Self>, node: NodeId) -> Listening {
-        // Bounded by those who ask: each is somebody at a terminal.
+        // The channel is bounded in practice, because each query comes from a person at a terminal.
         let (sender, words) = mpsc::unbounded_channel();
         let mut inner = self.0.lock();
         let number = inner.number();
@@ -71,7 +72,7 @@ impl Broker {
         Listening { broker: Arc::clone(self), node, number, words }
     }
 
-    /// Asks a node. `None`: it does not listen here.
+    /// Sends a query to a node. Returns `None` if the node is not listening on this manager.
     pub fn ask(self: &Arc<Self>, node: NodeId, wish: Wish) -> Option<Answer> {
         let (lines, answer) = mpsc::channel(LINES_WAITING_MAX);
         let mut inner = self.0.lock();
@@ -84,7 +85,8 @@ impl Broker {
         Some(Answer { broker: Arc::clone(self), node, number, lines: answer, is_whole: false })
     }
 
-    /// A node answers. `None`: it was not asked that, or answers already.
+    /// Starts a node's response to a query. Returns `None` if the query was not sent to this node
+    /// or already has a response.
     pub fn answers(&self, node: NodeId, number: u64) -> Option<Answering> {
         let mut inner = self.0.lock();
         inner.wishes.get(&number).filter(|asked| asked.node == node)?;
@@ -93,7 +95,7 @@ impl Broker {
     }
 }
 
-/// A node that listens.
+/// A node's registration for log queries.
 pub struct Listening {
     broker: Arc<Broker>,
     node: NodeId,
@@ -108,7 +110,7 @@ impl Listening {
 }
 
 impl Drop for Listening {
-    /// What it was asked and did not begin to say will not be said.
+    /// Cancels the queries that the node has not started to answer.
     fn drop(&mut self) {
         let mut inner = self.broker.0.lock();
         if inner.nodes.get(&self.node).is_some_and(|(number, _)| *number == self.number) {
@@ -118,7 +120,7 @@ impl Drop for Listening {
     }
 }
 
-/// What a node was asked for.
+/// The receiving side of a node's response.
 pub struct Answer {
     broker: Arc<Broker>,
     node: NodeId,
@@ -128,7 +130,7 @@ pub struct Answer {
 }
 
 impl Answer {
-    /// The next line; `None` once there are no more.
+    /// Returns the next line, or `None` at the end of the stream.
     pub async fn next(&mut self) -> Option<LogLine> {
         match self.lines.recv().await? {
             Said::Line(line) => Some(line),
@@ -139,7 +141,7 @@ impl Answer {
         }
     }
 
-    /// Whether the node said that this is all.
+    /// Returns whether the node confirmed that it sent all lines.
     pub fn is_whole(&self) -> bool {
         self.is_whole
     }
@@ -150,27 +152,28 @@ impl Drop for Answer {
         let mut inner = self.broker.0.lock();
         inner.wishes.remove(&self.number);
         if let Some((_, words)) = inner.nodes.get(&self.node) {
-            // It may be gone.
+            // The node may have disconnected.
             words.send(Word::Enough(self.number)).ok();
         }
     }
 }
 
-/// The node's side of an answer.
+/// The sending side of a node's response.
 pub struct Answering {
     tasks: Vec<TaskId>,
     lines: mpsc::Sender<Said>,
 }
 
 impl Answering {
-    /// Takes a line of a task that was asked for. `false`: nobody wants more.
+    /// Forwards a line if its task is part of the query. Returns `false` if the reader has gone
+    /// away.
     pub async fn line(&self, line: LogLine) -> bool {
         !self.tasks.contains(&line.task) || self.lines.send(Said::Line(line)).await.is_ok()
     }
 
-    /// There is no more.
+    /// Marks the response as complete.
     pub async fn end(self) {
-        // Nobody may listen any more.
+        // The reader may have gone away.
         self.lines.send(Said::All).await.ok();
     }
 }
@@ -196,12 +199,12 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn only_the_node_that_was_asked_answers_and_only_what_it_was_asked() {
+    async fn only_requested_lines_from_the_queried_node_are_accepted() {
         let broker = Arc::new(Broker::default());
-        assert!(broker.ask(node(1), wish(1)).is_none(), "nobody listens");
+        assert!(broker.ask(node(1), wish(1)).is_none(), "the node is not listening yet");
         let mut listening = broker.listen(node(1));
         let mut answer = broker.ask(node(1), wish(1)).unwrap();
-        let Some(Word::Say(number, asked)) = listening.next().await else { panic!("not asked") };
+        let Some(Word::Say(number, asked)) = listening.next().await else { panic!("expected a query") };
         assert_eq!(asked, wish(1));
         assert!(broker.answers(node(2), number).is_none());
         let answering = broker.answers(node(1), number).unwrap();
@@ -215,14 +218,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_answer_ends_with_the_node_that_owes_it() {
+    async fn pending_query_is_canceled_when_its_listener_drops() {
         let broker = Arc::new(Broker::default());
         let first = broker.listen(node(1));
         let mut answer = broker.ask(node(1), wish(1)).unwrap();
         let again = broker.listen(node(1));
         drop(first);
         assert!(answer.next().await.is_none() && !answer.is_whole());
-        assert!(broker.ask(node(1), wish(1)).is_some(), "it listens anew");
+        assert!(broker.ask(node(1), wish(1)).is_some(), "the new listener should still be registered");
         drop(again);
         assert!(broker.ask(node(1), wish(1)).is_none());
     }

@@ -1,4 +1,4 @@
-//! What a worker's tasks wrote, from the worker's side: it hears what is wanted, and says it.
+//! The worker's side of log streaming: it receives subscriptions and publishes its tasks' output.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,13 +17,14 @@ use tonic::transport::Channel;
 
 use super::{LogLine, Logs, Range, Wanted, Work};
 
-/// Lines on their way, and in one message: a manager holds one for each node that answers.
+/// The maximum number of lines in the queue and in one message. A manager buffers one message per
+/// responding node.
 const LINES_WAITING_MAX: usize = 8;
 
-/// Says what is wanted, until the session ends.
+/// Serves log subscriptions until the session ends.
 pub(crate) async fn serve(channel: Channel, logs: Logs, works: watch::Receiver<Arc<Work>>) {
     if let Err(status) = listen(channel, &logs, &works).await {
-        tracing::debug!(error = status.message(), "nobody hears what tasks write here");
+        tracing::debug!(error = status.message(), "cannot receive log subscriptions");
     }
 }
 
@@ -37,7 +38,7 @@ async fn listen(
     let mut wishes = client.listen_subscriptions(asked).await?.into_inner();
     let (mut saying, mut running) = (JoinSet::new(), BTreeMap::new());
     while let Some(wish) = wishes.message().await? {
-        // Those that ended by themselves are let go of.
+        // Reap the publishers that have finished.
         while saying.try_join_next().is_some() {}
         if wish.close {
             let ended = running.remove(&wish.id);
@@ -68,11 +69,11 @@ async fn say(
         subscription_id: id.clone(),
         messages: lines.into_iter().map(line_to).collect(),
     };
-    // The first one says what is answered, also where nothing was written.
+    // The first message identifies the subscription, even if there are no lines.
     let first = stream::iter([message(Vec::new())]);
     let later = ReceiverStream::new(waiting).ready_chunks(LINES_WAITING_MAX).map(message);
     let publishing = client.publish_logs(first.chain(later));
-    // Of tasks that have ended nothing more comes.
+    // Finished tasks produce no more output.
     let runs = |task: &TaskId| {
         let work = works.borrow();
         work.assignments.get(task).is_some_and(|task| !task.reached.has_ended())
@@ -81,7 +82,7 @@ async fn say(
     let telling = logs.tell(range, wanted, lines);
     let (published, ()) = tokio::join!(publishing, telling);
     if let Err(status) = published {
-        tracing::debug!(error = status.message(), "what tasks wrote was not taken");
+        tracing::debug!(error = status.message(), "cannot publish task logs");
     }
 }
 

@@ -1,4 +1,4 @@
-//! What tasks wrote lately: a bounded ring for each, and the way to follow them.
+//! Keeps each task's recent output in a bounded ring buffer, and streams it to readers.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -11,13 +11,13 @@ use parking_lot::Mutex;
 use tokio::sync::{mpsc, watch};
 use tokio::time::sleep;
 
-/// Kept for each task: some thousand lines.
+/// The output kept per task, which is a few thousand lines.
 pub(super) const RING_BYTES: usize = 256 << 10;
 const LIMITS: RingLimits = RingLimits { bytes_max: RING_BYTES, line_bytes_max: LINE_KIB_MAX << 10 };
-/// Longer lines are cut.
+/// The maximum line length, in KiB. Longer lines are cut.
 pub const LINE_KIB_MAX: usize = 16;
 
-/// One line of one task.
+/// One line of a task's output.
 #[derive(Clone, Debug)]
 pub struct LogLine {
     pub task: TaskId,
@@ -26,34 +26,34 @@ pub struct LogLine {
     pub bytes: Box<[u8]>,
 }
 
-/// How often it is looked whether more can come.
+/// How often a follower checks whether more output can still arrive.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// Whose lines are wanted.
+/// The tasks whose lines are requested.
 pub struct Wanted {
     pub tasks: Vec<TaskId>,
-    /// Whether more may come later.
+    /// Whether the tasks may still produce output.
     pub goes_on: bool,
 }
 
-/// Which lines of a task.
+/// The range of lines to read from each task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Range {
-    /// Only the last so many; `None` for all that is kept.
+    /// The number of most recent lines, or `None` for all retained lines.
     pub tail: Option<u32>,
-    /// Nanoseconds since 1970: what was written before is left out.
+    /// Earlier lines are omitted. The time is in nanoseconds since the Unix epoch.
     pub since: u64,
-    /// Whether to go on with what is written later.
+    /// Whether to keep streaming new output.
     pub follow: bool,
 }
 
-/// The output of this node's tasks. Copies are the same output.
+/// The output of this node's tasks. Clones share the same buffers.
 #[derive(Clone)]
 pub struct Logs {
     rings: Arc<Mutex<BTreeMap<TaskId, OutputRing>>>,
-    /// The tasks that have ended, by the bytes of their output.
+    /// Finished tasks, ordered by the size of their output.
     ended: Arc<Mutex<BTreeSet<(usize, TaskId)>>>,
-    /// Counts changes, for those that follow.
+    /// A change counter that wakes followers.
     changes: Arc<watch::Sender<u64>>,
 }
 
@@ -68,7 +68,7 @@ impl Default for Logs {
 }
 
 impl Logs {
-    /// Takes what a task wrote.
+    /// Appends a task's output.
     pub(super) fn push(&self, task: TaskId, stream: Stream, bytes: &[u8]) {
         let now = clock::now().nanos();
         self.rings
@@ -79,7 +79,7 @@ impl Logs {
         self.changes.send_modify(|count| *count += 1);
     }
 
-    /// A task's stream ended: its last line may have no end.
+    /// Marks a task's stream as closed. Its last line may lack a newline.
     pub(super) fn finish(&self, task: TaskId, stream: Stream) {
         if let Some(ring) = self.rings.lock().get_mut(&task) {
             ring.finish(stream);
@@ -87,7 +87,8 @@ impl Logs {
         self.changes.send_modify(|count| *count += 1);
     }
 
-    /// Notes that a task has ended. While the output of such tasks exceeds `bytes_max`, the longest is dropped.
+    /// Marks a task as finished. Drops the largest outputs of finished tasks until their total is
+    /// within `bytes_max`.
     pub(super) fn end(&self, task: TaskId, bytes_max: usize) {
         let (mut rings, mut ended) = (self.rings.lock(), self.ended.lock());
         ended.extend(rings.get(&task).map(|ring| (ring.bytes(), task)));
@@ -100,18 +101,18 @@ impl Logs {
         }
     }
 
-    /// Forgets the output of tasks that are forgotten.
+    /// Drops the output of every task for which `is_kept` returns `false`.
     pub(super) fn keep(&self, is_kept: impl Fn(TaskId) -> bool) {
         self.rings.lock().retain(|task, _| is_kept(*task));
         self.ended.lock().retain(|(_, task)| is_kept(*task));
     }
 
-    /// Told whenever a task wrote something.
+    /// Returns a receiver that is notified whenever a task writes output.
     fn changes(&self) -> watch::Receiver<u64> {
         self.changes.subscribe()
     }
 
-    /// The positions of a task's lines that are kept: of the last so many.
+    /// Returns the positions of a task's last `count` retained lines.
     fn last(&self, task: TaskId, count: usize) -> Positions {
         let rings = self.rings.lock();
         let Some(ring) = rings.get(&task) else { return 0..0 };
@@ -119,7 +120,7 @@ impl Logs {
         ring.tail(count).next().map_or(end, |line| line.position)..end
     }
 
-    /// The first line at these positions that was written since a time, if it is still kept.
+    /// Finds the first retained line in `positions` that was written at or after `since`.
     fn next(&self, task: TaskId, positions: Positions, since: u64) -> Option<Next> {
         let rings = self.rings.lock();
         let mut lines = rings.get(&task)?.since(positions.start);
@@ -128,7 +129,7 @@ impl Logs {
         is_meant.then_some(((line.at_nanos, task), line.position..positions.end))
     }
 
-    /// The line at a position; the oldest one behind it if that was dropped.
+    /// Returns the line at `position`, or the oldest later line if that one was dropped.
     fn line(&self, task: TaskId, position: u64) -> Option<(LogLine, u64)> {
         let rings = self.rings.lock();
         let line = rings.get(&task)?.since(position).next()?;
@@ -136,14 +137,14 @@ impl Logs {
     }
 }
 
-/// Of lines in a task's ring.
+/// A range of line positions in a task's ring buffer.
 type Positions = std::ops::Range<u64>;
-/// When a task's next line was written, and the positions of that one and of the others that are still to be said.
+/// The time of a task's next line, and the positions still to be sent, starting with that line.
 type Next = ((u64, TaskId), Positions);
 
 impl Logs {
-    /// Says what tasks wrote, oldest first, until all is said; following them, until nobody listens, or nothing more
-    /// comes.
+    /// Sends the tasks' output, oldest first. When following, continues until the receiver is
+    /// dropped or no more output can arrive.
     pub async fn tell(
         &self,
         range: Range,
@@ -176,7 +177,8 @@ impl Logs {
     }
 }
 
-/// Says lines one by one: those that nobody has taken yet stay in the rings, and nowhere else. Nothing: nobody listens any more.
+/// Sends lines one at a time, so that unsent lines stay only in the ring buffers. Returns `None` if
+/// the receiver was dropped.
 async fn say(
     logs: &Logs,
     mut fresh: BTreeMap<(u64, TaskId), Positions>,
@@ -184,7 +186,7 @@ async fn say(
     lines: &mpsc::Sender<LogLine>,
 ) -> Option<()> {
     while let Some(((_, task), positions)) = fresh.pop_first() {
-        // Before the line is copied: a reader may take its time.
+        // Reserve space before copying the line, because the reader may be slow.
         let room = lines.reserve().await.ok()?;
         let Some((line, position)) = logs.line(task, positions.start) else { continue };
         room.send(line);
@@ -227,7 +229,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn lines_of_several_tasks_come_in_the_order_of_their_times() {
+    async fn lines_from_several_tasks_are_merged_by_time() {
         let logs = Logs::default();
         for (n, at, text) in [(1, 1, "a"), (2, 2, "b"), (2, 3, "c"), (1, 4, "d"), (2, 5, "e")] {
             write(&logs, n, at, text);
@@ -244,7 +246,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_longest_output_of_ended_tasks_goes_first() {
+    async fn largest_output_of_finished_tasks_is_dropped_first() {
         let logs = Logs::default();
         for (n, text) in [(1, "short"), (2, &"long".repeat(1_000)), (3, "later")] {
             write(&logs, n, n.into(), text);
@@ -255,7 +257,7 @@ mod tests {
 
     // Case 50.
     #[tokio::test]
-    async fn what_nobody_reads_is_kept_in_the_rings_alone() {
+    async fn unread_lines_stay_only_in_the_ring() {
         let logs = Logs::default();
         write(&logs, 1, 1, "first");
         write(&logs, 1, 2, "second");
@@ -264,7 +266,7 @@ mod tests {
         let telling = logs.tell(Range { tail: None, since: 0, follow: false }, wanted, lines);
         let reading = async {
             tokio::task::yield_now().await;
-            // The ring forgets what the reader has not taken.
+            // Clearing the ring drops the lines that the reader has not received.
             logs.keep(|_| false);
             all(waiting).await
         };

@@ -13,29 +13,29 @@ use coffer_http::unix::LocalError;
 use coffer_runner::{Engine, IMAGE_PULL_MAX};
 use tokio::time::timeout;
 
-/// What a task's image is pulled with. It has no `Debug`, on purpose.
+/// The credential for pulling a task's image. It deliberately does not implement `Debug`.
 pub(super) struct Credential {
     pub secret: ObjectId,
-    /// The header `X-Registry-Auth`.
+    /// The value of the `X-Registry-Auth` header.
     pub header: String,
 }
 
-/// The reason why a task may not have its image.
+/// An error from checking a task's access to its image.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum ImageError {
-    #[error("the Docker Engine")]
+    #[error("the Docker Engine request failed")]
     Engine(#[from] LocalError),
     #[error(
         "cannot fetch image {0} (a private image needs --registry-secret, even if this node has it)"
     )]
     Pull(String, #[source] LocalError),
-    #[error("image {0} was not fetched in time")]
+    #[error("timed out fetching image {0}")]
     Timeout(String),
     #[error("cannot record that the image is private")]
     Record(#[from] io::Error),
 }
 
-/// Returns once a task with this credential may run the image, and pulls it if that is necessary to tell.
+/// Checks that a task with this credential may run the image, pulling it if necessary to find out.
 pub(super) async fn authorize(
     engine: &Engine,
     folder: &Path,
@@ -63,7 +63,7 @@ pub(super) async fn authorize(
     let id = engine.image_id(repository, tag).await?.ok_or(LocalError::Missing("the image"))?;
     let secrets = folder.join(id);
     let Some(Credential { secret, .. }) = credential else {
-        // The registry gives it to anybody. Another task may have removed the record already.
+        // The image is public. Another task may already have removed the record.
         fs::remove_dir_all(secrets).ok();
         return Ok(());
     };

@@ -1,5 +1,5 @@
-//! Looks whether the file system of secrets was ended from outside. Whether this process still answers, its supervisor finds out: a
-//! question of its own to its own file system could keep a hung process from dying.
+//! Detects when the secrets file system is aborted from outside. Detecting a hung daemon is left to
+//! the supervisor, because a request to its own file system could make a hung process unkillable.
 
 use std::io;
 use std::sync::Weak;
@@ -10,10 +10,9 @@ use coffer_runner::supervisor::client::SupervisorClient;
 
 use super::Delivery;
 
-/// Between two looks.
 const EVERY: Duration = Duration::from_secs(5);
 
-/// Looks until the delivery ends.
+/// Starts a thread that polls until the `Delivery` is dropped.
 pub fn start(delivery: Weak<Delivery>, supervisor: SupervisorClient) -> io::Result<()> {
     let look = move || {
         loop {

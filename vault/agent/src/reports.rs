@@ -1,4 +1,4 @@
-//! What this node says of its tasks: gathered, and said together, to the log or to whoever leads.
+//! Batches this node's task status reports, and sends them to the Raft log or to the leader.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,20 +17,20 @@ use tokio::time::sleep;
 use super::work::{self, Work};
 use super::worker::Worker;
 
-/// Between two tries while there is no leader.
+/// The retry interval while there is no leader.
 const RETRY: Duration = Duration::from_millis(200);
-/// How long an ending daemon tries to say how its tasks ended.
+/// How long an exiting daemon tries to report its tasks' final states.
 const FLUSH_PATIENCE: Duration = Duration::from_secs(3);
 
-/// Who says what is to be done here, and hears how it goes.
+/// A handle to the node's current role, which supplies assignments and accepts reports.
 #[derive(Clone)]
 pub enum Seat {
-    /// This node is a manager, and knows by itself.
+    /// A manager reads its assignments from its own state.
     Manager(Arc<Manager>),
     Worker(Arc<Worker>),
 }
 
-/// The agent's current seat; `None` between two roles.
+/// The agent's current role handle, which is `None` during a role change.
 pub(super) type Seats = watch::Receiver<Option<Seat>>;
 
 impl Seat {
@@ -41,7 +41,7 @@ impl Seat {
         }
     }
 
-    /// The ports at which nodes reach the managers.
+    /// Returns the managers' node ports.
     pub(super) fn node_ports(&self) -> Vec<u16> {
         let port = |addr: &str| addr.rsplit_once(':')?.1.parse().ok();
         let ports: BTreeSet<u16> = match self {
@@ -62,7 +62,7 @@ impl Seat {
         }
     }
 
-    /// Returns once it is known for certain which tasks this node has.
+    /// Waits until this node's assignments are known to be current.
     pub(super) async fn known(&self) {
         match self {
             Self::Manager(manager) => {
@@ -72,13 +72,13 @@ impl Seat {
             }
             Self::Worker(worker) => {
                 let mut works = worker.assigned().works();
-                // Its sender is the worker's own.
+                // This cannot fail, because the worker owns the sender.
                 works.wait_for(|work| work.is_told).await.ok();
             }
         }
     }
 
-    /// Whether a task is this node's, as far as is known here.
+    /// Returns whether a task is assigned to this node, according to local state.
     pub(super) fn has(&self, task: TaskId) -> bool {
         match self {
             Self::Manager(manager) => {
@@ -101,13 +101,13 @@ impl Seat {
                 manager.restart_turns(node, news).await.map_err(text)
             }
             Self::Worker(worker) => {
-                let mut reporter = worker.assigned().reporter().ok_or("there is no session")?;
+                let mut reporter = worker.assigned().reporter().ok_or("this node has no session with a manager")?;
                 reporter.report_volumes(report).await.map_err(|status| status.message().to_owned())
             }
         }
     }
 
-    /// Says so once.
+    /// Makes one attempt to send the reports.
     async fn report(&self, reports: Vec<TaskReport>) -> Result<(), String> {
         match self {
             Self::Manager(manager) => {
@@ -125,34 +125,37 @@ enum Item {
     Flush(oneshot::Sender<()>),
 }
 
-/// The way to report. Copies report to the same side, in order.
+/// A handle for reporting task status. Clones share one ordered queue.
 #[derive(Clone)]
 pub(super) struct Reports {
     items: mpsc::UnboundedSender<Item>,
-    /// It is named in each report: of several, a manager may take the last alone.
+    /// Included in every report, because a manager may keep only the last of several.
     container: Option<Arc<ContainerStatus>>,
 }
 
 impl Reports {
     pub(super) fn start(seats: Seats) -> Self {
-        // Bounded by the tasks of this node: each has a handful of states in its life.
+        // The channel is bounded in practice, because each of the node's tasks goes through only a
+        // few states.
         let (sender, receiver) = mpsc::unbounded_channel();
         tokio::spawn(forward(seats, receiver));
         Self { items: sender, container: None }
     }
 
-    /// From now on this copy reports of a task that has this container.
+    /// Sets the container that this clone includes in its reports.
     pub(super) fn name_container(&mut self, container: Option<ContainerStatus>) {
         self.container = container.map(Arc::new);
     }
 
-    /// The task runs, or is about to, and holds just these, as of the last change of values that was `seen`.
+    /// Reports that a task is running or starting, and holds exactly `held` as of the value change
+    /// `seen`.
     pub(super) fn runs(&self, task: TaskId, state: TaskState, held: Vec<Held>, seen: u64) {
         let status = status(state, "", None);
         self.send(TaskReport { task, status, held: Some(held), seen });
     }
 
-    /// The task is made ready. It holds nothing yet, and is to hold what it was made for.
+    /// Reports that a task is being prepared. It holds no versions yet, so those it was created
+    /// with still apply.
     pub(super) fn prepares(&self, task: TaskId) {
         let status = status(TaskState::Preparing, "", None);
         self.send(TaskReport { task, status, held: None, seen: 0 });
@@ -164,14 +167,14 @@ impl Reports {
 
     fn send(&self, mut report: TaskReport) {
         report.status.container.clone_from(&self.container);
-        // The receiver goes only when the process does.
+        // The receiver lives until the process exits.
         self.items.send(Item::Report(report)).ok();
     }
 
-    /// Waits until everything said so far was taken. Whether it was, for that may take long.
+    /// Waits until all earlier reports have been accepted. Returns `false` on timeout.
     pub(super) async fn flush(&self) -> bool {
         let (sender, flushed) = oneshot::channel();
-        // The receiver goes only when the process does.
+        // The receiver lives until the process exits.
         self.items.send(Item::Flush(sender)).is_err()
             || tokio::time::timeout(FLUSH_PATIENCE, flushed).await.is_ok()
     }
@@ -201,7 +204,8 @@ async fn forward(mut seats: Seats, mut items: mpsc::UnboundedReceiver<Item>) {
     }
 }
 
-/// Reports in their order, cut so that one command stays short whatever its tasks hold.
+/// Splits reports into ordered batches, so that each command stays small no matter how many
+/// versions the tasks hold.
 fn bounded(reports: Vec<TaskReport>) -> Vec<Vec<TaskReport>> {
     let mut parts: Vec<Vec<TaskReport>> = Vec::new();
     let mut room = 0_usize;
@@ -221,7 +225,8 @@ fn bounded(reports: Vec<TaskReport>) -> Vec<Vec<TaskReport>> {
     parts
 }
 
-/// A report is told until it is taken, for nobody else knows it; or until nobody runs tasks here any more.
+/// Retries until the reports are accepted or the agent stops, because no other node has this
+/// information.
 async fn tell(seats: &mut Seats, reports: Vec<TaskReport>, is_over: impl Fn() -> bool) {
     loop {
         let seat = seats.borrow_and_update().clone();
@@ -237,7 +242,7 @@ async fn tell(seats: &mut Seats, reports: Vec<TaskReport>, is_over: impl Fn() ->
         if is_over() {
             return;
         }
-        tracing::debug!(error, "reports on tasks wait");
+        tracing::debug!(error, "cannot send task reports; retrying");
         sleep(RETRY).await;
     }
 }
@@ -249,7 +254,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn reports_are_cut_by_what_they_say_is_held_and_keep_their_order() {
+    fn reports_are_batched_in_order_by_held_versions() {
         let full = HELD_REPORTED_MAX;
         for (held, expected) in [
             (&[][..], &[][..]),

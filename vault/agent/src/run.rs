@@ -1,4 +1,4 @@
-//! The life of one task on this node: files, namespaces, command, output, end.
+//! The lifecycle of one task on this node: its files, namespaces, command, output and exit.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -29,24 +29,25 @@ use super::task_start::RunError;
 use super::task_versions::TaskVersions;
 use super::work::Work;
 
-/// Dynamic users: numbers that no distribution gives to people, services or containers.
+/// The first dynamic user ID. No distribution assigns this range to people, services or containers.
 const USERS_FIRST: u32 = coffer_core::limits::TASK_USERS_FIRST;
 const OUTPUT_CHUNK: usize = 16 << 10;
-/// An ending daemon, or one that leaves, waits for no task longer: a service may give its tasks days.
+/// The longest that a daemon waits for a task when it exits or leaves the cluster. A service's own
+/// grace period can be days.
 const END_GRACE_MAX_NS: u64 = 30_000_000_000;
-/// How long a task keeps its files after a removal, so that it can shut down in order.
+/// How long a task keeps its files after a removal, so that it can shut down cleanly.
 const REVOKE_AFTER: Duration = Duration::from_secs(20);
 
-/// What a task is to do. Later ones hold.
+/// An instruction from the agent to a task. Later variants take precedence.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Order {
     Run,
     Stop,
-    /// To stop, and to lose its files soon: its service or one of its secrets was removed.
+    /// Stop, and lose the files soon, because the service or one of its secrets was removed.
     Revoke,
-    /// To stop because all tasks of this node do.
+    /// Stop because the agent is shutting down.
     End,
-    /// To end at once, because an operator said so.
+    /// Exit immediately, at an operator's request.
     Kill,
 }
 
@@ -64,7 +65,7 @@ impl Order {
         }
     }
 
-    /// How long the task may take.
+    /// Returns how long the task may take to stop.
     fn grace_ns(self, stop: Stop) -> u64 {
         match self {
             Self::Run | Self::Stop | Self::Revoke => stop.grace_ns,
@@ -78,7 +79,7 @@ impl Order {
 #[derive(Clone, Default)]
 pub(super) struct Users(Arc<Mutex<BTreeSet<u32>>>);
 
-/// A user that is one task's, until this goes.
+/// A dynamic user that is reserved for one task until this is dropped.
 pub(super) struct LentUser {
     users: Users,
     pub(super) uid: u32,
@@ -88,12 +89,12 @@ impl Users {
     pub(super) fn lend(&self) -> LentUser {
         let mut taken = self.0.lock();
         let free = (USERS_FIRST..u32::MAX).find(|uid| !taken.contains(uid));
-        let uid = free.expect("a node runs far fewer tasks than there are user numbers");
+        let uid = free.expect("a node runs far fewer tasks than there are user IDs");
         taken.insert(uid);
         LentUser { users: self.clone(), uid }
     }
 
-    /// One that a running task has already.
+    /// Reserves a user ID that a running task already has.
     pub(super) fn lend_again(&self, uid: u32) -> LentUser {
         self.0.lock().insert(uid);
         LentUser { users: self.clone(), uid }
@@ -116,35 +117,36 @@ pub(super) struct Job {
     pub lent: LentUser,
     pub charge: Charge,
     pub here: Here,
-    /// Those that the managers have when it starts.
+    /// The managers' node ports at the time the task starts.
     pub node_ports: Vec<u16>,
-    /// Where it runs if it is a container, and this node has an engine.
+    /// Set if the task is a container and this node has an engine.
     pub containers: Option<Arc<Containers>>,
 }
 
-/// How a task comes to this daemon.
+/// The origin of a task: newly assigned or inherited.
 pub(super) enum Beginning {
     New(Arc<Work>),
-    /// It runs, and was another daemon's.
+    /// A running task inherited from a previous daemon.
     Held(Box<HandedOverTask>),
 }
 
-/// A task that runs.
+/// A task that was started or adopted.
 pub(super) struct Begun {
     pub delivered: DeliveredFiles,
-    /// What those show, if it was just started.
+    /// The contents of the delivered files, if the task was just started.
     pub files: Option<Files>,
     pub running: RunningTask,
-    /// What the supervisor has of it, if there is one.
+    /// The descriptors to save with the supervisor, if there is one.
     pub ties: Option<Ties>,
-    /// What its image says of that, where its service says nothing.
+    /// The image's health check, if the service does not specify one.
     pub own_health: Option<Health>,
-    /// If it was just started, and is one.
+    /// The container's status, if the task is a container that was just started.
     pub container: Option<ContainerStatus>,
 }
 
 impl Job {
-    /// Runs the task to its end. Holding `orders` tells the agent that it is not over.
+    /// Runs the task until it exits. The agent considers it running for as long as `orders` is
+    /// open.
     pub(super) async fn run(
         mut self,
         beginning: Beginning,
@@ -160,7 +162,7 @@ impl Job {
         self.reports.name_container(begun.container.take());
         self.note_unaudited(&begun.delivered, &versions);
         if let Some(health) = begun.own_health.take() {
-            // As if the service had said it: the next daemon is to know, too.
+            // Store the image's check in the spec, so that the next daemon has it too.
             let spec = TaskSpec { health: Some(health), ..TaskSpec::clone(&self.spec) };
             self.spec = Arc::new(spec);
         }
@@ -177,7 +179,7 @@ impl Job {
         let id = self.task;
         let engine = self.containers.as_ref().map(|containers| containers.engine.clone());
         let asked = (running.prober(), engine);
-        // The daemon before this one may have found it well.
+        // The previous daemon may already have found the task healthy.
         let mut health = health::watch(self.spec.health.clone(), asked, versions.is_healthy);
         versions.is_healthy = *health.borrow_and_update() == Condition::Healthy;
         let init_pid = running.init_pid();
@@ -187,7 +189,7 @@ impl Job {
         let stop = running.stop_handle();
         let (mut told, mut revoke_at) = (Order::Run, None);
         if versions.unhealthy.is_some() {
-            // The daemon before this one may not have come to it.
+            // The previous daemon may have exited before it could stop the task.
             self.stop(&stop, self.spec.stop.grace_ns).await;
         }
         let exit = loop {
@@ -199,7 +201,7 @@ impl Job {
                     let signal = tokio::select! {
                         biased;
                         signal = self.deliver_again(work, &delivered, &mut versions, keep) => signal,
-                        // Its templates may wait for their turn.
+                        // Stay responsive to orders while the task's templates are queued.
                         _ = next_order(&mut orders, told) => None,
                     };
                     if let Some(signal) = signal {
@@ -214,10 +216,10 @@ impl Job {
                 now = next_condition(&mut health, &delivered), if versions.unhealthy.is_none() => {
                     let why = if let Condition::Unhealthy(why) = now { Some(why) } else { None };
                     (versions.is_healthy, versions.unhealthy) = (why.is_none(), why);
-                    // First, or the next daemon would take its end for another one.
+                    // Save the state first, or the next daemon would misreport why the task exited.
                     keep(&versions);
                     if let Some(why) = versions.unhealthy.as_ref().filter(|_| told == Order::Run) {
-                        tracing::info!(task = %id, why, "the task is unhealthy and is stopped");
+                        tracing::info!(task = %id, why, "stopping an unhealthy task");
                         self.stop(&stop, self.spec.stop.grace_ns).await;
                     } else if versions.unhealthy.is_none() {
                         self.report(&versions);
@@ -227,7 +229,8 @@ impl Job {
                     if order == Order::Revoke {
                         revoke_at = Some(Instant::now() + REVOKE_AFTER);
                     }
-                    // Many programs take a second signal as an order to abort.
+                    // Do not signal again, because many programs treat a second signal as a request
+                    // to abort.
                     if (std::mem::replace(&mut told, order), order) != (Order::Stop, Order::Revoke) {
                         self.stop(&stop, order.grace_ns(self.spec.stop)).await;
                     }
@@ -241,7 +244,7 @@ impl Job {
         self.report_end(&exit, told > Order::Run, versions.unhealthy, ties.is_some()).await;
     }
 
-    /// Reports how the task ended. `is_kept` says that the supervisor has a record of it.
+    /// Reports how the task exited. `is_kept` is set if the supervisor has a record of it.
     async fn report_end(
         &self,
         exit: &TaskExit,
@@ -256,7 +259,8 @@ impl Job {
         };
         self.reports.ended(id, state, &error, code);
         if is_kept {
-            // Until its end is known, the next daemon has to know that it ran.
+            // Keep the record until the exit is reported, so that the next daemon knows that the
+            // task ran.
             let (supervisor, reports) = (self.setup.supervisor.clone(), self.reports.clone());
             if reports.flush().await {
                 return handed_over_task::forget(&supervisor, id);
@@ -265,7 +269,7 @@ impl Job {
         }
     }
 
-    /// Starts the task, or takes it up. None if that did not come about, which is said.
+    /// Starts or adopts the task. If that does not succeed, reports the outcome and returns `None`.
     async fn begin(
         &self,
         beginning: Beginning,
@@ -283,7 +287,7 @@ impl Job {
                 };
                 begun
             }
-            // What cannot be taken up ends with its last descriptor.
+            // A task that cannot be adopted stops when its last descriptor is closed.
             Beginning::Held(held) => self
                 .go_on(*held, versions)
                 .inspect_err(|_| handed_over_task::forget(&self.setup.supervisor, id)),
@@ -306,12 +310,13 @@ impl Job {
             _ => None,
         };
         let why = coffer_os::error_chain::chain(&failed);
-        tracing::info!(task = %id, why, "task did not start");
+        tracing::info!(task = %id, why, "task failed to start");
         self.reports.ended(id, TaskState::Rejected, &why, code);
         None
     }
 
-    /// Starts the task, unless it is stopped while its templates wait or its image is fetched.
+    /// Starts the task, unless it is stopped while its templates are queued or its image is being
+    /// pulled.
     async fn start_unless_stopped(
         &self,
         work: Arc<Work>,
@@ -332,7 +337,7 @@ impl Job {
         if self.spec.image.is_none() {
             return Some(starting.await);
         }
-        // Its image may take an hour to come.
+        // Release the start permit, because pulling the image may take an hour.
         drop(start);
         self.reports.prepares(self.task);
         tokio::select! {
@@ -341,8 +346,8 @@ impl Job {
         }
     }
 
-    /// Waits until something that was granted to the task changed, and then for the task's turn.
-    /// Never returns once the agent has ended.
+    /// Waits until one of the task's granted values changes, and then for the task's turn. Never
+    /// returns once the agent has stopped.
     async fn next_news(
         &self,
         works: &mut watch::Receiver<Arc<Work>>,
@@ -358,21 +363,21 @@ impl Job {
         newest(works, self.task, work)
     }
 
-    /// Tells the command to end.
+    /// Sends the stop signal to the task's command.
     async fn stop(&self, stop: &StopHandle, grace_ns: u64) {
         let signal = self.spec.stop.signal.number().into();
         if let Err(error) = stop.stop(signal, Duration::from_nanos(grace_ns)).await {
-            tracing::debug!(task = %self.task, %error, "task ended before it was stopped");
+            tracing::debug!(task = %self.task, %error, "task exited before it could be stopped");
         }
     }
 
-    /// Says that the task runs, and what it holds.
+    /// Reports that the task is running, and which versions it holds.
     pub(super) fn report(&self, versions: &TaskVersions) {
         let state = if versions.is_healthy { TaskState::Running } else { TaskState::Starting };
         self.reports.runs(self.task, state, versions.held(), versions.seen);
     }
 
-    /// Takes up a task that runs.
+    /// Adopts a running task from a previous daemon.
     fn go_on(&self, held: HandedOverTask, versions: &mut TaskVersions) -> Result<Begun, RunError> {
         let HandedOverTask { record, ties, files: mut delivered, .. } = held;
         delivered.take();
@@ -390,7 +395,7 @@ impl Job {
         })
     }
 
-    /// Leaves the task with the supervisor as it is now.
+    /// Saves the task's current state with the supervisor.
     fn keep(
         &self,
         versions: &TaskVersions,
@@ -406,7 +411,7 @@ impl Job {
             .all(|files| SavedBackend::of(files) == SavedBackend::Memory);
         let mut versions = versions.clone();
         if is_in_memory {
-            // Whoever has a file in memory open has it from the kernel alone.
+            // The kernel keeps open in-memory files alive, so previous versions need not be saved.
             versions.files.iter_mut().for_each(|file| file.former = None);
             versions.drop_unused();
         }
@@ -421,14 +426,14 @@ impl Job {
             configs: delivered.configs.as_ref().map(SavedBackend::of),
         };
         if let Err(error) = record.keep(&self.setup.supervisor, self.task, ties, delivered) {
-            tracing::warn!(task = %self.task, %error, "the task would stop with this daemon");
-            // An older record would bring older secrets back.
+            tracing::warn!(task = %self.task, %error, "cannot save the task with the supervisor; it will stop when this daemon exits");
+            // A stale record would bring back old secrets.
             handed_over_task::forget(&self.setup.supervisor, self.task);
         }
     }
 }
 
-/// Keeps what the next daemon has to know of an end for as long as no manager does.
+/// Keeps the supervisor's record of a finished task until a manager has accepted its final report.
 async fn forget_once_said(supervisor: SupervisorClient, reports: Reports, id: TaskId) {
     while !reports.flush().await {}
     handed_over_task::forget(&supervisor, id);
@@ -440,7 +445,8 @@ fn newest(works: &watch::Receiver<Arc<Work>>, task: TaskId, earlier: Arc<Work>) 
     if latest.assignments.contains_key(&task) { latest } else { earlier }
 }
 
-/// How the task is from now on. Never done once nobody asks any more.
+/// Waits for the task's health to change, or for its secrets file system to be aborted. Once the
+/// checks have stopped, only the latter can happen.
 async fn next_condition(
     health: &mut watch::Receiver<Condition>,
     files: &DeliveredFiles,
@@ -454,12 +460,12 @@ async fn next_condition(
     tokio::select! {
         changed = changed => changed,
         () = files.secrets.ended() => {
-            Condition::Unhealthy("task: its secrets were ended by somebody on its node".to_owned())
+            Condition::Unhealthy("task: its secrets file system was aborted on the node".to_owned())
         }
     }
 }
 
-/// What the agent says after it `told` something. To end, once it is gone.
+/// Waits for an order that overrides `last_order`. Returns `Order::End` if the agent is gone.
 async fn next_order(orders: &mut watch::Receiver<Order>, told: Order) -> Order {
     match orders.wait_for(|order| *order > told).await.map(|order| *order) {
         Ok(order) => order,
@@ -468,7 +474,7 @@ async fn next_order(orders: &mut watch::Receiver<Order>, told: Order) -> Order {
     }
 }
 
-/// Reads a task's output into its ring until both streams have ended.
+/// Copies a task's output into its ring buffer until both streams are closed.
 fn gather(logs: &Logs, id: TaskId, running: &mut RunningTask) -> impl Future<Output = ()> + use<> {
     let streams = running.take_output().map(|output| {
         let out = tokio::spawn(copy(logs.clone(), id, Stream::Stdout, output.stdout));
@@ -477,7 +483,8 @@ fn gather(logs: &Logs, id: TaskId, running: &mut RunningTask) -> impl Future<Out
     });
     async move {
         if let Some((out, err)) = streams {
-            // Both end with the task's last process; a panic in them was reported where it happened.
+            // Both finish when the task's last process exits. Any panic in them was already
+            // reported.
             out.await.ok();
             err.await.ok();
         }
@@ -492,19 +499,19 @@ async fn copy(logs: Logs, id: TaskId, stream: Stream, mut from: impl AsyncRead +
     logs.finish(id, stream);
 }
 
-/// How a task ended, in Swarm's terms.
+/// Converts a task's exit into Swarm's state, error message and exit code.
 fn ending(exit: &TaskExit, stopping: bool) -> (TaskState, String, Option<i32>) {
     let (failure, code) = match exit {
         TaskExit::Exited(0) => (None, Some(0)),
         TaskExit::Exited(code) => (Some(format!("task: non-zero exit ({code})")), Some(*code)),
         TaskExit::Signalled(signal) => {
-            (Some(format!("task: ended by signal {signal}")), Some(128 + signal))
+            (Some(format!("task: killed by signal {signal}")), Some(128 + signal))
         }
         TaskExit::OutOfMemory { is_at_own_limit } => {
             let text = if *is_at_own_limit {
                 "task: out of memory: it reached its --limit-memory"
             } else {
-                "task: out of memory: all tasks of its node together reached cofferd's --tasks-memory, or the machine had none left"
+                "task: out of memory: the node's tasks together reached cofferd's --tasks-memory, or the machine ran out of memory"
             };
             (Some(text.to_owned()), Some(137))
         }
@@ -522,7 +529,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_ending_daemon_waits_for_no_task_longer_than_half_a_minute() {
+    fn daemon_shutdown_caps_grace_periods_at_30_seconds() {
         let week = 7 * 86_400;
         for (order, asked, expected) in
             [(Order::Stop, week, week), (Order::End, week, 30), (Order::End, 10, 10)]

@@ -1,4 +1,4 @@
-//! A node's session with the leader, from the node's side.
+//! The client side of a node's session with the leader.
 
 use std::time::Duration;
 
@@ -13,23 +13,23 @@ use tonic::{Status, Streaming};
 
 use super::assignments::{Assignments, Reporter};
 
-/// A session that was begun.
+/// An open session with the leader.
 pub struct Session {
     client: DispatcherClient<Channel>,
     id: String,
 }
 
-/// What the leader tells, one after the other.
+/// The stream of session updates from the leader.
 pub struct Tidings(Streaming<swarmkit::SessionMessage>);
 
-/// What a node is told.
+/// An update that the leader sends to a node.
 pub struct News {
     pub role: Role,
     pub availability: Availability,
     pub managers: Vec<Peer>,
-    /// The root bundle in PEM; empty if nothing is said of it.
+    /// The root CA bundle in PEM, or empty if the update does not include it.
     pub roots: String,
-    /// Whether it is to have a newer certificate.
+    /// Whether the node should renew its certificate.
     pub is_renewal_wanted: bool,
 }
 
@@ -58,7 +58,8 @@ fn description(said: &Described) -> swarmkit::NodeDescription {
     }
 }
 
-/// Begins a session by saying what this node is and which bundle it believes, and gives what the node is told first.
+/// Opens a session by sending this node's description and the root CA bundle it trusts. Also
+/// returns the first update.
 pub async fn begin(
     channel: Channel,
     said: &Described,
@@ -77,18 +78,18 @@ pub async fn begin(
 }
 
 fn ended() -> Status {
-    Status::unavailable("the manager ended the session")
+    Status::unavailable("the manager closed the session")
 }
 
 impl Tidings {
-    /// Waits for what is told next.
+    /// Waits for the next update.
     pub(crate) async fn next(&mut self) -> Result<News, Status> {
         news(self.0.message().await?.ok_or_else(ended)?)
     }
 }
 
 impl Session {
-    /// What this node is to do.
+    /// Opens the stream of this node's assignments.
     pub async fn assignments(&mut self) -> Result<Assignments, Status> {
         let request = swarmkit::AssignmentsRequest { session_id: self.id.clone() };
         let mut client = self.client.clone().max_decoding_message_size(ASSIGNMENT_BYTES_MAX);
@@ -99,7 +100,7 @@ impl Session {
         Reporter { client: self.client.clone(), session_id: self.id.clone() }
     }
 
-    /// Says that this node leaves.
+    /// Notifies the leader that this node is leaving.
     pub async fn leave(&mut self) -> Result<(), Status> {
         let session_id = self.id.clone();
         let request = swarmkit::HeartbeatRequest {
@@ -110,7 +111,8 @@ impl Session {
         self.client.heartbeat(request).await.map(drop)
     }
 
-    /// Says that this node is there, and what it is now if that may change. Gives when to say so again.
+    /// Sends a heartbeat, along with the node's description if that can change. Returns the delay
+    /// until the next heartbeat.
     pub async fn beat(&mut self, said: &Described) -> Result<Duration, Status> {
         let request = swarmkit::HeartbeatRequest {
             session_id: self.id.clone(),
@@ -124,7 +126,7 @@ impl Session {
 }
 
 impl Session {
-    /// Says that this node has that bundle on its disk now.
+    /// Reports that this node has saved the given root CA bundle to disk.
     pub(crate) async fn trusts(&mut self, roots: &str) -> Result<(), Status> {
         let request = swarmkit::HeartbeatRequest {
             session_id: self.id.clone(),
@@ -137,7 +139,7 @@ impl Session {
 }
 
 fn news(message: swarmkit::SessionMessage) -> Result<News, Status> {
-    let garbled = || Status::internal("the manager's word does not read");
+    let garbled = || Status::internal("cannot parse the manager's session message");
     let node = message.node.ok_or_else(garbled)?;
     let role = match swarmkit::NodeRole::try_from(node.role).map_err(|_| garbled())? {
         swarmkit::NodeRole::Worker => Role::Worker,

@@ -1,4 +1,5 @@
-//! What a daemon before this one left with the supervisor: the file systems that tasks read, first of all, and the tasks.
+//! Takes over what the previous daemon left with the supervisor: first the file systems that tasks
+//! read, then the tasks themselves.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,27 +17,27 @@ use super::delivery::{
 use super::handed_over_task::{HandedOverTask, SavedBackend, SavedTask, VisibleFiles};
 use super::task_files::DeliveredFiles;
 
-/// What tasks see was not taken over.
+/// An error from taking over the tasks' file systems.
 #[derive(Debug, thiserror::Error)]
 pub enum HeldError {
     #[error(transparent)]
     Start(#[from] StartError),
-    #[error("what the daemon before this one left cannot be taken up")]
+    #[error("cannot take over the previous daemon's tasks")]
     Io(#[from] io::Error),
 }
 
-/// All of it that is of use.
+/// Everything that could be recovered from the previous daemon.
 pub struct Inherited {
     /// The file system that tasks share, if there was one.
     pub shared: Option<Arc<FileSystem>>,
     pub tasks: Vec<HandedOverTask>,
 }
 
-/// Who waits for changes, by what the supervisor calls them.
+/// The readers that are waiting for changes, indexed by their key in the supervisor.
 type Waiting = BTreeMap<String, Vec<u64>>;
 
-/// Goes on with what a daemon before this one showed to tasks. Whoever reads meanwhile waits for this. A task that
-/// cannot be shown its files again ends.
+/// Resumes serving the files that the previous daemon served to tasks. Readers block until this is
+/// done. A task whose files cannot be restored is stopped.
 pub fn inherit(kept: Vec<SavedDescriptors>, means: &Means) -> Result<Inherited, HeldError> {
     let (mut waiting, mut files, mut left) = (Waiting::new(), None, Vec::new());
     for one in kept {
@@ -48,7 +49,7 @@ pub fn inherit(kept: Vec<SavedDescriptors>, means: &Means) -> Result<Inherited, 
         } else {
             let key = one.key.clone();
             left.extend(SavedTask::read(one).unwrap_or_else(|error| {
-                tracing::error!(key, %error, "a task cannot be recovered and is stopped");
+                tracing::error!(key, %error, "cannot recover a task; stopping it");
                 means.supervisor.forget(&key);
                 None
             }));
@@ -59,12 +60,13 @@ pub fn inherit(kept: Vec<SavedDescriptors>, means: &Means) -> Result<Inherited, 
         match task.visible_files() {
             Ok(seen) => shown.push((task, seen)),
             Err(error) => {
-                tracing::error!(%error, "a task's files cannot be restored");
+                tracing::error!(%error, "cannot restore a task's files");
                 task.end(&means.supervisor);
             }
         }
     }
-    // Whoever waits is answered in the moment in which a file system goes on, and is to be written down.
+    // Blocked readers are served as soon as a file system resumes, so register the tasks first to
+    // get those opens audited.
     for (task, _) in &shown {
         let service = task.record.facts.as_ref().map(|facts| facts.service);
         for tree in [Some(task.record.secrets), task.record.configs].into_iter().flatten() {
@@ -76,7 +78,7 @@ pub fn inherit(kept: Vec<SavedDescriptors>, means: &Means) -> Result<Inherited, 
         let id = task.id;
         again(task, seen, (shared.as_ref(), &waiting), means)
             .inspect_err(|error| {
-                tracing::error!(task = %id, %error, "a task's files cannot be restored");
+                tracing::error!(task = %id, %error, "cannot restore a task's files");
                 super::handed_over_task::forget(&means.supervisor, id);
             })
             .ok()
@@ -85,7 +87,7 @@ pub fn inherit(kept: Vec<SavedDescriptors>, means: &Means) -> Result<Inherited, 
     Ok(Inherited { shared, tasks })
 }
 
-/// The file system that tasks share, with all that they see.
+/// Resumes the shared file system with the files of all its tasks.
 fn resume(
     kept: SavedDescriptors,
     tasks: &[(SavedTask, VisibleFiles)],
@@ -131,7 +133,7 @@ fn left_of(
     })
 }
 
-/// A task with its files, wherever they are.
+/// Restores a task and its files, whichever backend serves them.
 fn again(
     left: SavedTask,
     VisibleFiles { now, former, namespace }: VisibleFiles,
@@ -162,7 +164,7 @@ fn backend(
 ) -> Result<FileBackend, HeldError> {
     match kind {
         SavedBackend::Shared(id) => {
-            // It was ended by somebody: what the task reads are errors.
+            // If the shared file system was aborted, the task's reads only return errors.
             let shared = shared.ok_or_else(|| io::Error::from(io::ErrorKind::NotConnected))?;
             Ok(FileBackend::Shared(Arc::clone(shared), id))
         }
@@ -177,7 +179,8 @@ fn backend(
             let root = descriptors.into_iter().next();
             let root = root.ok_or_else(|| io::Error::from(io::ErrorKind::InvalidData))?;
             let resumed = RamFiles::resume(root)?;
-            // The daemon before may have died between what it wrote down and what it showed.
+            // The previous daemon may have died after saving the new versions but before publishing
+            // them.
             resumed.replace(&files)?;
             Ok(FileBackend::Memory(resumed))
         }

@@ -1,5 +1,5 @@
-//! The content of a task's files over its life: filled in, paid for, rotated, shared with volumes
-//! and revoked.
+//! The life cycle of a task's file contents: rendering, memory accounting, rotation, sharing with
+//! volumes and revocation.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,7 +25,8 @@ impl Job {
         Recipient { task: self.task, spec, facts, here, platform: None }
     }
 
-    /// Opens the versions that the task is to have, if the node has room. Returns the cost so far.
+    /// Decrypts the versions assigned to the task, if they fit in the node's memory budget. Returns
+    /// the cost so far.
     pub(super) fn open(
         &self,
         values: &Values,
@@ -37,7 +38,7 @@ impl Job {
         Ok(cost)
     }
 
-    /// Makes the files of the versions that were opened, if the node has room for them, too.
+    /// Builds the files from the decrypted versions, if they also fit in the budget.
     pub(super) async fn files(
         &self,
         cost: usize,
@@ -48,7 +49,7 @@ impl Job {
         Ok(files)
     }
 
-    /// Pays for a task of the previous daemon, and returns its files.
+    /// Charges a task inherited from the previous daemon to the budget, and returns its files.
     pub(super) async fn resume_files(&self, versions: &TaskVersions) -> Option<Files> {
         let value_bytes = versions.wanted_bytes(&Values::Opened(versions.values.clone()));
         self.charge.force(task_cost(&self.spec, value_bytes));
@@ -70,9 +71,9 @@ impl Job {
         files_cost(files.iter(), usize::from(is_in_memory) + usize::from(is_volume))
     }
 
-    /// Takes the files away from a task that is still stopping after a removal.
+    /// Revokes the files of a removed task that has not stopped yet.
     pub(super) fn revoke(&self, delivered: &DeliveredFiles, versions: &mut TaskVersions) {
-        tracing::warn!(task = %self.task, "a removed task is still stopping, and has lost its secrets");
+        tracing::warn!(task = %self.task, "revoked the secrets of a removed task that is still stopping");
         delivered.revoke();
         versions.values.clear();
         self.leave_volumes();
@@ -84,19 +85,19 @@ impl Job {
         }
     }
 
-    /// Volumes that are called like the task's service have what the task reads.
+    /// Publishes the task's files to the volume named after its service.
     pub(super) fn tell_volumes(&self, Files { mut secrets, configs }: Files) {
         let (Some(volumes), Some(facts)) = (&self.setup.volumes, &self.facts) else { return };
         if self.spec.delivery == Delivery::Strict {
             return volumes.refuse(&facts.service_name);
         }
-        // There is one directory for both: a secret comes before a config of the same name.
+        // Secrets and configs share one directory. If names collide, the secret wins.
         let taken: BTreeSet<_> = secrets.iter().map(|file| file.name.clone()).collect();
         let configs = configs.into_iter().flatten();
         secrets.extend(configs.filter(|file| !taken.contains(&file.name)));
         let own = self.owner();
         for file in &mut secrets {
-            // The task's user is nobody in a container.
+            // The task's user means nothing inside a container, so map it to root.
             file.uid = Some(file.uid).filter(|uid| *uid != own.0).unwrap_or(0);
             file.gid = Some(file.gid).filter(|gid| *gid != own.1).unwrap_or(0);
         }
@@ -104,23 +105,24 @@ impl Job {
         volumes.tell(&facts.service_name, source);
     }
 
-    /// Records that a task was given versions as files in memory, whose opens cannot be seen.
+    /// Records an audit gap if the task's files are plain in-memory files, because opens of those
+    /// cannot be observed.
     pub(super) fn note_unaudited(&self, delivered: &DeliveredFiles, versions: &TaskVersions) {
         if SavedBackend::of(&delivered.secrets) == SavedBackend::Memory {
             self.note_gap(versions, "it was delivered as a file in memory");
         }
     }
 
-    /// Records that opens of the task's versions may be missing from the audit.
+    /// Records that the audit log may be missing opens of the task's versions.
     pub(super) fn note_gap(&self, versions: &TaskVersions, reason: &str) {
-        // The task of a volume reads nothing itself.
+        // A volume's task never reads the files itself.
         if let Some(facts) = self.facts.as_deref().filter(|facts| !is_volume(facts)) {
             self.setup.delivery.opens().gaps((self.task, facts.service), &versions.held(), reason);
         }
     }
 
-    /// Something that was granted to this task was rotated: its files change, all in one step. Gives the signal
-    /// that it is told by.
+    /// Atomically replaces the task's files after one of its secrets or configs was rotated.
+    /// Returns the signal to notify the task with.
     pub(super) async fn deliver_again(
         &self,
         work: Arc<Work>,
@@ -132,20 +134,21 @@ impl Job {
         let changes_files = versions.set_wanted(assignment);
         let signal = match self.spec.follow {
             Follow::Live(signal) if changes_files => signal,
-            // It may have been another one in between, which this node never had.
+            // Report anyway: there may have been an intermediate version that this node never
+            // received.
             Follow::Live(_) | Follow::Restart | Follow::Pinned => {
                 self.report(versions);
                 return None;
             }
         };
         let cost = self.open(&work.values, versions);
-        // It may hold the manager, which a demotion closes.
+        // `work` may hold a reference to the manager, which a demotion needs to close.
         drop(work);
         let files = async { self.files(cost? + delivered.old_bytes(), versions).await }.await;
         let changed = files.map_err(|error| chain(&error)).and_then(|files| {
             let mut next = versions.clone();
             next.mark_shown();
-            // First, or the next daemon could show again what was there before.
+            // Save before publishing. Otherwise the next daemon could bring back the old versions.
             keep(&next);
             delivered.replace(files.clone()).map(|()| (next, files)).map_err(|error| chain(&error))
         });
@@ -158,7 +161,7 @@ impl Job {
                 signal
             }
             Err(error) => {
-                tracing::error!(task = %id, error, "the task keeps its current secrets");
+                tracing::error!(task = %id, error, "cannot update the task's secrets; keeping the current ones");
                 versions.drop_unused();
                 keep(versions);
                 None

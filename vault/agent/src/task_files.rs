@@ -1,5 +1,5 @@
-//! Which files a task has: their names, owners and content, made of what it was granted. `delivery` brings them
-//! into the task.
+//! Derives the names, owners and contents of a task's files from its grants. The `delivery` module
+//! makes them available to the task.
 
 use coffer_core::secret::Class;
 use coffer_core::service::{Grant, RunAs, TaskSpec};
@@ -10,11 +10,11 @@ use super::filling::{Filled, Filler, Part};
 use super::task_start::RunError;
 use super::task_versions::{FileVersions, TaskVersions};
 
-/// Where tasks see secrets and configs.
+/// The directories in which tasks find their secrets and configs.
 const SECRETS: &str = "/run/secrets";
 const CONFIGS: &str = "/run/configs";
 
-/// All files of a task; the second directory is there only if something is in it.
+/// A task's files. The configs directory exists only if there are configs.
 #[derive(Clone)]
 pub(super) struct Files {
     pub secrets: Vec<File>,
@@ -27,14 +27,14 @@ impl Files {
     }
 }
 
-/// The same once the task has them.
+/// A task's files after they have been delivered.
 pub(super) struct DeliveredFiles {
     pub secrets: DeliveredDirectory,
     pub configs: Option<DeliveredDirectory>,
 }
 
 impl DeliveredFiles {
-    /// From now on they end with this.
+    /// Takes ownership of the files, so that dropping this value removes them.
     pub(super) fn take(&mut self) {
         self.secrets.take();
         self.configs.iter_mut().for_each(DeliveredDirectory::take);
@@ -45,18 +45,19 @@ impl DeliveredFiles {
         self.configs.iter().try_for_each(|configs| configs.admit(inside))
     }
 
-    /// Returns the memory of revisions that the task has kept from before the previous one.
+    /// Returns the memory used by revisions that are older than the previous one but still held by
+    /// the task.
     pub(super) fn old_bytes(&self) -> usize {
         self.configs.iter().chain([&self.secrets]).map(DeliveredDirectory::old_bytes).sum()
     }
 
-    /// Takes all files away from a task that still runs.
+    /// Revokes all files of a task that is still running.
     pub(super) fn revoke(&self) {
         self.secrets.revoke();
         self.configs.iter().for_each(DeliveredDirectory::revoke);
     }
 
-    /// Secrets change in one step, and then configs.
+    /// Atomically replaces the secrets, then does the same for the configs.
     pub(super) fn replace(&self, files: Files) -> Result<(), ReplaceError> {
         self.secrets.replace(files.secrets)?;
         let pairs = self.configs.iter().zip(files.configs);
@@ -64,16 +65,16 @@ impl DeliveredFiles {
     }
 }
 
-/// Who owns a task's files unless somebody was named, where tasks have users of their own.
+/// Returns the default owner of a task's files on nodes where each task has its own user.
 pub(super) fn owner(spec: &TaskSpec, lent: u32) -> (u32, u32) {
     if spec.image.is_some() {
-        // As in Docker: whom it runs as, only the image knows.
+        // Use root, as Docker does, because only the image knows which user it runs as.
         return (0, 0);
     }
     spec.user.map_or((lent, lent), |RunAs { uid, gid }| (uid, gid))
 }
 
-/// All files of a task as it sees them, each in the `version` that is asked for.
+/// Builds a task's files, using `version` to select the version of each.
 pub(super) fn files(
     filler: &Filler<'_>,
     owner: (u32, u32),
@@ -102,7 +103,8 @@ pub(super) fn files(
     Ok(Files { secrets, configs: Some(configs).filter(|configs| !configs.is_empty()) })
 }
 
-/// What a grant's file is called in its directory. Where its target is elsewhere, there is a link to it.
+/// Returns the name of a grant's file within its directory. A target outside that directory becomes
+/// a symlink to this file.
 fn file_name(position: usize, grant: &Grant) -> String {
     let last = grant.target.as_str().rsplit('/').next().unwrap_or_default();
     grant.name_in_directory().map_or_else(|| format!("{position}-{last}"), str::to_owned)
@@ -112,7 +114,8 @@ fn directory(class: Class) -> &'static str {
     if class.is_secret() { SECRETS } else { CONFIGS }
 }
 
-/// What a container sees elsewhere than in the two directories.
+/// Returns the symlinks that a container needs for targets outside the secrets and configs
+/// directories.
 pub(super) fn links(spec: &TaskSpec) -> Vec<(String, String)> {
     let link = |(position, grant): (usize, &Grant)| {
         let file = || format!("{}/{}", directory(grant.class), file_name(position, grant));
@@ -151,7 +154,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_container_finds_its_files_where_docker_has_them() {
+    fn container_file_paths_match_dockers() {
         let grant = |class, target: &str| Grant {
             class,
             object: ObjectId::from_entropy([1; 17]),

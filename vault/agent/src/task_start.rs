@@ -1,4 +1,4 @@
-//! The beginning of a task: its files, and then a command or a container that finds them.
+//! Task startup: delivers the files, then starts the command or container.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -32,11 +32,11 @@ use super::task_versions::TaskVersions;
 use super::work::Work;
 use super::{container_settings, health};
 
-/// Why a task does not start.
+/// An error that prevents a task from starting.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum RunError {
     #[error(
-        "this node's daemon is rootless and has one user for its tasks: leave the service's user out"
+        "this node's daemon is rootless and runs all tasks as one user: remove the user from the service"
     )]
     OneUser,
     #[error(transparent)]
@@ -45,7 +45,7 @@ pub(super) enum RunError {
     Image(#[from] ImageError),
     #[error(transparent)]
     Limit(#[from] LimitError),
-    #[error("this node runs no images: start its daemon with --runner docker")]
+    #[error("this node cannot run images: start its daemon with --runner docker")]
     NoEngine,
     #[error("{0} not found: {1}")]
     Missing(Class, String),
@@ -53,9 +53,9 @@ pub(super) enum RunError {
     Value { class: Class, name: String, source: ValueError },
     #[error("{class} {name}")]
     Template { class: Class, name: String, source: FillError },
-    #[error("environment and host name of the task")]
+    #[error("cannot render the task's environment and hostname")]
     Filling(#[from] FillError),
-    #[error("the host name that a template gave is none")]
+    #[error("the template produced an invalid hostname")]
     Hostname,
     #[error(transparent)]
     Registry(#[from] NoCredentials),
@@ -77,7 +77,7 @@ pub(super) enum RunError {
     Replace(#[source] ReplaceError),
 }
 
-/// A task with its templates filled in.
+/// A task whose templates have been rendered.
 pub(super) struct Prepared {
     texts: Texts,
     files: Files,
@@ -87,7 +87,7 @@ pub(super) struct Prepared {
 struct Texts {
     hostname: Option<String>,
     env: Vec<String>,
-    /// The name and the options of a container.
+    /// The container's name and options.
     container: Option<(String, ContainerOptions)>,
 }
 
@@ -111,7 +111,7 @@ impl Texts {
 }
 
 impl Job {
-    /// Opens the task's values and fills in its templates. This can be cancelled.
+    /// Decrypts the task's values and renders its templates. This is cancel-safe.
     pub(super) async fn prepare(
         &self,
         work: Arc<Work>,
@@ -122,7 +122,7 @@ impl Job {
         }
         let cost = self.open(&work.values, versions)?;
         let registry = self.registry(&work)?;
-        // It may hold the manager, which a demotion closes.
+        // `work` may hold a reference to the manager, which a demotion needs to close.
         drop(work);
         let texts = self.recipient().fill(Texts::fill).await?;
         let files = self.files(cost + texts.bytes(), versions).await?;
@@ -140,7 +140,7 @@ impl Job {
         let reader = Reader { task: self.task, service, user: self.owner() };
         let (delivery, wanted) = (&self.setup.delivery, self.spec.delivery);
         let (secrets, mount) = delivery.deliver(wanted, files.secrets.clone(), reader)?;
-        // They are no secrets: a file system of the task's own is not for them.
+        // Configs are not sensitive, so they do not need a private file system.
         let wanted = if wanted == Delivery::Strict { Delivery::Shared } else { wanted };
         let configs = files.configs.clone().map(|files| delivery.deliver(wanted, files, reader));
         let configs = configs.transpose()?;
@@ -155,7 +155,7 @@ impl Job {
                 let container = self.contained(image, &options, name, env, hostname);
                 let made = self.container(&container, registry, mounts, &delivered).await?;
                 own_health = health::of_image(made.check());
-                // Its image may have taken an hour to come.
+                // Pulling the image may have taken an hour, so check for newer versions.
                 let now = Arc::clone(&works.borrow());
                 files = self.catch_up(now, &delivered, versions).await?.unwrap_or(files);
                 let id = made.id().to_owned();
@@ -166,7 +166,7 @@ impl Job {
         };
         let ties = self.setup.supervisor.is_there().then(|| running.ties()).transpose();
         let ties = ties.unwrap_or_else(|error| {
-            tracing::warn!(task = %self.task, %error, "the task will stop with this daemon");
+            tracing::warn!(task = %self.task, %error, "the task will stop when this daemon exits");
             None
         });
         Ok(Begun { delivered, files: Some(files), running, ties, own_health, container: started })
@@ -234,7 +234,7 @@ impl Job {
         }
     }
 
-    /// With what its image is fetched, if the service says so.
+    /// Returns the registry credential for pulling the image, if the service has one.
     fn registry(&self, work: &Work) -> Result<Option<Credential>, RunError> {
         let Some((grant, image)) = self.spec.registry().zip(self.spec.image.as_ref()) else {
             return Ok(None);
@@ -278,7 +278,8 @@ impl Job {
     ) -> Result<RunningTask, RunError> {
         let id = container.id().to_owned();
         let running = container.start().await?;
-        // One that is over already reads nothing any more; and the engine may count processes in a namespace of its own.
+        // Skip this if the container has already exited, since it reads nothing more, or if the
+        // engine reports PIDs from a different namespace.
         let is_inside = |pid: u32| {
             let groups = fs::read_to_string(format!("/proc/{pid}/cgroup"));
             groups.is_ok_and(|groups| groups.contains(&id))
@@ -290,7 +291,8 @@ impl Job {
         Ok(running)
     }
 
-    /// They are only shown: a task runs whether they are known or not.
+    /// Returns the container's published ports. They are informational, so a failed lookup does not
+    /// fail the task.
     async fn ports_of(&self, container: &str, options: &ContainerOptions) -> Vec<Port> {
         let Some(all) = self.containers.as_ref().filter(|_| !options.ports.is_empty()) else {
             return Vec::new();
@@ -298,7 +300,7 @@ impl Job {
         all.engine.ports(container).await.unwrap_or_default()
     }
 
-    /// Shows a task that has not begun what it is to read by now.
+    /// Updates the files of a task that has not started yet to the latest assigned versions.
     async fn catch_up(
         &self,
         work: Arc<Work>,
@@ -317,7 +319,7 @@ impl Job {
         Ok(Some(files))
     }
 
-    /// What Docker says of a task's container.
+    /// Returns the labels that Docker puts on a task's container.
     fn labels(&self, name: &str, own: &BTreeMap<String, String>) -> BTreeMap<String, String> {
         let service =
             self.facts.as_ref().map_or_else(String::new, |facts| facts.service.to_string());
@@ -329,7 +331,7 @@ impl Job {
             ("com.docker.swarm.task", String::new()),
             ("com.docker.swarm.task.name", name.to_owned()),
         ];
-        // Its own stand behind: what the node goes by is not for a service to say.
+        // Our labels take precedence. The node relies on them, so a service must not override them.
         let labels = labels.into_iter().map(|(key, value)| (key.to_owned(), value));
         own.clone().into_iter().chain(labels).collect()
     }
@@ -342,7 +344,7 @@ impl Job {
         self.spec.health.as_ref().map_or_else(Vec::new, |health| health.test.clone())
     }
 
-    /// Secrets that its command finds in its environment, too.
+    /// Returns the secrets that are also passed to the command as environment variables.
     fn variables(&self) -> Vec<SecretVariable> {
         let variable = |grant: &Grant| {
             let name = grant.variable.as_ref()?.to_string();
@@ -352,7 +354,7 @@ impl Job {
         self.spec.grants.iter().filter_map(variable).collect()
     }
 
-    /// Whom the task runs as.
+    /// Returns the user that the task runs as.
     fn user(&self) -> Result<TaskUser, RunError> {
         match self.spec.user {
             Some(_) if self.setup.is_rootless => Err(RunError::OneUser),
@@ -362,7 +364,7 @@ impl Job {
         }
     }
 
-    /// Who owns its files unless somebody was named.
+    /// Returns the default owner of the task's files.
     pub(super) fn owner(&self) -> (u32, u32) {
         if self.setup.is_rootless { (0, 0) } else { owner(&self.spec, self.lent.uid) }
     }

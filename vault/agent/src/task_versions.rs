@@ -1,4 +1,4 @@
-//! Which versions a task is to have, and which it has.
+//! Tracks the versions assigned to a task and the versions it actually has.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,34 +9,37 @@ use coffer_core::service::task::Held;
 use super::task_start::RunError;
 use super::work::{Value, Values};
 
-/// In which versions a task has what it was granted, and up to which change that is known.
+/// The versions of a task's secrets and configs, and the latest change that they reflect.
 #[derive(Clone, Default)]
 pub(super) struct TaskVersions {
     pub seen: u64,
-    /// In the order of the task's grants, as managers name versions.
+    /// One entry per grant, in grant order, which is also how managers list versions.
     pub files: Vec<FileVersions>,
-    /// Whether the task answers well to its test, if it has one.
+    /// Whether the task passes its health check, if it has one.
     pub is_healthy: bool,
-    /// Why it is being ended, if it does not any more.
+    /// The reason for stopping the task, if it has become unhealthy.
     pub unhealthy: Option<String>,
-    /// What its files show and showed before, open: it may be had from nowhere else any more.
+    /// The decrypted current and previous values of the task's files. They may no longer be
+    /// available anywhere else.
     pub values: BTreeMap<ValueKey, Value>,
 }
 
-/// One grant with its versions, each `None` where there is none. What an image is fetched with stands here, too.
+/// A grant and its versions, each `None` if there is no such version. The registry credential also
+/// has an entry.
 #[derive(Clone)]
 pub(super) struct FileVersions {
     pub grant: Grant,
-    /// What it was tried to give the task last.
+    /// The version that the agent last tried to deliver.
     pub wanted: Option<u32>,
-    /// What the file shows.
+    /// The version currently in the file.
     pub shown: Option<u32>,
-    /// What it showed before, or the same if it never changed: somebody may have it open still.
+    /// The previous version, which a process may still have open. Equals `shown` if the file never
+    /// changed.
     pub former: Option<u32>,
 }
 
 impl FileVersions {
-    /// What the file is made of in this version. Nothing if it is no file.
+    /// Returns the value key for the given version, or `None` if the grant is not a file.
     pub(super) fn key(&self, version: Option<u32>) -> Option<ValueKey> {
         let Grant { class, object, .. } = self.grant;
         let version = version.filter(|_| self.grant.is_file())?;
@@ -45,7 +48,7 @@ impl FileVersions {
 }
 
 impl TaskVersions {
-    /// Before the task has any of it.
+    /// Creates the initial state, with nothing delivered yet.
     pub(super) fn new(grants: &[Grant]) -> Self {
         let file = |grant: &Grant| FileVersions {
             grant: grant.clone(),
@@ -58,14 +61,14 @@ impl TaskVersions {
 
     pub(super) fn is_news(&self, assignment: &Assignment) -> bool {
         let mut said = assignment.versions.iter().zip(&self.files);
-        // A manager that has just started may know less than the one before it did.
+        // A manager that has just started may be behind the previous one.
         assignment.seen > self.seen
             || assignment.seen == self.seen
                 && said.any(|(said, file)| said.is_some() && *said != file.wanted)
     }
 
-    /// Takes up which versions the task is to have now. Where nothing is said it keeps what it has. Gives whether its
-    /// files are to be others, and not only what its image is fetched with.
+    /// Updates the wanted versions from an assignment, keeping those that it omits. Returns whether
+    /// any file changes. A change to the registry credential does not count.
     pub(super) fn set_wanted(&mut self, assignment: &Assignment) -> bool {
         self.seen = self.seen.max(assignment.seen);
         let mut changes_files = false;
@@ -78,14 +81,14 @@ impl TaskVersions {
         changes_files
     }
 
-    /// Returns the length of what the files are to show, counting each version once.
+    /// Returns the total size of the wanted values, counting each version once.
     pub(super) fn wanted_bytes(&self, values: &Values) -> usize {
         let keys: BTreeSet<_> =
             self.files.iter().filter_map(|file| file.key(file.wanted)).collect();
         keys.into_iter().map(|key| values.length(key)).sum()
     }
 
-    /// Opens what the files are to show, unless it is open.
+    /// Decrypts the wanted values that have not been decrypted yet.
     pub(super) fn open(&mut self, values: &Values) -> Result<(), RunError> {
         for file in &self.files {
             let key = file.key(file.wanted).filter(|key| !self.values.contains_key(key));
@@ -99,7 +102,7 @@ impl TaskVersions {
         Ok(())
     }
 
-    /// What was tried has come to the task.
+    /// Marks the wanted versions as delivered.
     pub(super) fn mark_shown(&mut self) {
         for file in self.files.iter_mut().filter(|file| file.shown != file.wanted) {
             file.former = file.shown.or(file.wanted);
@@ -108,14 +111,14 @@ impl TaskVersions {
         self.drop_unused();
     }
 
-    /// Drops what is not needed any more, or was opened in vain.
+    /// Drops values that are no longer needed or were never delivered.
     pub(super) fn drop_unused(&mut self) {
         let keys = |file: &FileVersions| [file.key(file.shown), file.key(file.former)];
         let needed: BTreeSet<_> = self.files.iter().flat_map(keys).flatten().collect();
         self.values.retain(|key, _| needed.contains(key));
     }
 
-    /// What the task's files show, each version once.
+    /// Returns the distinct versions currently in the task's files.
     pub(super) fn held(&self) -> Vec<Held> {
         let keys = self.files.iter().filter_map(|file| file.key(file.shown));
         let held = keys.map(|key| Held { object: key.object, version: key.version });
@@ -130,7 +133,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_file_keeps_what_it_showed_before_whatever_changes_beside_it() {
+    fn each_file_tracks_its_previous_version_independently() {
         let object = ObjectId::from_entropy([1; 17]).to_string();
         let grant = Grant::of_registry(&object, "a").unwrap();
         let mut versions = TaskVersions::new(&[grant.clone(), grant]);

@@ -1,8 +1,9 @@
-//! Secrets for containers that are nobody's tasks, as `docker run` and Compose start them: volumes of a plugin. A volume has
-//! the secrets of the service of its name, as a task on this node reads them. It is memory that the kernel keeps: daemon and
-//! task may end and come back, and whoever reads feels nothing of it.
+//! A volume plugin that provides secrets to containers that are not tasks, such as those started by
+//! `docker run` or Compose. A volume mirrors the files of a local task of the service with the same
+//! name. The files live in kernel memory, so readers are unaffected when the daemon or the task
+//! restarts.
 //!
-//! Units of systemd read the same, by a socket: `credentials`.
+//! The `credentials` module serves the same files to systemd units over a socket.
 
 mod containers;
 pub mod credentials;
@@ -44,94 +45,101 @@ pub use source::Source;
 use source::Volume;
 pub(super) use watch::watch;
 
-/// What engines call the driver.
+/// The driver name that container engines use.
 const DRIVER: &str = "coffer";
-/// Where they are mounted, and where it is kept which there are.
+/// The name of two subdirectories: one holds the mounts, and the other records which volumes exist.
 const FOLDER: &str = "volumes";
-/// How long a volume keeps its files once no task of its service is here any more: the next one may be on its way.
+/// How long a volume keeps its files after its service's last local task is gone, in case a
+/// replacement is about to start.
 const OUTLIVES_TASKS: Duration = Duration::from_secs(15);
-/// How long whoever starts a container waits for a task that is about to start, too. An engine itself waits for half a minute.
+/// How long a mount request waits for a task that is about to start. The engine itself times out
+/// after 30 seconds.
 const PATIENCE: Duration = Duration::from_secs(20);
-/// The same where the cluster has given this node no task of the service: one that was just created may be on its way.
+/// The shorter timeout that applies if this node has not been assigned a task of the service. A
+/// newly created task may still be on its way.
 const ABSENT_PATIENCE: Duration = Duration::from_secs(2);
 
-/// The file in the run directory that says which versions containers and units hold.
+/// The file in the run directory that records which versions containers and units hold.
 const LEDGER: &str = "consumers.json";
 /// The file in the state directory whose presence turns the driver on.
 const ENABLED: &str = "serve-volumes";
-/// Stands in every refusal to mount. The engine keeps that text with the container.
+/// Text included in every refusal to mount. The engine stores the error with the container.
 const UNAVAILABLE: &str = "is not available on this node";
-/// How long a restarted consumer has to stay up before the next one follows.
+/// How long a restarted consumer must stay up before the next one is restarted.
 const RESTART_SETTLE: Duration = Duration::from_secs(5);
 const RESTART_TIMEOUT: Duration = Duration::from_mins(5);
 const RESTART_CHECK_EVERY: Duration = Duration::from_millis(250);
 
-/// Why a container gets no volume.
+/// An error from the volume driver.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum VolumeError {
-    #[error("{0:?} is no name of a service, and a volume is called like one")]
+    #[error("invalid volume name {0:?}: it must be a valid service name")]
     Name(String),
     #[error(
-        "volume {0} {UNAVAILABLE}: create it with `coffer volume create {0} --secret NAME`, or let its constraints admit this node. Compose puts the project's name in front of a volume that has no `name:`"
+        "volume {0} {UNAVAILABLE}: create it with `coffer volume create {0} --secret NAME`, or change its constraints to include this node. Compose prefixes a volume's name with the project name unless it sets `name:`"
     )]
     NoTask(String),
     #[error(
-        "volume {0} {UNAVAILABLE} yet: the node is locked, cannot reach its cluster, or is still starting the volume (see `coffer status`). Containers with the restart policy always or unless-stopped are started once it is"
+        "volume {0} {UNAVAILABLE} yet: the node is locked, cannot reach its cluster, or is still starting the volume (see `coffer status`). Containers with the restart policy always or unless-stopped will start once the volume is ready"
     )]
     NotYet(String),
-    #[error("there is no volume {0} of secrets")]
+    #[error("secrets volume {0} not found")]
     NotFound(String),
-    #[error("a volume takes no options: what it has, its service says")]
+    #[error("a volume takes no options: its service defines its contents")]
     Options,
-    #[error("{0} is no call that is answered here")]
+    #[error("unsupported plugin call {0}")]
     Call(String),
-    #[error("the secrets cannot be mounted")]
+    #[error("cannot mount the secrets")]
     Mount(#[from] io::Error),
 }
 
-/// All of this node.
+/// All volumes on this node.
 pub struct Volumes {
-    /// Where they are mounted, below the daemon's own directory.
+    /// The directory that holds the mounts, under the daemon's run directory.
     folder: PathBuf,
-    /// Says which an engine has asked for: it does not say so again after a restart of the host.
+    /// The directory that records which volumes the engine has created. The engine does not create
+    /// them again after a reboot.
     known: PathBuf,
     inner: Mutex<Inner>,
-    /// Two that are mounted for an engine at one time would be in each other's way.
+    /// Serializes mounts for the engine, because concurrent ones would interfere with each other.
     showing: Mutex<()>,
-    /// A service has a task here.
+    /// Notified when a local task publishes its files.
     told: Notify,
     engine: Engine,
     plugin_dir: PathBuf,
     /// Set while the driver is on.
     serving: Mutex<Option<(Serving, JoinSet<()>)>>,
-    /// A container came or went, a unit loaded a credential, or a volume has something else.
+    /// Notified when a container starts or stops, a unit loads a credential, or a volume's contents
+    /// change.
     changed: Notify,
     opens: OpenLog,
     pending: Mutex<Pending>,
-    /// There are pending opens.
+    /// Notified when there are pending opens.
     opened: Notify,
-    /// The file of the ledger, and what was last written to it.
+    /// The ledger's path and its last saved contents.
     ledger_file: Mutex<(PathBuf, Ledger)>,
 }
 
 #[derive(Default)]
 struct Inner {
-    /// What tasks of this node read, by their services; the newest task comes last.
+    /// The files of this node's tasks, by service, with the newest task last.
     read: BTreeMap<String, Vec<Source>>,
-    /// Those that a container has had.
+    /// The volumes that have been mounted into a container.
     volumes: BTreeMap<String, Volume>,
-    /// Services that have no task here any more, and since when.
+    /// Services that no longer have a local task, with the time at which they lost it.
     alone: BTreeMap<String, Instant>,
-    /// Services of which this node has tasks, also ended ones: the next may be due. Not known before the cluster says it.
+    /// Services with tasks assigned to this node. Finished tasks count, because a replacement may
+    /// be due. `None` until the first assignment arrives.
     assigned: Option<BTreeSet<String>>,
-    /// Tasks from before their service became strict: what they read until they end is not shown any more.
+    /// Tasks that started before their service switched to strict delivery. Their files are no
+    /// longer published to volumes.
     refused: BTreeSet<TaskId>,
     /// Tasks that are starting, with their services.
     starting: BTreeMap<TaskId, String>,
     ledger: Ledger,
-    /// How often each unit has loaded a credential.
+    /// How many times each unit has loaded a credential.
     loads_counted: BTreeMap<String, u64>,
-    /// Set when a mount is refused, until the containers have been looked at.
+    /// Set when a mount is refused, and cleared once the containers have been checked.
     has_refused_mount: bool,
     observer: Option<Observer>,
 }
@@ -144,11 +152,11 @@ pub struct Directories<'a> {
     pub plugins: &'a Path,
 }
 
-/// Whether what somebody waits for is there, by the name of its service.
+/// A predicate that checks whether the named service's files are available.
 type IsThere = fn(&Inner, &str) -> bool;
 
 impl Inner {
-    /// Whether a task of this service reads something.
+    /// Returns whether a task of this service has published its files.
     fn is_read(&self, name: &str) -> bool {
         self.read.contains_key(name)
     }
@@ -157,12 +165,12 @@ impl Inner {
         self.is_read(name) || self.volumes.get(name).is_some_and(|one| !one.is_empty)
     }
 
-    /// Whether the cluster has said that no task of this service is to be here.
+    /// Returns whether this node is known to have no task of this service assigned.
     fn is_absent(&self, name: &str) -> bool {
         self.assigned.as_ref().is_some_and(|services| !services.contains(name))
     }
 
-    /// Returns the files of the newest task of a service.
+    /// Returns the files of a service's newest task.
     fn source(&self, name: &str) -> Option<&Source> {
         self.read.get(name)?.last()
     }
@@ -174,7 +182,7 @@ impl Inner {
         mounted.or_else(|| self.source(name).map(Source::held)).unwrap_or_default()
     }
 
-    /// Shows what the newest task of a service reads.
+    /// Fills the volume with the files of its service's newest task.
     fn show(&mut self, name: &str, opens: &OpenLog) -> io::Result<()> {
         let newest = self.read.get(name).and_then(|tasks| tasks.last());
         let Some((source, volume)) = newest.zip(self.volumes.get_mut(name)) else { return Ok(()) };
@@ -184,7 +192,7 @@ impl Inner {
         Ok(())
     }
 
-    /// Takes its secrets away, also from who has a file of them open.
+    /// Revokes a volume's secrets, even from processes that have its files open.
     fn take(&mut self, name: &str) {
         self.read.remove(name);
         self.alone.remove(name);
@@ -195,17 +203,17 @@ impl Inner {
         volume.is_empty = true;
         self.ledger.shown.remove(name);
         match volume.files.replace(&[]) {
-            Ok(()) => tracing::info!(name, "a volume of secrets is empty: no task reads them here"),
+            Ok(()) => tracing::info!(name, "emptied a volume because its service has no task on this node"),
             Err(error) => {
-                tracing::warn!(name, %error, "a volume has empty files where it had secrets");
+                tracing::warn!(name, %error, "emptied a volume's files but cannot remove them");
             }
         }
     }
 }
 
 impl Volumes {
-    /// Takes over the volumes that an earlier daemon left. Units of systemd can read at once, and
-    /// Docker once the driver is served.
+    /// Takes over the volumes left by the previous daemon. They are available to systemd units
+    /// immediately, and to Docker once the driver is running.
     pub fn open(directories: &Directories<'_>, engine: Engine, opens: OpenLog) -> io::Result<Self> {
         let (folder, ledger_path) = (directories.run.join(FOLDER), directories.run.join(LEDGER));
         let ledger = Ledger::load(&ledger_path).unwrap_or_else(|error| {
@@ -216,7 +224,7 @@ impl Volumes {
         for (name, root) in place::left(&folder)? {
             match RamFiles::resume(root).and_then(Volume::of) {
                 Ok(volume) => drop(inner.volumes.insert(name, volume)),
-                Err(error) => tracing::warn!(name, %error, "a volume's secrets cannot be updated"),
+                Err(error) => tracing::warn!(name, %error, "cannot update a volume's secrets"),
             }
         }
         Ok(Self {
@@ -249,12 +257,12 @@ impl Volumes {
         self.serve_docker()
     }
 
-    /// Leaves the driver off from the next start on.
+    /// Disables the driver as of the next daemon start.
     pub fn disable(&self) {
         fs::remove_file(self.known.with_file_name(ENABLED)).ok();
     }
 
-    /// Starts to record opens. This has to come before any task feeds a volume.
+    /// Starts recording opens. Must be called before any task publishes files to a volume.
     pub fn observe(self: &Arc<Self>) {
         let observer = &mut self.inner.lock().observer;
         if observer.is_none() {
@@ -264,7 +272,7 @@ impl Volumes {
         }
     }
 
-    /// Offers the driver to the engine, until [`Self::stop_serving`].
+    /// Serves the driver to the engine until [`Self::stop_serving`] is called.
     pub fn serve_docker(self: &Arc<Self>) -> io::Result<()> {
         self.observe();
         let mut serving = self.serving.lock();
@@ -285,7 +293,7 @@ impl Volumes {
         self.serving.lock().is_some()
     }
 
-    /// Empties the volumes of an earlier daemon for good, since the driver is off now.
+    /// Permanently empties the previous daemon's volumes, because the driver is now disabled.
     pub fn abandon(&self) {
         let mut inner = self.inner.lock();
         for name in inner.volumes.keys().cloned().collect::<Vec<_>>() {
@@ -295,12 +303,12 @@ impl Volumes {
         inner.ledger.containers.clear();
     }
 
-    /// Notes that a task has begun to start.
+    /// Records that a task is starting.
     pub fn expect(&self, service: &str, task: TaskId) {
         self.inner.lock().starting.insert(task, service.to_owned());
     }
 
-    /// A task reads these files from now on.
+    /// Publishes a task's current files.
     pub fn tell(&self, service: &str, source: Source) {
         let mut inner = self.inner.lock();
         inner.starting.remove(&source.task);
@@ -319,7 +327,7 @@ impl Volumes {
 
     fn show(&self, inner: &mut Inner, name: &str) {
         if let Err(error) = inner.show(name, &self.opens) {
-            tracing::error!(name, %error, "a volume keeps its current secrets");
+            tracing::error!(name, %error, "cannot update a volume; keeping its current secrets");
         }
         let Ledger { loads, failures, .. } = &inner.ledger;
         let has_units = loads.values().any(|load| load.name == name) || failures.contains_key(name);
@@ -328,7 +336,8 @@ impl Volumes {
         }
     }
 
-    /// A task is over. What the last one read stays for a while: the next one may be on its way.
+    /// Records that a task has exited. The last task's files stay in the volume for a while, in
+    /// case a replacement is about to start.
     pub fn ended(&self, service: &str, task: TaskId) {
         let mut inner = self.inner.lock();
         inner.refused.remove(&task);
@@ -342,7 +351,8 @@ impl Volumes {
         }
     }
 
-    /// Returns the audit record for an open of a file in a volume, or else records a gap.
+    /// Returns the audit record for an opened volume file. If the file cannot be identified,
+    /// records an audit gap instead.
     fn identify(&self, file: &Stat) -> Option<What> {
         let inner = self.inner.lock();
         let (name, volume) = inner.volumes.iter().find(|(_, volume)| volume.contains(file))?;
@@ -372,7 +382,7 @@ impl Volumes {
         }
     }
 
-    /// Nobody but its tasks is to read what this service has.
+    /// Stops publishing a service's files, so that only its own tasks can read them.
     pub(crate) fn refuse(&self, service: &str) {
         let inner = &mut *self.inner.lock();
         let starting = inner.starting.extract_if(.., |_, name| name == service);
@@ -382,12 +392,13 @@ impl Volumes {
         inner.take(service);
     }
 
-    /// The cluster has given this node tasks of these services, and of no others.
+    /// Sets the services that have tasks assigned to this node.
     pub(crate) fn assign(&self, services: BTreeSet<String>) {
         self.inner.lock().assigned = Some(services);
     }
 
-    /// Takes their secrets away from volumes whose services have had no task here for a while. Says when to look again.
+    /// Empties the volumes whose services have had no local task for a while. Returns when to check
+    /// again.
     pub fn keep(&self, services: &BTreeSet<&str>) -> Option<Instant> {
         let mut inner = self.inner.lock();
         let names: BTreeSet<String> = inner.volumes.keys().cloned().collect();
@@ -405,7 +416,7 @@ impl Volumes {
         due
     }
 
-    /// This node is in no cluster any more, or has no volumes.
+    /// Empties all volumes. Called when the node has left its cluster or does not serve volumes.
     pub fn clear(&self) {
         let mut inner = self.inner.lock();
         inner.assigned = Some(BTreeSet::new());
@@ -415,7 +426,8 @@ impl Volumes {
         }
     }
 
-    /// The directory that a container is to have, in the mount namespace of its engine.
+    /// Mounts a volume in the engine's mount namespace, and returns the directory to give to the
+    /// container.
     async fn mount(&self, name: &str, engine: i32) -> Result<PathBuf, VolumeError> {
         self.path(name)?;
         if !self.comes(name, Inner::has, PATIENCE).await {
@@ -434,7 +446,8 @@ impl Volumes {
         Ok(place::show(&self.folder, name, &tree, engine)?)
     }
 
-    /// Waits for what a service has here, and only for a moment if no task of it is to be here. Says whether it is there.
+    /// Waits for a service's files, and returns whether they became available. Waits only briefly
+    /// if no task of the service is assigned to this node.
     async fn comes(&self, name: &str, is_there: IsThere, patience: Duration) -> bool {
         let begun = Instant::now();
         let mut filled = pin!(self.filled(name, is_there));
@@ -458,11 +471,11 @@ impl Volumes {
     fn tree_of(&self, name: &str) -> Result<OwnedFd, VolumeError> {
         let mut inner = self.inner.lock();
         if let Some(volume) = inner.volumes.get(name) {
-            // No container may start with an empty directory.
+            // A container must never start with an empty directory.
             let tree = (!volume.is_empty).then(|| volume.files.tree());
             return Ok(tree.ok_or_else(|| VolumeError::NotYet(name.to_owned()))??);
         }
-        // Its last task may have gone just now.
+        // The service's last task may have just exited.
         inner.source(name).ok_or_else(|| VolumeError::NotYet(name.to_owned()))?;
         let files = RamFiles::publish(&[])?;
         place::keep(&self.folder, name, files.root())?;
@@ -472,7 +485,7 @@ impl Volumes {
         Ok(tree)
     }
 
-    /// An engine wants a volume of this name.
+    /// Handles the engine's request to create a volume.
     fn create(&self, name: &str) -> Result<(), VolumeError> {
         let known = ServiceName::parse(name).map_err(|_| VolumeError::Name(name.to_owned()))?;
         fs::create_dir_all(&self.known)?;
@@ -480,9 +493,9 @@ impl Volumes {
         Ok(fs::File::open(&self.known)?.sync_all()?)
     }
 
-    /// Where an engine finds a volume once that is mounted.
+    /// Returns the path at which the engine finds the mounted volume.
     fn path(&self, name: &str) -> Result<PathBuf, VolumeError> {
-        // Engines ask every driver for volumes that are nobody's yet.
+        // The engine asks every driver about volumes whose driver it does not know yet.
         let known = ServiceName::parse(name).ok();
         let known = known.filter(|name| self.known.join(name.as_str()).exists());
         let known = known.ok_or_else(|| VolumeError::NotFound(name.to_owned()))?;
@@ -494,17 +507,18 @@ impl Volumes {
         entries.filter_map(|entry| entry.file_name().into_string().ok()).collect()
     }
 
-    /// Asks the engine for the containers that have volumes of this driver, running or not.
+    /// Asks the engine for all containers, running or not, that use this driver's volumes.
     async fn containers(&self) -> Result<Vec<VolumeUser>, LocalError> {
         // An engine that started before this daemon may not list the volumes.
         self.engine.users_of(DRIVER, &self.names()).await
     }
 
-    /// Nobody wants it any more.
+    /// Handles the engine's request to remove a volume.
     fn remove(&self, name: &str) -> Result<(), VolumeError> {
         self.path(name)?;
         fs::remove_file(self.known.join(name))?;
-        // Held to the end: with the last volume goes the room that another one is about to use.
+        // Hold the lock throughout. Removing the last volume also removes the parent mount, which
+        // another volume may be about to use.
         let mut inner = self.inner.lock();
         inner.ledger.shown.remove(name);
         if let Some(volume) = inner.volumes.remove(name) {

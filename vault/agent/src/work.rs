@@ -1,5 +1,5 @@
-//! What this node is to do now, and the values for it: from its own state if it manages the cluster, or else as the
-//! managers said.
+//! This node's current assignments and the values they need. A manager reads them from its own
+//! state, and a worker receives them from the managers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,11 +12,12 @@ use coffer_memory::Guarded;
 use coffer_os::throttle::Throttle;
 use tokio::sync::watch;
 
-/// All of it at one moment.
+/// A snapshot of this node's assignments and their values.
 pub(crate) struct Work {
     pub assignments: Assignments,
     pub values: Values,
-    /// Whether the cluster has said so; before that a worker knows nothing.
+    /// Whether the assignments have been received from the cluster. Until then, a worker does not
+    /// know its tasks.
     pub is_told: bool,
 }
 
@@ -27,25 +28,26 @@ impl Default for Work {
     }
 }
 
-/// Where values are had from.
+/// A source of secret and config values.
 pub enum Values {
-    /// Sealed, in this manager's state.
+    /// The values are sealed in this manager's state.
     Sealed(Arc<Manager>),
-    /// In guarded memory, as a manager gave them: those that this node's tasks need, and no others.
+    /// The values were received from a manager and are in guarded memory. Only those that this
+    /// node's tasks need are present.
     Opened(BTreeMap<ValueKey, Value>),
 }
 
-/// One version, open.
+/// A decrypted version of a secret or config.
 #[derive(Clone)]
 pub struct Value {
     pub created_at: Timestamp,
-    /// Whether it is to be filled in for each task.
+    /// Whether the value is a template that is rendered for each task.
     pub is_template: bool,
     pub content: Arc<Guarded>,
 }
 
 impl Values {
-    /// Returns the length of one version without opening it, or 0 if it is not there.
+    /// Returns a version's length without decrypting it, or 0 if it does not exist.
     pub(super) fn length(&self, key: ValueKey) -> usize {
         let length = match self {
             Self::Opened(values) => values.get(&key).map(|value| value.content.len()),
@@ -57,7 +59,7 @@ impl Values {
         length.unwrap_or(0)
     }
 
-    /// One version; nothing if it is not there.
+    /// Returns a version's value, or `None` if it does not exist.
     pub fn get(&self, key: ValueKey) -> Result<Option<Value>, ValueError> {
         let ValueKey { class, object, version } = key;
         match self {
@@ -74,7 +76,7 @@ impl Values {
     }
 }
 
-/// What a manager is to do itself. Ends with consensus.
+/// Watches a manager's own assignments. The channel closes when Raft shuts down.
 pub(super) fn of_manager(manager: Arc<Manager>) -> watch::Receiver<Arc<Work>> {
     let mut views = manager.consensus().views();
     let moment = |state: &State| (state.workload_index(), state.delivery_index());
@@ -92,14 +94,15 @@ pub(super) fn of_manager(manager: Arc<Manager>) -> watch::Receiver<Arc<Work>> {
             };
             let view = tokio::select! {
                 view = next => view,
-                // This task has the manager, and must not keep it once the agent has ended.
+                // This task holds a reference to the manager, and must release it once the agent
+                // has stopped.
                 () = sender.closed() => None,
             };
             let Some(view) = view else { return };
             seen = moment(&view.state);
             let look = Throttle::begin();
             let assignments = view.state.assignments(manager.node_id());
-            // A view that is held while waiting would keep all that it shows in memory.
+            // Holding the view while waiting would keep that entire state in memory.
             drop(view);
             sender.send_if_modified(|before| {
                 let is_news = before.assignments != assignments;
@@ -107,7 +110,7 @@ pub(super) fn of_manager(manager: Arc<Manager>) -> watch::Receiver<Arc<Work>> {
                 *before = Arc::new(Work { assignments, values, is_told: true });
                 is_news
             });
-            // With thousands of tasks that keep changing, the agent's thread would do nothing else.
+            // Without throttling, thousands of changing tasks would monopolize the agent's thread.
             tokio::select! {
                 () = look.end().take() => {}
                 () = sender.closed() => return,

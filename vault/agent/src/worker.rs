@@ -1,5 +1,6 @@
-//! A worker: a node that is no manager. It keeps a session with whoever leads, renews its own certificate, and
-//! becomes a manager when it is told so. What its tasks are and read, the managers tell it.
+//! A worker, which is any node that is not a manager. It maintains a session with the leader,
+//! renews its own certificate, and becomes a manager when promoted. It receives its tasks and their
+//! values from the managers.
 
 mod assigned;
 mod session;
@@ -45,11 +46,11 @@ pub use assigned::Assigned;
 pub use coffer_storage::worker::Known;
 pub use session::{Ended, Said, Word, keep_session};
 
-/// Between two times that the managers are asked who they are, at first and at most.
+/// The initial and maximum intervals between refreshes of the manager list.
 const MANAGERS_AGAIN: Duration = Duration::from_secs(1);
 const MANAGERS_AGAIN_MAX: Duration = Duration::from_secs(30);
 
-/// Why a worker has no newer certificate. The one that is in use stays.
+/// An error from renewing a worker's certificate. The current certificate stays in use.
 #[derive(Debug, thiserror::Error)]
 pub enum WorkerError {
     #[error("cannot write this node's files")]
@@ -58,19 +59,19 @@ pub enum WorkerError {
     Request(#[from] MakeError),
     #[error(transparent)]
     Tls(#[from] TlsError),
-    #[error("a certificate is not PEM")]
+    #[error("a certificate is not valid PEM")]
     Pem(#[from] PemError),
-    #[error("a certificate does not read")]
+    #[error("cannot parse a certificate")]
     Identity(#[from] IdentityError),
-    #[error("no memory for keys")]
+    #[error("cannot allocate memory for keys")]
     Memory(#[from] GuardError),
-    #[error("no manager gives one: {0}")]
+    #[error("cannot get a certificate from any manager: {0}")]
     NoManager(String),
     #[error("stopped")]
     Stopped,
 }
 
-/// What a worker is made of.
+/// A worker's persistent state.
 pub struct WorkerFiles {
     pub folder: Arc<dyn Folder>,
     pub disk_key: DiskKey,
@@ -80,39 +81,42 @@ pub struct WorkerFiles {
     pub remembered: Remembered,
 }
 
-/// How it stands with the managers.
+/// The status of a worker's session with the managers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Seen {
-    /// The manager that it has a session through; none while it has none.
+    /// The manager that the session goes through, or `None` if there is no session.
     pub through: Option<Peer>,
     pub availability: Option<Availability>,
 }
 
-/// This node as a worker.
+/// This node in its worker role.
 pub struct Worker {
     membership: Membership,
     folder: Arc<dyn Folder>,
     disk_key: DiskKey,
     tls: Tls,
     known: Mutex<Known>,
-    /// The managers by their keys.
+    /// The trusted managers and their keys.
     remembered: Mutex<Remembered>,
-    /// The addresses of `--manager-addr`. Whoever answers there must still prove a known key.
+    /// The addresses from `--manager-addr`. A server at one of them must still prove that it holds
+    /// a known key.
     hints: Vec<SocketAddr>,
-    /// The managers as the last session told them. One manager's word: a reason to ask all of them.
+    /// The manager list from the latest session. It comes from a single manager, so it only prompts
+    /// a query to all of them.
     told: watch::Sender<Vec<Peer>>,
     seen: watch::Sender<Seen>,
     assigned: Assigned,
-    /// Somebody wants a newer certificate.
+    /// Notified to request a certificate renewal.
     wants_renewal: Notify,
-    /// Counts certificates: connections are made anew with each.
+    /// Counts renewals. Each one makes the worker reconnect.
     renewed: watch::Sender<u64>,
-    /// One at a time. Holds a pair that the record knows and the file does not have yet.
+    /// Serializes renewals. Holds any credentials that are in the node's record but have not been
+    /// written to disk yet.
     renewing: tokio::sync::Mutex<Option<Arc<Credentials>>>,
 }
 
 impl WorkerFiles {
-    /// Writes them all. The last one makes the folder a worker's.
+    /// Writes all files. The last one marks the directory as belonging to a worker.
     pub fn write(&self) -> io::Result<()> {
         let (folder, key) = (self.folder.as_ref(), self.disk_key.expose());
         let file = self.disk_key.to_file(&mut entropy::random::<24>);
@@ -149,7 +153,7 @@ impl WorkerFiles {
 }
 
 impl Worker {
-    /// Takes its files up.
+    /// Creates a worker from its persistent state.
     pub fn of(files: WorkerFiles) -> Result<Self, TlsError> {
         let WorkerFiles { folder, disk_key, membership, credentials, known, remembered } = files;
         Ok(Self {
@@ -169,13 +173,13 @@ impl Worker {
         })
     }
 
-    /// Also looks for its managers at these addresses.
+    /// Adds more addresses at which to look for managers.
     #[must_use]
     pub fn with_hints(self, hints: Vec<SocketAddr>) -> Self {
         Self { hints, ..self }
     }
 
-    /// Opens the files of the cluster that this node is a worker of; `None` if it is none.
+    /// Loads the worker from the state directory. Returns `None` if this node is not a worker.
     pub fn open(state_dir: &Path) -> Result<Option<Self>, ManagerError> {
         let home = home::at(state_dir);
         if !home.contains(&Path::new(CLUSTER).join(known_file::NAME)) {
@@ -184,35 +188,35 @@ impl Worker {
         Ok(Some(Self::of(WorkerFiles::read(home.as_ref())?).map_err(ManagerError::Identity)?))
     }
 
-    /// Who this node is.
+    /// Returns this node's identity in the cluster.
     pub fn membership(&self) -> Membership {
         self.membership
     }
 
-    /// This node's ID.
+    /// Returns this node's ID.
     pub fn node_id(&self) -> NodeId {
         self.membership.node
     }
 
-    /// Returns the folder with this worker's files.
+    /// Returns the directory that holds this worker's files.
     pub fn folder(&self) -> &dyn Folder {
         self.folder.as_ref()
     }
 
-    /// What it is to do.
+    /// Returns this worker's assignments.
     pub fn assigned(&self) -> &Assigned {
         &self.assigned
     }
 
-    /// How it stands with the managers.
+    /// Returns the status of the session with the managers.
     pub fn seen(&self) -> Seen {
         self.seen.borrow().clone()
     }
 
-    /// Has the leader make a linearizable read, and returns whether that succeeded in time.
+    /// Asks the leader to perform a linearizable read, and returns whether it succeeded in time.
     pub async fn can_read(&self) -> bool {
         let read = async {
-            // After an election it takes a new session.
+            // Retry, because a new session is needed after an election.
             while self.assigned.report(&[]).await.is_err() {
                 sleep(SESSION_RETRY_FIRST).await;
             }
@@ -220,44 +224,45 @@ impl Worker {
         timeout(HEALTH_READ_TIMEOUT, read).await.is_ok()
     }
 
-    /// Returns once it has a session.
+    /// Waits until the worker has a session.
     pub async fn in_session(&self) {
         let mut seen = self.seen.subscribe();
-        // The sender is this worker's own.
+        // This cannot fail, because the worker owns the sender.
         seen.wait_for(|seen| seen.through.is_some()).await.ok();
     }
 
-    /// Where it is reached itself, and where managers are.
+    /// Returns this worker's own address and the managers' addresses.
     pub fn known(&self) -> Known {
         self.known.lock().clone()
     }
 
-    /// What its certificate says.
+    /// Returns the identity claimed by this worker's certificate.
     pub fn claim(&self) -> Result<Claim, WorkerError> {
         let chain = pem_to_der(&self.tls.chain())?;
         Ok(Claim::of(chain.first().map_or(&[], Vec::as_slice))?)
     }
 
-    /// What it proves itself with, as its file holds it.
+    /// Reads this worker's credentials from its identity file.
     pub fn credentials(&self) -> Result<Credentials, ManagerError> {
         let io = |source| ManagerError::Io { file: identity::NAME, source };
         let file = Zeroizing::new(self.folder.read(identity::NAME).map_err(io)?);
         Ok(identity::parse(self.disk_key.expose(), &file)?)
     }
 
-    /// Whom this worker obeys, by their keys.
+    /// Returns the managers that this worker trusts, with their keys.
     fn remembered(&self) -> Remembered {
         self.remembered.lock().clone()
     }
 
-    /// For connections to managers that are known here, whoever else has a certificate.
+    /// Returns a TLS client configuration that accepts only known managers. A valid certificate is
+    /// not enough.
     pub fn client(&self) -> Result<Arc<ClientConfig>, TlsError> {
         let remembered = self.remembered();
         let keys = remembered.managers.iter().flat_map(|manager| &manager.keys);
         self.tls.client_of(keys.map(|key| KeyDigest::from_bytes(key.0)).collect())
     }
 
-    /// Whether those are the managers that this worker obeys.
+    /// Returns whether the given list matches this worker's known managers.
     fn obeys(&self, managers: &[Peer]) -> bool {
         let places = |managers: &[Peer]| -> BTreeSet<(String, String)> {
             let reached = managers.iter().filter(|one| !one.addr.is_empty());
@@ -266,7 +271,8 @@ impl Worker {
         places(managers) == places(&self.known().managers)
     }
 
-    /// Asks the managers who they are. No single one of them can put others in their place.
+    /// Refreshes the manager list by querying the known managers. No single manager can replace the
+    /// list on its own.
     pub(crate) async fn ask_managers(&self) -> io::Result<()> {
         let (before, known) = (self.remembered(), self.known().managers);
         let addrs = before
@@ -301,7 +307,7 @@ impl Worker {
         replace(self.folder.as_ref(), known_file::NAME, &file)
     }
 
-    /// The managers in an order by chance, so that workers spread over them.
+    /// Returns the managers in random order, to spread workers across them.
     fn managers(&self) -> Vec<Peer> {
         let mut managers = self.known().managers;
         let mut drawn: Vec<(u64, Peer)> =
@@ -310,7 +316,7 @@ impl Worker {
         drawn.into_iter().map(|(_, peer)| peer).collect()
     }
 
-    /// Believes another bundle, if its own certificate holds under it.
+    /// Switches to a new root CA bundle, provided that it validates this worker's own certificate.
     async fn believe(&self, roots: &str) -> Result<(), WorkerError> {
         let _alone = self.renewing.lock().await;
         if roots.is_empty() || *self.tls.roots() == *roots {
@@ -321,7 +327,7 @@ impl Worker {
         verify_chain(&chain, roots, clock::now().secs())?;
         let mut credentials = self.credentials().map_err(io::Error::other)?;
         roots.clone_into(&mut credentials.roots);
-        // Its connections stay: nothing about this node itself changed.
+        // Keep existing connections, because this node's own identity has not changed.
         self.write(&credentials)
     }
 
@@ -332,7 +338,7 @@ impl Worker {
     }
 
     fn write(&self, credentials: &Credentials) -> Result<(), WorkerError> {
-        // Refused here if certificate and key do not fit each other: the old ones stay then.
+        // Fail before overwriting the old credentials if the certificate does not match the key.
         Tls::new(credentials)?;
         let in_use = self.credentials().map_err(io::Error::other)?;
         rollovers::append(self.folder(), self.membership, &in_use.key, &credentials.key)?;
@@ -341,8 +347,8 @@ impl Worker {
         Ok(self.tls.exchange(credentials)?)
     }
 
-    /// A new key and a certificate for it, of the role that the record says. What cannot be written is tried again,
-    /// and not made again.
+    /// Generates a key and obtains a certificate for the role in the node's record. If saving them
+    /// fails, the next call retries with the same credentials.
     pub async fn renew(&self) -> Result<(), WorkerError> {
         let mut unwritten = self.renewing.lock().await;
         let credentials = match unwritten.take() {
@@ -358,7 +364,7 @@ impl Worker {
 
     async fn issued(&self) -> Result<Credentials, WorkerError> {
         let own = Fresh::draw(&entropy::source())?;
-        let mut why = "none is known".to_owned();
+        let mut why = "no managers are known".to_owned();
         for peer in self.managers() {
             match certify(&peer.addr, &self.tls, self.node_id(), &own).await {
                 Ok((issued, _)) => return Ok(issued),
@@ -368,7 +374,7 @@ impl Worker {
         Err(WorkerError::NoManager(why))
     }
 
-    /// Whether its certificate says what it was told that it is.
+    /// Returns whether this worker's certificate has the given role.
     fn is_certified(&self, role: Role) -> bool {
         let wanted = match role {
             Role::Worker => leaf::Role::Worker,
@@ -378,22 +384,22 @@ impl Worker {
     }
 }
 
-/// Where managers are.
+/// Returns the managers' IDs and addresses.
 pub fn peers(managers: &[ListedManager]) -> Vec<Peer> {
     let peer = |one: &ListedManager| Peer { node_id: one.id.to_string(), addr: one.addr.clone() };
     managers.iter().map(peer).collect()
 }
 
-/// Asks the managers who they are as long as a session says that they are others: some hear of a change later than others.
-/// Runs for ever.
+/// Keeps refreshing the manager list while it differs from the one in the session, since some
+/// managers learn of a change later than others. Never returns.
 pub async fn keep_managers(worker: &Worker) {
     let mut told = worker.told.subscribe();
     let mut pause = MANAGERS_AGAIN;
     loop {
-        // The sender is this worker's own.
+        // This cannot fail, because the worker owns the sender.
         told.wait_for(|told| !told.is_empty() && !worker.obeys(told)).await.ok();
         if let Err(error) = worker.ask_managers().await {
-            tracing::warn!(%error, "cannot write down who the managers are");
+            tracing::warn!(%error, "cannot save the manager list");
         }
         sleep(pause).await;
         let is_settled = worker.obeys(&told.borrow());
@@ -401,7 +407,7 @@ pub async fn keep_managers(worker: &Worker) {
     }
 }
 
-/// Renews the certificate when it is due, or wanted. Runs for ever.
+/// Renews the certificate whenever a renewal is due or requested. Never returns.
 pub async fn keep_certificate(worker: &Worker) {
     let draw = u32::from_le_bytes(entropy::random());
     loop {
@@ -418,15 +424,15 @@ pub async fn keep_certificate(worker: &Worker) {
         }
         if let Err(error) = worker.renew().await {
             let error = coffer_os::error_chain::chain(&error);
-            tracing::warn!(error, "this worker's certificate was not renewed; it is tried again");
-            // In vain: as if it were wanted again.
+            tracing::warn!(error, "cannot renew this worker's certificate; retrying");
+            // Retry by requesting another renewal.
             sleep(RENEW_RETRY).await;
             worker.wants_renewal.notify_one();
         }
     }
 }
 
-/// Writes a worker's files beside everything else.
+/// Writes a new worker's files on a blocking thread, and returns the worker.
 pub async fn found(files: WorkerFiles) -> Result<Worker, WorkerError> {
     let files = simulation::blocking(move || files.write().map(|()| files)).await;
     Ok(Worker::of(files.map_err(|_| WorkerError::Stopped)??)?)

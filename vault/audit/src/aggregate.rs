@@ -1,6 +1,7 @@
-//! Limits the audit records of one caller: past a number within a second, or within days, further calls of a kind become one
-//! record with a count. So nobody can push other records out of the files by calling often, or by asking for what is refused.
-//! Changes are always recorded one by one.
+//! Rate-limits each caller's audit records. Once a caller exceeds the per-second or the long-term
+//! limit, further calls of the same kind are merged into one record with a count. This stops a
+//! flood of calls, even denied ones, from pushing other records out of the log. Changes are always
+//! recorded individually.
 
 use std::collections::BTreeMap;
 
@@ -12,27 +13,30 @@ use tonic::Code;
 
 use super::Record;
 
-/// Single records of one caller, until the next batch is written.
+/// The maximum number of individual records per caller in one batch.
 const SINGLE_MAX: usize = 32;
-/// Records with a count: one for each call and outcome, and one for the rest.
+/// The maximum number of aggregated records per caller, one for each call and outcome. One extra
+/// record covers all other calls.
 const KINDS_MAX: usize = 8;
-/// All records of one caller: a hundredth of those that are kept, then as many in a day. Meanwhile counts wait, and grow.
+/// The overall limit per caller: a burst of 1% of the retained records, then about as many per day.
+/// Over the limit, counts accumulate until they can be written.
 const RECORDS: Rate = Rate { burst: 10_000, every_secs: 10 };
 
-/// What each caller was counted for.
+/// The aggregation state of each caller.
 #[derive(Default)]
 pub(super) struct Aggregator(BTreeMap<LimitKey, Lines>);
 
 struct Lines {
-    /// Since the last batch.
+    /// The number of individual records since the last batch.
     single: usize,
     bucket: TokenBucket,
-    /// Records with a count, by call and outcome.
+    /// Aggregated records, by call and outcome.
     counted: BTreeMap<(u16, u32), Record>,
 }
 
 impl Aggregator {
-    /// Returns the record if it is to be written as it is: also where nobody is counted.
+    /// Returns the record if it should be written individually, which is always the case if `key`
+    /// is `None`. Otherwise adds it to a count.
     pub(super) fn admit(
         &mut self,
         now_secs: u64,
@@ -45,7 +49,7 @@ impl Aggregator {
             bucket: TokenBucket::new(RECORDS, now_secs),
             counted: BTreeMap::new(),
         });
-        // Counts that wait come first.
+        // Pending counts take priority over new individual records.
         let may_be_single = lines.single < SINGLE_MAX && lines.counted.is_empty();
         if may_be_single && lines.bucket.has_tokens(now_secs) {
             lines.single += 1;
@@ -53,7 +57,7 @@ impl Aggregator {
             return Some(record);
         }
         let kind = (record.actor.call, record.outcome);
-        // Keys that were handed out are never among the rest; few calls do that.
+        // Calls that hand out keys never go into the catch-all record. Only a few calls do so.
         let is_known = lines.counted.contains_key(&kind)
             || lines.counted.len() < KINDS_MAX
             || record.log() == Log::Reads;
@@ -66,15 +70,18 @@ impl Aggregator {
             (counted.actor.pid, counted.actor.call, counted.outcome) = (0, kind.0, kind.1);
             counted
         });
-        // Strangers come from any number of addresses.
+        // Unauthenticated callers can come from many addresses, so keep the address only if all
+        // calls share it.
         counted.actor.address.take_if(|first| Some(*first) != address);
         counted.times = counted.times.saturating_add(1);
-        // The last one: after a crash all up to it are known.
+        // Keep the highest index, so that crash recovery knows that everything up to it was
+        // recorded.
         counted.index = counted.index.max(index);
         None
     }
 
-    /// The records with a count that may be written now, or all of them. A new batch begins for every caller.
+    /// Returns the aggregated records that the rate limit allows, or all of them if `all` is set.
+    /// Starts a new batch for every caller.
     pub(super) fn take(&mut self, now_secs: u64, all: bool) -> Vec<Record> {
         let mut taken = Vec::new();
         for lines in self.0.values_mut() {
@@ -88,7 +95,7 @@ impl Aggregator {
         taken
     }
 
-    /// Whether no record with a count waits.
+    /// Returns whether no aggregated records are pending.
     pub(super) fn is_empty(&self) -> bool {
         self.0.values().all(|lines| lines.counted.is_empty())
     }
@@ -108,15 +115,15 @@ mod tests {
 
     // Case 55.
     #[test]
-    fn whoever_calls_very_often_has_few_records_and_none_is_missing() {
+    fn call_flood_is_aggregated_without_losing_counts() {
         let mut aggregator = Aggregator::default();
         let mut alone = |key| {
             let calls = (0..10_000).map(|count| record(200 + count % 100));
             calls.filter_map(|call| aggregator.admit(0, key, call)).count()
         };
         assert_eq!(alone(Some(LimitKey::User(1000))), SINGLE_MAX);
-        assert_eq!(alone(Some(LimitKey::User(1001))), SINGLE_MAX, "each of them");
-        assert_eq!(alone(None), 10_000, "root, and what went through the log");
+        assert_eq!(alone(Some(LimitKey::User(1001))), SINGLE_MAX, "each caller has its own limit");
+        assert_eq!(alone(None), 10_000, "root and replicated changes are never aggregated");
         let counted = aggregator.take(0, false);
         assert_eq!(counted.len(), 2 * (KINDS_MAX + 1));
         let times: usize = counted.iter().map(|one| usize::try_from(one.times).unwrap()).sum();
@@ -125,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn a_join_token_that_is_fetched_in_a_flood_keeps_its_record() {
+    fn join_token_read_is_recorded_during_a_flood() {
         let (mut aggregator, call) =
             (Aggregator::default(), coffer_core::access::Call::SwarmJoinTokens.number());
         for call in (200..300).chain([call]) {
@@ -141,7 +148,7 @@ mod tests {
 
     // Case 55.
     #[test]
-    fn whoever_calls_for_hours_pushes_no_records_of_others_out() {
+    fn sustained_flood_does_not_evict_other_callers_records() {
         let (mut aggregator, mut written) = (Aggregator::default(), Vec::new());
         let (secs, key, mut told_at) = (20_000, Some(LimitKey::User(1000)), 0);
         for now_secs in 0..secs {
@@ -149,11 +156,11 @@ mod tests {
             written.extend(calls.collect::<Vec<_>>());
             let counted = aggregator.take(now_secs, now_secs + 1 == secs);
             told_at = if counted.is_empty() { told_at } else { now_secs };
-            assert!(now_secs < told_at + 100, "nothing waits for long");
+            assert!(now_secs < told_at + 100, "counts are written promptly");
             written.extend(counted);
         }
         assert!(written.len() < 13_000, "{}", written.len());
         let times: u64 = written.iter().map(|one| u64::from(one.times)).sum();
-        assert_eq!(times, secs * 40, "none is missing");
+        assert_eq!(times, secs * 40, "every call is counted");
     }
 }

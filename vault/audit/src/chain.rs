@@ -1,5 +1,7 @@
-//! One log of records on the disk. The files are sealed (`storage::log`), which keeps out all but root. Against root each record
-//! holds the digest of the one before: whoever has a later digest, and keeps it elsewhere, can tell whether any was changed.
+//! A hash-chained log of audit records on disk. The files are sealed (`storage::log`), which
+//! protects them from everyone except root. To expose tampering by root, each record contains the
+//! digest of the previous one. Anyone who stores a later digest elsewhere can detect a modified
+//! record.
 
 use std::collections::VecDeque;
 use std::io;
@@ -22,17 +24,18 @@ use super::filter::Matcher;
 use super::summary::{Probe, Summary};
 use super::{Filter, Page, Record, Span};
 
-/// Small files, since each start makes three. A batch is read as a whole, so batches are small, too.
+/// Segments are small because each start creates three. Batches are small because each must be read
+/// in full.
 const OPTIONS: log::Options =
     log::Options { segment_bytes: 2 << 20, batch_bytes: 128 << 10, keep_bytes: 0 };
-/// Bytes of records that are handed to the writer at once.
+/// How many bytes of records are submitted to the writer at a time.
 const SUBMISSION_BYTES: usize = 32 << 10;
-/// Runs of records that are read for one page: some 20 ms of a processor.
+/// The maximum number of runs of records scanned for one page, about 20 ms of CPU time.
 const PAGE_RUNS_MAX: usize = 64;
-/// A page ends behind the record that takes it past so many bytes.
+/// A page ends with the record that takes it past this size.
 const PAGE_BYTES: usize = 64 << 10;
 
-/// The reader's side. It shows only what is on the disk.
+/// The read side of the log. It returns only records that are on disk.
 pub struct Chain {
     index: Mutex<Index>,
     reader: LogReader,
@@ -41,7 +44,7 @@ pub struct Chain {
     pub(super) renewal: Renewal,
 }
 
-/// The writer's side.
+/// The write side of the log.
 pub(super) struct Writer {
     pub chain: Arc<Chain>,
     log: LogWriter,
@@ -49,13 +52,13 @@ pub(super) struct Writer {
 
 #[derive(Default)]
 struct Index {
-    /// Records up to this one are gone.
+    /// Records up to and including this number have been dropped.
     dropped: u64,
     links: Links,
     summaries: VecDeque<Summary>,
 }
 
-/// Follows the digests from record to record.
+/// The state for verifying the hash chain, one record at a time.
 #[derive(Clone, Copy, Default)]
 struct Links {
     head: Head,
@@ -64,7 +67,7 @@ struct Links {
 
 impl Links {
     fn follow(&mut self, number: u64, bytes: &[u8]) {
-        // What the oldest one builds on is gone.
+        // The oldest record cannot be checked, because its predecessor has been dropped.
         if self.head.number != 0
             && Record::previous(bytes).is_some_and(|named| *named != self.head.digest)
         {
@@ -82,14 +85,15 @@ fn head_of(number: u64, bytes: &[u8]) -> Head {
 }
 
 impl Index {
-    /// A record of a newer version is kept and counted, and not shown.
+    /// Adds a record to the index. A record written by a newer version is kept and counted, but not
+    /// shown.
     fn add(&mut self, number: u64, record: Option<&Record>) {
         let at = record.map(|record| record.at);
         let at = at.or_else(|| Some(self.summaries.back()?.latest)).unwrap_or_default();
         if !self.summaries.back().is_some_and(|summary| summary.has_room(at)) {
             self.summaries.push_back(Summary::new(number, at));
         }
-        let summary = self.summaries.back_mut().expect("there is one by now");
+        let summary = self.summaries.back_mut().expect("a summary was added above if there was none");
         summary.last = number;
         record.inspect(|record| summary.add(record));
     }
@@ -100,7 +104,7 @@ impl Index {
         self.links.head.number = self.links.head.number.max(number);
     }
 
-    /// The next numbers that may match, from one on.
+    /// Returns the next range of record numbers that may match, starting at `from`.
     fn run(&self, probe: &Probe<'_>, from: u64, is_backwards: bool) -> Option<RangeInclusive<u64>> {
         let may_match = |summary: &&Summary| probe.may_match(summary);
         if is_backwards {
@@ -115,7 +119,7 @@ impl Index {
 }
 
 impl Chain {
-    /// Reads all files, and shows each record.
+    /// Opens the log, reading every file and passing each record to `show`.
     pub(super) fn open(
         place: log::Place,
         key: LogKey,
@@ -125,7 +129,8 @@ impl Chain {
         let (entropy, fault) =
             (Box::new(entropy::random::<32>), Box::new(move |failed| fault(&failed)));
         let (mut index, folder) = (Index::default(), Arc::clone(&place.folder));
-        // One at a time: a full audit is larger than all else that is read at a start.
+        // Process one record at a time, because a full audit log is larger than everything else
+        // read at startup.
         let mut visit = |position, bytes: &[u8]| {
             let record = Record::decode(number_at(position), bytes);
             index.links.follow(number_at(position), bytes);
@@ -149,12 +154,12 @@ impl Chain {
         self.reader.oldest_generation()
     }
 
-    /// The number of the last record.
+    /// Returns the number of the last record.
     pub fn last(&self) -> u64 {
         self.index.lock().links.head.number
     }
 
-    /// Returns the numbers of the records that are kept.
+    /// Returns the range of retained record numbers.
     pub(super) fn numbers(&self) -> RangeInclusive<u64> {
         let index = self.index.lock();
         index.dropped + 1..=index.links.head.number
@@ -165,7 +170,7 @@ impl Chain {
         Ok(read.filter_map(|(number, bytes)| Record::decode(number, &bytes)).collect())
     }
 
-    /// The next records that match.
+    /// Returns the next page of matching records.
     pub fn page(&self, filter: &Filter, span: Span) -> io::Result<Page<Record>> {
         let matcher = Matcher::of(filter);
         let probe = Probe::of(&matcher);
@@ -182,7 +187,8 @@ impl Chain {
             let (run, dropped) = (index.run(&probe, page.next, span.is_backwards), index.dropped);
             drop(index);
             if dropped >= page.first {
-                // Begun anew, it tells of the gap.
+                // Records were dropped in the meantime. Start over, so that the page reports the
+                // gap.
                 return self.page(filter, span);
             }
             let run = run.map(|run| page.first.max(*run.start())..=page.last.min(*run.end()));
@@ -209,7 +215,7 @@ impl Chain {
         Ok(page)
     }
 
-    /// All of these records; or none, if some were dropped meanwhile.
+    /// Reads all records in the range. Returns an empty list if some were dropped in the meantime.
     fn read(&self, numbers: RangeInclusive<u64>) -> io::Result<Vec<(u64, Vec<u8>)>> {
         let (first, last) = numbers.into_inner();
         let entries = self.reader.read(first - 1..last, usize::MAX)?;
@@ -225,7 +231,7 @@ impl Chain {
             .ok_or_else(|| io::Error::other(format!("record {last} is missing")))
     }
 
-    /// How it stands, and what it has at an earlier number.
+    /// Reports the chain's current state, and its digest at record number `earlier`.
     pub fn report(&self, earlier: u64) -> io::Result<Report> {
         loop {
             let index = self.index.lock();
@@ -249,7 +255,8 @@ impl Chain {
         }
     }
 
-    /// Reads all files again, so that a report tells of them as they are now. Stops soon once nobody wants it.
+    /// Rereads all files, so that the next report reflects what is on disk now. Stops early if
+    /// `is_wanted` returns false.
     pub fn verify(&self, is_wanted: &dyn Fn() -> bool) -> Result<(), LogError> {
         let read = || {
             let (mut links, last) = (Links::default(), self.last());
@@ -259,7 +266,7 @@ impl Chain {
                 .then_some(links)
                 .ok_or_else(|| LogError::NewestMissing { file: format!("record {last}") })
         };
-        // Files that are dropped while they are read look broken.
+        // Retry once, because a file that is dropped during the read looks corrupt.
         let links = read().or_else(|_| read())?;
         let known = &mut self.index.lock().links.broken_at;
         *known = links.broken_at.max(*known);
@@ -277,7 +284,7 @@ impl Chain {
 }
 
 impl Writer {
-    /// Returns once they are on the disk.
+    /// Appends records, and waits until they are on disk.
     pub(super) fn append(&self, records: &[&Record]) {
         if records.is_empty() {
             return;
@@ -302,14 +309,15 @@ impl Writer {
         }
     }
 
-    /// The records that are older than this, but for the last of them: it shows that they were (`Report::losses`).
+    /// Returns the range of records older than `secs`. The newest of them is left out, because it
+    /// proves that the others had expired (see `Report::losses`).
     pub(super) fn older_than(&self, secs: u64) -> RangeInclusive<u64> {
         let index = self.chain.index.lock();
         let expired = index.summaries.iter().take_while(|summary| summary.latest.secs() < secs);
         index.dropped + 1..=expired.last().map_or(0, |summary| summary.last - 1)
     }
 
-    /// The oldest records, for which so many bytes have no room.
+    /// Returns the range of old records that must be dropped for the log to fit in `bytes`.
     pub(super) fn beyond(&self, bytes: u64) -> RangeInclusive<u64> {
         let last = self.chain.reader.last_beyond(bytes).map_or(0, |index| index + 1);
         self.chain.index.lock().dropped + 1..=last
@@ -320,11 +328,11 @@ impl Writer {
         self.store(vec![Stored::Purge(position_of(number))]);
     }
 
-    /// A disk that fails ends the process, by the log's own rule.
+    /// Writes entries and waits for the flush. On a disk failure, the log itself exits the process.
     fn store(&self, records: Vec<Stored>) -> bool {
         let (sender, flushed) = mpsc::channel();
         let done = move |result: io::Result<()>| {
-            // The receiver waits below.
+            // This cannot fail, because the receiver is waiting below.
             sender.send(result.is_ok()).ok();
         };
         self.log.submit(Submission { records, done: Some(Box::new(done)) });
@@ -332,7 +340,7 @@ impl Writer {
     }
 }
 
-/// Where a record stands: the log counts from 0, records are counted from 1.
+/// Converts a record number, which starts at 1, to a log position, which starts at 0.
 fn position_of(number: u64) -> Position {
     Position { term: 0, node: 0, index: number.saturating_sub(1) }
 }

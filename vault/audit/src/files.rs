@@ -1,4 +1,4 @@
-//! Where the audit's logs are on the disk, and what readers get once they are open.
+//! The on-disk layout of the audit logs, and the handles that readers use once they are open.
 
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -12,10 +12,11 @@ use super::Record;
 use super::chain::{Chain, Writer};
 use super::sink::Sinks;
 
-/// With more files than this, a start does not wait until they are read. These take up to a second.
+/// With more files than this, startup reads them in the background. Reading this many takes up to a
+/// second.
 const FILES_AWAITED_MAX: usize = 48;
 
-/// All that is needed to open the logs. That of changes is in the folder itself.
+/// Everything needed to open the logs. The changes log is in the top-level directory.
 pub(super) struct Home {
     pub place: Place,
     pub key: LogKey,
@@ -23,17 +24,17 @@ pub(super) struct Home {
     pub pulses: [Pulse; 3],
 }
 
-/// The readers' side of the open logs.
+/// The read side of the open logs.
 pub(super) struct Files {
     pub chains: [Arc<Chain>; 3],
     pub rescued: [OnceLock<Arc<Chain>>; 3],
     pub sinks: Sinks,
 }
 
-/// The files, once they have been read.
+/// A cell that holds the logs once they have been loaded.
 #[derive(Default)]
 pub(super) struct Opened {
-    /// `None` if that failed.
+    /// Holds `None` if loading failed.
     files: OnceLock<Option<Files>>,
     is_renewal_due: AtomicBool,
 }
@@ -57,7 +58,7 @@ impl Home {
         Ok(files > FILES_AWAITED_MAX)
     }
 
-    /// Reads a log, and shows each of its records.
+    /// Opens a log, passing each of its records to `show`.
     pub(super) fn open(&self, log: Log, show: &mut dyn FnMut(&Record)) -> Result<Writer, LogError> {
         if log != Log::Changes {
             return self.open_folder(log, log.name(), show);
@@ -109,14 +110,14 @@ impl Opened {
         self.files.wait().as_ref()
     }
 
-    /// Wakes all who wait. Only the first call counts.
+    /// Stores the result and wakes all waiters. Only the first call has any effect.
     pub(super) fn set(&self, files: Option<Files>) {
         if self.files.set(files).is_ok() && self.is_renewal_due.load(Ordering::SeqCst) {
             self.renew();
         }
     }
 
-    /// Makes each log continue under the newest disk key, now or once it is open.
+    /// Switches each log to the newest disk key, either now or as soon as it is open.
     pub(super) fn renew(&self) {
         self.is_renewal_due.store(true, Ordering::SeqCst);
         self.get().into_iter().flat_map(Files::all_chains).for_each(|chain| chain.renewal.order());

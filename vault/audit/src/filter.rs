@@ -1,4 +1,4 @@
-//! Which records somebody wants, and a bounded piece of the answer. A record is found by its terms.
+//! Filters and pagination for audit queries. Records are matched by their search terms.
 
 use std::net::IpAddr;
 
@@ -7,38 +7,39 @@ use coffer_core::time::Timestamp;
 
 use super::Record;
 
-/// Stands for the opening of a file among the numbers of calls.
+/// The pseudo call number that represents opening a file.
 pub const OPEN_CALL: u16 = u16::MAX;
 
-/// A record has to match all fields that are not empty, and any one value of each.
+/// A query filter. A record must match at least one value in every non-empty field.
 #[derive(Clone, Debug, Default)]
 pub struct Filter {
     pub since: Timestamp,
     pub until: Option<Timestamp>,
-    /// Identities, names in certificates, `root`, user IDs, IP addresses, and IDs of services and tasks.
+    /// Identities, certificate names, `root`, user IDs, IP addresses, and service or task IDs.
     pub who: Vec<String>,
     pub objects: Vec<ObjectId>,
-    /// 0 stands for what the cluster did by itself.
+    /// Call numbers. 0 matches actions that the cluster took on its own.
     pub calls: Vec<u16>,
     pub is_refused: bool,
-    /// The name or ID of an object whose removal is wanted.
+    /// The name or ID of an object whose removal record to find.
     pub removed: Option<String>,
 }
 
-/// Where a page begins.
+/// The start, direction and size of a page.
 #[derive(Clone, Copy, Debug)]
 pub struct Span {
-    /// The first number to look at.
+    /// The first record number to examine.
     pub from: u64,
     pub is_backwards: bool,
     pub limit: usize,
 }
 
-/// Records that match, in the order of reading. It may be empty before the end: the work for one page is bounded.
+/// A page of matching records, in the order they were read. The work per page is bounded, so a page
+/// can be empty even if more matches follow.
 #[derive(Debug)]
 pub struct Page<T> {
     pub records: Vec<T>,
-    /// The number to go on from. At the end it is past `last`, or before `first`.
+    /// The record number to continue from. At the end, it is after `last` or before `first`.
     pub next: u64,
     pub first: u64,
     pub first_at: Timestamp,
@@ -46,12 +47,12 @@ pub struct Page<T> {
 }
 
 impl<T> Page<T> {
-    /// Returns the page of a log without records.
+    /// Returns a page for an empty log.
     pub fn empty(span: Span) -> Self {
         Self::begin(span, (1, Timestamp::default()), 0)
     }
 
-    /// One that has looked at nothing yet, of a log that holds these numbers.
+    /// Starts an empty page for a log that holds records `first` to `last`.
     pub(super) fn begin(span: Span, (first, first_at): (u64, Timestamp), last: u64) -> Self {
         let next = if span.is_backwards {
             span.from.min(last)
@@ -65,14 +66,14 @@ impl<T> Page<T> {
         !(self.first.max(1)..=self.last).contains(&self.next)
     }
 
-    /// Has looked at this number.
+    /// Advances the cursor past this record number.
     pub(super) fn pass(&mut self, span: Span, number: u64) {
         self.next =
             if span.is_backwards { number.saturating_sub(1) } else { number.saturating_add(1) };
     }
 }
 
-/// Something that a record can be found by.
+/// A search term of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) enum Term<'a> {
     Who(&'a str),
@@ -81,14 +82,15 @@ pub(super) enum Term<'a> {
     Object(ObjectId),
     Call(u16),
     Refused,
-    /// Each ID without a name is looked for, so this stands twice in a summary: next to no run is read in vain.
+    /// Every ID without a known name is looked up this way. The term is added to a summary twice,
+    /// which makes false positives very rare.
     Removed(&'a str, bool),
 }
 
-/// A filter, ready to be put to many records.
+/// A filter compiled for matching against many records.
 pub(super) struct Matcher<'a> {
     filter: &'a Filter,
-    /// A record needs one term of each.
+    /// A record must have at least one term from each clause.
     pub clauses: Vec<Vec<Term<'a>>>,
 }
 
@@ -110,7 +112,7 @@ impl<'a> Matcher<'a> {
         Self { filter, clauses }
     }
 
-    /// Whether any time from one to another is wanted.
+    /// Returns whether the given time range overlaps the filter's.
     pub(super) fn overlaps(&self, earliest: Timestamp, latest: Timestamp) -> bool {
         latest >= self.filter.since && self.filter.until.is_none_or(|until| earliest <= until)
     }

@@ -1,4 +1,5 @@
-//! The thread that reads the logs at a start, writes what waits, and drops what is too old.
+//! The writer thread, which loads the logs at startup, writes queued records and drops expired
+//! ones.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -18,12 +19,13 @@ use super::sink::{self, Source};
 use super::waiting::Waiting;
 use super::{Record, Settings};
 
-/// How often an idle audit looks for records that are too old. They stay as much longer, for clocks that differ.
+/// How often an idle writer checks for expired records. Records are also kept this much longer, to
+/// allow for clock skew.
 const EXPIRE_EVERY: Duration = Duration::from_hours(1);
-/// Calls that changed nothing take this part of what changes may.
+/// The size limit of the calls log is that of the changes log divided by this.
 const CALLS_SHARE: u64 = 4;
 
-/// Tells everybody who waits when the writer's thread is gone, also after a panic.
+/// A guard that wakes all waiters when the writer thread exits, even on a panic.
 pub(super) struct Running {
     pub waiting: Arc<Waiting>,
     pub opened: Arc<Opened>,
@@ -36,10 +38,10 @@ impl Drop for Running {
     }
 }
 
-/// What the writer's thread holds.
+/// The state of the writer thread.
 pub(super) struct Keeper {
     writers: [Writer; 3],
-    /// Of the logs that have been full.
+    /// The rescued records of each log that has ever filled up.
     rescues: BTreeMap<Log, Rescue>,
     home: Home,
     settings: Settings,
@@ -47,7 +49,7 @@ pub(super) struct Keeper {
 }
 
 impl Keeper {
-    /// Reads all logs, starts the sinks, and lets readers in.
+    /// Loads all logs, starts the sinks and unblocks readers.
     pub(super) fn open(home: Home, settings: Settings, running: Running) -> Result<Self, LogError> {
         let mut exported = [0; 3];
         let mut note = |record: &Record| {
@@ -84,7 +86,7 @@ impl Keeper {
                 self.expire(log);
             }
             for (done, _) in flushes {
-                // Whoever asked may be gone.
+                // The requester may have stopped waiting.
                 done.send(()).ok();
             }
             if is_ending {
@@ -101,7 +103,7 @@ impl Keeper {
         });
         let surplus = log.of(&self.writers).beyond(bytes);
         if let Err(error) = self.rescue(log, surplus.clone(), oldest_secs) {
-            // The log has to stay within its size all the same.
+            // Continue anyway, because the log must stay within its size limit.
             tracing::error!(log = log.name(), %error, "cannot rescue audit records from a full log");
         }
         self.drop_records(log, surplus, || format!("more than {} MiB", bytes >> 20));
@@ -130,7 +132,8 @@ impl Keeper {
         rescue.expire(oldest_secs)
     }
 
-    /// That changes or reads go is a record itself, and is on the disk first.
+    /// Drops a range of records. For the changes and reads logs, it first writes a notice of the
+    /// drop to disk.
     fn drop_records(&self, log: Log, numbers: RangeInclusive<u64>, why: impl FnOnce() -> String) {
         let (first, last) = numbers.into_inner();
         if first > last {
@@ -144,7 +147,7 @@ impl Keeper {
     }
 }
 
-/// Writes a record about the audit itself, and returns once it is on the disk.
+/// Writes a record about the audit log itself, and waits until it is on disk.
 fn notice(writers: &[Writer; 3], text: String) {
     Log::Changes.of(writers).append(&[&Record::notice(clock::now(), text)]);
 }

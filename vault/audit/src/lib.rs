@@ -1,10 +1,13 @@
-//! The audit: a record of every call. Who, which call, which objects, with what outcome.
+//! The audit log, which records the caller, objects and outcome of every call.
 //!
-//! A call that went through the log is recorded when its entry is applied: its record is as safe as the entry itself. Others are
-//! written together, a second later at most. Values never come here.
+//! A call that goes through the Raft log is recorded when its entry is applied, so its record is as
+//! durable as the entry. Other calls are written in batches, at most a second later. Secret values
+//! are never recorded.
 //!
-//! Records go into three chains (`chain`), so that a flood of one kind pushes out none of another. What one caller asks for again
-//! and again takes few records (`aggregate`), and a full log keeps a share for each caller (`rescue`). All reading is by pages from the disk, also that of followers and of sinks.
+//! Records are split across three hash chains (`chain`), so a flood of one kind cannot evict
+//! another kind. Repeated calls from one caller are merged (`aggregate`), and a full log preserves
+//! a share of each caller's records (`rescue`). All readers, including sinks and clients that
+//! follow the log, read pages from disk.
 
 mod aggregate;
 mod chain;
@@ -46,12 +49,13 @@ pub use refusal::code_of;
 pub use sink::Sink;
 use waiting::Waiting;
 
-/// How long records are kept, unless the daemon is told otherwise.
+/// The default retention period.
 pub const KEEP_DAYS_DEFAULT: u64 = 365;
-/// Bytes that changes may take, and reads as many: some five million records each, or 250,000 that come one by one.
+/// The default size limit for each of the changes and reads logs. It fits about five million
+/// records, or 250,000 if they are written one at a time.
 pub const MAX_BYTES_DEFAULT: u64 = 1 << 30;
 
-/// What is kept, and where copies go.
+/// Retention limits and sinks.
 #[derive(Clone, Debug)]
 pub struct Settings {
     pub keep_secs: u64,
@@ -69,24 +73,24 @@ impl Default for Settings {
     }
 }
 
-/// A call that did not go through the log.
+/// A call that did not go through the Raft log.
 pub struct Called {
     pub record: Record,
-    /// Whom it is counted for. Past a number within a moment their calls are recorded together.
+    /// The caller's rate limit key. Calls over the limit are aggregated.
     pub key: Option<LimitKey>,
 }
 
-/// What a call leaves for its record while it is answered.
+/// Details that a handler collects for its call's audit record.
 #[derive(Debug, Default)]
 pub struct Audited {
-    /// Set once the record is the log's to keep.
+    /// Set once the call will be recorded through the Raft log.
     pub is_logged: AtomicBool,
     pub note: Mutex<Note>,
-    /// The objects that the call asked for, in case it is refused.
+    /// The objects that the call named, to be recorded if it is rejected.
     pub objects: Mutex<Vec<ObjectId>>,
 }
 
-/// The way to the audit. Copies lead to the same one.
+/// A handle to the audit log. Clones share the same log.
 #[derive(Clone)]
 pub struct Audit(Option<Arc<Shared>>);
 
@@ -94,30 +98,31 @@ struct Shared {
     waiting: Arc<Waiting>,
     thread: Option<JoinHandle<()>>,
     opened: Arc<Opened>,
-    /// The writers of the three logs. They are watched before they exist.
+    /// The liveness monitors of the three log writers. Monitoring starts before the writers exist.
     pulses: [Pulse; 3],
     keep_secs: u64,
 }
 
 impl Drop for Shared {
-    /// What waits is written before the files are let go.
+    /// Writes the queued records before closing the files.
     fn drop(&mut self) {
         self.waiting.end();
         if let Some(thread) = self.thread.take() {
-            // A panic there was reported where it happened.
+            // If the thread panicked, the panic has already been reported.
             thread.join().ok();
         }
     }
 }
 
 impl Audit {
-    /// No audit: for tests of other parts.
+    /// Returns a handle that records nothing, for testing other components.
     pub fn none() -> Self {
         Self(None)
     }
 
-    /// Reads the files in a folder, and starts the writer and the sinks. A large audit is read in
-    /// the background: meanwhile records wait in memory, and readers and snapshots wait for them.
+    /// Loads the logs from a directory, and starts the writer and the sinks. Large logs are loaded
+    /// in the background. Until that finishes, new records are queued in memory, and readers and
+    /// snapshots block.
     pub fn open(
         place: log::Place,
         key: &LogKey,
@@ -125,7 +130,7 @@ impl Audit {
         fault: fn(&Fault),
     ) -> Result<Self, LogError> {
         if simulation::simulation().is_some() {
-            // Its writer is a thread, and what it keeps is not what a simulation is about.
+            // The writer needs a real thread, and the simulation does not test auditing.
             return Ok(Self::none());
         }
         let home = Home { place, key: key.clone(), fault, pulses: Default::default() };
@@ -133,7 +138,8 @@ impl Audit {
         Self::start(home, settings, is_large.then_some(|| ()))
     }
 
-    /// With `in_background`, the files are read by the writer's thread, after it has called that.
+    /// Starts the writer thread. If `in_background` is set, the thread calls it and then loads the
+    /// files itself.
     fn start(
         home: Home,
         settings: Settings,
@@ -159,55 +165,58 @@ impl Audit {
         Ok(Self(Some(Arc::new(Shared { waiting, thread, opened, pulses, keep_secs }))))
     }
 
-    /// Returns the files if they have been read.
+    /// Returns the logs if they have been loaded.
     fn files(&self) -> Option<&Files> {
         self.0.as_ref()?.opened.get()
     }
 
-    /// How each sink does.
+    /// Returns the status of each sink.
     pub fn sinks(&self) -> Vec<SinkFacts> {
         let Some(files) = self.files() else { return Vec::new() };
         files.sinks.all.iter().map(|sink| sink.facts(&files.chains)).collect()
     }
 
-    /// Has every sink write a checkpoint. One that is behind gets the newest alone.
+    /// Sends a checkpoint to every sink. A lagging sink writes only the newest one.
     pub fn tell_sinks(&self, checkpoint: &str) {
         self.files().iter().flat_map(|files| &files.sinks.all).for_each(|one| one.tell(checkpoint));
     }
 
-    /// How long records are kept.
+    /// Returns the retention period in seconds.
     pub fn keep_secs(&self) -> u64 {
         self.0.as_ref().map_or(0, |shared| shared.keep_secs)
     }
 
-    /// One of its chains, for reading. Blocks until the files have been read.
+    /// Returns one of the logs for reading. Blocks until the files have been loaded.
     pub fn chain(&self, log: Log) -> Option<&Chain> {
         Some(log.of(&self.0.as_ref()?.opened.wait()?.chains).as_ref())
     }
 
-    /// Returns the records that were rescued when a log was full, if it ever was. Blocks likewise.
+    /// Returns the records rescued from a log, if it has ever filled up. Blocks until the files
+    /// have been loaded.
     pub fn rescued(&self, log: Log) -> Option<&Chain> {
         log.of(&self.0.as_ref()?.opened.wait()?.rescued).get().map(AsRef::as_ref)
     }
 
-    /// Whether its writers are at the disk.
+    /// Returns the monitors that show whether each writer is waiting on the disk.
     pub fn pulses(&self) -> Vec<(&'static str, Pulse)> {
         let pulses = self.0.iter().flat_map(|shared| shared.pulses.clone());
         ["audit", "audit/reads", "audit/calls"].into_iter().zip(pulses).collect()
     }
 
-    /// What comes next stands under the newest disk key.
+    /// Switches to the newest disk key for all future records.
     pub fn renew(&self) {
         self.0.iter().for_each(|shared| shared.opened.renew());
     }
 
-    /// The oldest disk key that any of its files is under. Until they are read, that may be any.
+    /// Returns the oldest disk key that any audit file is encrypted with. Until the files are
+    /// loaded, it assumes the very first key.
     pub fn oldest_disk_key(&self) -> Option<usize> {
         let Some(files) = self.0.as_ref()?.opened.get() else { return Some(0) };
         files.all_chains().filter_map(|chain| chain.oldest_disk_key()).min()
     }
 
-    /// Records applied commands, each once: entries that are applied again after a restart are known.
+    /// Records applied commands exactly once. Entries that are replayed after a restart are
+    /// skipped.
     pub fn written(&self, records: Vec<Record>) {
         let Some(shared) = &self.0 else { return };
         let key = |record: &Record| (record.outcome != 0).then(|| counted_for(record)).flatten();
@@ -215,7 +224,7 @@ impl Audit {
         shared.push(records.map(|record| Called { key: key(&record), record }));
     }
 
-    /// The code that the audit keeps of an outcome.
+    /// Returns the status code to record for an outcome.
     pub fn code_of(outcome: &Outcome) -> u32 {
         match outcome {
             Outcome::Done | Outcome::Created(_) | Outcome::Rotated(_) | Outcome::RolledBack(_) => 0,
@@ -225,24 +234,26 @@ impl Audit {
         }
     }
 
-    /// Records a call that did not go through the log.
+    /// Records a call that did not go through the Raft log.
     pub fn called(&self, called: Called) {
         if let Some(shared) = &self.0 {
             shared.push([called]);
         }
     }
 
-    /// Returns once everything recorded so far is on the disk.
+    /// Waits until everything recorded so far is on disk.
     pub fn flush(&self) -> io::Result<()> {
         self.0.as_ref().map_or(Ok(()), |shared| shared.waiting.flush(true))
     }
 
-    /// The same for a reader, but counts that are held back stay so: nobody gets more records by asking.
+    /// Flushes on behalf of a reader. Rate-limited counts stay pending, so a caller cannot bypass
+    /// the limit by reading.
     pub fn sync(&self) -> io::Result<()> {
         self.0.as_ref().map_or(Ok(()), |shared| shared.waiting.flush(false))
     }
 
-    /// The certificates that calls gave out, by number, as far as its files go back. Stops soon once nobody wants it.
+    /// Returns the issued certificates found in the retained records, by number. Stops early if
+    /// `is_wanted` returns false.
     pub fn issued(
         &self,
         is_wanted: &dyn Fn() -> bool,
@@ -259,7 +270,7 @@ impl Audit {
 }
 
 impl Shared {
-    /// What may wait is bounded: past it the caller waits, and nothing is lost.
+    /// Queues records. If the queue is full, this blocks rather than dropping any.
     fn push(&self, calls: impl IntoIterator<Item = Called>) {
         if self.waiting.push(calls).is_err() {
             fail_stop::after_audit_ended();
@@ -267,9 +278,10 @@ impl Shared {
     }
 }
 
-/// Whom a change that was refused is counted for. Root and the cluster itself are not limited.
+/// Returns the rate limit key for a rejected change. Root and the cluster itself are not limited.
 fn counted_for(Record { actor, attribution, .. }: &Record) -> Option<LimitKey> {
-    // By the name: each login has another key. Keys that are nobody's count together.
+    // Use the identity's name, because each login has a different key. All unknown keys share one
+    // limit.
     if actor.key.is_some() {
         let digest = ring::digest::digest(&ring::digest::SHA256, attribution.identity.as_bytes());
         return Some(LimitKey::Client(digest.as_ref().try_into().unwrap_or_default()));

@@ -1,4 +1,4 @@
-//! One audit record, and its bytes (`docs/reference/formats.md`, "Audit").
+//! An audit record and its encoding (see "Audit" in `docs/reference/formats.md`).
 
 use std::sync::Arc;
 
@@ -12,42 +12,44 @@ use coffer_pki::client::Holder;
 use coffer_pki::issued::Record as Issued;
 
 const VERSION: u8 = 1;
-/// In place of a node that is not known.
+/// The placeholder for an unknown node.
 const NO_NODE: [u8; ID_BYTES] = [0; ID_BYTES];
 const ID_BYTES: usize = 25;
-/// Objects of one record. A change of more has several records; any other call is told by its first ones.
+/// The maximum number of objects in one record. A larger change is split across several records.
+/// For other calls, the list is truncated.
 const OBJECTS_MAX: usize = 1_000;
-/// The same for a change that was refused: whoever asks for it again and again is not to fill the files by that.
+/// The lower limit for a rejected change, so that repeating it cannot fill the log.
 const REFUSED_OBJECTS_MAX: usize = 10;
-/// What can be removed. The place in this list is stored.
+/// The kinds of objects that can be removed. The index in this list is stored on disk.
 const KINDS: [ObjectKind; 4] =
     [ObjectKind::Secret, ObjectKind::Config, ObjectKind::Service, ObjectKind::Node];
 
-/// Who called what, with what outcome.
+/// A record of one call, its caller and its outcome.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Record {
-    /// Counted from 1 in each log, without holes.
+    /// The sequence number. In each log it starts at 1 and has no gaps.
     pub number: u64,
     pub at: Timestamp,
     pub actor: Actor,
-    /// Without its note: the actor has that.
+    /// The attribution's note is moved to `actor`.
     pub attribution: Attribution,
     pub touched: Vec<ObjectId>,
-    /// The version of each touched object, for calls that are about versions.
+    /// The version of each touched object, for calls that involve versions.
     pub versions: Vec<u32>,
-    /// gRPC's code.
+    /// The gRPC status code.
     pub outcome: u32,
     pub request: Option<[u8; 16]>,
-    /// The log index, for calls that went through the log.
+    /// The Raft log index, for calls that went through Raft.
     pub index: u64,
-    /// The certificates that its entry gave out.
+    /// The certificates issued by the call's Raft entry.
     pub issued: Vec<Arc<Issued>>,
     pub removed: Vec<Removed>,
-    /// How many calls it stands for.
+    /// The number of calls that this record represents.
     pub times: u32,
 }
 
-/// What an object was called. Its removal is its last record, so the name outlasts all others.
+/// The name of a removed object. The removal is the object's last record, so the name is retained
+/// for as long as any of its other records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Removed {
     pub kind: ObjectKind,
@@ -56,7 +58,7 @@ pub struct Removed {
 }
 
 impl Record {
-    /// Of one call that succeeded, and named nothing.
+    /// Creates a record of a single successful call that touched no objects.
     pub fn new(at: Timestamp, mut actor: Actor, attribution: Option<Attribution>) -> Self {
         let mut attribution = attribution.unwrap_or_default();
         let of_state = std::mem::take(&mut attribution.note);
@@ -80,22 +82,22 @@ impl Record {
         }
     }
 
-    /// What the audit says of itself.
+    /// Creates a notice about the audit log itself.
     pub(super) fn notice(at: Timestamp, detail: String) -> Self {
         Self::new(at, Actor::NOBODY, Some(Attribution { detail, ..Attribution::default() }))
     }
 
-    /// Whether it says that older records were dropped.
+    /// Returns whether this is a notice that older records were dropped.
     pub(super) fn is_drop_notice(&self) -> bool {
         self.has_no_caller() && self.attribution.detail.starts_with("dropped records ")
     }
 
-    /// Whether the cluster did this by itself.
+    /// Returns whether the cluster took this action on its own.
     pub fn has_no_caller(&self) -> bool {
         self.actor.call == 0 && self.outcome == 0
     }
 
-    /// The call as people are shown it.
+    /// Returns the call's display name.
     pub fn call(&self) -> &'static str {
         match Call::from_number(self.actor.call).map(Call::path) {
             Some(path) => path,
@@ -106,7 +108,8 @@ impl Record {
         }
     }
 
-    /// Where it belongs. Reads and logins go through Raft's log, too, but are far too many to stand among changes.
+    /// Returns the log that this record belongs in. Reads and logins also go through Raft, but are
+    /// too frequent to store with the changes.
     pub fn log(&self) -> Log {
         if self.outcome != 0 {
             return Log::Calls;
@@ -127,14 +130,15 @@ impl Record {
         }
     }
 
-    /// Whether it says the same as another, but for when and how often.
+    /// Returns whether this record equals `other`, apart from the time and count.
     pub(super) fn repeats(&self, other: &Self) -> bool {
         (self.index, other.index) == (0, 0)
             && (&self.actor, self.outcome, &self.touched, &self.attribution)
                 == (&other.actor, other.outcome, &other.touched, &other.attribution)
     }
 
-    /// The records of a change: as many as it takes to name every object, or the last ones could be changed unseen.
+    /// Splits a change into as many records as it takes to list every object. Truncating the list
+    /// would let objects change without a trace.
     pub(super) fn split(mut self) -> Vec<Self> {
         if self.outcome != 0 || self.touched.len() <= OBJECTS_MAX {
             return vec![self];
@@ -149,7 +153,8 @@ impl Record {
         touched.chunks(OBJECTS_MAX).map(part).collect()
     }
 
-    /// Without the objects past those that a record names: few for a call that changed nothing.
+    /// Truncates the object lists to the per-record limit, which is much lower for a rejected
+    /// change.
     pub(super) fn cut(mut self) -> Self {
         let is_refused = self.index != 0 && self.outcome != 0;
         self.touched.truncate(if is_refused { REFUSED_OBJECTS_MAX } else { OBJECTS_MAX });
@@ -161,7 +166,8 @@ impl Record {
         self
     }
 
-    /// The record's bytes, behind one with this digest. Its number is the place where it stands.
+    /// Encodes the record, chaining it to the `previous` digest. Its number is implied by its
+    /// position in the log.
     pub(super) fn encode(&self, previous: &[u8; 32]) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(256 + self.touched.len() * ID_BYTES);
         bytes.push(VERSION);
@@ -206,17 +212,17 @@ impl Record {
         bytes
     }
 
-    /// Of a caller on another machine; else empty.
+    /// Returns a remote caller's address, or an empty string.
     pub fn address(&self) -> String {
         self.actor.address.map_or_else(String::new, |one| one.to_string())
     }
 
-    /// Returns the digest of the record before, as a record's bytes name it.
+    /// Returns the previous record's digest, as stored in an encoded record.
     pub(super) fn previous(bytes: &[u8]) -> Option<&[u8; 32]> {
         bytes.split_first()?.1.first_chunk()
     }
 
-    /// Reads a record; `None` for one of another version.
+    /// Decodes a record. Returns `None` if it has a different format version.
     pub fn decode(number: u64, mut bytes: &[u8]) -> Option<Self> {
         let rest = &mut bytes;
         take(rest).filter(|version| *version == [VERSION])?;
@@ -313,7 +319,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_record_reads_as_it_was_written_and_no_other_way() {
+    fn record_round_trips_and_truncation_is_rejected() {
         let node = Some(NodeId::from_entropy([3; 17]));
         let actor = Actor { uid: 1000, pid: 77, call: 20, node, ..Actor::NOBODY };
         let record = Record {

@@ -1,11 +1,11 @@
-//! gRPC's code for each refusal, as callers are told it and the audit keeps it.
+//! Maps each refusal to the gRPC status code that is returned to the caller and audited.
 
 use coffer_core::access::RefusalKind;
 use coffer_core::cluster::root::RootRefusal;
 use coffer_core::state::command::Refusal;
 use tonic::Code;
 
-/// The code.
+/// Returns the gRPC status code for a refusal.
 pub fn code_of(refusal: &Refusal) -> Code {
     match refusal {
         Refusal::ClusterExists

@@ -1,7 +1,8 @@
-//! Keeps one caller from evicting the records of others.
+//! Prevents one caller from evicting other callers' records.
 //!
-//! A full log drops its oldest records, whoever filled it. Before it does, they are copied to a
-//! second log, in which each caller has a fixed share. A caller who floods uses up only its own.
+//! A full log drops its oldest records, regardless of who filled it. They are first copied to a
+//! second log in which each caller has a fixed share, so a flood exhausts only the flooding
+//! caller's share.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -15,13 +16,13 @@ use super::Record;
 use super::chain::{Chain, Writer};
 use super::files::Home;
 
-/// The size of a log, divided by this, is the room for its rescued records.
+/// The rescue log's capacity is the main log's size limit divided by this.
 const ROOM_SHARE: u64 = 2;
-/// Eight files: a log is dropped file by file.
+/// The minimum capacity. It is eight files, because space is freed a whole file at a time.
 const ROOM_LEAST: u64 = 16 << 20;
-/// That room, divided by this, is the share of one caller.
+/// One caller's share is the rescue log's capacity divided by this.
 const CALLER_SHARE: u64 = 8;
-/// Records that are in memory at once.
+/// The number of records to hold in memory at a time.
 const RECORDS_AT_ONCE: u64 = 1_024;
 
 /// The rescued records of one log.
@@ -29,26 +30,27 @@ pub(super) struct Rescue {
     pub writer: Writer,
     room: u64,
     used: BTreeMap<Caller, Usage>,
-    /// The newest record at the start. After a crash, its original may not be dropped yet.
+    /// The newest rescued record at startup. After a crash, its original may still be in the main
+    /// log.
     newest: Option<Record>,
 }
 
-/// Whose share a record takes.
+/// The caller whose share a record is charged to.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 enum Caller {
     Cluster,
     Identity(String),
-    /// The name in a certificate of `--tls-ca`.
+    /// The name in a client certificate signed by `--tls-ca`.
     Client(String),
-    /// All strangers have the same number.
+    /// A user ID. All unauthenticated callers share the same one.
     User(u32),
 }
 
-/// What one caller's rescued records take.
+/// The space used by one caller's rescued records.
 #[derive(Default)]
 struct Usage {
     records: u64,
-    /// With the padding of the blocks that they were written in, since the start.
+    /// Includes block padding for the records written since startup.
     bytes: u64,
 }
 
@@ -58,7 +60,7 @@ impl Usage {
         self.bytes += u64::try_from(record.encode(&[0; 32]).len()).unwrap_or(0);
     }
 
-    /// Gives back the average, because a record does not know its padding.
+    /// Subtracts the average record size, because padding is not tracked per record.
     fn remove_one(&mut self) {
         self.bytes -= self.bytes.checked_div(self.records).unwrap_or(0);
         self.records = self.records.saturating_sub(1);
@@ -77,7 +79,7 @@ fn caller_of(record: &Record) -> Caller {
     }
 }
 
-/// Reads records in parts, so that a long range takes little memory.
+/// Reads records in chunks, so that a long range uses little memory.
 fn in_parts(
     chain: &Chain,
     numbers: RangeInclusive<u64>,
@@ -92,7 +94,7 @@ impl Rescue {
     pub(super) fn open(home: &Home, log: Log, max_bytes: u64) -> Result<Self, LogError> {
         let writer = home.open_rescued(log, &mut |_| {})?;
         let (mut used, mut newest) = (BTreeMap::<_, Usage>::new(), None);
-        // Opening also shows records that were dropped, so they are counted here.
+        // Count in a separate pass, because opening the log also visits dropped records.
         for part in in_parts(&writer.chain, writer.chain.numbers()) {
             for record in part.map_err(super::files::failed("reading"))? {
                 used.entry(caller_of(&record)).or_default().add(&record);
@@ -102,14 +104,16 @@ impl Rescue {
         Ok(Self { writer, room: (max_bytes / ROOM_SHARE).max(ROOM_LEAST), used, newest })
     }
 
-    /// Copies those of the records whose callers have room left.
+    /// Copies the records whose callers have not used up their share.
     pub(super) fn save(&mut self, from: &Chain, numbers: RangeInclusive<u64>) -> io::Result<()> {
         let first = self.first_unsaved(from, numbers.clone())?;
         for part in in_parts(from, first..=*numbers.end()) {
             let mut records = part?;
-            // A flood causes many of these notices, and the log's first record says as much.
+            // Skip drop notices. A flood produces many, and the log's first record already shows
+            // what was dropped.
             records.retain(|record| !record.is_drop_notice() && self.charge(record));
-            // Each write is padded to a block. Otherwise single records could fill the room for less.
+            // Each write is padded to a full block. Charge for that, or a caller could fill the log
+            // cheaply with single records.
             if let Some(last) = records.last() {
                 self.used.entry(caller_of(last)).or_default().bytes +=
                     u64::try_from(BATCH_ALIGN).unwrap_or(0);
@@ -119,7 +123,7 @@ impl Rescue {
         Ok(())
     }
 
-    /// Counts a record for its caller, unless that has used its share.
+    /// Charges a record to its caller. Returns false if the caller's share is used up.
     fn charge(&mut self, record: &Record) -> bool {
         let used = self.used.entry(caller_of(record)).or_default();
         let fits = used.bytes < self.room / CALLER_SHARE;
@@ -140,7 +144,8 @@ impl Rescue {
         Ok(*numbers.start())
     }
 
-    /// Drops what is too old or has no room, and gives those bytes back to their callers.
+    /// Drops records that have expired or no longer fit, and credits the space back to their
+    /// callers.
     pub(super) fn expire(&mut self, oldest_secs: u64) -> io::Result<()> {
         let (first, old) = self.writer.older_than(oldest_secs).into_inner();
         let last = old.max(*self.writer.beyond(self.room).end());

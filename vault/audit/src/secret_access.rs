@@ -1,9 +1,13 @@
-//! Who opened which secret: a record of each time that a process of this node's tasks did, or was refused.
+//! The log of secret opens, which records every attempt to open a secret of this node's tasks,
+//! including denied ones.
 //!
-//! The one who opens waits for nothing here. Records go to the disk together, once a second, as lines of JSON that other
-//! programs can read; each holds a digest of all before it. There are no names and no values in them. Equal opens of one process
-//! within a second are one line with their number. Where many processes of one task open, or those of one service write many
-//! lines, they are counted together: so nobody can fill memory, or push what others did out of the files, and none is missing.
+//! Recording never blocks the process that opens the file. Records are written once a second as
+//! JSON lines that other programs can read. Each contains a digest of all earlier lines, but no
+//! secret names or values.
+//!
+//! Identical opens by one process within a second become one line with a count. Opens are
+//! aggregated further if a task has many processes or a service produces many lines. Every open is
+//! still counted, but a task cannot exhaust memory or evict other tasks' records.
 
 mod files;
 mod pages;
@@ -26,60 +30,62 @@ use parking_lot::{Condvar, Mutex};
 use files::Files;
 pub use pages::page;
 
-/// The folder of the files inside the state directory. It outlives the cluster that this node is in.
+/// The log's subdirectory in the state directory. It is kept when the node leaves its cluster.
 pub const DIRECTORY: &str = "opens";
-/// Records wait at most this long to be written: the bound of their loss.
+/// The longest that a record is buffered, which bounds how much a crash can lose.
 const GATHER: Duration = Duration::from_secs(1);
-/// Different records of one task within a second, before those that differ in the process alone are counted together; and
-/// before those are that differ in the program.
+/// The number of distinct records per task and second above which opens from different processes
+/// are merged. At twice this number, opens from different programs are merged too.
 const TASK_LINES: usize = 32;
-/// Lines of one service, however often its tasks start anew: the files hold some 200,000. Past it, its opens of each object are
-/// counted together until there is a line for them.
+/// The rate limit on one service's lines, across task restarts. For scale, the files hold about
+/// 200,000 lines. Over the limit, opens are counted per object until a line can be written.
 const SERVICE_LINES: Rate = Rate { burst: 1_000, every_secs: 10 };
-/// Different opens of one service that get a line at once, even past that rate. So a program cannot
-/// delay the record of a read by opening its other secrets often.
+/// How many distinct opens per service are written immediately, even over the rate limit. This
+/// keeps a program from delaying the record of one read by repeatedly opening its other secrets.
 const FIRST_OPENS_MAX: usize = 4 * GRANTS_MAX;
-/// Refused opens that one file system reports in the daemon's log. The audit has all of them.
+/// The rate limit on one file system's warnings about denied opens in the daemon's log. All of them
+/// are still audited.
 const WARNINGS: Rate = Rate { burst: 20, every_secs: 10 };
-/// Bytes of a program's path.
+/// The maximum length of a program's path, in bytes.
 const PROGRAM_BYTES_MAX: usize = 256;
-/// In place of several users.
+/// The placeholder UID in a record that covers several users.
 const SEVERAL_USERS: u32 = u32::MAX;
 
-/// One line.
+/// One line in the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Opened {
-    /// Counted from 1, without holes.
+    /// The sequence number, which starts at 1 and has no gaps.
     pub number: u64,
     pub at: Timestamp,
     pub what: What,
     pub times: u64,
 }
 
-/// What equal opens have in common.
+/// The details of an open. Opens with equal details are counted together.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct What {
-    /// `ObjectId::LEAST` for several of a service.
+    /// `ObjectId::LEAST` if the record covers several tasks of a service.
     pub task: TaskId,
     /// `None` if the manager's message lacked it.
     pub service: Option<ServiceId>,
     /// The secret's or config's ID.
     pub object: String,
     pub version: u64,
-    /// 0 for several.
+    /// 0 if the record covers several processes.
     pub pid: u32,
-    /// The highest number for several.
+    /// `u32::MAX` if the record covers several users.
     pub uid: u32,
-    /// Empty for several.
+    /// Empty if the record covers several programs.
     pub program: String,
     pub is_refused: bool,
     /// A reader outside the task, as in `container web-1` or `unit shop.service`. Usually empty.
     pub reader: String,
-    /// Set if this is no open, but the reason why opens may be missing.
+    /// If not empty, this record marks a gap rather than an open, and explains why opens may be
+    /// missing.
     pub gap: String,
 }
 
-/// The way to the records. Copies lead to the same ones.
+/// A handle to the log of opens. Clones share the same log.
 #[derive(Clone, Default)]
 pub struct OpenLog(Arc<Shared>);
 
@@ -87,34 +93,34 @@ pub struct OpenLog(Arc<Shared>);
 struct Shared {
     waiting: Mutex<Waiting>,
     changed: Condvar,
-    /// Whose files a subtree has.
+    /// The task and service that each subtree belongs to.
     readers: Mutex<BTreeMap<SubtreeId, (TaskId, Option<ServiceId>)>>,
     writer: Mutex<Option<JoinHandle<()>>>,
 }
 
-/// What opened, when first, and how often.
+/// The time of the first occurrence and the count, for each distinct open.
 type Counted = BTreeMap<What, (Timestamp, u64)>;
 
 #[derive(Default)]
 struct Waiting {
     counted: Counted,
-    /// How many of them each task has.
+    /// The number of entries in `counted` for each task.
     lines: BTreeMap<TaskId, usize>,
-    /// Of services, or of tasks of which none is known.
+    /// The rate limit state of each service, or of the task if its service is unknown.
     services: BTreeMap<ObjectId, ServiceLines>,
     is_ending: bool,
 }
 
 struct ServiceLines {
     bucket: TokenBucket,
-    /// Opens that wait for a line.
+    /// Opens that are held back by the rate limit.
     held: Counted,
-    /// The opens that have had a line since the bucket was last full, without their processes.
+    /// The opens written since the bucket was last full, without process details.
     written: BTreeSet<What>,
 }
 
 impl What {
-    /// Creates an admitted open by an unknown process, of a version that a task has.
+    /// Describes a permitted open of one of a task's versions by an unknown process.
     pub fn new((task, service): (TaskId, ServiceId), held: Held) -> Self {
         let (object, version) = (held.object.to_string(), held.version.into());
         let (program, reader, gap) = Default::default();
@@ -122,7 +128,7 @@ impl What {
         Self { task, service, object, version, pid, uid, program, is_refused: false, reader, gap }
     }
 
-    /// What it has in common with other opens of the task.
+    /// Removes the process details, so that the open can be merged with the task's other opens.
     fn of_several(self) -> Self {
         Self { pid: 0, uid: SEVERAL_USERS, program: String::new(), ..self }
     }
@@ -150,7 +156,7 @@ impl Waiting {
             let general = What { task, ..what.clone().of_several() };
             let is_first =
                 service.written.len() < FIRST_OPENS_MAX && service.written.insert(general.clone());
-            // Otherwise what waits comes first.
+            // Except for first opens, held-back records take priority.
             if is_first || service.held.is_empty() && service.bucket.has_tokens(now_secs) {
                 service.bucket.take(1);
                 *lines += 1;
@@ -162,7 +168,7 @@ impl Waiting {
         *times += opens;
     }
 
-    /// What is to be written now, oldest first.
+    /// Returns the records that are ready to be written, oldest first.
     fn take(&mut self, now_secs: u64) -> Vec<(What, (Timestamp, u64))> {
         self.lines.clear();
         let mut taken: Vec<_> = std::mem::take(&mut self.counted).into_iter().collect();
@@ -177,20 +183,20 @@ impl Waiting {
         taken
     }
 
-    /// Whether there is nothing to be written, now or later.
+    /// Returns whether nothing is queued or held back.
     fn is_idle(&self) -> bool {
         let holds_none = |service: &ServiceLines| service.held.is_empty();
         self.counted.is_empty() && self.services.values().all(holds_none) && !self.is_ending
     }
 }
 
-/// Returns the program that a process runs, or nothing if the process is gone.
+/// Returns the path of a process's executable, or an empty string if the process has exited.
 pub fn program_of(pid: u32) -> String {
     let program = std::fs::read_link(format!("/proc/{pid}/exe")).unwrap_or_default();
     shortened(&program.to_string_lossy())
 }
 
-/// A program's path without what would make a line long.
+/// Truncates a program's path and replaces control characters, to keep lines short.
 pub fn shortened(program: &str) -> String {
     let mut short = String::new();
     for letter in program.chars().map(|one| if one.is_control() { '?' } else { one }) {
@@ -203,7 +209,7 @@ pub fn shortened(program: &str) -> String {
 }
 
 impl OpenLog {
-    /// From now on the files of a subtree are those of a task.
+    /// Associates a subtree's files with a task.
     pub fn reads(&self, tree: SubtreeId, task: TaskId, service: Option<ServiceId>) {
         self.0.readers.lock().insert(tree, (task, service));
     }
@@ -212,7 +218,7 @@ impl OpenLog {
         self.0.readers.lock().remove(&tree);
     }
 
-    /// Begins to write what was recorded so far, and all that comes, into files of a directory.
+    /// Starts writing buffered and future records to files in `directory`.
     pub fn write_to(&self, directory: &Path) -> std::io::Result<()> {
         let mut files = Files::open(directory)?;
         let shared = Arc::clone(&self.0);
@@ -222,12 +228,12 @@ impl OpenLog {
         Ok(())
     }
 
-    /// Has everything written, and ends.
+    /// Writes all remaining records and stops the writer.
     pub fn end(&self) {
         self.0.waiting.lock().is_ending = true;
         self.0.changed.notify_all();
         let writer = self.0.writer.lock().take();
-        // A panic there was reported where it happened.
+        // If the thread panicked, the panic has already been reported.
         writer.and_then(|writer| writer.join().ok());
     }
 
@@ -242,7 +248,7 @@ impl OpenLog {
         self.record_earlier(clock::now(), what, 1);
     }
 
-    /// Records equal opens, of which the first was at an earlier time.
+    /// Records a number of identical opens, the first of which happened at `at`.
     pub fn record_earlier(&self, at: Timestamp, what: What, opens: u64) {
         let mut waiting = self.0.waiting.lock();
         let is_first = waiting.is_idle();
@@ -253,22 +259,24 @@ impl OpenLog {
         }
     }
 
-    /// Returns the hook of a file system. `save_waiters` stores who waits for its changes, so that
-    /// they outlive the daemon, and returns whether that worked.
+    /// Returns an audit hook for a file system. `save_waiters` persists the readers that are
+    /// waiting for changes, so that they survive a daemon restart, and returns whether it
+    /// succeeded.
     pub fn teller(&self, save_waiters: SaveWaiters) -> Arc<dyn Opens> {
         let warnings = Mutex::new(TokenBucket::new(WARNINGS, clock::now().secs()));
         Arc::new(Teller { log: self.clone(), save_waiters, warnings })
     }
 }
 
-/// Reads all files and checks their chain. Gives the numbers of the first and the last record. Stops once nobody wants it.
+/// Verifies the hash chain across all files, and returns the first and last record numbers. Stops
+/// early if `is_wanted` returns false.
 pub fn verify(directory: &Path, is_wanted: &dyn Fn() -> bool) -> Result<(u64, u64), String> {
-    // Files that change their names while they are read look broken.
+    // Retry once, because files that are rotated during the read look corrupt.
     files::verify(directory, is_wanted).or_else(|_| files::verify(directory, is_wanted))
 }
 
 impl Shared {
-    /// Writes what has gathered. False at the end.
+    /// Writes the next batch of records. Returns false on shutdown.
     fn write(&self, files: &mut Files) -> bool {
         let mut waiting = self.waiting.lock();
         self.changed.wait_while(&mut waiting, |one| one.is_idle());
@@ -286,7 +294,7 @@ impl Shared {
 
 type SaveWaiters = Box<dyn Fn(&[u64]) -> bool + Send + Sync>;
 
-/// One file system's hook.
+/// The audit hook of one file system.
 struct Teller {
     log: OpenLog,
     save_waiters: SaveWaiters,
@@ -310,7 +318,7 @@ impl Opens for Teller {
             tracing::warn!(object, version, pid, uid, "open refused: not a process of the task");
         }
         let reader = self.log.0.readers.lock().get(&subtree).copied();
-        // The last of a task that is just over.
+        // An unknown subtree means a late open by a task that has just exited.
         let Some((task, service)) = reader else { return Recorded::Kept };
         let program = shortened(&program);
         let (reader, gap) = Default::default();

@@ -1,6 +1,6 @@
-//! Copies of the records, as lines of JSON: in a file, or in the journal. A sink is a reader with a cursor, on a thread of its
-//! own, so it never takes part in a call. If it is slow or gone it catches up later, and says what was dropped meanwhile.
-//! After a crash it may repeat records.
+//! Sinks copy audit records as JSON lines to a file or the journal. Each sink reads the log with
+//! its own cursor on its own thread, so it never delays a call. A slow or unavailable sink catches
+//! up later, and reports any records dropped in the meantime. It may repeat records after a crash.
 
 use std::fmt;
 use std::fs::File;
@@ -21,20 +21,20 @@ use tonic::Code;
 use super::waiting::Waiting;
 use super::{Called, Chain, Filter, Record, Span};
 
-/// Between two looks for new records.
+/// How often to poll for new records.
 const PAUSE: Duration = Duration::from_millis(250);
-/// A write that takes longer is warned of.
+/// A write that takes longer than this triggers a warning.
 const PATIENCE: Duration = Duration::from_secs(5);
-/// Records that a sink missed are warned of so long.
+/// How long the warning about missed records stays active.
 const MISSED_WARNS: Duration = Duration::from_secs(DAY_SECS);
-/// Records of one write.
+/// The maximum number of records from each log in one write.
 const RECORDS_MAX: usize = 1_000;
 const NAMES: [&str; 2] = ["file", "journal"];
 
-/// Where copies go.
+/// A destination for copies of audit records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Sink {
-    /// Opened for each write, so that it can be rotated.
+    /// A file. It is reopened for each write, so that it can be rotated.
     File(PathBuf),
     /// The socket of systemd's journal.
     Journal(PathBuf),
@@ -61,7 +61,7 @@ impl Sink {
                 if !before.is_file() {
                     return written;
                 }
-                // Half a line would spoil the next one.
+                // Undo a partial write, which would corrupt the next line.
                 written.inspect_err(|_| drop(file.set_len(before.len())))?;
                 file.sync_data()
             }
@@ -84,13 +84,13 @@ impl fmt::Display for Sink {
     }
 }
 
-/// The sinks that run. Their threads end with this.
+/// The running sinks. Dropping this stops their threads.
 pub(super) struct Sinks {
     pub all: Vec<Arc<Progress>>,
     _source: Arc<Source>,
 }
 
-/// How far one sink has come.
+/// The progress of one sink.
 pub(super) struct Progress {
     sink: Sink,
     state: Mutex<State>,
@@ -98,7 +98,7 @@ pub(super) struct Progress {
 
 #[derive(Default)]
 struct State {
-    /// The last record of each log that it took; none before its first write.
+    /// The last record copied from each log, or `None` before the first write.
     cursor: Option<[u64; 3]>,
     checkpoint: Option<String>,
     writes_since: Option<Instant>,
@@ -107,7 +107,7 @@ struct State {
     missed_at: Option<Instant>,
 }
 
-/// What a sink's thread has of the audit. It does not keep the writer from ending.
+/// The parts of the audit log that a sink thread uses. Holding them does not keep the writer alive.
 pub(super) struct Source {
     pub chains: [Arc<Chain>; 3],
     pub waiting: Arc<Waiting>,
@@ -116,21 +116,21 @@ pub(super) struct Source {
 
 impl Source {
     fn notice(&self, text: String) {
-        // An audit that has ended takes none.
+        // This fails only if the audit log has shut down.
         self.waiting.push([Called { record: Record::notice(clock::now(), text), key: None }]).ok();
     }
 }
 
-/// What one write takes.
+/// The data for one write.
 #[derive(Default)]
 struct Batch {
     lines: Vec<Value>,
     cursor: [u64; 3],
-    /// How many records are missing before these, and the words for it.
+    /// The size and description of each gap before these records.
     gaps: Vec<(u64, String)>,
 }
 
-/// Starts a thread for each sink. That one comes, goes or moves is a record.
+/// Starts a thread for each sink. Adding, removing or moving a sink is itself audited.
 pub(super) fn start(source: Source, sinks: &[Sink], notice: &dyn Fn(String)) -> io::Result<Sinks> {
     let source = Arc::new(source);
     let mut started = Vec::new();
@@ -155,7 +155,7 @@ pub(super) fn start(source: Source, sinks: &[Sink], notice: &dyn Fn(String)) -> 
         let state = Mutex::new(State { cursor, ..State::default() });
         let progress = Arc::new(Progress { sink: sink.clone(), state });
         let (own, audit) = (Arc::clone(&progress), Arc::downgrade(&source));
-        // Nobody joins it: it may hang in a write for ever.
+        // The thread is never joined, because it could block in a write forever.
         std::thread::Builder::new().name("audit-sink".into()).spawn(move || own.run(&audit))?;
         started.push(progress);
     }
@@ -183,12 +183,13 @@ impl Progress {
         let hangs = state.writes_since.filter(|since| since.elapsed() > PATIENCE);
         let missed = state.missed_at.filter(|at| at.elapsed() < MISSED_WARNS);
         let trouble = (state.error.clone())
-            .or_else(|| hangs.map(|_| "a write does not return".to_owned()))
+            .or_else(|| hangs.map(|_| "a write is stalled".to_owned()))
             .or_else(|| missed.map(|_| format!("it missed {} records", state.missed)));
         SinkFacts { name: self.sink.name(), behind, missed: state.missed, trouble }
     }
 
-    /// Holds the audit only while it reads, never while it writes.
+    /// Copies records until the audit log closes. Holds a strong reference only while reading,
+    /// never while writing.
     fn run(&self, audit: &Weak<Source>) {
         while audit.strong_count() > 0 {
             let copied = self.copy(audit);
@@ -202,7 +203,7 @@ impl Progress {
         }
     }
 
-    /// Whether there was anything.
+    /// Copies one batch, and returns whether there was anything to copy.
     fn copy(&self, audit: &Weak<Source>) -> io::Result<bool> {
         let state = self.state.lock();
         let (before, checkpoint) = (state.cursor, state.checkpoint.clone());
@@ -232,7 +233,8 @@ impl Progress {
     }
 }
 
-/// A new sink begins with the oldest record that there is, and has missed none.
+/// Reads the next batch. A new sink starts at the oldest retained record, and does not count
+/// earlier ones as missed.
 fn read(chains: &[Arc<Chain>; 3], before: Option<[u64; 3]>) -> io::Result<Batch> {
     let mut batch = Batch { cursor: before.unwrap_or_default(), ..Batch::default() };
     for (log, taken) in Log::ALL.into_iter().zip(&mut batch.cursor) {
@@ -249,7 +251,8 @@ fn read(chains: &[Arc<Chain>; 3], before: Option<[u64; 3]>) -> io::Result<Batch>
     Ok(batch)
 }
 
-/// With the fields of `coffer audit --format json` that need no look at the state.
+/// Formats a record with the fields of `coffer audit --format json` that do not depend on the
+/// cluster state.
 fn line(log: Log, record: &Record) -> Value {
     let (actor, by) = (&record.actor, &record.attribution);
     let called = |number: u32| (!record.has_no_caller()).then_some(number);

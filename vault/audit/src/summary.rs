@@ -1,5 +1,6 @@
-//! What a run of records may hold: its times, and a Bloom filter of its terms. A question reads only the runs that may match.
-//! Summaries are in memory, some 2 bytes for each record, and are made anew when the files are read at a start.
+//! Summarizes a run of records by its time range and a Bloom filter of its search terms, so that a
+//! query reads only the runs that may match. Summaries take about 2 bytes of memory per record, and
+//! are rebuilt from the files at startup.
 
 use std::hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher};
 
@@ -9,13 +10,13 @@ use coffer_core::time::Timestamp;
 use super::Record;
 use super::filter::{Matcher, Term};
 
-/// Records of one run.
+/// The maximum number of records in a run.
 const RECORDS_MAX: u64 = 256;
 const WORDS: usize = 64;
-/// Bits that may be set before another run begins: up to there, fewer than one run in 100 is read in vain.
+/// A new run starts once this many bits are set, which keeps the false positive rate below 1%.
 const BITS_SET_MAX: u16 = 1_200;
 
-/// The bits of one term.
+/// The Bloom filter bits of one term.
 type Bits = [usize; 4];
 
 pub(super) struct Summary {
@@ -27,7 +28,7 @@ pub(super) struct Summary {
     words: [u64; WORDS],
 }
 
-/// The bits of a matcher's clauses.
+/// The Bloom filter bits of a matcher's clauses.
 pub(super) struct Probe<'a> {
     matcher: &'a Matcher<'a>,
     clauses: Vec<Vec<Bits>>,
@@ -45,7 +46,8 @@ impl Summary {
         }
     }
 
-    /// Whether a record of this time still fits. Runs expire as a whole, so none is longer than a day.
+    /// Returns whether a record with this timestamp fits in the run. Runs expire as a whole, so
+    /// each spans at most a day.
     pub(super) fn has_room(&self, at: Timestamp) -> bool {
         self.last + 1 - self.first < RECORDS_MAX
             && self.bits_set < BITS_SET_MAX
@@ -71,7 +73,7 @@ impl<'a> Probe<'a> {
         Self { matcher, clauses: clauses.collect() }
     }
 
-    /// False only if no record of the run matches.
+    /// Returns false only if no record in the run can match.
     pub(super) fn may_match(&self, summary: &Summary) -> bool {
         let has = |bits: &Bits| bits.iter().all(|bit| summary.has(*bit));
         self.matcher.overlaps(summary.earliest, summary.latest)

@@ -1,4 +1,5 @@
-//! The audit over a real folder: what comes back, what is dropped, and what breaks the chain.
+//! Tests of the audit log in a real directory: reading records back, retention and tamper
+//! detection.
 
 mod sinks;
 
@@ -45,14 +46,14 @@ fn listing() -> Called {
     Called { record: record(Call::SecretsList, 0), key: None }
 }
 
-/// Some 25 kB each.
+/// Returns records of about 25 kB each.
 fn large(call: Call, indexes: std::ops::RangeInclusive<u64>) -> Vec<Record> {
     indexes
         .map(|index| Record { touched: vec![ObjectId::LEAST; 1_000], ..record(call, index) })
         .collect()
 }
 
-/// Reads to the end, by small pages.
+/// Reads all records, in small pages.
 pub(crate) fn all_pages<T>(is_backwards: bool, read: impl Fn(Span) -> Page<T>) -> Vec<T> {
     let (mut all, mut from) = (Vec::new(), if is_backwards { u64::MAX } else { 0 });
     loop {
@@ -74,13 +75,13 @@ fn held(audit: &Audit, log: Log) -> Vec<Record> {
     found(audit, log, &Filter::default(), false)
 }
 
-/// Log by log.
+/// Returns the records of every log, one log after another.
 fn all(audit: &Audit) -> Vec<Record> {
     Log::ALL.into_iter().flat_map(|log| held(audit, log)).collect()
 }
 
 #[test]
-fn an_entry_that_is_applied_again_is_recorded_once() {
+fn replayed_entry_is_recorded_once() {
     let folder = coffer_testkit::folder();
     let entry =
         |index| record(if index % 2 == 0 { Call::SecretsRead } else { Call::SecretsCreate }, index);
@@ -97,7 +98,7 @@ fn an_entry_that_is_applied_again_is_recorded_once() {
 
 // Case 55.
 #[test]
-fn a_refused_change_names_few_objects_and_is_none() {
+fn rejected_change_is_truncated_and_logged_as_a_call() {
     let folder = coffer_testkit::folder();
     let (audit, touched) = (open(&folder), vec![ObjectId::LEAST; 1_001]);
     for (index, outcome) in [(1, 0), (2, 9)] {
@@ -109,7 +110,7 @@ fn a_refused_change_names_few_objects_and_is_none() {
 
 // Case 55.
 #[test]
-fn refused_changes_of_one_caller_are_counted_together_and_each_once() {
+fn rejected_changes_are_aggregated_and_counted_once() {
     let folder = coffer_testkit::folder();
     let member = |index| {
         let actor = Actor { uid: 1000, caller: Some(Caller::Operator), ..change(index).actor };
@@ -119,16 +120,16 @@ fn refused_changes_of_one_caller_are_counted_together_and_each_once() {
     audit.written((1..=1_000).map(member).collect());
     let before = all(&audit);
     assert!(before.len() < 150, "{} records", before.len());
-    assert_eq!(held(&audit, Log::Changes).len(), 100, "what changed something stands alone");
+    assert_eq!(held(&audit, Log::Changes).len(), 100, "successful changes are recorded individually");
     assert_eq!(before.iter().map(|one| one.times).sum::<u32>(), 1_000);
     drop(audit);
     let audit = open(&folder);
     audit.written((1..=1_000).map(member).collect());
-    assert_eq!(all(&audit), before, "applied again after a crash");
+    assert_eq!(all(&audit), before, "a replay after a crash adds no records");
 }
 
 #[test]
-fn refused_changes_are_counted_by_identity_whatever_the_session() {
+fn rejected_changes_are_aggregated_by_identity_across_sessions() {
     let refused = |index: u64| {
         let mut record = Record { outcome: 6, ..change(index) };
         record.actor.key =
@@ -143,7 +144,7 @@ fn refused_changes_are_counted_by_identity_whatever_the_session() {
 }
 
 #[test]
-fn equal_calls_are_one_record_with_a_number_even_of_root() {
+fn identical_calls_are_merged_even_for_root() {
     let folder = coffer_testkit::folder();
     let audit = open(&folder);
     let refused = || Called { record: Record { outcome: 5, ..listing().record }, key: None };
@@ -153,7 +154,7 @@ fn equal_calls_are_one_record_with_a_number_even_of_root() {
 }
 
 #[test]
-fn pages_find_exactly_what_matches_either_way_and_after_a_start() {
+fn filters_work_in_both_directions_and_after_restart() {
     let (folder, now) = (coffer_testkit::folder(), clock::now());
     let object = |number: u64| ObjectId::parse(&format!("{number:025}")).unwrap();
     let numbered = |index: u64| {
@@ -194,7 +195,7 @@ fn pages_find_exactly_what_matches_either_way_and_after_a_start() {
 }
 
 #[test]
-fn a_question_reads_only_the_runs_that_may_match() {
+fn query_skips_runs_that_cannot_match() {
     let folder = coffer_testkit::folder();
     let audit = open(&folder);
     audit.written(
@@ -205,7 +206,7 @@ fn a_question_reads_only_the_runs_that_may_match() {
     );
     audit.flush().unwrap();
     let filter = Filter { objects: vec![ObjectId::LEAST], ..Filter::default() };
-    // One page reads fewer records than stand before this one.
+    // A single page could not reach this record if it had to scan all the earlier ones.
     let page = audit
         .chain(Log::Changes)
         .unwrap()
@@ -215,7 +216,7 @@ fn a_question_reads_only_the_runs_that_may_match() {
 
 // Case 55.
 #[test]
-fn a_flood_of_reads_pushes_out_no_change_and_what_it_does_push_out_is_recorded() {
+fn read_flood_spares_changes_and_records_its_evictions() {
     let folder = coffer_testkit::folder();
     let audit =
         open_at(folder.path(), Settings { max_bytes: 4 << 20, ..Settings::default() }).unwrap();
@@ -238,10 +239,10 @@ fn by(identity: &str, mut records: Vec<Record>) -> Vec<Record> {
 }
 
 #[test]
-fn one_identity_that_floods_a_log_evicts_no_record_of_another() {
+fn flooding_identity_cannot_evict_anothers_records() {
     for (log, call) in [(Log::Reads, Call::SecretsRead), (Log::Changes, Call::SecretsRotate)] {
         let (folder, mut audit) = (coffer_testkit::folder(), Audit::none());
-        // Each round is more than the log holds, and the shares outlast a restart.
+        // Each round overflows the log. The callers' shares must survive the restarts.
         for first in [1, 301, 601] {
             drop(audit);
             let settings = Settings { max_bytes: 4 << 20, ..Settings::default() };
@@ -266,14 +267,14 @@ fn one_identity_that_floods_a_log_evicts_no_record_of_another() {
 }
 
 #[test]
-fn records_that_are_rescued_one_by_one_pay_for_their_padding() {
+fn individually_rescued_records_are_charged_for_padding() {
     let folder = coffer_testkit::folder();
     let home = home(&folder);
     let full = home.open(Log::Changes, &mut |_| {}).unwrap();
     full.append(&by("mallory", (1..=600).map(change).collect()).iter().collect::<Vec<_>>());
     let mut rescue = rescue::Rescue::open(&home, Log::Changes, 0).unwrap();
     (1..=600).for_each(|number| rescue.save(&full.chain, number..=number).unwrap());
-    // A share is 2 MiB, and each write takes a block of 4 KiB.
+    // A share is 2 MiB, and each write uses a 4 KiB block.
     assert!((400..=512).contains(&rescue.writer.chain.last()), "{}", rescue.writer.chain.last());
 }
 
@@ -283,7 +284,7 @@ fn home(folder: &TestFolder) -> Home {
 }
 
 #[test]
-fn a_large_audit_takes_records_while_it_is_read_and_writes_each_once() {
+fn records_queued_during_background_load_are_written_once() {
     let folder = coffer_testkit::folder();
     open(&folder).written(vec![change(1)]);
     let home = home(&folder);
@@ -300,7 +301,7 @@ fn a_large_audit_takes_records_while_it_is_read_and_writes_each_once() {
 }
 
 #[test]
-fn records_go_after_their_time_but_for_the_last_of_them() {
+fn expired_records_are_dropped_except_the_newest() {
     let folder = coffer_testkit::folder();
     let aged = |(index, days): (u64, u64)| {
         let at = Timestamp::from_nanos(clock::now().nanos() - days * DAY_SECS * 1_000_000_000);
@@ -326,9 +327,9 @@ fn an_edited_record_breaks_the_chain() {
     }
     let chain = audit.chain(Log::Changes).unwrap();
     chain.verify(&|| true).unwrap();
-    assert!(matches!(chain.verify(&|| false), Err(LogError::Cancelled)), "nobody waits");
+    assert!(matches!(chain.verify(&|| false), Err(LogError::Cancelled)), "verification stops when canceled");
     drop(audit);
-    // A second start covers what the first one wrote.
+    // Reopen the log, so that the first run's records are no longer at its tail.
     drop(open(&folder));
     let path = folder.path().join("0000000000000001.seg");
     let mut bytes = std::fs::read(&path).unwrap();
@@ -338,9 +339,10 @@ fn an_edited_record_breaks_the_chain() {
     assert!(matches!(broken, LogError::Damaged { offset: 8192, .. }), "{broken}");
 }
 
-/// The second process is this test again, with a folder in its environment, and ends as a daemon would.
+/// The test reruns itself in a child process, passing a directory in the environment. The child
+/// exits as the daemon would.
 #[test]
-fn a_process_whose_audit_has_ended_does_not_go_on_without() {
+fn process_exits_if_the_audit_writer_stops() {
     const FOLDER: &str = "AUDIT_THAT_HAS_ENDED";
     if let Some(path) = std::env::var_os(FOLDER) {
         let audit = open_at(path.as_ref(), Settings::default()).unwrap();
@@ -353,7 +355,7 @@ fn a_process_whose_audit_has_ended_does_not_go_on_without() {
     }
     let folder = coffer_testkit::folder();
     let mut again = Command::new(std::env::current_exe().unwrap());
-    again.args(["--exact", "tests::a_process_whose_audit_has_ended_does_not_go_on_without"]);
+    again.args(["--exact", "tests::process_exits_if_the_audit_writer_stops"]);
     let ended = again.env(FOLDER, folder.path()).output().unwrap();
     assert_eq!(ended.status.code(), Some(70), "{ended:?}");
 }

@@ -1,5 +1,5 @@
-//! The records that wait to be written. Whoever calls adds one under a lock; the writing thread is
-//! woken once for all that come within the time that records may wait.
+//! The queue of records waiting to be written. Callers add records under a lock, and the writer
+//! thread is woken once per batch.
 
 use std::io;
 use std::sync::mpsc::{self, Sender};
@@ -11,38 +11,39 @@ use parking_lot::{Condvar, Mutex};
 use super::aggregate::Aggregator;
 use super::{Called, Record};
 
-/// Records of calls that changed nothing wait at most this long to be written: the bound of their loss.
+/// The longest that the record of a read-only call is buffered, which bounds how much a crash can
+/// lose.
 const GATHER: Duration = Duration::from_secs(1);
-/// Or until so many wait.
+/// A batch is written early once it has this many records.
 const GATHER_RECORDS: usize = 1_000;
-/// Records that may wait for the writer; past it, callers wait too.
+/// The queue's capacity. Callers block when it is full.
 const QUEUE_MAX: usize = 65_536;
-/// Of the records that wait, so many are looked at for one that a new call repeats.
+/// How many recently queued records are searched for a duplicate of a new call.
 const REPEATS_WITHIN: usize = 32;
 
-/// Who waits for the disk, and whether for counts that are held back, too.
+/// A flush request: the channel to notify, and whether to include rate-limited counts.
 pub(super) type Flush = (Sender<()>, bool);
 
-/// The audit's thread has ended.
+/// The error returned once the writer thread has exited.
 pub(super) struct Ended;
 
-/// What callers and the writing thread share.
+/// The queue shared by callers and the writer thread.
 #[derive(Default)]
 pub(super) struct Waiting {
     pending: Mutex<Pending>,
-    /// Tells the thread that there is something to do.
+    /// Wakes the writer thread when there is work.
     work: Condvar,
-    /// Tells callers that there is room again, or never will be.
+    /// Wakes callers when the queue has room or is closed.
     room: Condvar,
 }
 
 #[derive(Default)]
 struct Pending {
-    /// What is not on its way to the disk yet.
+    /// Records that the writer has not picked up yet.
     records: Vec<Record>,
-    /// For each log, the last entry of Raft that its files had at the start.
+    /// For each log, the last Raft index that was on disk at startup.
     exported: Option<[u64; 3]>,
-    /// What came before that was known.
+    /// Calls that arrived before `exported` was known.
     early: Vec<Called>,
     aggregator: Aggregator,
     flushes: Vec<Flush>,
@@ -51,7 +52,7 @@ struct Pending {
 }
 
 impl Waiting {
-    /// Leaves records to the thread.
+    /// Queues records for the writer thread.
     pub(super) fn push(&self, calls: impl IntoIterator<Item = Called>) -> Result<(), Ended> {
         let mut pending = self.pending.lock();
         self.room.wait_while(&mut pending, |p| {
@@ -68,7 +69,7 @@ impl Waiting {
         Ok(())
     }
 
-    /// Returns once everything recorded so far is on the disk.
+    /// Waits until everything recorded so far is on disk.
     pub(super) fn flush(&self, with_counts: bool) -> io::Result<()> {
         let (sender, flushed) = mpsc::channel();
         let mut pending = self.pending.lock();
@@ -79,10 +80,11 @@ impl Waiting {
             self.work.notify_one();
         }
         drop(pending);
-        flushed.recv().map_err(|_| io::Error::other("the audit has ended"))
+        flushed.recv().map_err(|_| io::Error::other("the audit log has shut down"))
     }
 
-    /// Takes the last entry of Raft that each log has on the disk, and with it the records that waited for that.
+    /// Sets the last Raft index that each log has on disk, and processes the calls that arrived
+    /// earlier.
     pub(super) fn begin(&self, exported: [u64; 3]) {
         let mut pending = self.pending.lock();
         pending.exported = Some(exported);
@@ -93,14 +95,15 @@ impl Waiting {
         self.room.notify_all();
     }
 
-    /// Waits for something to write, then for more of it, and takes it all.
+    /// Waits for work, gives a batch time to accumulate, and returns it.
     pub(super) fn next_round(&self, idle_max: Duration) -> (Vec<Record>, Vec<Flush>, bool) {
         let Self { pending, work, room } = self;
         let mut pending = pending.lock();
         work.wait_while_for(&mut pending, |p| p.is_idle(), idle_max);
         work.wait_while_for(&mut pending, |p| !p.is_urgent(), GATHER);
         let all = pending.is_ending || pending.flushes.iter().any(|(_, with_counts)| *with_counts);
-        // As many again are likely, and a list that grows is copied and wiped each time.
+        // Preallocate for a batch of similar size, because a growing vector is copied and wiped on
+        // each reallocation.
         let next = Vec::with_capacity(pending.records.len().min(2 * GATHER_RECORDS));
         let mut records = std::mem::replace(&mut pending.records, next);
         records.extend(pending.aggregator.take(clock::now().secs(), all));
@@ -110,7 +113,7 @@ impl Waiting {
         (records, flushes, is_ending)
     }
 
-    /// Wakes all who wait, because the thread is gone.
+    /// Wakes all waiters after the writer thread has exited.
     pub(super) fn close(&self) {
         let mut pending = self.pending.lock();
         pending.has_ended = true;
@@ -118,7 +121,7 @@ impl Waiting {
         self.room.notify_all();
     }
 
-    /// Has the thread write what waits, and end.
+    /// Asks the writer thread to drain the queue and exit.
     pub(super) fn end(&self) {
         self.pending.lock().is_ending = true;
         self.work.notify_one();
@@ -129,7 +132,7 @@ impl Pending {
     fn take(&mut self, now_secs: u64, Called { record, key }: Called) {
         let record = record.cut();
         let Some(exported) = &self.exported else { return self.early.push(Called { record, key }) };
-        // Entries are applied again after a restart.
+        // Skip entries that are replayed after a restart.
         if (1..=*record.log().of(exported)).contains(&record.index) {
             return;
         }

@@ -1,5 +1,6 @@
-//! Who may do what (`docs/how-to/access.md`). A binding gives a role over some names; `Rights` is the one decision. Which rights a command
-//! needs stands in `state/rights`, which a call needs in `calls`.
+//! Access control (see `docs/how-to/access.md`). A binding grants a role over a set of names, and
+//! `Rights` makes every access decision. The rights needed for each command are defined in
+//! `state/rights`, and those for each call in `calls`.
 
 mod approval;
 mod batch;

@@ -1,5 +1,6 @@
-//! What the cluster knows of each manager's audit log: where its chains ended when it last said so. A chain that no longer leads
-//! through that point was cut off or rewritten, and every manager can tell. The records themselves are not here.
+//! The replicated record of the chain heads that each manager last published for its audit log. If
+//! a chain no longer passes through its published head, every manager can tell that it was
+//! truncated or rewritten. The audit records themselves are not stored here.
 
 pub mod attribution;
 mod checkpoint;
@@ -15,18 +16,21 @@ use crate::time::Timestamp;
 pub use checkpoint::{Checkpoint, CheckpointError};
 
 pub const DAY_SECS: u64 = 86_400;
-/// How long a finding is warned of. Nobody can clear it earlier: whoever caused it could, too.
+/// How long the warning about a finding stays active. It cannot be cleared early, because the
+/// attacker could then clear it too.
 const FINDING_WARNS_SECS: u64 = 7 * DAY_SECS;
-/// Findings that are kept: one of each kind, for each log of seven managers.
+/// The maximum number of findings to keep, enough for one of each kind for every log of seven
+/// managers.
 const FINDINGS_MAX: usize = 64;
 
-/// One of a manager's chains of records. They are kept apart, so that a flood of one kind pushes out none of another.
+/// One of a manager's audit logs. They are separate so that a flood of one kind of record cannot
+/// evict another kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Log {
     Changes,
-    /// Reads of values, and logins.
+    /// Value reads and logins.
     Reads,
-    /// All other calls, and refusals.
+    /// All other calls, including rejected ones.
     Calls,
 }
 
@@ -59,7 +63,7 @@ impl Log {
         Self::ALL.into_iter().find(|log| log.name() == name)
     }
 
-    /// Its own of three things that stand in the order of `ALL`.
+    /// Selects this log's element from an array in the order of `ALL`.
     pub fn of<T>(self, [changes, reads, calls]: &[T; 3]) -> &T {
         match self {
             Self::Changes => changes,
@@ -72,38 +76,39 @@ impl Log {
 /// The last record of a chain. Its digest covers all records before it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Head {
-    /// 0 while there is none.
+    /// 0 if the chain is empty.
     pub number: u64,
     pub digest: [u8; 32],
 }
 
-/// How a chain stands.
+/// The state of a hash chain.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Chain {
-    /// The oldest record that is kept, and its time.
+    /// The number and time of the oldest retained record.
     pub first: u64,
     pub first_at: Timestamp,
     pub head: Head,
-    /// The last record that does not follow the one before it; 0 if all do.
+    /// The last record that does not link to its predecessor, or 0 if the chain is intact.
     pub broken_at: u64,
 }
 
-/// What a manager finds in its files when it is asked about an earlier head.
+/// A manager's report on one of its chains, checked against an earlier head.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Report {
     pub chain: Chain,
-    /// The number that was asked about, with the digest that is there now: zeros if the record is not.
+    /// The requested record number and its current digest, which is all zeros if the record is
+    /// missing.
     pub earlier: Head,
 }
 
-/// What happened to records that should still be there.
+/// A way in which records that should have been retained were lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Loss {
-    /// The chain had reached this record, and ends before it.
+    /// The chain once reached this record, but now ends before it.
     Cut(u64),
-    /// This record, or one before it, is not what it was.
+    /// This record or an earlier one was modified.
     Rewritten(u64),
-    /// The records before this one went before their time: for lack of room, or by somebody's hand.
+    /// The records before this one were dropped early, either for lack of space or deliberately.
     Dropped(u64),
 }
 
@@ -120,7 +125,8 @@ impl fmt::Display for Loss {
 }
 
 impl Report {
-    /// Compares it with how the chain stood at an earlier time. Records are due to be kept for `keep_secs`.
+    /// Compares the report with the chain's earlier state, and returns any losses. `keep_secs` is
+    /// the retention period.
     pub fn losses(
         &self,
         log: Log,
@@ -136,7 +142,8 @@ impl Report {
         } else if number != 0 && chain.first <= number && self.earlier != known.head {
             losses.push(Loss::Rewritten(number));
         }
-        // What is dropped for its age leaves the last expired record behind, which the chain vouches for.
+        // Normal expiry keeps the last expired record, so the chain itself proves that the dropped
+        // ones were old enough.
         let is_young = |at: Timestamp| at.secs().saturating_add(keep_secs) > now.secs();
         let has_no_witness = chain.first > known.first.max(1) && is_young(chain.first_at);
         let has_lost_head = number != 0 && chain.first > number && is_young(known_at);
@@ -147,21 +154,21 @@ impl Report {
     }
 }
 
-/// What a manager said last.
+/// The chain heads that a manager last published.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Published {
-    /// A node that becomes a manager again has another one, and new files.
+    /// A node that is promoted again gets a new Raft ID and starts new logs.
     pub raft_id: u64,
     pub at: Timestamp,
     pub keep_secs: u64,
     pub chains: [Chain; 3],
 }
 
-/// A loss that the cluster found.
+/// A loss of audit records that the cluster detected.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
     pub node: NodeId,
-    /// The node may be gone when this is read.
+    /// Stored here because the node may have been removed by the time this is read.
     pub hostname: String,
     pub log: Log,
     pub loss: Loss,
@@ -169,42 +176,44 @@ pub struct Finding {
 }
 
 impl Finding {
-    /// Whether it is still warned of.
+    /// Returns whether the finding should still produce a warning.
     pub fn is_recent(&self, now_secs: u64) -> bool {
         self.at.secs().saturating_add(FINDING_WARNS_SECS) > now_secs
     }
 }
 
-/// A command about the audit.
+/// A change to the replicated audit state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// The key that signs checkpoints. The first one stays.
+    /// Sets the key that signs checkpoints, unless one is already set.
     SetKey(Sealed),
-    /// A manager's chains, each with what it has at the head that it published before.
+    /// Publishes a manager's chains, each with its current digest at the previously published head.
     Publish { node: NodeId, keep_secs: u64, reports: Box<[Report; 3]> },
 }
 
-/// All that the state has of the audit.
+/// The replicated audit state.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Heads {
     pub key: Option<Sealed>,
     pub managers: BTreeMap<NodeId, Published>,
-    /// The oldest first.
+    /// Ordered oldest first.
     pub findings: Vec<Finding>,
 }
 
 impl Heads {
-    /// What a manager published of the files that it has now.
+    /// Returns the heads that a manager published for its current logs.
     pub fn of(&self, node: &Node) -> Option<&Published> {
         self.managers.get(&node.id).filter(|known| Some(known.raft_id) == node.raft_id)
     }
 
-    /// How long records are due to be kept: one manager alone cannot shorten that unnoticed.
+    /// Returns the longest retention period of any manager, so that a single manager cannot shorten
+    /// it unnoticed.
     pub fn keep_secs(&self) -> u64 {
         self.managers.values().map(|one| one.keep_secs).max().unwrap_or(0)
     }
 
-    /// Takes a manager's new heads, and keeps what they show to be lost. An answer about another head than the known one is stale.
+    /// Stores a manager's new heads, and records any losses they reveal. Ignores a stale report,
+    /// which refers to a head other than the stored one.
     pub(crate) fn publish(
         &mut self,
         node: &Node,
@@ -240,14 +249,14 @@ impl Heads {
     }
 }
 
-/// One place that a manager copies its records to.
+/// The status of one of a manager's audit sinks.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SinkFacts {
     /// `file` or `journal`.
     pub name: &'static str,
-    /// Records that it has not taken yet.
+    /// The number of records not yet copied.
     pub behind: u64,
-    /// Records that were dropped before it took them, since the daemon started.
+    /// The number of records dropped before they could be copied, since the daemon started.
     pub missed: u64,
     pub trouble: Option<String>,
 }
@@ -273,18 +282,18 @@ mod tests {
 
     // Case 55.
     #[test]
-    fn a_chain_has_to_lead_through_its_last_head_and_keep_its_records_for_their_time() {
+    fn truncation_rewrites_and_early_drops_are_detected() {
         let known = report(10, 20, 50, Head::default()).chain;
         let mut broken = report(10, 20, 60, head(50, 1));
         broken.chain.broken_at = 30;
         for (what, report, expected) in [
-            ("it grew", report(10, 20, 60, head(50, 1)), None),
-            ("old records went", report(20, 34, 60, head(50, 1)), None),
+            ("records appended", report(10, 20, 60, head(50, 1)), None),
+            ("expired records dropped", report(20, 34, 60, head(50, 1)), None),
             ("cut", report(10, 20, 49, head(50, 0)), Some(Loss::Cut(50))),
-            ("written anew", report(10, 20, 60, head(50, 2)), Some(Loss::Rewritten(50))),
+            ("rewritten", report(10, 20, 60, head(50, 2)), Some(Loss::Rewritten(50))),
             ("edited", broken, Some(Loss::Rewritten(30))),
-            ("young records went", report(20, 36, 60, head(50, 1)), Some(Loss::Dropped(20))),
-            ("begun anew, backdated", report(51, 0, 60, head(50, 0)), Some(Loss::Dropped(51))),
+            ("unexpired records dropped", report(20, 36, 60, head(50, 1)), Some(Loss::Dropped(20))),
+            ("restarted and backdated", report(51, 0, 60, head(50, 0)), Some(Loss::Dropped(51))),
         ] {
             let losses = |log| report.losses(log, (&known, day(399)), (365 * DAY_SECS, day(400)));
             assert_eq!(losses(Log::Changes), Vec::from_iter(expected), "{what}");
@@ -295,7 +304,7 @@ mod tests {
 
     // Case 55.
     #[test]
-    fn a_finding_outlasts_later_heads_and_neither_a_stale_report_nor_a_new_manager_makes_one() {
+    fn findings_persist_and_have_no_false_positives() {
         let Action::Cluster(ClusterAction::Create(first)) = create_cluster() else {
             unreachable!()
         };
@@ -309,7 +318,7 @@ mod tests {
         let node = Node { raft_id: Some(2), ..node };
         assert_eq!(publish(&node, 9, Head::default()), (9, 0), "promoted again");
         assert_eq!(publish(&node, 5, head(9, 0)), (5, 3));
-        assert_eq!(publish(&node, 4, head(5, 0)), (4, 3), "one of a kind");
+        assert_eq!(publish(&node, 4, head(5, 0)), (4, 3), "only one finding of each kind is kept");
         assert_eq!(publish(&node, 6, head(4, 1)), (6, 3));
         let is_recent = |on| heads.findings[0].is_recent(day(on).secs());
         assert!(is_recent(7) && !is_recent(8));

@@ -1,4 +1,4 @@
-//! The cluster itself: its identity, its root certificate, its join tokens' secrets and its unlock key, sealed.
+//! The cluster's record: its ID, its root CA, and its sealed join token secrets and unlock key.
 
 pub mod backups;
 pub mod certificate_log;
@@ -24,68 +24,69 @@ use crate::id::{ClusterId, ObjectId};
 use crate::keys::seal::{Kind, SealContext, Sealed, SealedAt};
 use crate::secret::Meta;
 
-/// What all managers agree on before anything else.
+/// The cluster-wide record, which is the first thing that the managers agree on.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Cluster {
     pub id: ClusterId,
     pub meta: Meta,
-    /// The root certificate, exactly the bytes whose digest stands in the join tokens.
+    /// The root CA certificate. Join tokens contain the digest of these exact bytes.
     pub root_certificate: String,
-    /// `None` where an external CA alone has it.
+    /// `None` if only an external CA has the key.
     pub root_key: Option<Sealed>,
     pub worker_token: Sealed,
     pub manager_token: Sealed,
-    /// Only rises.
+    /// The feature level, which never decreases.
     pub level: Level,
-    /// The version of `cofferd` that raised it last; empty at the first level.
+    /// The `cofferd` version that last raised the level. Empty at the initial level.
     pub level_version: String,
-    /// What the managers' disks are locked under. There is one while autolock is on.
+    /// The key that locks the managers' disks. Set while autolock is on.
     pub unlock_key: Option<Sealed>,
-    /// The version of the active key. It also rises when autolock is turned off.
+    /// The version of the active unlock key. It also increases when autolock is turned off.
     pub lock_version: u32,
-    /// A new unlock key that no client has confirmed showing yet.
+    /// A new unlock key, until a client confirms that it has displayed it.
     pub pending_unlock_key: Option<VersionedUnlockKey>,
-    /// Backups that are made by themselves.
+    /// Scheduled backups.
     pub backups: Backups,
-    /// Which root that is, and one that comes.
+    /// The root CA's generation, and any rotation in progress.
     pub roots: Roots,
-    /// There is one from the first invitation on.
+    /// Created with the first invitation.
     pub api_root: Option<ApiRoot>,
     pub audit: Heads,
     pub settings: Settings,
 }
 
-/// A sealed unlock key and its version. No two keys of a cluster have the same version.
+/// A sealed unlock key and its version, which is unique within the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VersionedUnlockKey {
     pub version: u32,
     pub key: Sealed,
 }
 
-/// What managers prove themselves to people with. It signs nothing else, and the nodes' root signs nothing for people.
+/// The root CA that authenticates managers to API clients. It signs nothing else, and the nodes'
+/// root CA is never used for this.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ApiRoot {
-    /// In PEM: exactly the bytes whose digest stands in invitations.
+    /// The certificate in PEM. Invitations contain the digest of these exact bytes.
     pub certificate: String,
     pub key: Sealed,
-    /// A manager that had its key was removed or demoted.
+    /// Whether a manager that held the key has since been removed or demoted.
     pub is_known_to_former: bool,
 }
 
-/// A root that signs certificates.
+/// A root CA that signs certificates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Signer<'a> {
     pub generation: Generation,
     /// One PEM block.
     pub certificate: &'a str,
-    /// `None` where an external CA alone has it.
+    /// `None` if only an external CA has the key.
     pub key: Option<&'a Sealed>,
-    /// Who is asked to sign; nobody where the managers do it.
+    /// The external CAs to send signing requests to. Empty if the managers sign.
     pub external: &'a [HttpsUrl],
 }
 
 impl Cluster {
-    /// Takes over what a change names.
+    /// Applies the settings that are present in `change`.
     pub fn configure(&mut self, change: SettingsChange) {
         let SettingsChange { task_history, cert_expiry_secs, labels, force_rotate } = change;
         self.roots.lifetime_secs = cert_expiry_secs.or(self.roots.lifetime_secs);
@@ -112,7 +113,7 @@ impl Cluster {
         self.pending_unlock_key.as_ref().map(|pending| pending.version)
     }
 
-    /// One of the cluster's own sealed values.
+    /// Returns one of the cluster's own sealed values.
     pub fn sealed(&self, kind: Kind) -> Option<&Sealed> {
         match kind {
             Kind::RootKey => self.root_key.as_ref(),
@@ -139,18 +140,19 @@ impl Cluster {
         }
     }
 
-    /// Where one of the cluster's own sealed values belongs; the key of the first root, if it is a root's.
+    /// Returns the seal context for one of the cluster's own values. For a root CA key, this is the
+    /// first generation's context.
     pub fn seal_context(id: ClusterId, kind: Kind) -> SealContext {
         let object: ObjectId = id.object();
         SealContext { cluster: id, kind, object, version: 1 }
     }
 
-    /// Where the key of a root belongs.
+    /// Returns the seal context for a root CA key.
     pub fn root_seal_context(id: ClusterId, generation: Generation) -> SealContext {
         SealContext { version: generation.0, ..Self::seal_context(id, Kind::RootKey) }
     }
 
-    /// All sealed values of the cluster's own, with their places.
+    /// Returns all of the cluster's own sealed values, with their locations and contexts.
     pub fn own(&self) -> impl Iterator<Item = (SealedAt, SealContext, &Sealed)> {
         let root = self.root(self.roots.generation);
         let next = self.roots.change.as_ref().and_then(|change| self.root(change.generation));
@@ -173,7 +175,7 @@ impl Cluster {
         change.and_then(|change| change.key.as_mut())
     }
 
-    /// The root in use.
+    /// Returns the current root CA.
     fn own_root(&self) -> Signer<'_> {
         Signer {
             generation: self.roots.generation,
@@ -183,7 +185,8 @@ impl Cluster {
         }
     }
 
-    /// The root of a generation, while it is in use or beside the one in use.
+    /// Returns the root CA of a generation, if it is the current one or part of a rotation in
+    /// progress.
     pub fn root(&self, generation: Generation) -> Option<Signer<'_>> {
         if generation == self.roots.generation {
             return Some(self.own_root());
@@ -193,15 +196,15 @@ impl Cluster {
         Some(Signer { generation, certificate, key, external: &change.external })
     }
 
-    /// The root that signs certificates now.
+    /// Returns the root CA that currently signs certificates.
     pub fn signer(&self) -> Signer<'_> {
         let change = self.roots.change.as_ref();
         let now = change.map_or(self.roots.generation, |change| change.rotation.signer());
         self.root(now).unwrap_or_else(|| self.own_root())
     }
 
-    /// What stands beside a certificate that is signed now: from its root back to earlier ones, for who trusts
-    /// nothing newer.
+    /// Returns the cross-signed certificates to include with a newly issued certificate. They chain
+    /// its root CA back to earlier ones, for peers that trust only those.
     pub fn links(&self) -> Vec<&str> {
         let signer = self.signer().generation;
         let newest = self.roots.change.as_ref().and_then(|change| {
@@ -210,21 +213,21 @@ impl Cluster {
             let link = if is_beside { &change.link } else { &change.back_link };
             Some(link.as_str()).filter(|link| !link.is_empty())
         });
-        // Without a word for the newest root nothing leads on from it.
+        // If the newest root CA is not cross-signed, the earlier links cannot be reached from it.
         let is_cut = newest.is_none() && signer != self.roots.generation;
         let earlier = self.roots.links.iter().map(String::as_str).filter(|_| !is_cut);
         let all = newest.into_iter().chain(earlier).filter(|link| !link.is_empty());
         all.take(LINKS_MAX).collect()
     }
 
-    /// Whether nodes are to trust a root now.
+    /// Returns whether nodes should currently trust a root CA.
     pub fn trusts(&self, generation: Generation) -> bool {
         self.roots.change.as_ref().map_or(generation == self.roots.generation, |change| {
             change.rotation.trusts(generation)
         })
     }
 
-    /// The roots that nodes are to trust now: PEM, the older one first.
+    /// Returns the root CAs that nodes should currently trust, in PEM, oldest first.
     pub fn bundle(&self) -> String {
         let change = self.roots.change.as_ref();
         let own = Some((self.roots.generation, self.root_certificate.as_str()));
@@ -249,7 +252,8 @@ mod tests {
     const OLD: Generation = Generation(1);
     const NEW: Generation = Generation(2);
 
-    /// A cluster with the root "old" and three before it; "new" comes, if it changes.
+    /// Creates a cluster whose root CA "old" has three predecessors. With `change`, it is rotating
+    /// to "new".
     fn cluster(change: Option<(Manner, Phase)>) -> Cluster {
         let Action::Cluster(ClusterAction::Create(first)) = create_cluster() else {
             unreachable!()
@@ -273,7 +277,7 @@ mod tests {
     }
 
     #[test]
-    fn whoever_trusts_one_root_finds_a_way_to_the_one_that_signs() {
+    fn each_phase_has_the_right_signer_links_and_bundle() {
         use Manner::{Careful, Compromised, Reversed};
         use Phase::{Prepared, Reissuing, Retiring, Trusting, Withdrawing};
         let earlier = &["a", "b", "c"][..];
@@ -287,7 +291,7 @@ mod tests {
             (Some((Reversed, Reissuing)), (OLD, "old"), &["back", "a", "b"], "oldnew"),
             (Some((Reversed, Retiring)), (OLD, "old"), &["back", "a", "b"], "old"),
             (Some((Compromised, Trusting)), (OLD, "old"), earlier, "oldnew"),
-            // The old root vouches for nothing any more.
+            // A compromised root CA does not cross-sign its successor.
             (Some((Compromised, Reissuing)), (NEW, "new"), &[], "oldnew"),
         ] {
             let cluster = cluster(change);
@@ -299,7 +303,7 @@ mod tests {
     }
 
     #[test]
-    fn each_of_the_clusters_own_values_has_a_place_of_its_own() {
+    fn cluster_values_have_distinct_seal_contexts() {
         let places = |cluster: &Cluster| {
             let own = cluster.own().map(|(at, context, _)| (at, context.kind, context.version));
             own.collect::<Vec<_>>()

@@ -1,24 +1,24 @@
-//! The feature level: which commands every member of the cluster knows. It only rises, and a command that
-//! needs a higher level than the cluster has is not proposed, so that a rolling upgrade needs no pause.
+//! The feature level determines which commands every cluster member supports. It only increases,
+//! and commands above the cluster's level are never proposed, so rolling upgrades need no downtime.
 //!
-//! Release 1.0 is level 1. After it, a new command or a new meaning of an old one gets a line in
-//! [`since`], and `KNOWN` rises at most once per release.
+//! Release 1.0 is level 1. After that, each new command, or change to a command's meaning, gets a
+//! line in [`since`], and `KNOWN` increases at most once per release.
 
 use std::fmt;
 
 use crate::state::command::{Action, ClusterAction};
 
-/// A step in what the log may hold, counted from 1.
+/// A version of the set of commands that the log may contain, starting at 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Level(pub u32);
 
 impl Level {
-    /// What every version of the program knows; also of entries that name no level.
+    /// The level that every version supports. It is also the default for entries that specify none.
     pub const FIRST: Self = Self(1);
-    /// The highest level that this version knows.
+    /// The highest level that this version supports.
     const KNOWN: Self = Self::FIRST;
 
-    /// The highest level that this program knows.
+    /// Returns the highest level that this binary supports.
     pub fn known() -> Self {
         #[cfg(debug_assertions)]
         if let Some(level) = crate::planted::level() {
@@ -29,7 +29,7 @@ impl Level {
 }
 
 /// Returns the level that the cluster must have reached before an action is proposed.
-#[cfg_attr(not(debug_assertions), expect(unused_variables, reason = "all are at level 1"))]
+#[cfg_attr(not(debug_assertions), expect(unused_variables, reason = "all actions are at level 1"))]
 pub fn since(action: &Action) -> Level {
     #[cfg(debug_assertions)]
     if let Action::Secret(crate::state::command::SecretAction::Update(..)) = action
@@ -40,7 +40,7 @@ pub fn since(action: &Action) -> Level {
     Level::FIRST
 }
 
-/// Returns the level that a node must know to apply an action.
+/// Returns the level that a node must support to apply an action.
 pub fn needed_to_apply(action: &Action) -> Level {
     if let Action::Cluster(ClusterAction::RaiseLevel(raise)) = action {
         raise.level
@@ -55,22 +55,22 @@ impl fmt::Display for Level {
     }
 }
 
-/// The cluster has not reached the level that a command needs.
+/// The error for a command that needs a higher feature level than the cluster has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "this needs feature level {needed}, and the cluster is at level {level}. The level rises by itself once every manager runs a version of cofferd that knows it"
+    "this needs feature level {needed}, and the cluster is at level {level}. The level increases automatically once every manager runs a version of cofferd that supports it"
 )]
 pub struct LevelTooLow {
     pub needed: Level,
     pub level: Level,
 }
 
-/// Whether something that came at level `needed` may be proposed to a cluster at this level.
+/// Checks that a command introduced at level `needed` may be proposed in a cluster at `level`.
 pub fn permit(needed: Level, level: Level) -> Result<(), LevelTooLow> {
     if needed > level { Err(LevelTooLow { needed, level }) } else { Ok(()) }
 }
 
-/// The level that the cluster can go to: the highest that every member knows, and never down.
+/// Returns the highest level that every member supports, but never less than the current one.
 pub fn next_level(current: Level, members: &[Level]) -> Level {
     members.iter().copied().min().map_or(current, |least| least.max(current))
 }
@@ -81,7 +81,7 @@ mod tests {
 
     // Case 49.
     #[test]
-    fn the_level_rises_to_what_every_member_knows_and_never_falls() {
+    fn level_rises_to_the_common_minimum_and_never_falls() {
         for (current, members, expected) in [
             (1, &[][..], 1),
             (1, &[1], 1),
@@ -97,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn a_newer_command_waits_for_the_cluster_and_the_refusal_says_for_what() {
+    fn command_above_the_cluster_level_is_rejected() {
         for (needed, level, may) in [(1, 1, true), (2, 2, true), (1, 2, true), (2, 1, false)] {
             assert_eq!(permit(Level(needed), Level(level)).is_ok(), may, "{needed} at {level}");
         }

@@ -1,4 +1,4 @@
-//! What somebody should look at: facts in, warnings out, each with its cure.
+//! Turns facts about the cluster into health warnings, each with a hint on how to fix it.
 
 mod delivery;
 mod raft;
@@ -22,37 +22,37 @@ use crate::schedule::ServiceTroubles;
 use crate::state::DeliveryTroubles;
 use crate::time::Timestamp;
 
-/// How the warning of a missing leader begins: `coffer` knows it by that.
+/// The prefix of the missing-leader warning. The CLI matches on this text.
 pub const NO_LEADER: &str = "there is no leader";
-/// Clients that one warning names.
+/// The maximum number of clients listed in one warning.
 const CLIENTS_SHOWN: usize = 3;
-/// Certificates that one warning names.
+/// The maximum number of certificates listed in one warning.
 const CERTIFICATES_SHOWN: usize = 10;
-/// Services that one warning names.
+/// The maximum number of services listed in one warning.
 const SERVICES_SHOWN: usize = 10;
 
-/// One manager, as far as the one that is asked knows it.
+/// Facts about one manager, as seen by the reporting manager.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ManagerFacts {
     pub hostname: String,
     pub is_voter: bool,
-    /// On the leader: the last entry that it has on disk.
+    /// The last entry on this manager's disk. Known only on the leader.
     pub matched: Option<u64>,
-    /// On the leader: since when it has not answered.
+    /// The time since this manager last responded. Known only on the leader.
     pub silent_ms: Option<u64>,
-    /// The manager that is asked has just called it, and got no answer.
+    /// Whether the reporting manager just called this one and got no response.
     pub has_missed_call: bool,
     pub certificate_end_secs: u64,
-    /// How long its certificate lives, or those that are issued now, if that is less.
+    /// The lifetime of its certificate, or the currently configured lifetime if that is shorter.
     pub certificate_lifetime_secs: u64,
-    /// Its clock against that of the one that is asked; none while it is not known.
+    /// Its clock offset from the reporting manager, or `None` if not yet measured.
     pub clock: Option<Difference>,
     pub node: Option<NodeId>,
 }
 
 impl ManagerFacts {
-    /// Whether it counts as down. Silence is counted from the last election, so it says little about
-    /// a member that this leader has never heard from.
+    /// Returns whether the manager counts as down. Silence is measured from the last election, so
+    /// it says little about a member that this leader has never heard from.
     fn is_down(&self) -> bool {
         let is_silent_for = |ms| self.silent_ms.is_some_and(|silent| silent >= ms);
         match (self.matched, self.is_voter, self.has_missed_call) {
@@ -63,26 +63,26 @@ impl ManagerFacts {
         }
     }
 
-    /// From when on its certificate is late: it should have been renewed.
+    /// Returns the time after which its certificate renewal is overdue.
     pub fn certificate_late_secs(&self) -> u64 {
         let share = self.certificate_lifetime_secs.saturating_mul(15).div_euclid(100);
         self.certificate_end_secs.saturating_sub(share.min(CERTIFICATE_WARN_SECS))
     }
 }
 
-/// How a cluster stands.
+/// The facts from which a cluster's health is determined.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[expect(clippy::struct_excessive_bools, reason = "each is a fact of its own")]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub struct Facts {
     pub now_secs: u64,
-    /// The manager that is asked.
+    /// The reporting manager's hostname.
     pub hostname: String,
     pub has_leader: bool,
-    /// A linearizable read was just tried on this manager, and did not succeed in time.
+    /// Whether a linearizable read on this manager just failed or timed out.
     pub has_failed_read: bool,
-    /// Without a leader: managers that do not answer either.
+    /// The unreachable managers. Set only when there is no leader.
     pub missing: Vec<String>,
-    /// Another manager's report that the cluster continues without this one.
+    /// Another manager's report that the cluster has continued without this one.
     pub exclusion: Option<Exclusion>,
     /// The addresses of two managers that each report the other's removal.
     pub dispute: Option<[String; 2]>,
@@ -96,53 +96,53 @@ pub struct Facts {
     pub disk_hangs: bool,
     pub memory_used: u64,
     pub memory_budget: u64,
-    /// Values that wait to be sealed under the newest data key.
+    /// Whether any values still need to be re-encrypted under the newest data key.
     pub is_rotating: bool,
     /// Whether autolock is on, so that a silent manager may be waiting for the unlock key.
     pub has_autolock: bool,
     pub is_unlock_key_pending: bool,
-    /// When the cluster was founded.
+    /// When the cluster was created.
     pub founded_secs: u64,
-    /// The node in whose name somebody has a certificate that no manager issued.
+    /// The node named in a certificate that was presented but that no manager issued.
     pub forged: Option<String>,
-    /// A manager that was removed or demoted still holds the CA's key.
+    /// Whether a removed or demoted manager still holds the root CA key.
     pub is_root_known_to_former: bool,
-    /// The same of the API root.
+    /// Whether a removed or demoted manager still holds the API root CA key.
     pub is_api_root_known_to_former: bool,
     /// Scheduled backups.
     pub backups: Backups,
-    /// Nodes whose Docker Engine does not answer, by their host names.
+    /// The hostnames of nodes whose Docker Engine is not responding.
     pub silent_engines: Vec<String>,
     pub api: ApiFacts,
-    /// What the cluster found to be missing from the managers' audit logs.
+    /// Losses detected in the managers' audit logs.
     pub audit_findings: Vec<Finding>,
     pub audit_sinks: Vec<SinkFacts>,
     pub stored_certificates: Vec<StoredCertificate>,
     pub services: ServiceTroubles,
     pub delivery: DeliveryTroubles,
-    /// What other managers warn of that is to be seen there alone: their `own_warnings`.
+    /// The other managers' `own_warnings`, about problems that only they can see.
     pub told: Vec<Warning>,
 }
 
-/// Docker's API over TLS, as this manager serves it.
+/// Facts about this manager's TLS listener for the Docker API.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ApiFacts {
-    /// Clients that were let in lately though their certificates do not say what they are for.
+    /// Recently accepted clients whose certificates have no extended key usage.
     pub without_purpose: Vec<String>,
-    /// What is wrong with its files.
+    /// The error from loading the TLS files, if any.
     pub trouble: Option<String>,
 }
 
-/// A certificate that somebody stored: of a web server, say.
+/// A certificate stored in a secret or config, such as a web server's.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoredCertificate {
-    /// What holds it, as in `secret web-tls`.
+    /// The object that contains it, such as `secret web-tls`.
     pub object: String,
     pub validity: Validity,
 }
 
 impl StoredCertificate {
-    /// From when on it is warned of.
+    /// Returns the time at which expiry warnings start.
     fn late_secs(&self) -> u64 {
         let Validity { not_before_secs, not_after_secs } = self.validity;
         let quarter = not_after_secs.saturating_sub(not_before_secs) / 4;
@@ -150,16 +150,17 @@ impl StoredCertificate {
     }
 }
 
-/// Something to look at.
+/// A problem that needs an operator's attention.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Warning {
     pub text: String,
     pub cure: String,
-    /// The cluster is not healthy: something does not work, or is about to stop.
+    /// Whether the cluster counts as unhealthy, because something is broken or about to break.
     pub is_urgent: bool,
 }
 
-/// All warnings, urgent ones first. Every manager of a cluster that is whole gives the same.
+/// Returns all warnings, urgent ones first. Every manager in a fully connected cluster returns the
+/// same list.
 pub fn warnings(facts: &Facts) -> Vec<Warning> {
     let mut all = Vec::new();
     raft::consensus(facts, &mut all);
@@ -183,7 +184,8 @@ pub fn warnings(facts: &Facts) -> Vec<Warning> {
     all
 }
 
-/// Warnings of what no other manager can see. The others ask for them and show them, too, so they name the manager.
+/// Returns warnings about problems that only this manager can see. Other managers fetch and display
+/// them too, so each names its manager.
 pub fn own_warnings(facts: &Facts) -> Vec<Warning> {
     let mut all = Vec::new();
     resources(facts, &mut all);
@@ -202,18 +204,18 @@ fn resources(facts: &Facts, all: &mut Vec<Warning>) {
     if facts.disk_hangs {
         all.push(warning(
             true,
-            format!("the disk of manager {name} does not answer"),
-            format!("look at the kernel's log on {name}; cofferd ends by itself after 30 s"),
+            format!("the disk of manager {name} is not responding"),
+            format!("check the kernel log on {name}; cofferd exits automatically after 30 s"),
         ));
     }
     if facts.disk_free < facts.disk_reserve {
         all.push(warning(
             true,
             format!(
-                "the disk of manager {name} is nearly full: {} MiB are free, and it refuses changes",
+                "the disk of manager {name} is nearly full: only {} MiB is free, so changes are rejected",
                 facts.disk_free >> 20
             ),
-            "make room in the state directory's file system; changes go on by themselves",
+            "free up space on the state directory's file system; changes resume automatically",
         ));
     }
     let used = facts.memory_used;
@@ -224,17 +226,17 @@ fn resources(facts: &Facts, all: &mut Vec<Warning>) {
                 "secrets, configs and services fill the memory budget of {} bytes",
                 facts.memory_budget
             ),
-            "remove some, or raise --memory-budget of every manager",
+            "remove some, or raise --memory-budget on every manager",
         ));
     } else if used > facts.memory_budget.saturating_sub(facts.memory_budget >> 3) {
         all.push(warning(
             false,
             format!(
-                "secrets, configs and services take {} % of the memory budget of {} bytes",
+                "secrets, configs and services use {}% of the memory budget of {} bytes",
                 used.saturating_mul(100).checked_div(facts.memory_budget).unwrap_or(100),
                 facts.memory_budget
             ),
-            "raise --memory-budget of every manager",
+            "raise --memory-budget on every manager",
         ));
     }
 }
@@ -243,8 +245,8 @@ fn forged(facts: &Facts, all: &mut Vec<Warning>) {
     if let Some(node) = &facts.forged {
         all.push(warning(
             true,
-            format!("the root's key has leaked: a certificate for node {node} was shown that no manager issued"),
-            "coffer swarm ca --rotate --compromised; then look for how the key got out",
+            format!("the root CA key has leaked: someone presented a certificate for node {node} that no manager issued"),
+            "run coffer swarm ca --rotate --compromised, then investigate how the key leaked",
         ));
     }
 }
@@ -254,14 +256,14 @@ fn certificates(facts: &Facts, all: &mut Vec<Warning>) {
         all.push(warning(
             false,
             "the disk of a former manager still holds the CA's key",
-            "coffer swarm ca --rotate: then that disk lets nobody in",
+            "run coffer swarm ca --rotate to make that key useless",
         ));
     }
     if facts.is_api_root_known_to_former {
         all.push(warning(
             false,
-            "with the disk of a former manager, somebody can pose as a manager to people who log in",
-            "coffer access login-line --rotate, then send everybody the line that it prints",
+            "anyone with a former manager's disk can impersonate a manager to people who log in",
+            "run coffer access login-line --rotate, then send everyone the line it prints",
         ));
     }
     for manager in &facts.managers {
@@ -271,11 +273,11 @@ fn certificates(facts: &Facts, all: &mut Vec<Warning>) {
             all.push(warning(
                 left == 0,
                 if left == 0 {
-                    format!("the certificate of manager {name} has ended")
+                    format!("the certificate of manager {name} has expired")
                 } else {
-                    format!("the certificate of manager {name} ends in {} days", left / 86_400)
+                    format!("the certificate of manager {name} expires in {} days", left / 86_400)
                 },
-                format!("look at the log of cofferd on {name}"),
+                format!("check the cofferd log on {name}"),
             ));
         }
     }
@@ -284,9 +286,9 @@ fn certificates(facts: &Facts, all: &mut Vec<Warning>) {
         all.push(warning(
             left == 0,
             if left == 0 {
-                "the root certificate has ended".to_owned()
+                "the root certificate has expired".to_owned()
             } else {
-                format!("the root certificate ends in {} days", left / 86_400)
+                format!("the root certificate expires in {} days", left / 86_400)
             },
             "rotate it: coffer swarm ca --rotate",
         ));
@@ -311,7 +313,7 @@ fn backups(facts: &Facts, all: &mut Vec<Warning>) {
         all.push(warning(
             true,
             format!("the next backup is {} minutes late", late.div_euclid(60)),
-            "see what coffer status says of the last failure; meanwhile: coffer backup save",
+            "check the last failure in coffer status; in the meantime, run: coffer backup save",
         ));
     }
     if let Some(failed) = &facts.backups.failed {
@@ -319,21 +321,22 @@ fn backups(facts: &Facts, all: &mut Vec<Warning>) {
         all.push(warning(
             false,
             format!("the last backup failed on {host} ({} in a row): {reason}", failed.in_a_row),
-            format!("check the backups' directory on {host}; it is retried by itself"),
+            format!("check the backup directory on {host}; the backup is retried automatically"),
         ));
     }
 }
 
-/// Not urgent: the cluster works, and nobody can make a finding go away.
+/// Warns about audit findings. They are not urgent, because the cluster still works and findings
+/// cannot be cleared.
 fn audit(facts: &Facts, all: &mut Vec<Warning>) {
     for finding in facts.audit_findings.iter().filter(|one| one.is_recent(facts.now_secs)) {
         let (name, log, loss) = (&finding.hostname, finding.log.name(), finding.loss);
         let cure = match loss {
             Loss::Dropped(_) => {
-                "see why: coffer audit --call audit; if it ran out of room, raise --audit-max-bytes"
+                "see why: coffer audit --call audit; if the log ran out of space, raise --audit-max-bytes"
             }
             Loss::Cut(_) | Loss::Rewritten(_) => {
-                "unless you did that, treat the machine as compromised; the other managers' copies: coffer audit --since 7d"
+                "unless you did this, treat the machine as compromised; to see the other managers' copies, run: coffer audit --since 7d"
             }
         };
         all.push(warning(false, format!("the audit log '{log}' of manager {name} {loss}"), cure));
@@ -347,7 +350,7 @@ fn audit_sinks(facts: &Facts, all: &mut Vec<Warning>) {
         all.push(warning(
             false,
             format!("the audit {sink} of manager {name} is incomplete: {trouble}"),
-            format!("check --audit-{sink} on {name}; it catches up by itself, as far as records are kept"),
+            format!("check --audit-{sink} on {name}; it automatically catches up on any records that are still retained"),
         ));
     }
 }
@@ -356,8 +359,8 @@ fn api(name: &str, facts: &ApiFacts, all: &mut Vec<Warning>) {
     if let Some(trouble) = &facts.trouble {
         all.push(warning(
             false,
-            format!("manager {name} cannot use the files of --tls-ca, --tls-cert and --tls-key: {trouble}"),
-            "fix them; they are reloaded by themselves",
+            format!("manager {name} cannot load the --tls-ca, --tls-cert and --tls-key files: {trouble}"),
+            "fix the files; they are reloaded automatically",
         ));
     }
     let shown: Vec<&str> =
@@ -370,8 +373,8 @@ fn api(name: &str, facts: &ApiFacts, all: &mut Vec<Warning>) {
         let shown = shown.join(", ");
         all.push(warning(
             false,
-            format!("manager {name} lets in client certificates without an extended key usage: {shown}{more}"),
-            "issue them again with extendedKeyUsage=clientAuth (docs/how-to/docker.md): until then a server's certificate of the same CA could be used, too",
+            format!("manager {name} accepts client certificates without an extended key usage: {shown}{more}"),
+            "reissue them with extendedKeyUsage=clientAuth (docs/how-to/docker.md); until then, a server certificate from the same CA could also be used",
         ));
     }
 }
@@ -384,18 +387,19 @@ fn engines(facts: &Facts, all: &mut Vec<Warning>) {
     let named = first_of(names, ENGINES_NAMED_MAX);
     all.push(warning(
         true,
-        format!("the Docker Engine does not answer on {named}: no containers are started there"),
-        format!("look at dockerd on {named}; once it answers, containers are started there again"),
+        format!("the Docker Engine is not responding on {named}: no containers can start there"),
+        format!("check dockerd on {named}; containers will start there again once it responds"),
     ));
 }
 
-/// Not urgent: the cluster itself works, and one broken program must not hide that it stops doing so.
+/// Warns about failing services. This is not urgent, because one broken application must not mask a
+/// failure of the cluster itself.
 fn services(troubles: &ServiceTroubles, all: &mut Vec<Warning>) {
     if let Some(first) = troubles.crashing.first() {
         let named = first_of(&troubles.crashing, SERVICES_SHOWN);
         all.push(warning(
             false,
-            format!("tasks of these services fail again and again: {named}"),
+            format!("tasks of these services keep failing: {named}"),
             format!("see why: coffer service ps {first}, and coffer service logs {first}"),
         ));
     }
@@ -404,19 +408,20 @@ fn services(troubles: &ServiceTroubles, all: &mut Vec<Warning>) {
         all.push(warning(
             false,
             format!("these services have had too few running tasks for over a minute: {named}"),
-            format!("see what they wait for: coffer service ps {first}"),
+            format!("see what they are waiting for: coffer service ps {first}"),
         ));
     }
 }
 
-/// So many of these names, and how many more there are.
+/// Lists up to `most` names, followed by a count of the rest.
 fn first_of(names: &[String], most: usize) -> String {
     let more = names.len().saturating_sub(most);
     let more = if more > 0 { format!(" and {more} more") } else { String::new() };
     names.iter().take(most).map(String::as_str).collect::<Vec<_>>().join(", ") + &more
 }
 
-/// Not urgent: the cluster itself needs none of them.
+/// Warns about expiring stored certificates. This is not urgent, because the cluster itself does
+/// not depend on them.
 fn stored_certificates(facts: &Facts, all: &mut Vec<Warning>) {
     let late = facts.stored_certificates.iter().filter(|one| facts.now_secs > one.late_secs());
     let late = late.map(|one| (one.validity.not_after_secs, one.object.as_str()));
@@ -435,12 +440,12 @@ fn stored_certificates(facts: &Facts, all: &mut Vec<Warning>) {
     let named = named.join(", ") + &more;
     all.push(warning(
         false,
-        format!("certificates in secrets or configs end soon, or have ended: {named}"),
+        format!("certificates in secrets or configs expire soon or have expired: {named}"),
         "renew them, then store the new ones: coffer secret rotate NAME FILE",
     ));
 }
 
-/// As in `2026-11-20`.
+/// Formats a date, as in `2026-11-20`.
 fn day(secs: u64) -> String {
     format!("{:.10}", Timestamp::from_nanos(secs.saturating_mul(1_000_000_000)).to_string())
 }
@@ -456,7 +461,8 @@ fn clocks(facts: &Facts, all: &mut Vec<Warning>) {
         }
         let (name, by) = (&manager.hostname, seconds(off));
         let way = if off.ahead_ns > 0 { "ahead of" } else { "behind" };
-        // Nobody says which of two is wrong, and both tell the same.
+        // With two clocks, either could be wrong. Sort the names so that both managers report the
+        // same text.
         let (first, second) = (name.min(&facts.hostname), name.max(&facts.hostname));
         all.push(warning(
             off.at_least_ns() >= CLOCK_BAD_NS,
@@ -465,12 +471,12 @@ fn clocks(facts: &Facts, all: &mut Vec<Warning>) {
             } else {
                 format!("the clock of manager {name} is {by} s {way} the others'")
             },
-            "synchronise it by NTP; coffer doctor there says whether it is",
+            "synchronize the clock with NTP; run coffer doctor on that machine to check it",
         ));
     }
 }
 
-/// With one digit behind the point.
+/// Formats an offset in seconds, with one decimal place.
 fn seconds(off: Difference) -> String {
     let tenths = off.ahead_ns.unsigned_abs().div_euclid(100_000_000);
     format!("{}.{}", tenths.div_euclid(10), tenths.rem_euclid(10))

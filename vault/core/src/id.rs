@@ -1,15 +1,15 @@
-//! The IDs of objects: 25 characters of base 36, made from entropy that the caller brings.
+//! Object IDs, which are 25 base-36 characters generated from caller-supplied entropy.
 
 use std::fmt;
 
-/// Bytes of entropy that one ID takes.
+/// The number of random bytes needed for one ID.
 pub const ENTROPY_BYTES: usize = 17;
 const LEN: usize = 25;
 const DIGITS: &[u8; 36] = b"0123456789abcdefghijklmnopqrstuvwxyz";
 
-/// Text that is no ID.
+/// An error for an invalid ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("an ID has 25 characters of 0-9 and a-z")]
+#[error("an ID must be 25 characters from 0-9 and a-z")]
 pub struct IdError;
 
 /// The ID of any object.
@@ -17,8 +17,8 @@ pub struct IdError;
 pub struct ObjectId([u8; LEN]);
 
 impl ObjectId {
-    /// Makes an ID of about 129 bits: the entropy with its top bit set, in base 36, without its first
-    /// digit (which that bit made predictable).
+    /// Creates an ID with about 129 random bits. It sets the entropy's top bit, encodes the result
+    /// in base 36, and drops the first digit, which that bit makes predictable.
     pub fn from_entropy(mut entropy: [u8; ENTROPY_BYTES]) -> Self {
         if let Some(first) = entropy.first_mut() {
             *first |= 0x80;
@@ -45,27 +45,27 @@ impl ObjectId {
         Self(text)
     }
 
-    /// Takes text that is exactly an ID.
+    /// Parses a complete ID.
     pub fn parse(text: &str) -> Result<Self, IdError> {
         let bytes: [u8; LEN] = text.as_bytes().try_into().map_err(|_| IdError)?;
         let is_digit = |byte: &u8| matches!(byte, b'0'..=b'9' | b'a'..=b'z');
         if bytes.iter().all(is_digit) { Ok(Self(bytes)) } else { Err(IdError) }
     }
 
-    /// The ID as text.
+    /// Returns the ID as a string.
     pub fn as_str(&self) -> &str {
         std::str::from_utf8(&self.0).unwrap_or_default()
     }
 
-    /// The ID as the bytes that are sealed along with a value.
+    /// Returns the ID as bytes, for use as associated data when sealing a value.
     pub fn as_bytes(&self) -> &[u8; LEN] {
         &self.0
     }
 
-    /// Not above any ID, and of no object: where a search starts.
+    /// A lower bound for range searches. No object has this ID.
     pub const LEAST: Self = Self([b'0'; LEN]);
 
-    /// The smallest ID with this prefix.
+    /// Returns the smallest ID with this prefix.
     pub(crate) fn first_with_prefix(prefix: &str) -> Option<Self> {
         let mut text = [b'0'; LEN];
         text.get_mut(..prefix.len())?.copy_from_slice(prefix.as_bytes());
@@ -85,13 +85,13 @@ impl fmt::Debug for ObjectId {
     }
 }
 
-/// Divides the number, its highest limb first, by the fifth power of 36, in place. Returns what is left
-/// over: five digits.
+/// Divides a big-endian number by 36^5 in place. Returns the remainder, which is five base-36
+/// digits.
 fn divide(number: &mut [u32; 5]) -> u64 {
     const FIVE_DIGITS: u64 = 36_u64.pow(5);
     let mut rest = 0_u64;
     for limb in number {
-        // Below 36^5 * 2^32, so no step can overflow, and the quotient fits a limb.
+        // The value is below 36^5 * 2^32, so nothing overflows and the quotient fits in a limb.
         let value = rest.wrapping_shl(32) | u64::from(*limb);
         *limb = u32::try_from(value.wrapping_div(FIVE_DIGITS)).unwrap_or(u32::MAX);
         rest = value.wrapping_rem(FIVE_DIGITS);
@@ -99,7 +99,7 @@ fn divide(number: &mut [u32; 5]) -> u64 {
     rest
 }
 
-/// An ID that says what it is the ID of.
+/// Defines a typed ID for one kind of object.
 macro_rules! id_type {
     ($(#[$doc:meta])* $name:ident) => {
         $(#[$doc])*
@@ -111,15 +111,15 @@ macro_rules! id_type {
             pub fn from_entropy(entropy: [u8; ENTROPY_BYTES]) -> Self {
                 Self(ObjectId::from_entropy(entropy))
             }
-            /// Takes text that is exactly an ID.
+            /// Parses a complete ID.
             pub fn parse(text: &str) -> Result<Self, IdError> {
                 ObjectId::parse(text).map(Self)
             }
-            /// The ID as text.
+            /// Returns the ID as a string.
             pub fn as_str(&self) -> &str {
                 self.0.as_str()
             }
-            /// The ID without what it is of.
+            /// Returns the untyped ID.
             pub fn object(self) -> ObjectId {
                 self.0
             }
@@ -160,7 +160,7 @@ id_type!(
     TokenId
 );
 
-/// Sixteen random bytes that the client chose.
+/// A request ID, which is 16 random bytes chosen by the client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RequestId(pub [u8; 16]);
 
@@ -186,14 +186,14 @@ mod tests {
     }
 
     #[test]
-    fn text_of_another_form_is_no_id() {
+    fn malformed_ids_are_rejected() {
         for text in ["", "abc", "ABCDEFGHIJKLMNOPQRSTUVWXY", "0123456789abcdefghijklmn\u{e4}"] {
             assert_eq!(ObjectId::parse(text), Err(IdError), "{text}");
         }
     }
 
     #[test]
-    fn an_id_is_shown_as_its_text_and_no_id_is_below_the_least() {
+    fn id_conversions_and_formatting_agree() {
         let id = ObjectId::from_entropy([0; ENTROPY_BYTES]);
         let text = "hvy0lj3x0b883f8e30fyp2172";
         let node = NodeId::parse(text).unwrap();
@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn a_search_starts_at_the_smallest_id_with_a_prefix() {
+    fn prefix_search_starts_at_the_smallest_matching_id() {
         for (prefix, first) in [
             ("", Some("0000000000000000000000000")),
             ("ab", Some("ab00000000000000000000000")),

@@ -1,25 +1,26 @@
-//! Labels of an object: the user's own words, bounded as a whole.
+//! User-defined labels on an object, with limits on their number and total size.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::limits::{LABEL_BYTES_MAX, LABELS_MAX};
 
-/// Memory that a pair takes beside its text: two strings and their place in the map.
+/// The memory overhead of one label: two `String`s and their map entry.
 const PAIR_BYTES: usize = 96;
 
-/// Labels that are too many.
+/// An error for labels that exceed a limit.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LabelsError {
-    #[error("labels have {bytes} bytes, at most {LABEL_BYTES_MAX} are kept")]
+    #[error("labels total {bytes} bytes, but at most {LABEL_BYTES_MAX} are allowed")]
     Long { bytes: usize },
-    #[error("there are {0} labels, at most {LABELS_MAX} are kept")]
+    #[error("there are {0} labels, but at most {LABELS_MAX} are allowed")]
     Many(usize),
 }
 
 static NONE: BTreeMap<String, String> = BTreeMap::new();
 
-/// Key and value pairs, ordered by key. Most objects have none: those take one word.
+/// Key-value pairs, ordered by key. Most objects have no labels, so an empty set takes only one
+/// word.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Labels(
     /// Never an empty map.
@@ -33,7 +34,7 @@ struct Pairs {
 }
 
 impl Labels {
-    /// Takes labels whose keys and values fit the bound together.
+    /// Checks the labels against the count and size limits.
     pub fn parse(labels: BTreeMap<String, String>) -> Result<Self, LabelsError> {
         let sizes = labels.iter().map(|(key, value)| key.len().saturating_add(value.len()));
         let bytes = sizes.fold(0_usize, usize::saturating_add);
@@ -47,12 +48,12 @@ impl Labels {
         Ok(Self((!pairs.map.is_empty()).then(|| Arc::new(pairs))))
     }
 
-    /// The pairs, ordered by key.
+    /// Returns the labels, ordered by key.
     pub fn as_map(&self) -> &BTreeMap<String, String> {
         self.0.as_ref().map_or(&NONE, |pairs| &pairs.map)
     }
 
-    /// About how much memory they take.
+    /// Returns the labels' approximate memory use.
     pub fn memory_bytes(&self) -> u64 {
         let bytes = self.0.as_ref().map_or(0, |pairs| {
             pairs.map.len().saturating_mul(PAIR_BYTES).saturating_add(pairs.text_bytes)
@@ -66,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn labels_are_kept_up_to_their_bound_and_no_further() {
+    fn label_limits_are_enforced() {
         let of = |bytes| Labels::parse([("key".to_owned(), "v".repeat(bytes - 3))].into());
         let most = of(LABEL_BYTES_MAX).unwrap();
         assert_eq!(most.as_map()["key"].len(), LABEL_BYTES_MAX - 3);

@@ -1,9 +1,10 @@
-//! What the cluster holds and decides: objects, commands, sealed values, grants, scheduling.
+//! The cluster's state and decision logic: objects, commands, sealed values, grants and scheduling.
 //!
-//! Pure: nothing here does I/O, reads a clock, draws randomness or starts a thread. Time and entropy
-//! come in as arguments, so that the same commands give the same state on every manager.
+//! This crate is pure. It does no I/O, reads no clock, generates no randomness and starts no
+//! threads. Time and entropy are passed in as arguments, so the same commands produce the same
+//! state on every manager.
 
-// Tests may index and count freely: a panic there is a failed test.
+// Tests may use unchecked indexing and arithmetic, since a panic there just fails the test.
 #![cfg_attr(
     not(test),
     warn(

@@ -1,386 +1,436 @@
-//! Every bound of the product, in one place, each with its reason. `docs/reference/limits.md` has those that users meet.
+//! All of Coffer's limits, each with its rationale. `docs/reference/limits.md` lists the
+//! user-visible ones.
 
 use std::time::Duration;
 
 use crate::token_bucket::Rate;
 
-/// A secret's value is shorter than this. Swarm's limit, exclusive as there.
+/// The exclusive upper bound on a secret's size, as in Swarm.
 pub const SECRET_BYTES_END: usize = 512_000;
-/// A config's value is shorter than this. Swarm's limit, exclusive as there.
+/// The exclusive upper bound on a config's size, as in Swarm.
 pub const CONFIG_BYTES_END: usize = 1_024_000;
 /// Swarm's limit for the name of a secret or config.
 pub const NAME_BYTES_MAX: usize = 64;
 /// Swarm's limit for the name of a service: one DNS label.
 pub const SERVICE_NAME_BYTES_MAX: usize = 63;
-/// All labels of one object together. Swarm has only its transaction size of 1.5 MiB; a page of a list is
-/// bounded in bytes besides.
+/// The maximum total size of an object's labels. Swarm's only limit is its 1.5 MiB transaction
+/// size. List pages have a separate size limit.
 pub const LABEL_BYTES_MAX: usize = 256 * 1024;
-/// One request or answer. gRPC's customary limit, and twice the largest value.
+/// The maximum size of a request or response. This is gRPC's usual limit, and at least twice the
+/// largest value.
 pub const REQUEST_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// Command, arguments and environment of one service together. The kernel's own limit is 2 MiB; an
-/// entry of the log stays well below a request.
+/// The maximum total size of a service's command, arguments and environment. The kernel allows 2
+/// MiB; this keeps a log entry well below the request limit.
 pub const COMMAND_BYTES_MAX: usize = 1024 * 1024;
-/// Secrets that one service may be granted. A task's directory is listed in one go.
+/// The maximum number of secrets granted to one service. A task's directory is listed in a single
+/// pass.
 pub const GRANTS_MAX: usize = 1_000;
-/// Arguments of a service's command; the same of its environment entries and of its labels. What a service is and
-/// all that its tasks were before is read as one record, whose parts are bounded.
+/// The maximum number of arguments, environment entries or labels in a service, each counted
+/// separately. A service and its earlier task specs are read as one record, so each part needs a
+/// limit.
 pub const SERVICE_ENTRIES_MAX: usize = 5_000;
-/// Mounts of a container, its ports, and each other list of its options.
+/// The maximum length of each list in a container's options, such as its mounts or ports.
 pub const CONTAINER_ENTRIES_MAX: usize = 100;
-/// Of a network, and of an alias in it: a stack's name and another one, with room to spare.
+/// The maximum length of a network name or alias. It comfortably fits a stack name plus another
+/// name.
 pub const NETWORK_NAME_BYTES_MAX: usize = 128;
-/// The least that a container can be held to: a thousandth of a processor. Swarm's.
+/// The smallest CPU limit for a container: a thousandth of a CPU, as in Swarm.
 pub const NANO_CPUS_MIN: u64 = 1_000_000;
-/// The same of memory. Swarm's.
+/// The smallest memory limit for a container, as in Swarm.
 pub const MEMORY_LIMIT_BYTES_MIN: u64 = 4 * 1024 * 1024;
-/// Tasks of one service. A page of one list, ten times over.
+/// The maximum number of tasks per service, equal to ten full list pages.
 pub const REPLICAS_MAX: u64 = 10_000;
-/// Tasks of all services together: the scheduler looks at each of them at every change, which takes a fraction of a second
-/// for so many.
+/// The maximum number of tasks in the cluster. The scheduler scans them all on every change, which
+/// takes a fraction of a second at this size.
 pub const TASKS_MAX: u64 = 50_000;
-/// People and programs with an identity. Some questions, such as who may read a secret, look at each of them.
+/// The maximum number of identities. Some queries, such as who may read a secret, scan all of them.
 pub const IDENTITIES_MAX: usize = 10_000;
-/// Groups that people make.
+/// The maximum number of user-created groups.
 pub const GROUPS_MAX: usize = 1_000;
-/// Bindings of all identities and groups together.
+/// The maximum number of bindings across all identities and groups.
 pub const BINDINGS_MAX: usize = 10_000;
-/// Bindings of one identity or group: a decision walks those of the caller and of its groups.
+/// The maximum number of bindings per identity or group. Each access check scans those of the
+/// caller and its groups.
 pub const SUBJECT_BINDINGS_MAX: usize = 100;
-/// Groups that one identity is in, for the same reason.
+/// The maximum number of groups per identity, which also bounds the cost of an access check.
 pub const IDENTITY_GROUPS_MAX: usize = 32;
-/// SSH keys and users of one identity.
+/// The maximum number of logins, such as SSH keys and local users, per identity.
 pub const IDENTITY_LOGINS_MAX: usize = 16;
-/// Sessions of one identity. One more, and its oldest ends.
+/// The maximum number of sessions per identity. Beyond this, the oldest is revoked.
 pub const IDENTITY_SESSIONS_MAX: usize = 50;
-/// Sessions of all identities: some 10 MB.
+/// The maximum number of sessions across all identities, which take about 10 MB.
 pub const SESSIONS_MAX: usize = 50_000;
-/// A session lasts a working day.
+/// The lifetime of a person's session: one working day.
 pub const SESSION_NS: u64 = 12 * 3_600 * 1_000_000_000;
-/// A session of a pipeline or another program lasts for a job.
+/// The lifetime of a pipeline's or other program's session, long enough for one job.
 pub const PROGRAM_SESSION_NS: u64 = 3_600 * 1_000_000_000;
-/// Sessions of all programs, beside those of people. One more, and the identity with the most loses its oldest.
+/// The maximum number of program sessions, counted separately from people's. Beyond this, the
+/// identity with the most sessions loses its oldest.
 pub const PROGRAM_SESSIONS_MAX: usize = 50_000;
-/// Issuers of JWTs: a login looks at each of them.
+/// The maximum number of JWT issuers. Each login scans all of them.
 pub const ISSUERS_MAX: usize = 64;
-/// The name of an issuer: it begins the names of its groups and of its newcomers.
+/// The maximum length of an issuer's name, which prefixes the names of its groups and of
+/// automatically created identities.
 pub const ISSUER_NAME_BYTES_MAX: usize = 24;
-/// An OIDC client's ID, its scopes, and the name of its claim of groups.
+/// The maximum length of an OIDC client ID, scope list or groups claim name.
 pub const ISSUER_FIELD_BYTES_MAX: usize = 255;
-/// The certificates that an issuer is known by: strangers are sent those of all providers of OIDC.
+/// The maximum size of an issuer's CA certificates. Those of all OIDC providers are sent to
+/// unauthenticated clients.
 pub const ISSUER_CA_BYTES_MAX: usize = 16 << 10;
-/// An issuer's keys, and what it says of itself.
+/// The maximum size of an issuer's key set or discovery document.
 pub const ISSUER_ANSWER_BYTES_MAX: usize = 256 << 10;
-/// Claims that one login names.
+/// The maximum number of claims in one login.
 pub const LOGIN_CLAIMS_MAX: usize = 8;
-/// The name of a claim, its value, and a group that a provider tells. OpenID Connect allows so many for `sub`.
+/// The maximum length of a claim name, claim value or provider group. This is the OpenID Connect
+/// limit for `sub`.
 pub const CLAIM_BYTES_MAX: usize = 255;
-/// Tokens of one identity: two, so that one can be replaced without a pause.
+/// The maximum number of tokens per identity. Two allow replacing one without downtime.
 pub const IDENTITY_TOKENS_MAX: usize = 2;
-/// A program's token lasts so long if nothing is said.
+/// The default lifetime of a program's token.
 pub const ACCESS_TOKEN_NS: u64 = 90 * 86_400 * 1_000_000_000;
-/// And a year at most, also a leap year.
+/// The maximum lifetime of a program's token: one year, allowing for leap years.
 pub const ACCESS_TOKEN_NS_MAX: u64 = 366 * 86_400 * 1_000_000_000;
-/// Networks that a token may be used from.
+/// The maximum number of networks that a token can be restricted to.
 pub const TOKEN_NETWORKS_MAX: usize = 16;
-/// An invitation lasts for the way through a chat, where it then stays.
+/// The lifetime of an invitation. It is short because invitations are sent by chat and stay in the
+/// history.
 pub const INVITATION_NS: u64 = 15 * 60 * 1_000_000_000;
-/// Of a login: time to type a passphrase, or to touch a key. A signature that was made in advance is worth nothing.
+/// The lifetime of a login challenge. It leaves time to type a passphrase or touch a key, but makes
+/// signatures prepared in advance useless.
 pub const CHALLENGE_SECS: u64 = 120;
-/// Calls that read values, of one person on one manager: the audit's room for reads then lasts days at least.
+/// The rate limit on value reads, per person and manager. At this rate, filling the reads audit log
+/// takes days.
 pub const READS: Rate = Rate { burst: 10_000, every_secs: 1 };
-/// Logins of one person on one manager, and logins with one JWT: a job that loops leaves room for the other jobs.
+/// The rate limit on logins per person and manager, and also per JWT, so that a looping job cannot
+/// starve other jobs.
 pub const LOGINS: Rate = Rate { burst: 1_000, every_secs: 5 };
-/// Logins of one program on one manager: as many as its reads.
+/// The rate limit on logins per program and manager, which matches the limit on reads.
 pub const PROGRAM_LOGINS: Rate = READS;
-/// Calls that compare a value with the current one, miss, and change nothing: of one person on one manager.
+/// The rate limit, per person and manager, on calls that compare a value with the current one, fail
+/// to match and change nothing.
 pub const GUESSES: Rate = Rate { burst: 1_000, every_secs: 10 };
-/// Processes and threads of a command's task, unless its service says otherwise: more than programs need, too few to press a node.
+/// The default limit on a command task's processes and threads. It is more than programs need, but
+/// too few to strain a node.
 pub const TASK_PIDS_DEFAULT: u64 = 4_096;
-/// Memory that all tasks of commands leave at least, for the daemon and the system.
+/// The minimum memory that command tasks must leave for the daemon and the system.
 pub const TASKS_MEMORY_LEFT_BYTES: u64 = 512 << 20;
-/// Members that one change of a group names: the audit keeps all of them.
+/// The maximum number of members in one group change. The audit log records all of them.
 pub const GROUP_CHANGE_MAX: usize = 100;
-/// A request for a role waits for an approval so long.
+/// How long an access request waits for approval.
 pub const ACCESS_REQUEST_NS: u64 = 3_600 * 1_000_000_000;
-/// Requests of that last hour, open or not: of one identity, and of all.
+/// The maximum number of access requests in the last hour, open or closed, per identity and in
+/// total.
 pub const IDENTITY_REQUESTS_MAX: usize = 10;
 pub const ACCESS_REQUESTS_MAX: usize = 5_000;
-/// What can be asked for at most. What is needed for longer is a grant.
+/// The longest access that can be requested. Longer access needs a grant.
 pub const REQUESTED_DAYS_MAX: u64 = 30;
-/// The reason of a request, with its escapes: the audit keeps all of it.
+/// The maximum length of a request's reason, including escapes. The audit log records it in full.
 pub const REASON_BYTES_MAX: usize = 200;
-/// A policy file goes in one call.
+/// The maximum size of a policy file, which must fit in one call.
 pub const POLICY_FILE_BYTES_MAX: usize = 3 * 1024 * 1024;
-/// Changes of one apply, and the bytes of their description: one record of the audit holds all of them.
+/// The maximum number of changes in one policy apply, and the size of their description. They must
+/// fit in one audit record.
 pub const PLAN_CHANGES_MAX: usize = 1_000;
 pub const PLAN_BYTES_MAX: usize = 60_000;
-/// Values of one read: the audit names all of them.
+/// The maximum number of values in one read. The audit log lists all of them.
 pub const READ_VALUES_MAX: usize = 1_000;
-/// User IDs from here on are lent to tasks, and are never a person's.
+/// The first user ID reserved for tasks. IDs from here up never belong to a person.
 pub const TASK_USERS_FIRST: u32 = 1_879_048_192;
-/// Objects on one page of a list, when the caller names no number.
+/// The default number of objects per list page.
 pub const PAGE_DEFAULT: usize = 100;
-/// Bytes of one page of a list: what a client of gRPC takes by default is twice as much.
+/// The maximum size of a list page, which is half of a gRPC client's default limit.
 pub const PAGE_BYTES_MAX: usize = 2 * 1024 * 1024;
-/// Objects on one page of a list at most.
+/// The maximum number of objects per list page.
 pub const PAGE_MAX: usize = 1_000;
-/// A file's name below `/run/secrets`: the file system's own limit.
+/// The maximum length of a file name under `/run/secrets`, which is the file system's own limit.
 pub const TARGET_BYTES_MAX: usize = 255;
-/// Directories that such a file may be in, one inside the other. Each is a node of its own, three times for each task.
+/// The maximum directory depth of a target. Each directory costs three file system nodes per task.
 pub const TARGET_DEPTH_MAX: usize = 8;
-/// How deep a template may be nested. Each level takes some of the stack.
+/// The maximum nesting depth of a template. Each level uses stack space.
 pub const TEMPLATE_DEPTH_MAX: usize = 100;
-/// Bytes that filling in all templates of one task may move: part of a second, and sixty times the largest config.
+/// The maximum number of bytes processed while rendering one task's templates. This takes under a
+/// second, and is about 60 times the largest config.
 pub const TEMPLATE_WORK_MAX: usize = 64 << 20;
-/// The part of that which is done at once. Templates that need more wait for a thread of their own.
+/// How much template work is done inline. Templates that need more wait for a separate thread.
 pub const TEMPLATE_QUICK_WORK_MAX: usize = 1 << 20;
-/// Answers that are remembered, so that a request that is sent again acts once.
+/// The number of responses cached so that a retried request takes effect only once.
 pub const REQUESTS_KEPT: usize = 4_096;
-/// Objects that all of them together name: those of the fifty largest batches, some 15 MB.
+/// The maximum number of objects across all cached responses: 50 full batches, or about 15 MB.
 pub const REQUEST_OBJECTS_KEPT: usize = 500_000;
-/// Tasks that are kept for each slot of a service, to be looked at, if the cluster names no number. Swarm's default.
+/// The default number of tasks kept for inspection in each service slot, as in Swarm.
 pub const TASK_HISTORY: usize = 5;
-/// The most that it can name: each stays in every manager's memory, and the scheduler looks at all of them.
+/// The largest configurable task history. Every task stays in each manager's memory, and the
+/// scheduler scans all of them.
 pub const TASK_HISTORY_MAX: u32 = 100;
-/// Versions of a secret or config that are kept, if the user names no number.
+/// The default number of versions kept for a secret or config.
 pub const VERSIONS_KEPT_DEFAULT: u32 = 5;
-/// Versions that can be asked to be kept. A rotation every hour is then kept for four days.
+/// The largest configurable number of versions to keep, which covers four days of hourly rotations.
 pub const VERSIONS_KEPT_MAX: u32 = 100;
-/// Labels that point to versions of one object, the three of our own among them.
+/// The maximum number of version labels per object, including the three built-in ones.
 pub const VERSION_LABELS_MAX: usize = 32;
-/// Objects in one batch: some 4 MiB of the smallest possible requests.
+/// The maximum number of objects in one batch, about 4 MiB of minimal requests.
 pub const BATCH_MAX: usize = 10_000;
-/// Memory that secrets, configs and services may take, if the operator names no number: what a manager of 2 GiB can
-/// hold while a snapshot is being written.
+/// The default memory budget for secrets, configs and services. A manager with 2 GiB can hold this
+/// much while writing a snapshot.
 pub const MEMORY_BYTES_DEFAULT: u64 = 1 << 30;
-/// The percentage of that memory, and of all tasks, that one team may use: three more fit beside it.
+/// The default percentage of the memory budget and the task limit that one team may use, leaving
+/// room for three more.
 pub const PREFIX_SHARE_DEFAULT: u8 = 25;
-/// Values that are sealed anew with one command while a data key is rotated: a few milliseconds of work.
+/// How much data one command re-encrypts during a data key rotation, which is a few milliseconds of
+/// work.
 pub const RESEAL_BATCH_BYTES: usize = 1 << 20;
-/// Events that are remembered for watchers who come back.
+/// The number of events retained for watchers that reconnect.
 pub const EVENTS_KEPT: usize = 100_000;
-/// Bytes of what they say of changes, beside the names that objects have themselves.
+/// The maximum total size of the change details in retained events, excluding object names.
 pub const EVENT_TEXT_BYTES_KEPT: usize = 16 << 20;
-/// Filters of one list: a client that looks up what a service is granted names each.
+/// The maximum number of filters in a list request. A client that looks up a service's grants
+/// passes one for each.
 pub const FILTERS_MAX: usize = GRANTS_MAX;
-/// A write or flush that has not returned for so long hangs: new writes are refused. Far above what a disk
-/// takes that works, and below the patience of most callers.
+/// How long a write or flush may take before the disk counts as stalled and new writes are
+/// rejected. This is far above a healthy disk's latency, and below most callers' timeouts.
 pub const DISK_HANGS_AFTER: Duration = Duration::from_secs(1);
-/// A write or flush that has not returned for so long is given up, and the process with it. A disk over a
-/// network often comes back within half a minute.
+/// How long a write or flush may take before the process gives up and exits. Network disks often
+/// recover within 30 seconds.
 pub const DISK_LOST_AFTER: Duration = Duration::from_secs(30);
-/// How long an ended task waits for its successor. Swarm's default.
+/// The default delay before an exited task is replaced, as in Swarm.
 pub const RESTART_DELAY_NS: u64 = 5_000_000_000;
-/// Tasks of a slot that are rejected one after the other come each after twice the time, from this on and up to that: where
-/// nobody can start them, nothing is gained by haste.
+/// The range of the exponential backoff when a slot's tasks are rejected repeatedly. Retrying
+/// quickly is pointless if no node can start them.
 pub const REJECTED_DELAY_NS_MIN: u64 = 1_000_000_000;
 pub const REJECTED_DELAY_NS_MAX: u64 = 300_000_000_000;
-/// A node that has rejected so many containers in a row gets others only if no other node fits.
+/// After rejecting this many containers in a row, a node gets new ones only if no other node fits.
 pub const REJECTED_IN_A_ROW: usize = 3;
-/// So long after the last of them: then it is tried again.
+/// How long such a node is avoided after its last rejection.
 pub const NODE_AVOIDED_NS: u64 = 300_000_000_000;
-/// How long a task may take to end after it was told to. Docker's default.
+/// The default time that a task has to exit after being told to stop, as in Docker.
 pub const STOP_GRACE_NS: u64 = 10_000_000_000;
-/// Each time that a service names, from a delay to a window: what is longer is a mistake.
+/// The maximum for any duration in a service spec. Anything longer is assumed to be a mistake.
 pub const SERVICE_TIME_NS_MAX: u64 = 7 * 86_400 * 1_000_000_000;
-/// How long a new task is watched for while a service is updated. Swarm's default.
+/// The default time for which a new task is monitored during a service update, as in Swarm.
 pub const MONITOR_NS: u64 = 5_000_000_000;
-/// Between two questions whether a task is well, and what an answer may take. Docker's default.
+/// The default health check interval and timeout, as in Docker.
 pub const HEALTH_INTERVAL_NS: u64 = 30_000_000_000;
-/// The same while a task is given time to start. Docker's default.
+/// The default health check interval during the start period, as in Docker.
 pub const HEALTH_START_INTERVAL_NS: u64 = 5_000_000_000;
-/// Bad answers in a row. Docker's default.
+/// The default number of consecutive failed checks that make a task unhealthy, as in Docker.
 pub const HEALTH_RETRIES: u32 = 3;
-/// The shortest of these times. Docker's own.
+/// The minimum for any health check duration, as in Docker.
 pub const HEALTH_TIME_NS_MIN: u64 = 1_000_000;
-/// What tasks of a service were before and some still run by: an update every few seconds, with tasks that take
-/// their time to stop.
+/// The maximum number of earlier specs that a service's tasks may still be running. This allows for
+/// an update every few seconds while tasks are slow to stop.
 pub const FORMER_SPECS_MAX: usize = 10;
-/// Constraints and preferences of one service.
+/// The maximum number of placement constraints and preferences per service.
 pub const PLACEMENTS_MAX: usize = 100;
-/// Bytes of one of them.
+/// The maximum length of one constraint or preference.
 pub const PLACEMENT_BYTES_MAX: usize = 1_024;
-/// Seconds after which the tasks of a node that is down are given up for good. Swarm's time.
+/// How long a node can be down before its tasks are abandoned, as in Swarm.
 pub const NODE_LOST_SECS: u64 = 86_400;
-/// A task's host name: the kernel's own limit is one more.
+/// The maximum length of a task's hostname, one less than the kernel's limit.
 pub const HOSTNAME_BYTES_MAX: usize = 63;
-/// A template that gives one: each of Swarm's fields fits several times.
+/// The maximum length of a hostname template, enough to use each of Swarm's fields several times.
 pub const HOSTNAME_TEMPLATE_BYTES_MAX: usize = 1_024;
-/// The name of a plugin that gives secrets.
+/// The maximum length of a secret driver's name.
 pub const DRIVER_NAME_BYTES_MAX: usize = 64;
-/// A repository's name, as registries bound it.
+/// The maximum length of an image repository name, as enforced by registries.
 pub const IMAGE_NAME_BYTES_MAX: usize = 255;
-/// The same with a tag and a digest.
+/// The maximum length of an image reference, including its tag and digest.
 pub const IMAGE_BYTES_MAX: usize = 600;
-/// The name of a container's user, and of a group.
+/// The maximum length of a container's user and group name.
 pub const IMAGE_USER_BYTES_MAX: usize = 255;
-/// The path of a task's working directory: the kernel's own limit.
+/// The maximum length of a task's working directory, which is the kernel's path limit.
 pub const WORKDIR_BYTES_MAX: usize = 4_095;
-/// Task changes in one command: bounds an entry of the log to about 100 KiB.
+/// The maximum number of task changes in one command, which keeps a log entry to about 100 KiB.
 pub const TASK_CHANGES_MAX: usize = 500;
 /// The specification size that counts as one task against the limit. A larger one counts as several.
 pub const TASK_UNIT_BYTES: u64 = 8 << 10;
-/// The paths and names of all mounts of a container. Each is compared with each of its files.
+/// The maximum total length of a container's mount paths and names. Each is compared with each of
+/// the task's files.
 pub const MOUNTS_BYTES_MAX: usize = 16 << 10;
-/// Labels of one object. However short, each takes memory.
+/// The maximum number of labels per object. Even a short label has a memory overhead.
 pub const LABELS_MAX: usize = 10_000;
-/// `status` warns of a task that has been stopping for longer.
+/// How long a task can be stopping before `status` warns about it.
 pub const TASK_STOPPING_NS: u64 = 30_000_000_000;
-/// Services that a refusal names as holders of a version: a few lines of a terminal.
+/// The maximum number of services that an error lists as holding a version, which fills a few
+/// terminal lines.
 pub const HOLDERS_NAMED_MAX: usize = 20;
-/// Held versions in one command of reports: some 300 KiB of log.
+/// The maximum number of held versions in one report command, about 300 KiB of log.
 pub const HELD_REPORTED_MAX: usize = 10_000;
-/// Nodes that an ambiguous reference is said to fit: two are enough to see what is wrong.
+/// The maximum number of nodes listed for an ambiguous reference. Two are enough to show the
+/// problem.
 pub const NODES_NAMED_MAX: usize = 5;
-/// From this length on, a name that is also the beginning of another object's ID is no accident.
+/// A name at least this long that is also a prefix of another object's ID is assumed not to be a
+/// coincidence.
 pub const ALIKE_BYTES_MIN: usize = 8;
-/// Volumes, containers and units in one node's report: at most 300 KiB of names.
+/// The maximum number of volumes, containers and units in a node's report, which caps their names
+/// at 300 KiB.
 pub const CONSUMERS_MAX: usize = 1_000;
-/// A name or a reason in that report. Unit names have at most 255 bytes.
+/// The maximum length of a name or reason in a node's volume report. Unit names are at most 255
+/// bytes.
 pub const CONSUMER_TEXT_BYTES_MAX: usize = 256;
-/// How long a holder may keep an old version before `status` warns: time for a short rolling update.
+/// How long a holder may keep an old version before `status` warns. This allows time for a short
+/// rolling update.
 pub const LAG_WARN_SECS: u64 = 60;
-/// Holders that are shown of one object: a tenth of a page of a list.
+/// The maximum number of holders shown for one object, about a tenth of a list page.
 pub const HOLDERS_SHOWN_MAX: usize = 1_000;
-/// A task's last error, as kept in the state.
+/// The maximum stored length of a task's last error.
 pub const TASK_ERROR_BYTES_MAX: usize = 1_024;
-/// How far a stamp may run ahead of the time that really passed: clocks that are kept in step by NTP differ
-/// by less, and are moved by less at once.
+/// How far a timestamp may run ahead of real elapsed time. NTP keeps both clock offsets and single
+/// adjustments below this.
 pub const STAMP_AHEAD_NS: u64 = 5_000_000_000;
-/// How long the clock of a lone manager must keep to a jump before stamps follow it: longer than a
-/// correction that is itself corrected.
+/// How long a jump in a single manager's clock must persist before timestamps follow it. This
+/// outlasts a bad adjustment that is quickly corrected.
 pub const CLOCK_JUMP_HOLDS_NS: u64 = 10_000_000_000;
-/// A clock that is further ahead of the last stamp at a start is named: nobody is down for a year.
+/// At startup, a clock further ahead of the last timestamp than this is reported as wrong, since a
+/// year of downtime is implausible.
 pub const CLOCK_AWAY_NS: u64 = 365 * 24 * 3_600 * 1_000_000_000;
-/// Milliseconds to reach another node: networks that take longer are broken for Raft anyway.
+/// The timeout for connecting to another node. A slower network is unusable for Raft anyway.
 pub const DIAL_MS_MAX: u64 = 2_000;
-/// Milliseconds that a node which was away waits for each manager to say who the managers are: one that was removed
-/// meanwhile must not be believed because the others are slower.
+/// How long a returning node waits for each manager to send the manager list. A removed manager
+/// must not be trusted just because the others respond more slowly.
 pub const MANAGER_POLL_MS_MAX: u64 = 2_000;
-/// Milliseconds until somebody who was dialled in vain is dialled again, for each purpose: 50 times a second at most.
+/// The delay before redialing a peer after a failure. It limits each kind of connection to 50
+/// attempts per second.
 pub const DIAL_PAUSE_MS: u64 = 20;
-/// Milliseconds for a TLS handshake: half-open connections go after it.
+/// The TLS handshake timeout, after which half-open connections are closed.
 pub const HANDSHAKE_MS_MAX: u64 = 5_000;
-/// Milliseconds that a follower waits for the leader's answer before it asks again.
+/// How long a follower waits for the leader's response before retrying.
 pub const FORWARD_MS_MAX: u64 = 5_000;
-/// Bytes of one message between managers: one entry may be as large as a request, and travels whole.
+/// The maximum size of a message between managers. A log entry can be as large as a request, and is
+/// never split.
 pub const PEER_MESSAGE_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// Bytes of one piece of a snapshot on its way to another manager.
+/// The chunk size for sending a snapshot to another manager.
 pub const SNAPSHOT_PIECE_BYTES: usize = 256 * 1024;
-/// Bytes of a snapshot that is taken from another manager: far above any memory budget.
+/// The maximum size of a snapshot received from another manager, far above any memory budget.
 pub const SNAPSHOT_FILE_BYTES_MAX: u64 = 64 << 30;
-/// Nodes of a cluster, ten times what it is built for.
+/// The maximum number of nodes in a cluster, ten times the design target.
 pub const NODES_MAX: usize = 10_000;
-/// Places among them that workers do not take: whoever has the workers' token cannot keep managers out. More than one
-/// manager admits at one time.
+/// The number of node slots reserved for managers, so that a holder of the worker token cannot keep
+/// managers from joining. It exceeds the number of joins that one manager admits concurrently.
 pub const NODES_FOR_MANAGERS: usize = 1_000;
-/// Seconds after its certificate's end for which a node comes back by itself. Longer than any holiday of a machine.
+/// How long after its certificate expires a node can still re-enroll automatically. This is longer
+/// than a machine is normally left off.
 pub const RETURN_SECS: u64 = 30 * 86_400;
-/// Seconds for which an operator may let a node come back whose certificate ended before that.
+/// The longest window that an operator can open for a node whose automatic re-enrollment period has
+/// passed.
 pub const REENROLL_SECS_MAX: u64 = 30 * 86_400;
-/// Seconds that a removed node is remembered after its last certificate has ended.
+/// How long a removed node is remembered after its last certificate expires.
 pub const REMOVED_KEPT_SECS: u64 = 7 * 24 * 3_600;
-/// Certificates whose records stand in the state, the newest of all: of a thousand nodes, those of more than a year.
+/// The number of recent certificate records kept in the state, over a year's worth for a thousand
+/// nodes.
 pub const ISSUED_KEPT: usize = 8_192;
-/// Serial numbers of certificates that were taken back: a few for each node that there may be.
+/// The number of revoked serial numbers to keep, a few for every possible node.
 pub const REVOKED_KEPT: usize = 65_536;
-/// Join tokens beside the two standing ones, those that ended lately among them: each joining node looks through
-/// all of them.
+/// The maximum number of join tokens besides the two default ones, including recently expired ones.
+/// Each join scans all of them.
 pub const TOKENS_MAX: usize = 1_000;
-/// Seconds that a token is remembered after its end: who lost an answer asks again within minutes, and an operator
-/// may look a week back.
+/// How long a join token is kept after it becomes invalid. A node that lost a response retries
+/// within minutes, and an operator may want to look back a week.
 pub const TOKENS_KEPT_SECS: u64 = 7 * 86_400;
-/// Seconds that a token may be asked to live. Longer is for ever.
+/// The longest configurable lifetime for a join token. For anything longer, use a token with no
+/// expiry.
 pub const TOKEN_TTL_SECS_MAX: u64 = 3_650 * 86_400;
-/// Entries that a new manager may be behind when it gets its vote: a moment's work at any rate.
+/// How many entries a new manager may be behind when it becomes a voter. It can catch up on these
+/// almost instantly.
 pub const CAUGHT_UP_ENTRIES: u64 = 1_000;
-/// Bytes of a host name or a version that a node says of itself.
+/// The maximum length of a node's self-reported hostname or version.
 pub const HOST_BYTES_MAX: usize = 255;
-/// Connections to the node port of nodes that proved who they are: a few for each of a thousand nodes. One more, and the
-/// address with the most loses its oldest; the same of each bound below.
+/// The maximum number of authenticated node connections on the node port, a few each for a thousand
+/// nodes. Beyond this limit and those below, the address with the most connections loses its
+/// oldest.
 pub const NODE_CONNECTIONS_MAX: usize = 8_192;
-/// The same of managers: they never compete with other nodes.
+/// The separate connection limit for managers, so that they never compete with other nodes.
 pub const MANAGER_CONNECTIONS_MAX: usize = 1_024;
-/// Handshakes from addresses of known nodes: of a thousand that connect again at one moment. Each is a few milliseconds of
-/// work, or one that never comes.
+/// The maximum number of concurrent handshakes from known nodes' addresses, enough for a thousand
+/// nodes reconnecting at once. Each takes a few milliseconds, unless the peer stalls.
 pub const NODE_HANDSHAKES_MAX: usize = 1_024;
-/// Of those, from one address.
+/// The maximum number of concurrent handshakes from a single known node address.
 pub const NODE_HANDSHAKES_EACH_MAX: usize = 256;
-/// Handshakes from addresses in managers' records.
+/// The maximum number of concurrent handshakes from managers' addresses.
 pub const MANAGER_HANDSHAKES_MAX: usize = 256;
-/// Handshakes from all other addresses.
+/// The maximum number of concurrent handshakes from all other addresses.
 pub const STRANGER_HANDSHAKES_MAX: usize = 256;
-/// Bytes of the other side's part of a handshake: ours have a tenth of it.
+/// The maximum number of bytes that a peer may send during a handshake. Our own nodes send a tenth
+/// of this.
 pub const HANDSHAKE_BYTES_MAX: usize = 32 * 1024;
-/// KiB of audit records that wait for a slow reader: a record names up to 1,000 objects.
+/// How many KiB of audit records are buffered for a slow reader. One record can list up to 1,000
+/// objects.
 pub const AUDIT_CALL_KIB: usize = 512;
-/// Connections of callers that proved nothing: they may ask for the root and for a certificate, which takes a moment.
+/// The maximum number of unauthenticated connections. They can only fetch the root CA and request a
+/// certificate, which is quick.
 pub const STRANGERS_MAX: usize = 128;
-/// How long such a connection may stay: certificates wait for an election, or for an external CA.
+/// The maximum lifetime of an unauthenticated connection. Issuing a certificate may have to wait
+/// for an election or an external CA.
 pub const STRANGER_STAYS_MAX: Duration = Duration::from_secs(30);
-/// Calls open on one.
+/// The maximum number of concurrent calls on an unauthenticated connection.
 pub const STRANGER_CALLS_MAX: u32 = 4;
-/// Bytes of one message: a request for a certificate has less than 5 KiB.
+/// The maximum message size on an unauthenticated connection. A certificate request is under 5 KiB.
 pub const STRANGER_MESSAGE_BYTES_MAX: usize = 64 * 1024;
-/// Bytes of all that one may say: whatever it says, it takes little memory.
+/// The maximum total bytes received on an unauthenticated connection, which bounds its memory use.
 pub const STRANGER_BYTES_MAX: usize = 128 * 1024;
-/// KiB of unfinished messages and running calls that a daemon holds for one caller: sixteen of the longest messages. Root and
-/// managers have no quota.
+/// Each caller's memory quota for partial messages and running calls, enough for 16 maximum-size
+/// messages. Root and managers have no quota.
 pub const CALLER_QUOTA_KIB: usize = 64 * 1024;
-/// The least of it that one call takes, until its answer is sent: for headers and what is queued.
+/// The minimum quota that a call holds until its response is sent, covering headers and queued
+/// data.
 pub const CALL_KIB: usize = 64;
-/// A message of such a caller has to arrive within this time.
+/// The timeout for receiving a complete message from a caller that has a quota.
 pub const MESSAGE_PATIENCE: Duration = Duration::from_secs(30);
 /// Milliseconds of silence after which a manager counts as down.
 pub const MANAGER_SILENT_MS: u64 = 3_000;
-/// Certificates that one node may renew within so many seconds: far more than rotations of the root want.
+/// The number of renewals allowed per node in each window, far more than root CA rotations need.
 pub const RENEWALS_MAX: u32 = 60;
 pub const RENEWALS_WINDOW_SECS: u64 = 600;
-/// Join tokens that only root may still create: nobody else can take all places.
+/// The number of join token slots reserved for root, so that other users cannot exhaust them.
 pub const TOKENS_FOR_ROOT: usize = 100;
-/// One part in so many of the memory budget, and of all tasks, is for root alone: more than calls can add that are judged at one time by
-/// different managers.
+/// The memory budget and task limit are divided by this to get the share reserved for root. The
+/// reserve exceeds what concurrent calls on different managers can overshoot by.
 pub const SHARE_FOR_ROOT: u64 = 10;
-/// Seconds before a certificate's end from which on it is warned of: renewal should be long done. Of one that lives shortly 15 %
-/// of its life, for it is renewed with 20 % left at the latest.
+/// How long before a certificate expires to warn that renewal is overdue. Short-lived certificates
+/// use 15% of their lifetime instead, since they are renewed with at least 20% left.
 pub const CERTIFICATE_WARN_SECS: u64 = 14 * 86_400;
-/// After a wrong unlock key, the same user's next one is looked at so much later: a key of 256 bits is not guessed, but
-/// no caller shall keep a locked manager busy either.
+/// The delay before a user can retry after a wrong unlock key. A 256-bit key cannot be guessed, but
+/// callers should not be able to keep a locked manager busy.
 pub const UNLOCK_PAUSE: Duration = Duration::from_secs(1);
-/// Calls to a locked manager that are remembered until its audit can be written.
+/// The number of calls that a locked manager buffers until it can write its audit log.
 pub const LOCKED_CALLS_KEPT: usize = 1_000;
-/// Time that the other managers get to lock their disks before the leader rotates the data key.
+/// How long the other managers have to lock their disks before the leader rotates the data key.
 pub const KEY_AFTER_LOCK_DELAY: Duration = Duration::from_secs(4);
-/// How long a command waits for the managers to lock their disks. They continue without it.
+/// How long a command waits for the managers to lock their disks. Locking continues after the
+/// timeout.
 pub const LOCK_PATIENCE: Duration = Duration::from_secs(30);
-/// How long that command waits for managers that do not respond: they may be down or locked.
+/// How long the same command waits for unresponsive managers, which may be down or locked.
 pub const LOCK_SILENCE_TIMEOUT: Duration = Duration::from_secs(3);
-/// Disk keys that one manager remembers: one for each time that autolock went on while the audit still holds
-/// records of before.
+/// The maximum number of disk keys per manager. Enabling autolock adds one, and older keys are kept
+/// while audit records still need them.
 pub const DISK_KEYS_MAX: u16 = 64;
-/// Seconds from a cluster's founding after which it is warned of if no backups are scheduled: time to try things,
-/// and less than anybody likes to lose.
+/// How old a cluster must be before a missing backup schedule triggers a warning. This leaves time
+/// to experiment without putting much data at risk.
 pub const BACKUPS_WANTED_AFTER_SECS: u64 = 86_400;
-/// Seconds of silence after which a node is not waited for by a rotation of the root: longer than a restart.
+/// How long a root CA rotation waits for an unresponsive node. This is longer than a restart takes.
 pub const ROOT_GRACE_SECS: u64 = 30;
-/// How long each address of an external CA has to give a certificate. Swarm's number.
+/// The timeout for each external CA URL to issue a certificate, as in Swarm.
 pub const EXTERNAL_CA_PATIENCE: Duration = Duration::from_secs(5);
-/// Seconds before the end of a certificate that is stored as a secret or config, from which on it is warned of. Of one that lives
-/// shortly a quarter of its life: most are renewed with a third left.
+/// How long before expiry to warn about a certificate stored in a secret or config. Short-lived
+/// certificates use a quarter of their lifetime instead, since most are renewed with a third left.
 pub const STORED_CERTIFICATE_WARN_SECS: u64 = 30 * 86_400;
-/// Seconds that certificates may be asked to live: as long as a root.
+/// The longest configurable certificate lifetime, equal to that of a root CA.
 pub const CERTIFICATE_LIFETIME_SECS_MAX: u64 = 3_650 * 86_400;
-/// Seconds before the root's end from which on it is warned of.
+/// How long before the root CA expires to start warning.
 pub const ROOT_WARN_SECS: u64 = 365 * 86_400;
-/// Milliseconds after which a leader that nobody hears counts as none: two elections at their longest.
+/// How long a leader can be silent before it counts as lost. This is the maximum length of two
+/// elections.
 pub const LEADER_SILENT_MS: u64 = 2_000;
-/// How long `status`, readiness and metrics wait for a linearizable read. An election fits in.
+/// How long `status`, readiness and metrics wait for a linearizable read. This is long enough for
+/// an election.
 pub const HEALTH_READ_TIMEOUT: Duration = Duration::from_millis(LEADER_SILENT_MS);
-/// How long the other managers have to say what they know, when somebody asks how the cluster stands: far more than they need.
+/// How long a status request waits for the other managers' reports, far longer than they normally
+/// need.
 pub const REPORT_PATIENCE: Duration = Duration::from_secs(1);
-/// For how long they are not asked again: a scraper and somebody at a terminal may come together.
+/// How long those reports are cached, since a metrics scraper and an operator may ask at the same
+/// time.
 pub const REPORT_KNOWN_FOR: Duration = Duration::from_secs(1);
-/// Warnings that are taken of one other manager, several times those that there are; the same for characters of a line.
+/// The maximum number of warnings accepted from another manager, and the maximum length of each
+/// line. Both are several times what is needed.
 pub const REPORT_WARNINGS_MAX: usize = 100;
 pub const REPORT_TEXT_CHARS_MAX: usize = 1_000;
 /// How long a manager waits for the reply to a probe, including the handshake.
@@ -389,107 +439,121 @@ pub const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 pub const START_PROBE_MAX: Duration = Duration::from_secs(2);
 /// How long the leader waits for a round of heartbeats before it changes the voters.
 pub const RESPONSIVE_MS: u64 = 1_000;
-/// Recipients of one backup: a team and its escrow, many times over.
+/// The maximum number of backup recipients, far more than a team and its escrow keys need.
 pub const BACKUP_RECIPIENTS_MAX: usize = 100;
-/// Bytes of a backup's passphrase at least: whoever guesses it has every secret and the root's key.
+/// The minimum length of a backup passphrase. Anyone who guesses it gets every secret and the root
+/// CA key.
 pub const PASSPHRASE_BYTES_MIN: usize = 12;
-/// Bytes of an identity or a passphrase: many times any of them.
+/// The maximum size of a backup identity or passphrase, far larger than any real one.
 pub const BACKUP_KEY_BYTES_MAX: usize = 64 * 1024;
-/// Bytes of one piece of a backup on its way through the socket: age's own pieces, four together.
+/// The chunk size for streaming a backup over the socket, equal to four `age` chunks.
 pub const BACKUP_PIECE_BYTES: usize = 256 * 1024;
-/// Backups that are written or read at one time: each may hold a state beside the one in use.
+/// The maximum number of backups being written or read at once. Each may hold an extra copy of the
+/// state.
 pub const BACKUPS_AT_ONCE: usize = 2;
-/// Milliseconds that a backup's next piece may take: a client that stands still would hold a place for ever.
+/// The timeout for each backup chunk. Without it, a stalled client would hold a slot forever.
 pub const BACKUP_PIECE_MS_MAX: u64 = 60_000;
-/// Seconds between two scheduled backups at least: for those who try it out.
+/// The shortest backup interval, which is meant for trying out the feature.
 pub const BACKUP_EVERY_SECS_MIN: u64 = 2;
-/// The same at most: what is older than a month is not missed by anybody who restores.
+/// The longest backup interval. A backup more than a month old is of little use.
 pub const BACKUP_EVERY_SECS_MAX: u64 = 31 * 86_400;
-/// Scheduled backups that are kept, if the operator names no number: a week of one every day.
+/// The default number of scheduled backups to keep: a week of daily backups.
 pub const BACKUP_KEEP_DEFAULT: u32 = 7;
-/// Scheduled backups that can be asked to be kept: a month of one every hour.
+/// The largest configurable number of scheduled backups to keep: a month of hourly backups.
 pub const BACKUP_KEEP_MAX: u32 = 1_000;
-/// Bytes of the path of the backups' directory: the kernel's own limit is twice as much.
+/// The maximum length of the backup directory's path, half the kernel's limit.
 pub const BACKUP_DIR_BYTES_MAX: usize = 2_048;
-/// Bytes of why a backup failed, as kept in the state.
+/// The maximum stored length of a backup's failure reason.
 pub const BACKUP_FAILURE_BYTES_MAX: usize = 512;
-/// Seconds until a failed backup is tried again; twice as long each time, up to the schedule's own.
+/// The initial delay before retrying a failed backup. It doubles each time, up to the backup
+/// interval.
 pub const BACKUP_RETRY_SECS: u64 = 30;
-/// Seconds that a manager may take for one: the largest state over a slow disk, many times over.
+/// The timeout for taking one backup, many times what the largest state needs on a slow disk.
 pub const BACKUP_TAKES_SECS_MAX: u64 = 1_800;
-/// Seconds that the newest may be overdue at least before that is urgent.
+/// The minimum time that a backup must be overdue to trigger an urgent warning.
 pub const BACKUP_LATE_SECS: u64 = 600;
-/// How often a manager asks the others for their clocks: well before a clock that runs away is out of bounds.
+/// How often a manager polls the others' clocks. This catches a drifting clock well before it
+/// exceeds the limits.
 pub const CLOCK_ASK_EVERY: Duration = Duration::from_secs(5);
-/// A clock that was last heard longer ago is not known.
+/// How long a clock measurement stays valid.
 pub const CLOCK_KNOWN_FOR: Duration = Duration::from_secs(30);
-/// Nanoseconds from which on a difference of two clocks is warned of: NTP keeps far below.
+/// The clock offset that triggers a warning. NTP stays far below this.
 pub const CLOCK_WARN_NS: u64 = 1_000_000_000;
-/// Nanoseconds from which on it is urgent: twice what a stamp may run ahead, and joining is near its refusal.
+/// The clock offset at which the warning becomes urgent. It is twice what a timestamp may run
+/// ahead, and larger offsets eventually make joins fail.
 pub const CLOCK_BAD_NS: u64 = 10_000_000_000;
-/// How often a node looks whether its certificate is due, at least: clocks are set, and machines sleep.
+/// The longest interval between checks for certificate renewal, since clocks get adjusted and
+/// machines sleep.
 pub const RENEW_LOOK_EVERY: Duration = Duration::from_hours(1);
-/// After a renewal that failed, or could not be judged yet.
+/// The retry delay after a renewal failed or could not be decided yet.
 pub const RENEW_RETRY: Duration = Duration::from_secs(5);
-/// Nanoseconds by which a clock may be ahead of the others where a certificate is issued: half of what certificates
-/// are backdated by.
+/// How far a manager's clock may be ahead of the others when it issues a certificate. This is half
+/// the amount by which certificates are backdated.
 pub const RENEW_AHEAD_MAX_NS: u64 = 1_800_000_000_000;
-/// Seconds by which the clocks of a joining node and of the manager that it asks may differ: as above, for either.
+/// The maximum clock offset, in either direction, between a joining node and the manager it
+/// contacts. This is also half the backdating period.
 pub const JOIN_CLOCKS_APART_SECS_MAX: u64 = 1_800;
 
-/// How often a node asks its Docker Engine whether it answers.
+/// How often a node checks that its Docker Engine is responding.
 pub const ENGINE_ASK_EVERY: Duration = Duration::from_secs(2);
-/// An engine that takes longer for this question does nothing else either.
+/// The timeout for that check. An engine that is slower than this is effectively stuck.
 pub const ENGINE_ANSWER_MAX: Duration = Duration::from_secs(5);
-/// An engine that has not answered for so long gets no containers. Most are back sooner when they are started anew.
+/// How long an engine can be unresponsive before it stops getting containers. Most restart faster
+/// than this.
 pub const ENGINE_SILENT: Duration = Duration::from_secs(5);
 
-/// Tasks of one slot that fail in a row, each within `CRASH_WITHIN_NS` of its start, before it is warned of: one or two may be
-/// bad luck. Fewer than `TASK_HISTORY`.
+/// How many tasks in a slot must fail in a row, each within `CRASH_WITHIN_NS` of starting, to
+/// trigger a warning. One or two may be bad luck. Must be less than `TASK_HISTORY`.
 pub const CRASHES_IN_A_ROW: usize = 3;
-/// A task that ran for longer than this before it failed is no part of a crash loop.
+/// A task that ran longer than this before failing does not count toward a crash loop.
 pub const CRASH_WITHIN_NS: u64 = 600_000_000_000;
-/// A task that has run for so long ends a crash loop.
+/// A crash loop is over once a task has run for this long.
 pub const TASK_STABLE_NS: u64 = 60_000_000_000;
-/// How long a slot may be without any task, beyond its restart delay, before it is warned of.
+/// How long a slot may have no task, beyond its restart delay, before it triggers a warning.
 pub const TASK_MISSING_NS: u64 = 60_000_000_000;
-/// The same while a task is starting, beyond the times of its health check: its image may have to be pulled.
+/// How long a task may be starting, beyond its health check periods, before it triggers a warning.
+/// This allows for pulling the image.
 pub const TASK_STARTING_NS: u64 = 600_000_000_000;
 
-/// Nodes that one warning names. It says how many more there are.
+/// The maximum number of nodes listed in one warning. The rest are only counted.
 pub const ENGINES_NAMED_MAX: usize = 10;
 
-/// How often a worker is to be heard of. Swarm's time.
+/// The worker heartbeat interval, as in Swarm.
 pub const WORKER_BEAT: Duration = Duration::from_secs(5);
-/// A worker asks so much earlier or later, by chance: those that came together do not stay together. Swarm's time.
+/// The heartbeat jitter, as in Swarm. It spreads out workers that connected at the same time.
 pub const WORKER_BEAT_SPREAD: Duration = Duration::from_millis(500);
-/// A worker that was not heard of for so many times is down. Swarm's number.
+/// The number of missed heartbeats after which a worker is down, as in Swarm.
 pub const WORKER_BEATS_MISSED_MAX: u32 = 3;
-/// The same under a new leader, which has to be found first. Swarm's number.
+/// The higher limit after a leader change, while workers find the new leader, as in Swarm.
 pub const WORKER_BEATS_MISSED_AT_FIRST: u32 = 6;
-/// Sessions that a node may begin within `SESSIONS_WINDOW`. Swarm's number.
+/// The number of sessions that a node may open within `SESSIONS_WINDOW`, as in Swarm.
 pub const SESSIONS_BEGUN_MAX: u32 = 3;
-/// Swarm's time.
+/// The window for the session rate limit, as in Swarm.
 pub const SESSIONS_WINDOW: Duration = Duration::from_secs(8);
-/// What a worker may take to begin a session, or to be answered; and a follower to be answered by who leads.
+/// The timeout for a worker's calls, including opening a session, and for a follower's calls to the
+/// leader.
 pub const WORKER_CALL_MAX: Duration = Duration::from_secs(5);
-/// A worker that finds no manager tries again after this, at first. Swarm's time.
+/// The initial retry delay when a worker cannot reach any manager, as in Swarm.
 pub const SESSION_RETRY_FIRST: Duration = Duration::from_millis(100);
-/// The same at most. Swarm's time.
+/// The maximum retry delay, as in Swarm.
 pub const SESSION_RETRY_MOST: Duration = Duration::from_secs(8);
-/// Bytes of the labels that a worker's daemon says of its machine: each record is in every manager's memory.
+/// The maximum size of the machine labels that a worker reports. Every manager keeps each node's
+/// record in memory.
 pub const MACHINE_LABEL_BYTES_MAX: usize = 4 * 1024;
-/// Bytes of one message of a node to the managers, and back: certificates and a description are far smaller.
+/// The maximum size of a message between a node and the managers. Certificates and node
+/// descriptions are far smaller.
 pub const NODE_MESSAGE_BYTES_MAX: usize = 256 * 1024;
-/// Bytes of one message about a node's tasks and of what they read; half of that is full. One value fits besides.
+/// The maximum size of a message with a node's tasks and values. A message counts as full at half
+/// this size, which leaves room for one more value.
 pub const ASSIGNMENT_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// Bytes that wait each way of a connection that is handed on to who leads.
+/// The buffer size in each direction for a connection that is forwarded to the leader.
 pub const SPLICE_BYTES: usize = 4 * 1024;
-/// A connection that is handed on ends if either side takes nothing for so long.
+/// A forwarded connection is closed if either side reads nothing for this long.
 pub const SPLICE_STALLS_MAX: Duration = Duration::from_secs(10);
-/// Bytes of a list of managers with their keys: some 200 for each, and their rollovers.
+/// The maximum size of the manager list. Each manager takes about 200 bytes with its keys, plus its
+/// key rollovers.
 pub const MANAGER_LIST_BYTES_MAX: usize = 64 * 1024;
-/// Managers that a worker is told of and remembers.
+/// The maximum number of managers that a worker is sent and remembers.
 pub const MANAGERS_TOLD_MAX: usize = 64;
 
 #[cfg(test)]
@@ -499,7 +563,7 @@ mod tests {
     const TOLD: &str = include_str!("../../../docs/reference/limits.md");
 
     #[test]
-    fn the_documentation_tells_what_holds() {
+    fn documented_limits_match_the_constants() {
         let (kib, mib, day) = (1 << 10, 1 << 20, 86_400);
         for (row, value, told) in [
             ("name of a secret", NAME_BYTES_MAX, 64),

@@ -1,13 +1,13 @@
-//! Names of objects: one rule for each kind, checked once at the edge.
+//! Object names. Each kind has one validation rule, which is checked once on input.
 //!
-//! Names are compared without case and shown as they were given.
+//! Names are compared case-insensitively, but keep their case for display.
 
 use std::fmt;
 use std::sync::Arc;
 
 use crate::limits::{NAME_BYTES_MAX, SERVICE_NAME_BYTES_MAX, TARGET_BYTES_MAX, TARGET_DEPTH_MAX};
 
-/// Why text is no name. The texts are Swarm's.
+/// An error for an invalid name. The messages match Swarm's.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NameError {
     #[error("name must be provided")]
@@ -24,12 +24,12 @@ pub enum NameError {
     ServiceTooLong,
 }
 
-/// The name of a secret or a config. Copies share the text.
+/// The name of a secret or a config. Clones share the string.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SecretName(Arc<str>);
 
 impl SecretName {
-    /// Takes a name by Swarm's rule.
+    /// Parses a name according to Swarm's rules.
     pub fn parse(text: &str) -> Result<Self, NameError> {
         if text.is_empty() {
             return Err(NameError::Missing);
@@ -41,7 +41,8 @@ impl SecretName {
         if fits { Ok(Self(text.into())) } else { Err(NameError::NotASecretName) }
     }
 
-    /// The name as it is compared: the same text, where it is in lower case already.
+    /// Returns the lowercase form used for comparison. Shares the string if it is already
+    /// lowercase.
     pub fn folded(&self) -> Folded {
         if self.0.bytes().any(|byte| byte.is_ascii_uppercase()) {
             return Folded::of(&self.0);
@@ -49,12 +50,12 @@ impl SecretName {
         Folded(Arc::clone(&self.0))
     }
 
-    /// The name as it was given.
+    /// Returns the name in its original case.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 
-    /// The same text, and not a copy of it.
+    /// Returns a shared reference to the string, without copying it.
     pub fn shared(&self) -> Arc<str> {
         Arc::clone(&self.0)
     }
@@ -65,7 +66,7 @@ impl SecretName {
 pub struct ServiceName(Box<str>);
 
 impl ServiceName {
-    /// Takes a name by Swarm's rule.
+    /// Parses a name according to Swarm's rules.
     pub fn parse(text: &str) -> Result<Self, NameError> {
         if text.is_empty() {
             return Err(NameError::ServiceMissing);
@@ -81,7 +82,7 @@ impl ServiceName {
         Ok(Self(text.into()))
     }
 
-    /// The name as it was given.
+    /// Returns the name in its original case.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -92,58 +93,58 @@ fn starts_and_ends(text: &str, fits: impl Fn(u8) -> bool) -> bool {
     bytes.first().copied().is_some_and(&fits) && bytes.last().copied().is_some_and(&fits)
 }
 
-/// A name as it is compared: in lower case. Copies share the text: a map that shares its structure copies
-/// its keys with every change.
+/// A lowercase name, used for comparison. Clones share the string, because persistent maps clone
+/// their keys on every change.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Folded(Arc<str>);
 
 impl Folded {
-    /// Folds any text; what is no name then finds nothing.
+    /// Lowercases any string. An invalid name simply matches nothing.
     pub fn of(text: &str) -> Self {
         let is_folded = text.bytes().all(|byte| byte.is_ascii() && !byte.is_ascii_uppercase());
         if is_folded { Self(text.into()) } else { Self(text.to_lowercase().into()) }
     }
 
-    /// The folded text.
+    /// Returns the lowercase string.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 }
 
-/// Something that has a unique name.
+/// An object with a unique name.
 pub trait Named {
-    /// The name, folded for comparison.
+    /// Returns the name in lowercase, for comparison.
     fn folded(&self) -> Folded;
 }
 
-/// Where a task finds a file: a path below `/run/secrets`, or an absolute one.
+/// The path of a file in a task, either absolute or relative to `/run/secrets`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Target(Box<str>);
 
-/// Why text names no file.
+/// An error for an invalid target path.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TargetError {
-    /// Swarm's text.
+    /// The message matches Swarm's.
     #[error("malformed file secret reference, invalid target file name provided")]
     Missing,
     #[error(
-        "a command has its secrets below /run/secrets and its configs below /run/configs: a target elsewhere is for containers"
+        "a command's secrets must be under /run/secrets and its configs under /run/configs: only containers support other targets"
     )]
     Absolute,
     #[error(
-        "a target is a file name or a path: no control character, no part that is empty, is '.' or starts with '..'"
+        "a target must be a file name or path with no control characters, and no component that is empty, is '.' or starts with '..'"
     )]
     NotAFileName,
-    #[error("a target has at most 255 bytes")]
+    #[error("a target can be at most 255 bytes long")]
     TooLong,
     #[error(
-        "a target is in {TARGET_DEPTH_MAX} directories at most, below /run/secrets or /run/configs"
+        "a target can be at most {TARGET_DEPTH_MAX} directories below /run/secrets or /run/configs"
     )]
     TooDeep,
 }
 
 impl Target {
-    /// Takes a file name or a path that has one spelling, and stays clear of the names that begin with `..`.
+    /// Parses a file name or a normalized path. Components that start with `..` are reserved.
     pub fn parse(text: &str) -> Result<Self, TargetError> {
         if text.is_empty() {
             return Err(TargetError::Missing);
@@ -159,33 +160,33 @@ impl Target {
         Ok(Self(text.into()))
     }
 
-    /// Whether it begins at the root.
+    /// Returns whether the path is absolute.
     pub fn is_absolute(&self) -> bool {
         self.0.starts_with('/')
     }
 
-    /// The file's name.
+    /// Returns the path as a string.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 }
 
-/// A name is a word, and no text.
+/// The maximum length of a variable name, which should be a short identifier.
 const VARIABLE_BYTES_MAX: usize = 255;
 
-/// The name of an environment variable, as shells take it.
+/// An environment variable name that is valid in a shell.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VariableName(Box<str>);
 
-/// Why text names no environment variable.
+/// An error for an invalid environment variable name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the name of an environment variable has at most {VARIABLE_BYTES_MAX} letters, digits and '_', and no digit first, as in env=DB_PASSWORD"
+    "an environment variable name must consist of at most {VARIABLE_BYTES_MAX} letters, digits and '_', and cannot start with a digit, as in env=DB_PASSWORD"
 )]
 pub struct VariableNameError;
 
 impl VariableName {
-    /// Takes a name that every shell knows as one.
+    /// Parses a name that every shell accepts.
     pub fn parse(text: &str) -> Result<Self, VariableNameError> {
         let is_inner = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'_';
         let fits = text.len() <= VARIABLE_BYTES_MAX
@@ -194,7 +195,7 @@ impl VariableName {
         if fits { Ok(Self(text.into())) } else { Err(VariableNameError) }
     }
 
-    /// The name as it was given.
+    /// Returns the name as a string.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -278,14 +279,14 @@ mod tests {
     }
 
     #[test]
-    fn a_target_is_as_long_as_a_file_name_may_be() {
+    fn target_length_is_limited() {
         let longest = "a".repeat(TARGET_BYTES_MAX);
         assert_eq!(Target::parse(&longest).unwrap().as_str(), longest);
         assert_eq!(Target::parse(&format!("{longest}a")), Err(TargetError::TooLong));
     }
 
     #[test]
-    fn variables_have_names_that_every_shell_knows() {
+    fn variable_names_must_be_valid_in_shells() {
         let longest = "A".repeat(VARIABLE_BYTES_MAX);
         for good in ["DB", "_", "db_2", longest.as_str()] {
             assert_eq!(VariableName::parse(good).unwrap().as_str(), good);

@@ -1,4 +1,4 @@
-//! A node, as the cluster knows it. The record decides what a node may do.
+//! The cluster's record of a node, which determines what the node may do.
 
 pub mod addresses;
 pub mod connection_slots;
@@ -24,17 +24,17 @@ use crate::node::seat::Seat;
 use crate::secret::Meta;
 use crate::time::Timestamp;
 
-/// Bytes of the digest that a node's key is known by: SHA-256 of its public key.
+/// The length of the SHA-256 digest that identifies a node's public key.
 pub const KEY_DIGEST_BYTES: usize = 32;
 
-/// What a node is for.
+/// A node's role in the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Role {
     Worker,
     Manager,
 }
 
-/// Whether tasks are placed on a node.
+/// A node's availability for tasks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Availability {
     Active,
@@ -42,27 +42,28 @@ pub enum Availability {
     Drain,
 }
 
-/// Whether a node is heard of, as the leader knows it.
+/// A node's reachability, as seen by the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodeStatus {
-    /// It joined, and was not heard of since.
+    /// The node has not been heard from since it joined.
     Unknown,
-    /// It was not heard of for a while: its tasks run elsewhere.
+    /// The node has stopped responding, and its tasks run elsewhere.
     Down,
     Ready,
 }
 
-/// What is known of a node's trust and certificate.
+/// The state of a node's certificate and trusted root CAs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NodeTrust {
-    /// Whose certificate it has.
+    /// The generation of the root CA that issued its certificate.
     pub issuer: Generation,
-    /// When it was asked to take a new one: seconds since 1970.
+    /// When the node was asked to renew its certificate, in Unix seconds.
     pub asked_secs: Option<u64>,
     pub ack: Option<Ack>,
-    /// When it was last heard of, if it is not now: seconds since 1970.
+    /// When the node was last heard from, in Unix seconds. Only meaningful while it is unreachable.
     pub heard_secs: u64,
-    /// Until then an operator lets it come back, however long its certificate has ended: seconds since 1970.
+    /// The deadline of an operator's re-enrollment approval, in Unix seconds. Until then, it does
+    /// not matter how long ago the certificate expired.
     pub returns_until_secs: u64,
 }
 
@@ -78,53 +79,53 @@ impl Default for NodeTrust {
     }
 }
 
-/// Keys that prove a node at one time: the one last seen, and one issued after it.
+/// How many keys can authenticate a node at once: the last one seen, and one issued after it.
 pub const PINS_MAX: usize = 2;
 
-/// What is told of a node's machine.
+/// The details that a node reports about its machine.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Machine {
     pub os: String,
     pub architecture: String,
     pub nano_cpus: u64,
     pub memory_bytes: u64,
-    /// What whoever runs its daemon says of it.
+    /// Labels set in the daemon's configuration.
     pub labels: Labels,
-    /// Whether it has an engine for containers.
+    /// Whether the node has a container engine.
     pub runs_images: bool,
-    /// Since when that engine does not answer; none while it does.
+    /// When the engine stopped responding, or `None` if it is responding.
     pub engine_silent_since: Option<Timestamp>,
-    /// Whether its daemon runs as an ordinary user.
+    /// Whether the daemon runs as an unprivileged user.
     pub is_rootless: bool,
 }
 
-/// What a node says of itself that tasks can be placed by, as an operator confirmed it.
+/// A node's self-reported placement attributes, as confirmed by an operator.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Confirmed {
     pub hostname: String,
-    /// Of its engine.
+    /// The engine labels.
     pub labels: Labels,
 }
 
-/// What a worker says of itself when it comes.
+/// The description that a worker sends when it connects.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Described {
     pub hostname: String,
     pub engine_version: String,
-    /// The feature level that it knows.
+    /// The highest feature level that the worker supports.
     pub level: Level,
     pub machine: Machine,
 }
 
-/// A description that is not kept.
+/// An error for an invalid node description.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DescriptionError {
     #[error(
-        "host name, platform and version are printable ASCII of {HOST_BYTES_MAX} bytes at most"
+        "the hostname, platform and version must be printable ASCII and at most {HOST_BYTES_MAX} bytes each"
     )]
     Text,
     #[error(
-        "the labels of the engine have {bytes} bytes, at most {MACHINE_LABEL_BYTES_MAX} are kept"
+        "the engine labels total {bytes} bytes, but at most {MACHINE_LABEL_BYTES_MAX} are allowed"
     )]
     LabelBytes { bytes: usize },
     #[error(transparent)]
@@ -132,7 +133,8 @@ pub enum DescriptionError {
 }
 
 impl Described {
-    /// It with the labels of its engine, once it is bounded and makes no lines of its own.
+    /// Adds the engine labels, after checking that the description is within its size limits and
+    /// cannot inject log lines.
     pub fn with_labels(
         mut self,
         labels: BTreeMap<String, String>,
@@ -151,23 +153,25 @@ impl Described {
         Ok(self)
     }
 
-    /// Whether a node's record says all of it.
+    /// Returns whether a node's record already matches this description.
     pub fn is_known_of(&self, node: &Node) -> bool {
         (&node.hostname, &node.engine_version, node.level, &node.machine)
             == (&self.hostname, &self.engine_version, self.level, &self.machine)
     }
 }
 
-/// Whether a text that others show and log is one word of plain letters: it makes no line of its own, and hides
-/// none.
+/// Returns whether a string is a single word of printable ASCII, so that displaying or logging it
+/// cannot inject or hide lines.
 pub fn is_one_word(text: &str) -> bool {
     (1..=HOST_BYTES_MAX).contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_graphic())
 }
 
-/// A stock Docker Engine, and no node of ours: a worker for good.
+/// The state of a node that is a stock Docker Engine rather than `cofferd`. It can only ever be a
+/// worker.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Engine {
-    /// Its latest certificate request, byte for byte: it takes no certificate but for that one.
+    /// The exact bytes of its latest certificate request. The engine accepts only a certificate for
+    /// that request.
     pub request: Vec<u8>,
 }
 
@@ -181,30 +185,30 @@ pub struct Node {
     /// between is recorded in Raft's membership.
     pub role: Role,
     pub availability: Availability,
-    /// Where others reach it: "IP:PORT".
+    /// The node's advertised address, as "IP:PORT".
     pub addr: String,
-    /// Version of the daemon that it runs.
+    /// The version of the node's daemon.
     pub engine_version: String,
-    /// The feature level that its daemon knows.
+    /// The highest feature level that its daemon supports.
     pub level: Level,
     pub labels: Labels,
     pub status: NodeStatus,
-    /// Its number in Raft while it is a manager. Never used twice, not even by the same node.
+    /// The node's Raft ID while it is a manager. IDs are never reused, even by the same node.
     pub raft_id: Option<u64>,
     pub seat: Seat,
-    /// The keys that prove it: the one last seen, and one that was issued after it.
+    /// The keys that authenticate the node: the last one seen, and one issued after it.
     pub pins: Vec<KeyPin>,
-    /// Its latest certificate in PEM.
+    /// The node's latest certificate, in PEM.
     pub certificate: String,
-    /// When that ends: seconds since 1970.
+    /// When the certificate expires, in Unix seconds.
     pub certificate_end_secs: u64,
-    /// What it joined with, unless that was a standing token.
+    /// The join token that the node used, unless it was a default token.
     pub token: Option<TokenId>,
     pub machine: Machine,
-    /// `None` while it says what it said when it was believed without a question; without a host name, nothing was
-    /// ever confirmed.
+    /// `None` as long as the node reports the same attributes that were initially trusted without
+    /// confirmation. An empty hostname means that nothing was ever confirmed.
     pub confirmed: Option<Confirmed>,
-    /// None of one that runs `cofferd`.
+    /// `None` for a node that runs `cofferd`.
     pub engine: Option<Engine>,
     pub trust: NodeTrust,
 }
@@ -215,30 +219,30 @@ impl Node {
         if self.hostname.is_empty() { self.id.as_str() } else { &self.hostname }
     }
 
-    /// Returns the role that an operator asked for last.
+    /// Returns the role that an operator last requested.
     pub fn desired_role(&self) -> Role {
         if self.seat.demotion.is_some() { Role::Worker } else { self.role }
     }
 
-    /// What it says of itself now.
+    /// Returns the placement attributes that the node currently reports.
     pub fn said(&self) -> Confirmed {
         Confirmed { hostname: self.hostname.clone(), labels: self.machine.labels.clone() }
     }
 
-    /// Whether all that it says of itself, and tasks can be placed by, is confirmed.
+    /// Returns whether all of the node's self-reported placement attributes are confirmed.
     pub fn is_confirmed(&self) -> bool {
         let is_its = |known: &Confirmed| !known.hostname.is_empty() && *known == self.said();
         self.confirmed.as_ref().is_none_or(is_its)
     }
 
-    /// Whether an operator knows that its host name is its own.
+    /// Returns whether the node's hostname is confirmed.
     pub fn has_confirmed_hostname(&self) -> bool {
         let is_its =
             |known: &Confirmed| !known.hostname.is_empty() && known.hostname == self.hostname;
         self.confirmed.as_ref().is_none_or(is_its)
     }
 
-    /// The same of a label of its engine: that it has it, or that it has none.
+    /// Returns whether an engine label's value, or its absence, is confirmed.
     pub fn has_confirmed_label(&self, key: &str) -> bool {
         let is_its = |known: &Confirmed| {
             let (known_label, said) =
@@ -248,7 +252,7 @@ impl Node {
         self.confirmed.as_ref().is_none_or(is_its)
     }
 
-    /// Whether a key proves this node.
+    /// Returns whether a key authenticates this node.
     pub fn is_proven_by(&self, pin: KeyPin) -> bool {
         self.pins.contains(&pin)
     }
@@ -259,7 +263,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_node_says_is_short_and_makes_no_lines_of_its_own() {
+    fn description_must_be_short_and_printable() {
         let (longest, too_long) = ("a".repeat(HOST_BYTES_MAX), "a".repeat(HOST_BYTES_MAX + 1));
         let (most, bytes) = (MACHINE_LABEL_BYTES_MAX, MACHINE_LABEL_BYTES_MAX + 1);
         for (os, label_bytes, refused) in [

@@ -1,12 +1,12 @@
-//! Bugs that are built in on purpose, each at its real place, to prove that the checks find them
-//! (`docs/notes/faults.md`). Compiled with debug assertions alone: a release has none of it.
+//! Deliberate bugs, planted where real ones would occur, to prove that the tests catch them (see
+//! `docs/notes/faults.md`). They are compiled only with debug assertions, never into a release.
 //!
-//! The shell says once, at its start, which of them is on. The same program stands in for one of a later version, for
-//! the check of upgrades.
+//! The daemon selects the active bug once, at startup. For upgrade tests, this module can also make
+//! the binary act as a later version.
 
 use std::sync::OnceLock;
 
-/// One bug.
+/// A planted bug.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Bug {
     AcknowledgedBeforeFlush,
@@ -36,7 +36,7 @@ pub enum Bug {
 }
 
 impl Bug {
-    /// Each, with the name that chooses it.
+    /// Every bug, with the name that selects it.
     pub const ALL: [(Self, &'static str); 24] = [
         (Self::AcknowledgedBeforeFlush, "acknowledged-before-flush"),
         (Self::FlushErrorForgiven, "flush-error-forgiven"),
@@ -64,7 +64,7 @@ impl Bug {
         (Self::DesiredRoleTakenForActual, "desired-role-taken-for-actual"),
     ];
 
-    /// The bug of this name.
+    /// Looks up a bug by name.
     pub fn parse(name: &str) -> Option<Self> {
         Self::ALL.iter().find(|(_, own)| *own == name).map(|(bug, _)| *bug)
     }
@@ -72,12 +72,12 @@ impl Bug {
 
 static CHOSEN: OnceLock<Bug> = OnceLock::new();
 
-/// Turns a bug on, for good. Only the first one counts.
+/// Enables a bug for the rest of the process's life. Only the first call has any effect.
 pub fn plant(bug: Bug) {
     CHOSEN.get_or_init(|| bug);
 }
 
-/// Whether a bug is on.
+/// Returns whether a bug is enabled.
 pub fn on(bug: Bug) -> bool {
     #[cfg(test)]
     if IN_THIS_TEST.get() == Some(bug) {
@@ -88,19 +88,19 @@ pub fn on(bug: Bug) -> bool {
 
 #[cfg(test)]
 thread_local! {
-    /// A bug that is on for one test of this package, and not for those that run beside it.
+    /// A bug that is enabled for a single unit test, without affecting tests that run in parallel.
     pub(crate) static IN_THIS_TEST: std::cell::Cell<Option<Bug>> = const { std::cell::Cell::new(None) };
 }
 
 static LEVEL: OnceLock<u32> = OnceLock::new();
 
-/// Makes this a program of a later version, for good: it knows this feature level, with which updates of an object's
-/// labels came.
+/// Makes this process act as a later version that supports `level`. Label updates are treated as
+/// having been introduced at that level.
 pub fn know(level: u32) {
     LEVEL.get_or_init(|| level);
 }
 
-/// The level that was given.
+/// Returns the simulated feature level, if one was set.
 pub fn level() -> Option<u32> {
     LEVEL.get().copied()
 }

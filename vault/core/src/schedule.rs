@@ -1,6 +1,7 @@
-//! Which tasks should run where: decisions over a state, to be proposed as one command.
+//! The scheduler, which decides from the state which tasks should run where. Its changes are
+//! proposed as one command.
 //!
-//! Each slot of a service is looked at by itself: what runs there, where, and by which specification.
+//! Each slot of a service is evaluated separately, based on its tasks, their nodes and their specs.
 
 mod history;
 mod job;
@@ -30,14 +31,14 @@ use rollout::{Grounds, Rollout};
 use room::Taken;
 pub use trouble::{ServiceTroubles, troubles};
 
-/// What to change now, and when to look again even if nothing happens.
+/// The task changes to make now, and when to run the scheduler again if nothing else triggers it.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Plan {
     pub changes: Vec<TaskChange>,
     pub wake_at: Option<Timestamp>,
 }
 
-/// Decides. `fresh` gives an ID for each new task.
+/// Computes the next plan. `fresh` generates an ID for each new task.
 pub fn plan(state: &State, now: Timestamp, fresh: &mut dyn FnMut() -> TaskId) -> Plan {
     let live = state.tasks().iter().filter(|task| !task.status.state.has_ended());
     let takes = |node: &&Arc<Node>| {
@@ -68,8 +69,8 @@ pub fn plan(state: &State, now: Timestamp, fresh: &mut dyn FnMut() -> TaskId) ->
     planner.plan
 }
 
-/// Picks the service that a plan begins with. If it were always the same one, and its tasks kept
-/// failing, it could fill every plan.
+/// Picks the service to plan first. The choice varies, because a service whose tasks keep failing
+/// could otherwise fill every plan.
 fn first_in_plan(state: &State, count: usize) -> usize {
     if state.tasks().len() < TASK_CHANGES_MAX / 2 {
         return 0;
@@ -78,7 +79,8 @@ fn first_in_plan(state: &State, count: usize) -> usize {
     usize::try_from(scattered).unwrap_or(0).checked_rem(count).unwrap_or(0)
 }
 
-/// Whether a new value may be a reason to replace tasks, and not only what changes under them.
+/// Returns whether a new secret or config version could require replacing tasks, rather than just
+/// updating their files.
 pub fn is_about_values(state: &State) -> bool {
     let has_engines = state.nodes().any(|node| node.engine.is_some());
     state.services().iter().any(|service| match service.spec.task.follow {
@@ -88,7 +90,8 @@ pub fn is_about_values(state: &State) -> bool {
     })
 }
 
-/// Why no node takes another task of a service; `None` if one does, or if it needs no more.
+/// Returns why no node can accept another task of a service, or `None` if one can or no more tasks
+/// are needed.
 pub fn obstacle(state: &State, service: &Service) -> Option<String> {
     if !service.spec.is_job() {
         return place::obstacle(state, service, wanted_tasks(state, service));
@@ -99,21 +102,21 @@ pub fn obstacle(state: &State, service: &Service) -> Option<String> {
     place::obstacle(state, service, to_run).filter(|_| !is_over)
 }
 
-/// One place for one task: a number, or for a global service a node.
+/// A position for one task, identified by a number or, for a global service, by a node.
 struct Slot<'a> {
     number: u64,
     node: Option<NodeId>,
-    /// From the oldest to the newest.
+    /// Ordered from oldest to newest.
     tasks: Vec<&'a Arc<Task>>,
 }
 
 impl<'a> Slot<'a> {
-    /// Tasks that run and are to go on.
+    /// Returns the live tasks that should keep running.
     fn staying(&self) -> impl Iterator<Item = &'a Arc<Task>> {
         self.live().filter(|task| task.desired <= TaskState::Running)
     }
 
-    /// Tasks that have not ended, as far as is known.
+    /// Returns the tasks that are not known to have exited.
     fn live(&self) -> impl Iterator<Item = &'a Arc<Task>> {
         self.tasks.iter().copied().filter(|task| !task.status.state.has_ended())
     }
@@ -123,7 +126,7 @@ struct Planner<'a> {
     state: &'a State,
     now: Timestamp,
     fresh: &'a mut dyn FnMut() -> TaskId,
-    /// Those that take new tasks.
+    /// The nodes that accept new tasks.
     nodes: Vec<&'a Arc<Node>>,
     load: Load,
     taken: Taken,
@@ -154,7 +157,8 @@ impl<'a> Planner<'a> {
     fn grounds(&self, service: &Service, slots: &[Slot<'_>]) -> Grounds {
         let (task, placement) = (&service.spec.task, &service.spec.placement);
         let held = || (self.state.to_be_held(task), self.state.values_changed_at(task));
-        // Under a task of ours values change; one on a stock engine is replaced for them.
+        // Our own nodes update a task's values in place, but a task on a stock engine must be
+        // replaced.
         let tasks = || slots.iter().flat_map(|slot| &slot.tasks);
         let is_live = matches!(task.follow, Follow::Live(_));
         let follows = task.follow == Follow::Restart
@@ -170,7 +174,7 @@ impl<'a> Planner<'a> {
         Grounds { held: follows.then(held), live, misfits }
     }
 
-    /// The slots that should have a task; what stands in others has to go.
+    /// Returns the slots that should have a task, and discards the tasks in all other slots.
     fn slots(&mut self, service: &Service) -> Vec<Slot<'a>> {
         let spec = &service.spec;
         let mut places: BTreeMap<(u64, Option<NodeId>), Vec<&'a Arc<Task>>> = BTreeMap::new();
@@ -182,7 +186,7 @@ impl<'a> Planner<'a> {
         }
         for task in self.state.tasks().of_service(service.id) {
             let node = spec.is_global().then_some(task.node);
-            // A job remembers what it did on a node that is away, or it would do it again.
+            // A job keeps its tasks on an unavailable node. Otherwise it would run there again.
             let stays = || {
                 self.standing(service, task.node) == Standing::Keeps
                     || spec.is_job() && self.state.node(task.node).is_some()
@@ -217,7 +221,7 @@ impl<'a> Planner<'a> {
         self.trim(service, &slot.tasks);
         let (staying, is_ending) = self.sort_out(service, slot);
         let Some((newest, older)) = staying.split_last() else {
-            // The next task comes once nothing is ending any more.
+            // Start the next task only after the previous ones have stopped.
             if !is_ending {
                 self.fill(service, slot, own);
             }
@@ -230,7 +234,8 @@ impl<'a> Planner<'a> {
         if !rollout.is_old(newest) || rollout.room == 0 {
             return;
         }
-        // One that never ran, beside one that does, is not waited for.
+        // If the newest task never started and an older one is still running, stop the newest
+        // without waiting.
         let is_alone = runs || older.is_empty();
         let has_begun = match rollout.rules.order {
             Order::StartFirst if is_alone => self.fill(service, slot, own),
@@ -239,17 +244,18 @@ impl<'a> Planner<'a> {
                 true
             }
         };
-        // Where no node has room for a second task, other slots have their turn.
+        // If no node has room for a second task, let another slot be updated instead.
         rollout.room = rollout.room.saturating_sub(has_begun.into());
     }
 
-    /// The tasks that are to go on where they are, and whether others are still ending.
+    /// Returns the tasks that should keep running on their nodes, and whether any others are still
+    /// stopping.
     fn sort_out(&mut self, service: &Service, slot: &Slot<'a>) -> (Vec<&'a Arc<Task>>, bool) {
         let (mut staying, mut is_ending) = (Vec::new(), false);
         for task in slot.live() {
             match self.standing(service, task.node) {
                 Standing::Gone => self.push(TaskChange::Orphan(task.id)),
-                // Should it be heard of again, it ends what runs there.
+                // If the node comes back, it will stop the task.
                 Standing::Lost => self.desire(task, TaskState::Shutdown),
                 Standing::Releases => {
                     self.desire(task, TaskState::Shutdown);
@@ -266,7 +272,7 @@ impl<'a> Planner<'a> {
         (staying, is_ending)
     }
 
-    /// Forgets what ended long ago.
+    /// Removes finished tasks beyond the history limit.
     fn trim(&mut self, service: &Service, tasks: &[&Arc<Task>]) {
         let (kept, fewer_at) = history::kept(self.state, service, tasks, self.now);
         if let Some(at) = fewer_at {
@@ -280,7 +286,7 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Puts the next task into a slot, as soon as the last one's end allows it. Says whether it did.
+    /// Creates a slot's next task if the restart policy allows it now. Returns whether it did.
     fn fill(&mut self, service: &Service, slot: &Slot<'_>, own: &mut Load) -> bool {
         let last = slot.tasks.last().filter(|task| task.status.state.has_ended());
         let row = Row::of(&slot.tasks);
@@ -288,10 +294,11 @@ impl<'a> Planner<'a> {
         attempt.is_some_and(|attempt| self.create(service, slot, attempt, &row, own))
     }
 
-    /// Which successor in a row comes now; none if it is not its time, or if there is none.
+    /// Returns the next restart attempt number, or `None` if the task should not be restarted yet
+    /// or at all.
     fn attempt_after(&mut self, service: &Service, last: &Task, row: &Row) -> Option<u32> {
         self.desire(last, TaskState::Shutdown);
-        // What it was is no more: rules about its end say nothing of what comes now.
+        // The spec has changed, so the restart policy for the old task does not apply.
         if last.spec_index != service.spec_index {
             return Some(0);
         }
@@ -303,7 +310,7 @@ impl<'a> Planner<'a> {
         Some(next.attempt)
     }
 
-    /// Without a node that fits the slot waits.
+    /// Creates a task on a suitable node. If there is none, the slot stays empty.
     fn create(
         &mut self,
         service: &Service,
@@ -338,7 +345,7 @@ impl<'a> Planner<'a> {
         true
     }
 
-    /// Tasks whose service is gone.
+    /// Discards the tasks of removed services.
     fn orphans(&mut self) {
         let state = self.state;
         for task in state.tasks().iter() {
@@ -348,7 +355,7 @@ impl<'a> Planner<'a> {
         }
     }
 
-    /// Stops a task and, once nothing of it runs, forgets it.
+    /// Stops a task, and deletes it once it is no longer running.
     fn discard(&mut self, task: &Task) {
         let node = self.state.node(task.node).map(Arc::as_ref);
         let is_gone = || standing(node, None, self.now) == Standing::Gone;
@@ -375,8 +382,8 @@ impl<'a> Planner<'a> {
         self.plan.changes.len() >= TASK_CHANGES_MAX
     }
 
-    /// Past the bound, changes wait: the command that this plan becomes changes the state, and the
-    /// scheduler looks again.
+    /// Adds a change unless the plan is full. Applying the plan triggers the scheduler again, so
+    /// skipped changes are only deferred.
     fn push(&mut self, change: TaskChange) {
         if !self.is_full() {
             self.plan.changes.push(change);

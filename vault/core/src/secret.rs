@@ -1,5 +1,5 @@
-//! What has versions: a secret or a config. A name, immutable values counted from 1, and labels that say
-//! which of them tasks read.
+//! Versioned objects: secrets and configs. Each has a name, immutable versions numbered from 1, and
+//! labels that select the version that tasks read.
 
 pub mod canary;
 pub mod class;
@@ -24,16 +24,16 @@ pub use moves::{Move, Moves};
 pub use tags::{Tags, VersionLabel, VersionLabelError};
 pub use versions::Versions;
 
-/// When an object was made and changed, and by which log index.
+/// An object's timestamps and the log index of its last change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Meta {
-    /// The log index of the last change: what a conditional update names.
+    /// The log index of the last change. Conditional updates are checked against it.
     pub version_index: u64,
     pub created_at: Timestamp,
     pub updated_at: Timestamp,
 }
 
-/// Names one version: by its number, or by what a label points to.
+/// A reference to a version, by number or by label.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum VersionRef {
     Number(u32),
@@ -41,7 +41,7 @@ pub enum VersionRef {
 }
 
 impl VersionRef {
-    /// Takes a number or a label.
+    /// Parses a version number or label.
     pub fn parse(text: &str) -> Result<Self, VersionLabelError> {
         match text.parse() {
             Ok(number) => Ok(Self::Number(number)),
@@ -62,33 +62,33 @@ impl fmt::Display for VersionRef {
 /// One immutable value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Version {
-    /// Counted from 1, never used twice.
+    /// Starts at 1 and is never reused.
     pub number: u32,
     pub created_at: Timestamp,
     pub sealed: Sealed,
 }
 
-/// How many versions are kept: a bound that the user may choose.
+/// The user-configurable number of versions to keep.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct VersionLimit(u8);
 
-/// A limit out of its range.
+/// An error for a version limit that is out of range.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("a version limit is a number from 1 to {VERSIONS_KEPT_MAX}, not {0}")]
+#[error("invalid version limit {0}: expected a number from 1 to {VERSIONS_KEPT_MAX}")]
 pub struct VersionLimitError(u32);
 
 impl VersionLimit {
-    /// The largest.
+    /// The highest allowed limit.
     pub(crate) const MOST: Self = Self(100);
 
-    /// Takes 1 to 100.
+    /// Accepts a limit from 1 to 100.
     pub fn parse(versions: u32) -> Result<Self, VersionLimitError> {
         let fits = (1..=VERSIONS_KEPT_MAX).contains(&versions);
         let limit = u8::try_from(versions).ok().filter(|_| fits);
         limit.map(Self).ok_or(VersionLimitError(versions))
     }
 
-    /// The number.
+    /// Returns the number of versions to keep.
     pub fn versions(self) -> u32 {
         self.0.into()
     }
@@ -109,21 +109,21 @@ pub struct Versioned {
     pub labels: Labels,
     /// Ordered by number, never empty.
     pub versions: Versions,
-    /// Invariants: `current` is there; every label points to a version that is kept.
+    /// Invariants: `current` is always present, and every label points to a retained version.
     pub tags: Tags,
-    /// Until when labels pointed to versions that they point to no more.
+    /// Records when labels were moved away from versions.
     pub moves: Moves,
-    /// The number that the next version gets: above all that ever were.
+    /// The next version number, which is higher than any used before.
     pub next: u32,
     pub limit: VersionLimit,
-    /// Whether its values are filled in for each task.
+    /// Whether the values are templates that are rendered for each task.
     pub is_template: bool,
-    /// How many tasks of each service read `pending` already, in place of `current`; mostly none.
+    /// The number of tasks per service that read `pending` instead of `current`. Usually 0.
     pub canary: u8,
 }
 
 impl Versioned {
-    /// A new object whose first version is current.
+    /// Creates an object whose first version is current.
     pub fn first(id: ObjectId, meta: Meta, name: SecretName, sealed: Sealed) -> Self {
         let first = Version { number: 1, created_at: meta.created_at, sealed };
         Self {
@@ -141,12 +141,12 @@ impl Versioned {
         }
     }
 
-    /// The version with this number.
+    /// Looks up a version by number.
     pub fn version(&self, number: u32) -> Option<&Version> {
         self.versions.iter().find(|version| version.number == number)
     }
 
-    /// The version that is named.
+    /// Looks up a version by number or label.
     pub fn resolve(&self, reference: &VersionRef) -> Option<&Version> {
         match reference {
             VersionRef::Number(number) => self.version(*number),
@@ -154,32 +154,32 @@ impl Versioned {
         }
     }
 
-    /// The number of the version that tasks read.
+    /// Returns the number of the version that tasks read.
     pub fn current(&self) -> u32 {
         self.tags.get(&VersionLabel::current()).unwrap_or_default()
     }
 
-    /// The version that tasks read.
+    /// Returns the version that tasks read.
     pub fn current_version(&self) -> Option<&Version> {
         self.version(self.current())
     }
 
-    /// The version that waits.
+    /// Returns the version that is waiting to be activated.
     pub fn pending(&self) -> Option<&Version> {
         self.version(self.tags.get(&VersionLabel::pending())?)
     }
 
-    /// The number of the version that some tasks read in place of the current one.
+    /// Returns the number of the version that canary tasks read instead of the current one.
     pub fn tried(&self) -> Option<u32> {
         self.pending().filter(|_| self.canary > 0).map(|version| version.number)
     }
 
-    /// Labels that point to this version, in order.
+    /// Returns the labels that point to this version, in sorted order.
     pub fn labels_of(&self, number: u32) -> impl Iterator<Item = &VersionLabel> {
         self.tags.iter().filter(move |(_, at)| *at == number).map(|(label, _)| label)
     }
 
-    /// Makes a version current, for all tasks. The one that was current becomes `previous`.
+    /// Makes a version current for all tasks. The old current version becomes `previous`.
     pub(crate) fn activate(&mut self, number: u32) {
         self.canary = 0;
         let before = self.current();
@@ -192,10 +192,9 @@ impl Versioned {
         }
     }
 
-    /// Notes at `index` which labels no longer point to where they did before. Noting it again changes
-    /// nothing.
+    /// Records the labels that have moved since `before`, at log index `index`. This is idempotent.
     pub(crate) fn note_moves(&mut self, before: &Self, index: u64) {
-        // To some tasks `current` was what waited.
+        // For canary tasks, `current` resolved to the pending version.
         let tried = before
             .tried()
             .filter(|number| ![self.tried(), Some(self.current())].contains(&Some(*number)));
@@ -211,13 +210,13 @@ impl Versioned {
         moves.retain(|one| versions.iter().any(|version| version.number == one.number));
     }
 
-    /// Takes a version out, with its labels.
+    /// Removes a version and its labels.
     pub(crate) fn destroy(&mut self, number: u32) {
         self.versions.retain(|version| version.number != number);
         self.tags.retain(|at| at != number);
     }
 
-    /// Whether there are more versions than the limit.
+    /// Returns whether the number of versions exceeds the limit.
     pub(crate) fn is_past_limit(&self) -> bool {
         self.surplus(self.limit) > 0
     }
@@ -227,7 +226,8 @@ impl Versioned {
         self.versions.len().saturating_sub(limit)
     }
 
-    /// Drops the oldest versions past a limit, but none that is labelled or `is_needed`.
+    /// Drops the oldest versions that exceed `limit`, except those that have a label or match
+    /// `is_needed`.
     pub(crate) fn drop_old(&mut self, limit: VersionLimit, is_needed: impl Fn(u32) -> bool) {
         let surplus = self.surplus(limit);
         let tags = &self.tags;
@@ -237,19 +237,19 @@ impl Versioned {
         self.versions.retain(|version| !old.contains(&version.number));
     }
 
-    /// About how much memory it takes: values, and what holds them.
+    /// Estimates the object's memory usage, including its values.
     pub fn memory_bytes(&self) -> u64 {
         let versions = self.versions.iter().map(|version| version_bytes(&version.sealed));
         versions.fold(object_bytes(&self.labels), u64::saturating_add)
     }
 }
 
-/// About how much memory an object takes without its versions.
+/// Estimates the memory usage of an object, excluding its versions.
 pub(crate) fn object_bytes(labels: &Labels) -> u64 {
     labels.memory_bytes().saturating_add(500)
 }
 
-/// The same of one version.
+/// Estimates the memory usage of one version.
 pub(crate) fn version_bytes(sealed: &Sealed) -> u64 {
     u64::try_from(sealed.text.len()).unwrap_or(u64::MAX).saturating_add(100)
 }
@@ -266,7 +266,7 @@ mod tests {
     use crate::limits::NAME_BYTES_MAX;
 
     #[test]
-    fn labels_and_references_are_as_long_as_a_name_and_are_shown_as_given() {
+    fn labels_are_length_limited_and_display_unchanged() {
         let longest = "b".repeat(NAME_BYTES_MAX);
         let label = VersionLabel::parse(&longest).unwrap();
         assert_eq!((label.as_str(), label.to_string()), (longest.as_str(), longest.clone()));
@@ -281,8 +281,8 @@ mod tests {
     }
 
     #[test]
-    fn an_object_takes_one_block_beside_its_name_and_its_value() {
-        // With what a block costs beside it, and the counts of an `Arc`: 192 bytes.
+    fn object_needs_one_allocation_besides_name_and_value() {
+        // Allocator overhead and the `Arc` reference counts bring this to 192 bytes.
         assert!(size_of::<Versioned>() <= 168, "{} bytes", size_of::<Versioned>());
         let labels = Labels::parse([].into()).unwrap();
         assert_eq!(labels, Labels::default());
@@ -290,7 +290,7 @@ mod tests {
     }
 
     #[test]
-    fn version_limits_have_a_range() {
+    fn version_limit_must_be_in_range() {
         for (versions, fits) in [(0, false), (1, true), (100, true), (101, false)] {
             assert_eq!(VersionLimit::parse(versions).is_ok(), fits, "{versions}");
         }

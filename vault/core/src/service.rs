@@ -1,4 +1,5 @@
-//! A service: a command or an image, how often it runs, and which secrets its tasks were granted.
+//! Services. A service defines a command or image, how many tasks run it, and which secrets those
+//! tasks are granted.
 
 pub mod assignment;
 pub mod task;
@@ -61,7 +62,7 @@ pub use update::{Cause, FailureAction, Order, PERMILLE, Progress, Update, Update
 pub use variable::VariableError;
 pub use word::Word;
 
-/// What the user asked for.
+/// The user's desired configuration for a service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ServiceSpec {
     pub name: ServiceName,
@@ -69,7 +70,7 @@ pub struct ServiceSpec {
     pub task: Arc<TaskSpec>,
     pub replicas: u64,
     pub mode: Mode,
-    /// Of a replicated job: how many of its tasks run at once; 0 for all.
+    /// The number of tasks that a replicated job runs at once, or 0 for no limit.
     pub max_concurrent: u64,
     pub placement: Placement,
     pub restart: RestartPolicy,
@@ -77,7 +78,7 @@ pub struct ServiceSpec {
     pub rollback: UpdateRules,
 }
 
-/// Why a specification is invalid.
+/// An error from validating a service spec.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SpecError {
     #[error(
@@ -86,62 +87,62 @@ pub enum SpecError {
     CommandMissing,
     #[error(transparent)]
     Place(#[from] PlaceError),
-    #[error("--isolation strict is for commands: whom a container runs as, only its image knows")]
+    #[error("--isolation strict only applies to commands, because a container's user is determined by its image")]
     StrictImage,
     #[error(transparent)]
     Container(#[from] ContainerError),
     #[error(
-        "credentials of a registry are for images, and for secrets: {name} is granted otherwise"
+        "cannot use {name} as registry credentials: they must be a secret, and the service must run an image"
     )]
     Registry { name: SecretName },
-    #[error("{count} credentials of a registry, and an image comes from one")]
+    #[error("{count} registry credentials were given, but only one is allowed")]
     Registries { count: usize },
     #[error(
-        "a container that cannot write to its own files takes no link to {class} {name}: give it a target in /run/{class}s"
+        "cannot create a link to {class} {name} in a read-only container: use a target in /run/{class}s"
     )]
     LinkIntoReadOnly { class: Class, name: SecretName },
     #[error(
-        "{path} is inside or above a mount, and a link to {class} {name} would take the place of what is there: give it a target in /run/{class}s"
+        "{path} is inside or above a mount, so a link to {class} {name} would replace its contents: use a target in /run/{class}s"
     )]
     LinkIntoMount { class: Class, name: SecretName, path: String },
     #[error(
-        "{path} cannot be a place for {class} {name}: /run/secrets is for secrets and /run/configs for configs, each by just this path"
+        "invalid target {path} for {class} {name}: /run/secrets is reserved for secrets and /run/configs for configs, and both must be written exactly that way"
     )]
     LinkAmongFiles { class: Class, name: SecretName, path: String },
-    #[error("command and environment have {bytes} bytes, at most {COMMAND_BYTES_MAX} are kept")]
+    #[error("command and environment are too large: {bytes} bytes, the limit is {COMMAND_BYTES_MAX}")]
     CommandTooLong { bytes: usize },
-    #[error("{count} {what}, at most {SERVICE_ENTRIES_MAX} are taken")]
+    #[error("too many {what}: {count}, the limit is {SERVICE_ENTRIES_MAX}")]
     EntriesTooMany { what: &'static str, count: usize },
     #[error("command and environment must not contain NUL")]
     Nul,
     #[error("environment entry {position} is not of the form KEY=value")]
     Env { position: usize },
-    #[error("{count} secrets and configs granted, at most {GRANTS_MAX} are")]
+    #[error("too many secrets and configs: {count}, the limit is {GRANTS_MAX}")]
     GrantsTooMany { count: usize },
-    #[error("{asked} replicas asked for, at most {REPLICAS_MAX} are run")]
+    #[error("too many replicas: {asked}, the limit is {REPLICAS_MAX}")]
     ReplicasTooMany { asked: u64 },
-    #[error("{what} is {secs} s, and {} s at most are taken", SERVICE_TIME_NS_MAX / 1_000_000_000)]
+    #[error("{what} is too long: {secs} s, the limit is {} s", SERVICE_TIME_NS_MAX / 1_000_000_000)]
     TimeTooLong { what: &'static str, secs: u64 },
     #[error("a health check needs a command: --health-cmd COMMAND")]
     HealthTest,
-    #[error("the times of a health check are 1 ms at least, and it fails once at least")]
+    #[error("health check durations must be at least 1 ms, and retries must be at least 1")]
     HealthTimes,
-    #[error("the share of tasks that may fail is a number from 0 to 1")]
+    #[error("the maximum failure ratio must be a number from 0 to 1")]
     Share,
     #[error(
         "these options need an image: a command can have --limit-memory, --limit-cpu and --limit-pids, but no entry point, mounts, networks, ports, reservations, ulimits or capabilities"
     )]
     ForImages,
     #[error(
-        "a job has no rules for updates or rollbacks: each update runs it again from the start"
+        "update and rollback options do not apply to jobs: every update reruns the job from the start"
     )]
     JobRollout,
-    #[error("--max-concurrent is for --mode replicated-job")]
+    #[error("--max-concurrent requires --mode replicated-job")]
     NoReplicatedJob,
-    #[error("the limits of an image stand in its options")]
+    #[error("resource limits for an image must be set in its container options")]
     ForCommands,
     #[error(
-        "a command listens on the ports of its node, without --publish or --cap-add; to allow ports from 80 up, run this on its nodes: sysctl -w net.ipv4.ip_unprivileged_port_start=80"
+        "a command listens directly on its node's ports, so --publish and --cap-add do not apply; to allow ports from 80 up, run this on its nodes: sysctl -w net.ipv4.ip_unprivileged_port_start=80"
     )]
     NodePorts,
     #[error(transparent)]
@@ -159,7 +160,7 @@ pub enum SpecError {
 }
 
 impl ServiceSpec {
-    /// One task, and Swarm's own rules for everything else.
+    /// Creates a spec with one replica and Swarm's defaults for everything else.
     pub fn of(name: ServiceName, task: TaskSpec) -> Self {
         Self {
             name,
@@ -175,11 +176,11 @@ impl ServiceSpec {
         }
     }
 
-    /// Takes a specification whose parts fit each other and the bounds.
+    /// Checks that the spec is consistent and within limits, and returns it.
     pub fn checked(self) -> Result<Self, SpecError> {
         let counts = [
             ("arguments", self.task.command.len()),
-            ("words of the entry point", self.task.image.as_ref().map_or(0, Image::words)),
+            ("entry point arguments", self.task.image.as_ref().map_or(0, Image::words)),
             ("environment entries", self.task.env.len()),
             ("labels", self.labels.as_map().len()),
         ];
@@ -204,22 +205,22 @@ impl ServiceSpec {
         Ok(self)
     }
 
-    /// Whether it has one task on each node that fits.
+    /// Returns whether the service runs one task on every eligible node.
     pub fn is_global(&self) -> bool {
         self.mode.is_global()
     }
 
-    /// Whether its tasks run until they have completed.
+    /// Returns whether the service's tasks run to completion.
     pub fn is_job(&self) -> bool {
         self.mode.is_job()
     }
 
-    /// How many of a replicated job's tasks run at once.
+    /// Returns the number of tasks that a replicated job runs at once.
     pub fn concurrency(&self) -> u64 {
         if self.max_concurrent == 0 { self.replicas } else { self.max_concurrent }
     }
 
-    /// The rules that restarts go by: a job's task that completed is never restarted.
+    /// Returns the effective restart policy. A job's completed tasks are never restarted.
     pub fn restart_rules(&self) -> RestartPolicy {
         let is_endless = self.restart.condition == RestartCondition::Always;
         if self.is_job() && is_endless {
@@ -229,25 +230,27 @@ impl ServiceSpec {
         }
     }
 
-    /// About how much memory it takes.
+    /// Estimates the spec's memory usage.
     pub fn memory_bytes(&self) -> u64 {
         let bytes = size_of::<Self>().saturating_add(self.placement.memory_bytes());
         let bytes = u64::try_from(bytes).unwrap_or(u64::MAX);
         bytes.saturating_add(self.labels.memory_bytes()).saturating_add(self.task.memory_bytes())
     }
 
-    /// Whether a node can run its tasks: by the service's rules, and by what its daemon has.
+    /// Returns whether a node can run the service's tasks, given the placement rules and the node's
+    /// capabilities.
     pub fn admits(&self, node: &Node) -> bool {
         self.placement.admits(node) && self.trusts(node) && self.has_runner_on(node)
     }
 
-    /// Whether a node may have its secrets: not one that fits by its own word alone.
+    /// Returns whether a node may receive the service's secrets. It may not if it only matches the
+    /// placement through self-reported attributes.
     pub fn trusts(&self, node: &Node) -> bool {
         !self.task.reads_secrets() || self.placement.is_confirmed_of(node)
     }
 
-    /// Commands run on every node of ours, images where there is an engine for them. A stock engine has files in
-    /// memory for its tasks, and no others.
+    /// Returns whether a node can run this kind of task. Commands run on any Coffer node, and
+    /// images need a container engine. A stock engine can only deliver secrets as in-memory files.
     pub fn has_runner_on(&self, node: &Node) -> bool {
         match (&self.task.image, &node.engine) {
             (None, engine) => engine.is_none(),
@@ -260,18 +263,18 @@ impl ServiceSpec {
         let health = self.task.health.as_ref();
         let of_health = |time: fn(&Health) -> u64| health.map_or(0, time);
         let times = [
-            ("the time to stop", self.task.stop.grace_ns),
-            ("the delay of restarts", self.restart.delay_ns),
-            ("the window of restarts", self.restart.window_ns),
-            ("the delay of updates", self.update.delay_ns),
-            ("the time that new tasks are watched for", self.update.monitor_ns),
-            ("the delay of rollbacks", self.rollback.delay_ns),
-            ("the time that rolled back tasks are watched for", self.rollback.monitor_ns),
-            ("the interval of health checks", of_health(|health| health.interval_ns)),
-            ("the time of a health check", of_health(|health| health.timeout_ns)),
-            ("the time to start", of_health(|health| health.start_period_ns)),
+            ("the stop grace period", self.task.stop.grace_ns),
+            ("the restart delay", self.restart.delay_ns),
+            ("the restart window", self.restart.window_ns),
+            ("the update delay", self.update.delay_ns),
+            ("the update monitor period", self.update.monitor_ns),
+            ("the rollback delay", self.rollback.delay_ns),
+            ("the rollback monitor period", self.rollback.monitor_ns),
+            ("the health check interval", of_health(|health| health.interval_ns)),
+            ("the health check timeout", of_health(|health| health.timeout_ns)),
+            ("the health check start period", of_health(|health| health.start_period_ns)),
             (
-                "the interval of the first health checks",
+                "the health check start interval",
                 of_health(|health| health.start_interval_ns),
             ),
         ];
@@ -283,22 +286,22 @@ impl ServiceSpec {
 }
 
 impl TaskSpec {
-    /// The networks with a name that its containers join.
+    /// Returns the named networks that the containers join.
     pub fn networks(&self) -> &[Attachment] {
         self.image.as_ref().map_or(&[], |image| &image.options.networks)
     }
 
-    /// Whether its containers have a terminal: what they write is one stream then.
+    /// Returns whether the containers have a terminal, which merges their output into one stream.
     pub fn has_tty(&self) -> bool {
         self.image.as_ref().is_some_and(|image| image.options.has_tty)
     }
 
-    /// Whether its tasks are given any secret.
+    /// Returns whether the tasks are granted any secret.
     pub fn reads_secrets(&self) -> bool {
         self.grants.iter().any(|grant| grant.class.is_secret())
     }
 
-    /// Everything that may be long.
+    /// Returns all strings in the spec that can be long.
     fn words(&self) -> impl Iterator<Item = &String> {
         let test = self.health.iter().flat_map(|health| &health.test);
         let image = self.image.iter();
@@ -306,7 +309,7 @@ impl TaskSpec {
         self.command.iter().chain(&self.env).chain(test).chain(image)
     }
 
-    /// About how much memory it takes.
+    /// Estimates the spec's memory usage.
     pub fn memory_bytes(&self) -> u64 {
         let bytes = self.words().map(|word| word.len().saturating_add(size_of::<String>()));
         let bytes = bytes.fold(size_of::<Self>(), usize::saturating_add);
@@ -353,8 +356,9 @@ impl TaskSpec {
         Ok(self.refuse_targets()?)
     }
 
-    /// The engine cannot put a link into what nobody can write to; and it puts one into what is mounted there as well, which
-    /// belongs to the host or to other containers.
+    /// Rejects links that the engine cannot create safely. It cannot create a link in a read-only
+    /// container, and a link inside a mount would modify files that belong to the host or to other
+    /// containers.
     pub fn refuse_links(&self, options: &ContainerOptions) -> Result<(), SpecError> {
         for grant in self.files() {
             let Some(path) = grant.link() else { continue };
@@ -384,7 +388,7 @@ impl TaskSpec {
         }
     }
 
-    /// Returns the ports and the reservation of each of its tasks, if there are any.
+    /// Returns the ports and resources that each task reserves, if any.
     pub(crate) fn claim(&self) -> Option<Claim> {
         let options = &self.image.as_ref()?.options;
         let ports = options.ports.iter().filter(|port| port.published > 0).copied().collect();
@@ -392,41 +396,45 @@ impl TaskSpec {
         (claim.reserved != Reserved::default() || !claim.ports.is_empty()).then_some(claim)
     }
 
-    /// What its tasks read.
+    /// Returns the grants that are delivered to tasks as files.
     fn files(&self) -> impl Iterator<Item = &Grant> {
         self.grants.iter().filter(|grant| grant.is_file())
     }
 }
 
-/// A service.
+/// A service as stored in the cluster state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Service {
     pub id: ServiceId,
     pub meta: Meta,
     pub spec: ServiceSpec,
-    /// The entry that brought what its tasks are; 0 if that never changed. Each run of a job has its own.
+    /// The log index that introduced the current task spec, or 0 if it has never changed. Each run
+    /// of a job has its own index.
     pub spec_index: u64,
-    /// What tasks were before, by those entries, as far as some still run by it or it may come back.
+    /// Earlier task specs by log index. A spec is kept while tasks still use it or a rollback could
+    /// restore it.
     pub former: BTreeMap<u64, Arc<TaskSpec>>,
-    /// What a rollback goes back to.
+    /// The spec that a rollback restores.
     pub previous: Option<Arc<ServiceSpec>>,
-    /// The last replacement of its tasks.
+    /// The most recent rolling update.
     pub update: Option<Update>,
-    /// Who replaced `previous`, unless that was root. An automatic rollback needs their rights.
+    /// The caller who replaced `previous`, unless it was root. An automatic rollback needs their
+    /// rights.
     pub changed_by: Option<SubjectName>,
-    /// The widest names of a binding that covered it when it last changed, other than `*`.
+    /// The broadest name pattern, other than `*`, among the bindings that covered the service when
+    /// it last changed.
     pub team: Option<Names>,
 }
 
 impl Service {
-    /// About how much memory it takes, with what its tasks were before.
+    /// Estimates the service's memory usage, including its earlier specs.
     pub fn memory_bytes(&self) -> u64 {
         let specs = [&self.spec].into_iter().chain(self.previous.as_deref());
         let former = self.former.values().map(|task| task.memory_bytes());
         specs.map(ServiceSpec::memory_bytes).chain(former).fold(0, u64::saturating_add)
     }
 
-    /// A service as it is made.
+    /// Creates a service with no history.
     pub fn first(id: ServiceId, meta: Meta, spec: ServiceSpec) -> Self {
         let former = BTreeMap::new();
         Self {
@@ -442,12 +450,12 @@ impl Service {
         }
     }
 
-    /// What its tasks are, or were.
+    /// Returns the current or earlier task spec with this index.
     pub fn task_spec(&self, index: u64) -> Option<&Arc<TaskSpec>> {
         if index == self.spec_index { Some(&self.spec.task) } else { self.former.get(&index) }
     }
 
-    /// The same for all of its tasks.
+    /// Returns the current task spec and all earlier ones.
     pub fn task_specs(&self) -> impl Iterator<Item = &Arc<TaskSpec>> {
         std::iter::once(&self.spec.task).chain(self.former.values())
     }

@@ -1,6 +1,7 @@
-//! The replicated state, and the one place where it changes: `State::apply`.
+//! The replicated state, which only changes in `State::apply`.
 //!
-//! Copies share their structure: a view for a reader or a snapshot costs nothing, and writes go on.
+//! Clones share their structure, so taking a view for a reader or a snapshot is cheap and does not
+//! block writes.
 
 pub mod command;
 pub mod event;
@@ -83,39 +84,39 @@ use volumes::VolumeReports;
 /// Everything that the managers agree on.
 #[derive(Clone, Debug)]
 pub struct State {
-    /// The latest time that any entry brought. Never runs backwards.
+    /// The latest timestamp of any applied entry. Never goes backward.
     clock: Timestamp,
-    /// The last entry that was applied.
+    /// The index of the last applied entry.
     index: u64,
-    /// The last entry that changed a node, a service or a task: what the scheduler waits for.
+    /// The index of the last entry that changed a node, service or task. The scheduler watches it.
     workload_index: u64,
-    /// The last entry that changed which value some label points to: what deliveries wait for.
+    /// The index of the last entry that moved a version label. Secret delivery watches it.
     delivery_index: u64,
     /// The epoch that new values are sealed under.
     epoch: Epoch,
-    /// The epoch that they are to be sealed under: a newer one while a rotation has not begun yet.
+    /// The requested epoch. It is ahead of `epoch` while a requested rotation has not yet started.
     wanted_epoch: Epoch,
-    /// Nothing is sealed under an older one.
+    /// The oldest epoch that any value may still be sealed under.
     oldest_epoch: Epoch,
-    /// Tells the key of the epoch in use, if it was said.
+    /// Identifies the current epoch's key, if its digest was recorded.
     key_digest: Option<KeyDigest>,
     pending_actions: PendingActions,
     cluster: Option<Arc<Cluster>>,
     nodes: Members,
-    /// Nodes that were removed, until their last certificate has ended: seconds since 1970.
+    /// Removed nodes, each kept until its last certificate expires (in Unix seconds).
     removed: OrdMap<NodeId, u64>,
     tokens: Tokens,
     issued: Issued,
     secrets: Values,
     configs: Values,
-    /// Where secrets have their values from, if not from people: of few.
+    /// The drivers of the few secrets whose values come from a plugin.
     drivers: OrdMap<ObjectId, Arc<Driver>>,
     /// The outcome of each object's last canary.
     canary_outcomes: OrdMap<ObjectId, Arc<CanaryOutcome>>,
-    /// Who started each running canary, unless root did.
+    /// The subject that started each running canary, unless it was root.
     canary_authors: OrdMap<ObjectId, SubjectName>,
     services: Table<Service>,
-    /// Which services' current specs name a secret.
+    /// An index from each secret to the services whose current spec refers to it.
     granted: OrdSet<(ObjectId, ServiceId)>,
     tasks: Tasks,
     volume_reports: VolumeReports,
@@ -155,11 +156,11 @@ impl Default for State {
     }
 }
 
-/// Where and when an entry is applied, and what it did so far.
+/// The index and time of the entry being applied, and the events it has produced so far.
 struct Stamp {
     index: u64,
     at: Timestamp,
-    /// The identity or built-in group that gave the command, unless that was root.
+    /// The identity or built-in group that issued the command, unless it was root.
     author: Option<SubjectName>,
     events: Vec<Event>,
 }
@@ -179,7 +180,7 @@ impl Stamp {
         self.event_of(kind, action, (id, name), None);
     }
 
-    /// The same, with what is otherwise now.
+    /// Like `event`, but also records which attributes changed.
     fn event_of(
         &mut self,
         kind: ObjectKind,
@@ -265,21 +266,21 @@ impl State {
         cluster.configure(change);
         (cluster.meta.version_index, cluster.meta.updated_at) = (stamp.index, stamp.at);
         stamp.event(ObjectKind::Cluster, EventAction::Update, cluster.id.object(), "default");
-        // The scheduler may have tasks to forget.
+        // The scheduler may need to prune task history.
         self.workload_index = stamp.index;
         Ok(Outcome::Done)
     }
 
     fn want_epoch_after(&mut self, epoch: Epoch) -> Outcome {
         let next = Epoch(epoch.0.saturating_add(1));
-        // Asked again while a rotation goes on, that one is enough.
+        // A request made while a rotation is in progress does not start another one.
         if epoch == self.epoch && self.oldest_epoch == self.epoch {
             self.wanted_epoch = self.wanted_epoch.max(next);
         }
         Outcome::Done
     }
 
-    /// Believed only if it is so.
+    /// Advances the oldest epoch, but only if nothing is still sealed under an older one.
     fn drop_epochs_before(&mut self, epoch: Epoch) -> Outcome {
         if epoch <= self.epoch && self.sealed_before(epoch) == 0 {
             self.oldest_epoch = self.oldest_epoch.max(epoch);
@@ -287,7 +288,8 @@ impl State {
         Outcome::Done
     }
 
-    /// An epoch that is in use already, or older, changes nothing: its key may be another one.
+    /// Switches to a newer epoch. The current epoch and older ones are ignored, because the request
+    /// may refer to a different key with the same number.
     fn use_epoch(&mut self, next: UseEpoch) {
         let UseEpoch { epoch, digest, fulfils } = next;
         if epoch > self.epoch {
@@ -297,7 +299,7 @@ impl State {
         }
     }
 
-    /// A step to where the cluster is already, or down, is passed over.
+    /// Raises the feature level. A level at or below the current one is ignored.
     fn raise_level(&mut self, stamp: &mut Stamp, raise: RaiseLevel) {
         let RaiseLevel { level, version: level_version } = raise;
         let Some(cluster) = self.cluster.as_ref().filter(|cluster| cluster.level < level) else {
@@ -308,7 +310,7 @@ impl State {
         let id = cluster.id.object();
         let raised = Cluster { meta, level, level_version, ..Cluster::clone(cluster) };
         self.cluster = Some(Arc::new(raised));
-        // Nodes may be able to do more from now on.
+        // The new level may enable more features on nodes.
         self.workload_index = stamp.index;
         stamp.event(ObjectKind::Cluster, EventAction::Update, id, "default");
     }
@@ -320,8 +322,8 @@ impl State {
         Outcome::Done
     }
 
-    /// Decisions that no longer fit (the service went, the slot is gone) are passed over: the scheduler
-    /// decides again on the newer state.
+    /// Applies one scheduler decision. Stale decisions, such as those for a removed service or
+    /// slot, are ignored, and the scheduler plans again from the newer state.
     fn change_task(&mut self, stamp: &mut Stamp, change: TaskChange) {
         let changed = match change {
             TaskChange::Create(new) => self.new_task(stamp, new),
@@ -363,7 +365,8 @@ impl State {
         let service = self.services.get(service_id.object())?;
         let spec = &service.spec;
         let fits = if spec.is_global() { slot == 0 } else { (1..=spec.replicas).contains(&slot) };
-        // Two managers may take themselves for the leader for a moment, and both fill the slot.
+        // Two managers may both briefly believe that they are the leader and try to fill the same
+        // slot.
         let is_filled = self.tasks.of_slot(service_id, slot).any(|task| {
             let is_here = !spec.is_global() || task.node == node;
             is_here && !task.status.state.has_ended() && !beside.contains(&task.id)
@@ -398,7 +401,8 @@ impl State {
         Outcome::Done
     }
 
-    /// A node speaks of its own tasks only, and a state only grows.
+    /// Applies a task report. A node may only report on its own tasks, and a task's state only
+    /// moves forward.
     fn report_task(&mut self, stamp: &mut Stamp, node: NodeId, report: TaskReport) {
         let TaskReport { task, status, held, seen } = report;
         let known = self.tasks.get(task).filter(|task| task.node == node);

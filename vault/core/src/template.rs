@@ -1,7 +1,7 @@
-//! Go's templates, as Swarm fills them in for each task: in secrets and configs that were made with a template
-//! driver, in environments, and in host names.
+//! Go templates, rendered per task as in Swarm. They can appear in secrets and configs created with
+//! a template driver, in environment variables and in hostnames.
 //!
-//! The template of a secret is a secret: no message quotes anything of it.
+//! A secret's template is itself secret, so error messages never quote it.
 
 mod functions;
 mod parse;
@@ -20,23 +20,24 @@ use parse::Node;
 use run::Run;
 use value::Value;
 
-/// The only driver there is.
+/// The only supported template driver.
 pub const DRIVER: &str = "golang";
 
 /// Parsing a byte costs this many times as much as copying it.
 const PARSE_COST: usize = 4;
 
-/// A driver of templates that is none. Swarm takes any, and no task starts then.
+/// An error for an unknown template driver. Swarm accepts any name, and the tasks then fail to
+/// start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("there is one template driver: {DRIVER}")]
+#[error("unknown template driver: only {DRIVER} is supported")]
 pub struct DriverError;
 
-/// Whether a value is a template, by the name of its driver; none is named for other values.
+/// Returns whether a driver name marks a value as a template. An empty name means a plain value.
 pub fn is_wanted(driver: &str) -> Result<bool, DriverError> {
     if driver.is_empty() || driver == DRIVER { Ok(!driver.is_empty()) } else { Err(DriverError) }
 }
 
-/// What is wrong with a template, and in which of its lines.
+/// A template error and its line number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("line {line} of a template: {fault}")]
 pub struct TemplateError {
@@ -44,72 +45,72 @@ pub struct TemplateError {
     pub fault: Fault,
 }
 
-/// What is wrong with it.
+/// The kind of a template error.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Fault {
     #[error("'{{{{' is not closed by '}}}}'")]
     Unclosed,
-    #[error("a text or a comment does not end")]
+    #[error("unterminated string or comment")]
     Endless,
-    #[error("something between '{{{{' and '}}}}' is no part of an expression")]
+    #[error("unexpected character between '{{{{' and '}}}}'")]
     Character,
-    #[error("numbers are whole and have 64 bits at most")]
+    #[error("invalid number: only 64-bit integers are supported")]
     Number,
-    #[error("what stands between '{{{{' and '}}}}' is no expression")]
+    #[error("invalid expression between '{{{{' and '}}}}'")]
     Expression,
-    #[error("'end' or 'else' belongs to nothing")]
+    #[error("unexpected 'end' or 'else'")]
     End,
     #[error("'end' is missing")]
     NoEnd,
-    #[error("'break' and 'continue' are for 'range'")]
+    #[error("'break' and 'continue' are only allowed inside 'range'")]
     Loop,
     #[error("there is no such function")]
     Function,
     #[error("there is no such variable")]
     Variable,
-    #[error("no template was defined by that name")]
+    #[error("no template with that name is defined")]
     Named,
     #[error(
         "there is no such field: use .Service.ID .Service.Name .Service.Labels .Node.ID .Node.Hostname .Node.Platform.OS .Node.Platform.Architecture .Task.ID .Task.Name .Task.Slot"
     )]
     Field,
     #[error(
-        "the service has no such label; {{{{index .Service.Labels \"NAME\"}}}} gives nothing then"
+        "the service has no such label; use {{{{index .Service.Labels \"NAME\"}}}} to get an empty string instead"
     )]
     Label,
-    #[error("only functions take arguments, and each a certain number of them")]
+    #[error("wrong number of arguments, or arguments given to a non-function")]
     Arguments,
-    #[error("something cannot be done with a value of this kind")]
+    #[error("a value has the wrong type for this operation")]
     Kind,
     #[error("an index is out of range")]
     Range,
-    #[error("'printf' knows %s %v %d %x %X %q %t %c and %%, and wants a value for each")]
+    #[error("invalid 'printf' format: %s %v %d %x %X %q %t %c and %% are supported, and each verb needs one matching value")]
     Format,
-    #[error("no {0} of the task has this target")]
+    #[error("the task has no {0} with this target")]
     Target(Class),
-    #[error("'secret', 'config' and 'env' are for secrets and configs alone")]
+    #[error("'secret', 'config' and 'env' can only be used in secrets and configs")]
     Elsewhere,
-    #[error("it has more than 65,536 words and signs between '{{{{' and '}}}}'")]
+    #[error("more than 65,536 tokens between '{{{{' and '}}}}'")]
     Tokens,
-    #[error("it is nested deeper than {TEMPLATE_DEPTH_MAX} times")]
+    #[error("nested more than {TEMPLATE_DEPTH_MAX} levels deep")]
     Deep,
-    #[error("to fill in all templates of the task takes more than {} MiB of work", TEMPLATE_WORK_MAX >> 20)]
+    #[error("rendering the task's templates takes more than {} MiB of work", TEMPLATE_WORK_MAX >> 20)]
     Work,
 }
 
-/// What a template may ask for beside its task's facts.
+/// The kind of external data that a template can look up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Asked {
-    /// The content of a file of the task, by its target.
+    /// The contents of one of the task's files, looked up by target.
     Value(Class),
-    /// A variable of the task's environment.
+    /// One of the task's environment variables.
     Variable,
 }
 
-/// Who answers that. Nothing is said of what is not there.
+/// A callback that resolves lookups. It returns `None` if the item does not exist.
 pub type Answers<'a> = dyn FnMut(Asked, &str) -> Option<Vec<u8>> + 'a;
 
-/// What it has cost so far to fill in templates of one task.
+/// The work budget for rendering one task's templates.
 pub struct Effort {
     spent: Cell<usize>,
     limit: usize,
@@ -122,12 +123,12 @@ impl Default for Effort {
 }
 
 impl Effort {
-    /// Returns an allowance that is small enough to spend on a thread that others share.
+    /// Returns a budget that is small enough to spend on a shared thread.
     pub fn quick() -> Self {
         Self { limit: TEMPLATE_QUICK_WORK_MAX, ..Self::default() }
     }
 
-    /// Returns whether a template has failed for lack of allowance.
+    /// Returns whether a template has failed by exceeding the budget.
     pub fn is_exhausted(&self) -> bool {
         self.spent.get() > self.limit
     }
@@ -138,7 +139,7 @@ impl Effort {
     }
 }
 
-/// What a template may say of its task and node.
+/// The task and node data that is available to a template.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Subject<'a> {
     pub task: TaskId,
@@ -149,41 +150,41 @@ pub struct Subject<'a> {
     pub architecture: &'a str,
 }
 
-/// A template that reads.
+/// A parsed template.
 pub struct Template {
     nodes: Vec<Node>,
     named: BTreeMap<Vec<u8>, Vec<Node>>,
 }
 
 impl Template {
-    /// Reads a template.
+    /// Parses a template.
     pub fn parse(text: &[u8]) -> Result<Self, TemplateError> {
         let (nodes, named) = parse::parse(scan::scan(text)?)?;
         Ok(Self { nodes, named })
     }
 
-    /// Reads a template, and counts that as work.
+    /// Parses a template and charges the cost to `work`.
     pub fn parse_within(text: &[u8], work: &Effort) -> Result<Self, TemplateError> {
         let spent = work.spend(text.len().saturating_mul(PARSE_COST));
         spent.map_err(|fault| TemplateError { line: 1, fault })?;
         Self::parse(text)
     }
 
-    /// Fills it in. Without `answers` it has the subject alone.
+    /// Renders the template. Without `answers`, only the subject's fields are available.
     pub fn fill(
         &self,
         subject: &Subject<'_>,
         answers: Option<&mut Answers<'_>>,
         work: &Effort,
     ) -> Result<Vec<u8>, TemplateError> {
-        // The subject has a copy of the labels.
+        // Building the subject's value copies the labels.
         let labels = usize::try_from(subject.facts.labels.memory_bytes()).unwrap_or(usize::MAX);
         work.spend(labels).map_err(|fault| TemplateError { line: 1, fault })?;
         Run::of(&self.named, answers, work).fill(&self.nodes, subject.value())
     }
 }
 
-/// Fills in a text that is no secret and asks for nothing: a variable, a name.
+/// Renders a non-secret string, such as a variable or hostname, with lookups disabled.
 pub fn fill_text(
     text: &str,
     subject: &Subject<'_>,

@@ -1,20 +1,21 @@
-//! A moment, as the leader stamped it. Nothing here knows what time it is.
+//! Timestamps assigned by the leader. This module never reads the clock.
 
 use std::fmt;
 
 use time::{Date, Month, OffsetDateTime};
 
-/// Nanoseconds since 1970 in UTC. Good until the year 2554.
+/// Nanoseconds since the Unix epoch. The range extends to the year 2554.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Timestamp(u64);
 
 impl Timestamp {
-    /// The moment `ns` nanoseconds after the start of 1970.
+    /// Creates a timestamp from nanoseconds since the Unix epoch.
     pub const fn from_nanos(ns: u64) -> Self {
         Self(ns)
     }
 
-    /// Takes `2026-11-20T20:31:12Z`, or a day alone for its beginning. Years end before nanoseconds leave an `i64`.
+    /// Parses a time such as `2026-11-20T20:31:12Z`, or a bare date, which means midnight. Years
+    /// whose nanoseconds could overflow an `i64` are rejected.
     pub fn parse(text: &str) -> Option<Self> {
         let text = text.strip_suffix('Z').unwrap_or(text);
         let (date, time) = text.split_once('T').unwrap_or((text, "00:00:00"));
@@ -27,17 +28,17 @@ impl Timestamp {
         at.unix_timestamp_nanos().try_into().ok().filter(|_| year < 2262).map(Self)
     }
 
-    /// Nanoseconds since the start of 1970.
+    /// Returns the nanoseconds since the Unix epoch.
     pub const fn nanos(self) -> u64 {
         self.0
     }
 
-    /// Whole seconds since the start of 1970.
+    /// Returns the whole seconds since the Unix epoch.
     pub const fn secs(self) -> u64 {
         self.0 / 1_000_000_000
     }
 
-    /// RFC 3339 with no more digits than are needed, as Go writes it: `2026-11-20T20:31:12.5Z`.
+    /// Formats the time as RFC 3339 without trailing zeros, as Go does: `2026-11-20T20:31:12.5Z`.
     pub fn short(self) -> String {
         let text = self.to_string();
         let (whole, digits) = text.trim_end_matches('Z').split_once('.').unwrap_or((&text, ""));
@@ -47,19 +48,19 @@ impl Timestamp {
         }
     }
 
-    /// RFC 3339 to the second, for people: `2026-11-20T20:31:12Z`.
+    /// Formats the time as RFC 3339 with whole seconds, for display: `2026-11-20T20:31:12Z`.
     pub fn to_second(self) -> String {
         Self(self.secs().saturating_mul(1_000_000_000)).short()
     }
 
-    /// This moment plus `ns` nanoseconds, or the last moment that there is.
+    /// Adds `ns` nanoseconds, saturating on overflow.
     #[must_use]
     pub const fn plus(self, ns: u64) -> Self {
         Self(self.0.saturating_add(ns))
     }
 }
 
-/// A time as it is typed behind `--for`, in the largest unit that says it exactly: `90m`.
+/// Formats a duration in `--for` syntax, using the largest unit that is exact, such as `90m`.
 pub fn lifetime(secs: u64) -> String {
     let units = [(86_400, 'd'), (3_600, 'h'), (60, 'm')];
     let (size, unit) =
@@ -86,11 +87,11 @@ fn numbers(text: &str, between: char) -> Option<[u16; 3]> {
     text.split(between).map(number).collect::<Option<Vec<_>>>()?.try_into().ok()
 }
 
-/// As in RFC 3339, with all nine digits, so that texts sort as moments do.
+/// Formats as RFC 3339 with all nine fractional digits, so that the strings sort chronologically.
 impl fmt::Display for Timestamp {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let at = OffsetDateTime::from_unix_timestamp_nanos(self.0.into());
-        let at = at.expect("the calendar goes to the year 9999");
+        let at = at.expect("every timestamp is before the year 9999");
         let ((year, month, day), (hour, minute, second, nanos)) =
             (at.to_calendar_date(), at.to_hms_nano());
         let month = u8::from(month);
@@ -103,7 +104,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_moment_is_written_as_a_date_of_its_calendar() {
+    fn timestamp_is_displayed_as_rfc_3339() {
         for (secs, expected) in [
             (0, "1970-01-01T00:00:00.000000000Z"),
             (951_782_400, "2000-02-29T00:00:00.000000000Z"),
@@ -118,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn a_moment_is_counted_in_nanoseconds_and_in_whole_seconds() {
+    fn timestamp_converts_units_and_saturates() {
         for (ns, secs) in [(0, 0), (999_999_999, 0), (1_000_000_000, 1), (2_500_000_000, 2)] {
             let moment = Timestamp::from_nanos(ns);
             assert_eq!((moment.nanos(), moment.secs()), (ns, secs));

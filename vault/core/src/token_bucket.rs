@@ -1,44 +1,45 @@
-//! A token bucket: so many at once, and one more every so often. What cannot be refused may go into debt.
+//! A token bucket that allows a burst and then refills at a fixed rate. Work that cannot be
+//! rejected may overdraw it.
 
-/// A time that is at least this much earlier means that the clock was set back.
+/// A backward jump of at least this many seconds means that the clock was set back.
 const REORDERED_SECS: u64 = 60;
 
-/// How much a bucket holds, and how fast it fills.
+/// A bucket's capacity and refill rate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rate {
     pub burst: u32,
-    /// Seconds for one token.
+    /// The number of seconds needed to refill one token.
     pub every_secs: u64,
 }
 
-/// The tokens that are left.
+/// A token bucket rate limiter.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TokenBucket {
     rate: Rate,
-    /// Tokens that are gone; more than `burst` is a debt.
+    /// The number of tokens spent. It exceeds `burst` if the bucket is overdrawn.
     spent: u64,
     filled_at_secs: u64,
 }
 
 impl TokenBucket {
-    /// A full one.
+    /// Creates a full bucket.
     pub fn new(rate: Rate, now_secs: u64) -> Self {
         Self { rate, spent: 0, filled_at_secs: now_secs }
     }
 
-    /// Whether there is a token.
+    /// Returns whether a token is available.
     pub fn has_tokens(&mut self, now_secs: u64) -> bool {
         self.fill(now_secs);
         self.spent < u64::from(self.rate.burst)
     }
 
-    /// How many tokens there are.
+    /// Returns the number of available tokens.
     pub fn left(mut self, now_secs: u64) -> u64 {
         self.fill(now_secs);
         u64::from(self.rate.burst).saturating_sub(self.spent)
     }
 
-    /// Puts back a token that was taken in advance, and not needed.
+    /// Refunds a token that was taken in advance but not needed.
     pub fn give_back(&mut self) {
         self.spent = self.spent.saturating_sub(1);
     }
@@ -48,21 +49,21 @@ impl TokenBucket {
         self.spent == 0
     }
 
-    /// Takes tokens, also those that are not there yet.
+    /// Takes tokens, overdrawing the bucket if necessary.
     pub fn take(&mut self, count: usize) {
         self.spent = self.spent.saturating_add(u64::try_from(count).unwrap_or(u64::MAX));
     }
 
     fn fill(&mut self, now_secs: u64) {
-        // Threads read the clock before they get the bucket, so times arrive out of order. Going
-        // back for such a time would count the same second twice.
+        // Threads read the clock before they lock the bucket, so times can arrive out of order.
+        // Rewinding to such a time would count the same second twice.
         if (now_secs..now_secs.saturating_add(REORDERED_SECS)).contains(&self.filled_at_secs) {
             return;
         }
         let passed_secs = now_secs.saturating_sub(self.filled_at_secs);
         let gained = passed_secs.checked_div(self.rate.every_secs).unwrap_or(u64::MAX);
         self.spent = self.spent.saturating_sub(gained);
-        // A clock that was set back fills from there on.
+        // If the clock was set back, refill from the new time.
         let counted_secs = gained.saturating_mul(self.rate.every_secs);
         self.filled_at_secs = self.filled_at_secs.saturating_add(counted_secs).min(now_secs);
     }
@@ -73,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_that_arrive_out_of_order_add_no_tokens() {
+    fn out_of_order_times_add_no_tokens() {
         let mut bucket = TokenBucket::new(Rate { burst: 1, every_secs: 1 }, 100);
         let taken = [100, 101, 100, 101, 100, 101].into_iter().filter(|now_secs| {
             let has_tokens = bucket.has_tokens(*now_secs);
@@ -84,7 +85,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bucket_gives_a_burst_then_one_at_a_time_and_debts_are_paid_first() {
+    fn bucket_bursts_then_refills_and_repays_debt_first() {
         let mut bucket = TokenBucket::new(Rate { burst: 3, every_secs: 10 }, 100);
         let mut taken = |now_secs| {
             let all = (0..10).take_while(|_| {

@@ -1,5 +1,5 @@
-//! The one HTTP/1.1 client: one request on a stream that the caller has connected. It follows no
-//! redirect, and the caller sets the deadline.
+//! Coffer's HTTP/1.1 client. It sends one request over a stream that the caller has connected. It
+//! does not follow redirects, and the caller sets the timeout.
 
 pub mod unix;
 
@@ -17,30 +17,30 @@ use zeroize::Zeroizing;
 const ESCAPED: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'/');
 
-/// A whole body, which is wiped when it is dropped. The parts that it arrived in are hyper's.
+/// A complete body that is wiped on drop. The chunks that it arrived in are owned by hyper.
 pub type Body = Zeroizing<Vec<u8>>;
 
-/// Why there is no response.
+/// An error from an HTTP request.
 #[derive(Debug, thiserror::Error)]
 pub enum HttpError {
-    #[error("it does not speak HTTP as it should")]
+    #[error("HTTP protocol error")]
     Protocol(#[from] hyper::Error),
-    #[error("its answer has more than {0} bytes")]
+    #[error("the response is larger than {0} bytes")]
     TooLarge(usize),
 }
 
-/// Sends a request, and returns the response with a body that is still to be read.
+/// Sends a request and returns the response with its body unread.
 pub async fn send(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     request: Request<String>,
 ) -> Result<Response<Incoming>, HttpError> {
     let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-    // It ends with the sender and the response.
+    // The connection task exits once the sender and the response are dropped.
     drop(tokio::spawn(connection));
     Ok(sender.send_request(request).await?)
 }
 
-/// Returns the next part of a body, or `None` at its end.
+/// Returns the next chunk of a body, or `None` at the end.
 pub async fn next(body: &mut Incoming) -> Result<Option<Bytes>, HttpError> {
     while let Some(frame) = poll_fn(|context| Pin::new(&mut *body).poll_frame(context)).await {
         if let Ok(data) = frame?.into_data() {
@@ -60,11 +60,11 @@ pub async fn read(mut body: Incoming, bytes_max: usize) -> Result<Body, HttpErro
         }
         parts.push(part);
     }
-    // Allocated once: a buffer that grows would leave copies behind.
+    // Allocate once, because a growing buffer would leave copies behind.
     Ok(Zeroizing::new(parts.concat()))
 }
 
-/// Percent-encodes text for a path or a query. Slashes stay.
+/// Percent-encodes text for a path or query, leaving slashes unchanged.
 pub fn quoted(text: &str) -> String {
     utf8_percent_encode(text, ESCAPED).to_string()
 }
@@ -74,7 +74,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn quoted_text_stays_one_path() {
+    fn quoting_escapes_special_characters_but_not_slashes() {
         assert_eq!(quoted("a/b-1.2"), "a/b-1.2");
         assert_eq!(quoted("a b?c#%\u{e4}"), "a%20b%3Fc%23%25%C3%A4");
     }

@@ -1,4 +1,5 @@
-//! HTTP over a Unix socket of this machine: one connection for each question. For Docker's engine and its plugins.
+//! An HTTP client for local Unix sockets, used for the Docker Engine and its plugins. Each request
+//! opens its own connection.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -15,16 +16,16 @@ use tokio::time::timeout;
 
 use crate::{Body, HttpError};
 
-/// One question that can be answered at once.
+/// The timeout for a request that should complete promptly.
 const CALL_MAX: Duration = Duration::from_mins(1);
-/// An answer as a whole: a Docker Engine says some 10 KiB of a container.
+/// The maximum response size. A Docker Engine returns about 10 KiB per container.
 const ANSWER_BYTES_MAX: usize = 16 << 20;
 pub const JSON: &str = "application/json";
 
-/// Why there is no answer that can be used.
+/// An error from a request over a Unix socket.
 #[derive(Debug, thiserror::Error)]
 pub enum LocalError {
-    #[error("nobody answers at {}", path.display())]
+    #[error("cannot connect to {}", path.display())]
     Reach {
         path: PathBuf,
         #[source]
@@ -32,16 +33,16 @@ pub enum LocalError {
     },
     #[error(transparent)]
     Http(#[from] HttpError),
-    #[error("the question cannot be written")]
+    #[error("cannot build the request")]
     Request(#[from] hyper::http::Error),
-    /// In its own words.
+    /// An error response, with the server's own message.
     #[error("{text}")]
     Refused { status: StatusCode, text: String },
-    #[error("no answer within {} s", .0.as_secs())]
+    #[error("no response within {} s", .0.as_secs())]
     Late(Duration),
-    #[error("the answer is no JSON")]
+    #[error("the response is not valid JSON")]
     Json(#[from] serde_json::Error),
-    #[error("the answer lacks {0}")]
+    #[error("the response is missing {0}")]
     Missing(&'static str),
 }
 
@@ -55,11 +56,11 @@ impl LocalError {
     }
 }
 
-/// The way to a socket.
+/// A client for one Unix socket.
 #[derive(Debug, Clone)]
 pub struct Local(Arc<Path>);
 
-/// Percent-encodes text for Docker's API. The colons in an image's name stay.
+/// Percent-encodes text for Docker's API, leaving the colons in image names unchanged.
 pub fn quoted(text: &str) -> String {
     crate::quoted(text).replace("%3A", ":")
 }
@@ -73,7 +74,7 @@ impl Local {
         &self.0
     }
 
-    /// Whoever serves it, as the kernel says.
+    /// Returns the server's PID, as reported by the kernel.
     pub async fn process(&self) -> Result<Option<i32>, LocalError> {
         let credentials = self.connect().await?.peer_cred();
         Ok(credentials.ok().and_then(|peer| peer.pid()))
@@ -85,7 +86,7 @@ impl Local {
         connecting.map_err(|_| LocalError::Late(CALL_MAX))?.map_err(failed)
     }
 
-    /// Asks for something, and gives the answer to be read as it comes.
+    /// Sends a request and returns the response body as a stream.
     pub async fn open(
         &self,
         method: Method,
@@ -95,7 +96,7 @@ impl Local {
         self.open_with(method, path, body, None).await
     }
 
-    /// The same with one header more.
+    /// Like `open`, with an optional extra header.
     pub async fn open_with(
         &self,
         method: Method,
@@ -121,11 +122,11 @@ impl Local {
         let said = read(answer.into_body()).await?;
         let told = serde_json::from_slice::<Value>(&said).ok();
         let told = told.as_ref().and_then(|told| told["message"].as_str().map(str::to_owned));
-        let text = told.unwrap_or_else(|| format!("the answer is {status}"));
+        let text = told.unwrap_or_else(|| format!("the server responded with {status}"));
         Err(LocalError::Refused { status, text })
     }
 
-    /// The whole answer, if it comes within so long.
+    /// Sends a request and reads the whole response within a time limit.
     pub async fn answer(
         &self,
         method: Method,
@@ -137,7 +138,7 @@ impl Local {
         timeout(patience, asking).await.map_err(|_| LocalError::Late(patience))?
     }
 
-    /// Asks what it knows at once. Without an answer there is `Null`.
+    /// Sends a JSON request with the default timeout. An empty response is returned as `Null`.
     pub async fn ask(
         &self,
         method: Method,
@@ -149,7 +150,7 @@ impl Local {
         Ok(if answer.is_empty() { Value::Null } else { serde_json::from_slice(&answer)? })
     }
 
-    /// The same for an answer of a known shape.
+    /// Like `call`, but deserializes the response into `T`.
     pub async fn ask_for<T: DeserializeOwned>(
         &self,
         method: Method,
@@ -170,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_query_is_written_so_that_it_is_one_word() {
+    fn quoting_escapes_json_but_not_image_names() {
         assert_eq!(quoted("a/b:1.2"), "a/b:1.2");
         assert_eq!(quoted("{\"x\": [1&2]}"), "%7B%22x%22:%20%5B1%262%5D%7D");
     }

@@ -1,5 +1,6 @@
-//! The loops that keep the cluster as it should be: one file for each, and here the one driver of all. It waits for what a
-//! controller watches, has it take a step, notes what came of that, and tries again after a failure.
+//! The control loops that keep the cluster in its desired state. Each has its own file, and this
+//! module has the driver that they share. The driver waits for the watched state to change, runs a
+//! step, records the result and retries after a failure.
 
 pub mod audit_heads;
 pub mod backup_schedule;
@@ -29,32 +30,32 @@ use tokio::time::{sleep, timeout};
 
 use crate::manager::Manager;
 
-/// When a controller looks again after a step that went well.
+/// The time to run a controller again after a successful step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Next {
-    /// At once: what it did changed what there is to do.
+    /// Immediately, because the step may have created more work.
     Now,
-    /// When something changes that it watches, or who leads.
+    /// When the watched state or the leadership changes.
     Change,
-    /// Then, and after so long at the latest.
+    /// Like `Change`, but after this delay at the latest.
     Within(Duration),
-    /// After so long, whatever changes.
+    /// After this delay, regardless of changes.
     After(Duration),
 }
 
-/// One loop.
+/// A control loop.
 pub trait Controller: Send + Sync + 'static {
-    /// As people are shown it.
+    /// The controller's display name.
     const NAME: &'static str;
-    /// The pause after a step that failed.
+    /// The delay after a failed step.
     const RETRY: Duration;
-    /// What of the state tells that there may be something to do.
+    /// The part of the state whose changes wake the controller.
     type Watched: PartialEq + Send;
     type Error: std::error::Error + Send;
 
     fn watched(&self, state: &State) -> Self::Watched;
 
-    /// Looks at a view, and does what is to be done. Most act only where this manager leads.
+    /// Examines a view and does any pending work. Most controllers only act on the leader.
     fn step(
         &mut self,
         manager: &Arc<Manager>,
@@ -62,13 +63,13 @@ pub trait Controller: Send + Sync + 'static {
         leads: bool,
     ) -> impl Future<Output = Result<Next, Self::Error>> + Send;
 
-    /// Puts a failure into the log.
+    /// Logs a failed step.
     fn tell(error: &str) {
-        tracing::debug!(controller = Self::NAME, error, "a controller tries again");
+        tracing::debug!(controller = Self::NAME, error, "controller step failed; retrying");
     }
 }
 
-/// Runs a controller until consensus ends.
+/// Runs a controller until consensus stops.
 pub async fn run<C: Controller>(mut controller: C, manager: Arc<Manager>) {
     let (mut views, mut leads) = (manager.consensus().views(), manager.consensus().leads());
     loop {
@@ -76,14 +77,14 @@ pub async fn run<C: Controller>(mut controller: C, manager: Arc<Manager>) {
         let is_leader = *leads.borrow_and_update();
         let stepped = controller.step(&manager, &view, is_leader).await;
         let seen = controller.watched(&view.state);
-        // A view that is held while waiting would keep all that it shows in memory.
+        // Holding the view while waiting would keep its whole state in memory.
         drop(view);
         let next = match stepped {
             Ok(next) => {
                 manager.controllers().succeeded(C::NAME, pause_of(next));
                 next
             }
-            // That is no failure.
+            // Consensus has stopped, so this is a shutdown rather than a failure.
             Err(_) if views.has_changed().is_err() => return,
             Err(error) => {
                 let error = chain(&error);
@@ -119,7 +120,7 @@ fn pause_of(next: Next) -> Option<Duration> {
     }
 }
 
-/// Waits until consensus ends.
+/// Waits until consensus stops.
 async fn end_of(leads: &mut watch::Receiver<bool>) {
     while leads.changed().await.is_ok() {}
 }

@@ -1,4 +1,4 @@
-//! A manager: this node's share of the cluster. Makes the cluster's files, opens them, and turns checked
+//! The manager role of a node. It creates and opens the cluster's files, and turns validated
 //! requests into commands.
 
 mod access;
@@ -105,18 +105,19 @@ pub use roots::{Brought, BroughtError, RootError, RootWanted, parse_external_cas
 pub use secrets::{NewSecret, NextVersion, Readers};
 pub use tokens::{Reenrolled, TokenRefused, TokenWanted};
 
-/// The folder of a cluster's files inside the state directory.
+/// The directory for the cluster's files, inside the state directory.
 pub const CLUSTER: &str = "cluster";
 pub(crate) const LOG: &str = "log";
 pub(crate) const SNAPSHOTS: &str = "snapshots";
 pub(crate) const AUDIT: &str = "audit";
-/// Which segment is the newest: of the log, and of the audit.
+/// The files that record the newest segment of the Raft log and of the audit log.
 pub(crate) const LOG_MARK: &str = "log.mark";
 pub(crate) const AUDIT_MARK: &str = "audit.mark";
-/// A value whose number was taken, or whose key was replaced meanwhile, is sealed again so often.
+/// The maximum number of attempts to seal a value when its version number is taken or the data key
+/// is rotated concurrently.
 const SEAL_TRIES: usize = 10;
 
-/// Why this manager does not start.
+/// An error from starting a manager.
 #[derive(Debug, thiserror::Error)]
 pub enum ManagerError {
     #[error("cannot open {file}")]
@@ -141,7 +142,7 @@ pub enum ManagerError {
     Start(#[from] StartError),
 }
 
-/// Why a request has no answer.
+/// An error from handling a request.
 #[derive(Debug, thiserror::Error)]
 pub enum CallError {
     #[error(transparent)]
@@ -151,7 +152,7 @@ pub enum CallError {
     #[error(transparent)]
     NoRoom(#[from] NoRoom),
     #[error(
-        "the disk is nearly full: {free} bytes are free, {reserve} are kept in reserve. Reads go on; writes do again once there is room"
+        "the disk is nearly full: {free} bytes are free and {reserve} are reserved. Reads still work, and writes will resume once space is freed"
     )]
     DiskFull { free: u64, reserve: u64 },
     #[error(transparent)]
@@ -170,48 +171,48 @@ pub enum CallError {
     VolumeInUse(#[from] VolumeInUse),
 }
 
-/// Who asks, and whether the same request may come twice.
+/// A request's caller and deduplication ID.
 #[derive(Clone, Debug, Default)]
 pub struct RequestContext {
-    /// The cluster itself has none, and may do everything.
+    /// `None` for the cluster's own requests, which are always allowed.
     pub actor: Option<Actor>,
     pub request: Option<RequestId>,
     pub audited: Option<Arc<Audited>>,
 }
 
 impl RequestContext {
-    /// Puts text of the caller's choosing into the audit record of this call, whether it is refused later or not.
+    /// Adds caller-supplied text to this call's audit record, even if the call is later rejected.
     pub fn note(&self, text: &str) {
         self.audited.iter().for_each(|audited| *audited.note.lock() = Note::new(text));
     }
 }
 
-/// How much a manager may take of its node.
+/// A manager's resource limits.
 #[derive(Clone)]
 pub struct Limits {
-    /// Bytes that secrets, configs and services may take.
+    /// The memory budget for secrets, configs and services, in bytes.
     pub memory_budget: u64,
-    /// The percentage of that, and of all tasks, that the names of one prefix may take.
+    /// The percentage of the memory budget and task limit that one name prefix may use.
     pub prefix_share: u8,
     pub space: Space,
     pub log: log::Options,
     pub audit: Settings,
-    /// Where what happens is counted.
+    /// The manager's metrics.
     pub meters: Arc<Meters>,
 }
 
-/// A sealed value that cannot be handed out.
+/// An error from decrypting a sealed value.
 #[derive(Debug, thiserror::Error)]
 pub enum ValueError {
     #[error("epoch {epoch} is not in this node's keyring")]
     Epoch { epoch: u32 },
     #[error(transparent)]
     Open(#[from] OpenError),
-    #[error("no memory for the value")]
+    #[error("cannot allocate memory for the value")]
     Memory(#[from] GuardError),
 }
 
-/// This node's share of the cluster.
+/// A running manager.
 pub struct Manager {
     membership: Membership,
     keys: Arc<Keys>,
@@ -236,12 +237,12 @@ pub struct Manager {
 }
 
 impl Manager {
-    /// Opens the files of the cluster that this node belongs to; `None` if it belongs to none.
+    /// Opens this node's cluster files. Returns `None` if the node is not in a cluster.
     pub async fn open(state_dir: &Path, limits: Limits) -> Result<Option<Self>, ManagerError> {
         Self::open_with(state_dir, None, limits).await
     }
 
-    /// The same for a disk that may be locked. Nothing here waits for another manager.
+    /// Like `open`, but for a disk that may be locked. It never waits for another manager.
     pub async fn open_with(
         state_dir: &Path,
         unlock: Option<&UnlockKey>,
@@ -262,7 +263,7 @@ impl Manager {
         Ok(Some(manager))
     }
 
-    /// Starts on the cluster's folder with what was read from its files.
+    /// Starts a manager from files that have already been read.
     pub async fn start(files: Files, limits: Limits) -> Result<Self, ManagerError> {
         let Files { folder, disk_key, keyring, membership, credentials, peer } = files;
         let tls = Arc::new(Tls::new(&credentials).map_err(ManagerError::Identity)?);
@@ -319,102 +320,103 @@ impl Manager {
         })
     }
 
-    /// This node's ID.
+    /// Returns this node's ID.
     pub fn node_id(&self) -> NodeId {
         self.membership.node
     }
 
-    /// Room on the disk.
+    /// Returns the disk space monitor.
     pub fn space(&self) -> &Space {
         &self.space
     }
 
-    /// Bytes that secrets, configs and services may take.
+    /// Returns the memory budget for secrets, configs and services, in bytes.
     pub fn memory_budget(&self) -> u64 {
         self.memory_budget
     }
 
-    /// How its controllers do.
+    /// Returns the status of the controllers.
     pub fn controllers(&self) -> &Controllers {
         &self.controllers
     }
 
-    /// What is counted.
+    /// Returns the manager's metrics.
     pub fn meters(&self) -> &Meters {
         &self.meters
     }
 
-    /// Who this manager is.
+    /// Returns this manager's cluster, node and Raft IDs.
     pub fn membership(&self) -> Membership {
         self.membership
     }
 
-    /// TLS as this node speaks it.
+    /// Returns this node's TLS configuration.
     pub fn tls(&self) -> &Arc<Tls> {
         &self.tls
     }
 
-    /// Sessions of nodes, while this manager leads.
+    /// Returns the node sessions, which only exist while this manager is the leader.
     pub fn sessions(&self) -> &Sessions {
         &self.sessions
     }
 
-    /// What the other managers know.
+    /// Returns the other managers' status reports.
     pub fn reports(&self) -> &Reports {
         &self.reports
     }
 
-    /// Connections to other nodes.
+    /// Returns the dialer for connections to other nodes.
     pub fn dialer(&self) -> &Dialer {
         &self.dialer
     }
 
-    /// Consensus, for those that watch views.
+    /// Returns the consensus handle, for callers that watch views.
     pub fn consensus(&self) -> &Consensus {
         &self.consensus
     }
 
-    /// The data keys.
+    /// Returns the data keys.
     pub fn keys(&self) -> &Keys {
         &self.keys
     }
 
-    /// The audit.
+    /// Returns the audit log.
     pub fn audit(&self) -> &Audit {
         &self.audit
     }
 
-    /// The time now, as a command is stamped with it.
+    /// Returns the current time, as used for command timestamps.
     pub fn now(&self) -> Timestamp {
         self.consensus.now()
     }
 
-    /// A view that reflects everything acknowledged before this call.
+    /// Returns a view that reflects everything acknowledged before this call.
     pub async fn read(&self) -> Result<View, CallError> {
         self.catch_up().await?;
         Ok(self.consensus.view())
     }
 
-    /// Returns once the state here reflects everything acknowledged before this call: with its last index.
+    /// Waits until the local state reflects everything acknowledged before this call, and returns
+    /// its last index.
     pub async fn catch_up(&self) -> Result<u64, CallError> {
         let index = self.consensus.catch_up().await;
         self.meters.read(&index);
         Ok(index?)
     }
 
-    /// A view as new as somebody needs it.
+    /// Returns a view with the requested freshness.
     pub async fn read_as(&self, freshness: Freshness) -> Result<View, CallError> {
         let read = self.consensus.read_as(freshness).await;
         self.meters.read(&read);
         Ok(read?)
     }
 
-    /// Has something done by the daemon itself. A refusal is an error here.
+    /// Proposes an action as the daemon itself. A rejection is returned as an error.
     pub async fn act(&self, action: Action) -> Result<Changed, CallError> {
         self.act_for(RequestContext::default(), action).await
     }
 
-    /// Has something done for somebody.
+    /// Proposes an action on behalf of a caller.
     pub async fn act_for(
         &self,
         context: RequestContext,
@@ -432,7 +434,7 @@ impl Manager {
         }
     }
 
-    /// Whether a change would be taken now: there is room on the disk, and a leader.
+    /// Checks that a write would currently be accepted, which needs free disk space and a leader.
     pub async fn require_writable(&self) -> Result<(), CallError> {
         self.require_room()?;
         self.catch_up().await.map(drop)
@@ -444,16 +446,17 @@ impl Manager {
         action: Action,
     ) -> Result<Changed, CallError> {
         self.require_room()?;
-        // The level only rises: what a view allows stays allowed.
+        // The level only rises, so anything that the current view allows stays allowed.
         feature::permit(feature::since(&action), self.consensus.level())?;
         self.judge(&context, &action).await?;
-        // Counted first, so that what waits for its turn is within the caller's share of memory.
+        // Reserve the budget first, so that queued commands count toward the caller's memory share.
         let _counted = self.require_budget(context.actor.as_ref(), &action)?;
         let turn = match access::limit_key(&context, &self.rights_now(context.actor.as_ref())) {
             Some(key) => {
                 let cost = self.consensus.with_state(|state| state.cost(&action));
                 let turn = self.turns.take(key, cost).await;
-                // Raft runs on another thread, and would write each command as it arrives.
+                // Yield so that commands are batched. Raft runs on another thread and would
+                // otherwise write each one as it arrives.
                 tokio::task::yield_now().await;
                 Some(turn)
             }
@@ -463,7 +466,7 @@ impl Manager {
         let note = audited.as_ref().map_or(Note::NONE, |audited| audited.note.lock().clone());
         let actor = actor.map(|actor| Actor { node: Some(self.node_id()), note, ..actor });
         let command = Command { at: self.now(), request, actor, action };
-        // Boxed: it would be most of every future that changes something.
+        // Boxed because it would otherwise dominate the size of every future that writes.
         let proposed = Box::pin(self.consensus.propose(command)).await;
         if let Some(turn) = turn {
             turn.finish();
@@ -475,34 +478,36 @@ impl Manager {
         Changed::of(index, outcome)
     }
 
-    /// What the author of a request may do in a state.
+    /// Returns the rights of a request's caller in the given state.
     pub fn rights(&self, state: &State, context: &RequestContext) -> Rights {
         state.rights(context.actor.as_ref(), self.now())
     }
 
-    /// What somebody may do, as this manager knows it now.
+    /// Returns a caller's rights according to this manager's current state.
     pub fn rights_now(&self, actor: Option<&Actor>) -> Rights {
         let now = self.now();
         self.consensus.with_state(|state| state.rights(actor, now))
     }
 
-    /// Refuses an action for which a right is missing, before anything has happened. It is judged again where it is applied.
+    /// Rejects an action up front if the caller lacks a right. The check is repeated when the
+    /// action is applied.
     pub async fn judge(&self, context: &RequestContext, action: &Action) -> Result<(), CallError> {
         let judge = || {
             let (actor, now) = (context.actor.as_ref(), self.now());
-            // A view, because no entry is applied while the state is locked, and this can take long.
+            // Use a view, because this check can be slow and no entries are applied while the state
+            // is locked.
             let state = self.consensus.view().state;
             state.judge(&state.rights(actor, now), action, now)
         };
         if context.actor.is_none() || judge().is_ok() {
             return Ok(());
         }
-        // The right may have been given a moment ago, on another manager.
+        // The right may have just been granted through another manager.
         Box::pin(self.catch_up()).await?;
         Ok(judge()?)
     }
 
-    /// The same, where the caller named the objects.
+    /// Like `act_for`, but reports `objects` as the changed objects.
     async fn change(
         &self,
         context: RequestContext,
@@ -513,15 +518,15 @@ impl Manager {
         Ok(Changed { objects, ..changed })
     }
 
-    /// Asks for a rotation of the data key, unless one is under way. The leader does it.
+    /// Asks the leader to rotate the data key, unless a rotation is already in progress.
     pub async fn rotate_keys(&self, context: RequestContext) -> Result<(), CallError> {
         let epoch = self.consensus.view().state.epoch();
         self.act_for(context, Action::Keys(KeysAction::WantEpochAfter(epoch))).await?;
         Ok(())
     }
 
-    /// Opens one version of a secret or config into guarded memory. The version may come from an older
-    /// view: if its key was destroyed since, it is opened as it was sealed anew.
+    /// Decrypts a version of a secret or config into guarded memory. If the version comes from an
+    /// older view and its key has since been destroyed, the re-encrypted copy is used instead.
     pub fn open_version(
         &self,
         class: Class,
@@ -549,7 +554,7 @@ impl Manager {
         Ok(value)
     }
 
-    /// Opens one of the cluster's own values; from an older view, too, as above.
+    /// Decrypts one of the cluster's own values. Handles older views like `open_version`.
     pub fn open_own(&self, cluster: &Cluster, kind: Kind) -> Result<Plaintext, ValueError> {
         let opened = self.open_own_as(cluster, kind);
         let Err(ValueError::Epoch { .. }) = opened else { return opened };
@@ -562,7 +567,7 @@ impl Manager {
         self.open_plain(&Cluster::seal_context(cluster.id, kind), sealed)
     }
 
-    /// Opens the key of a root, while it is kept; from an older view, too, as above.
+    /// Decrypts a root CA's key, if it is still stored. Handles older views like `open_version`.
     pub(crate) fn open_root(
         &self,
         cluster: &Cluster,

@@ -1,4 +1,4 @@
-//! A cluster that is brought back: from a backup, or from what one manager holds.
+//! Disaster recovery, either from a backup or from a single manager's data.
 
 pub mod backup;
 pub mod force_new_cluster;

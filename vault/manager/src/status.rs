@@ -94,6 +94,6 @@ impl From<AccessError> for Status {
 
 impl From<ValueError> for Status {
     fn from(error: ValueError) -> Self {
-        Self::internal(format!("a value of the cluster does not open: {error}"))
+        Self::internal(format!("cannot decrypt a cluster value: {error}"))
     }
 }

@@ -1,30 +1,32 @@
-//! The process's allocator: jemalloc, or the system's where that keeps less; and every block is overwritten
-//! before it is given back.
+//! The global allocator, which wipes every block before freeing it. It uses jemalloc, or the system
+//! allocator for sizes where that wastes less memory.
 //!
-//! It catches the copies that libraries make (transport buffers, decoded messages), which no type of
-//! ours can wipe. It does not lock pages.
+//! This catches copies made by libraries, such as transport buffers and decoded messages, which our
+//! own types cannot wipe. It does not lock pages.
 
 use std::alloc::{GlobalAlloc, Layout, System};
 
 use tikv_jemallocator::Jemalloc;
 
-/// Wipes each block when it is freed or moved.
+/// An allocator that wipes each block when it is freed or moved.
 pub struct WipingAllocator;
 
-/// Who keeps a block.
+/// The underlying allocator for a block.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Heap {
-    /// Quick: each thread has a store of free blocks. Rounds up to one of four sizes for each power of two.
+    /// Fast, because each thread caches free blocks. Rounds up to one of four size classes per
+    /// power of two.
     Jemalloc,
-    /// Rounds up to sixteen bytes.
+    /// Rounds up to a multiple of 16 bytes.
     System,
 }
 
 impl Heap {
-    /// By the layout alone, so that a block goes back to where it came from.
+    /// Chooses an allocator from the layout only, so that a block is always freed by the one that
+    /// allocated it.
     ///
-    /// The sealed value of a secret is often a little longer than a power of two, and jemalloc would add up to a
-    /// quarter to it for as long as the secret lives.
+    /// A sealed value is often slightly longer than a power of two, and jemalloc would waste up to
+    /// a quarter of its size for the secret's whole lifetime.
     fn of(layout: Layout) -> Self {
         let size = layout.size();
         if !(SPARED.contains(&size) && layout.align() <= SYSTEM_ALIGNMENT) {
@@ -36,27 +38,29 @@ impl Heap {
     }
 }
 
-/// Blocks of these sizes are asked about; smaller ones waste little, larger ones are rare.
+/// The sizes for which the system allocator is considered. Smaller blocks waste little, and larger
+/// ones are rare.
 const SPARED: std::ops::RangeInclusive<usize> = 1_025..=65_536;
-/// One part in so many may stay unused.
+/// At most `1 / UNUSED_SHARE` of a block may be wasted.
 const UNUSED_SHARE: usize = 8;
-/// What the C library's blocks are aligned to by themselves.
+/// The C library allocator's natural alignment.
 const SYSTEM_ALIGNMENT: usize = 16;
 
-/// How jemalloc is to keep memory: few heaps, so that little lies idle in each of them; what was freed is used
-/// again for a tenth of a second, and then given back to the kernel. It reads this by its name, before `main`.
-// SAFETY: nothing else has this name, by which jemalloc declares a pointer to a text that ends with a zero.
+/// jemalloc's configuration, which it reads from this symbol before `main`. Using few arenas limits
+/// idle memory, and freed pages are returned to the kernel after 100 ms.
+// SAFETY: no other symbol has this name, and jemalloc declares it as a pointer to a NUL-terminated
+// string.
 #[unsafe(export_name = "_rjem_malloc_conf")]
 static SETTINGS: Option<&'static libc::c_char> =
-    // SAFETY: the text lives as long as the program.
+    // SAFETY: the string is static.
     Some(unsafe { &*c"narenas:2,dirty_decay_ms:100,muzzy_decay_ms:0".as_ptr() });
 
-// SAFETY: every call goes to one of two allocators with the layout that the caller gave, which also chooses the
-// allocator; wiping writes only inside a block that the caller has just given up.
+// SAFETY: every call is forwarded with the caller's layout, which also determines the underlying
+// allocator. Wiping only writes inside a block that the caller has just released.
 unsafe impl GlobalAlloc for WipingAllocator {
     unsafe fn alloc(&self, layout: Layout) -> *mut u8 {
         match Heap::of(layout) {
-            // SAFETY: the caller's contract is that of both.
+            // SAFETY: the caller upholds the `GlobalAlloc` contract, which both allocators share.
             Heap::Jemalloc => unsafe { Jemalloc.alloc(layout) },
             // SAFETY: as above.
             Heap::System => unsafe { System.alloc(layout) },
@@ -65,7 +69,7 @@ unsafe impl GlobalAlloc for WipingAllocator {
 
     unsafe fn alloc_zeroed(&self, layout: Layout) -> *mut u8 {
         match Heap::of(layout) {
-            // SAFETY: the caller's contract is that of both.
+            // SAFETY: the caller upholds the `GlobalAlloc` contract, which both allocators share.
             Heap::Jemalloc => unsafe { Jemalloc.alloc_zeroed(layout) },
             // SAFETY: as above.
             Heap::System => unsafe { System.alloc_zeroed(layout) },
@@ -73,19 +77,20 @@ unsafe impl GlobalAlloc for WipingAllocator {
     }
 
     unsafe fn dealloc(&self, block: *mut u8, layout: Layout) {
-        // SAFETY: the block is ours until the next line, and `layout.size()` bytes long.
+        // SAFETY: the block has not been freed yet and is `layout.size()` bytes long.
         unsafe { wipe(block, layout.size()) };
         match Heap::of(layout) {
-            // SAFETY: the caller's contract is that of both, and the layout names the one that gave the block.
+            // SAFETY: the caller upholds the `GlobalAlloc` contract, and the layout selects the
+            // allocator that the block came from.
             Heap::Jemalloc => unsafe { Jemalloc.dealloc(block, layout) },
             // SAFETY: as above.
             Heap::System => unsafe { System.dealloc(block, layout) },
         }
     }
 
-    /// Never their own `realloc`: it may move the block and leave the old bytes where they were.
+    /// Avoids the underlying `realloc`, which may move the block without wiping the old bytes.
     unsafe fn realloc(&self, block: *mut u8, layout: Layout, new_size: usize) -> *mut u8 {
-        // SAFETY: the caller promises a size that is not zero and fits the alignment.
+        // SAFETY: the caller guarantees that the size is nonzero and valid for the alignment.
         let new_layout = unsafe { Layout::from_size_align_unchecked(new_size, layout.align()) };
         // SAFETY: as above.
         let moved = unsafe { self.alloc(new_layout) };
@@ -95,19 +100,19 @@ unsafe impl GlobalAlloc for WipingAllocator {
         let kept = layout.size().min(new_size);
         // SAFETY: both blocks are at least `kept` bytes long and do not overlap.
         unsafe { std::ptr::copy_nonoverlapping(block, moved, kept) };
-        // SAFETY: the caller gave up `block`.
+        // SAFETY: the caller has released `block`.
         unsafe { self.dealloc(block, layout) };
         moved
     }
 }
 
-/// Overwrites with zeros, in a way that the compiler may not leave out.
+/// Overwrites memory with zeros in a way that the compiler cannot optimize away.
 ///
 /// # Safety
-/// `block` is valid for writes of `size` bytes.
+/// `block` must be valid for writes of `size` bytes.
 pub(crate) unsafe fn wipe(block: *mut u8, size: usize) {
     if size >= LARGE {
-        // SAFETY: the caller's promise.
+        // SAFETY: guaranteed by the caller.
         unsafe { wipe_touched(block, size) }
     } else {
         // SAFETY: as above.
@@ -115,38 +120,40 @@ pub(crate) unsafe fn wipe(block: *mut u8, size: usize) {
     }
 }
 
-/// Libraries take buffers of many megabytes and use the start of them: to fetch the rest from the kernel only to overwrite
-/// it would take longer than all that the buffer was for.
+/// The size from which only resident pages are wiped. Libraries allocate buffers of many megabytes
+/// and use only the start, and faulting in the rest just to wipe it would cost more than the real
+/// work.
 const LARGE: usize = 1 << 20;
-/// Pages that are asked about at one time.
+/// The number of pages queried per `mincore` call.
 const ASKED: usize = 256;
 
-/// The same, but for pages that are not in memory: nothing was ever written there, or the kernel has swapped them out,
-/// where nobody can overwrite them.
+/// Like `wipe`, but skips pages that are not resident. Those were either never written, or were
+/// swapped out and cannot be overwritten anyway.
 ///
 /// # Safety
-/// As for `wipe`.
+/// Same as `wipe`.
 unsafe fn wipe_touched(block: *mut u8, size: usize) {
     let page = page_bytes();
     let head = block.align_offset(page).min(size);
     let pages = (size - head) / page;
-    // SAFETY: the start of the block, which is not longer than the whole.
+    // SAFETY: `head` is at most `size`.
     unsafe { libc::explicit_bzero(block.cast(), head) };
     let tail = head + pages * page;
-    // SAFETY: within the block.
+    // SAFETY: the offset is within the block.
     let end = unsafe { block.add(tail) };
-    // SAFETY: what is left of it.
+    // SAFETY: this range is the remainder of the block.
     unsafe { libc::explicit_bzero(end.cast(), size - tail) };
     let mut is_there = [0_u8; ASKED];
     for first in (0..pages).step_by(ASKED) {
         let count = ASKED.min(pages - first);
-        // SAFETY: within the block, as `pages` whole ones are.
+        // SAFETY: the block contains `pages` whole pages after `head`.
         let start = unsafe { block.add(head + first * page) };
-        // SAFETY: it begins with a page and is mapped; there is a byte of the answer for each page.
+        // SAFETY: the range is page-aligned and mapped, and the output buffer has one byte per
+        // page.
         let asked = unsafe { libc::mincore(start.cast(), count * page, is_there.as_mut_ptr()) };
         for (at, is_there) in is_there.iter().take(count).enumerate() {
             if asked != 0 || is_there & 1 == 1 {
-                // SAFETY: one of the pages above.
+                // SAFETY: this is one of the pages in the range above.
                 let there = unsafe { start.add(at * page) };
                 // SAFETY: as above.
                 unsafe { libc::explicit_bzero(there.cast(), page) }
@@ -156,7 +163,7 @@ unsafe fn wipe_touched(block: *mut u8, size: usize) {
 }
 
 fn page_bytes() -> usize {
-    // SAFETY: asks for a number.
+    // SAFETY: `sysconf` only reads a configuration value.
     usize::try_from(unsafe { libc::sysconf(libc::_SC_PAGESIZE) }).unwrap_or(4_096)
 }
 
@@ -169,17 +176,17 @@ mod tests {
     }
 
     #[test]
-    fn a_block_that_grows_keeps_its_bytes_wherever_it_moves() {
+    fn realloc_preserves_contents_across_allocators() {
         for (small, large) in
             [(16, 64), (1_024, 1_100), (1_100, 2_048), (1_100, 2_100), (2_048, 1_100)]
         {
-            // SAFETY: the layout has a size.
+            // SAFETY: the layout's size is nonzero.
             let block = unsafe { WipingAllocator.alloc(layout(small)) };
-            // SAFETY: so many bytes were just given.
+            // SAFETY: the block was just allocated with this size.
             unsafe { block.write_bytes(7, small) };
             // SAFETY: the block came from this allocator with this layout.
             let moved = unsafe { WipingAllocator.realloc(block, layout(small), large) };
-            // SAFETY: the bytes that fit were written above.
+            // SAFETY: these bytes were initialized above.
             let kept = unsafe { std::slice::from_raw_parts(moved, small.min(large)) };
             assert!(kept.iter().all(|byte| *byte == 7), "{small} to {large}");
             // SAFETY: the block came from this allocator with this layout.
@@ -188,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn what_jemalloc_would_round_up_by_much_is_the_systems() {
+    fn sizes_that_jemalloc_would_waste_use_the_system_allocator() {
         for (size, heap) in [
             (16, Heap::Jemalloc),
             (1_024, Heap::Jemalloc),
@@ -208,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn a_large_block_is_wiped_wherever_it_was_written() {
+    fn large_block_is_wiped_wherever_it_was_written() {
         let size = 5 * LARGE + 77;
         let mut block = vec![0_u8; size];
         let written = [0, 1, 4_095, 4_096, 3 * LARGE + 5, size - 1];
@@ -216,9 +223,9 @@ mod tests {
             block[at] = 7;
         }
         let second = block[1..].as_mut_ptr();
-        // SAFETY: the block is ours, and so long.
+        // SAFETY: the range is within the vector.
         unsafe { wipe(second, size - 1) };
-        assert_eq!(block[0], 7, "it begins one byte later");
+        assert_eq!(block[0], 7, "the byte before the range is untouched");
         assert!(block[1..].iter().all(|byte| *byte == 0));
         block.fill(9);
         // SAFETY: as above.
@@ -227,12 +234,12 @@ mod tests {
     }
 
     #[test]
-    fn jemalloc_read_its_settings() {
+    fn jemalloc_settings_take_effect() {
         let mut heaps: libc::c_uint = 0;
         let mut length = size_of_val(&heaps);
         let name = c"opt.narenas".as_ptr();
         let (found, nothing) = ((&raw mut heaps).cast(), std::ptr::null_mut());
-        // SAFETY: the value of this name is of this type, and nothing is written.
+        // SAFETY: the output has this option's type, and no new value is set.
         let refused =
             unsafe { tikv_jemalloc_sys::mallctl(name, found, &raw mut length, nothing, 0) };
         assert_eq!((refused, heaps), (0, 2));

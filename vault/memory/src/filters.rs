@@ -1,5 +1,5 @@
-//! Programs for the kernel that hold a task: a seccomp filter, and a hook on the ports of its sockets. What they refuse is the
-//! caller's to say.
+//! BPF programs that confine a task: a seccomp filter, and a cgroup hook that restricts socket
+//! ports. The caller decides what they block.
 
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
@@ -7,19 +7,21 @@ use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 const BPF_PROG_LOAD: libc::c_int = 5;
 const BPF_PROG_ATTACH: libc::c_int = 8;
 const BPF_PROG_TYPE_CGROUP_SOCK_ADDR: u32 = 18;
-/// Beside the programs of the groups above, not in their place.
+/// Runs the program in addition to those of ancestor cgroups, instead of replacing them.
 const BPF_F_ALLOW_MULTI: u32 = 2;
 /// `BPF_CGROUP_INET4_BIND` and `INET6_BIND`; `INET4_CONNECT` and `INET6_CONNECT`.
 const BIND: [u32; 2] = [8, 9];
 const CONNECT: [u32; 2] = [10, 11];
-/// Of `user_port` in the kernel's `struct bpf_sock_addr`.
+/// The offset of `user_port` in the kernel's `struct bpf_sock_addr`.
 const PORT_OFFSET: i16 = 24;
 
-/// Filters the system calls of the calling thread and of all that it starts, for good. Needs `no_new_privs`.
+/// Permanently filters the system calls of the calling thread and its descendants. Requires
+/// `no_new_privs`.
 pub fn install_seccomp(program: &[libc::sock_filter]) -> io::Result<()> {
     let len = u16::try_from(program.len()).map_err(io::Error::other)?;
     let program = libc::sock_fprog { len, filter: program.as_ptr().cast_mut() };
-    // Without it, kernels before 5.16 slow every filtered process down by a mitigation that Docker leaves out, too.
+    // Without this flag, kernels before 5.16 slow down every filtered process with a mitigation
+    // that Docker also disables.
     let flags = libc::SECCOMP_FILTER_FLAG_SPEC_ALLOW;
     // SAFETY: the kernel only reads the program, which has that length and outlives the call. A filter makes calls fail, which
     // their callers must expect anyway.
@@ -29,8 +31,8 @@ pub fn install_seccomp(program: &[libc::sock_filter]) -> io::Result<()> {
     checked(answer).map(drop)
 }
 
-/// Refuses `bind` with some ports and `connect` with others, at any address, to the processes of a control group of version 2, as
-/// long as the group lives. Needs root.
+/// Blocks `bind` and `connect` on the given ports, at any address, for the processes in a v2
+/// cgroup. The block lasts as long as the cgroup. Requires root.
 pub fn close_ports(group: BorrowedFd<'_>, to_bind: &[u16], to_connect: &[u16]) -> io::Result<()> {
     let hooks = [BIND.map(|hook| (hook, to_bind)), CONNECT.map(|hook| (hook, to_connect))];
     for (hook, ports) in hooks.into_iter().flatten() {
@@ -50,7 +52,7 @@ pub fn close_ports(group: BorrowedFd<'_>, to_bind: &[u16], to_connect: &[u16]) -
 #[derive(Clone, Copy)]
 struct Instruction {
     code: u8,
-    /// Two fields of four bits.
+    /// The destination and source registers, four bits each.
     registers: u8,
     offset: i16,
     constant: i32,
@@ -63,12 +65,13 @@ struct Load {
     count: u32,
     instructions: u64,
     license: u64,
-    /// Log, version, flags, name and interface.
+    /// The log, version, flags, name and interface fields.
     unused: [u32; 11],
     hook: u32,
 }
 
-/// `r0 = 1; r2 = port; for each: if r2 == it { r0 = 0 }; return r0`.
+/// Builds a program that rejects these ports: `r0 = 1; r2 = port; for p in ports { if r2 == p { r0
+/// = 0 } }; return r0`.
 fn refusing(ports: &[u16]) -> Vec<Instruction> {
     let instruction = |code, (target, source): (u8, u8), offset, constant| {
         let registers = if cfg!(target_endian = "little") {
@@ -99,12 +102,13 @@ fn load(program: &[Instruction], hook: u32) -> io::Result<OwnedFd> {
         unused: [0; 11],
         hook,
     };
-    // SAFETY: the kernel reads the structure, so many instructions and the text, all of which outlive the call.
+    // SAFETY: the kernel reads the struct, `count` instructions and the license string, all of
+    // which outlive the call.
     let answer = checked(unsafe {
         libc::syscall(libc::SYS_bpf, BPF_PROG_LOAD, &raw const load, size_of::<Load>())
     })?;
     let number = i32::try_from(answer).map_err(io::Error::other)?;
-    // SAFETY: the kernel has just made this descriptor, and nobody else knows it.
+    // SAFETY: the kernel just created this descriptor, and nothing else owns it.
     Ok(unsafe { OwnedFd::from_raw_fd(number) })
 }
 

@@ -1,10 +1,10 @@
-//! Bytes of a secret in pages of their own: locked in memory, left out of dumps, wiped in forks,
-//! between two pages that nothing may touch.
+//! Guarded memory for secrets. Each value gets its own pages, which are locked in RAM, excluded
+//! from core dumps, wiped on fork and surrounded by guard pages.
 //!
-//! The kernel allows a process about 65,000 mappings, and each value takes two. So once there are
-//! very many, further values share their pages.
+//! The kernel allows a process about 65,000 mappings and each value takes two, so values start to
+//! share pages once there are very many.
 //!
-//! It does not hide them from root or from this process.
+//! This does not hide values from root or from the process itself.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,38 +14,39 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use crate::allocator::wipe;
 
-/// How many pages are kept for other values.
+/// The maximum number of pages cached for reuse.
 const SPARES_MAX: usize = 32;
 
-/// Beyond this number of mapped areas, values get slots in shared ones.
+/// Beyond this number of mappings, new values get slots in shared ones.
 const OWN_PAGES_MAX: u64 = 8_192;
-/// The sizes of slots are the powers of two between these.
+/// Slot sizes are the powers of two between these bounds.
 const SLOT_BYTES_LEAST: usize = 64;
 const SLOT_BYTES_MAX: usize = 1 << 20;
 
-/// The sets of pages that exist.
+/// The number of live guarded mappings.
 static PAGES: AtomicU64 = AtomicU64::new(0);
 
 /// Bytes held by guarded pages that the kernel refused to lock.
 static UNLOCKED_BYTES: AtomicU64 = AtomicU64::new(0);
 
-/// How much guarded memory the kernel would not lock (and so might swap). Zero is the healthy answer.
+/// Returns how much guarded memory the kernel refused to lock and might therefore swap. This should
+/// be zero.
 pub fn unlocked_bytes() -> u64 {
     UNLOCKED_BYTES.load(Ordering::Relaxed)
 }
 
-/// Why no guarded pages could be had.
+/// An error from allocating guarded memory.
 #[derive(Debug, thiserror::Error)]
-#[error("no guarded memory for {len} bytes")]
+#[error("cannot allocate {len} bytes of guarded memory")]
 pub struct GuardError {
     len: usize,
     #[source]
     source: io::Error,
 }
 
-/// Secret bytes in guarded pages. No `Debug`, `Clone` or comparison, on purpose.
+/// Secret bytes in guarded pages. The type deliberately has no `Debug`, `Clone` or comparison.
 pub struct Guarded {
-    /// There until the value is dropped.
+    /// Always `Some` until the value is dropped.
     room: Option<Room>,
     len: usize,
 }
@@ -56,7 +57,7 @@ enum Room {
     Shared(Slot),
 }
 
-/// A part of pages that are never unmapped.
+/// A slice of shared pages, which are never unmapped.
 struct Slot {
     pages: &'static Pages,
     offset: usize,
@@ -94,42 +95,43 @@ fn slot_bytes(len: usize) -> usize {
     len.max(SLOT_BYTES_LEAST).next_power_of_two()
 }
 
-/// The unused slots, by their size. They hold zeros.
+/// Returns the free slots, keyed by size. They are all zeroed.
 fn free_slots() -> MutexGuard<'static, BTreeMap<usize, Vec<Slot>>> {
     static FREE: Mutex<BTreeMap<usize, Vec<Slot>>> = Mutex::new(BTreeMap::new());
     FREE.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 impl Guarded {
-    /// Makes `len` zero bytes and lets `fill` write the secret in place.
+    /// Allocates `len` zeroed bytes and calls `fill` to write the secret in place.
     pub fn filled(len: usize, fill: impl FnOnce(&mut [u8])) -> Result<Self, GuardError> {
         let room = Room::take(len).map_err(|source| GuardError { len, source })?;
         let bytes = room.bytes();
-        // Made first: if `fill` panics, what it wrote until then is wiped, too.
+        // Construct the guard first, so that partial contents are wiped if `fill` panics.
         let guarded = Self { room: Some(room), len };
-        // SAFETY: the room has `len` bytes or more, readable, writable and zero, and is ours alone.
+        // SAFETY: the allocation has at least `len` readable, writable, zeroed bytes, and we have
+        // exclusive access.
         fill(unsafe { std::slice::from_raw_parts_mut(bytes, len) });
         Ok(guarded)
     }
 
-    /// The secret bytes.
+    /// Returns the secret bytes.
     pub fn expose(&self) -> &[u8] {
         let Some(room) = &self.room else { return &[] };
         // SAFETY: `len` bytes were made readable by `filled` and live as long as `self`.
         unsafe { std::slice::from_raw_parts(room.bytes(), self.len) }
     }
 
-    /// How many bytes.
+    /// Returns the length in bytes.
     pub fn len(&self) -> usize {
         self.len
     }
 
-    /// True for a value of no bytes.
+    /// Returns whether the value is empty.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// False where the kernel refused to lock the pages.
+    /// Returns `false` if the kernel refused to lock the pages.
     pub fn is_locked(&self) -> bool {
         self.room.as_ref().is_some_and(|room| room.pages().locked)
     }
@@ -138,7 +140,7 @@ impl Guarded {
 impl Drop for Guarded {
     fn drop(&mut self) {
         let Some(room) = self.room.take() else { return };
-        // SAFETY: `len` bytes from `bytes` are ours and writable; no others were ever written.
+        // SAFETY: we own these `len` writable bytes, and no others were ever written.
         unsafe { wipe(room.bytes(), self.len) };
         match room {
             Room::Own(pages) => pages.give_back(),
@@ -147,25 +149,26 @@ impl Drop for Guarded {
     }
 }
 
-/// Guarded pages without a secret: they hold zeros.
+/// A guarded mapping. It is zeroed whenever it holds no secret.
 struct Pages {
-    /// The first of the two untouchable pages.
+    /// The start of the mapping, which is the first guard page.
     map: NonNull<u8>,
     map_len: usize,
-    /// Where the bytes start: one page behind `map`.
+    /// The start of the usable bytes, one page after `map`.
     bytes: NonNull<u8>,
     locked: bool,
-    /// Whether these pages stand in `UNLOCKED_BYTES`.
+    /// Whether these pages are counted in `UNLOCKED_BYTES`.
     counted: bool,
 }
 
-// SAFETY: the pages, or each of their slots, belong to one `Guarded`, and are only read once it is made.
+// SAFETY: the pages, or each of their slots, belong to one `Guarded` and are read-only once it has
+// been constructed.
 unsafe impl Send for Pages {}
 // SAFETY: as above; `expose` gives shared reads only.
 unsafe impl Sync for Pages {}
 
 impl Pages {
-    /// Pages for `len` bytes: those of a value that has gone, or new ones.
+    /// Returns pages for `len` bytes, reusing a cached page if possible.
     fn take(len: usize) -> io::Result<Self> {
         let page = page_bytes();
         let body = len.max(1).checked_next_multiple_of(page);
@@ -186,7 +189,7 @@ impl Pages {
         Ok(pages)
     }
 
-    /// How many bytes there are between the untouchable pages.
+    /// Returns the number of bytes between the guard pages.
     fn body(&self) -> usize {
         self.map_len - 2 * page_bytes()
     }
@@ -205,7 +208,7 @@ impl Pages {
         }
         self.locked = self.lock();
         if !self.locked {
-            // What is kept for later may be what is missing now.
+            // The cached pages may be using up the memlock limit.
             spares().clear();
             self.locked = self.lock();
         }
@@ -221,7 +224,7 @@ impl Pages {
         unsafe { libc::mlock(self.bytes.as_ptr().cast(), self.body()) == 0 }
     }
 
-    /// Keeps the pages for another value, if it is one page, and there are not many.
+    /// Caches a single-page mapping for reuse, unless the cache is full.
     fn give_back(self) {
         if self.locked && self.body() == page_bytes() {
             let mut spares = spares();
@@ -243,13 +246,13 @@ impl Drop for Pages {
     }
 }
 
-/// Pages that are kept: to make and to lock new ones takes six calls of the kernel.
+/// Returns the page cache. It exists because creating and locking new pages takes six system calls.
 fn spares() -> MutexGuard<'static, Vec<Pages>> {
     static SPARES: Mutex<Vec<Pages>> = Mutex::new(Vec::new());
     SPARES.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Address space of `len` bytes that nothing may touch yet.
+/// Reserves `len` bytes of address space with no access permissions.
 fn reserve(len: usize) -> io::Result<NonNull<u8>> {
     let flags = libc::MAP_PRIVATE | libc::MAP_ANONYMOUS;
     // SAFETY: a fresh private map at an address of the kernel's choice.
@@ -265,7 +268,7 @@ fn as_u64(bytes: usize) -> u64 {
 }
 
 fn page_bytes() -> usize {
-    // SAFETY: a question without side effects.
+    // SAFETY: `sysconf` only reads a configuration value.
     let bytes = unsafe { libc::sysconf(libc::_SC_PAGESIZE) };
     usize::try_from(bytes).unwrap_or(4096)
 }
@@ -278,7 +281,7 @@ mod tests {
     assert_not_impl_any!(Guarded: Clone, Copy, std::fmt::Debug, std::fmt::Display, PartialEq);
 
     #[test]
-    fn bytes_of_every_length_come_back() {
+    fn values_of_any_length_round_trip() {
         for len in [0, 1, 64, 4095, 4096, 4097, 511_999] {
             let guarded = Guarded::filled(len, |bytes| bytes.fill(0x5a)).unwrap();
             assert_eq!(guarded.len(), len, "length {len}");
@@ -287,7 +290,7 @@ mod tests {
         }
     }
 
-    /// A value of one page, which was zeros before.
+    /// Allocates a one-page value and asserts that its memory was zeroed.
     fn on_zeros() -> Guarded {
         let fill = |bytes: &mut [u8]| {
             assert!(bytes.iter().all(|b| *b == 0));
@@ -297,7 +300,7 @@ mod tests {
     }
 
     #[test]
-    fn pages_that_another_value_had_hold_zeros_and_few_are_kept() {
+    fn reused_pages_are_zeroed_and_the_cache_is_bounded() {
         for _ in 0..3 {
             let held: Vec<_> = (0..SPARES_MAX + 3).map(|_| on_zeros()).collect();
             drop(held);
@@ -306,13 +309,13 @@ mod tests {
     }
 
     #[test]
-    fn a_length_beyond_memory_is_refused() {
+    fn oversized_allocation_fails() {
         assert!(Guarded::filled(usize::MAX, |_| ()).is_err());
     }
 
     // Case 37.
     #[test]
-    fn pages_are_left_out_of_dumps_and_wiped_in_forks() {
+    fn pages_are_excluded_from_dumps_and_wiped_on_fork() {
         let guarded = Guarded::filled(10, |bytes| bytes.fill(1)).unwrap();
         let start = format!("{:x}-", guarded.expose().as_ptr() as usize);
         let maps = std::fs::read_to_string("/proc/self/smaps").unwrap();

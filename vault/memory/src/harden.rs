@@ -1,30 +1,30 @@
-//! What a process does once, at its start, so that its memory is not written anywhere.
+//! One-time hardening at startup, which keeps the process's memory from being written out.
 
 use std::io;
 
-/// One thing that was asked of the platform, and refused.
+/// A hardening step that the platform refused.
 #[derive(Debug)]
 pub struct Shortfall {
-    /// What is missing, in words for the log.
+    /// A description of the problem, for the log.
     pub what: &'static str,
-    /// What the operator can do.
+    /// Advice for the operator.
     pub cure: &'static str,
-    /// The kernel's answer.
+    /// The error from the kernel.
     pub source: io::Error,
 }
 
-/// What `harden` could and could not get.
+/// The result of `harden`.
 #[derive(Debug, Default)]
 pub struct Hardening {
-    /// Empty when everything was granted.
+    /// Empty if every step succeeded.
     pub shortfalls: Vec<Shortfall>,
 }
 
-/// Turns core dumps off, makes the process non-dumpable (no ptrace by equals, no `/proc/PID/mem`),
-/// and finds out whether memory can be locked.
+/// Disables core dumps, makes the process non-dumpable (which blocks ptrace and `/proc/PID/mem` for
+/// the same user), and checks whether memory can be locked.
 pub fn harden() -> Hardening {
     let none = libc::rlimit { rlim_cur: 0, rlim_max: 0 };
-    // SAFETY: a plain system call on a value of ours.
+    // SAFETY: the pointer refers to a local value that outlives the call.
     let core = unsafe { libc::setrlimit(libc::RLIMIT_CORE, &raw const none) };
     let core = Shortfall {
         what: "core dumps could not be turned off",
@@ -34,8 +34,8 @@ pub fn harden() -> Hardening {
     // SAFETY: a plain system call without pointers.
     let dumpable = unsafe { libc::prctl(libc::PR_SET_DUMPABLE, 0, 0, 0, 0) };
     let dumpable = Shortfall {
-        what: "the process stays readable by other processes of its user",
-        cure: "run the daemon as a user of its own",
+        what: "other processes of the same user can read this process's memory",
+        cure: "run the daemon as a dedicated user",
         source: answer(dumpable),
     };
     let locked = crate::Guarded::filled(1, |_| ()).is_ok_and(|probe| probe.is_locked());
@@ -49,7 +49,7 @@ pub fn harden() -> Hardening {
     Hardening { shortfalls: refused.collect() }
 }
 
-/// The error of a call that returned `code`; "no error" for success.
+/// Converts a return code to an error. Success becomes OS error 0.
 fn answer(code: libc::c_int) -> io::Error {
     if code == 0 { io::Error::from_raw_os_error(0) } else { io::Error::last_os_error() }
 }
@@ -60,7 +60,7 @@ mod tests {
 
     // Case 37.
     #[test]
-    fn a_hardened_process_has_no_core_limit_left() {
+    fn hardening_disables_core_dumps() {
         let hardening = harden();
         let limits = std::fs::read_to_string("/proc/self/limits").unwrap();
         let core = limits.lines().find(|line| line.starts_with("Max core file size")).unwrap();

@@ -1,8 +1,8 @@
-//! Where secret bytes live: guarded pages, an allocator that wipes what it frees, and a process that
-//! leaves no dump.
+//! Memory protection for secrets: guarded pages, an allocator that wipes freed memory, and core
+//! dump prevention.
 //!
-//! The one package with unsafe code. It decides nothing; what the platform refuses is reported to the
-//! caller, never skipped in silence.
+//! This is the only crate with unsafe code. It makes no policy decisions, and anything that the
+//! platform refuses is reported to the caller instead of being silently skipped.
 
 mod allocator;
 mod guarded;

@@ -1,18 +1,19 @@
-//! Bytes in memory that only descriptors lead to: the kernel itself has no map of them, and they are never swapped. A
-//! process that holds the descriptor keeps the bytes, and need not be able to read them.
+//! Secret memory files (`memfd_secret`), which are only reachable through a descriptor. The kernel
+//! does not map them and never swaps them. A process can keep the bytes alive by holding the
+//! descriptor, without having to read them.
 
 use std::io;
 use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
 
-/// Makes such a file with these bytes, one at least.
+/// Creates a secret memory file containing `bytes`, which must not be empty.
 pub fn make(bytes: &[u8]) -> io::Result<OwnedFd> {
-    // SAFETY: takes flags and no pointer.
+    // SAFETY: the call takes no pointers.
     let made = unsafe { libc::syscall(libc::SYS_memfd_secret, libc::O_CLOEXEC) };
     let made = libc::c_int::try_from(made).unwrap_or(-1);
     if made < 0 {
         return Err(io::Error::last_os_error());
     }
-    // SAFETY: the kernel has just given this descriptor, and nobody else has it.
+    // SAFETY: the kernel just created this descriptor, and nothing else owns it.
     let file = unsafe { OwnedFd::from_raw_fd(made) };
     let len = libc::off_t::try_from(bytes.len()).map_err(|_| io::ErrorKind::FileTooLarge)?;
     // SAFETY: the descriptor is open for the whole call.
@@ -20,14 +21,15 @@ pub fn make(bytes: &[u8]) -> io::Result<OwnedFd> {
         return Err(io::Error::last_os_error());
     }
     let map = Map::of(&file, bytes.len(), libc::PROT_READ | libc::PROT_WRITE)?;
-    // SAFETY: the map has as many bytes, is writable, and overlaps with nothing of the caller's.
+    // SAFETY: the mapping is writable, has the same length as `bytes` and does not overlap it.
     unsafe { std::ptr::copy_nonoverlapping(bytes.as_ptr(), map.start.cast(), map.len) };
     Ok(file)
 }
 
-/// Shows the bytes of such a file. Whoever else has it must not write meanwhile: nobody does after `make`.
+/// Calls `look` with a secret memory file's contents. The file must not be written concurrently,
+/// and nothing writes to it after `make`.
 pub fn read<T>(file: BorrowedFd<'_>, look: impl FnOnce(&[u8]) -> T) -> io::Result<T> {
-    // SAFETY: a struct of numbers alone, for which all zero is a value.
+    // SAFETY: the struct only contains integers, so all zeros is a valid value.
     let mut told: libc::stat = unsafe { std::mem::zeroed() };
     // SAFETY: the descriptor is open and the struct lives for the whole call.
     if unsafe { libc::fstat(file.as_raw_fd(), &raw mut told) } != 0 {
@@ -35,7 +37,7 @@ pub fn read<T>(file: BorrowedFd<'_>, look: impl FnOnce(&[u8]) -> T) -> io::Resul
     }
     let len = usize::try_from(told.st_size).map_err(|_| io::ErrorKind::InvalidData)?;
     let map = Map::of(&file, len, libc::PROT_READ)?;
-    // SAFETY: the map has as many readable bytes and lives until `look` has returned.
+    // SAFETY: the mapping has `len` readable bytes and lives until `look` returns.
     Ok(look(unsafe { std::slice::from_raw_parts(map.start.cast(), map.len) }))
 }
 
@@ -47,7 +49,8 @@ struct Map {
 impl Map {
     fn of(file: &impl AsRawFd, len: usize, rights: libc::c_int) -> io::Result<Self> {
         let (nowhere, file) = (std::ptr::null_mut(), file.as_raw_fd());
-        // SAFETY: a fresh map at an address of the kernel's choice; an empty one is refused.
+        // SAFETY: this creates a new mapping at an address that the kernel chooses. The kernel
+        // rejects a zero length.
         let start = unsafe { libc::mmap(nowhere, len, rights, libc::MAP_SHARED, file, 0) };
         if start == libc::MAP_FAILED {
             Err(io::Error::last_os_error())
@@ -71,13 +74,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn bytes_are_there_for_whoever_has_the_descriptor() {
+    fn contents_are_readable_through_a_duplicated_descriptor() {
         for len in [1, 4_096, 100_000] {
             let bytes = vec![0x5a; len];
             let file = match make(&bytes) {
                 Err(error) if error.raw_os_error() == Some(libc::ENOSYS) => {
                     eprintln!(
-                        "SKIPPED: bytes_are_there_for_whoever_has_the_descriptor: no such memory here"
+                        "SKIPPED: contents_are_readable_through_a_duplicated_descriptor: memfd_secret is not available"
                     );
                     return;
                 }

@@ -1,9 +1,9 @@
-//! A process of its own, because this changes where every other value is put.
+//! This test runs in its own process, because it changes how all other values are allocated.
 
 use coffer_memory::Guarded;
 
 #[test]
-fn more_values_than_the_kernel_allows_mappings_stay_apart_and_are_wiped() {
+fn values_beyond_the_mapping_limit_stay_separate_and_wiped() {
     let value = |number: u32| {
         let filled = Guarded::filled(4, |bytes| {
             assert_eq!(bytes, [0; 4]);

@@ -1,4 +1,5 @@
-//! Where others reach this node: what was given, or what can be found out.
+//! Determines the address at which other nodes reach this one, from the configuration or by
+//! detection.
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
@@ -6,24 +7,24 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use nix::ifaddrs::{InterfaceAddress, getifaddrs};
 use nix::sys::socket::{SockaddrIn6, SockaddrStorage};
 
-/// Swarm's port.
+/// Swarm's default port.
 const PORT: u16 = 2377;
-/// Where the daemon listens unless it is told otherwise, as Swarm does.
+/// The default listen address, as in Swarm.
 pub const DEFAULT_LISTEN: SocketAddr = SocketAddr::new(IpAddr::V4(Ipv4Addr::UNSPECIFIED), PORT);
 
-/// An address that cannot be used. The texts are Swarm's where Swarm has one.
+/// An error for an unusable address. Messages match Swarm's where Swarm has an equivalent.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AddressError {
     #[error(
         "advertise address must be an IP address or a network interface of this machine, with an optional port, not \"{0}\""
     )]
     NotAnAddress(String),
-    #[error("interface {name} has the addresses {}: say which one others can reach", listed(.addresses))]
+    #[error("interface {name} has the addresses {}: specify the one that other nodes can reach", listed(.addresses))]
     Several { name: String, addresses: Vec<IpAddr> },
     #[error("advertise address must be one that others can reach, not \"{0}\"")]
     Unspecified(String),
     #[error(
-        "cofferd listens at {listen}, not at {asked}: leave the listen address out, or start cofferd with --listen-addr {wanted}"
+        "cofferd listens on {listen}, not on {asked}: omit the listen address, or start cofferd with --listen-addr {wanted}"
     )]
     Elsewhere { asked: String, wanted: String, listen: SocketAddr },
     #[error(
@@ -38,8 +39,9 @@ fn listed(addresses: &[IpAddr]) -> String {
     addresses.iter().map(IpAddr::to_string).collect::<Vec<_>>().join(" and ")
 }
 
-/// The address to give to others: the one asked for, else the one configured, else the one listened on,
-/// else that of the route to the world, else the only one that there is.
+/// Returns the address to advertise. In order of preference, this is the requested address, the
+/// configured one, the listen address, the default route's source address, or the machine's only
+/// address.
 pub fn advertised(
     asked: &str,
     configured: Option<SocketAddr>,
@@ -60,8 +62,8 @@ pub fn advertised(
     found.map(|ip| SocketAddr::new(ip, port)).ok_or(AddressError::NotFound)
 }
 
-/// Where a node is to listen that enters a cluster, if not where the daemon does. Only a daemon that was left at its
-/// default takes another address.
+/// Returns the listen address for a node that is entering a cluster, if it differs from the
+/// daemon's. It can only differ if the daemon uses the default.
 pub fn chosen(asked: &str, configured: SocketAddr) -> Result<Option<SocketAddr>, AddressError> {
     match require_listener(asked, configured) {
         Err(_) if configured == DEFAULT_LISTEN => match socket_address(asked, PORT) {
@@ -74,9 +76,10 @@ pub fn chosen(asked: &str, configured: SocketAddr) -> Result<Option<SocketAddr>,
     }
 }
 
-/// Refuses a listen address that is not the daemon's own: "IP" or the name of an interface, with a port or without one.
+/// Rejects a listen address that differs from the daemon's. It may be an IP address or an interface
+/// name, with an optional port.
 pub fn require_listener(asked: &str, listen: SocketAddr) -> Result<(), AddressError> {
-    // Docker's clients send the second one where nobody said anything.
+    // Docker clients send the second value by default.
     if ["", "0.0.0.0:2377"].contains(&asked) {
         return Ok(());
     }
@@ -98,7 +101,7 @@ fn socket_address(text: &str, port: u16) -> Option<SocketAddr> {
     address.or_else(|| text.parse().ok().map(|ip| SocketAddr::new(ip, port)))
 }
 
-/// Takes "IP" or "IP:PORT".
+/// Parses `IP` or `IP:PORT`.
 pub fn parse(text: &str, port: u16) -> Result<SocketAddr, AddressError> {
     match socket_address(text, port) {
         Some(address) if address.ip().is_unspecified() => {
@@ -109,16 +112,16 @@ pub fn parse(text: &str, port: u16) -> Result<SocketAddr, AddressError> {
     }
 }
 
-/// "eth0" or "eth0:PORT": the interface's name, and the port if there is one.
+/// Splits `eth0` or `eth0:PORT` into an interface name and an optional port.
 fn interface_named(text: &str) -> (&str, Option<u16>) {
     let with_port = text.rsplit_once(':').and_then(|(name, port)| Some((name, port.parse().ok()?)));
     with_port.map_or((text, None), |(name, port)| (name, Some(port)))
 }
 
-/// The addresses of such an interface, those of IPv4 first. None if there is no interface of that name.
+/// Returns an interface's addresses, IPv4 first. The list is empty if there is no such interface.
 fn interface(text: &str, port: u16) -> Vec<SocketAddr> {
     let (name, own_port) = interface_named(text);
-    // Without a list there are none.
+    // Treat a failure to list the interfaces as an empty list.
     let all = getifaddrs().into_iter().flatten().filter(|one| one.interface_name == name);
     let all = all.filter_map(|one| address_of(&one.address?));
     let mut all: Vec<SocketAddr> =
@@ -127,7 +130,8 @@ fn interface(text: &str, port: u16) -> Vec<SocketAddr> {
     all
 }
 
-/// Takes "eth0" or "eth0:PORT". Nothing if there is no such interface, or if it has no address.
+/// Resolves `eth0` or `eth0:PORT`. Returns `None` if the interface does not exist or has no
+/// address.
 fn of_interface(text: &str, port: u16) -> Result<Option<SocketAddr>, AddressError> {
     let mut all = interface(text, port);
     if let Some(first) = all.first().copied() {
@@ -146,23 +150,24 @@ fn of_interface(text: &str, port: u16) -> Result<Option<SocketAddr>, AddressErro
     }
 }
 
-/// One that can be reached from another link, too.
+/// Converts an interface address, skipping IPv6 link-local ones.
 fn address_of(address: &SockaddrStorage) -> Option<SocketAddr> {
     let v4 = address.as_sockaddr_in().map(|v4| SocketAddr::from((v4.ip(), 0)));
     let v6 = address.as_sockaddr_in6().map(SockaddrIn6::ip);
     v4.or_else(|| v6.filter(|ip| !ip.is_unicast_link_local()).map(|ip| SocketAddr::from((ip, 0))))
 }
 
-/// Whether an interface of this machine has an address. What cannot be found out counts as here.
+/// Returns whether an address belongs to a local interface. If that cannot be determined, it is
+/// assumed to.
 pub fn is_here(ip: IpAddr) -> bool {
     let bound = UdpSocket::bind((ip, 0));
     !bound.is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable)
 }
 
-/// The source address of packets to the world. Connecting a datagram socket sends none.
+/// Returns the default route's source address. Connecting a UDP socket sends no packets.
 fn own_ip() -> Option<IpAddr> {
     let socket = UdpSocket::bind((Ipv4Addr::UNSPECIFIED, 0)).ok()?;
-    // A documentation address: routed like any other, owned by nobody.
+    // This documentation address is routed normally but is not assigned to anyone.
     socket.connect((Ipv4Addr::new(192, 0, 2, 1), 9)).ok()?;
     Some(socket.local_addr().ok()?.ip()).filter(|ip| !ip.is_unspecified())
 }
@@ -171,7 +176,8 @@ fn named_ip(interface: InterfaceAddress) -> Option<(String, IpAddr)> {
     Some((interface.interface_name, address_of(&interface.address?)?.ip()))
 }
 
-/// Of a machine without a default route, as Swarm finds it. The bridges of a Docker Engine lead to no other machine.
+/// Returns the machine's only address, as Swarm does when there is no default route. Docker bridges
+/// are ignored because they do not reach other machines.
 fn only_ip(interfaces: impl Iterator<Item = (String, IpAddr)>) -> Option<IpAddr> {
     let is_bridge = |name: &str| name.starts_with("docker") || name.starts_with("br-");
     let mut outer =
@@ -185,7 +191,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_machine_with_one_address_of_its_own_needs_no_route_to_find_it() {
+    fn single_address_is_detected_without_a_default_route() {
         let all = [
             ("lo", "127.0.0.1"),
             ("docker0", "172.17.0.1"),
@@ -200,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_asked_for_goes_before_what_is_configured_and_found() {
+    fn requested_address_overrides_configured_and_detected() {
         let any: SocketAddr = "0.0.0.0:2377".parse().unwrap();
         let given: SocketAddr = "10.0.0.1:5".parse().unwrap();
         for (asked, configured, listen, expected) in [
@@ -218,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn a_listen_address_is_the_daemons_own_or_refused_with_the_flag_for_it() {
+    fn mismatched_listen_address_is_rejected_with_a_hint() {
         for (asked, listen, wanted) in [
             ("", "127.0.0.1:2377", None),
             ("0.0.0.0:2377", "127.0.0.1:99", None),
@@ -231,7 +237,8 @@ mod tests {
             ("lo:99", "127.0.0.1:99", None),
             ("127.0.0.1:98", "127.0.0.1:99", Some("127.0.0.1:98")),
             ("lo:98", "127.0.0.1:99", Some("127.0.0.1:98")),
-            // Fewer than it listens at: nobody is to believe that the others are closed.
+            // A narrower address is rejected, so that the user does not assume that the others are
+            // closed.
             ("127.0.0.1", "0.0.0.0:2377", Some("127.0.0.1:2377")),
             ("0.0.0.0:99", "127.0.0.1:99", Some("0.0.0.0:99")),
             ("nothing0", "0.0.0.0:2377", Some("IP:PORT")),
@@ -245,7 +252,7 @@ mod tests {
     }
 
     #[test]
-    fn only_a_daemon_at_its_default_takes_another_listen_address() {
+    fn only_the_default_listen_address_can_be_overridden() {
         for (asked, configured, expected) in [
             ("", "0.0.0.0:2377", Ok(None)),
             ("0.0.0.0", "0.0.0.0:2377", Ok(None)),
@@ -266,14 +273,14 @@ mod tests {
     }
 
     #[test]
-    fn an_address_of_this_machine_is_told_from_one_of_another() {
+    fn local_and_remote_addresses_are_distinguished() {
         assert!(is_here("127.0.0.1".parse().unwrap()));
         // A documentation address: no machine has it.
         assert!(!is_here("192.0.2.1".parse().unwrap()));
     }
 
     #[test]
-    fn text_that_is_no_reachable_address_is_refused() {
+    fn invalid_or_unspecified_address_is_rejected() {
         for text in ["host", "1.2.3", "1.2.3.4:x", "0.0.0.0", "[::]:1"] {
             assert!(parse(text, 1).is_err(), "{text}");
             let any = "0.0.0.0:1".parse().unwrap();

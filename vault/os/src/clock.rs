@@ -1,4 +1,4 @@
-//! The clocks. The one place of the daemon that reads them, and gives stamps by them.
+//! The only module in the daemon that reads the clocks and generates timestamps.
 
 use std::time::{Duration, Instant, SystemTime};
 
@@ -9,25 +9,25 @@ use rustix::time::{ClockId, clock_gettime};
 
 use super::simulation;
 
-/// The time now.
-#[expect(clippy::disallowed_methods, reason = "this is the one place")]
+/// Returns the current time.
+#[expect(clippy::disallowed_methods, reason = "this is the only place that reads the system clock")]
 pub fn now() -> Timestamp {
     let since = SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).unwrap_or(Duration::ZERO);
     Timestamp::from_nanos(u64::try_from(since.as_nanos()).unwrap_or(u64::MAX))
 }
 
-/// How long from one moment to another; nothing if it is past.
+/// Returns the time from `now` until `then`, or zero if `then` has passed.
 pub fn between(now: Timestamp, then: Timestamp) -> Duration {
     Duration::from_nanos(then.nanos().saturating_sub(now.nanos()))
 }
 
-/// Time that goes on although the cluster's clock ran ahead of this node's: what was stamped last, plus what
-/// really passed since it was seen first.
+/// A clock that keeps advancing even if the cluster's time is ahead of this node's. It reads the
+/// latest timestamp plus the real time since that was first seen.
 #[derive(Default)]
 pub struct Steady(Option<(Timestamp, Instant)>);
 
 impl Steady {
-    /// The time now, by the cluster's clock.
+    /// Returns the current time according to the cluster's clock.
     pub fn now(&mut self, stamped: Timestamp) -> Timestamp {
         let (seen, since) = *self.0.get_or_insert_with(|| (stamped, Instant::now()));
         if seen != stamped {
@@ -38,7 +38,7 @@ impl Steady {
     }
 }
 
-/// Nanoseconds that really passed since some moment before this start, also while the machine slept.
+/// Returns monotonic nanoseconds since an arbitrary point, including time spent suspended.
 fn steady_ns() -> u64 {
     if let Some(simulation) = simulation::simulation() {
         return u64::try_from(simulation.steady().as_nanos()).unwrap_or(u64::MAX);
@@ -49,18 +49,18 @@ fn steady_ns() -> u64 {
     secs.saturating_mul(1_000_000_000).saturating_add(nanos)
 }
 
-/// Gives this manager's stamps, and says in the log when its clock leaves its course.
+/// A generator for this manager's timestamps, which logs when the system clock jumps.
 #[derive(Default)]
 pub struct Stamps(Mutex<Told>);
 
-/// A stamper, and what was said last of the clock.
+/// The timestamp generator and the last logged clock status.
 #[derive(Default)]
 struct Told {
     stamper: Stamper,
     state: Course,
 }
 
-/// What the log says once each time that it changes.
+/// The clock's status, which is logged once per change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 enum Course {
     #[default]
@@ -72,12 +72,12 @@ enum Course {
 }
 
 impl Stamps {
-    /// The next stamp. `applied` is the latest that any entry brought.
+    /// Returns the next timestamp. `applied` is the latest timestamp of any applied entry.
     pub fn next(&self, applied: Timestamp) -> Timestamp {
         let mut told = self.0.lock();
         let steady_ns = steady_ns();
         told.stamper.observe(steady_ns, applied);
-        // There is no other manager to ask yet.
+        // Other managers' clocks are not consulted yet.
         let readings = Readings { steady_ns, wall: now(), managers: 1, others: &[] };
         let stamped = told.stamper.stamp(readings);
         told.say(stamped);
@@ -99,21 +99,21 @@ impl Told {
         }
         let by = Duration::from_nanos(by_ns);
         match state {
-            Course::Fine => tracing::info!("this node's clock is on its course again"),
+            Course::Fine => tracing::info!("this node's clock is back to normal"),
             Course::Ahead => tracing::warn!(
                 ?by,
-                "this node's clock jumped ahead; stamps go by the time that passes until it holds"
+                "this node's clock jumped ahead; timestamps will follow elapsed time until it is stable"
             ),
             Course::AheadFollowed => {
                 tracing::warn!(?by, "this node's clock jumped ahead of the cluster's time");
             }
             Course::Behind => tracing::warn!(
                 ?by,
-                "this node's clock was put back; stamps go by the time that passes until it holds"
+                "this node's clock was set back; timestamps will follow elapsed time until it is stable"
             ),
             Course::BehindFollowed => tracing::warn!(
                 ?by,
-                "this node's clock is behind the last stamp; stamps go half as fast until it has caught up"
+                "this node's clock is behind the last timestamp; timestamps will advance at half speed until it catches up"
             ),
         }
     }
@@ -124,19 +124,19 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stamps_follow_the_clock_and_never_go_behind_what_was_applied() {
+    fn timestamps_follow_the_clock_and_never_go_backward() {
         let stamps = Stamps::default();
         let before = now();
         let first = stamps.next(Timestamp::default());
         assert!(first >= before && first <= now());
         let ahead = now().plus(3_600_000_000_000);
         let next = stamps.next(ahead);
-        assert!(next >= ahead && next < ahead.plus(1_000_000_000), "half of what passed, no more");
+        assert!(next >= ahead && next < ahead.plus(1_000_000_000), "timestamps advance at half speed");
         assert!(stamps.next(Timestamp::default()) >= next);
     }
 
     #[test]
-    fn the_steady_clock_goes_on() {
+    fn steady_clock_is_monotonic() {
         let before = steady_ns();
         assert!(before > 0 && steady_ns() >= before);
     }

@@ -1,5 +1,5 @@
-//! Work that must not be cancelled halfway. A server drops a request's future when the client
-//! disconnects; a future from here then continues as a task of its own.
+//! Protects work from being canceled partway. A server drops a request's future when the client
+//! disconnects, and a protected future then continues as its own task.
 
 use std::pin::Pin;
 use std::task::{Context, Poll};

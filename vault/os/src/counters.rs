@@ -1,4 +1,4 @@
-//! Numbers that only grow, and how long things took: for the metrics.
+//! Counters and histograms for the metrics.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -6,12 +6,12 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 
-/// One number that only grows.
+/// A monotonic counter.
 #[derive(Default)]
 pub struct Counter(AtomicU64);
 
 impl Counter {
-    /// One more.
+    /// Increments the counter.
     pub fn count(&self) {
         self.0.fetch_add(1, Ordering::Relaxed);
     }
@@ -21,7 +21,7 @@ impl Counter {
     }
 }
 
-/// Numbers that only grow, one for each of a few words of this program.
+/// A set of monotonic counters, keyed by a small fixed set of labels.
 pub struct CounterOf<K>(Mutex<BTreeMap<K, u64>>);
 
 impl<K> Default for CounterOf<K> {
@@ -31,7 +31,7 @@ impl<K> Default for CounterOf<K> {
 }
 
 impl<K: Ord + Copy> CounterOf<K> {
-    /// One more of these.
+    /// Increments the counter for `key`.
     pub fn count(&self, key: K) {
         let mut all = self.0.lock();
         let one = all.entry(key).or_default();
@@ -43,22 +43,23 @@ impl<K: Ord + Copy> CounterOf<K> {
     }
 }
 
-/// Upper bounds of a histogram of times at the disk, in microseconds: from a disk with a battery to one that hangs.
+/// The bucket bounds for disk latency, in microseconds. They range from a battery-backed disk to a
+/// hung one.
 pub const FLUSH_MICROS: [u64; 14] = [
     50, 100, 200, 400, 800, 1_600, 3_200, 6_400, 12_800, 25_600, 51_200, 204_800, 1_000_000,
     5_000_000,
 ];
 
-/// How long something took, each time.
+/// A latency histogram.
 #[derive(Default)]
 pub struct Histogram {
-    /// One for each bound, and one for what took longer.
+    /// One count per bound, plus an overflow bucket.
     counts: [AtomicU64; FLUSH_MICROS.len() + 1],
     sum_micros: AtomicU64,
 }
 
 impl Histogram {
-    /// Once more.
+    /// Records a sample.
     pub fn record(&self, took: Duration) {
         let micros = u64::try_from(took.as_micros()).unwrap_or(u64::MAX);
         let place = FLUSH_MICROS.partition_point(|bound| *bound < micros);
@@ -68,7 +69,8 @@ impl Histogram {
         self.sum_micros.fetch_add(micros, Ordering::Relaxed);
     }
 
-    /// How often it took at most each bound, then how often at all; and the sum in microseconds.
+    /// Returns the cumulative count for each bound followed by the total count, and the sum in
+    /// microseconds.
     pub fn totals(&self) -> ([u64; FLUSH_MICROS.len() + 1], u64) {
         let mut total = 0;
         let totals = self.counts.each_ref().map(|count| {
@@ -84,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_histogram_counts_what_took_at_most_so_long() {
+    fn histogram_buckets_are_cumulative() {
         let histogram = Histogram::default();
         for micros in [0, 50, 51, 400, 10_000_000] {
             histogram.record(Duration::from_micros(micros));

@@ -1,7 +1,7 @@
-//! Room on the disk: while it is short, writes are refused and reads go on.
+//! Monitors free disk space. While it is low, writes are rejected and reads continue.
 //!
-//! What is refused here never reaches the log, so that the log itself is never stopped half-way: the
-//! reserve is what snapshots and the entries that are under way still need.
+//! Rejected writes never reach the log, so the log itself never fails partway. The reserve covers
+//! snapshots and entries that are already in flight.
 
 use std::io;
 use std::path::PathBuf;
@@ -11,21 +11,22 @@ use std::time::Duration;
 
 use tokio::time::{MissedTickBehavior, interval};
 
-/// Kept free: two segments of the log, one of the audit, and as much again for a snapshot of a small state.
+/// The space kept free: two log segments and one audit segment, doubled to leave room for a small
+/// snapshot.
 pub const RESERVE_BYTES: u64 = 160 << 20;
-/// How often the disk is asked.
+/// The interval between free space checks.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
-/// Free bytes of the disk that holds the state. Copies look at the same disk.
+/// A monitor for the free space on the state disk. Clones share the same reading.
 #[derive(Clone)]
 pub struct Space {
     path: Arc<PathBuf>,
-    /// As of the last look.
+    /// The free bytes at the last check.
     free: Arc<AtomicU64>,
 }
 
 impl Space {
-    /// Looks at once, and from then on regularly while the runtime lives.
+    /// Checks the disk now, and then periodically until the runtime stops.
     pub fn watch(path: PathBuf) -> io::Result<Self> {
         let space = Self { path: Arc::new(path), free: Arc::default() };
         space.look()?;
@@ -40,7 +41,7 @@ impl Space {
         loop {
             ticks.tick().await;
             if let Err(error) = self.look() {
-                tracing::warn!(%error, "the disk's free space is unknown");
+                tracing::warn!(%error, "cannot determine the free disk space");
             }
         }
     }
@@ -51,12 +52,12 @@ impl Space {
         Ok(())
     }
 
-    /// Free bytes, as of the last look.
+    /// Returns the free bytes at the last check.
     pub fn free(&self) -> u64 {
         self.free.load(Ordering::Relaxed)
     }
 
-    /// Free bytes, if they are fewer than the reserve.
+    /// Returns the free bytes if they are below the reserve.
     pub fn short(&self) -> Option<u64> {
         Some(self.free.load(Ordering::Relaxed)).filter(|free| *free < RESERVE_BYTES)
     }

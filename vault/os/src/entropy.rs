@@ -1,21 +1,21 @@
-//! Randomness, from the kernel. The one place that draws it.
+//! The daemon's only source of randomness, which comes from the kernel.
 
 use ring::rand::{SecureRandom, SystemRandom};
 
-/// `N` random bytes.
+/// Returns `N` random bytes.
 pub fn random<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
     fill(&mut bytes);
     bytes
 }
 
-/// Writes random bytes in place.
+/// Fills a buffer with random bytes.
 pub fn fill(bytes: &mut [u8]) {
-    // Without randomness nothing may be sealed or named; there is no way to go on.
+    // Without randomness the daemon cannot seal values or generate IDs, so it cannot continue.
     SystemRandom::new().fill(bytes).expect("the kernel's random source works");
 }
 
-/// The source that signatures draw from.
+/// Returns the random source for signatures.
 pub fn source() -> SystemRandom {
     SystemRandom::new()
 }

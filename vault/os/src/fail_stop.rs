@@ -1,11 +1,12 @@
-//! The ways in which this process ends at once, because going on would be worse.
+//! Fatal errors, on which the process exits immediately because continuing would be worse.
 
 use std::time::Duration;
 
 use super::simulation;
 
-/// The disk failed: nothing more may be acknowledged, and nothing that was written last may be relied on.
-/// A new process reads back what is really there: a failed flush is never retried and acknowledged.
+/// Exits after a disk failure, since recent writes cannot be trusted and nothing more may be
+/// acknowledged. A failed flush is never retried. The next process reads back what is really on
+/// disk.
 pub fn after_disk_fault(fault: &dyn std::error::Error) {
     let source = fault.source().map(ToString::to_string);
     tracing::error!(
@@ -16,23 +17,23 @@ pub fn after_disk_fault(fault: &dyn std::error::Error) {
     simulation::end(74);
 }
 
-/// A write or flush does not return. Whoever starts this process again finds out whether the disk does.
+/// Exits because a write or flush is hanging. A restart will show whether the disk has recovered.
 pub fn after_disk_lost(files: &'static str, took: Duration) {
     tracing::error!(
         files,
-        "the disk has not answered for {} s: exiting, so that a new process can try",
+        "the disk has not responded for {} s: exiting, so that a new process can retry",
         took.as_secs()
     );
     simulation::end(75);
 }
 
-/// The audit's writer is gone, by a bug of its own: nothing goes on without its record.
+/// Exits because the audit writer died from a bug. Nothing may proceed without an audit record.
 pub fn after_audit_ended() {
     tracing::error!("a call could not be audited: exiting, so that a new process can take over");
     simulation::end(70);
 }
 
-/// A large audit log is read after the start, and turned out to be damaged.
+/// Exits because a large audit log, which is read after startup, turned out to be damaged.
 pub fn after_audit_unreadable(error: &dyn std::error::Error) {
     let error = crate::error_chain::chain(error);
     tracing::error!(
@@ -42,7 +43,7 @@ pub fn after_audit_unreadable(error: &dyn std::error::Error) {
     simulation::end(74);
 }
 
-/// The disk does not take the step from a manager to a worker, whose other half is done.
+/// Exits because a disk error interrupted the change from manager to worker halfway.
 pub fn between_roles(error: &dyn std::error::Error) {
     let error = crate::error_chain::chain(error);
     tracing::error!(
@@ -52,14 +53,14 @@ pub fn between_roles(error: &dyn std::error::Error) {
     simulation::end(74);
 }
 
-/// Somebody ended the file system of secrets: no task reads anything any more. They end with this process, and the next one
-/// begins anew.
+/// Exits because the secrets file system was unmounted, so tasks can no longer read their secrets.
+/// They exit with this process, and the next one restarts them.
 pub fn after_files_ended() {
-    tracing::error!("the file system of secrets was unmounted: exiting, so that all tasks restart");
+    tracing::error!("the secrets file system was unmounted: exiting, so that all tasks restart");
     simulation::end(70);
 }
 
-/// Consensus ended by itself: it takes part in nothing any more and does not start again in this process.
+/// Exits because Raft stopped on its own and cannot be restarted in this process.
 pub fn after_raft_died(reason: &str) {
     tracing::error!(
         reason,

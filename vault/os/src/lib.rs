@@ -1,4 +1,5 @@
-//! The machine below: its clock, chance, disk, service manager and sockets, and what a simulation puts in their place.
+//! The operating system layer: clock, randomness, disk, service manager and sockets, with hooks
+//! that let a simulation replace them.
 
 pub mod address;
 pub mod clock;
@@ -24,13 +25,13 @@ pub mod throttle;
 use coffer_core::limits::HOST_BYTES_MAX;
 use coffer_core::node::connection_slots;
 
-/// The user whom another one is counted as, by this host's ranges of user IDs.
+/// Maps a UID to the user that it counts against, based on this host's subordinate UID ranges.
 pub fn counted_as(uid: u32) -> u32 {
     let ranges = std::fs::read_to_string("/etc/subuid").unwrap_or_default();
     connection_slots::counted_as(&ranges, uid)
 }
 
-/// The host's name as others take it: the kernel allows any bytes.
+/// Returns the hostname, sanitized because the kernel allows arbitrary bytes.
 pub fn hostname() -> String {
     if let Some(simulation) = simulation::simulation() {
         return simulation.hostname();

@@ -1,4 +1,4 @@
-//! Finds the user who logged in, behind a process that may have become root since.
+//! Finds the login user of a process that may since have become root.
 
 use std::fs;
 use std::sync::Arc;
@@ -47,7 +47,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_caller_other_than_root_cannot_choose_its_login_user() {
+    fn non_root_caller_cannot_choose_its_login_user() {
         let script = "printf 4000000001 >/proc/self/loginuid; echo; read _";
         let mut shell = Command::new("sh");
         let shell = shell.args(["-c", script]).stdin(Stdio::piped()).stdout(Stdio::piped());

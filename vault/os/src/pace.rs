@@ -1,9 +1,10 @@
 //! Charges each caller for the CPU time of its calls.
 //!
-//! A runtime serves its queue in order, so a caller with a thousand calls would have a thousand
-//! turns for each turn of another. Instead, a caller that has used its share rests, and whoever
-//! waits behind it runs at once. A caller whose steps are long, such as those of a large list, is
-//! also moved off the runtime's threads for a while: others would wait for one at each of theirs.
+//! A runtime serves its queue in order, so a caller with a thousand calls would get a thousand
+//! turns for each turn of another caller. Instead, a caller that has used its share is paused, and
+//! the next one runs immediately. A caller with long steps, such as those of a large list, is also
+//! moved off the runtime's threads for a while. Otherwise every step of another caller would wait
+//! behind one of them.
 
 use std::cell::Cell;
 use std::pin::Pin;
@@ -27,10 +28,10 @@ const BURST: Duration = Duration::from_millis(2);
 const LONG_STEP: Duration = Duration::from_millis(5);
 const SLOW_FOR: Duration = Duration::from_secs(5);
 
-/// The paces of the callers that have calls in progress, or are slow.
+/// The CPU accounts of callers that have calls in progress or are marked as slow.
 pub struct Paces {
     by_caller: PerKey<LimitKey, Mutex<Account>>,
-    /// The threads that the callers share.
+    /// The number of threads that the callers share.
     threads: u32,
 }
 
@@ -38,14 +39,15 @@ struct Account {
     /// When the caller will have paid for its work so far.
     paid_at: Instant,
     is_slow: bool,
-    /// Its steps that are running.
+    /// The number of the caller's steps that are running.
     running: u32,
-    /// Its steps wait in this line. If all of them watched the clock, each step would wake all.
+    /// The queue for the caller's waiting steps. If each had its own timer, every step would wake
+    /// all the others.
     line: Arc<Semaphore>,
 }
 
 impl Account {
-    /// Returns when to look again, unless a step may begin now.
+    /// Returns when to check again, or `None` if a step may start now.
     fn blocked_until(&self, threads: u32) -> Option<Instant> {
         let now = Instant::now();
         if self.paid_at > now + BURST {
@@ -55,7 +57,7 @@ impl Account {
     }
 }
 
-/// Returns once this is the first in the caller's line, and a step may begin.
+/// Waits until this is first in the caller's queue and a step may start.
 async fn wait_in_line(account: Arc<Mutex<Account>>, threads: u32) {
     let line = Arc::clone(&account.lock().line);
     let _first = line.acquire().await;
@@ -69,7 +71,8 @@ async fn wait_in_line(account: Arc<Mutex<Account>>, threads: u32) {
 pub struct Pace {
     account: Arc<Mutex<Account>>,
     threads: u32,
-    /// A task of its own, so that a stream which is not polled does not hold up the line.
+    /// The wait runs as a separate task, so that a stream that is not being polled does not block
+    /// the queue.
     rest: Option<JoinHandle<()>>,
 }
 
@@ -106,7 +109,7 @@ impl Pace {
         step: impl FnOnce(&mut Context<'_>) -> Poll<T>,
     ) -> Poll<T> {
         thread_local!(static IS_CHARGING: Cell<bool> = const { Cell::new(false) });
-        // Docker's API makes calls within its own, and they are paid for once.
+        // The Docker API makes nested calls, which must only be charged once.
         if IS_CHARGING.get() {
             return step(context);
         }
@@ -141,7 +144,8 @@ impl Pace {
         }
     }
 
-    /// A caller gets three quarters of the threads' time, and a third for long steps.
+    /// Charges for a step. A caller may use three quarters of the threads' time, or a third if its
+    /// steps are long.
     fn pay(&self, start: Instant, cpu_before: Duration) {
         let took = start.elapsed();
         let is_long =
@@ -149,7 +153,7 @@ impl Pace {
         let mut account = self.account.lock();
         account.running -= 1;
         account.paid_at += if is_long { took * 3 } else { took * 4 / 3 } / self.threads;
-        // A runtime of one thread cannot give its work to another.
+        // A single-threaded runtime cannot move its work to another thread.
         if is_long
             && !account.is_slow
             && Handle::current().runtime_flavor() == RuntimeFlavor::MultiThread
@@ -177,10 +181,10 @@ mod tests {
     }
 
     #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-    async fn after_a_long_step_a_caller_no_longer_holds_the_thread_of_others() {
+    async fn slow_caller_is_moved_off_the_shared_thread() {
         let paces = Paces::new(1);
         tokio::spawn(paces.of(LimitKey::User(1)).run(async { spin(LONG_STEP) })).await.unwrap();
-        // This step ends only once another caller's has run.
+        // This step only finishes after another caller's step has run.
         let other = paces.of(LimitKey::User(2));
         let send = |done: std::sync::mpsc::Sender<()>| async move { done.send(()) };
         let wait = async move {
@@ -192,7 +196,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn the_waiting_steps_of_a_caller_are_not_all_woken_for_each_one() {
+    async fn waiting_steps_are_not_all_woken_at_once() {
         let (paces, polls) = (Paces::new(1), Arc::new(AtomicUsize::new(0)));
         let start = |_| tokio::spawn(count_polls(paces.of(LimitKey::User(1)), Arc::clone(&polls)));
         futures_util::future::join_all((0..100).map(start)).await;
@@ -214,7 +218,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_caller_with_many_calls_does_not_keep_another_waiting_for_all_of_them() {
+    async fn busy_caller_does_not_starve_another() {
         let (paces, done) = (Paces::new(1), Arc::new(AtomicUsize::new(0)));
         let call = async |done: Arc<AtomicUsize>| {
             std::thread::sleep(5 * BURST);

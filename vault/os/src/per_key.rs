@@ -1,4 +1,4 @@
-//! One shared value for each caller or team, for as long as somebody uses it.
+//! One shared value per caller or team, kept only while it is in use.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};

@@ -1,8 +1,8 @@
-//! Work that a thousand nodes may ask for at one moment, done by a few at a time: whoever else wants a core finds
-//! one soon.
+//! Limits the concurrency of work that a thousand nodes may request at once, so that other work
+//! still gets a CPU promptly.
 //!
-//! A runtime's queue is served in order. A thousand handshakes in it, a third of a millisecond each, are a third
-//! of a second for whatever comes behind them.
+//! A runtime serves its queue in order. A thousand queued handshakes, at a third of a millisecond
+//! each, would delay everything behind them by a third of a second.
 
 use std::future::poll_fn;
 use std::pin::pin;
@@ -11,11 +11,11 @@ use std::thread::available_parallelism;
 
 use tokio::sync::Semaphore;
 
-/// A turn is one step of somebody's work, up to where it waits for something.
+/// A limit on how many futures are polled at once. A permit is held for a single poll.
 pub struct PollLimiter(Semaphore);
 
 impl PollLimiter {
-    /// For half of the cores, and one at least.
+    /// Creates a limiter with permits for half of the cores, and at least one.
     pub fn by_cores() -> Self {
         Self::new(available_parallelism().map_or(1, |cores| cores.get().div_ceil(2)))
     }
@@ -24,7 +24,7 @@ impl PollLimiter {
         Self(Semaphore::new(at_once))
     }
 
-    /// Does some work, each of its steps in its turn.
+    /// Runs a future, acquiring a permit for each poll.
     pub async fn take<T>(&self, work: impl Future<Output = T>) -> T {
         let mut work = pin!(work);
         loop {
@@ -59,7 +59,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_step_waits_for_its_turn_and_a_pause_gives_it_away() {
+    async fn permit_is_required_per_poll_and_released_while_pending() {
         let turns = PollLimiter::new(1);
         let steps = Cell::new(0);
         let two_steps = async {
@@ -70,11 +70,11 @@ mod tests {
         let held = turns.0.acquire().await.unwrap();
         let mut work = pin!(turns.take(two_steps));
         assert!(timeout(Duration::from_millis(1), work.as_mut()).await.is_err());
-        assert_eq!(steps.get(), 0, "it did not wait for its turn");
+        assert_eq!(steps.get(), 0, "the future ran without a permit");
         drop(held);
         work.await;
         assert_eq!(steps.get(), 2);
-        // Whoever waits for ever holds no turn meanwhile.
+        // A future that stays pending does not hold a permit.
         let mut never = pin!(turns.take(std::future::pending::<()>()));
         assert!(timeout(Duration::from_millis(1), never.as_mut()).await.is_err());
         let other = turns.take(sleep(Duration::from_millis(1)));

@@ -1,4 +1,5 @@
-//! Who has a port that this daemon wants. The kernel shows other users' processes to root alone.
+//! Finds the process that holds a port that the daemon needs. Only root can see other users'
+//! processes.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -6,7 +7,7 @@ use std::path::PathBuf;
 
 use coffer_core::node::listeners::in_the_way;
 
-/// The process that listens there, and its name.
+/// Returns the PID and name of the process listening on `addr`.
 pub fn port_holder(addr: SocketAddr) -> Option<(u32, String)> {
     let tables = ["/proc/net/tcp", "/proc/net/tcp6"];
     let tables = tables.map(|path| fs::read_to_string(path).unwrap_or_default());

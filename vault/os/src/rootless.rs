@@ -1,16 +1,16 @@
-//! Running as an ordinary user: as root of a user namespace of its own.
+//! Rootless mode, in which an ordinary user runs the daemon as root in a new user namespace.
 
 use std::{fs, io};
 
-/// Why there is no user namespace. The text says what to do.
+/// An error from creating the user namespace. The message explains how to fix it.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "user namespaces are not allowed for this user: run as root, or allow them (sysctl kernel.unprivileged_userns_clone=1, user.max_user_namespaces=10000, kernel.apparmor_restrict_unprivileged_userns=0)"
 )]
 pub struct RootlessError(#[source] io::Error);
 
-/// Enters a user namespace in which this user is root, and a mount namespace to go with it. To be called
-/// before any thread is started.
+/// Enters a new user namespace, in which this user is root, and a new mount namespace. Call this
+/// before starting any thread.
 pub fn enter() -> Result<(), RootlessError> {
     enter_namespaces().map_err(RootlessError)
 }

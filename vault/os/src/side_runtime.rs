@@ -1,7 +1,9 @@
-//! Runtimes beside the one that serves Raft and root, for work that nodes, callers and tasks cause.
+//! Extra runtimes for work caused by nodes, callers and tasks, separate from the one that serves
+//! Raft and root.
 //!
-//! A runtime's queue is served in order, and on a small machine it has one thread. Work that
-//! stands in a queue of its own cannot delay a heartbeat: the kernel shares out the cores.
+//! A runtime serves its queue in order, and has only one thread on a small machine. Work in a
+//! separate queue cannot delay a heartbeat, because the kernel shares the cores between the
+//! threads.
 
 use std::num::NonZero;
 use std::thread::available_parallelism;
@@ -14,21 +16,22 @@ use tokio::task::{JoinHandle, spawn_blocking};
 
 use super::simulation;
 
-/// Where cores are short, threads with this niceness get a third of what others get.
+/// Under CPU contention, threads with this niceness get a third as much time as others.
 pub const NICE: i32 = 5;
-/// How long a stop waits for a thread that is in a blocking call.
+/// How long `stop` waits for a thread that is in a blocking call.
 const STOP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Ends with what runs there.
+/// A secondary runtime. Dropping it cancels its tasks.
 pub struct SideRuntime(Mutex<Option<Runtime>>);
 
 impl SideRuntime {
-    /// Returns how many threads each of them has.
+    /// Returns the number of threads in each side runtime.
     pub fn threads() -> usize {
         available_parallelism().map_or(1, NonZero::get).div_ceil(2)
     }
 
-    /// Without threads of its own, and in a simulation, work goes where all other work is.
+    /// Starts a runtime. In a simulation, or if threads cannot be created, work runs on the current
+    /// runtime instead.
     pub fn start(name: &'static str, nice: i32) -> Self {
         if simulation::simulation().is_some() {
             return Self(Mutex::new(None));
@@ -38,12 +41,12 @@ impl SideRuntime {
         let runtime = Builder::new_multi_thread()
             .worker_threads(Self::threads())
             .thread_name(name)
-            // Where that is forbidden, cores are shared out evenly.
+            // If this is not permitted, the threads keep their normal priority.
             .on_thread_start(move || _ = setpriority_process(None, niceness))
             .enable_all()
             .build();
         let runtime = runtime.inspect_err(|error| {
-            tracing::warn!(%error, name, "cannot start a thread: its work will share those of Raft");
+            tracing::warn!(%error, name, "cannot start a thread: its work will run on Raft's threads instead");
         });
         Self(Mutex::new(runtime.ok()))
     }
@@ -55,7 +58,7 @@ impl SideRuntime {
         self.handle().spawn(work)
     }
 
-    /// Returns its handle, or that of the current runtime if it has no threads of its own.
+    /// Returns this runtime's handle, or the current runtime's if it has no threads of its own.
     pub fn handle(&self) -> Handle {
         self.0.lock().as_ref().map_or_else(Handle::current, |runtime| runtime.handle().clone())
     }
@@ -67,14 +70,14 @@ impl SideRuntime {
     /// because the tasks hold the daemon that owns this runtime.
     pub async fn stop(&self) {
         let Some(runtime) = self.0.lock().take() else { return };
-        // A panic there was already logged.
+        // Any panic has already been logged.
         spawn_blocking(move || runtime.shutdown_timeout(STOP_TIMEOUT)).await.ok();
     }
 }
 
 impl Drop for SideRuntime {
     fn drop(&mut self) {
-        // This may be in a task, which must not wait.
+        // This may run inside a task, which must not block.
         if let Some(runtime) = self.0.get_mut().take() {
             runtime.shutdown_background();
         }
@@ -86,7 +89,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn work_aside_is_done_by_other_threads_that_give_way() {
+    async fn work_runs_on_separate_lower_priority_threads() {
         let aside = SideRuntime::start("cofferd-nodes", NICE);
         let find = || {
             let thread = std::thread::current().name().map(str::to_owned);

@@ -1,8 +1,9 @@
-//! What stands around this program: the network, threads for what blocks, the disk's speed, the end of the
-//! process. All of it is the machine's, unless a simulation of several nodes in one process stands in.
+//! Hooks for the program's environment: the network, blocking threads, disk latency and process
+//! exit. They use the real machine unless a simulation of several nodes in one process is
+//! installed.
 //!
-//! A simulation is put in place by a test that links this library; `cofferd` has no way to do it. Without
-//! one, what is asked here is one comparison, and nothing of it is on the way of a write or a read.
+//! Only a test that links this library can install a simulation; `cofferd` cannot. Without one,
+//! each hook costs a single comparison, and none is on the read or write path.
 
 mod wire;
 
@@ -16,52 +17,52 @@ use tokio::io::{AsyncRead, AsyncWrite};
 
 pub use wire::{Port, Wire};
 
-/// Something that is there after a while.
+/// A boxed future.
 pub type Later<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
-/// Bytes both ways, as TCP carries them.
+/// A bidirectional byte stream, like a TCP connection.
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 
-/// Takes connections.
+/// A listener for incoming connections.
 pub trait Listener: Send + Sync {
-    /// The next connection, and from where it is.
+    /// Accepts the next connection and returns it with the peer's address.
     fn accept(&self) -> Later<io::Result<(Box<dyn Stream>, SocketAddr)>>;
-    /// Where it listens.
+    /// Returns the listening address.
     fn local_addr(&self) -> io::Result<SocketAddr>;
 }
 
-/// A world of several nodes in one process and one thread. Each call comes from the node that runs just now.
+/// A simulation of several nodes on a single thread. Each call is made on behalf of the node that
+/// is currently running.
 pub trait Simulation: Send + Sync {
-    /// Dials.
+    /// Opens a connection.
     fn connect(&self, addr: SocketAddr) -> Later<io::Result<Box<dyn Stream>>>;
-    /// Takes a port.
+    /// Listens on an address.
     fn listen(&self, addr: SocketAddr) -> Later<io::Result<Arc<dyn Listener>>>;
-    /// Time that passed since some moment, also while the machine slept.
+    /// Returns the monotonic time since an arbitrary point, including time spent suspended.
     fn steady(&self) -> Duration;
-    /// How long the disk takes now to flush what was written.
+    /// Returns the disk's current flush latency.
     fn flush_takes(&self) -> Duration;
-    /// Returns the name of this node's host.
+    /// Returns this node's hostname.
     fn hostname(&self) -> String;
-    /// The process ends here: this node does nothing any more.
+    /// Simulates a process exit, after which this node does nothing.
     fn end(&self, code: i32);
 }
 
 static SIMULATION: OnceLock<Box<dyn Simulation>> = OnceLock::new();
 
-/// Has a simulation stand in, from here to the end of the process. The first one stays.
+/// Installs a simulation for the rest of the process's lifetime. Later calls have no effect.
 pub fn simulate(simulation: Box<dyn Simulation>) {
     SIMULATION.get_or_init(|| simulation);
 }
 
-/// The simulation, if there is one.
+/// Returns the installed simulation, if any.
 pub fn simulation() -> Option<&'static dyn Simulation> {
     SIMULATION.get().map(Box::as_ref)
 }
 
-/// Does something that may block, beside everything else. A simulation has one thread: there it is done at
-/// once.
+/// Runs blocking work on another thread. In a simulation, which is single-threaded, it runs inline.
 pub async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> T + Send + 'static,
 ) -> io::Result<T> {
@@ -71,7 +72,7 @@ pub async fn blocking<T: Send + 'static>(
     tokio::task::spawn_blocking(work).await.map_err(io::Error::other)
 }
 
-/// The same for work that cannot fail. It never returns if the runtime is shutting down.
+/// Like `blocking`, but infallible. It never returns if the runtime is shutting down.
 pub async fn blocking_or_never<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     if simulation().is_some() {
         return work();
@@ -83,8 +84,8 @@ pub async fn blocking_or_never<T: Send + 'static>(work: impl FnOnce() -> T + Sen
     }
 }
 
-/// Ends this process.
-#[expect(clippy::exit, reason = "whoever calls says why it must not go on")]
+/// Exits the process, or the simulated node.
+#[expect(clippy::exit, reason = "each caller documents why the process must exit")]
 pub fn end(code: i32) {
     match simulation() {
         None => std::process::exit(code),

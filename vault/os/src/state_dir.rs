@@ -1,4 +1,4 @@
-//! The state directory and the run directory: who may see them, and that nobody else holds them.
+//! Permission checks and locking for the state and run directories.
 
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
@@ -17,7 +17,7 @@ const GROUPS: &str = "/etc/group";
 const GROUP_LOOK_EVERY: Duration = Duration::from_secs(2);
 const LOCK: &str = "lock";
 
-/// A state directory that must not be used.
+/// An error for a state directory that is unsafe or unusable.
 #[derive(Debug, thiserror::Error)]
 pub enum HomeError {
     #[error("cannot {call} {}", path.display())]
@@ -27,21 +27,20 @@ pub enum HomeError {
         #[source]
         source: io::Error,
     },
-    #[error("{} is not a directory; give another one with {flag}", path.display())]
+    #[error("{} is not a directory; choose another one with {flag}", path.display())]
     NotADirectory { path: PathBuf, flag: &'static str },
     #[error(
-        "{} can be read or written by others (mode {mode:04o}); close it with: chmod 0700 {}",
+        "{} can be read or written by others (mode {mode:04o}); fix it with: chmod 0700 {}",
         path.display(), path.display()
     )]
     Open { path: PathBuf, mode: u32 },
     #[error(
-        "{} can be read or written by others (mode {mode:04o}): who could read it may have what it \
-         protects. Close it with: chmod 0600 {}", path.display(), path.display()
+        "{} can be read or written by others (mode {mode:04o}), so the secrets that it protects may have been exposed. Fix it with: chmod 0600 {}", path.display(), path.display()
     )]
     OpenFile { path: PathBuf, mode: u32 },
-    #[error("{} is not a plain file", path.display())]
+    #[error("{} is not a regular file", path.display())]
     NotAFile { path: PathBuf },
-    #[error("{} belongs to user {owner}, this daemon runs as user {user}", path.display())]
+    #[error("{} belongs to user {owner}, but this daemon runs as user {user}", path.display())]
     Owner { path: PathBuf, owner: u32, user: u32 },
     #[error("{} is held by another cofferd{}", path.display(), holder(*.pid))]
     Held { path: PathBuf, pid: Option<u32> },
@@ -51,22 +50,22 @@ fn holder(pid: Option<u32>) -> String {
     pid.map_or_else(String::new, |pid| format!(" (process {pid})"))
 }
 
-/// A state directory that is ours alone, for as long as this value lives.
+/// A state directory that is exclusively locked for as long as this value lives.
 pub struct StateDir {
     path: PathBuf,
-    /// Holds the lock; the kernel gives it back however this process ends.
+    /// Holds the lock, which the kernel releases no matter how the process exits.
     _lock: fs::File,
 }
 
 impl StateDir {
-    /// Makes the directory if it is not there, checks it, and takes it.
+    /// Creates the directory if needed, checks its permissions and locks it.
     pub fn take(path: &Path) -> Result<Self, HomeError> {
         let failed = |call| move |source| HomeError::Io { call, path: path.to_owned(), source };
         match fs::DirBuilder::new().recursive(true).mode(0o700).create(path) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-            made => made.map_err(failed("make the state directory"))?,
+            made => made.map_err(failed("create the state directory"))?,
         }
-        let found = fs::symlink_metadata(path).map_err(failed("look at"))?;
+        let found = fs::symlink_metadata(path).map_err(failed("inspect"))?;
         if !found.is_dir() {
             return Err(HomeError::NotADirectory { path: path.to_owned(), flag: "--state-dir" });
         }
@@ -81,23 +80,23 @@ impl StateDir {
         Ok(Self { path: path.to_owned(), _lock: lock(path)? })
     }
 
-    /// Where it is.
+    /// Returns the directory's path.
     pub fn path(&self) -> &Path {
         &self.path
     }
 }
 
-/// Reads a file of keys, if nobody but this user could have read it or put it there.
+/// Reads a key file, provided that no other user could have read or written it.
 pub fn read_closed(path: &Path) -> Result<Zeroizing<Vec<u8>>, HomeError> {
     let failed =
         |call| move |source: io::Error| HomeError::Io { call, path: path.to_owned(), source };
-    // Whatever may stand there instead of the file: nothing is followed, and nobody is waited for.
+    // The path could be a symlink or a FIFO, so do not follow links and do not block.
     let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NOFOLLOW | OFlags::NONBLOCK;
     let file = match rustix::fs::open(path, flags, Mode::empty()) {
         Err(rustix::io::Errno::LOOP) => return Err(HomeError::NotAFile { path: path.to_owned() }),
         opened => fs::File::from(opened.map_err(|error| failed("open")(error.into()))?),
     };
-    let found = file.metadata().map_err(failed("look at"))?;
+    let found = file.metadata().map_err(failed("inspect"))?;
     if !found.is_file() {
         return Err(HomeError::NotAFile { path: path.to_owned() });
     }
@@ -141,8 +140,8 @@ fn lock(directory: &Path) -> Result<fs::File, HomeError> {
     Ok(file)
 }
 
-/// The run directory: the socket's place. Members of the group `coffer` may pass through it, if there is
-/// such a group; otherwise the daemon's user alone.
+/// The run directory, which contains the socket. Members of the `coffer` group can enter it if that
+/// group exists. Otherwise only the daemon's user can.
 #[derive(Clone)]
 pub struct RunDir {
     path: PathBuf,
@@ -151,14 +150,15 @@ pub struct RunDir {
 }
 
 impl RunDir {
-    /// Makes the directory if it is not there, and sets its mode. A rootless daemon's is for its user alone.
+    /// Creates the directory if needed and sets its mode. A rootless daemon's directory is private
+    /// to its user.
     pub fn take(path: &Path, is_rootless: bool) -> Result<Self, HomeError> {
         let failed = |call| move |source| HomeError::Io { call, path: path.to_owned(), source };
         match fs::DirBuilder::new().recursive(true).mode(0o700).create(path) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {}
-            made => made.map_err(failed("make the run directory"))?,
+            made => made.map_err(failed("create the run directory"))?,
         }
-        let found = fs::symlink_metadata(path).map_err(failed("look at"))?;
+        let found = fs::symlink_metadata(path).map_err(failed("inspect"))?;
         if !found.is_dir() {
             return Err(HomeError::NotADirectory { path: path.to_owned(), flag: "--run-dir" });
         }
@@ -166,7 +166,7 @@ impl RunDir {
         if found.uid() != user {
             return Err(HomeError::Owner { path: path.to_owned(), owner: found.uid(), user });
         }
-        // In a user namespace the group's number is not ours to give.
+        // The group's ID is not mapped in a user namespace, so it cannot be assigned.
         let groups = fs::read_to_string(GROUPS).unwrap_or_default();
         let group = group_id(&groups).filter(|_| !is_rootless);
         let dir = Self { path: path.to_owned(), is_rootless, group };
@@ -174,8 +174,8 @@ impl RunDir {
         Ok(dir)
     }
 
-    /// Lets in the group as it is by then, for as long as the daemon runs: it may be made only now. Who is in it, the
-    /// kernel knows.
+    /// Keeps the socket's group up to date while the daemon runs, since the group may be created
+    /// later. The kernel checks membership.
     pub async fn follow_group(mut self) {
         if self.is_rootless {
             return;
@@ -189,21 +189,21 @@ impl RunDir {
             }
             self.group = group;
             match self.open_to_group().and_then(|()| self.open_socket_to_group()) {
-                Ok(()) => tracing::info!(?group, "the group coffer changed: the socket follows"),
+                Ok(()) => tracing::info!(?group, "the coffer group changed: updated the socket's permissions"),
                 Err(error) => {
                     let error = chain(&error);
-                    tracing::warn!(error, "the socket cannot be opened to the group coffer");
+                    tracing::warn!(error, "cannot give the coffer group access to the socket");
                 }
             }
         }
     }
 
-    /// The socket's path.
+    /// Returns the socket's path.
     pub fn socket(&self) -> PathBuf {
         self.path.join("coffer.sock")
     }
 
-    /// The path of the socket that systemd reads credentials from.
+    /// Returns the path of the socket that systemd reads credentials from.
     pub fn credentials_socket(&self) -> PathBuf {
         self.path.join("credentials.sock")
     }
@@ -212,7 +212,7 @@ impl RunDir {
         self.give(&self.path, if self.group.is_some() { 0o710 } else { 0o700 })
     }
 
-    /// Opens the socket's file to the group, once it is there.
+    /// Gives the group access to the socket, which must already exist.
     pub fn open_socket_to_group(&self) -> Result<(), HomeError> {
         self.give(&self.socket(), if self.group.is_some() { 0o660 } else { 0o600 })
     }
@@ -220,14 +220,14 @@ impl RunDir {
     fn give(&self, path: &Path, mode: u32) -> Result<(), HomeError> {
         let failed = |call| move |source| HomeError::Io { call, path: path.to_owned(), source };
         if let Some(group) = self.group {
-            std::os::unix::fs::chown(path, None, Some(group)).map_err(failed("give"))?;
+            std::os::unix::fs::chown(path, None, Some(group)).map_err(failed("change the group of"))?;
         }
         let mode = fs::Permissions::from_mode(mode);
         fs::set_permissions(path, mode).map_err(failed("set the mode of"))
     }
 }
 
-/// The number of the group `coffer`, if this host has it.
+/// Returns the ID of the `coffer` group, if this host has one.
 fn group_id(groups: &str) -> Option<u32> {
     groups.lines().find_map(|line| {
         let mut fields = line.split(':');
@@ -242,7 +242,7 @@ mod tests {
 
     // Case 36.
     #[test]
-    fn a_state_directory_that_others_can_read_is_refused() {
+    fn state_directory_accessible_to_others_is_rejected() {
         let folder = coffer_testkit::folder();
         let path = folder.path().join("state");
         fs::create_dir(&path).unwrap();
@@ -258,7 +258,7 @@ mod tests {
     }
 
     #[test]
-    fn a_state_directory_has_one_holder_at_a_time() {
+    fn state_directory_lock_is_exclusive() {
         let folder = coffer_testkit::folder();
         let path = folder.path().join("state");
         let first = StateDir::take(&path).ok().unwrap();
@@ -273,7 +273,7 @@ mod tests {
 
     // Case 36.
     #[test]
-    fn a_key_file_is_read_only_if_it_is_closed_and_no_link() {
+    fn key_file_must_be_private_and_not_a_symlink() {
         let folder = coffer_testkit::folder();
         let (path, link) = (folder.path().join("key"), folder.path().join("link"));
         fs::write(&path, "key").unwrap();
@@ -295,7 +295,7 @@ mod tests {
 
     // Case 36.
     #[test]
-    fn a_link_or_a_file_is_no_state_directory() {
+    fn symlink_or_file_is_rejected_as_state_directory() {
         let folder = coffer_testkit::folder();
         let (real, link) = (folder.path().join("real"), folder.path().join("link"));
         fs::DirBuilder::new().mode(0o700).create(&real).unwrap();

@@ -1,4 +1,4 @@
-//! Tells systemd how the daemon does, where systemd asked to be told.
+//! Sends status notifications to systemd, if it asked for them.
 
 use std::ffi::OsStr;
 use std::io;
@@ -6,9 +6,9 @@ use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 
-/// The daemon serves.
+/// The daemon is ready to serve requests.
 pub const READY: &str = "READY=1";
-/// The daemon is ending.
+/// The daemon is shutting down.
 pub const STOPPING: &str = "STOPPING=1";
 
 /// Sends one state, if `socket` (the value of `NOTIFY_SOCKET`) is set.
@@ -32,7 +32,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_state_reaches_the_socket() {
+    fn notification_reaches_the_socket() {
         let folder = coffer_testkit::folder();
         let path = folder.path().join("notify");
         let systemd = UnixDatagram::bind(&path).unwrap();

@@ -1,16 +1,16 @@
-//! Watchers that look at every node whenever something changed. A thousand nodes make a thousand changes a second at
-//! times, and a look at each of them for each of those would be a core's whole work.
+//! Throttles watchers that scan every node on each change. A thousand nodes can produce a thousand
+//! changes a second, and a full scan for each would occupy a whole core.
 
 use std::time::Duration;
 
 use tokio::time::{Instant, sleep};
 
-/// The longest pause, and so the longest that a change waits for its watcher.
+/// The maximum pause, which bounds how long a change waits for its watcher.
 const PAUSE_MAX: Duration = Duration::from_millis(250);
-/// A watcher takes a tenth of one core at most.
+/// The ratio of pause to work, which limits a watcher to a tenth of a core.
 const PAUSE_FOR_EACH: u32 = 9;
 
-/// Measures a look.
+/// A timer for one scan.
 pub struct Throttle(Instant);
 
 impl Throttle {
@@ -18,19 +18,19 @@ impl Throttle {
         Self(Instant::now())
     }
 
-    /// How long to rest after a look that ends now.
+    /// Stops the timer and returns the pause that should follow the scan.
     pub fn end(self) -> Rest {
         Rest(pause(self.0.elapsed()))
     }
 }
 
-/// What is owed after a look.
-#[must_use = "it is to be taken"]
+/// The pause that must follow a scan.
+#[must_use = "call `take` to pause"]
 pub struct Rest(Duration);
 
 impl Rest {
     pub async fn take(self) {
-        // A timer does not tell less apart.
+        // The timer's resolution is one millisecond.
         if self.0 >= Duration::from_millis(1) {
             sleep(self.0).await;
         }
@@ -46,7 +46,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_look_is_followed_by_a_longer_rest_up_to_a_bound() {
+    fn pause_is_proportional_to_work_and_capped() {
         let us = Duration::from_micros;
         assert_eq!(pause(us(0)), us(0));
         assert_eq!(pause(us(500)), us(4_500));

@@ -1,4 +1,5 @@
-//! Views outside of consensus: as records, put back together, and made the start of a cluster of one.
+//! Handles views outside of consensus: exports them as records, rebuilds them, and turns one into
+//! the initial state of a single-manager cluster.
 
 use std::io;
 use std::sync::Arc;
@@ -12,37 +13,37 @@ use super::CodecError;
 use super::machine::{Reading, View, push_records, write_snapshot};
 use super::types::{StoredMembership, sole_voter};
 
-/// Records that are no whole view.
+/// An error for records that do not form a complete view.
 #[derive(Debug, thiserror::Error)]
-#[error("{found} records, {said} were written")]
+#[error("found {found} records, but {said} were written")]
 pub struct IncompleteError {
     pub found: u64,
     pub said: u64,
 }
 
-/// A view on its way back from its records.
+/// A builder that rebuilds a view from its records.
 #[derive(Default)]
 pub struct ViewReader(Reading);
 
 impl ViewReader {
-    /// Takes the next record.
+    /// Adds the next record.
     pub fn take(&mut self, record: &[u8]) -> Result<(), CodecError> {
         self.0.take(record)
     }
 
-    /// The whole view.
+    /// Returns the completed view.
     pub fn finish(self) -> Result<View, IncompleteError> {
         self.0.finish().map_err(|(found, said)| IncompleteError { found, said })
     }
 }
 
 impl View {
-    /// Gives out its records, in the order in which they are read back.
+    /// Emits the view's records in the order in which they must be read back.
     pub fn push_records(&self, take: impl FnMut(&[u8]) -> io::Result<()>) -> io::Result<()> {
         push_records(self, take)
     }
 
-    /// Writes it as a snapshot into an empty folder: consensus that starts there goes on from it.
+    /// Writes the view as a snapshot to an empty directory, so that consensus can start from it.
     pub fn write_snapshot(
         &self,
         folder: Arc<dyn Folder>,
@@ -53,12 +54,12 @@ impl View {
     }
 }
 
-/// The same view with this manager as the only member, whoever took part before. Its Raft ID must not be one
-/// that was ever used; the index behind the view's is none, since no manager is made by a leader's first
-/// entry.
+/// Returns the view with this manager as its only member. The Raft ID must never have been used.
+/// The index after the view's last entry is a safe choice, because a leader's first entry never
+/// creates a manager.
 #[must_use]
 pub fn adopt(view: View, own: ListedManager) -> View {
-    // As if the view's last entry had made it so: nothing before it counts any more.
+    // Attribute the membership to the view's last entry, so that it supersedes all earlier ones.
     let membership = StoredMembership::new(view.applied, sole_voter(own));
     View { membership, ..view }
 }

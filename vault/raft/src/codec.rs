@@ -1,5 +1,5 @@
-//! Entries and snapshot records as bytes: ours to protobuf and back. What is read is checked, down to
-//! names and IDs; an unknown action stops the node rather than being skipped.
+//! Encodes log entries and snapshot records as protobuf, and decodes them. Decoding validates
+//! everything, including names and IDs. An unknown action stops the node instead of being skipped.
 
 mod access;
 pub(crate) mod audit;
@@ -40,21 +40,21 @@ pub(super) use outcome::{outcome_from, outcome_to};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
-/// Stored bytes that do not read as what they should be.
+/// An error from decoding stored data.
 #[derive(Debug, thiserror::Error)]
 pub enum CodecError {
-    #[error("not what is stored")]
+    #[error("invalid stored data")]
     Bound(#[from] BoundError),
     #[error("{field} is missing")]
     Missing { field: &'static str },
-    #[error("{field} is out of its range")]
+    #[error("{field} is out of range")]
     Range { field: &'static str },
     #[error(
-        "cofferd {VERSION} does not know what stands there: a newer version wrote it. Run the version that the other managers run, or a newer one, on this node"
+        "cofferd {VERSION} cannot read this data because a newer version wrote it. Upgrade this node to at least the version that the other managers run"
     )]
     UnknownAction,
     #[error(
-        "it needs feature level {needed}{}; this is cofferd {VERSION}, which knows {known}. Run the newer version on this node",
+        "it needs feature level {needed}{}, but this is cofferd {VERSION}, which supports level {known}. Run the newer version on this node",
         known_to(.version)
     )]
     NewerLevel { needed: Level, known: Level, version: String },
@@ -64,19 +64,19 @@ pub enum CodecError {
     Name(#[from] NameError),
     #[error("target")]
     Target(#[from] TargetError),
-    #[error("specification of a service")]
+    #[error("service spec")]
     Spec(#[from] MessageError),
     #[error("driver")]
     Driver(#[from] DriverNameError),
     #[error("labels")]
     Labels(#[from] LabelsError),
-    #[error("label of a version")]
+    #[error("version label")]
     VersionLabel(#[from] VersionLabelError),
     #[error("version limit")]
     VersionLimit(#[from] VersionLimitError),
 }
 
-/// Who knows the level, if it was told.
+/// Formats the version that supports the level, if it was recorded.
 fn known_to(version: &str) -> String {
     if version.is_empty() { String::new() } else { format!(" of cofferd {version}") }
 }
@@ -86,7 +86,8 @@ fn level_to(level: Level) -> u32 {
     if level == Level::FIRST { 0 } else { level.0 }
 }
 
-/// Takes a level that this program knows; `version` knows it in any case.
+/// Decodes a feature level, rejecting one that this build does not support. `version` is a release
+/// that does.
 fn level_from(stored: u32, version: &str, known: Level) -> Result<Level, CodecError> {
     let needed = Level(stored).max(Level::FIRST);
     if needed > known {
@@ -95,7 +96,7 @@ fn level_from(stored: u32, version: &str, known: Level) -> Result<Level, CodecEr
     Ok(needed)
 }
 
-/// Absent, or the digest of a data key.
+/// Encodes an optional data key digest.
 pub(super) fn digest_to(digest: Option<KeyDigest>) -> Vec<u8> {
     digest.map_or_else(Vec::new, |KeyDigest(digest)| digest.to_vec())
 }
@@ -108,12 +109,12 @@ fn digest_from(bytes: &[u8]) -> Result<Option<KeyDigest>, CodecError> {
     Ok(Some(KeyDigest(digest)))
 }
 
-/// The value of a field that must be there.
+/// Unwraps a required field.
 fn needed<T>(field: &'static str, value: Option<T>) -> Result<T, CodecError> {
     value.ok_or(CodecError::Missing { field })
 }
 
-/// An entry's payload as bytes.
+/// Encodes an entry's payload.
 pub(super) fn encode_payload(payload: &Payload) -> Vec<u8> {
     let payload = match payload {
         Payload::Blank => stored::entry::Payload::Blank(stored::Blank {}),
@@ -127,12 +128,12 @@ pub(super) fn encode_payload(payload: &Payload) -> Vec<u8> {
     stored::Entry { payload: Some(payload) }.encode_to_vec()
 }
 
-/// Reads an entry's payload.
+/// Decodes an entry's payload.
 pub(super) fn decode_payload(bytes: impl Buf) -> Result<Payload, CodecError> {
     decode_payload_up_to(Level::known(), bytes)
 }
 
-/// The same, of a program that knows this level.
+/// Like `decode_payload`, but as a build that supports levels up to `known`.
 fn decode_payload_up_to(known: Level, bytes: impl Buf) -> Result<Payload, CodecError> {
     let entry: stored::Entry = bound::decode_stored(bytes)?;
     Ok(match entry.payload.ok_or(CodecError::UnknownAction)? {

@@ -1,4 +1,4 @@
-//! The handle on consensus: propose a command, read a view that is no older than the question.
+//! The handle to Raft, used to propose commands and to make linearizable reads.
 
 use std::cell::Cell;
 use std::collections::{BTreeMap, BTreeSet};
@@ -43,82 +43,82 @@ use super::reads::{Distance, Freshness, Reads};
 use super::start::{LogKeys, OpenedLog, StartError, open_log};
 use super::types::{Member, Proposal, ServerMetrics, Types};
 
-/// Until Raft is asked again for a snapshot that it may have forgotten.
+/// The delay before repeating a snapshot request that Raft may have dropped.
 const SNAPSHOT_RETRY: Duration = Duration::from_millis(100);
-/// Between two tries while there is no leader.
+/// The delay between attempts while there is no leader.
 const RETRY: Duration = Duration::from_millis(20);
 
-/// All that consensus starts with.
+/// The parameters for starting consensus.
 pub struct Start {
     pub cluster: ClusterId,
     pub raft_id: u64,
     pub recovery_epoch: u32,
-    /// The way to other managers.
+    /// Connects to the other managers.
     pub dialer: Arc<Dialer>,
     pub keys: Arc<Keys>,
     pub log_key: LogKey,
     pub log_place: log::Place,
     pub log_options: log::Options,
     pub snapshot_folder: Arc<dyn Folder>,
-    /// Told of every applied command that somebody asked for.
+    /// Notified of each applied client command.
     pub audit: Audit,
     /// Called once if the disk fails. Nothing is acknowledged after that.
     pub fault: Box<dyn FnOnce(Fault) + Send>,
-    /// How long the disk may take.
+    /// The timeouts for disk operations.
     pub patience: Patience,
-    /// Called once if a write or flush does not return in that time.
+    /// Called once if a write or flush times out.
     pub lost: Box<dyn FnOnce(&'static str, Duration) + Send>,
 }
 
 impl Start {
-    /// Who this manager is to others.
+    /// Returns the identity that this manager presents to its peers.
     fn envelope(&self) -> Envelope {
         let Self { cluster, raft_id, recovery_epoch, .. } = *self;
         Envelope { cluster, recovery_epoch, raft_id }
     }
 }
 
-/// Why a command has no outcome.
+/// An error from proposing a command or reading the state.
 #[derive(Debug, thiserror::Error)]
 pub enum ProposeError {
     #[error(
         "The swarm does not have a leader. It's possible that too few managers are online. Make sure more than half of the managers are online."
     )]
     NoLeader,
-    /// It is the only one: nobody is missing.
+    /// The request timed out on the cluster's only manager, so quorum is not the problem.
     #[error(
-        "this manager did not answer in {} s: it or its disk is busy. Nothing was changed; ask again",
+        "this manager did not respond within {} s because it or its disk is busy. Nothing was changed; try again",
         PATIENCE.as_secs()
     )]
     Busy,
     #[error(
-        "no answer from the managers in {} s; whether it was done is not known. Look before you ask again, and at: coffer status",
+        "the managers did not respond within {} s, so the change may or may not have been applied. Check the result and run coffer status before you retry",
         PATIENCE.as_secs()
     )]
     Unknown,
     #[error("this manager is stopping")]
     Stopped,
     #[error(
-        "this manager's disk has not answered for {millis} ms: nothing was changed. Reads go on; writes do again once it answers"
+        "this manager's disk has not responded for {millis} ms: nothing was changed. Reads still work, and writes will resume when the disk responds"
     )]
     DiskHangs { millis: u128 },
     #[error(
-        "this manager has followed the log to index {index}, not to {wanted}, in {} s: ask another manager, or see why with coffer status",
+        "this manager is at log index {index} and did not reach {wanted} within {} s: try another manager, or run coffer status to find the cause",
         PATIENCE.as_secs()
     )]
     Behind { index: u64, wanted: u64 },
 }
 
-/// Why one try gave nothing.
+/// The failure of a single attempt.
 enum TryError {
-    /// Nothing was done.
+    /// The command was not applied.
     NotTaken,
-    /// It may have been done.
+    /// The command may have been applied.
     Unknown,
     Stopped,
 }
 
-/// Consensus of this manager.
+/// This manager's Raft instance.
 pub struct Consensus {
     raft: Raft<Types, Machine>,
     gather: Gather,
@@ -127,7 +127,7 @@ pub struct Consensus {
     reads: Reads,
     stamps: Arc<Stamps>,
     leads: watch::Receiver<bool>,
-    /// When this manager began to lead.
+    /// The time at which this manager became the leader.
     office: Heard,
     views: watch::Receiver<View>,
     events: Events,
@@ -137,7 +137,7 @@ pub struct Consensus {
 }
 
 impl Consensus {
-    /// Opens log and snapshots, and takes part.
+    /// Opens the log and snapshots, and starts Raft.
     pub async fn start(start: Start) -> Result<Self, StartError> {
         let (own, keys) = (start.envelope(), start.keys);
         let shelf = Shelf {
@@ -207,17 +207,18 @@ impl Consensus {
         })
     }
 
-    /// What is known of this manager's disk. Whoever leads and is told that it hangs must hand over.
+    /// Returns the monitor of this manager's disk. A leader whose disk hangs must transfer
+    /// leadership.
     pub fn disk(&self) -> &DiskWatch {
         &self.disk
     }
 
-    /// Where other managers' calls come in.
+    /// Returns the handler for RPCs from other managers.
     pub fn door(&self) -> Door {
         self.door.clone()
     }
 
-    /// A torn tail that was cut at start, to be reported.
+    /// Returns the torn log tail that was truncated at startup, so that the caller can report it.
     pub fn torn_tail(&self) -> Option<&TornTail> {
         self.torn.as_ref()
     }
@@ -231,9 +232,9 @@ impl Consensus {
         }
     }
 
-    /// Returns once this manager leads and has applied all that was committed before.
+    /// Waits until this manager is the leader and has applied all previously committed entries.
     pub async fn lead(&self) -> Result<(), ProposeError> {
-        // A lone voter need not wait for an election to time out.
+        // A single voter does not need to wait for the election timeout.
         self.raft.trigger().elect(false).await.map_err(|_| ProposeError::Stopped)?;
         let led = async {
             let mut metrics = self.raft.metrics();
@@ -244,30 +245,30 @@ impl Consensus {
         timeout(PATIENCE, led).await.map_err(|_| self.unanswered())
     }
 
-    /// Has a command committed and applied, by the leader wherever it is. Returns its index and what came
-    /// of it.
+    /// Commits and applies a command, forwarding it to the leader if necessary. Returns its index
+    /// and outcome.
     pub fn propose(
         &self,
         mut command: Command,
     ) -> impl Future<Output = Result<(u64, Outcome), ProposeError>> {
         if command.request.is_none() && self.has_peers() {
-            // Asked again after a leader was lost, it must not be done twice.
+            // The ID prevents a retry after a leader change from applying the command twice.
             command.request = Some(RequestId(entropy::random()));
         }
-        // Not in the future, which is copied and wiped for each change.
+        // Keep the command out of the future, which is copied and wiped for every change.
         self.propose_shared(Arc::new(command))
     }
 
     async fn propose_shared(&self, command: Arc<Command>) -> Result<(u64, Outcome), ProposeError> {
-        // What is already under way waits; nothing more queues up behind it. A follower's disk is not in the
-        // way of what the leader takes.
+        // Proposals in flight keep waiting, but new ones must not queue behind them. On a follower,
+        // a hung disk does not block commands that are forwarded to the leader.
         if let DiskState::Hangs { since } = self.disk.state()
             && (self.is_alone() || self.standing().is_leader)
         {
             return Err(ProposeError::DiskHangs { millis: since.elapsed().as_millis() });
         }
         if !self.may_forward(&command) {
-            // No other manager may take it, so no copy is kept for another try.
+            // The command cannot be forwarded, so there is no need to keep a copy for a retry.
             let tried = timeout_at(end(), self.propose_once(command)).await;
             return match tried {
                 Ok(Ok(done)) => Ok(done),
@@ -293,13 +294,13 @@ impl Consensus {
         Err(if may_be_done { ProposeError::Unknown } else { self.unanswered() })
     }
 
-    /// Whether a command may go to another leader.
+    /// Returns whether the command may be forwarded to another manager.
     fn may_forward(&self, command: &Command) -> bool {
         !self.is_alone() && !command.action.is_leader_only()
     }
 
-    /// Waits a moment before the next try, or until the leader changes. Fails if Raft has stopped,
-    /// because the wait would then end at once and the caller would spin.
+    /// Waits briefly before the next attempt, or until the leader changes. Fails if Raft has
+    /// stopped, because the wait would then return immediately and the caller would spin.
     pub(super) async fn pause(&self) -> Result<(), ProposeError> {
         let mut metrics = self.raft.server_metrics();
         let leader = metrics.borrow_watched().current_leader;
@@ -312,7 +313,7 @@ impl Consensus {
 
     async fn propose_once(&self, command: Arc<Command>) -> Result<(u64, Outcome), TryError> {
         if members::has_lost_quorum(&self.raft) {
-            // What is taken now could be done much later, when nobody waits for it.
+            // A command accepted now could be applied long after the caller has given up.
             return Err(TryError::NotTaken);
         }
         let again = self.may_forward(&command).then(|| Arc::clone(&command));
@@ -326,11 +327,12 @@ impl Consensus {
             Err(_) => return Err(TryError::Unknown),
         };
         let Some((id, member)) = leader.leader_id.zip(leader.leader_node) else {
-            // The office may have been lost with the command in the log already.
+            // Leadership may have been lost after the command was appended to the log.
             return Err(TryError::Unknown);
         };
         let Some(command) = again else { return Err(TryError::NotTaken) };
-        // Boxed: a call to another node is some kilobytes of future, which the leader's own proposals would carry, too.
+        // Boxed because the RPC future takes several kilobytes, which would otherwise also bloat
+        // the leader's own proposals.
         match Box::pin(self.peers.propose(id, &member, &command)).await {
             Ok(done) => Ok(done),
             Err(ForwardError::NotTaken) => Err(TryError::NotTaken),
@@ -338,8 +340,8 @@ impl Consensus {
         }
     }
 
-    /// Returns once this manager leads, if nobody else takes part. Asked at a start, when nothing else
-    /// knows yet who takes part.
+    /// Waits until this manager is the leader, if it is the only member. Called at startup, before
+    /// the membership is available anywhere else.
     pub async fn lead_if_alone(&self) -> Result<(), ProposeError> {
         // A new manager's log may end at the first membership, whose only node is the founder.
         let own = *self.raft.node_id();
@@ -353,17 +355,17 @@ impl Consensus {
         }
     }
 
-    /// Why nobody answered, and nothing was done.
+    /// Returns the error for a request that got no response and changed nothing.
     pub(super) fn unanswered(&self) -> ProposeError {
         if self.is_alone() { ProposeError::Busy } else { ProposeError::NoLeader }
     }
 
-    /// Whether nobody else takes part.
+    /// Returns whether this manager is the only Raft member.
     pub fn is_alone(&self) -> bool {
         !self.has_peers()
     }
 
-    /// Returns once this manager has a vote, and the change of the voters is committed.
+    /// Waits until this manager is a voter and the membership change is committed.
     pub async fn voting(&self) {
         let own = *self.raft.node_id();
         let mut metrics = self.raft.server_metrics();
@@ -384,13 +386,14 @@ impl Consensus {
         metrics.membership_config.membership().nodes().nth(1).is_some()
     }
 
-    /// A view that reflects everything acknowledged before this call, by whichever manager.
+    /// Returns a view that includes everything any manager acknowledged before this call.
     pub async fn read(&self) -> Result<View, ProposeError> {
         self.catch_up().await?;
         Ok(self.view())
     }
 
-    /// Returns once the state here reflects everything acknowledged before this call: with its last index.
+    /// Waits until the local state includes everything acknowledged before this call, and returns
+    /// the last applied index.
     pub async fn catch_up(&self) -> Result<u64, ProposeError> {
         let deadline = end();
         loop {
@@ -403,7 +406,7 @@ impl Consensus {
         }
     }
 
-    /// A view as new as somebody needs it.
+    /// Returns a view with the requested freshness.
     pub async fn read_as(&self, freshness: Freshness) -> Result<View, ProposeError> {
         match freshness {
             Freshness::Newest => return self.read().await,
@@ -434,7 +437,7 @@ impl Consensus {
         }
     }
 
-    /// Returns once the entry with this index is applied here.
+    /// Waits until the entry at `index` has been applied locally.
     async fn reach(&self, index: u64) -> Result<(), Ended> {
         let mut applied = self.raft.watch_apply_progress();
         let reached = applied.wait_until(|id| id.is_some_and(|id| id.index() >= index)).await;
@@ -445,7 +448,7 @@ impl Consensus {
         self.look(View::applied_index)
     }
 
-    /// How Raft stands, as this manager sees it.
+    /// Returns the Raft status as seen by this manager.
     pub fn standing(&self) -> Standing {
         let mut standing = members::standing(&self.raft);
         let silent = match (standing.is_leader, standing.members.len()) {
@@ -453,10 +456,10 @@ impl Consensus {
             (true, _) => standing.millis_since_quorum.unwrap_or(u64::MAX),
             (false, _) => self.door.heard.silence(),
         };
-        // Raft itself keeps the name of a leader that is long gone.
+        // Raft keeps reporting a leader long after it has gone.
         standing.leader = standing.leader.filter(|_| silent < LEADER_SILENT_MS);
         if *self.leads.borrow() {
-            // Who never answered this leader is silent since it leads.
+            // A member that never responded to this leader counts as silent since the election.
             let leads_for = self.office.silence();
             for member in &mut standing.members {
                 member.silent_millis.get_or_insert(leads_for);
@@ -465,7 +468,7 @@ impl Consensus {
         standing
     }
 
-    /// Whether this manager leads: told of every change.
+    /// Returns a receiver that tracks whether this manager is the leader.
     pub fn leads(&self) -> watch::Receiver<bool> {
         self.leads.clone()
     }
@@ -479,7 +482,7 @@ impl Consensus {
         members::change(&self.raft, index, change).await
     }
 
-    /// On the leader: returns the members that answer a fresh round of heartbeats.
+    /// Returns the members that respond to a fresh round of heartbeats. Call this on the leader.
     pub async fn heartbeat_round(&self) -> BTreeSet<u64> {
         members::heartbeat_round(&self.raft).await
     }
@@ -491,54 +494,56 @@ impl Consensus {
         leadership::hand_over(&self.raft, &leaving.map(|one| one.raft_id).collect::<Vec<_>>()).await
     }
 
-    /// The newest view on this manager, however old it is.
+    /// Returns this manager's latest view, which may be stale.
     pub fn view(&self) -> View {
         self.look(View::clone)
     }
 
-    /// The feature level, as of the newest view.
+    /// Returns the feature level in the latest view.
     pub fn level(&self) -> Level {
         self.with_state(State::level)
     }
 
-    /// A short look at the newest state here, without a copy of it. Nothing is applied meanwhile.
+    /// Runs a closure on the latest local state without cloning it. No entries are applied while it
+    /// runs, so keep it short.
     ///
-    /// `look` must not ask consensus anything, not even the time: it would wait behind an entry that waits for it.
+    /// The closure must not call back into consensus, even for the time, because that can deadlock
+    /// with an entry being applied.
     pub fn with_state<T>(&self, look: impl FnOnce(&State) -> T) -> T {
         self.look(|view| look(&view.state))
     }
 
-    /// A look within a look hangs only if another thread applies an entry just then. So tests refuse it always.
+    /// Runs a closure on the latest view. A nested call deadlocks only if another thread applies an
+    /// entry at that moment, so debug builds always reject it.
     fn look<T>(&self, look: impl FnOnce(&View) -> T) -> T {
         thread_local!(static IS_LOOKING: Cell<bool> = const { Cell::new(false) });
-        debug_assert!(!IS_LOOKING.replace(true), "the state is not locked twice by one thread");
+        debug_assert!(!IS_LOOKING.replace(true), "a thread must not lock the state twice");
         let seen = look(&self.views.borrow());
         debug_assert!(IS_LOOKING.replace(false));
         seen
     }
 
-    /// The time now, as a command is stamped with it.
+    /// Returns the timestamp for a new command.
     pub fn now(&self) -> Timestamp {
         self.stamps.next(self.clock())
     }
 
-    /// The latest stamp that was applied here.
+    /// Returns the timestamp of the latest command applied locally.
     pub fn clock(&self) -> Timestamp {
         self.with_state(State::clock)
     }
 
-    /// Told of every view in which there is something else to run, or something else to read for what
-    /// runs.
+    /// Returns a receiver that is notified when the tasks to run, or the values they read, change.
     pub fn views(&self) -> watch::Receiver<View> {
         self.views.clone()
     }
 
-    /// What happens, for those who watch.
+    /// Returns the event feed for watchers.
     pub fn events(&self) -> &Events {
         &self.events
     }
 
-    /// Returns once there is a snapshot of everything applied before this call.
+    /// Waits until a snapshot covers everything applied before this call.
     pub async fn snapshot_now(&self) -> Result<(), ProposeError> {
         let wanted = self.view().applied;
         let mut metrics = self.raft.metrics();
@@ -549,7 +554,7 @@ impl Consensus {
             Ok(())
         });
         loop {
-            // Raft forgets this while it writes an older one, so it is asked until there is one.
+            // Raft drops the request while it is writing an older snapshot, so keep retrying.
             self.raft.trigger().snapshot().await.map_err(|_| ProposeError::Stopped)?;
             if let Ok(written) = timeout(SNAPSHOT_RETRY, &mut written).await {
                 return written;
@@ -557,27 +562,27 @@ impl Consensus {
         }
     }
 
-    /// Drops what the newest snapshot covers from the log, but for its last entry.
+    /// Purges the log entries covered by the newest snapshot, except for the last one.
     pub async fn purge_behind_snapshot(&self) -> Result<(), ProposeError> {
         let snapshot = self.raft.metrics().borrow_watched().snapshot.map(|id| id.index());
         let Some(upto) = snapshot.and_then(|index| index.checked_sub(1)) else { return Ok(()) };
         self.raft.trigger().purge_log(upto).await.map_err(|_| ProposeError::Stopped)
     }
 
-    /// The way to have the log go on under the newest disk key.
+    /// Returns the handle that switches the log to the newest disk key.
     pub fn log_renewal(&self) -> &Renewal {
         &self.log.renewal
     }
 
-    /// The oldest disk key that any of the log is under.
+    /// Returns the oldest disk key generation that the log still uses.
     pub fn oldest_disk_key(&self) -> Option<usize> {
         self.log.reader.oldest_generation()
     }
 
-    /// Ends taking part. What was acknowledged stays.
+    /// Stops Raft. Acknowledged changes are preserved.
     pub async fn stop(&self) {
         if let Err(failed) = self.raft.shutdown().await {
-            tracing::warn!(error = %failed, "raft did not end cleanly");
+            tracing::warn!(error = %failed, "raft did not shut down cleanly");
         }
     }
 }

@@ -1,23 +1,22 @@
-//! The time by which a call has its answer: one for all that it proposes and reads.
+//! The deadline shared by all proposals and reads of one API call.
 
 use std::time::Duration;
 
 use tokio::time::Instant;
 
-/// How long a call waits for consensus before it is told that the outcome is unknown.
+/// How long a call waits for consensus before it fails with an unknown outcome.
 pub(super) const PATIENCE: Duration = Duration::from_secs(20);
 
 tokio::task_local! {
     static END: Instant;
 }
 
-/// Does the work of one call: however often it proposes and reads, it waits for consensus no longer than for
-/// one of them.
+/// Runs `work` with a single deadline for all of its proposals and reads.
 pub async fn one_call<W: Future>(work: W) -> W::Output {
     END.scope(Instant::now() + PATIENCE, work).await
 }
 
-/// When who asks now is to be answered.
+/// Returns the current call's deadline, or a new deadline if there is no such call.
 pub(super) fn end() -> Instant {
     END.try_with(|end| *end).unwrap_or_else(|_| Instant::now() + PATIENCE)
 }
@@ -27,7 +26,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn a_call_has_one_deadline_whatever_it_does_and_others_have_their_own() {
+    async fn each_call_has_a_single_deadline() {
         let (first, second) = one_call(async { (end(), end()) }).await;
         assert_eq!(first, second);
         assert!(first <= Instant::now() + PATIENCE && first < end());

@@ -1,4 +1,4 @@
-//! What happened lately, for those who watch: a bounded ring by log index.
+//! A bounded ring buffer of recent events for watchers, ordered by log index.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -9,26 +9,26 @@ use coffer_core::time::Timestamp;
 use parking_lot::Mutex;
 use tokio::sync::watch;
 
-/// Events that are no longer remembered.
+/// An error returned when the requested events have been evicted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "events up to index {gone} are no longer remembered: list the objects anew, and go on from the list's index"
+    "events up to index {gone} are no longer available: list the objects again, and resume from the list's index"
 )]
 pub struct EventsGone {
     pub gone: u64,
 }
 
-/// How far a watcher is.
+/// A watcher's position in the event stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Place {
-    /// It was told of all events up to this index.
+    /// All events up to this index have been delivered.
     pub index: u64,
-    /// And of so many of the next one: thousands may share an index.
+    /// The number of events already delivered from the next index. Thousands may share an index.
     told: usize,
 }
 
 impl Place {
-    /// Nothing that came later was told.
+    /// Returns the position just after all events at `index`.
     pub fn behind(index: u64) -> Self {
         Self { index, told: 0 }
     }
@@ -36,11 +36,11 @@ impl Place {
 
 struct Ring {
     events: VecDeque<Event>,
-    /// Of what they say themselves.
+    /// The total size of the events' text.
     text_bytes: usize,
     /// Events up to this index may be missing.
     gone: u64,
-    /// The last of them happened then.
+    /// The time of the last event that may be missing.
     gone_at: Timestamp,
 }
 
@@ -50,7 +50,7 @@ impl Ring {
     }
 }
 
-/// The remembered events. Copies are the same ones.
+/// A handle to the recent events. Clones share the same buffer.
 #[derive(Clone)]
 pub struct Events {
     ring: Arc<Mutex<Ring>>,
@@ -59,19 +59,20 @@ pub struct Events {
 }
 
 impl Events {
-    /// Nothing is remembered of what came up to `index`, the last of it at `at`.
+    /// Creates an empty buffer that starts after `index`, which was applied at time `at`.
     pub fn after(index: u64, at: Timestamp) -> Self {
         let ring = Arc::new(Mutex::new(Ring::after(index, at)));
         Self { ring, applied: Arc::new(watch::Sender::new(index)) }
     }
 
-    /// Remembers events, all of one index together, and that everything up to `index` was applied.
+    /// Adds events and records that everything up to `index` has been applied. Events with the same
+    /// index must be pushed together.
     pub fn push(&self, index: u64, events: Vec<Event>) {
         let mut ring = self.ring.lock();
         ring.text_bytes += events.iter().map(Event::text_bytes).sum::<usize>();
         ring.events.extend(events);
         while ring.events.len() > EVENTS_KEPT || ring.text_bytes > EVENT_TEXT_BYTES_KEPT {
-            // What happened together is forgotten together.
+            // Events that share an index are evicted together.
             let oldest = ring.events.front().map(|event| (event.index, event.at));
             let Some((oldest, at)) = oldest else { break };
             (ring.gone, ring.gone_at) = (oldest, at);
@@ -83,28 +84,28 @@ impl Events {
         self.applied.send_replace(index);
     }
 
-    /// Starts anew behind an index, as a snapshot that was installed does.
+    /// Clears the buffer and restarts it after `index`. Used when a snapshot is installed.
     pub fn restart(&self, index: u64, at: Timestamp) {
         *self.ring.lock() = Ring::after(index, at);
         self.applied.send_replace(index);
     }
 
-    /// Told of every index that was applied.
+    /// Returns a receiver that tracks the last applied index.
     pub fn applied(&self) -> watch::Receiver<u64> {
         self.applied.subscribe()
     }
 
-    /// The oldest index from which one can go on.
+    /// Returns the oldest index that a watcher can resume from.
     pub fn oldest(&self) -> u64 {
         self.ring.lock().gone
     }
 
-    /// When the last event happened that may be missing.
+    /// Returns the time of the last event that may be missing.
     pub fn forgotten_until(&self) -> Timestamp {
         self.ring.lock().gone_at
     }
 
-    /// Up to `limit` events behind a place, in order, and the place behind them.
+    /// Returns up to `limit` events after `place`, in order, and the position to resume from.
     pub fn since(&self, place: Place, limit: usize) -> Result<(Vec<Event>, Place), EventsGone> {
         let ring = self.ring.lock();
         if place.index < ring.gone {
@@ -155,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn a_watcher_goes_on_where_it_was() {
+    fn watcher_resumes_from_its_position() {
         let events = Events::after(10, Timestamp::default());
         events.push(11, vec![event(11)]);
         events.push(13, vec![event(13), event(13)]);
@@ -167,7 +168,7 @@ mod tests {
 
     // Case 50.
     #[test]
-    fn a_watcher_takes_no_more_than_it_asks_for_however_much_happened_together() {
+    fn limit_applies_within_a_single_index() {
         let events = Events::after(10, Timestamp::default());
         events.push(11, vec![event(11)]);
         events.push(
@@ -189,7 +190,7 @@ mod tests {
     }
 
     #[test]
-    fn the_oldest_events_are_forgotten_past_the_bound() {
+    fn oldest_events_are_evicted_when_full() {
         let events = Events::after(0, Timestamp::default());
         let count = u64::try_from(EVENTS_KEPT).unwrap() + 5;
         for index in 1..=count {

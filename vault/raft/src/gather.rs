@@ -1,5 +1,5 @@
-//! Hands proposals that come together to Raft together: its core then writes them as one, and is woken
-//! once. A lone proposal does not wait.
+//! Submits concurrent proposals to Raft in batches, so that its core wakes once and writes them
+//! together. A single proposal is not delayed.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -13,12 +13,12 @@ use tokio::task::yield_now;
 use super::machine::Machine;
 use super::types::{Proposal, Types};
 
-/// Proposals that may wait to be handed over; past it, callers wait.
+/// The capacity of the proposal queue. Callers wait when it is full.
 const QUEUE_MAX: usize = 4_096;
-/// Proposals that are taken from the queue at once.
+/// The maximum number of proposals taken from the queue at once.
 const TOGETHER_MAX: usize = 1_024;
 
-/// Raft has ended.
+/// An error indicating that Raft has stopped.
 pub(super) struct Ended;
 
 type Written = ClientWriteResult<Types>;
@@ -28,14 +28,14 @@ struct Ask {
     responder: ProgressResponder<Types, Written>,
 }
 
-/// Where proposals are gathered.
+/// A queue that collects proposals into batches.
 pub(super) struct Gather {
     queue: mpsc::Sender<Ask>,
-    /// Proposals that have no answer yet.
+    /// The number of proposals awaiting a response.
     open: Arc<AtomicUsize>,
 }
 
-/// One open proposal, also if its caller goes away.
+/// A guard that decrements the in-flight count on drop, even if the caller is canceled.
 struct Open<'a>(&'a AtomicUsize);
 
 impl Drop for Open<'_> {
@@ -45,7 +45,7 @@ impl Drop for Open<'_> {
 }
 
 impl Gather {
-    /// Gathers for this Raft, until it ends.
+    /// Starts the batching task, which runs until Raft stops.
     pub(super) fn start(raft: Raft<Types, Machine>) -> Self {
         let (queue, asks) = mpsc::channel(QUEUE_MAX);
         let open = Arc::new(AtomicUsize::new(0));
@@ -53,7 +53,7 @@ impl Gather {
         Self { queue, open }
     }
 
-    /// Returns once the proposal was applied, or refused.
+    /// Submits a proposal and waits until it is applied or rejected.
     pub(super) async fn write(&self, proposal: Proposal) -> Result<Written, Ended> {
         self.open.fetch_add(1, Ordering::Relaxed);
         let _open = Open(&self.open);
@@ -71,14 +71,14 @@ async fn hand_over(
     let mut together = Vec::new();
     while asks.recv_many(&mut together, TOGETHER_MAX).await > 0 {
         if open.load(Ordering::Relaxed) > together.len() {
-            // Whoever is about to ask, too, does so first.
+            // Let callers that are about to propose join this batch.
             yield_now().await;
             while let Ok(ask) = asks.try_recv() {
                 together.push(ask);
             }
         }
         for Ask { proposal, responder } in together.drain(..) {
-            // Who waits for an answer learns of the end by its responder, which goes with this.
+            // Returning drops the responders, which tells waiting callers that Raft has stopped.
             if raft.client_write_ff(proposal, Some(responder)).await.is_err() {
                 return;
             }

@@ -1,5 +1,5 @@
-//! When to write a snapshot and drop the log behind it. openraft's own policy is off: it counts entries,
-//! and what fills a disk is bytes.
+//! Decides when to write a snapshot and purge the log that it covers. openraft's own policy is
+//! disabled because it counts entries rather than bytes.
 
 use std::time::Duration;
 
@@ -13,46 +13,47 @@ use super::machine::{Machine, View};
 use super::store::LogStore;
 use super::types::Types;
 
-/// A snapshot is due once so many bytes were appended since the last one. A restart reads at most about
-/// this much log.
+/// A snapshot is due after this many bytes have been appended since the last one. This roughly
+/// bounds how much log a restart has to read.
 const SNAPSHOT_EVERY_BYTES: u64 = 32 << 20;
-/// The same for a large state: once as much as it holds was appended, and at the latest past so many bytes. A
-/// snapshot writes the whole state anew.
+/// The upper limit on the snapshot interval. A snapshot rewrites the whole state, so for a large
+/// state the interval grows to match the state's size.
 const SNAPSHOT_EVERY_BYTES_MAX: u64 = 256 << 20;
-/// Bytes of the log that are kept on the disk behind the newest snapshot, so that a manager that was away
-/// for a moment needs no snapshot.
+/// How much of the log to keep on disk after a snapshot covers it, so that a manager that was
+/// briefly offline can catch up without a snapshot.
 const KEEP_BYTES: u64 = 32 << 20;
-/// Entries kept where the number of segments counts more.
+/// The number of entries to keep when the log has too many segments.
 const KEEP_FEW: u64 = 1;
-/// Segments that a log may have before it is made short whatever it holds: each start takes a new one. More
-/// where a snapshot is due later.
+/// The number of segments above which the log is purged regardless of its size, since every start
+/// opens a new segment. The limit grows with the snapshot interval.
 const SEGMENTS_MAX: u64 = 4;
-/// How often the log's size is looked at.
+/// How often the log's size is checked.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
 
-/// What is kept in order, and by what.
+/// The inputs of the housekeeping task.
 pub(super) struct House {
     pub raft: Raft<Types, Machine>,
     pub log: LogStore,
     pub segment_bytes: u64,
-    /// Bytes of the entries that stood behind the newest snapshot at the start.
+    /// The size in bytes of the entries that followed the newest snapshot at startup.
     pub unapplied: u64,
     pub views: watch::Receiver<View>,
 }
 
-/// After how many bytes of log a snapshot of a state of this size is due.
+/// Returns the snapshot interval, in log bytes, for a state of this size.
 fn snapshot_every(state_bytes: u64) -> u64 {
     state_bytes.clamp(SNAPSHOT_EVERY_BYTES, SNAPSHOT_EVERY_BYTES_MAX)
 }
 
-/// Whoever asks Raft first learns that it is over: a clean end is this process's own, any other one ends it.
+/// Exits the process if Raft has failed. A clean stop was requested by this process and needs no
+/// action.
 fn ended(fatal: &Fatal<Types>) {
     if !matches!(fatal, Fatal::Stopped) {
         coffer_os::fail_stop::after_raft_died(&fatal.to_string());
     }
 }
 
-/// Runs until Raft ends.
+/// Triggers snapshots and purges until Raft stops.
 pub(super) async fn keep_house(house: House) {
     let House { raft, log, segment_bytes, unapplied, views } = house;
     let mut ticks = interval(LOOK_EVERY);
@@ -60,7 +61,7 @@ pub(super) async fn keep_house(house: House) {
     let mut at_last_snapshot = 0;
     let mut was_long = false;
     let mut asked = 0;
-    // A log that was long already when this process started.
+    // The log may already have been long when this process started.
     let mut due = unapplied > SNAPSHOT_EVERY_BYTES;
     loop {
         ticks.tick().await;
@@ -70,8 +71,9 @@ pub(super) async fn keep_house(house: House) {
         let segments = u64::try_from(log.segments()).unwrap_or(u64::MAX);
         let is_long = segments > SEGMENTS_MAX.saturating_add(more);
         due |= appended.saturating_sub(at_last_snapshot) > every;
-        // Once for each time that it gets long: a snapshot that is there already is purged to below. And again
-        // once as much has come behind it: writers may be quicker than one look.
+        // Take one snapshot each time the log becomes too long; the code below purges up to it.
+        // Take another if as much has been appended again, because writers can refill the log
+        // between two checks.
         let behind_snapshot = appended.saturating_sub(at_last_snapshot);
         due |=
             is_long && (!was_long || behind_snapshot > segment_bytes.saturating_mul(SEGMENTS_MAX));
@@ -84,7 +86,7 @@ pub(super) async fn keep_house(house: House) {
             due = false;
         }
         let (snapshot, purged) = {
-            // Borrowed for a moment only: Raft's core waits for it.
+            // Keep the borrow short, because it blocks Raft's core.
             let metrics = raft.metrics();
             let metrics = metrics.borrow_watched();
             match &metrics.running_state {
@@ -95,7 +97,8 @@ pub(super) async fn keep_house(house: House) {
         };
         let few = snapshot.map_or(0, |index| index.saturating_sub(KEEP_FEW));
         let upto = if is_long { few } else { few.min(log.before_last(KEEP_BYTES).unwrap_or(0)) };
-        // Raft may wait with it for a manager that is behind, and must not be asked for less meanwhile.
+        // Raft may defer the purge for a lagging manager, and must not be given a lower index in
+        // the meantime.
         if upto > asked.max(purged.unwrap_or(0)) {
             asked = upto;
             if let Err(fatal) = raft.trigger().purge_log(upto).await {

@@ -1,5 +1,5 @@
-//! The leader's office: who holds it, and giving it up. A leader whose disk hangs cannot acknowledge
-//! anything, and others can.
+//! Tracks and transfers leadership. A leader whose disk hangs cannot acknowledge writes, so it
+//! steps down in favor of a manager that can.
 
 use std::time::Duration;
 
@@ -14,14 +14,16 @@ use super::members::{self, MemberStatus};
 use super::network::Heard;
 use super::types::Types;
 
-/// After a hand-over that nobody took.
+/// The delay after a failed leadership transfer.
 const AGAIN: Duration = Duration::from_millis(500);
-/// Milliseconds since its last answer within which a manager is asked to take the office: some heartbeats.
+/// Managers that responded within this many milliseconds (a few heartbeats) are preferred as the
+/// next leader.
 const ANSWERED_LATELY_MS: u64 = 400;
-/// How long a leader waits for another one to take the office.
+/// How long a leader waits for another manager to take over.
 const HAND_OVER_PATIENCE: Duration = Duration::from_secs(2);
 
-/// Tells whether this manager leads, from now on, and notes when that began.
+/// Returns a receiver that tracks whether this manager is the leader, and records in `begun` when
+/// it was elected.
 pub(super) fn follow_office(raft: &Raft<Types, Machine>, begun: Heard) -> watch::Receiver<bool> {
     let (sender, leads) = watch::channel(false);
     let mut metrics = raft.server_metrics();
@@ -40,7 +42,7 @@ pub(super) fn follow_office(raft: &Raft<Types, Machine>, begun: Heard) -> watch:
     leads
 }
 
-/// Runs until the disk is watched no more.
+/// Gives up leadership whenever the disk hangs. Runs until the disk monitor stops.
 pub(super) async fn yield_office(raft: Raft<Types, Machine>, mut disk: watch::Receiver<DiskState>) {
     loop {
         if disk.wait_for(|state| matches!(state, DiskState::Hangs { .. })).await.is_err() {
@@ -48,7 +50,8 @@ pub(super) async fn yield_office(raft: Raft<Types, Machine>, mut disk: watch::Re
         }
         while matches!(*disk.borrow(), DiskState::Hangs { .. }) && leads(&raft) {
             if !hand_over(&raft, &[]).await {
-                // Nobody in reach takes it by being asked: without heartbeats they elect somebody.
+                // No reachable manager accepted the transfer. Stop the heartbeats to force an
+                // election.
                 raft.runtime_config().heartbeat(false);
                 sleep(AGAIN).await;
             }
@@ -60,8 +63,8 @@ pub(super) async fn yield_office(raft: Raft<Types, Machine>, mut disk: watch::Re
     }
 }
 
-/// Has another voter take the office over. Returns whether somebody else leads then. Managers
-/// with the Raft IDs in `leaving` are chosen last.
+/// Transfers leadership to another voter, and returns whether another manager is now the leader.
+/// Managers whose Raft IDs are in `leaving` are chosen last.
 pub(super) async fn hand_over(raft: &Raft<Types, Machine>, leaving: &[u64]) -> bool {
     let standing = members::standing(raft);
     if !standing.is_leader {
@@ -69,7 +72,7 @@ pub(super) async fn hand_over(raft: &Raft<Types, Machine>, leaving: &[u64]) -> b
     }
     let own = *raft.node_id();
     let others = standing.members.iter().filter(|one| one.is_voter && one.raft_id != own);
-    // One that answers, and of these the one that is furthest: it takes the office soonest.
+    // Among the responsive managers, prefer the most up to date, which can take over soonest.
     let rank = |one: &&MemberStatus| {
         let answers = one.silent_millis.is_some_and(|silent| silent < ANSWERED_LATELY_MS);
         (answers, !leaving.contains(&one.raft_id), one.matched)

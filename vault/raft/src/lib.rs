@@ -1,4 +1,5 @@
-//! Consensus: openraft over our log, our snapshots and our types. Nothing outside this crate names it.
+//! Consensus, built on openraft with Coffer's log, snapshots and types. No other crate refers to
+//! openraft.
 
 pub mod adopt;
 mod codec;
@@ -18,7 +19,7 @@ mod start;
 mod store;
 mod types;
 
-/// Under which name the library below logs.
+/// The log target that openraft uses.
 pub const LOG_TARGET: &str = "openraft";
 
 pub use adopt::{IncompleteError, ViewReader, adopt};

@@ -1,4 +1,5 @@
-//! openraft's state machine, over ours: applies entries, publishes views, writes and reads snapshots.
+//! Implements openraft's state machine: applies entries, publishes views, and writes and reads
+//! snapshots.
 
 use std::sync::Arc;
 use std::{fmt, io};
@@ -36,12 +37,12 @@ use super::types::{
     Answer, Entry, LogId, SnapshotMeta, StoredMembership, Types, log_id, member_list, position,
 };
 
-/// How snapshots' names end; they start with the last index, so that the newest comes last.
+/// The suffix of snapshot files. Names start with the last index, so the newest sorts last.
 const SNAPSHOT_SUFFIX: &str = ".snap";
-/// How the name of a file ends that is not whole yet.
+/// The suffix of a file that is still being written.
 pub(super) const DRAFT_SUFFIX: &str = ".new";
 
-/// The state after some entry. Copies share their structure.
+/// The state as of a particular log entry. Clones share structure.
 #[derive(Clone, Debug, Default)]
 pub struct View {
     pub state: State,
@@ -51,19 +52,21 @@ pub struct View {
 
 pub(crate) type Snapshot = openraft::type_config::alias::SnapshotOf<Types, SnapshotFile>;
 
-/// A snapshot in a folder: our own, or where one that came from another manager was put down.
+/// A snapshot file, either written locally or received from another manager.
 #[derive(Clone)]
 pub(crate) struct SnapshotFile {
     pub folder: Arc<dyn Folder>,
     pub name: String,
-    /// Where it came from another manager: removed once nobody may want to read it any more.
+    /// For a received snapshot, a guard that removes the temporary file once it is no longer
+    /// needed.
     pub draft: Option<Arc<Draft>>,
-    /// What was read of it when it came in. Boxed: each of Raft's own messages has room for a snapshot.
+    /// The view that was decoded when the snapshot arrived. Boxed because every internal Raft
+    /// message is sized to hold a snapshot.
     pub read: Option<Box<View>>,
 }
 
-/// A file that is removed with its last owner. Raft may still want to read what came in when the call that
-/// brought it is over.
+/// A temporary file that is removed when its last owner is dropped. Raft may still read a received
+/// snapshot after the RPC that delivered it has finished.
 pub(crate) struct Draft {
     folder: Arc<dyn Folder>,
     name: String,
@@ -91,7 +94,7 @@ impl fmt::Debug for SnapshotFile {
     }
 }
 
-/// What snapshots are written with.
+/// The directory, keys and other context needed to write snapshots.
 pub(super) struct Shelf {
     pub folder: Arc<dyn Folder>,
     pub keys: Arc<Keys>,
@@ -99,10 +102,10 @@ pub(super) struct Shelf {
     pub cluster: ClusterId,
 }
 
-/// A snapshot on disk that cannot be taken up.
+/// An error from loading a snapshot from disk.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
-    #[error("snapshots: {name} cannot be read")]
+    #[error("snapshots: cannot read {name}")]
     Io {
         name: String,
         #[source]
@@ -110,18 +113,18 @@ pub enum RestoreError {
     },
     #[error("snapshots/{0}")]
     Snapshot(#[from] SnapshotError),
-    #[error("snapshots/{name}: a record does not read")]
+    #[error("snapshots/{name}: cannot decode a record")]
     Record {
         name: String,
         #[source]
         source: CodecError,
     },
-    #[error("snapshots/{name}: {found} records, {said} were written")]
+    #[error("snapshots/{name}: found {found} records, expected {said}")]
     Incomplete { name: String, found: u64, said: u64 },
 }
 
-/// The state machine. What is published is the state itself, not a copy of it: entries change it in place,
-/// and its parts are copied only while somebody holds a view.
+/// The Raft state machine. It publishes the state itself rather than a copy. Entries modify the
+/// state in place, and parts are copied only while a reader holds a view.
 pub(super) struct Machine {
     published: watch::Sender<View>,
     events: Events,
@@ -129,22 +132,23 @@ pub(super) struct Machine {
     newest: Newest,
 }
 
-/// The newest snapshot; the builder tells of it when it is done.
+/// The newest snapshot, which the builder updates when it finishes.
 type Newest = Arc<Mutex<Option<(SnapshotMeta, SnapshotFile)>>>;
 
 impl Machine {
-    /// Takes up the newest snapshot, if there is one.
+    /// Loads the newest snapshot, if there is one.
     pub(super) fn restore(shelf: Shelf) -> Result<Self, RestoreError> {
         let io = |name: &str| {
             let name = name.to_owned();
             move |source| RestoreError::Io { name, source }
         };
-        let names = shelf.folder.names().map_err(io("the folder"))?;
+        let names = shelf.folder.names().map_err(io("the directory"))?;
         for draft in names.iter().filter(|name| name.ends_with(DRAFT_SUFFIX)) {
             shelf.folder.remove(draft).map_err(io(draft))?;
         }
-        // A snapshot that is relied on must keep its name: who wrote it may have died before that was sure.
-        shelf.folder.flush().map_err(io("the folder"))?;
+        // Make the snapshot's directory entry durable before relying on it. The process that wrote
+        // it may have crashed before flushing.
+        shelf.folder.flush().map_err(io("the directory"))?;
         let newest = names.into_iter().rfind(|name| name.ends_with(SNAPSHOT_SUFFIX));
         let mut view = View::default();
         let mut snapshot = None;
@@ -162,8 +166,8 @@ impl Machine {
         })
     }
 
-    /// Applies one entry. Readers wait for no more than that. Those who watch are woken if there is
-    /// something for them to do.
+    /// Applies one entry, blocking readers only for that long. Wakes watchers if something they
+    /// watch has changed.
     pub(super) fn apply_one(&self, entry: Entry, done: &mut Done) -> Option<Outcome> {
         let mut outcome = None;
         self.published.send_if_modified(|view| {
@@ -194,23 +198,23 @@ impl Machine {
         Ok(outcome)
     }
 
-    /// Index of the last entry that was applied.
+    /// Returns the index of the last applied entry.
     pub(super) fn applied_index(&self) -> Option<u64> {
         self.published.borrow().applied.map(|id| id.index())
     }
 
-    /// What happens, for those who watch.
+    /// Returns the event feed for watchers.
     pub(super) fn events(&self) -> Events {
         self.events.clone()
     }
 
-    /// Where the views are published.
+    /// Subscribes to the published views.
     pub(super) fn views(&self) -> watch::Receiver<View> {
         self.published.subscribe()
     }
 }
 
-/// What entries of one round did, for those who are told.
+/// The events and audit records produced by one batch of entries.
 #[derive(Default)]
 pub(super) struct Done {
     events: Vec<Event>,
@@ -218,14 +222,14 @@ pub(super) struct Done {
 }
 
 impl Done {
-    /// What is to be recorded of them.
+    /// Returns the audit records.
     pub(super) fn audited(self) -> Vec<coffer_audit::Record> {
         self.audited
     }
 }
 
 impl View {
-    /// The last entry that it reflects, Raft's own among them.
+    /// Returns the index of the last applied entry, including Raft's internal entries.
     pub fn applied_index(&self) -> u64 {
         self.applied.as_ref().map_or(0, |id| id.index())
     }
@@ -244,14 +248,14 @@ impl View {
         member_list(&self.membership)
     }
 
-    /// Whether a manager has a vote, with no change of the voters left to commit.
+    /// Returns whether a manager is a voter and no voter change is in progress.
     pub fn is_settled_voter(&self, raft_id: u64) -> bool {
         let sets = self.membership.membership().get_joint_config();
         matches!(sets.as_slice(), [voters] if voters.contains(&raft_id))
     }
 
-    /// What the watchers of views wait for: a change of what runs, of what it reads, of the data
-    /// keys, of the unlock key, or of what is to be done.
+    /// Returns the values whose changes wake watchers: the workload and delivery indexes, the data
+    /// key epochs, the unlock key version, and the pending actions.
     fn watched(&self) -> ([u64; 2], [Epoch; 3], u32, PendingActions) {
         let state = &self.state;
         let epochs = [state.wanted_epoch(), state.epoch(), state.oldest_epoch()];
@@ -275,7 +279,7 @@ impl View {
         }
     }
 
-    /// Applies a command, and keeps for the audit what somebody asked for.
+    /// Applies a command, and produces an audit record if a client requested it.
     fn command(&mut self, index: u64, command: Command, done: &mut Done) -> Outcome {
         let (at, request, actor) = (command.at, command.request, command.actor.clone());
         let is_asked =
@@ -292,8 +296,7 @@ impl View {
         let issued_before = self.state.issued().count();
         let Applied { outcome, events, attribution } = self.state.apply(index, command);
         let issued: Vec<_> = self.state.issued().since(issued_before).cloned().collect();
-        // A certificate that nobody asked for by a call is told, too.
-        // So is the end of a canary.
+        // Also audit certificates issued without a client call, and the end of a canary.
         let mut changes = events.iter().filter_map(|event| event.changes.as_ref()?.first());
         let canary = changes.find(|change| change.what == Change::CANARY);
         let is_news = !issued.is_empty() || canary.is_some();
@@ -320,7 +323,7 @@ impl View {
             let removed = removed.map(|one| Removed {
                 kind: one.kind,
                 id: one.id,
-                // As names are compared.
+                // Names are compared in lowercase.
                 name: one.name.to_ascii_lowercase(),
             });
             done.audited.push(coffer_audit::Record {
@@ -352,7 +355,7 @@ impl RaftStateMachine<Types> for Machine {
         Ok((view.applied, view.membership.clone()))
     }
 
-    /// Answers leave once the state that they speak of can be read.
+    /// Sends responses only after the resulting state is visible to readers.
     async fn apply<S>(&mut self, mut entries: S) -> Result<(), io::Error>
     where
         S: Stream<Item = Result<EntryResponder<Types>, io::Error>> + Unpin + OptionalSend,
@@ -392,10 +395,10 @@ impl RaftStateMachine<Types> for Machine {
         let again = || read_view(&came_as, folder.as_ref(), &ring, cluster);
         let view = read.map_or_else(again, |view| Ok(*view)).map_err(io::Error::other)?;
         if view.meta() != *meta {
-            return Err(io::Error::other("the snapshot is not the one that was announced"));
+            return Err(io::Error::other("the snapshot does not match its metadata"));
         }
         let name = snapshot_name(&view);
-        // In place, and on the disk, before anything relies on it.
+        // Make the file durable under its final name before anything relies on it.
         folder::replace(self.shelf.folder.as_ref(), &name, &folder.read(&came_as)?)?;
         let folder = Arc::clone(&self.shelf.folder);
         *self.newest.lock() =
@@ -412,7 +415,7 @@ impl RaftStateMachine<Types> for Machine {
     }
 }
 
-/// Writes one snapshot of one view, while entries go on being applied.
+/// A builder that writes a snapshot of one view while entries continue to be applied.
 pub(super) struct Builder {
     view: View,
     shelf: Arc<Shelf>,
@@ -433,14 +436,14 @@ impl RaftSnapshotBuilder<Types> for Builder {
     }
 }
 
-/// The name of a view's snapshot.
+/// Returns the file name for a snapshot of `view`.
 fn snapshot_name(view: &View) -> String {
     format!("{:016x}{SNAPSHOT_SUFFIX}", view.applied_index())
 }
 
-/// Writes a view, and removes the snapshots before it. Returns the file's name.
+/// Writes a snapshot of `view` and removes older snapshots. Returns the file name.
 pub(super) fn write_view(view: &View, shelf: &Shelf) -> io::Result<String> {
-    // The entries behind a snapshot may be dropped: what they say of callers must be kept first.
+    // Entries covered by a snapshot may be purged, so their audit records must be flushed first.
     shelf.audit.flush()?;
     let ring = shelf.keys.ring();
     let name = write_snapshot(
@@ -471,7 +474,7 @@ pub(super) fn write_snapshot(
     Ok(name)
 }
 
-/// Gives out a view's records, in the order in which they are read back.
+/// Passes each of the view's records to a callback, in the order in which they are restored.
 pub(super) fn push_records(
     view: &View,
     mut take: impl FnMut(&[u8]) -> io::Result<()>,
@@ -482,12 +485,12 @@ pub(super) fn push_records(
         membership: Some(codec::membership_to(view.membership.membership())),
         ..codec::start_of(&view.state)
     };
-    // One buffer for all: a new one for each large value costs more than the value's copy.
+    // Reuse one buffer, because allocating for each large value costs more than copying the value.
     let mut encoded = Vec::new();
     let mut push = |record| {
         encoded.clear();
         let record = stored::SnapshotRecord { record: Some(record) };
-        record.encode(&mut encoded).expect("a vector grows");
+        record.encode(&mut encoded).expect("encoding into a Vec cannot fail");
         take(&encoded)
     };
     push(Record::Start(start))?;
@@ -506,7 +509,7 @@ pub(super) fn push_records(
     push(Record::End(stored::SnapshotEnd { records }))
 }
 
-/// What goes into a snapshot by a program with that bug.
+/// Drops the newest value, to implement the planted bug `SnapshotWithoutNewest`.
 #[cfg(debug_assertions)]
 fn without_newest(mut records: Vec<Record>) -> Vec<Record> {
     let changed = |record: &Record| match record {
@@ -518,7 +521,7 @@ fn without_newest(mut records: Vec<Record>) -> Vec<Record> {
     records
 }
 
-/// Reads a snapshot back: all of it or nothing.
+/// Reads a snapshot. Fails unless all of it can be read.
 pub(crate) fn read_view(
     name: &str,
     folder: &dyn Folder,
@@ -540,7 +543,7 @@ pub(crate) fn read_view(
     reading.finish().map_err(incomplete)
 }
 
-/// A view on its way back from its records.
+/// A view that is being restored from snapshot records.
 #[derive(Default)]
 pub(super) struct Reading {
     state: Restoring,
@@ -551,12 +554,12 @@ pub(super) struct Reading {
 }
 
 impl Reading {
-    /// Takes the next record.
+    /// Decodes and restores the next record.
     pub(super) fn take(&mut self, record: &[u8]) -> Result<(), CodecError> {
         self.record(codec::record_of(record)?)
     }
 
-    /// The view, if all its records came; else how many did, and how many there were.
+    /// Returns the view, or the actual and expected record counts if they differ.
     pub(super) fn finish(self) -> Result<View, (u64, u64)> {
         let (found, said) = (self.records, self.said.unwrap_or(u64::MAX));
         if found != said {

@@ -1,4 +1,4 @@
-//! Who takes part in Raft, and changing that.
+//! Raft membership: its status, and changes to it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -17,21 +17,22 @@ use tokio::time::sleep;
 use super::machine::Machine;
 use super::types::{Member, StoredMembership, Types, member_list};
 
-/// The pause between two checks for answers to a round of heartbeats.
+/// The polling interval while waiting for heartbeat responses.
 const CHECK_EVERY: Duration = Duration::from_millis(5);
 
-/// How Raft stands, as this manager sees it.
+/// The Raft status as seen by this manager.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Standing {
     pub term: u64,
-    /// The leader's Raft ID, where one is known.
+    /// The leader's Raft ID, if known.
     pub leader: Option<u64>,
     pub is_leader: bool,
     /// The last entry of this manager's log.
     pub last_index: u64,
     pub applied_index: u64,
     pub snapshot_index: u64,
-    /// On the leader: since when no majority has answered. Never, while nobody else has a vote.
+    /// On the leader, the milliseconds since a majority last responded. Zero if there are no other
+    /// voters.
     pub millis_since_quorum: Option<u64>,
     /// Whether the set of voters is in the middle of a change.
     pub is_changing: bool,
@@ -49,17 +50,18 @@ pub struct MemberStatus {
     pub addr: String,
     pub keys: Vec<KeyPin>,
     pub is_voter: bool,
-    /// Whether it votes only until the change that is under way is done.
+    /// Whether the change in progress removes this member from the voters.
     pub is_going: bool,
-    /// Whether it votes beside those that were there before, who have not all agreed to that yet.
+    /// Whether the change in progress adds this member to the voters.
     pub is_coming: bool,
-    /// On the leader: the last entry that this manager is known to have on disk.
+    /// On the leader, the last entry that this member is known to have on disk.
     pub matched: Option<u64>,
-    /// On the leader: milliseconds since it last answered, or since this manager leads.
+    /// On the leader, the milliseconds since this member last responded, or since the election if
+    /// it never has.
     pub silent_millis: Option<u64>,
 }
 
-/// A change of the membership.
+/// A change to the membership.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MemberChange {
     /// Makes these the voters. Former voters leave the membership.
@@ -69,54 +71,54 @@ pub enum MemberChange {
     RemoveLearner(u64),
 }
 
-/// A change of the members that did not happen.
+/// An error from changing the membership.
 #[derive(Debug, thiserror::Error)]
 pub enum MemberChangeError {
     #[error("this manager is not the leader")]
     NotLeader,
-    #[error("another change of the managers is under way")]
+    #[error("another membership change is in progress")]
     Busy,
     #[error("no other manager took over as the leader")]
     NoSuccessor,
-    #[error("the managers did not change: {0}")]
+    #[error("cannot change the Raft membership: {0}")]
     Failed(String),
 }
 
 impl Standing {
-    /// Whether this is a leader that no majority has answered for a while.
+    /// Returns whether this manager is a leader that has not heard from a majority recently.
     pub fn has_lost_quorum(&self) -> bool {
         self.is_leader && self.millis_since_quorum.is_some_and(|millis| millis >= LEADER_SILENT_MS)
     }
 
-    /// The leader as a member.
+    /// Returns the leader's entry in the membership.
     pub fn leader_member(&self) -> Option<&MemberStatus> {
         self.of_raft_id(self.leader?)
     }
 
-    /// A member by its Raft ID.
+    /// Looks up a member by Raft ID.
     pub fn of_raft_id(&self, raft_id: u64) -> Option<&MemberStatus> {
         self.members.iter().find(|member| member.raft_id == raft_id)
     }
 
-    /// Whether nobody else has a vote, so that this manager's log is the newest there is.
+    /// Returns whether this manager is the only voter, in which case no other log can be newer.
     pub fn is_only_voter(&self, raft_id: u64) -> bool {
         let mut voters = self.members.iter().filter(|member| member.is_voter);
         voters.next().is_some_and(|one| one.raft_id == raft_id) && voters.next().is_none()
     }
 
-    /// Whether the newest membership gives this manager a vote.
+    /// Returns whether this manager is a voter in the newest membership.
     pub fn is_voter(&self, raft_id: u64) -> bool {
         self.of_raft_id(raft_id).is_some_and(|member| member.is_voter)
     }
 
-    /// A member by its node.
+    /// Looks up a member by node ID.
     pub fn of_node(&self, node_id: &str) -> Option<&MemberStatus> {
         self.members.iter().find(|member| member.node_id == node_id)
     }
 }
 
-/// Returns once who takes part, as log and snapshot say, is shown by the metrics, too: a manager of several
-/// would take itself for a lone one until then.
+/// Waits until Raft's metrics reflect the membership in the log and snapshot. Until then, a manager
+/// with peers would conclude that it is the only member.
 pub(super) async fn show(raft: &Raft<Types, Machine>) -> Result<(), Fatal<Types>> {
     let known = raft
         .with_raft_state(|state| state.membership_state.effective().membership().nodes().count())
@@ -130,7 +132,7 @@ pub(super) async fn show(raft: &Raft<Types, Machine>) -> Result<(), Fatal<Types>
     Ok(())
 }
 
-/// Keeps the dialer's peers in step with the memberships in the log, starting with the present ones.
+/// Sets the dialer's peers from the current membership, and keeps them in sync with the log.
 pub(super) fn publish_peers(raft: &Raft<Types, Machine>, dialer: Arc<Dialer>) {
     let mut metrics = raft.server_metrics();
     let publish = move |metrics: super::types::ServerMetrics| {
@@ -147,7 +149,7 @@ pub(super) fn publish_peers(raft: &Raft<Types, Machine>, dialer: Arc<Dialer>) {
     });
 }
 
-/// Sends a round of heartbeats, and returns the members that answer it, including the leader.
+/// Sends a round of heartbeats, and returns the members that respond, including the leader.
 pub(super) async fn heartbeat_round(raft: &Raft<Types, Machine>) -> BTreeSet<u64> {
     let (start, own) = (tokio::time::Instant::now(), *raft.node_id());
     let answered_within = |millis: u64| -> BTreeSet<u64> {
@@ -157,7 +159,7 @@ pub(super) async fn heartbeat_round(raft: &Raft<Types, Machine>) -> BTreeSet<u64
         members.map(|one| one.raft_id).chain([own]).collect()
     };
     let expected = answered_within(RESPONSIVE_MS);
-    // If Raft has stopped, no one answers.
+    // If Raft has stopped, there will simply be no responses.
     raft.trigger().heartbeat().await.ok();
     loop {
         sleep(CHECK_EVERY).await;
@@ -169,22 +171,23 @@ pub(super) async fn heartbeat_round(raft: &Raft<Types, Machine>) -> BTreeSet<u64
     }
 }
 
-/// The same, without all else. It is asked for each command.
+/// Checks for lost quorum without building the full status, because this runs for every command.
 pub(super) fn has_lost_quorum(raft: &Raft<Types, Machine>) -> bool {
     let acked = raft.data_metrics().borrow_watched().last_quorum_acked;
-    // Nobody but a leader is acknowledged anything.
+    // Only a leader receives acknowledgments.
     let is_old =
         acked.is_some_and(|acked| acked.elapsed() >= Duration::from_millis(LEADER_SILENT_MS));
     is_old && !is_only_voter(raft, &raft.server_metrics().borrow_watched().membership_config)
 }
 
-/// Whether nobody else has a vote. Raft asks nobody then, and takes no note of its own consent.
+/// Returns whether this manager is the only voter. In that case Raft sends no requests and does not
+/// record its own acknowledgment.
 fn is_only_voter(raft: &Raft<Types, Machine>, members: &StoredMembership) -> bool {
     members.membership().voter_ids().eq([*raft.node_id()])
 }
 
 pub(super) fn standing(raft: &Raft<Types, Machine>) -> Standing {
-    // Copied at once: Raft's core waits while it is borrowed.
+    // Clone immediately, because the borrow blocks Raft's core.
     let metrics = raft.metrics().borrow_watched().clone();
     let membership = metrics.membership_config.membership();
     let voters: BTreeSet<u64> = membership.voter_ids().collect();
@@ -273,7 +276,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_manager_is_the_only_voter_beside_those_that_still_catch_up() {
+    fn only_voter_check_ignores_learners() {
         let member = |raft_id, is_voter| MemberStatus {
             raft_id,
             node_id: String::new(),

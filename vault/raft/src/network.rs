@@ -1,4 +1,4 @@
-//! Raft between managers: gRPC over the peer link, a connection of its own for each purpose.
+//! The Raft transport: gRPC over the peer link, with a separate connection for each purpose.
 
 mod client;
 mod envelope;

@@ -1,5 +1,6 @@
-//! Reads: how new they are, and how far a view must have come for that. A leader asks the others whether it still
-//! leads; a follower asks the leader. Reads that wait together share one question.
+//! Read freshness, and the index that a view must reach to provide it. A leader confirms its
+//! leadership with the other managers, and a follower asks the leader. Concurrent reads share one
+//! request.
 
 use openraft::async_runtime::WatchReceiver;
 use openraft::error::RaftError;
@@ -10,37 +11,37 @@ use super::machine::Machine;
 use super::network::Peers;
 use super::types::Types;
 
-/// Readers that wait; more of them wait before they may ask.
+/// The capacity of the reader queue. Further readers wait for a slot.
 const WAITING_MAX: usize = 4_096;
 
 type Asker = oneshot::Sender<Distance>;
 
-/// What was learned of how far a view must have come.
+/// The position that the local view must reach before a read.
 #[derive(Clone, Copy)]
 pub(super) enum Distance {
-    /// It is there.
+    /// The view is already up to date.
     Here,
-    /// To this index of the log.
+    /// The view must reach this log index.
     Index(u64),
-    /// No leader says so.
+    /// No leader confirmed an index.
     Unknown,
-    /// Raft has ended.
+    /// Raft has stopped.
     Stopped,
 }
 
-/// How new a view has to be.
+/// The freshness required of a view.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Freshness {
-    /// It reflects everything acknowledged before the call.
+    /// The view includes everything acknowledged before the call.
     #[default]
     Newest,
-    /// As this manager knows it: nobody else is asked, and it may be old.
+    /// The local view, which may be stale. No other manager is contacted.
     Own,
-    /// It reflects the log up to this index at least: what its caller has seen before.
+    /// The view includes the log up to at least this index, which the caller has already seen.
     AtLeast(u64),
 }
 
-/// The way to ask.
+/// A handle to the task that batches read-index requests.
 pub(super) struct Reads(mpsc::Sender<Asker>);
 
 impl Reads {
@@ -50,7 +51,8 @@ impl Reads {
         Self(sender)
     }
 
-    /// How far a view must have come to reflect everything acknowledged before this call.
+    /// Returns the position that a view must reach to include everything acknowledged before this
+    /// call.
     pub(super) async fn distance(&self) -> Distance {
         let (sender, answer) = oneshot::channel();
         if self.0.send(sender).await.is_err() {
@@ -60,13 +62,14 @@ impl Reads {
     }
 }
 
-/// One question at a time: whoever comes while it is asked is answered by the next one.
+/// Serves readers with one request at a time. Readers that arrive during a request wait for the
+/// next one.
 async fn answer(raft: Raft<Types, Machine>, peers: Peers, mut askers: mpsc::Receiver<Asker>) {
     let mut waiting = Vec::new();
     while askers.recv_many(&mut waiting, WAITING_MAX).await > 0 {
         let distance = ask(&raft, &peers).await;
         for asker in waiting.drain(..) {
-            // Whoever has gone needs no answer.
+            // The reader may have been canceled.
             asker.send(distance).ok();
         }
     }
@@ -75,7 +78,7 @@ async fn answer(raft: Raft<Types, Machine>, peers: Peers, mut askers: mpsc::Rece
 async fn ask(raft: &Raft<Types, Machine>, peers: &Peers) -> Distance {
     let late = peers.late.count();
     match raft.ensure_linearizable(ReadPolicy::ReadIndex).await {
-        // It may have been told so by an answer to an older question.
+        // The confirmation may have come from a late response to an older request.
         Ok(_) if peers.late.count() != late => return Distance::Unknown,
         Ok(_) => return Distance::Here,
         Err(RaftError::APIError(_)) => {}

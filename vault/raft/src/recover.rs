@@ -1,5 +1,6 @@
-//! A cluster that lost its quorum, taken up by one manager: all that its disk holds, entries whose outcome
-//! nobody knows among them, as a snapshot in which it is the only voter.
+//! Recovers a cluster that has lost its quorum from a single manager. Everything on that manager's
+//! disk, including entries that may never have been committed, becomes a snapshot in which it is
+//! the only voter.
 
 use std::io;
 use std::sync::Arc;
@@ -24,7 +25,7 @@ use super::start::StartError;
 use super::store::LogStore;
 use super::types::{LeaderId, LogId, StoredMembership, Vote, sole_voter};
 
-/// Where a manager's store lies.
+/// The location and keys of a manager's store.
 pub struct Store {
     pub cluster: ClusterId,
     pub keys: Arc<Keys>,
@@ -35,13 +36,13 @@ pub struct Store {
     pub audit: Audit,
 }
 
-/// What a manager's disk holds, whatever the others hold.
+/// The state on one manager's disk, which may differ from that of the other managers.
 pub struct Remains {
     pub term: u64,
     pub last_index: u64,
-    /// When the last entry was stamped.
+    /// The timestamp of the last entry.
     pub at: Timestamp,
-    /// The managers, by their nodes' IDs.
+    /// The managers' node IDs.
     pub members: Vec<String>,
     view: View,
     vote_term: u64,
@@ -107,7 +108,7 @@ impl Remains {
         Some(ListedManager { id, raft_id, addr, keys: vec![key] })
     }
 
-    /// Writes them into another place, as a cluster whose only manager has this peer key.
+    /// Writes the state to another store, as a cluster whose only manager has the given peer key.
     pub async fn write(
         mut self,
         to: Store,
@@ -117,7 +118,8 @@ impl Remains {
         let unlisted = || io::Error::other("this manager's log does not list it as a manager");
         let own = self.fence_others(id, raft_id, key);
         let membership = sole_voter(own.ok_or_else(|| StartError::Remains(unlisted()))?);
-        // Nobody else knows of this entry, and nobody else is asked any more.
+        // Reusing this log ID is safe: no other manager knows the new entry or will be contacted
+        // again.
         let last = self
             .view
             .applied
@@ -137,7 +139,7 @@ impl Remains {
         let opened = log::open_with(log_place, log_key, log_options, chance, &mut |_, _| {});
         let (recovered, writer) = opened?;
         let mut log = LogStore::new(recovered, writer)?;
-        // The next term is above any that this manager ever took part in.
+        // Ensure that the next term is higher than any this manager has taken part in.
         let vote = Vote::new(self.vote_term, raft_id);
         log.save_vote(&vote).await.map_err(StartError::Remains)
     }

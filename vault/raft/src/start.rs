@@ -1,4 +1,4 @@
-//! Opening the log when consensus starts.
+//! Opens the log when consensus starts.
 
 use std::io;
 
@@ -7,7 +7,7 @@ use coffer_storage::log::{self, Chance, LogError, LogKey, LogReader, Renewal, To
 use super::machine::RestoreError;
 use super::store::{EntryError, LogStore, entry_from};
 
-/// Why consensus does not start.
+/// An error from starting consensus.
 #[derive(Debug, thiserror::Error)]
 pub enum StartError {
     #[error(transparent)]
@@ -16,31 +16,32 @@ pub enum StartError {
     Entry(#[from] EntryError),
     #[error(transparent)]
     Restore(#[from] RestoreError),
-    #[error("what is left cannot be read or written")]
+    #[error("cannot read or write the state being recovered")]
     Remains(#[source] io::Error),
-    #[error("the disk cannot be watched")]
+    #[error("cannot start the disk monitor")]
     Watch(#[source] io::Error),
-    #[error("raft does not start: {0}")]
+    #[error("cannot start raft: {0}")]
     Raft(String),
 }
 
-/// Which disk keys the log is under.
+/// Handles for inspecting and rotating the disk keys that encrypt the log.
 pub(super) struct LogKeys {
     pub reader: LogReader,
     pub renewal: Renewal,
 }
 
-/// The log as it was found.
+/// The result of opening the log.
 pub(super) struct OpenedLog {
     pub log: LogStore,
     pub keys: LogKeys,
-    /// Bytes of entries behind the snapshot.
+    /// The size in bytes of the entries after the snapshot.
     pub unapplied: u64,
     pub torn: Option<TornTail>,
     pub segment_bytes: u64,
 }
 
-/// Behind the snapshot every entry must read: it is refused here, by name, rather than half-way.
+/// Opens the log and checks that every entry after the snapshot can be decoded, so that a bad entry
+/// is reported up front rather than partway through replay.
 pub(super) fn open_log(
     place: log::Place,
     key: LogKey,

@@ -1,5 +1,5 @@
-//! openraft's log, over ours: the newest entries are kept in memory, as many as a number of bytes allows,
-//! and all of them on the disk until they are purged.
+//! Implements openraft's log storage. All entries stay on disk until they are purged, and the
+//! newest are also kept in a size-limited cache.
 
 use std::collections::VecDeque;
 use std::fmt::Debug;
@@ -21,21 +21,22 @@ use parking_lot::Mutex;
 use super::codec::{CodecError, decode_payload, encode_payload};
 use super::types::{Entry, LogId, Types, Vote, log_id, position};
 
-/// Entries that are handed out with one call have this many bytes at most, but for a single larger one.
+/// The maximum size of the entries returned by one read. A single larger entry is still returned.
 const READ_BYTES_MAX: usize = 2 << 20;
-/// Bytes of entries that are kept in memory: what replication and applying ask for again soon.
+/// The size of the in-memory cache of recent entries, which replication and the state machine will
+/// need soon.
 const CACHE_BYTES: usize = 4 << 20;
 
-/// An entry of the log that does not read. Says which.
+/// An error from decoding a log entry.
 #[derive(Debug, thiserror::Error)]
-#[error("log entry {index} does not read")]
+#[error("cannot decode log entry {index}")]
 pub struct EntryError {
     index: u64,
     #[source]
     source: CodecError,
 }
 
-/// The log. Copies are the same log.
+/// A handle to the Raft log. Clones share the same log.
 #[derive(Clone)]
 pub(super) struct LogStore(Arc<Shared>);
 
@@ -43,9 +44,9 @@ struct Shared {
     cache: Mutex<Cache>,
     writer: LogWriter,
     reader: LogReader,
-    /// Bytes of all entries ever appended by this process.
+    /// The total size of the entries appended by this process.
     appended: AtomicU64,
-    /// Appends up to this number were flushed.
+    /// The sequence number of the last flushed append.
     flushed: Arc<AtomicU64>,
 }
 
@@ -53,26 +54,26 @@ struct Shared {
 struct Cache {
     vote: Option<Vote>,
     committed: Option<LogId>,
-    /// Committed, but not yet written along with an entry.
+    /// Whether the commit index still has to be written with the next entry.
     committed_unwritten: bool,
     purged: Option<LogId>,
-    /// Index of the first entry that the log holds, and the last entry: on the disk or here.
+    /// The index of the first entry and the ID of the last, whether on disk or cached.
     first: Option<u64>,
     last: Option<LogId>,
-    /// The newest ones, without holes.
+    /// The newest entries, with no gaps.
     entries: VecDeque<Cached>,
-    /// Bytes of these on the disk, and how many there may be.
+    /// The encoded size of the cached entries, and its limit.
     bytes: usize,
     bytes_max: usize,
-    /// How many appends there were.
+    /// The number of appends so far.
     appends: u64,
 }
 
 struct Cached {
     entry: Entry,
-    /// Bytes on the disk.
+    /// The encoded size of the entry.
     bytes: usize,
-    /// Which append brought it; 0 for what was there at the start.
+    /// The sequence number of the append that added the entry, or 0 if it was loaded at startup.
     append: u64,
 }
 
@@ -81,7 +82,7 @@ impl LogStore {
         Self::with_cache(recovered, writer, CACHE_BYTES)
     }
 
-    /// The same, with so many bytes of entries kept in memory.
+    /// Creates a store that caches up to `bytes_max` bytes of entries.
     pub(super) fn with_cache(
         recovered: Recovered,
         writer: LogWriter,
@@ -110,35 +111,36 @@ impl LogStore {
         Ok(Self(Arc::new(Shared { cache, writer, reader, appended, flushed })))
     }
 
-    /// Where a snapshot stands and no vote does, somebody put the snapshot there: the next term must be a
-    /// later one than that of the snapshot's last entry.
+    /// Sets a vote if there is none. A snapshot without a vote was put there from outside Raft, and
+    /// the next term must be later than that of its last entry.
     pub(super) fn vote_at_least(&self, applied: &LogId) {
         let log::Position { term, node, .. } = position(applied);
         self.0.cache.lock().vote.get_or_insert_with(|| Vote::new(term, node));
     }
 
-    /// Bytes of all entries ever appended by this process.
+    /// Returns the total size of the entries appended by this process.
     pub(super) fn appended_bytes(&self) -> u64 {
         self.0.appended.load(Ordering::Relaxed)
     }
 
-    /// How many segments the log has on disk.
+    /// Returns the number of log segments on disk.
     pub(super) fn segments(&self) -> usize {
         self.0.writer.segments()
     }
 
-    /// The entry behind which so many bytes of the log stand; nothing if there are fewer.
+    /// Returns the index of the entry just before the last `bytes` bytes of the log, or `None` if
+    /// the log is shorter.
     pub(super) fn before_last(&self, bytes: u64) -> Option<u64> {
         self.0.reader.before_last(bytes)
     }
 
-    /// Whether the log's writer is at the disk.
+    /// Returns the handle that shows whether the log writer is waiting on the disk.
     pub(super) fn pulse(&self) -> Pulse {
         self.0.writer.pulse()
     }
 
-    /// Entries of a range, up to so many bytes, but for a single larger one: from memory, or from the disk
-    /// what is no longer there.
+    /// Reads a range of entries from the cache or the disk. Returns at most `bytes_max` bytes,
+    /// unless a single entry is larger.
     async fn range(&self, range: Range<u64>, bytes_max: usize) -> io::Result<Vec<Entry>> {
         let (from_disk, cached) = self.0.cache.lock().range(range, bytes_max);
         if from_disk.is_empty() {
@@ -152,7 +154,7 @@ impl LogStore {
             read.into_iter().map(entry).collect::<io::Result<Vec<_>>>()
         };
         let mut entries = simulation::blocking(read).await??;
-        // A bounded answer ends where the bound was met; the rest is asked for again.
+        // A size-limited read stops here, and the caller requests the rest later.
         if bytes_max == usize::MAX && as_u64(entries.len()) == from_disk.end - from_disk.start {
             entries.extend(cached);
         }
@@ -210,7 +212,7 @@ impl RaftLogStorage<Types> for LogStore {
     async fn save_vote(&mut self, vote: &Vote) -> Result<(), io::Error> {
         let (sender, flushed) = tokio::sync::oneshot::channel();
         let done = move |result| {
-            // Nobody waits only while the process ends.
+            // The receiver is gone only if the process is exiting.
             sender.send(result).ok();
         };
         let records = vec![Record::Vote(vote_to(vote))];
@@ -225,7 +227,8 @@ impl RaftLogStorage<Types> for LogStore {
         Ok(())
     }
 
-    /// Kept in memory and written with the next entry: it may be late, it must not cost a flush.
+    /// Keeps the commit index in memory and writes it with the next entry. It is allowed to lag,
+    /// and must not cost an extra flush.
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
         let mut cache = self.0.cache.lock();
         cache.committed = committed;
@@ -297,7 +300,7 @@ impl RaftLogStorage<Types> for LogStore {
 }
 
 impl Cache {
-    /// The next entry of the log.
+    /// Appends the next log entry.
     fn append(&mut self, cached: Cached) {
         let id = cached.entry.log_id;
         self.first = self.first.or_else(|| Some(id.index()));
@@ -310,7 +313,7 @@ impl Cache {
         self.entries.push_back(cached);
     }
 
-    /// Forgets the oldest entries past the bound, if the disk has them.
+    /// Evicts the oldest flushed entries until the cache is within its limit.
     fn trim(&mut self, flushed: u64) {
         while self.bytes > self.bytes_max
             && self.entries.front().is_some_and(|oldest| oldest.append <= flushed)
@@ -324,8 +327,8 @@ impl Cache {
         self.bytes = self.entries.iter().map(|cached| cached.bytes).sum();
     }
 
-    /// Which part of a range is to be read from the disk, and the entries behind that part: cut at a number
-    /// of bytes, but never empty for it.
+    /// Splits a range into the part to read from disk and the cached entries that follow. The
+    /// entries are limited to `bytes_max`, but the limit never excludes the first one.
     fn range(&self, range: Range<u64>, bytes_max: usize) -> (Range<u64>, Vec<Entry>) {
         let (Some(first), Some(last)) = (self.first, self.last) else { return (0..0, Vec::new()) };
         let range = range.start.max(first)..range.end.min(last.index().saturating_add(1));
@@ -345,7 +348,7 @@ impl Cache {
     }
 }
 
-/// An entry as the disk has it.
+/// Decodes an entry read from disk.
 pub(super) fn entry_from(at: log::Position, bytes: &[u8]) -> Result<Entry, EntryError> {
     let payload = decode_payload(bytes).map_err(|source| EntryError { index: at.index, source })?;
     Ok(Entry::new(log_id(at), payload))

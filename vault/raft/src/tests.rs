@@ -1,5 +1,5 @@
-//! openraft's own storage suite over our log and our snapshots; how entries are applied and proposals
-//! gathered.
+//! Runs openraft's storage test suite against our log and snapshots, and tests how entries are
+//! applied and proposals are batched.
 
 use std::io;
 use std::pin::pin;
@@ -42,7 +42,7 @@ use super::members::MemberChange;
 use super::store::LogStore;
 use super::types::{Entry, Payload, Proposal, Types, log_id};
 
-/// Makes an empty log and state machine in a folder of its own.
+/// A builder that creates an empty log and state machine in a new directory.
 struct Fresh;
 
 impl StoreBuilder<Types, LogStore, Machine, TestFolder> for Fresh {
@@ -74,16 +74,16 @@ fn stores(folder: &TestFolder) -> io::Result<(LogStore, Machine)> {
         folder: home.folder("snapshots")?,
         audit: Audit::none(),
         keys: Arc::new(Keys::new(ring, home, disk_key, Vec::new())),
-        // One cluster: the suite carries a snapshot from one manager to another.
+        // Use a fixed cluster ID, because the suite copies a snapshot from one manager to another.
         cluster: ClusterId::from_entropy([1; 17]),
     };
-    // Nothing that was flushed stays in memory: what is asked for comes from the disk.
+    // Disable the cache, so that flushed entries are read from disk.
     let log = LogStore::with_cache(recovered, writer, 0).map_err(io::Error::other)?;
     Ok((log, Machine::restore(shelf).map_err(io::Error::other)?))
 }
 
 #[test]
-fn openrafts_storage_suite_passes() {
+fn openraft_storage_suite_passes() {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     runtime.block_on(Suite::test_all(Fresh)).unwrap();
 }
@@ -98,7 +98,7 @@ fn entry(index: u64, action: Action) -> Entry {
 }
 
 #[test]
-fn who_watches_is_woken_for_what_runs_and_everybody_sees_all() {
+fn watchers_wake_only_for_workload_changes() {
     let folder = coffer_testkit::folder();
     let (_log, machine) = stores(&folder).unwrap();
     let mut views = machine.views();
@@ -122,13 +122,13 @@ fn who_watches_is_woken_for_what_runs_and_everybody_sees_all() {
         entry(2, Action::Secret(SecretAction::Create(Class::Secret, vec![secret]))),
         &mut done,
     );
-    assert!(!views.has_changed().unwrap(), "a new secret changes nothing that runs");
+    assert!(!views.has_changed().unwrap(), "a new secret does not affect running tasks");
     assert_eq!(views.borrow().state.secrets().len(), 1);
-    assert_eq!(held.state.secrets().len(), 0, "a view that is held stays as it is");
+    assert_eq!(held.state.secrets().len(), 0, "an existing view does not change");
 }
 
 #[test]
-fn a_snapshot_that_came_from_another_manager_under_a_drafts_name_is_taken_up() {
+fn received_snapshot_is_installed_from_temporary_file() {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let (one, other) = (coffer_testkit::folder(), coffer_testkit::folder());
@@ -146,7 +146,7 @@ fn a_snapshot_that_came_from_another_manager_under_a_drafts_name_is_taken_up() {
         let current = second.get_current_snapshot().await.unwrap().unwrap();
         assert_eq!(current.meta, built.meta);
         let SnapshotFile { folder, name, .. } = current.snapshot;
-        assert_eq!(folder.names().unwrap(), [name], "under its own name, in its own folder");
+        assert_eq!(folder.names().unwrap(), [name], "the snapshot has its final name and directory");
     });
 }
 
@@ -189,7 +189,7 @@ async fn consensus_of(folder: &TestFolder, raft_id: u64) -> Consensus {
 }
 
 #[test]
-fn proposals_that_come_together_are_all_answered_and_none_after_the_end() {
+fn concurrent_proposals_succeed_until_raft_stops() {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let folder = coffer_testkit::folder();
@@ -208,19 +208,19 @@ fn proposals_that_come_together_are_all_answered_and_none_after_the_end() {
         }
         indexes.sort_unstable();
         indexes.dedup();
-        assert_eq!(indexes.len(), 300, "each has an entry of its own");
+        assert_eq!(indexes.len(), 300, "each proposal has its own entry");
         consensus.stop().await;
-        assert!(matches!(consensus.unanswered(), ProposeError::Busy), "no other one is missing");
+        assert!(matches!(consensus.unanswered(), ProposeError::Busy), "a single manager reports Busy, not NoLeader");
         let late =
             consensus.propose(command(Action::Keys(KeysAction::UseEpoch(Epoch(1).into())))).await;
         assert!(matches!(late, Err(ProposeError::Stopped)), "{late:?}");
     });
 }
 
-/// Raft forgets who asks for a snapshot while it writes an older one.
+/// Raft drops a snapshot request while it is writing an older snapshot.
 #[test]
-fn who_asks_for_a_snapshot_while_an_older_one_is_written_gets_the_next() {
-    // Snapshots are written by a thread for what blocks. There is one, and it waits.
+fn snapshot_requested_during_another_is_still_written() {
+    // Snapshots are written on a blocking thread. Allow only one such thread, and keep it busy.
     let mut runtime = tokio::runtime::Builder::new_multi_thread();
     let runtime = runtime.enable_all().max_blocking_threads(1).build().unwrap();
     runtime.block_on(async {
@@ -232,7 +232,7 @@ fn who_asks_for_a_snapshot_while_an_older_one_is_written_gets_the_next() {
         let busy = tokio::task::spawn_blocking(move || gate.recv());
         let mut older = pin!(consensus.snapshot_now());
         timeout(Duration::ZERO, &mut older).await.unwrap_err();
-        // Raft heard what was asked before it answers this.
+        // By the time a proposal completes, Raft has seen the snapshot request.
         let propose =
             || consensus.propose(command(Action::Keys(KeysAction::UseEpoch(Epoch(1).into()))));
         propose().await.unwrap();
@@ -243,14 +243,14 @@ fn who_asks_for_a_snapshot_while_an_older_one_is_written_gets_the_next() {
         busy.await.unwrap().unwrap();
         let patience = Duration::from_secs(30);
         timeout(patience, older).await.unwrap().unwrap();
-        timeout(patience, newer).await.expect("the next one is written").unwrap();
+        timeout(patience, newer).await.expect("the second snapshot is written").unwrap();
         consensus.stop().await;
     });
 }
 
-/// Raft's own note of its last majority grows old then.
+/// With a single voter, Raft does not refresh the time of its last quorum acknowledgment.
 #[test]
-fn the_only_manager_with_a_vote_never_loses_its_majority() {
+fn single_voter_never_loses_quorum() {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let folder = coffer_testkit::folder();
@@ -259,7 +259,7 @@ fn the_only_manager_with_a_vote_never_loses_its_majority() {
         consensus.lead().await.unwrap();
         for has_learner in [false, true] {
             if has_learner {
-                // One that joins, and is lost before it votes.
+                // Add a manager that disappears before it becomes a voter.
                 let index = consensus.standing().membership_index;
                 consensus.change_members(index, MemberChange::SetMember(member(2))).await.unwrap();
             }
@@ -276,7 +276,7 @@ fn the_only_manager_with_a_vote_never_loses_its_majority() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_new_manager_whose_log_lists_only_the_founder_does_not_try_to_lead() {
+async fn new_manager_with_founder_only_log_does_not_campaign() {
     let folder = coffer_testkit::folder();
     let founder = consensus(&folder).await;
     founder.found(member(1)).await.unwrap();
@@ -290,7 +290,7 @@ async fn a_new_manager_whose_log_lists_only_the_founder_does_not_try_to_lead() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_retry_fails_instead_of_spinning_once_raft_has_stopped() {
+async fn retry_fails_after_raft_stops() {
     let folder = coffer_testkit::folder();
     let consensus = consensus(&folder).await;
     consensus.pause().await.unwrap();
@@ -300,7 +300,7 @@ async fn a_retry_fails_instead_of_spinning_once_raft_has_stopped() {
 }
 
 #[test]
-fn a_view_that_is_adopted_goes_on_under_one_new_manager() {
+fn adopted_view_starts_with_one_new_manager() {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
     runtime.block_on(async {
         let (folder, other) = (coffer_testkit::folder(), coffer_testkit::folder());
@@ -328,13 +328,13 @@ fn a_view_that_is_adopted_goes_on_under_one_new_manager() {
             (members[0].raft_id, members[0].node_id.as_str()),
             (raft_id, member(2).id.as_str())
         );
-        assert!(after.standing().term > term, "a later term than any before");
+        assert!(after.standing().term > term, "the term has increased");
         let (index, outcome) = after
             .propose(command(Action::Keys(KeysAction::UseEpoch(Epoch(1).into()))))
             .await
             .unwrap();
         assert!(index > raft_id);
-        assert_eq!(outcome, Outcome::Done, "the state is there");
+        assert_eq!(outcome, Outcome::Done, "the state was restored");
         after.stop().await;
     });
 }

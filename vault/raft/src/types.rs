@@ -1,4 +1,4 @@
-//! openraft's types, filled in with ours.
+//! The type configuration for openraft.
 
 use std::fmt;
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use coffer_core::node::peer_set::MemberList;
 use coffer_core::state::command::{Command, Outcome};
 use coffer_storage::log::Position;
 
-/// A command on its way through the log. Shown as nothing but that.
+/// A command passing through the log. It is formatted as just the word "command".
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Proposal(pub Arc<Command>);
 
@@ -26,17 +26,17 @@ impl fmt::Display for Proposal {
     }
 }
 
-/// What applying an entry gave; nothing for entries that are Raft's own.
+/// The outcome of applying an entry, or `None` for Raft's internal entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Answer(pub Option<Outcome>);
 
-/// A manager, as Raft's membership knows it.
+/// A manager's entry in the Raft membership.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Member {
     pub node_id: String,
-    /// Where other managers reach it: "IP:PORT".
+    /// The address that other managers connect to, as `IP:PORT`.
     pub addr: String,
-    /// The keys that it may prove on the peer link.
+    /// The keys that the manager may authenticate with on the peer link.
     pub keys: Vec<KeyPin>,
 }
 
@@ -69,7 +69,7 @@ impl fmt::Display for Member {
 }
 
 openraft::declare_raft_types!(
-    /// Everything that openraft is generic over.
+    /// The types that openraft is generic over.
     pub(crate) Types:
         D = Proposal,
         R = Answer,
@@ -87,13 +87,13 @@ pub(super) type Membership = openraft::Membership<u64, Member>;
 pub(super) type StoredMembership = openraft::type_config::alias::StoredMembershipOf<Types>;
 pub(super) type SnapshotMeta = openraft::type_config::alias::SnapshotMetaOf<Types>;
 
-/// A log ID of openraft as a place in our log.
+/// Converts an openraft log ID to a log position.
 pub(super) fn position(id: &LogId) -> Position {
     let leader = id.committed_leader_id();
     Position { term: leader.term, node: leader.node_id, index: id.index() }
 }
 
-/// A place in our log as openraft's log ID.
+/// Converts a log position to an openraft log ID.
 pub(super) fn log_id(position: Position) -> LogId {
     let leader = LeaderId { term: position.term, node_id: position.node };
     LogId::new(leader, position.index)

@@ -1,5 +1,5 @@
-//! A pair of sockets that keeps messages whole, carries descriptors, and ends when either side
-//! dies. It does not read what it carries.
+//! A socket pair that preserves message boundaries, carries file descriptors, and closes when
+//! either side dies. Message contents are opaque to this module.
 
 use std::io::{IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
@@ -15,27 +15,27 @@ use super::limits::{DESCRIPTORS_MAX, MESSAGE_BYTES_MAX};
 
 const DESCRIPTORS_SPACE: usize = rustix::cmsg_space!(ScmRights(DESCRIPTORS_MAX));
 
-/// Whether a call may wait.
+/// Whether a call may block.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Wait {
     Yes,
     No,
 }
 
-/// What arrived in one piece.
+/// A received message and its file descriptors.
 #[derive(Debug)]
 pub struct Message {
     pub(crate) bytes: Vec<u8>,
     pub(crate) descriptors: Vec<OwnedFd>,
 }
 
-/// Two connected ends; neither outlives an exec by accident.
+/// Creates a pair of connected close-on-exec sockets.
 pub fn pair() -> Result<(OwnedFd, OwnedFd), Errno> {
     let kind = SocketType::SEQPACKET;
     rustix::net::socketpair(AddressFamily::UNIX, kind, SocketFlags::CLOEXEC, None)
 }
 
-/// Sends one message with its descriptors. A message too long for the receiver is refused here.
+/// Sends one message with its descriptors. Rejects a message that is too long for the receiver.
 pub fn send(
     socket: impl AsFd,
     bytes: &[u8],
@@ -58,7 +58,7 @@ pub fn send(
     Ok(())
 }
 
-/// Receives one message; none when the other side is gone and everything that it said was read.
+/// Receives one message. Returns `None` once the peer is gone and all its messages have been read.
 pub(crate) fn receive(socket: impl AsFd, wait: Wait) -> Result<Option<Message>, Errno> {
     let mut buffer = [0; MESSAGE_BYTES_MAX];
     let mut space = [MaybeUninit::uninit(); DESCRIPTORS_SPACE];
@@ -68,7 +68,8 @@ pub(crate) fn receive(socket: impl AsFd, wait: Wait) -> Result<Option<Message>, 
     let received = loop {
         let mut parts = [IoSliceMut::new(&mut buffer)];
         match rustix::net::recvmsg(&socket, &mut parts, &mut control, flags) {
-            // A peer that died with unread requests leaves this once, before what it said last.
+            // If the peer died with unread requests, `ECONNRESET` is reported once, before its
+            // final messages.
             Err(Errno::INTR | Errno::CONNRESET) => {}
             other => break other?,
         }
@@ -91,7 +92,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_stay_whole_and_the_end_is_seen() {
+    fn message_boundaries_and_eof_are_preserved() {
         let (near, far) = pair().unwrap();
         let descriptor = rustix::fs::memfd_create("t", rustix::fs::MemfdFlags::CLOEXEC).unwrap();
         send(&near, b"one", &[descriptor.as_fd(), near.as_fd()], Wait::No).unwrap();
@@ -105,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn last_words_survive_unread_requests() {
+    fn final_message_survives_unread_requests() {
         let (near, far) = pair().unwrap();
         send(&far, b"never read", &[], Wait::No).unwrap();
         send(&near, b"last", &[], Wait::No).unwrap();
@@ -115,7 +116,7 @@ mod tests {
     }
 
     #[test]
-    fn oversize_messages_are_refused_on_both_sides() {
+    fn oversized_messages_are_rejected_on_both_sides() {
         let (near, far) = pair().unwrap();
         let long = vec![1; MESSAGE_BYTES_MAX + 1];
         assert_eq!(send(&near, &long, &[], Wait::No), Err(Errno::MSGSIZE));
@@ -125,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn nothing_to_read_is_told_apart_from_the_end() {
+    fn empty_socket_is_distinct_from_eof() {
         let (_near, far) = pair().unwrap();
         assert_eq!(receive(&far, Wait::No).map(|_| ()), Err(Errno::AGAIN));
     }

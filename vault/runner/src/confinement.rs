@@ -1,7 +1,9 @@
-//! What holds a task of a command: a seccomp filter, and control groups that bound its memory, processes and CPU and close the node
-//! port. The daemon finds out once what this machine offers, and says for each task what is to be made; the task's helper makes it.
+//! Confines command tasks with a seccomp filter, and with control groups that limit memory,
+//! processes and CPU and block the node port. The daemon probes the machine once and describes each
+//! task's confinement, which the task's helper then sets up.
 //!
-//! All groups lie below the daemon's own, so that whatever bounds the daemon's service bounds its tasks, too.
+//! All groups are nested under the daemon's, so limits on the daemon's service also apply to its
+//! tasks.
 
 mod group;
 mod hierarchy;
@@ -16,42 +18,44 @@ pub use group::Group;
 pub(super) use group::{GroupError, Setting};
 use hierarchy::{Controller, Hierarchy};
 
-/// The usual period of the kernel's scheduler, in microseconds; it takes quotas from a hundredth of it on.
+/// The kernel scheduler's default period, in microseconds. The smallest quota is 1% of it.
 const CPU_PERIOD_US: u64 = 100_000;
-/// The most process IDs that a kernel has.
+/// The kernel's maximum number of process IDs.
 const PIDS_MAX: u64 = 1 << 22;
 
-/// What holds one task. The default holds nothing.
+/// The restrictions on one task. The default has none.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Confinement {
     pub has_seccomp: bool,
-    /// One in each hierarchy.
+    /// One control group per hierarchy.
     pub groups: Vec<Group>,
 }
 
-/// What this machine offers to hold tasks.
+/// The confinement features available on this machine.
 #[derive(Debug, Clone, Default)]
 pub struct Confiner {
     has_seccomp: bool,
     hierarchies: Vec<Hierarchy>,
-    /// Of the group that all tasks of this daemon are in.
+    /// The name of the parent group of all this daemon's tasks.
     name: String,
-    /// What all tasks together may take.
+    /// The combined limits for all tasks.
     memory_bytes: u64,
     pids: u64,
-    /// Those of the daemon beside the node port. A task that took one during a restart would keep it from starting.
+    /// The daemon's ports other than the node port. A task that bound one during a restart would
+    /// prevent the daemon from starting.
     reserved_ports: Vec<u16>,
 }
 
-/// A limit that this machine cannot keep.
+/// An error for a limit that this machine cannot enforce.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "this node cannot keep --limit-{0}: its cofferd has no control group for that, and said why when it started"
+    "this node cannot enforce --limit-{0}: cofferd has no control group for it; see cofferd's startup log for the reason"
 )]
 pub struct LimitError(&'static str);
 
 impl Confiner {
-    /// Looks at the machine, and says in the log what it lacks. On cgroup v2 it moves the daemon into a group below its own.
+    /// Probes the machine and logs any missing features. On cgroup v2, this moves the daemon into a
+    /// child of its current group.
     pub fn of_machine(run_dir: &Path, memory_bytes: Option<u64>, reserved_ports: Vec<u16>) -> Self {
         // Several daemons may share one group.
         let digest =
@@ -80,7 +84,7 @@ impl Confiner {
         confiner
     }
 
-    /// Returns the memory that all tasks of commands may take together.
+    /// Returns the combined memory limit for all command tasks.
     pub fn memory_bytes(&self) -> u64 {
         self.memory_bytes
     }
@@ -91,33 +95,34 @@ impl Confiner {
 
     fn tell(&self) {
         if !self.has_seccomp {
-            tracing::warn!("tasks have no seccomp filter: this kernel or architecture has none");
+            tracing::warn!("tasks have no seccomp filter: it is not supported on this kernel or architecture");
         }
         let missing = Controller::ALL.into_iter().filter(|one| !self.has(*one));
         let missing: Vec<_> = missing.map(Controller::word).collect();
         if !missing.is_empty() {
             tracing::warn!(
-                cure = "run cofferd as its systemd service, which has Delegate=yes, or by: systemd-run [--user] --scope -p Delegate=yes cofferd",
-                "tasks are not limited in {}: cofferd has no control group of its own with these controllers",
+                hint = "run cofferd as its systemd service, which sets Delegate=yes, or with: systemd-run [--user] --scope -p Delegate=yes cofferd",
+                "tasks are not limited by these cgroup controllers, which were not delegated to cofferd: {}",
                 missing.join(", ")
             );
         }
         if !self.hierarchies.iter().any(|one| one.closes_ports) {
             tracing::warn!(
-                "tasks can reach the node port: closing it needs root, cgroup v2 and BPF"
+                "tasks can reach the node port: blocking it requires root, cgroup v2 and BPF"
             );
         }
         if self.has(Controller::Memory) {
-            tracing::info!(mib = self.memory_bytes >> 20, "memory for all tasks together");
+            tracing::info!(mib = self.memory_bytes >> 20, "combined memory limit for all tasks");
         }
     }
 
-    /// Where the hierarchies are mounted. A task of the daemon's own user could lift its limits there.
+    /// Returns the cgroup mount points. A task running as the daemon's user could use them to raise
+    /// its own limits.
     pub fn mounts(&self) -> Vec<PathBuf> {
         self.hierarchies.iter().map(|one| one.mount.clone()).collect()
     }
 
-    /// What holds a task with these limits, and keeps it from these ports.
+    /// Builds the confinement that applies `limits` to a task and blocks `ports`.
     pub fn confine(
         &self,
         task: &str,
@@ -133,7 +138,7 @@ impl Confiner {
                 return Err(LimitError(controller.word()));
             }
         }
-        // The first process of its namespace is ours.
+        // Add one for our init process in the task's PID namespace.
         let pids = if limits.pids == 0 { TASK_PIDS_DEFAULT } else { limits.pids }.saturating_add(1);
         let own = Limits { pids: pids.min(PIDS_MAX), ..limits };
         let all = Limits { memory_bytes: self.memory_bytes, pids: self.pids, nano_cpus: 0 };
@@ -152,12 +157,14 @@ impl Confiner {
     }
 }
 
-/// A tenth stays for the daemon and the system, and more on a small machine.
+/// Returns the memory available to tasks. A tenth is reserved for the daemon and the system, or
+/// more on a small machine.
 fn memory_for_tasks(total: u64) -> u64 {
     total - (total / 10).max(TASKS_MEMORY_LEFT_BYTES).min(total / 2)
 }
 
-/// Swap would be a way around a limit on memory, and would put secrets on a disk.
+/// Translates limits into cgroup settings. Swap is disabled because it would bypass the memory
+/// limit and put secrets on disk.
 fn settings(hierarchy: &Hierarchy, limits: Limits) -> Vec<Setting> {
     let Limits { nano_cpus, memory_bytes, pids } = limits;
     let quota = (nano_cpus / (1_000_000_000 / CPU_PERIOD_US)).max(CPU_PERIOD_US / 100);
@@ -170,7 +177,7 @@ fn settings(hierarchy: &Hierarchy, limits: Limits) -> Vec<Setting> {
             vec![
                 Setting::new("memory.limit_in_bytes", memory_bytes),
                 Setting::new("memory.swappiness", 0),
-                // Version 1 counts the buffers of sockets apart.
+                // cgroup v1 accounts for socket buffers separately.
                 Setting::new("memory.kmem.tcp.limit_in_bytes", memory_bytes),
             ]
         }
@@ -207,7 +214,7 @@ mod tests {
     }
 
     #[test]
-    fn limits_become_the_files_of_each_version() {
+    fn limits_map_to_cgroup_v1_and_v2_files() {
         let some = Limits { nano_cpus: 500_000_000, memory_bytes: 64, pids: 5 };
         for (is_v2, limits, expected) in [
             (true, Limits::default(), "pids.max=4097"),
@@ -236,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn a_limit_that_the_machine_cannot_keep_is_refused_and_not_passed_over() {
+    fn unenforceable_limit_is_rejected() {
         let machine = confiner(false, &[Controller::Pids]);
         let limits = Limits { pids: 5, ..Limits::default() };
         machine.confine("t", limits, &[]).unwrap();

@@ -1,8 +1,9 @@
-//! The runner of images: one task as a container of the local Docker Engine.
+//! Runs a task as a container on the local Docker Engine.
 //!
-//! As behind a command stands a helper process behind each container (`cofferd launch container`). It speaks as that of a
-//! command does, so that whatever holds tasks, signals them, asks how they are and reads what they write need not know
-//! what they are. It never sees a value: the file system with them passes through its hands as a mount.
+//! Like a command, each container has a helper process (`cofferd launch container`). Both helpers
+//! use the same protocol, so the code that holds tasks, signals them, checks their health and reads
+//! their output does not need to tell them apart. The helper never sees a secret value: it only
+//! passes the file system along as a mount.
 
 mod engine;
 mod frames;
@@ -33,35 +34,35 @@ use super::limits::{CONTAINER_START_MAX, IMAGE_PULL_MAX};
 use super::task::{RunningTask, TaskMounts, answer, unexpected};
 use plan::Plan;
 
-/// A container as the caller describes it.
+/// The caller's description of a container.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ContainerSpec {
-    /// What it is called; one that is called so already is replaced.
+    /// The container's name. An existing container with this name is replaced.
     pub name: String,
     /// A repository, and the tag or digest of one of its images.
     pub image: (String, String),
-    /// Where these are empty, the image says it.
+    /// For this and the next three fields, an empty value selects the image's default.
     pub entrypoint: Vec<String>,
     pub arguments: Vec<String>,
     pub workdir: Option<PathBuf>,
     pub user: String,
-    /// `NAME=value` each, over those of the image.
+    /// `NAME=value` pairs, which override the image's environment.
     pub env: Vec<String>,
     pub hostname: Option<String>,
     pub labels: BTreeMap<String, String>,
-    /// More of its description, in the engine's words.
+    /// Additional settings, in the Docker Engine's JSON format.
     pub settings: Value,
-    /// Absolute paths in the container, and the files behind them.
+    /// Absolute paths in the container, and the files that they link to.
     pub links: Vec<(String, String)>,
-    /// A directory for its files on their way, that nobody else uses. It is made.
+    /// A private staging directory for the container's files. It is created automatically.
     pub way: PathBuf,
-    /// What tells whether it is well; empty if nobody asks.
+    /// The health check command, or empty if there is none.
     pub test: Vec<String>,
-    /// Asked instead is what its image says, if it says something.
+    /// Whether to use the image's health check instead, if it has one.
     pub uses_own_test: bool,
 }
 
-/// A container that was made, and not started. Dropped, it is removed.
+/// A container that has been created but not started. Dropping it removes the container.
 pub struct Container {
     helper: Helper,
     id: String,
@@ -69,7 +70,8 @@ pub struct Container {
 }
 
 impl Container {
-    /// Fetches its image if that is not there, and makes it. `registry` is what the engine shows to a registry.
+    /// Pulls the image if necessary and creates the container. `registry` holds the credentials
+    /// that the engine presents to the registry.
     pub async fn make(
         engine: &Engine,
         spec: &ContainerSpec,
@@ -86,7 +88,7 @@ impl Container {
                     tracing::warn!(
                         container = spec.name,
                         warnings,
-                        "the Docker Engine ignored some options of a task"
+                        "the Docker Engine ignored some task options"
                     );
                 }
                 let check = serde_json::from_str(&check).unwrap_or_default();
@@ -96,17 +98,17 @@ impl Container {
         }
     }
 
-    /// What the engine knows it by.
+    /// Returns the container's ID in the Docker Engine.
     pub fn id(&self) -> &str {
         &self.id
     }
 
-    /// The check of its image, as the engine says it, if that is to be used.
+    /// Returns the image's health check in the engine's format, if it should be used.
     pub fn check(&self) -> &Value {
         &self.check
     }
 
-    /// Starts it. The first process of a container that is over at once has the number 0.
+    /// Starts the container. If it exits immediately, its init PID is reported as 0.
     pub async fn start(self) -> Result<RunningTask, LaunchError> {
         let Self { mut helper, .. } = self;
         helper.requests.send(Request::Go).await.map_err(|_| LaunchError::HelperLost)?;
@@ -117,7 +119,8 @@ impl Container {
     }
 }
 
-/// Program and arguments of a check in Docker's form; empty if there is none.
+/// Extracts the program and arguments from a Docker health check. Returns an empty list if there is
+/// no check.
 pub fn test_of(check: &Value) -> Vec<String> {
     let words = check["Test"].as_array().into_iter().flatten().filter_map(Value::as_str);
     match words.collect::<Vec<_>>()[..] {

@@ -1,5 +1,5 @@
-//! The messages between the daemon, a task's helper and the first process of its namespace. Small,
-//! each in one datagram; the described task itself travels as a descriptor beside the first.
+//! The messages between the daemon, a task's helper and its init process. Each fits in one
+//! datagram. The task spec is passed as a file descriptor with the first message.
 
 use coffer_proto::processes as wire;
 use coffer_proto::processes::launch_report::Told;
@@ -10,70 +10,70 @@ use super::error::{Failure, Step};
 use super::limits::SUBJECT_BYTES_MAX;
 use super::message::{self, DecodeError};
 
-/// Downwards: from the daemon to the helper, and on to the first process.
+/// A message from the daemon to the helper, or from the helper to the init process.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Request {
-    /// Set a task up; the descriptors of its description and of its secrets come along.
+    /// Set up a task. The message carries descriptors for its spec and its secrets.
     Begin,
-    /// The user namespace has its map (helper to first process).
+    /// The user namespace's ID map has been written (helper to init).
     Mapped,
     /// Start the command.
     Go,
     /// Send a signal to the command.
     Signal { signal: i32 },
-    /// Send a signal to the command, and end everything when the time is over.
+    /// Send a signal to the command, and kill the task after the grace period.
     Stop { signal: i32, grace_ms: u64 },
-    /// Run the task's test, beside its command.
+    /// Run the task's health check alongside its command.
     Probe { number: u32 },
-    /// The test takes too long: end it.
+    /// Kill the health check, which has timed out.
     EndProbe,
-    /// Something that only a newer daemon asks for.
+    /// An unrecognized request from a newer daemon.
     Unknown,
 }
 
-/// Upwards: from the first process to the helper, and on to the daemon.
+/// A message from the init process to the helper, or from the helper to the daemon.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Report {
-    /// Map the numbers from zero up to `first` and up (first process to helper).
+    /// Map `count` IDs, starting at zero, to host IDs starting at `first` (init to helper).
     MapIds {
         first: u32,
         count: u32,
     },
-    /// All is set up but the command is not started. Only the helper knows the PID as the daemon
-    /// sees it.
+    /// Setup is complete, but the command has not started. Only the helper knows the PID in the
+    /// daemon's namespace.
     Ready {
         init_pid: u32,
     },
-    /// The command runs; to the helper comes its descriptor, for signals.
+    /// The command is running. The helper also receives its pidfd, for sending signals.
     Started,
     Failed(Failure),
-    /// The command is over, and so is everything that it started.
+    /// The command and all its descendants have exited.
     Ended(TaskEnd),
-    /// A test is over.
+    /// A health check has finished.
     Probed {
         number: u32,
         end: TaskEnd,
     },
-    /// A container is made, and not started.
+    /// A container has been created but not started.
     Made {
         container: String,
-        /// What the engine left out of what it was asked for; mostly nothing.
+        /// The engine's warnings about ignored options. Usually empty.
         warnings: String,
-        /// The health check of its image, in the engine's words; mostly nothing.
+        /// The image's health check, in the engine's format. Usually empty.
         check: String,
     },
-    /// The Docker Engine said no, or nothing: in its words.
+    /// The Docker Engine rejected a request or did not respond. Contains the error message.
     Refused(String),
-    /// Something that only another version tells.
+    /// An unrecognized report from another version.
     Unknown,
 }
 
-/// How a command ended.
+/// A command's exit status.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum TaskEnd {
     Exited(i32),
     Signalled(i32),
-    /// The kernel killed it, or what its shell waited for.
+    /// The OOM killer killed the command, or a process that its shell was waiting for.
     OutOfMemory {
         is_at_own_limit: bool,
     },
@@ -114,13 +114,13 @@ impl Request {
     }
 }
 
-/// As much of a text of the engine's as a message takes.
+/// Truncates text from the engine to fit in a message.
 fn short(text: &str) -> String {
     text.get(..text.floor_char_boundary(SUBJECT_BYTES_MAX)).unwrap_or_default().to_owned()
 }
 
 impl TaskEnd {
-    /// What a shell exits with when its command got SIGKILL.
+    /// A shell's exit code when its command is killed by SIGKILL.
     pub(super) const KILLED_CODE: i32 = 128 + libc::SIGKILL;
 
     pub(super) fn is_killed(self) -> bool {
@@ -243,7 +243,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_are_written_as_they_always_were() {
+    fn messages_match_golden_bytes() {
         let messages = requests().iter().map(Request::encode).collect::<Vec<_>>();
         coffer_testkit::assert_golden("launch-requests", &messages.concat());
         let messages = reports().iter().map(Report::encode).collect::<Vec<_>>();
@@ -251,7 +251,7 @@ mod tests {
     }
 
     #[test]
-    fn messages_survive_the_way() {
+    fn messages_round_trip() {
         for request in requests() {
             assert_eq!(Request::decode(&request.encode()), Ok(request));
         }
@@ -262,7 +262,7 @@ mod tests {
 
     // Case 52.
     #[test]
-    fn changed_messages_never_panic() {
+    fn corrupted_messages_never_panic() {
         let encoded = reports().map(|r| r.encode());
         let places = encoded.iter().flat_map(|bytes| (0..bytes.len()).map(move |at| (bytes, at)));
         for (bytes, at) in places {
@@ -275,7 +275,7 @@ mod tests {
     }
 
     #[test]
-    fn what_another_version_asks_or_tells_is_passed_over_and_a_step_is_not() {
+    fn unknown_messages_are_tolerated_but_unknown_steps_fail() {
         let later = [0xc2, 0x3e, 0];
         assert_eq!(Request::decode(&later), Ok(Request::Unknown));
         assert_eq!(Report::decode(&later), Ok(Report::Unknown));

@@ -1,5 +1,5 @@
-//! The daemon's side of one helper process: its start, the messages to and from it, and its burial.
-//! It goes on until the helper is reaped, even when nobody waits for the task any more.
+//! The daemon's side of one helper process: starts it, exchanges messages with it, and reaps it.
+//! The driver runs until the helper is reaped, even if the task has been abandoned.
 
 use std::ffi::OsStr;
 use std::io::{self, Write};
@@ -19,10 +19,10 @@ use super::limits::{REAP_MAX, REQUESTS_QUEUED_MAX};
 use super::line::Line;
 use super::task::{TaskExit, TaskMounts};
 
-/// Reports that a caller may still have to read: ready, started, failed.
+/// The capacity of the queue of unread reports: ready, started and failed.
 const REPORTS_QUEUED_MAX: usize = 4;
 
-/// What the caller keeps of a started helper. Once it is dropped, the helper and its task end.
+/// The caller's handle to a running helper. Dropping it stops the helper and its task.
 pub(super) struct Helper {
     pub(super) requests: mpsc::Sender<Request>,
     pub(super) reports: mpsc::Receiver<Report>,
@@ -30,11 +30,11 @@ pub(super) struct Helper {
     pub(super) probed: watch::Receiver<Option<(u32, TaskEnd)>>,
     pub(super) stdout: ChildStdout,
     pub(super) stderr: ChildStderr,
-    /// The same socket again, for whoever goes on with the task after this process.
+    /// A duplicate of the socket, so that another process can take over the task later.
     pub(super) socket: OwnedFd,
 }
 
-/// Starts a helper in its `role` and hands it what to start.
+/// Starts a helper in the given `role` and sends it the task description.
 pub(super) fn start(
     role: Option<&str>,
     description: &[u8],
@@ -43,7 +43,7 @@ pub(super) fn start(
     let description = described(description)?;
     let (socket, theirs) = channel::pair()?;
     let begin = Request::Begin.encode();
-    // Before there is a helper: the socket holds the message until it reads.
+    // Send before spawning the helper. The socket buffers the message until the helper reads it.
     let TaskMounts { secrets, configs } = &mounts;
     let mut descriptors = vec![description.as_fd(), secrets.as_fd()];
     descriptors.extend(configs.iter().map(AsFd::as_fd));
@@ -52,8 +52,8 @@ pub(super) fn start(
     let again = socket.try_clone().map_err(IntoErrno::into_errno)?;
     let socket = Line::of(socket)?;
     let mut child = spawn(role, theirs).map_err(IntoErrno::into_errno)?;
-    let stdout = child.stdout.take().expect("it was asked for as a pipe");
-    let stderr = child.stderr.take().expect("it was asked for as a pipe");
+    let stdout = child.stdout.take().expect("stdout was configured as a pipe");
+    let stderr = child.stderr.take().expect("stderr was configured as a pipe");
     let (to_driver, requests) = mpsc::channel(REQUESTS_QUEUED_MAX);
     let (to_caller, reports) = mpsc::channel(REPORTS_QUEUED_MAX);
     let (probes, probed) = watch::channel(None);
@@ -71,14 +71,15 @@ fn drive(driver: Driver) -> watch::Receiver<Option<TaskExit>> {
     exit_seen
 }
 
-/// The ways to and from a helper.
+/// The channels to and from a helper.
 pub(super) struct Ways {
     pub(super) requests: mpsc::Sender<Request>,
     pub(super) exit: watch::Receiver<Option<TaskExit>>,
     pub(super) probed: watch::Receiver<Option<(u32, TaskEnd)>>,
 }
 
-/// Goes on with a helper that another process started. Whoever that process left it to buries it.
+/// Adopts a helper that another process started. The helper's current parent is responsible for
+/// reaping it.
 pub(super) fn go_on(socket: OwnedFd) -> Result<Ways, Errno> {
     let socket = Line::of(socket)?;
     let (to_driver, requests) = mpsc::channel(REQUESTS_QUEUED_MAX);
@@ -88,7 +89,7 @@ pub(super) fn go_on(socket: OwnedFd) -> Result<Ways, Errno> {
     Ok(Ways { requests: to_driver, exit, probed })
 }
 
-/// The described task as a file without a name: it has no bound of a datagram.
+/// Writes the task description to a memfd, which avoids the datagram size limit.
 fn described(description: &[u8]) -> Result<OwnedFd, Errno> {
     let descriptor = rustix::fs::memfd_create("task", MemfdFlags::CLOEXEC)?;
     let mut file = std::fs::File::from(descriptor);
@@ -106,7 +107,7 @@ fn spawn(role: Option<&str>, socket: OwnedFd) -> io::Result<Child> {
         .stdin(Stdio::from(socket))
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
-        // A signal from the daemon's terminal is the daemon's business.
+        // Keep signals from the daemon's terminal away from the helper.
         .process_group(0)
         .spawn()
 }
@@ -116,7 +117,7 @@ struct Driver {
     /// `None` if another process started it.
     child: Option<Child>,
     requests: mpsc::Receiver<Request>,
-    /// Those that a caller waits for once, and how tests ended.
+    /// The channels for one-time reports and for health check results.
     reports: (mpsc::Sender<Report>, watch::Sender<Option<(u32, TaskEnd)>>),
 }
 
@@ -136,19 +137,18 @@ impl Driver {
         }
     }
 
-    /// Carries messages until the task is over, the helper is lost, or nobody wants the task any
-    /// more.
+    /// Relays messages until the task exits, the helper is lost, or the task is abandoned.
     async fn relay(&mut self) -> Result<TaskEnd, String> {
-        let lost = |errno: Errno| format!("helper process cannot be heard: {errno}");
+        let lost = |errno: Errno| format!("cannot read from the helper process: {errno}");
         loop {
             tokio::select! {
                 request = self.requests.recv() => match request {
-                    None => return Err("task was given up".to_owned()),
-                    // A helper that is gone said why, and that is still to be read.
+                    None => return Err("task was abandoned".to_owned()),
+                    // If the helper has exited, its final report explains why and is read next.
                     Some(request) => drop(self.socket.send(&request.encode()).await),
                 },
                 message = self.socket.receive() => match message.map_err(lost)? {
-                    None => return Err("helper process ended before its task".to_owned()),
+                    None => return Err("helper process exited before its task".to_owned()),
                     Some(message) => if let Some(end) = self.take(&message)? {
                         return Ok(end);
                     },
@@ -173,7 +173,7 @@ impl Driver {
                     Report::Refused(text) => Err(text.clone()),
                     _ => Ok(None),
                 };
-                // A caller that no longer listens for it has the exit to look at.
+                // A caller that is no longer reading reports still sees the exit status.
                 self.reports.0.try_send(report).ok();
                 told
             }
@@ -182,22 +182,22 @@ impl Driver {
     }
 }
 
-/// Tells a helper that still lives to end, and waits until it has; hurries it when it takes too
-/// long.
+/// Asks the helper to exit and waits for it, killing it after a timeout.
 async fn reap(child: Option<Child>, socket: &Line) {
-    // To the helper this is the daemon's end. Its own end of the socket closes when it dies, not
-    // before.
+    // To the helper, this looks as if the daemon exited. The helper's end of the socket closes only
+    // when it dies.
     socket.hang_up();
     let silence = async { while let Ok(Some(_)) = socket.receive().await {} };
     let is_late = tokio::time::timeout(REAP_MAX, silence).await.is_err();
     let Some(mut child) = child else { return };
     if is_late {
-        tracing::warn!(pid = child.id(), "a task's helper process does not end and is killed");
+        tracing::warn!(pid = child.id(), "killing a task's helper process because it did not exit");
         child.kill().ok();
     }
-    // It is dying: this takes a moment, and takes it out of the kernel's table.
+    // The helper is already exiting, so this is quick. It removes the zombie from the process
+    // table.
     let reaped = tokio::task::spawn_blocking(move || child.wait()).await;
     if !matches!(reaped, Ok(Ok(_))) {
-        tracing::warn!("a task's helper process cannot be reaped");
+        tracing::warn!("cannot reap a task's helper process");
     }
 }

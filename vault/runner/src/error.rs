@@ -1,4 +1,4 @@
-//! What can go wrong between a described task and a running one, told by the step that failed.
+//! Errors from launching a task, identified by the step that failed.
 
 use rustix::io::Errno;
 use thiserror::Error;
@@ -7,14 +7,14 @@ use super::confinement::GroupError;
 use super::limits::SUBJECT_BYTES_MAX;
 use super::spec::SpecError;
 
-/// Why a task was not started. Nothing of it is left when this is returned.
+/// An error from starting a task. The task has been fully cleaned up when this is returned.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum LaunchError {
     #[error(transparent)]
     Spec(#[from] SpecError),
     #[error("exec: {command:?}: {}", missing(.command))]
     CommandNotFound { command: String },
-    #[error("exec: {command:?}: not an executable file, or out of the task's reach")]
+    #[error("exec: {command:?}: not an executable file, or not accessible to the task")]
     CommandNotExecutable { command: String },
     #[error("working directory {path:?}: {errno}")]
     WorkingDirectory { path: String, errno: Errno },
@@ -24,18 +24,18 @@ pub enum LaunchError {
     Helper(Errno),
     #[error("{0}")]
     Engine(String),
-    /// A secret that is no environment variable, and why.
+    /// A secret cannot be used as an environment variable. Contains the reason.
     #[error("{0}")]
     Variable(String),
-    #[error("helper process ended without an answer")]
+    #[error("helper process exited without responding")]
     HelperLost,
-    #[error("helper process did not answer within {secs} s")]
+    #[error("helper process did not respond within {secs} s")]
     TimedOut { secs: u64 },
 }
 
 impl LaunchError {
-    /// The code that a shell would give for the same failure: 127 not found, 126 not executable,
-    /// else 125.
+    /// Returns the exit code that a shell would use: 127 for not found, 126 for not executable, and
+    /// 125 otherwise.
     pub fn exit_code(&self) -> i32 {
         match self {
             Self::CommandNotFound { .. } => 127,
@@ -79,11 +79,11 @@ fn missing(command: &str) -> &'static str {
     if command.contains('/') {
         "no such file, or its interpreter is missing"
     } else {
-        "not found in the PATH of the task"
+        "not found in the task's PATH"
     }
 }
 
-/// What was being done for a task when it failed.
+/// A step in launching a task, used to report where it failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
 pub enum Step {
@@ -113,31 +113,31 @@ pub enum Step {
     Seccomp,
 }
 
-/// Every step with its words, in the order of its number.
+/// Every step and its description, indexed by step number.
 const STEPS: [(Step, &str); 24] = [
     (Step::Message, "talking to the helper process"),
     (Step::Descriptors, "closing inherited descriptors"),
-    (Step::Namespaces, "making PID and IPC namespaces"),
-    (Step::Init, "starting the first process of the namespace"),
+    (Step::Namespaces, "creating PID and IPC namespaces"),
+    (Step::Init, "starting the init process"),
     (Step::Signals, "resetting signals"),
     (Step::Session, "leaving the daemon's session"),
-    (Step::MountNamespace, "making a mount namespace"),
+    (Step::MountNamespace, "creating a mount namespace"),
     (Step::Hide, "hiding a directory"),
     (Step::Proc, "mounting a fresh /proc"),
     (Step::Devices, "mounting fresh devices"),
     (Step::Scratch, "mounting a scratch directory"),
     (Step::Run, "mounting a fresh /run"),
-    (Step::Resolver, "keeping the resolver's file"),
+    (Step::Resolver, "preserving the resolver configuration"),
     (Step::Secrets, "mounting the secrets"),
-    (Step::UserNamespace, "making a user namespace"),
+    (Step::UserNamespace, "creating a user namespace"),
     (Step::IdMap, "mapping users into the namespace"),
-    (Step::User, "becoming the task's user"),
-    (Step::Capabilities, "giving up capabilities"),
+    (Step::User, "switching to the task's user"),
+    (Step::Capabilities, "dropping capabilities"),
     (Step::WorkingDirectory, "entering the working directory"),
     (Step::Command, "starting the command"),
     (Step::HostName, "setting the host name"),
     (Step::Variable, "putting a secret into the environment"),
-    (Step::Group, "making a control group"),
+    (Step::Group, "creating a control group"),
     (Step::Seccomp, "filtering system calls"),
 ];
 
@@ -158,11 +158,11 @@ impl std::fmt::Display for Step {
     }
 }
 
-/// A failed step on its way from a helper process to the daemon.
+/// A failed step, as reported by a helper process to the daemon.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Failure {
     pub(super) step: Step,
-    /// The path, command or thing that the step was about.
+    /// The path, command or other object that the step was acting on.
     pub(super) subject: String,
     pub(super) errno: Errno,
 }
@@ -175,7 +175,7 @@ impl Failure {
     }
 }
 
-/// Both faces of a failed system call.
+/// A conversion to `Errno` from both of the error types that system calls return.
 pub(super) trait IntoErrno {
     fn into_errno(self) -> Errno;
 }
@@ -192,7 +192,7 @@ impl IntoErrno for std::io::Error {
     }
 }
 
-/// Names the step that a failed call belongs to.
+/// An extension trait that tags an error with the launch step that caused it.
 pub(super) trait At<T> {
     fn at(self, step: Step, subject: &str) -> Result<T, Failure>;
 }
@@ -217,15 +217,15 @@ mod tests {
     }
 
     #[test]
-    fn a_command_that_cannot_run_is_told_as_a_shell_would() {
+    fn exec_failures_use_shell_exit_codes() {
         let rows = [
-            ("x", Errno::NOENT, 127, "exec: \"x\": not found in the PATH of the task"),
+            ("x", Errno::NOENT, 127, "exec: \"x\": not found in the task's PATH"),
             ("/x", Errno::NOENT, 127, "exec: \"/x\": no such file, or its interpreter is missing"),
             (
                 "/",
                 Errno::ACCESS,
                 126,
-                "exec: \"/\": not an executable file, or out of the task's reach",
+                "exec: \"/\": not an executable file, or not accessible to the task",
             ),
             (
                 "x",

@@ -1,8 +1,10 @@
-//! `cofferd launch`: the processes between the daemon and a task. The outer one
-//! makes the namespaces, watches, and passes output on; the inner one (`launch init`) is the first process of the
-//! task's PID namespace. Behind a container stands `launch container`. None of them keeps a
-//! descriptor that it does not need, or sees a secret value, but for those that a command wants in
-//! its environment: the inner one reads them, and forgets them once the command has started.
+//! `cofferd launch`: the processes between the daemon and a task. The outer helper creates the
+//! namespaces, monitors the task and relays its output. The inner one (`launch init`) is the init
+//! process of the task's PID namespace. Containers use `launch container` instead.
+//!
+//! None of them keeps a descriptor that it does not need. None sees a secret value either, except
+//! that the init process reads secrets for the command's environment and wipes them once the
+//! command has started.
 
 mod init;
 mod mounts;
@@ -25,17 +27,17 @@ use super::error::{At, Failure, Step};
 
 /// The first argument of the helper's command line.
 pub(super) const LAUNCH: &str = "launch";
-/// The second one, of the first process in the namespace.
+/// The second argument for the init process.
 const INIT: &str = "init";
-/// The same of a helper whose task is a container.
+/// The second argument for a container's helper.
 pub(super) const CONTAINER: &str = "container";
-/// What both are called in a list of processes, wherever the file lies.
+/// The program name shown in process listings, regardless of the executable's path.
 pub(super) const NAME: &str = "cofferd";
-/// The running program, even when the file was replaced meanwhile.
+/// A path to the running executable that works even after the file has been replaced.
 pub(super) const SELF: &str = "/proc/self/exe";
 
-/// Runs a helper process. To be called before any thread is started, when the first argument is
-/// `launch`.
+/// Runs a helper process. Call this when the first argument is `launch`, before starting any
+/// thread.
 pub fn main() -> ExitCode {
     let role = std::env::args_os().nth(2);
     match role.as_deref() {
@@ -46,14 +48,14 @@ pub fn main() -> ExitCode {
     }
 }
 
-/// Runs under a name of its own; without one the kernel would show that of the link it was started
-/// by.
+/// Sets the process name and runs `role`. By default, the kernel would use the name of the
+/// `/proc/self/exe` link.
 fn named(name: &CStr, role: fn() -> ExitCode) -> ExitCode {
     rustix::thread::set_name(name).ok();
     role()
 }
 
-/// The socket to whoever started this process: its standard input.
+/// Returns standard input, which is the socket to the parent process.
 fn upstream() -> Stdin {
     std::io::stdin()
 }
@@ -62,7 +64,7 @@ fn report(report: &Report, descriptors: &[BorrowedFd<'_>]) -> Result<(), Failure
     channel::send(upstream(), &report.encode(), descriptors, Wait::Yes).at(Step::Message, "upwards")
 }
 
-/// Waits for the next message; none when the other side is gone.
+/// Receives the next message, or `None` if the peer is gone.
 fn next(socket: impl AsFd, wait: Wait) -> Result<Option<Message>, Failure> {
     channel::receive(socket, wait).at(Step::Message, "receiving")
 }

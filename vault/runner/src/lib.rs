@@ -1,11 +1,10 @@
-//! The runners. A command is started in mount, PID and IPC namespaces of its own, as
-//! a user of its own, with `/run/secrets` and nothing else of the host's `/run`, and ends all of it
-//! together. It decides nothing about which task runs, and restarts nothing. It reads no secret, but for
-//! those that a command finds in its environment.
+//! The task runners. A command runs in its own mount, PID and IPC namespaces, as its own user, with
+//! `/run/secrets` in place of the host's `/run`. All of its processes are stopped together. This
+//! crate does not decide which tasks run and does not restart them. It only reads the secrets that
+//! go into a command's environment.
 //!
-//! Three processes stand behind a task: this daemon, a helper (`cofferd launch`), and the first
-//! process of the task's PID namespace. Each ends when the one above it does, however that one
-//! ended.
+//! Three processes manage each task: the daemon, a helper (`cofferd launch`), and the init process
+//! of the task's PID namespace. Each exits when the one above it does, whatever the cause.
 
 pub mod channel;
 mod confinement;

@@ -1,4 +1,4 @@
-//! A socket of whole messages under tokio's eyes.
+//! An async wrapper for a message-oriented socket.
 
 use std::io;
 use std::os::fd::{BorrowedFd, OwnedFd};
@@ -11,7 +11,8 @@ use tokio::net::UnixStream;
 use super::channel::{self, Message, Wait};
 use super::error::IntoErrno;
 
-/// The type of the socket lends only its registration: it is never read or written as a stream.
+/// An async message socket. `UnixStream` is used only to register it with tokio, never to read or
+/// write it as a stream.
 pub(super) struct Line(UnixStream);
 
 impl Line {
@@ -29,7 +30,7 @@ impl Line {
         sent.await.map_err(IntoErrno::into_errno)
     }
 
-    /// Waits for the next message; none once the other side is gone.
+    /// Waits for the next message. Returns `None` once the peer is gone.
     pub(super) async fn receive(&self) -> Result<Option<Message>, Errno> {
         let received = self.0.async_io(Interest::READABLE, || {
             channel::receive(&self.0, Wait::No).map_err(io::Error::from)
@@ -37,7 +38,7 @@ impl Line {
         received.await.map_err(IntoErrno::into_errno)
     }
 
-    /// To the other side this is the end of this one.
+    /// Shuts down the write half, so that the peer sees end of file.
     pub(super) fn hang_up(&self) {
         rustix::net::shutdown(&self.0, Shutdown::Write).ok();
     }

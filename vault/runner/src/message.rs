@@ -1,12 +1,13 @@
-//! Messages between processes of this node, as bytes. One that another version wrote may say more than this one knows.
+//! Encoding of messages between processes on this node. Messages from another version may contain
+//! unknown fields.
 
 use coffer_proto::bound::{self, Bounded};
 use prost::Message;
 use thiserror::Error;
 
-/// Bytes that are no message, or one without what it is about.
+/// An error for a message that is malformed or lacks a required field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
-#[error("not a message of this program")]
+#[error("invalid message")]
 pub struct DecodeError;
 
 impl From<DecodeError> for std::io::Error {
@@ -15,7 +16,7 @@ impl From<DecodeError> for std::io::Error {
     }
 }
 
-/// Nothing, outside the tests of upgrades.
+/// Returns no bytes. Only the upgrade tests add an extra field.
 #[cfg(not(debug_assertions))]
 const fn later_field() -> &'static [u8] {
     &[]
@@ -37,22 +38,22 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_later_version_says_beside_is_passed_over() {
+    fn unknown_fields_are_ignored() {
         let message = wire::LaunchRequest { asked: Some(Asked::Probe(3)) };
         let longer = [encode(&message), vec![0xc0, 0x3e, 1]].concat();
         assert_eq!(decode(&longer), Ok(message));
-        // Not even what it is about may be known.
+        // The request type itself may be unknown.
         assert_eq!(decode(&[0xc0, 0x3e, 1]), Ok(wire::LaunchRequest { asked: None }));
         assert_eq!(decode::<wire::LaunchRequest>(&[0xc0]), Err(DecodeError));
     }
 }
 
-/// A field that no version knows yet. With `COFFER_PLANTED_FIELD` it is behind each message to other processes of this
-/// node.
+/// Returns a field that no version defines, if `COFFER_PLANTED_FIELD` is set. It is appended to
+/// every message sent to other processes on this node.
 #[cfg(debug_assertions)]
 fn later_field() -> &'static [u8] {
     static FIELD: std::sync::OnceLock<&[u8]> = std::sync::OnceLock::new();
     let is_later = || std::env::var_os("COFFER_PLANTED_FIELD").is_some();
-    // Number 1,000, and 1 in it.
+    // Field number 1,000, with the value 1.
     FIELD.get_or_init(|| if is_later() { &[0xc0, 0x3e, 1] } else { &[] })
 }

@@ -1,38 +1,39 @@
-//! The last lines that a task wrote, within a bound of bytes: pushed as they come, read from the
-//! end or followed from a position. It reads no pipe and no clock.
+//! A size-limited buffer of a task's most recent output lines. Readers can take the tail or follow
+//! from a position. This module does no I/O and reads no clock.
 
 use std::collections::VecDeque;
 
-/// Which of a task's two outputs.
+/// One of a task's two output streams.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Stream {
     Stdout,
     Stderr,
 }
 
-/// How much is kept.
+/// The size limits of an output buffer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RingLimits {
-    /// Of all kept lines together, with what each costs beside its bytes.
+    /// The maximum total size of the lines, including per-line overhead.
     pub bytes_max: usize,
-    /// Of one line; a longer one is kept in pieces.
+    /// The maximum size of one line. Longer lines are split.
     pub line_bytes_max: usize,
 }
 
 /// One line without its newline, or a piece of one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Line {
-    /// Counted from zero over both streams, never twice.
+    /// A unique sequence number, counted from zero across both streams.
     pub position: u64,
     pub stream: Stream,
-    /// When its first byte came, in nanoseconds since the Unix epoch.
+    /// The arrival time of the first byte, in nanoseconds since the Unix epoch.
     pub at_nanos: u64,
     pub bytes: Box<[u8]>,
-    /// Whether the line goes on in the next piece of its stream.
+    /// Whether the line continues in the next piece from the same stream.
     pub is_partial: bool,
 }
 
-/// The kept lines of one task. `lines` hold consecutive positions that end below `next_position`.
+/// The buffered output of one task. The positions in `lines` are consecutive and end just before
+/// `next_position`.
 #[derive(Debug)]
 pub struct OutputRing {
     limits: RingLimits,
@@ -46,7 +47,7 @@ pub struct OutputRing {
     stderr: Pending,
 }
 
-/// The start of a line whose newline has not come.
+/// An incomplete line that is waiting for its newline.
 #[derive(Debug, Default)]
 struct Pending {
     bytes: Vec<u8>,
@@ -54,7 +55,7 @@ struct Pending {
 }
 
 impl OutputRing {
-    /// An empty ring. A line is never longer than the ring: the smaller bound holds.
+    /// Creates an empty buffer. The line limit is capped at the buffer's size.
     pub fn new(limits: RingLimits) -> Self {
         let line_bytes_max = limits.line_bytes_max.min(limits.bytes_max).max(1);
         Self {
@@ -69,7 +70,7 @@ impl OutputRing {
         }
     }
 
-    /// Takes what was read from a stream, however the reads cut it.
+    /// Appends bytes read from a stream, which may be split at any point.
     pub fn push(&mut self, stream: Stream, at_nanos: u64, bytes: &[u8]) {
         for part in bytes.split_inclusive(|byte| *byte == b'\n') {
             match part.split_last() {
@@ -82,7 +83,7 @@ impl OutputRing {
         }
     }
 
-    /// Takes the end of a stream: what has no newline becomes a line.
+    /// Marks the end of a stream, turning any unterminated text into a line.
     pub fn finish(&mut self, stream: Stream) {
         let at_nanos = self.pending(stream).at_nanos;
         if !self.pending(stream).bytes.is_empty() {
@@ -90,24 +91,24 @@ impl OutputRing {
         }
     }
 
-    /// The last `count` lines, oldest first.
+    /// Returns the last `count` lines, oldest first.
     pub fn tail(&self, count: usize) -> impl Iterator<Item = &Line> {
         self.lines.iter().skip(self.lines.len().saturating_sub(count))
     }
 
-    /// The kept lines from a position on; those that were dropped meanwhile are passed over.
+    /// Returns the lines from `position` onward, skipping any that have been dropped.
     pub fn since(&self, position: u64) -> impl Iterator<Item = &Line> {
         let first = self.next_position.saturating_sub(self.lines.len().try_into().unwrap_or(0));
         let skipped = usize::try_from(position.saturating_sub(first)).unwrap_or(usize::MAX);
         self.lines.iter().skip(skipped)
     }
 
-    /// The position that the next line will get: where to follow from.
+    /// Returns the position of the next line, from which a reader can follow the output.
     pub fn next_position(&self) -> u64 {
         self.next_position
     }
 
-    /// Returns the memory that the kept lines take.
+    /// Returns the memory used by the buffered lines.
     pub fn bytes(&self) -> usize {
         self.kept_bytes
     }
@@ -119,7 +120,7 @@ impl OutputRing {
         }
     }
 
-    /// Adds to the unfinished line, and lets go of a piece whenever it is full.
+    /// Appends to the incomplete line, emitting a partial line whenever it reaches the limit.
     fn extend(&mut self, stream: Stream, at_nanos: u64, mut bytes: &[u8]) {
         while !bytes.is_empty() {
             let room = self.limits.line_bytes_max - self.pending(stream).bytes.len();
@@ -149,7 +150,7 @@ impl OutputRing {
     }
 
     fn shrink(&mut self) {
-        // The newest line stays even where the bound is smaller than what one line costs.
+        // Always keep the newest line, even if it exceeds the limit by itself.
         while self.kept_bytes > self.limits.bytes_max && self.lines.len() > 1 {
             let Some(oldest) = self.lines.pop_front() else { return };
             self.kept_bytes = self.kept_bytes.saturating_sub(cost(&oldest.bytes));
@@ -161,7 +162,7 @@ impl OutputRing {
     }
 }
 
-/// A flood of empty lines takes memory too.
+/// Returns a line's size including overhead, because even empty lines use memory.
 fn cost(bytes: &[u8]) -> usize {
     bytes.len().saturating_add(size_of::<Line>())
 }

@@ -1,9 +1,10 @@
-//! The system calls that a task may make: about what Docker allows a container without capabilities. Calls that are newer than this
-//! list, and all calls of another architecture, fail as on a kernel that lacks them.
+//! The seccomp filter for tasks, which allows roughly what Docker allows a container without
+//! capabilities. System calls newer than this list, and all calls for another architecture, fail
+//! with `ENOSYS`.
 
 use libc::{c_int, c_long, sock_filter};
 
-/// The kernel's `AUDIT_ARCH_*` of this program.
+/// The kernel's `AUDIT_ARCH_*` value for the target architecture.
 const ARCH: Option<u32> = if cfg!(target_arch = "x86_64") {
     Some(0xc000_003e)
 } else if cfg!(target_arch = "aarch64") {
@@ -12,10 +13,12 @@ const ARCH: Option<u32> = if cfg!(target_arch = "x86_64") {
     None
 };
 
-/// The last call that was looked at: `removexattrat` of Linux 6.13. New ones have one number on all architectures.
+/// The newest system call that has been reviewed: `removexattrat`, from Linux 6.13. New calls have
+/// the same number on all architectures.
 const NEWEST_CALL: c_long = 466;
 
-/// Refused with `EPERM`. The kernel would refuse most of them, but only after it has run more of its code.
+/// System calls that fail with `EPERM`. The kernel would reject most of them anyway, but only after
+/// running more of its code.
 const REFUSED: &[c_long] = &[
     // Namespaces and mounts.
     libc::SYS_unshare,
@@ -32,7 +35,7 @@ const REFUSED: &[c_long] = &[
     libc::SYS_fspick,
     libc::SYS_mount_setattr,
     libc::SYS_open_by_handle_at,
-    // Large parts of the kernel that are open to every user, and have had many holes.
+    // Large kernel subsystems that any user can reach and that have had many vulnerabilities.
     libc::SYS_bpf,
     libc::SYS_perf_event_open,
     libc::SYS_userfaultfd,
@@ -43,7 +46,7 @@ const REFUSED: &[c_long] = &[
     libc::SYS_request_key,
     libc::SYS_keyctl,
     libc::SYS_fanotify_init,
-    // Other processes, and where memory lies.
+    // Access to other processes, and memory placement.
     libc::SYS_kcmp,
     libc::SYS_pidfd_getfd,
     libc::SYS_process_madvise,
@@ -53,7 +56,7 @@ const REFUSED: &[c_long] = &[
     libc::SYS_set_mempolicy,
     libc::SYS_get_mempolicy,
     libc::SYS_set_mempolicy_home_node,
-    // The machine.
+    // System administration.
     libc::SYS_syslog,
     libc::SYS_acct,
     libc::SYS_quotactl,
@@ -92,32 +95,37 @@ const NEW_NAMESPACES: c_int = libc::CLONE_NEWNS
     | libc::CLONE_NEWPID
     | libc::CLONE_NEWNET;
 
-/// A task has the host's network, where each other family leads somewhere, or makes the kernel load a module.
+/// The allowed socket families. A task shares the host's network, where any other family would
+/// expose more of the host or make the kernel load a module.
 const FAMILIES: [c_int; 4] = [libc::AF_UNIX, libc::AF_INET, libc::AF_INET6, libc::AF_NETLINK];
-/// Above it are MPTCP and SMC, which open connections of TCP past the hook that closes the node port.
+/// Higher protocol numbers include MPTCP and SMC, whose TCP connections bypass the hook that blocks
+/// the node port.
 const PROTOCOL_MAX: c_long = 255;
-/// Linux, with 32 bits, with the version number of 2.6, with both; and the question which it is.
+/// The allowed `personality` arguments: plain Linux, 32-bit, a 2.6 version number, both, and the
+/// value that queries the current setting.
 const PERSONALITIES: [c_long; 5] = [0, 8, 0x2_0000, 0x2_0008, 0xffff_ffff];
 
-/// Offsets in the kernel's `struct seccomp_data`; of arguments their lower halves, which is all that the kernel reads of these.
+/// Offsets into the kernel's `struct seccomp_data`. The argument offsets refer to the low 32 bits,
+/// which is all the kernel uses of these arguments.
 const NUMBER: c_long = 0;
 const ARCHITECTURE: c_long = 4;
 const FIRST_ARGUMENT: c_long = 16;
 const THIRD_ARGUMENT: c_long = 32;
 
-/// Whether this kernel takes filters, and this program has one for it.
+/// Returns whether the kernel supports seccomp and we have a filter for this architecture.
 pub(super) fn is_available() -> bool {
     ARCH.is_some() && std::path::Path::new("/proc/sys/kernel/seccomp").exists()
 }
 
-/// The filter. Each rule lets other calls pass on to the next one.
+/// Builds the filter. A call that does not match a rule falls through to the next.
 pub(super) fn program() -> Vec<sock_filter> {
     let allow = || instruction(libc::BPF_RET, libc::SECCOMP_RET_ALLOW);
     let mut program = vec![load(ARCHITECTURE)];
     program.extend(unless(libc::BPF_JEQ, ARCH.unwrap_or(0), &[refuse(libc::ENOSYS)]));
     program.push(load(NUMBER));
     program.extend(when(libc::BPF_JGT, NEWEST_CALL, &[refuse(libc::ENOSYS)]));
-    // Its flags lie in memory, which a filter cannot read. The C library then takes `clone`.
+    // `clone3` passes its flags in memory, which a filter cannot read. On `ENOSYS`, the C library
+    // falls back to `clone`.
     program.extend(on(libc::SYS_clone3, &[refuse(libc::ENOSYS)]));
     program.extend(REFUSED.iter().flat_map(|call| on(*call, &[refuse(libc::EPERM)])));
 
@@ -142,12 +150,12 @@ pub(super) fn program() -> Vec<sock_filter> {
 }
 
 fn instruction(code: u32, constant: impl Into<i64>) -> sock_filter {
-    let code = code.try_into().expect("a code has 16 bits");
+    let code = code.try_into().expect("opcodes fit in 16 bits");
     sock_filter {
         code,
         jt: 0,
         jf: 0,
-        k: constant.into().try_into().expect("a constant has 32 bits"),
+        k: constant.into().try_into().expect("constants fit in 32 bits"),
     }
 }
 
@@ -159,19 +167,19 @@ fn refuse(errno: c_int) -> sock_filter {
     instruction(libc::BPF_RET, libc::SECCOMP_RET_ERRNO | errno.cast_unsigned())
 }
 
-/// Runs `then` if what was loaded is this value.
+/// Runs `then` if the loaded value equals `value`.
 fn on(value: impl Into<i64>, then: &[sock_filter]) -> Vec<sock_filter> {
     when(libc::BPF_JEQ, value, then)
 }
 
-/// Runs `then` if what was loaded compares so with a value.
+/// Runs `then` if the comparison of the loaded value with `value` is true.
 fn when(comparison: u32, value: impl Into<i64>, then: &[sock_filter]) -> Vec<sock_filter> {
-    let jf = then.len().try_into().expect("a rule is short");
+    let jf = then.len().try_into().expect("rules fit in an 8-bit jump");
     [&[sock_filter { jf, ..instruction(libc::BPF_JMP | comparison, value) }], then].concat()
 }
 
-/// Runs `then` if it does not.
+/// Runs `then` if the comparison of the loaded value with `value` is false.
 fn unless(comparison: u32, value: impl Into<i64>, then: &[sock_filter]) -> Vec<sock_filter> {
-    let jt = then.len().try_into().expect("a rule is short");
+    let jt = then.len().try_into().expect("rules fit in an 8-bit jump");
     [&[sock_filter { jt, ..instruction(libc::BPF_JMP | comparison, value) }], then].concat()
 }

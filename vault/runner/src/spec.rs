@@ -1,5 +1,6 @@
-//! What is to be started and as whom: checked where it comes in, carried to the helper as bytes,
-//! checked again there. Names no secret value and touches nothing.
+//! The description of what to start and as which user. It is validated on entry, sent to the helper
+//! as bytes, and validated again there. It contains no secret values, and validation has no side
+//! effects.
 
 use std::ffi::OsStr;
 use std::fs::File;
@@ -15,73 +16,73 @@ use super::confinement::{Confinement, Group, Setting};
 use super::limits::{NAMESPACED_IDS, SPEC_BYTES_MAX};
 use super::message::{self, DecodeError};
 
-/// A task as the caller describes it.
+/// The caller's description of a task.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct LaunchSpec {
     /// The program and its arguments; a program without a slash is looked up in the task's own
     /// PATH.
     pub command: Vec<String>,
-    /// `NAME=value` each, the last of equal names wins. PATH and HOME have defaults.
+    /// `NAME=value` pairs. If a name is repeated, the last one wins. PATH and HOME have defaults.
     pub env: Vec<String>,
     pub workdir: PathBuf,
     pub user: TaskUser,
-    /// What the task sees as its host's name; the host's own if there is none.
+    /// The hostname that the task sees. Defaults to the host's.
     pub hostname: Option<String>,
-    /// Directories that the task finds empty. Each must exist: a missing one is an error, not a
-    /// hole.
+    /// Directories that appear empty to the task. A missing directory is an error, so that nothing
+    /// is left exposed silently.
     pub hide: Vec<PathBuf>,
-    /// What tells whether the task is well, run as its command is; empty if nobody asks.
+    /// The health check, which runs the same way as the command. Empty if there is none.
     pub test: Vec<String>,
-    /// Secrets that the command finds in its environment, too; its test does not.
+    /// Secrets that are also passed in the command's environment, but not in the health check's.
     pub variables: Vec<SecretVariable>,
     pub confinement: Confinement,
 }
 
-/// A secret in the environment of a command: where it is, and no value.
+/// A reference to a secret to put in a command's environment. It does not contain the value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SecretVariable {
     pub name: String,
-    /// What people call it.
+    /// The secret's name, for error messages.
     pub secret: String,
     /// The file's name in `/run/secrets`.
     pub file: String,
 }
 
-/// Whom a task runs as.
+/// The user that a task runs as.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TaskUser {
-    /// A user of the host that is nobody else's; never root.
+    /// A dedicated host user, never root.
     Dynamic { uid: u32, gid: u32 },
-    /// Root of a user namespace whose numbers 0 to 65,535 are `base` and up on the host.
+    /// Root in a user namespace that maps IDs 0 to 65,535 to host IDs starting at `base`.
     NamespacedRoot { base: u32 },
-    /// The one user that the daemon's own user namespace maps.
+    /// The only user mapped in the daemon's own user namespace.
     Rootless,
 }
 
-/// Why a described task is refused before anything is started.
+/// An error from validating a task spec.
 #[derive(Debug, Clone, PartialEq, Eq, Error)]
 pub enum SpecError {
     #[error("command is empty")]
     NoCommand,
-    #[error("argument {0} of the command holds a NUL byte")]
+    #[error("command argument {0} contains a NUL byte")]
     NulInCommand(usize),
-    #[error("entry {0} of the environment is not NAME=value")]
+    #[error("environment entry {0} is not in the form NAME=value")]
     BadEnvironment(usize),
-    #[error("secret {0} for the environment has no name there, or no file of its own")]
+    #[error("environment secret {0} has an invalid variable name or file name")]
     BadVariable(usize),
-    #[error("path {0:?} is not absolute, holds a NUL byte, or cannot be hidden")]
+    #[error("path {0:?} is not absolute, contains a NUL byte, or cannot be hidden")]
     BadPath(PathBuf),
-    #[error("a task is root only inside a user namespace")]
+    #[error("a task can only run as root inside a user namespace")]
     HostRoot,
-    #[error("user numbers from {base} leave no room for a user namespace")]
+    #[error("the user ID range starting at {base} cannot be used for a user namespace")]
     BadBase { base: u32 },
-    #[error("described task has {size} bytes, at most {SPEC_BYTES_MAX} are allowed")]
+    #[error("task spec is {size} bytes, but the limit is {SPEC_BYTES_MAX}")]
     TooLarge { size: usize },
-    #[error("described task is not readable: {0}")]
+    #[error("cannot decode the task spec: {0}")]
     Unreadable(DecodeError),
 }
 
-/// A described task whose every part was looked at.
+/// A validated task spec.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct CheckedSpec(LaunchSpec);
 
@@ -100,7 +101,7 @@ impl CheckedSpec {
         if let Some(at) = spec.variables.iter().position(|variable| !is_whole(variable)) {
             return Err(SpecError::BadVariable(at));
         }
-        // What is mounted over the root directory covers nothing.
+        // Mounting over the root directory would not hide anything.
         let is_hideable = |path: &&PathBuf| is_plain(path) && path.file_name().is_some();
         let unhideable = spec.hide.iter().find(|path| !is_hideable(path));
         let bad_workdir = Some(&spec.workdir).filter(|path| !is_plain(path));
@@ -123,7 +124,7 @@ impl CheckedSpec {
         self.0.command.iter().skip(1).map(String::as_str)
     }
 
-    /// Program and arguments of the test, if there is one.
+    /// Returns the health check's program and arguments, if there is one.
     pub(super) fn test(&self) -> Option<(&str, &[String])> {
         let (program, arguments) = self.0.test.split_first()?;
         Some((program, arguments))
@@ -157,7 +158,8 @@ impl CheckedSpec {
         &self.0.confinement
     }
 
-    /// From the file that a helper is handed, wherever another reader has left it.
+    /// Reads the spec from the file passed to a helper, rewinding it in case it has already been
+    /// read.
     pub(super) fn read(mut file: File) -> Option<Self> {
         let (bound, mut bytes) =
             (u64::try_from(SPEC_BYTES_MAX).ok()?.saturating_add(1), Vec::new());
@@ -192,7 +194,7 @@ fn is_plain(path: &Path) -> bool {
 
 fn parse_user(user: TaskUser) -> Result<TaskUser, SpecError> {
     match user {
-        // The last number means "leave as it is" to the kernel.
+        // The kernel treats `u32::MAX` as "leave unchanged".
         TaskUser::Dynamic { uid, gid } if [0, u32::MAX].iter().any(|n| [uid, gid].contains(n)) => {
             Err(SpecError::HostRoot)
         }

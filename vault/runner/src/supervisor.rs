@@ -1,6 +1,7 @@
-//! `cofferd supervisor`: a small process above the daemon. It starts the daemon, and starts it again when it dies; what
-//! tasks need to go on meanwhile is left with it: the device that their secrets are read through, the sockets to
-//! their helpers, their output, and what their files hold, in memory that this process itself never looks at.
+//! `cofferd supervisor`, a small process that starts the daemon and restarts it when it dies. It
+//! holds what tasks need to survive the restart: the FUSE device that serves their secrets, the
+//! sockets to their helpers, their output pipes, and the memory with their file contents, which it
+//! never reads.
 
 pub mod client;
 pub mod messages;
@@ -19,66 +20,68 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, kill_process, wait};
 use tokio::io::Interest;
 use tokio::net::UnixStream;
-use tokio::signal::unix::{Signal as Heard, SignalKind, signal};
+use tokio::signal::unix::{Signal as SignalStream, SignalKind, signal};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::channel::{self, Wait};
 use messages::{Word, hear, say};
 use pulse::Pulse;
 
-/// The first argument of its command line.
+/// The subcommand that runs the supervisor.
 pub const NAME: &str = "supervisor";
-/// What the file system of secrets is kept as. Its last descriptor frees every reader.
+/// The key under which the secrets file system is saved. Writing to its last descriptor unblocks
+/// all readers.
 pub const FILES: &str = "files";
-/// Readers wait so long for a daemon; then they get an error, and the tasks end.
+/// How long readers wait for a daemon. After that they get an error, and the tasks are stopped.
 const PATIENCE: Duration = Duration::from_secs(30);
-/// A daemon that lived longer is started again at once.
+/// A daemon that ran for longer than this is restarted immediately.
 const BRIEF: Duration = Duration::from_millis(500);
-/// So long a daemon that has closed everything may take to be gone.
+/// How long a daemon may take to exit after it has closed its descriptors.
 const BURIAL: Duration = Duration::from_millis(20);
-/// How often it is looked whether a daemon died that could not close everything: a thread of it waits.
+/// How often to check for a dead daemon whose descriptors are still open because one of its threads
+/// is blocked.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// Between two starts of one that did not, at most.
+/// The maximum delay between restarts of a daemon that keeps exiting early.
 const PAUSE_MOST: Duration = Duration::from_secs(5);
 
-/// What is kept under one key.
+/// The data and descriptors saved under one key.
 struct Entry {
     note: Vec<u8>,
     files: Vec<OwnedFd>,
 }
 
-/// Runs the process above a daemon that is started with these arguments.
+/// Runs the supervisor, which starts the daemon with `args`.
 pub fn run(args: Vec<OsString>) -> io::Result<ExitCode> {
-    // If it cannot be, its daemon says so.
+    // If this fails, the daemon reports the same problem.
     coffer_os::oom::protect().ok();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     runtime.block_on(async { Supervisor::new(args)?.hold().await })
 }
 
 struct Supervisor {
-    /// By its path: a newer file there is a newer daemon.
+    /// The daemon is started by path, so that replacing the file upgrades it.
     program: PathBuf,
     args: Vec<OsString>,
     kept: BTreeMap<String, Arc<Entry>>,
-    child: Heard,
-    terminate: Heard,
-    interrupt: Heard,
-    hangup: Heard,
-    /// Whether any daemon ever served.
+    child: SignalStream,
+    terminate: SignalStream,
+    interrupt: SignalStream,
+    hangup: SignalStream,
+    /// Whether any daemon has started serving.
     has_served: bool,
-    /// Whether everything is to end.
+    /// Whether the supervisor is shutting down.
     is_ending: bool,
-    /// Whether the daemon was killed for a newer one, and did not die by itself.
+    /// Whether the daemon was killed deliberately in order to replace it.
     is_replaced: bool,
-    /// When readers have waited long enough.
+    /// The time at which to stop waiting for a daemon and unblock readers.
     deadline: Option<Instant>,
-    /// Asks the file system of secrets whether somebody serves it.
+    /// Checks that the secrets file system is being served.
     pulse: Option<Pulse>,
 }
 
 impl Supervisor {
     fn new(args: Vec<OsString>) -> io::Result<Self> {
-        // Tasks whose daemon is gone are children of this process.
+        // Adopt the tasks of a daemon that dies.
         rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
         Ok(Self {
             program: std::env::current_exe()?,
@@ -108,11 +111,11 @@ impl Supervisor {
                         code = status.and_then(WaitStatus::exit_status),
                         signal = status.and_then(WaitStatus::terminating_signal),
                         kept = self.kept.len(),
-                        "the daemon died and is started again"
+                        "the daemon died; restarting it"
                     ),
                 },
                 Err(error) if !self.has_served => return Err(error),
-                // Its file may be on its way.
+                // The executable may be in the middle of being replaced.
                 Err(error) => tracing::error!(%error, "the daemon could not be started; retrying"),
             }
             pause = if begun.elapsed() > BRIEF { Duration::ZERO } else { next_pause(pause) };
@@ -121,8 +124,8 @@ impl Supervisor {
         }
     }
 
-    /// What to end with after a daemon. `None`: another one is started. One that ends by itself, or cannot even begin,
-    /// has no successor.
+    /// Returns the supervisor's exit code after a daemon exits, or `None` to start another. There
+    /// is no restart after a clean exit or a failed first start.
     fn over(&self, status: Option<WaitStatus>) -> Option<ExitCode> {
         let code =
             status.and_then(WaitStatus::exit_status).and_then(|code| u8::try_from(code).ok());
@@ -130,14 +133,15 @@ impl Supervisor {
         is_over.then(|| code.map_or(ExitCode::FAILURE, ExitCode::from))
     }
 
-    /// Tells a new daemon what there is, beside everything else: it may take its time.
+    /// Sends the saved entries to a new daemon. Uses a separate thread, because the daemon may be
+    /// slow to read them.
     fn hand_over(&self, socket: &OwnedFd) -> io::Result<()> {
         let (socket, kept) = (socket.try_clone()?, self.kept.clone());
         let telling = move || {
             for (key, entry) in kept {
                 let word = Word::Keep { key, note: entry.note.clone() };
                 let files: Vec<_> = entry.files.iter().map(AsFd::as_fd).collect();
-                // A daemon that died meanwhile is waited for elsewhere.
+                // If the daemon has died, the main loop handles that.
                 say(socket.as_fd(), &word, &files, Wait::Yes).ok();
             }
             say(socket.as_fd(), &Word::All, &[], Wait::Yes).ok();
@@ -146,8 +150,8 @@ impl Supervisor {
         Ok(())
     }
 
-    /// One daemon's life, and how it ended. `None`: it is dead, but a thread of it waits for an answer of the file system of
-    /// secrets, which the next daemon gives.
+    /// Runs one daemon and returns its exit status. Returns `None` if it is dead but has a thread
+    /// blocked on the secrets file system, which the next daemon will serve.
     async fn run(&mut self) -> io::Result<Option<WaitStatus>> {
         let (socket, theirs) = channel::pair()?;
         self.hand_over(&socket)?;
@@ -163,34 +167,36 @@ impl Supervisor {
         loop {
             let status = reap(daemon);
             if status.is_some() || waits {
-                // What it said last counts.
+                // Process the daemon's final messages.
                 std::iter::from_fn(|| hear(socket.as_fd(), Wait::No).ok()?)
                     .for_each(|said| self.take(said));
                 return Ok(status);
             }
             let late = until(self.deadline);
-            // While no daemon serves, that is known, and waited for otherwise.
+            // Skip hang detection while no daemon is serving, because the deadline covers that
+            // case.
             let silent = self.pulse.as_ref().filter(|_| self.deadline.is_none());
             let hangs = until(silent.map(Pulse::silent_at));
             tokio::select! {
                 said = listen(&socket), if is_open => match said {
                     Ok(Some(said)) => self.take(said),
                     Ok(None) => (is_open, look_at) = (false, Instant::now() + BURIAL),
-                    // A newer daemon may say more than this supervisor knows.
-                    Err(error) => tracing::warn!(%error, "a message of the daemon was not understood"),
+                    // A newer daemon may send messages that this supervisor does not know.
+                    Err(error) => tracing::warn!(%error, "cannot decode a message from the daemon"),
                 },
                 _ = self.child.recv() => {}
                 _ = self.terminate.recv() => self.end(daemon),
                 _ = self.interrupt.recv() => self.end(daemon),
                 _ = self.hangup.recv() => {
-                    tracing::info!("the daemon is started anew; tasks go on");
+                    tracing::info!("restarting the daemon; tasks keep running");
                     self.is_replaced = true;
                     self.wait_for_another();
                     kill_process(daemon, Signal::KILL).ok();
                 }
                 () = sleep_until(look_at) => {
                     let has_heir = self.has_served && !self.is_ending;
-                    // Where files are open, it may be a slow disk that it waits for.
+                    // While its descriptors are open, the daemon may just be waiting for a slow
+                    // disk, so check twice.
                     let is_stuck = is_stuck(daemon) && (!is_open || replace(&mut was_stuck, true));
                     if is_stuck && !has_heir {
                         self.free_readers();
@@ -200,7 +206,7 @@ impl Supervisor {
                 }
                 () = late => self.give_up(daemon),
                 () = hangs => if self.pulse.as_ref().is_some_and(Pulse::is_silent) {
-                    tracing::error!("the daemon hangs and is started anew; tasks go on");
+                    tracing::error!("the daemon is hung; restarting it while tasks keep running");
                     self.pulse.iter().for_each(Pulse::heard);
                     self.wait_for_another();
                     kill_process(daemon, Signal::KILL).ok();
@@ -231,7 +237,8 @@ impl Supervisor {
         }
     }
 
-    /// From here on somebody may wait for the next daemon; but where nothing is kept, it may take its time.
+    /// Sets the deadline for the next daemon to start serving. If nothing is saved, no reader can
+    /// be waiting, so there is no deadline.
     fn wait_for_another(&mut self) {
         if !self.kept.is_empty() {
             self.deadline.get_or_insert_with(|| Instant::now() + PATIENCE);
@@ -240,11 +247,11 @@ impl Supervisor {
 
     fn end(&mut self, daemon: Pid) {
         self.is_ending = true;
-        // It may be gone already.
+        // The daemon may already have exited.
         kill_process(daemon, Signal::TERM).ok();
     }
 
-    /// Whoever reads a secret, or will, is told that nobody serves it, instead of waiting on.
+    /// Makes current and future reads of secrets fail instead of blocking.
     fn free_readers(&self) {
         let valve = self.kept.get(FILES).and_then(|entry| entry.files.last());
         if let Some(valve) = valve {
@@ -252,13 +259,13 @@ impl Supervisor {
         }
     }
 
-    /// No daemon answers: nobody waits for it any longer, and tasks end.
+    /// Gives up waiting for a daemon, unblocks readers, and stops the tasks.
     fn give_up(&mut self, daemon: Pid) {
         self.deadline = None;
-        tracing::error!("no daemon serves for too long: readers are freed, and tasks end");
+        tracing::error!("timed out waiting for the daemon: unblocking readers and stopping tasks");
         self.free_readers();
         self.kept.clear();
-        // It may have taken up what has just ended.
+        // The daemon may already have adopted the resources that were just released.
         kill_process(daemon, Signal::KILL).ok();
     }
 }
@@ -279,13 +286,13 @@ async fn listen(socket: &UnixStream) -> io::Result<Option<messages::Heard>> {
     socket.async_io(Interest::READABLE, heard).await
 }
 
-/// Whether its first thread has ended and another one cannot: it waits for an answer, and no signal reaches it. One that is
-/// merely slow to end, on a busy host, does not wait.
+/// Returns whether the daemon's main thread has exited while another is in uninterruptible sleep. A
+/// daemon that is merely slow to exit on a busy host does not match.
 fn is_stuck(daemon: Pid) -> bool {
     let daemon = daemon.as_raw_nonzero();
     let state = |folder: &str| {
         let stat = std::fs::read(format!("{folder}/stat")).unwrap_or_default();
-        // Behind the name, which may hold anything.
+        // The state follows the process name, which may contain any character.
         stat.iter().rposition(|byte| *byte == b')').and_then(|at| stat.get(at + 2).copied())
     };
     let threads = std::fs::read_dir(format!("/proc/{daemon}/task")).into_iter().flatten().flatten();
@@ -293,7 +300,7 @@ fn is_stuck(daemon: Pid) -> bool {
         && threads.into_iter().any(|thread| state(&thread.path().to_string_lossy()) == Some(b'D'))
 }
 
-/// Buries whoever died; gives how the daemon did, if it was among them.
+/// Reaps exited children. Returns the daemon's status if it was among them.
 fn reap(daemon: Pid) -> Option<WaitStatus> {
     let mut of_daemon = None;
     while let Ok(Some((pid, status))) = wait(WaitOptions::NOHANG) {

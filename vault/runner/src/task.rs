@@ -1,5 +1,5 @@
-//! A task as the rest of the daemon sees it: set up, told to go, watched, stopped. Dropping any
-//! stage of it ends the task and all of its processes.
+//! The daemon's API for preparing, starting, watching and stopping a task. Dropping the task at any
+//! stage kills all of its processes.
 
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
@@ -16,12 +16,12 @@ use super::error::{IntoErrno, LaunchError};
 use super::limits::{HANDSHAKE_MAX, REAP_MAX};
 use super::spec::{CheckedSpec, LaunchSpec};
 
-/// Detached mounts that become directories of a task, read-only.
+/// Detached mounts that become read-only directories in a task.
 #[derive(Debug)]
 pub struct TaskMounts {
-    /// `/run/secrets`.
+    /// Mounted at `/run/secrets`.
     pub secrets: OwnedFd,
-    /// `/run/configs`, if there are any.
+    /// Mounted at `/run/configs`, if the task has configs.
     pub configs: Option<OwnedFd>,
 }
 
@@ -31,22 +31,24 @@ impl From<OwnedFd> for TaskMounts {
     }
 }
 
-/// How a task ended.
+/// A task's exit status.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum TaskExit {
     Exited(i32),
     Signalled(i32),
-    /// The kernel killed it at its own limit, or at that of all tasks.
+    /// The kernel killed the task for exceeding its own memory limit or the combined limit for all
+    /// tasks.
     OutOfMemory {
         is_at_own_limit: bool,
     },
-    /// Its helper died or failed first; the task died with it, and its own end is not known.
+    /// The helper died or failed and took the task with it, so the task's exit status is unknown.
     Lost(String),
 }
 
-/// Sets a task up to the point where only its command is missing.
+/// Prepares a task without starting its command.
 ///
-/// Needs a tokio runtime with I/O and time. Nothing is left behind when it fails or is cancelled.
+/// Requires a tokio runtime with I/O and timers enabled. Nothing is left behind if this fails or is
+/// canceled.
 pub async fn launch(
     spec: &LaunchSpec,
     mounts: impl Into<TaskMounts>,
@@ -60,15 +62,15 @@ pub async fn launch(
     }
 }
 
-/// A task with everything but its command. Dropped without `go`, it is torn down.
+/// A task whose command is ready to start. Dropping it tears the task down.
 pub struct Prepared {
     helper: Helper,
     init_pid: u32,
 }
 
 impl Prepared {
-    /// The first process of the task's PID namespace, as this process sees it. It runs nothing of
-    /// the task's, and lives as long as the task.
+    /// Returns the PID of the task's init process in the caller's namespace. That process runs none
+    /// of the task's code, and lives as long as the task.
     pub fn init_pid(&self) -> u32 {
         self.init_pid
     }
@@ -104,15 +106,15 @@ pub(super) fn unexpected(report: Report) -> LaunchError {
     }
 }
 
-/// What a task writes. Unread, it fills a pipe of the kernel's and the task waits; dropped, the
-/// task is told by SIGPIPE when it writes.
+/// A task's output. If it is not read, the task blocks when the pipe fills. If it is dropped, the
+/// task gets SIGPIPE on writing.
 #[derive(Debug)]
 pub struct TaskOutput {
     pub stdout: pipe::Receiver,
     pub stderr: pipe::Receiver,
 }
 
-/// A task whose command was started. Dropped, it is killed.
+/// A task whose command has started. Dropping it kills the task.
 pub struct RunningTask {
     requests: mpsc::Sender<Request>,
     exit: watch::Receiver<Option<TaskExit>>,
@@ -122,17 +124,17 @@ pub struct RunningTask {
     socket: Option<OwnedFd>,
 }
 
-/// What a task may write before it has to wait for a reader.
+/// How much output a task can write before it blocks waiting for a reader.
 const PIPE_BYTES: usize = 1 << 20;
 
-/// What ties a task to the world: whoever has all of it can go on with the task.
+/// The descriptors that another process needs to take over a task.
 #[derive(Debug)]
 pub struct Ties {
-    /// To its helper.
+    /// The socket to the task's helper.
     pub socket: OwnedFd,
     pub stdout: OwnedFd,
     pub stderr: OwnedFd,
-    /// Its PID namespace.
+    /// The task's PID namespace.
     pub namespace: OwnedFd,
 }
 
@@ -150,20 +152,21 @@ impl RunningTask {
         Ok(Self { requests, exit, probed, init_pid, output, socket })
     }
 
-    /// Goes on with a task that another process started.
+    /// Adopts a task that another process started.
     pub fn go_on(ties: &Ties, init_pid: u32) -> io::Result<Self> {
         let output = output_of(ties.stdout.try_clone()?, ties.stderr.try_clone()?)?;
         let Ways { requests, exit, probed } = driver::go_on(ties.socket.try_clone()?)?;
         Ok(Self { requests, exit, probed, init_pid, output: Some(output), socket: None })
     }
 
-    /// What another process needs to go on with this task. Before its output is taken, and once.
+    /// Returns the descriptors that another process needs to adopt this task. Call it only once,
+    /// before `take_output`.
     pub fn ties(&mut self) -> io::Result<Ties> {
         let gone = || io::Error::from(io::ErrorKind::NotFound);
         let output = self.output.as_ref().ok_or_else(gone)?;
         let namespace = std::fs::File::open(format!("/proc/{}/ns/pid", self.init_pid))?;
         for pipe in [output.stdout.as_fd(), output.stderr.as_fd()] {
-            // Nobody reads while there is no daemon. Where it may not grow, it stays as it is.
+            // Enlarge the pipes if permitted, because they are not read while the daemon is down.
             rustix::pipe::fcntl_setpipe_size(pipe, PIPE_BYTES).ok();
         }
         Ok(Ties {
@@ -174,62 +177,62 @@ impl RunningTask {
         })
     }
 
-    /// The first process of the task's PID namespace, as this process sees it.
+    /// Returns the PID of the task's init process in the caller's namespace.
     pub fn init_pid(&self) -> u32 {
         self.init_pid
     }
 
-    /// The way to ask the task how it is, wherever the task itself is kept. It does not keep it alive.
+    /// Returns an independent handle for running health checks. It does not keep the task alive.
     pub fn prober(&self) -> Prober {
-        // Not one that the daemon before this one was told of.
+        // Start at a random number, so that results meant for the previous daemon are ignored.
         let number = u32::from_le_bytes(coffer_os::entropy::random());
         Prober { requests: self.requests.downgrade(), probed: self.probed.clone(), number }
     }
 
-    /// What the task writes; none the second time.
+    /// Takes the task's output. Later calls return `None`.
     pub fn take_output(&mut self) -> Option<TaskOutput> {
         self.output.take()
     }
 
-    /// Waits for the end of the task; then no process of it or for it is left. May be asked again.
+    /// Waits until the task and its helper processes have all exited. May be called repeatedly.
     pub async fn wait(&mut self) -> TaskExit {
         let exit = self.exit.wait_for(Option::is_some).await;
         let known = exit.ok().and_then(|exit| exit.clone());
-        known.unwrap_or_else(|| TaskExit::Lost("daemon is ending".to_owned()))
+        known.unwrap_or_else(|| TaskExit::Lost("daemon is shutting down".to_owned()))
     }
 
-    /// Something to stop the task with, wherever the task itself is kept. It does not keep it
-    /// alive.
+    /// Returns an independent handle for stopping the task. It does not keep the task alive.
     pub fn stop_handle(&self) -> StopHandle {
         StopHandle { requests: self.requests.downgrade() }
     }
 }
 
-/// Why a signal was not passed on.
+/// An error from signaling a task.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Error)]
 pub enum StopError {
-    #[error("{0} is not the number of a signal")]
+    #[error("{0} is not a valid signal number")]
     NoSuchSignal(i32),
-    #[error("task is over")]
+    #[error("task has already exited")]
     Ended,
 }
 
-/// Signals a task's command. Returns when the signal is on its way; the end itself is for `wait`.
+/// A handle for signaling a task's command. Its methods return once the signal is queued; use
+/// `wait` to wait for the exit.
 #[derive(Debug, Clone)]
 pub struct StopHandle {
     requests: mpsc::WeakSender<Request>,
 }
 
 impl StopHandle {
-    /// Sends a signal, and SIGKILL to all of the task once `grace` is over. The shortest grace
-    /// asked for holds.
+    /// Sends a signal, then kills the whole task after `grace`. If called repeatedly, the earliest
+    /// deadline applies.
     pub async fn stop(&self, signal: i32, grace: Duration) -> Result<(), StopError> {
         let signal = parse_signal(signal)?;
         let grace_ms = u64::try_from(grace.as_millis()).unwrap_or(u64::MAX);
         self.ask(Request::Stop { signal, grace_ms }).await
     }
 
-    /// Sends a signal and nothing more.
+    /// Sends a signal without scheduling a kill.
     pub async fn signal(&self, signal: i32) -> Result<(), StopError> {
         let signal = parse_signal(signal)?;
         self.ask(Request::Signal { signal }).await
@@ -241,7 +244,7 @@ impl StopHandle {
     }
 }
 
-/// Runs the test of a task.
+/// A handle for running a task's health check.
 #[derive(Debug)]
 pub struct Prober {
     requests: mpsc::WeakSender<Request>,
@@ -249,7 +252,7 @@ pub struct Prober {
     number: u32,
 }
 
-/// What came of a test.
+/// The result of a health check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Probed {
     Exited(i32),
@@ -258,7 +261,7 @@ pub enum Probed {
 }
 
 impl Prober {
-    /// Runs it to its end, or to that of the time that it has. One at a time.
+    /// Runs the health check until it exits or times out. Only one runs at a time.
     pub async fn probe(&mut self, time: Duration) -> Result<Probed, StopError> {
         self.number = self.number.wrapping_add(1);
         let number = self.number;
@@ -273,7 +276,7 @@ impl Prober {
             });
         }
         self.ask(Request::EndProbe).await?;
-        // Until it is gone no other one is started.
+        // Wait for the check to exit before another can start.
         let gone = tokio::time::timeout(REAP_MAX, self.probed.wait_for(is_it)).await;
         gone.map_or(Ok(()), |ended| ended.map(drop).map_err(|_| StopError::Ended))?;
         Ok(Probed::Late)
@@ -285,7 +288,8 @@ impl Prober {
     }
 }
 
-/// Signals of Linux have the numbers 1 to 64; the C library keeps 32 and 33 for itself.
+/// Validates a signal number. Linux signals range from 1 to 64, and the C library reserves 32
+/// and 33.
 fn parse_signal(signal: i32) -> Result<i32, StopError> {
     match signal {
         1..=31 | 34..=64 => Ok(signal),

@@ -1,5 +1,5 @@
-//! What is asked for around a container: first as a message, then in Docker's JSON. A new option has a line in each of the
-//! lists.
+//! Converts container options to and from protobuf messages and Docker's JSON. A new option must be
+//! added to each conversion.
 
 use coffer_core::labels::Labels;
 use coffer_core::service::task::ContainerStatus;
@@ -14,7 +14,7 @@ use crate::fields::{filled, unless_0};
 use crate::given::{Given, GivenError, bad};
 use crate::message_error::{MessageError, word};
 
-/// Nothing where nothing was asked for.
+/// Returns `None` if no option is set.
 pub(super) fn to_message(options: &ContainerOptions) -> Option<spec::ContainerOptions> {
     let ContainerOptions { labels, mounts, network, ports, limits, reserved, .. } = options;
     let ContainerOptions { privileges, dns, sysctls, ulimits, is_read_only, .. } = options;
@@ -107,7 +107,7 @@ fn ulimit_from_message(ulimit: spec::Ulimit) -> Ulimit {
     Ulimit { name, soft, hard }
 }
 
-/// A task's container, for the log and for calls.
+/// Encodes the status of a task's container, for the log and the API.
 pub fn container_to(container: &ContainerStatus) -> spec::ContainerStatus {
     let ports = container.ports.iter().copied().map(port_message).collect();
     spec::ContainerStatus { id: container.id.clone(), ports }
@@ -129,9 +129,9 @@ pub fn port_message(port: Port) -> spec::Port {
 
 pub fn port_from_message(port: &spec::Port) -> Result<Port, MessageError> {
     let number = |number: u32| {
-        u16::try_from(number).map_err(|_| MessageError::Range { field: "the number of a port" })
+        u16::try_from(number).map_err(|_| MessageError::Range { field: "a port number" })
     };
-    let protocol = word("the protocol of a port", port.protocol)?;
+    let protocol = word("a port's protocol", port.protocol)?;
     let (target, published) = (number(port.target)?, number(port.published)?);
     Ok(Port { protocol, target, published, is_mesh: port.is_mesh })
 }
@@ -165,12 +165,12 @@ fn mount_from_message(mount: spec::Mount) -> Result<Mount, MessageError> {
             Source::Volume(Volume { name, skips_copy, labels, driver, options })
         }
         (None, None, Some(tmpfs)) => Source::Tmpfs { bytes: tmpfs.bytes, mode: tmpfs.mode },
-        _ => return Err(MessageError::Range { field: "what is mounted" }),
+        _ => return Err(MessageError::Range { field: "a mount source" }),
     };
     Ok(Mount { target, is_read_only, source })
 }
 
-/// Fields of a container that are read and shown here.
+/// The `ContainerSpec` fields that this module reads and writes.
 pub(super) const FIELDS: &[&str] = &[
     "Labels",
     "Mounts",
@@ -188,7 +188,7 @@ pub(super) const FIELDS: &[&str] = &[
     "OpenStdin",
 ];
 
-/// The fields, in Docker's order where a client prints them.
+/// Returns the options as JSON fields, in the order in which Docker's clients print them.
 pub(super) fn fields(options: &ContainerOptions) -> Vec<(&'static str, Value)> {
     let ContainerOptions { labels, mounts, privileges, dns, sysctls, ulimits, .. } = options;
     let dns_config = filled(vec![
@@ -214,7 +214,7 @@ pub(super) fn fields(options: &ContainerOptions) -> Vec<(&'static str, Value)> {
     ]
 }
 
-/// Reads all of it.
+/// Parses the container options from Docker's JSON.
 pub(super) fn read(
     container: Given<'_>,
     task: Given<'_>,
@@ -280,19 +280,21 @@ fn labels(given: Given<'_>, name: &str) -> Result<Labels, GivenError> {
     Labels::parse(given.labels(name)?).map_err(bad)
 }
 
-/// As in a hosts file: the address, then its names. A line without a name is kept, to be refused with the rest.
+/// Parses a hosts file line: an address followed by names. A line without a name is kept, so that
+/// later validation rejects it.
 fn hosts_from(line: &str) -> Vec<String> {
     let mut words = line.split_whitespace();
     let (address, first) = (words.next().unwrap_or_default(), words.next().unwrap_or_default());
     [first].into_iter().chain(words).map(|name| format!("{name}:{address}")).collect()
 }
 
-/// Whether the image's own check is turned off. Its times cannot be changed alone.
+/// Returns whether the image's health check is disabled. Its timing cannot be overridden without
+/// also giving a test.
 fn has_no_health_check(check: Given<'_>, warnings: &mut Vec<String>) -> Result<bool, GivenError> {
     check.only(&["Test", "Interval", "Timeout", "Retries", "StartPeriod", "StartInterval"])?;
     let test = check.texts("Test")?;
     if test.is_empty() && check.only(&[]).is_err() {
-        let text = "Healthcheck has no Test: the image's check keeps its own times; repeat its test to change them";
+        let text = "Healthcheck has no Test, so the image's check keeps its own timing; specify the test to change it";
         warnings.push(text.to_owned());
     }
     Ok(test == ["NONE"])
@@ -303,7 +305,8 @@ fn host_to(host: &str) -> String {
     format!("{address} {name}")
 }
 
-/// One that every node has, or those with a name. Older clients name them beside the task, and not in it.
+/// Parses either one predefined network or a list of named networks. Older clients put them in the
+/// service spec instead of the task template.
 fn read_networks(
     task: Given<'_>,
     service: Given<'_>,
@@ -316,7 +319,7 @@ fn read_networks(
         let name = network.text("Target")?;
         match Network::predefined(&name) {
             Some(known) if given.len() == 1 => return Ok((known, named)),
-            Some(_) => return Err(bad(format!("network {name} cannot be used beside others"))),
+            Some(_) => return Err(bad(format!("network {name} cannot be combined with other networks"))),
             None => named.push(Attachment::parse(name, network.texts("Aliases")?).map_err(bad)?),
         }
     }
@@ -328,7 +331,7 @@ fn read_ports(endpoint: Given<'_>, warnings: &mut Vec<String>) -> Result<Vec<Por
     match endpoint.text("Mode")?.to_lowercase().as_str() {
         "" | "vip" => {}
         "dnsrr" => warnings.push(
-            "endpoint mode dnsrr is shown as vip: in both, a name stands for the containers on the same node"
+            "endpoint mode dnsrr is shown as vip: in both modes, a name resolves to the containers on the same node"
                 .to_owned(),
         ),
         other => return Err(bad(format!("invalid resolution mode: {other:?}"))),
@@ -346,17 +349,17 @@ fn read_ports(endpoint: Given<'_>, warnings: &mut Vec<String>) -> Result<Vec<Por
             other => return Err(bad(format!("invalid PublishMode: {other:?}"))),
         };
         if !port.text("Name")?.is_empty() {
-            warnings.push(format!("port {published}: its Name is not kept"));
+            warnings.push(format!("port {published}: the Name field is ignored"));
         }
         if is_mesh {
             let named = if published == 0 { target } else { published };
             warnings.push(format!(
-                "port {named}: it is published on the nodes that run a task, for this swarm has no routing mesh"
+                "port {named}: published only on the nodes that run a task, because this swarm has no routing mesh"
             ));
         }
         let protocol = match port.text("Protocol")?.as_str() {
             "" => Protocol::Tcp,
-            word => Protocol::parse_word(word).ok_or_else(|| bad("invalid protocol of a port"))?,
+            word => Protocol::parse_word(word).ok_or_else(|| bad("invalid port protocol"))?,
         };
         Ok(Port { protocol, target, published, is_mesh })
     };
@@ -364,7 +367,7 @@ fn read_ports(endpoint: Given<'_>, warnings: &mut Vec<String>) -> Result<Vec<Por
 }
 
 fn read_mount(given: Given<'_>) -> Result<Mount, GivenError> {
-    // Consistency means something on other systems alone.
+    // `Consistency` only has an effect on other operating systems.
     let only =
         |own: &[&str]| given.only(&[&["Type", "Target", "ReadOnly", "Consistency"], own].concat());
     let source = given.text("Source")?;
@@ -394,16 +397,16 @@ fn read_mount(given: Given<'_>) -> Result<Mount, GivenError> {
             let options = given.object("TmpfsOptions")?;
             options.only(&["SizeBytes", "Mode"])?;
             let mode = u32::try_from(options.number("Mode")?.unwrap_or(0));
-            let mode = mode.map_err(|_| bad("invalid mode of a tmpfs"))?;
+            let mode = mode.map_err(|_| bad("invalid tmpfs mode"))?;
             Source::Tmpfs { bytes: options.number("SizeBytes")?.unwrap_or(0), mode }
         }
-        // Swarm's text.
+        // Matches Swarm's error message.
         other => return Err(GivenError::Bad(format!("invalid MountType: {other:?}"))),
     };
     Ok(Mount { target: given.text("Target")?, is_read_only: given.flag("ReadOnly")?, source })
 }
 
-/// Go leaves out what has nothing in it.
+/// Replaces an empty object with null, because Go omits empty objects.
 fn or_nothing(members: Value) -> Value {
     if members.as_object().is_some_and(Map::is_empty) { Value::Null } else { members }
 }
@@ -412,12 +415,12 @@ fn if_set(flag: bool) -> Value {
     Some(true).filter(|_| flag).into()
 }
 
-/// The same for a service and for an engine.
+/// Converts a ulimit to the JSON used by both service specs and the Docker Engine.
 pub fn ulimit(ulimit: &Ulimit) -> Value {
     json!({ "Name": ulimit.name, "Hard": ulimit.hard, "Soft": ulimit.soft })
 }
 
-/// The same for a service and for an engine.
+/// Converts a mount to the JSON used by both service specs and the Docker Engine.
 pub fn mount(mount: &Mount) -> Value {
     let (kind, source, options) = match &mount.source {
         Source::Bind { path, propagation } => {
@@ -451,7 +454,7 @@ pub fn mount(mount: &Mount) -> Value {
     ])
 }
 
-/// What stands beside the container.
+/// Builds the task template's `Resources` object.
 pub(super) fn resources(options: &ContainerOptions) -> Value {
     let ContainerOptions { limits, reserved, .. } = options;
     let limits = filled(vec![
@@ -490,7 +493,7 @@ pub(super) fn ports(task: &TaskSpec) -> Value {
     task.image.iter().flat_map(|image| &image.options.ports).copied().map(port).collect()
 }
 
-/// The same for a service and for a task.
+/// Converts a port to the JSON used by both services and tasks.
 pub fn port(port: Port) -> Value {
     filled(vec![
         ("Protocol", port.protocol.word().into()),

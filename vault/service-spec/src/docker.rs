@@ -1,7 +1,7 @@
-//! A service in Docker's JSON: what `inspect` shows and Docker's clients are answered, and what they send.
+//! Converts services to and from Docker's JSON, for `inspect` and for Docker's clients.
 //!
-//! What only Coffer has stands there by names of its own. Docker's clients pass over it and send it back to nobody: so
-//! what they do not say stays as it was.
+//! Coffer's extensions appear as additional fields. Docker's clients ignore these and never send
+//! them back, so an omitted extension keeps its previous value.
 
 use std::sync::Arc;
 
@@ -22,12 +22,12 @@ use crate::fields::{filled, unless_0};
 use crate::given::{Given, GivenError, bad};
 use crate::service::Service;
 
-/// A moment, in nanoseconds since 1970, as Go writes it.
+/// Formats nanoseconds since the Unix epoch as Go does.
 fn time(nanos: i64) -> String {
     Timestamp::from_nanos(u64::try_from(nanos).unwrap_or(0)).short()
 }
 
-/// The whole service. `with_tasks`: how many of its tasks run, too.
+/// Converts a service to JSON. If `with_tasks` is set, includes its task counts.
 pub fn service(service: &Service, with_tasks: bool) -> Value {
     let tasks = with_tasks.then(|| {
         json!({
@@ -36,8 +36,8 @@ pub fn service(service: &Service, with_tasks: bool) -> Value {
             "CompletedTasks": service.job.map_or(0, |job| job.completed),
         })
     });
-    // As in Swarm, what was said of the last update is gone with the next change, even one that replaces no task: or
-    // clients would not wait for it.
+    // As in Swarm, any later change clears the last update's status, even if it replaces no task.
+    // Otherwise clients would not wait for that change.
     let is_past = |update: &&Update| {
         let ended = update.ended_at.map(|at| i64::try_from(at.nanos()).unwrap_or(i64::MAX));
         ended.is_some_and(|ended| ended < service.updated_at)
@@ -60,7 +60,7 @@ pub fn service(service: &Service, with_tasks: bool) -> Value {
     ])
 }
 
-/// Swarm's word for how far an update is.
+/// Returns Swarm's name for the state of an update.
 pub(crate) fn update_state(update: &Update) -> &'static str {
     match (update.cause, update.progress) {
         (Cause::Rollback, Progress::Going) => "rollback_started",
@@ -81,7 +81,7 @@ fn status(update: &Update) -> Value {
     ])
 }
 
-/// Where it can be reached. One without ports says nothing, as in Docker.
+/// Builds the service's `Endpoint`. As in Docker, it is empty if the service has no ports.
 fn endpoint(spec: &ServiceSpec) -> Value {
     let ports = container::ports(&spec.task);
     if ports.as_array().is_some_and(Vec::is_empty) {
@@ -112,7 +112,7 @@ pub fn spec(spec: &ServiceSpec) -> Value {
     ])
 }
 
-/// What every task of the service is made by.
+/// Builds the service's `TaskTemplate`.
 pub fn task(spec: &ServiceSpec) -> Value {
     let task = spec.task.as_ref();
     let Start { image, entrypoint, user, options } = task.start();
@@ -125,7 +125,7 @@ pub fn task(spec: &ServiceSpec) -> Value {
     let own_word = |is_said: bool, word: &'static str| Value::from(Some(word).filter(|_| is_said));
     let update = task.follow.update();
     let own = vec![
-        // Of a command of the node there is none.
+        // A host command has no image.
         ("Image", image.into()),
         ("Command", json!(entrypoint)),
         ("Args", json!(task.command)),
@@ -184,7 +184,7 @@ fn placement(placement: &Placement) -> Value {
 const ISOLATION_OF_DOCKER: &str = "default";
 const RUNTIME: &str = "container";
 const SPREAD: &str = "spread=";
-/// Who runs a line for the shell.
+/// The shell that runs `CMD-SHELL` checks.
 const SHELL: [&str; 2] = ["/bin/sh", "-c"];
 
 fn health(check: &Health) -> Value {
@@ -193,7 +193,8 @@ fn health(check: &Health) -> Value {
         [shell, flag, line] if [shell, flag] == SHELL => json!(["CMD-SHELL", line]),
         _ => ["CMD"].into_iter().chain(words).collect(),
     };
-    // Clients that are older than this field compare what they sent with what they get.
+    // Omit the default, because clients that predate this field compare the response with what they
+    // sent.
     let unsaid = Health::of(Vec::new()).start_interval_ns;
     filled(vec![
         ("Test", test),
@@ -205,7 +206,8 @@ fn health(check: &Health) -> Value {
     ])
 }
 
-/// A file has an owner here, though it may be whoever runs the task.
+/// Formats a file's UID or GID. Docker's JSON always has an owner, even if the file defaults to the
+/// task's user.
 fn shown_owner(id: Option<u32>) -> String {
     id.unwrap_or(0).to_string()
 }
@@ -249,14 +251,14 @@ fn rules(rules: UpdateRules) -> Value {
     ])
 }
 
-/// A specification, and what its author should know.
+/// A parsed service spec, with warnings for the user.
 #[derive(Debug)]
 pub struct Read {
     pub spec: ServiceSpec,
     pub warnings: Vec<String>,
 }
 
-/// Reads what a client sends, the whole of it. `before` is what it is to take the place of.
+/// Parses a complete service spec from a client. `before` is the spec that it replaces.
 pub fn read(given: Given<'_>, before: Option<&ServiceSpec>) -> Result<Read, GivenError> {
     given.only(&[
         "Name",
@@ -280,7 +282,7 @@ pub fn read(given: Given<'_>, before: Option<&ServiceSpec>) -> Result<Read, Give
         "LogDriver",
     ])?;
     if !["", RUNTIME].contains(&template.text("Runtime")?.as_str()) {
-        let what = "another runtime of a service than container";
+        let what = "a service runtime other than container";
         return Err(GivenError::Unsupported(what.to_owned()));
     }
     let (mut warnings, described) = (Vec::new(), template.object("ContainerSpec")?);
@@ -295,7 +297,7 @@ pub fn read(given: Given<'_>, before: Option<&ServiceSpec>) -> Result<Read, Give
     warnings.extend(start.drop_streams_of_command().map(str::to_owned));
     let (entrypoint, arguments) = (described.texts("Command")?, described.texts("Args")?);
     let entrypoint = if start.image.is_empty() {
-        // A command of the node has no entry point but itself.
+        // A host command has no separate entry point.
         task.command = entrypoint.into_iter().chain(arguments).collect();
         Vec::new()
     } else {
@@ -320,12 +322,12 @@ pub fn read(given: Given<'_>, before: Option<&ServiceSpec>) -> Result<Read, Give
     Ok(Read { spec, warnings })
 }
 
-/// The mode, the number of replicas, and how many of them run at once.
+/// Parses the mode, the number of replicas, and how many may run concurrently.
 fn read_mode(given: Given<'_>) -> Result<(Mode, u64, u64), GivenError> {
     const MODES: [&str; 4] = ["Replicated", "Global", "ReplicatedJob", "GlobalJob"];
     given.only(&MODES)?;
     if MODES.into_iter().filter(|mode| given.has(mode)).count() > 1 {
-        // Swarm's text.
+        // Matches Swarm's error message.
         return Err(bad("must specify only one service mode"));
     }
     if given.has("Global") || given.has("GlobalJob") {
@@ -345,7 +347,7 @@ fn read_mode(given: Given<'_>) -> Result<(Mode, u64, u64), GivenError> {
     Ok((Mode::ReplicatedJob, total, at_once))
 }
 
-/// What of a container is read here.
+/// The `ContainerSpec` fields that this module reads.
 const OF_CONTAINER: &[&str] = &[
     "Image",
     "Command",
@@ -365,7 +367,7 @@ const OF_CONTAINER: &[&str] = &[
     "RegistrySecret",
 ];
 
-/// A text that says something, as what it stands for.
+/// Parses a string field. Returns `None` if it is empty or absent.
 fn parsed<T, E: std::fmt::Display>(
     given: Given<'_>,
     name: &str,
@@ -375,7 +377,7 @@ fn parsed<T, E: std::fmt::Display>(
     if text.is_empty() { Ok(None) } else { parse(&text).map(Some).map_err(bad) }
 }
 
-/// All but what is started.
+/// Parses a task spec, except for the image and command.
 fn read_task(given: Given<'_>, before: Option<&TaskSpec>) -> Result<TaskSpec, GivenError> {
     given.only(&[OF_CONTAINER, container::FIELDS].concat())?;
     let (none, default) = (TaskSpec::default(), Stop::default());
@@ -417,14 +419,15 @@ fn read_follow(given: Given<'_>, before: Follow) -> Result<Follow, GivenError> {
     Follow::of(update, signal).map_err(bad)
 }
 
-/// `["CMD", program, argument, ...]`, `["CMD-SHELL", line]` or `["NONE"]`.
+/// Parses a health check whose test is `["CMD", program, argument, ...]`, `["CMD-SHELL", line]` or
+/// `["NONE"]`.
 fn read_health(given: Given<'_>) -> Result<Option<Health>, GivenError> {
     let mut test = given.texts("Test")?;
     match test.first().map(String::as_str) {
         None | Some("NONE") => return Ok(None),
         Some("CMD") => drop(test.remove(0)),
         Some("CMD-SHELL") => drop(test.splice(..1, SHELL.map(str::to_owned))),
-        Some(_) => return Err(bad("the test of a health check begins with CMD or CMD-SHELL")),
+        Some(_) => return Err(bad("a health check's test must begin with CMD or CMD-SHELL")),
     }
     let time = |name: &str, default: u64| {
         Ok::<_, GivenError>(given.number(name)?.filter(|number| *number != 0).unwrap_or(default))
@@ -440,7 +443,8 @@ fn read_health(given: Given<'_>) -> Result<Option<Health>, GivenError> {
     }))
 }
 
-/// One that stands as it was shown stays as it is, with what Docker does not know of it.
+/// Parses a secret or config reference. If the client sent it back unchanged, the existing grant is
+/// kept, including the fields that Docker does not know.
 fn read_grant(given: Given<'_>, class: Class, before: &[&Grant]) -> Result<Grant, GivenError> {
     let of = if class.is_secret() { "Secret" } else { "Config" };
     let [id, name, version, env] =
@@ -453,7 +457,7 @@ fn read_grant(given: Given<'_>, class: Class, before: &[&Grant]) -> Result<Grant
         target: &target,
         uid: &uid,
         gid: &gid,
-        mode: mode.map_err(|_| bad("invalid mode of a file"))?,
+        mode: mode.map_err(|_| bad("invalid file mode"))?,
         version: &version,
     };
     let grant = Grant::parse(class, (&given.text(&id)?, &given.text(&name)?), file).map_err(bad)?;

@@ -1,8 +1,8 @@
-//! Fields of JSON objects that are written.
+//! Helpers for building JSON objects.
 
 use serde_json::Value;
 
-/// Leaves out what says nothing, as Go does.
+/// Builds an object, omitting empty fields as Go's `omitempty` does.
 pub fn filled(fields: Vec<(&str, Value)>) -> Value {
     let says = |value: &Value| match value {
         Value::Null => false,

@@ -1,16 +1,16 @@
-//! The JSON of a request, read as Go reads it: names without case, and `null` is as good as nothing.
+//! Reads request JSON as Go does: field names are case-insensitive, and `null` counts as absent.
 
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
 use serde_json::{Map, Value};
 
-/// Why a request is not taken.
+/// An error from parsing request JSON.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum GivenError {
     #[error("{0}")]
     Bad(String),
-    /// What Docker has, and this does not.
+    /// A Docker feature that Coffer does not support.
     #[error("{0} is not supported by this swarm")]
     Unsupported(String),
 }
@@ -19,15 +19,15 @@ pub(crate) fn bad(error: impl std::fmt::Display) -> GivenError {
     GivenError::Bad(error.to_string())
 }
 
-/// An object, and where it stands in the request.
+/// A JSON object in a request, and its location.
 #[derive(Clone, Copy)]
 pub struct Given<'a> {
     fields: &'a Map<String, Value>,
-    /// `TaskTemplate.ContainerSpec`, for whoever reads the refusal.
+    /// The object's location for error messages, such as `TaskTemplate.ContainerSpec`.
     path: &'static str,
 }
 
-/// A value that says nothing: Go's clients send many.
+/// Returns whether a value is a Go zero value. Go clients send many of these.
 fn is_nothing(value: &Value) -> bool {
     match value {
         Value::Null => true,
@@ -46,7 +46,7 @@ impl<'a> Given<'a> {
         let fields = match value {
             Value::Object(fields) => fields,
             Value::Null => &NOTHING,
-            _ => return Err(GivenError::Bad("invalid JSON: an object is wanted".to_owned())),
+            _ => return Err(GivenError::Bad("invalid JSON: expected an object".to_owned())),
         };
         Ok(Self { fields, path: "" })
     }
@@ -59,17 +59,17 @@ impl<'a> Given<'a> {
 
     fn wrong(&self, name: &str, wanted: &str) -> GivenError {
         let dot = if self.path.is_empty() { "" } else { "." };
-        GivenError::Bad(format!("invalid JSON: {}{dot}{name} is to be {wanted}", self.path))
+        GivenError::Bad(format!("invalid JSON: {}{dot}{name} must be {wanted}", self.path))
     }
 
-    /// Whether it was sent at all.
+    /// Returns whether the field is present and not null.
     pub fn has(&self, name: &str) -> bool {
         self.field(name).is_some()
     }
 
     pub fn text(&self, name: &str) -> Result<String, GivenError> {
         let Some(value) = self.field(name) else { return Ok(String::new()) };
-        value.as_str().map(str::to_owned).ok_or_else(|| self.wrong(name, "a text"))
+        value.as_str().map(str::to_owned).ok_or_else(|| self.wrong(name, "a string"))
     }
 
     pub fn flag(&self, name: &str) -> Result<bool, GivenError> {
@@ -79,7 +79,7 @@ impl<'a> Given<'a> {
 
     pub fn number(&self, name: &str) -> Result<Option<u64>, GivenError> {
         let Some(value) = self.field(name) else { return Ok(None) };
-        value.as_u64().map(Some).ok_or_else(|| self.wrong(name, "a number from 0 on"))
+        value.as_u64().map(Some).ok_or_else(|| self.wrong(name, "a non-negative integer"))
     }
 
     pub fn signed(&self, name: &str) -> Result<i64, GivenError> {
@@ -92,7 +92,7 @@ impl<'a> Given<'a> {
         value.as_f64().ok_or_else(|| self.wrong(name, "a number"))
     }
 
-    /// Empty where it is not there.
+    /// Returns a nested object, or an empty one if the field is absent.
     pub fn object(&self, name: &'static str) -> Result<Self, GivenError> {
         match self.field(name) {
             None => Ok(Self { fields: &NOTHING, path: name }),
@@ -116,7 +116,7 @@ impl<'a> Given<'a> {
     }
 
     pub fn texts(&self, name: &str) -> Result<Vec<String>, GivenError> {
-        let wrong = || self.wrong(name, "a list of texts");
+        let wrong = || self.wrong(name, "a list of strings");
         let values = match self.field(name) {
             None => return Ok(Vec::new()),
             Some(Value::Array(values)) => values,
@@ -126,7 +126,7 @@ impl<'a> Given<'a> {
     }
 
     pub fn labels(&self, name: &str) -> Result<BTreeMap<String, String>, GivenError> {
-        let wrong = || self.wrong(name, "an object of texts");
+        let wrong = || self.wrong(name, "an object with string values");
         let fields = match self.field(name) {
             None => return Ok(BTreeMap::new()),
             Some(Value::Object(fields)) => fields,
@@ -138,7 +138,7 @@ impl<'a> Given<'a> {
         fields.iter().map(label).collect()
     }
 
-    /// Refuses what is asked for and not done. What says nothing may stand there.
+    /// Rejects any field that is not in `known`, unless it has a zero value.
     pub fn only(&self, known: &[&str]) -> Result<(), GivenError> {
         let is_known = |name: &str| known.iter().any(|known| known.eq_ignore_ascii_case(name));
         let mut others = self.fields.iter().filter(|(name, _)| !is_known(name));
@@ -156,7 +156,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_read_without_case_and_null_is_nothing() {
+    fn names_are_case_insensitive_and_null_is_absent() {
         let value = json!({ "name": "x", "Count": null, "Labels": { "a": "b" } });
         let given = Given::of(&value).unwrap();
         assert_eq!(given.text("Name"), Ok("x".to_owned()));
@@ -165,15 +165,15 @@ mod tests {
     }
 
     #[test]
-    fn a_wrong_type_is_named() {
+    fn type_error_names_the_field() {
         let value = json!({ "Spec": { "Name": 1 } });
         let spec = Given::of(&value).unwrap().object("Spec").unwrap();
         let refused = spec.text("Name").unwrap_err();
-        assert_eq!(refused.to_string(), "invalid JSON: Spec.Name is to be a text");
+        assert_eq!(refused.to_string(), "invalid JSON: Spec.Name must be a string");
     }
 
     #[test]
-    fn what_is_not_done_is_refused_but_not_what_says_nothing() {
+    fn unknown_fields_are_rejected_unless_empty() {
         let empty =
             json!({ "Name": "x", "Mounts": [], "Limits": { "NanoCPUs": 0 }, "Init": false });
         assert_eq!(Given::of(&empty).unwrap().only(&["Name"]), Ok(()));

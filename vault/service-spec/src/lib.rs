@@ -1,6 +1,6 @@
-//! The two other shapes of a service's specification, which is `coffer_core::service::ServiceSpec`: the message that calls,
-//! log and nodes have, and Docker's JSON. A new field has its place in `message` and in `docker`, or both in
-//! `container`.
+//! Converts `coffer_core::service::ServiceSpec` to and from its two external forms: the protobuf
+//! message used by the API, the log and nodes, and Docker's JSON. Add a new field to both `message`
+//! and `docker`, or to `container` if it is a container option.
 
 mod container;
 pub mod docker;

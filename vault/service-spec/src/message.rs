@@ -33,7 +33,7 @@ fn of_number<T: Copy>(known: &[T], field: &'static str, number: u32) -> Result<T
     found.copied().ok_or(MessageError::Range { field })
 }
 
-/// What differs from what goes without saying.
+/// Returns `None` if the value is the default.
 fn said<T: Copy + Default + PartialEq>(value: &T) -> Option<T> {
     Some(*value).filter(|value| *value != T::default())
 }
@@ -62,7 +62,7 @@ pub fn spec_to(spec: &ServiceSpec) -> spec::ServiceSpec {
     }
 }
 
-/// Reads it as it is. Whether such a service may be, `ServiceSpec::checked` says.
+/// Decodes a spec without validating it. Use `ServiceSpec::checked` for that.
 pub fn spec_from(spec: spec::ServiceSpec) -> Result<ServiceSpec, MessageError> {
     let platforms = spec.platforms.iter().cloned();
     let platforms =
@@ -84,7 +84,7 @@ pub fn spec_from(spec: spec::ServiceSpec) -> Result<ServiceSpec, MessageError> {
     })
 }
 
-/// What a task is, for the node that runs it.
+/// Encodes a task spec for the node that runs it.
 pub fn task_bytes(task: &TaskSpec) -> Vec<u8> {
     task_to(task).encode_to_vec()
 }
@@ -93,7 +93,7 @@ pub fn task_of_bytes(bytes: &[u8]) -> Result<TaskSpec, MessageError> {
     task_from(bound::decode_stored(bytes)?)
 }
 
-/// Of a specification what is said of tasks.
+/// Builds a service spec message with only the task fields set.
 pub fn task_to(task: &TaskSpec) -> spec::ServiceSpec {
     let TaskSpec { command, env, workdir, user, hostname, grants, stop, follow, .. } = task;
     let TaskSpec { image, health, delivery, forced, limits, .. } = task;
@@ -141,7 +141,7 @@ pub fn task_from(spec: spec::ServiceSpec) -> Result<TaskSpec, MessageError> {
         stop: spec.stop.map(stop_from).transpose()?.unwrap_or_default(),
         follow: spec.follow.map(follow_from).transpose()?.unwrap_or_default(),
         health: spec.health.map(health_from),
-        delivery: word("the way of secrets", spec.delivery)?,
+        delivery: word("the secret delivery mode", spec.delivery)?,
         forced: spec.forced,
         limits: Limits { nano_cpus, memory_bytes, pids },
         image: spec.image.map(|image| image_from(*image)).transpose()?,
@@ -180,7 +180,7 @@ pub(crate) fn grant_to(grant: &Grant) -> spec::Grant {
 pub(crate) fn grant_from(grant: spec::Grant) -> Result<Grant, MessageError> {
     let variable = Some(grant.variable).filter(|name| !name.is_empty());
     Ok(Grant {
-        class: of_number(&[Class::Secret, Class::Config], "the kind of a grant", grant.class)?,
+        class: of_number(&[Class::Secret, Class::Config], "a grant's class", grant.class)?,
         object: ObjectId::parse(&grant.secret)?,
         version: VersionRef::parse(&grant.version)?,
         name: SecretName::parse(&grant.name)?,
@@ -228,7 +228,7 @@ fn stop_from(stop: spec::Stop) -> Result<Stop, MessageError> {
 
 fn follow_from(follow: spec::Follow) -> Result<Follow, MessageError> {
     let wanted = Some(follow.signal).filter(|number| *number != 0).map(signal).transpose()?;
-    Ok(Follow::of(word("what new versions of secrets do", follow.how)?, wanted)?)
+    Ok(Follow::of(word("the secret update policy", follow.how)?, wanted)?)
 }
 
 fn restart_to(policy: RestartPolicy) -> spec::Restart {
@@ -239,7 +239,7 @@ fn restart_to(policy: RestartPolicy) -> spec::Restart {
 
 fn restart_from(restart: spec::Restart) -> Result<RestartPolicy, MessageError> {
     let spec::Restart { condition, delay, attempts_max, window } = restart;
-    let condition = word("the condition of restarts", condition)?;
+    let condition = word("the restart condition", condition)?;
     Ok(RestartPolicy { condition, delay_ns: delay, attempts_max, window_ns: window })
 }
 
@@ -262,7 +262,7 @@ fn rules_from(rules: spec::UpdateRules) -> Result<UpdateRules, MessageError> {
         delay_ns: rules.delay,
         monitor_ns: rules.monitor,
         failures_permille: rules.failures_permille,
-        on_failure: word("the action after failures", rules.on_failure)?,
+        on_failure: word("the failure action", rules.on_failure)?,
         order: if rules.start_first { Order::StartFirst } else { Order::StopFirst },
     })
 }
@@ -281,8 +281,8 @@ pub fn status_to(update: &Update) -> spec::UpdateStatus {
 pub fn status_from(status: spec::UpdateStatus) -> Result<Update, MessageError> {
     Ok(Update {
         since: status.since,
-        cause: of_number(&CAUSES, "the cause of an update", status.cause)?,
-        progress: of_number(&PROGRESS, "the progress of an update", status.progress)?,
+        cause: of_number(&CAUSES, "the update cause", status.cause)?,
+        progress: of_number(&PROGRESS, "the update progress", status.progress)?,
         started_at: Timestamp::from_nanos(status.started_at),
         ended_at: status.ended_at.map(Timestamp::from_nanos),
         message: status.message,

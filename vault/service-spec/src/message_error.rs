@@ -1,4 +1,4 @@
-//! Why a message is no specification.
+//! Errors from decoding a service spec message.
 
 use coffer_core::id::IdError;
 use coffer_core::labels::LabelsError;
@@ -7,12 +7,12 @@ use coffer_core::secret::VersionLabelError;
 use coffer_core::service::{ImageError, PlacementError, TaskSpecError, Word};
 use coffer_proto::bound::BoundError;
 
-/// What is wrong with it.
+/// An error from decoding a service spec message.
 #[derive(Debug, thiserror::Error)]
 pub enum MessageError {
-    #[error("a specification that does not read")]
+    #[error("cannot decode the service spec")]
     Bound(#[from] BoundError),
-    #[error("{field} of a service is not known here")]
+    #[error("invalid service: {field} is missing or not supported")]
     Range { field: &'static str },
     #[error("malformed secret reference: {0}")]
     Id(#[from] IdError),

@@ -9,7 +9,7 @@ use coffer_proto::v1;
 use serde::Serialize;
 use serde_json::{Value, json};
 
-/// A secret or a config. It borrows, because one list may have thousands.
+/// A secret or config. The fields are borrowed, because a list may have thousands of these.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct Object<'a> {
@@ -72,13 +72,13 @@ pub fn value(value: &v1::Value, is_config: bool) -> impl Serialize {
     }
 }
 
-/// Returns what is wrong with a node that is up.
+/// Returns the status message for a node that is up but has a problem.
 pub fn node_message(node: &v1::Node) -> Option<String> {
     let since = Some(node.engine_silent_since).filter(|since| *since != 0)?;
-    Some(format!("the Docker Engine has not answered since {}", time(since)))
+    Some(format!("the Docker Engine has not responded since {}", time(since)))
 }
 
-/// Returns a node, as a tree to which callers add their own fields.
+/// Returns a node as a JSON value, to which callers can add their own fields.
 pub fn node(node: &v1::Node) -> Value {
     let mut tree = json!({
         "ID": node.id,

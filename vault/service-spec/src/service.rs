@@ -1,11 +1,11 @@
-//! A service, as managers answer for it.
+//! A service as returned by the managers' API.
 
 use coffer_core::service::{ServiceSpec, Update};
 use coffer_proto::v1;
 
 use crate::message::{self, MessageError};
 
-/// A service, what became of it, and how its tasks do. Times are nanoseconds since 1970.
+/// A service with its update status and task counts. Times are nanoseconds since the Unix epoch.
 #[derive(Clone, Debug)]
 pub struct Service {
     pub id: String,
@@ -14,18 +14,18 @@ pub struct Service {
     pub updated_at: i64,
     pub spec: ServiceSpec,
     pub previous: Option<Box<ServiceSpec>>,
-    /// The last replacement of its tasks.
+    /// The status of the most recent update.
     pub update: Option<Update>,
     pub running_tasks: u64,
     pub desired_tasks: u64,
-    /// Why no node takes another task; empty if one does.
+    /// The reason that no node can accept another task, or empty if one can.
     pub obstacle: String,
-    /// How far it is, if it is a job.
+    /// The job's progress, if the service is a job.
     pub job: Option<v1::JobRun>,
 }
 
 impl Service {
-    /// How many tasks are to run at once, as Docker counts them.
+    /// Returns the desired number of concurrent tasks, as Docker counts it.
     pub fn tasks_at_once(&self) -> u64 {
         match self.job {
             None => self.desired_tasks,

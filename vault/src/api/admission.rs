@@ -1,4 +1,5 @@
-//! The rights of a caller at the door, and for as long as a stream lasts. Nothing is decided here: `Rights` does that.
+//! Checks a caller's permissions when a call arrives and for as long as its stream stays open. The
+//! decisions are made by `Rights`.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -21,9 +22,10 @@ use super::errors::OrStatus as _;
 use super::read_consistency;
 use crate::node::Daemon;
 
-/// What answers without a majority waits so long for the newest rights, and then takes this manager's own.
+/// How long a call that works without a majority waits for the latest permissions before using this
+/// manager's local copy.
 const MAJORITY_PATIENCE: Duration = Duration::from_secs(1);
-/// A stream that is silent is judged again so often.
+/// How often permissions are rechecked on an idle stream.
 const JUDGE_EVERY: Duration = Duration::from_millis(250);
 
 /// How often a stream to another machine checks that this manager has a majority, and how long it
@@ -31,17 +33,18 @@ const JUDGE_EVERY: Duration = Duration::from_millis(250);
 const MAJORITY_EVERY: Duration = Duration::from_secs(5);
 const MAJORITY_AWAITED: Duration = Duration::from_secs(15);
 
-/// What the door found of a caller.
+/// The result of checking a caller's permissions.
 #[derive(Default)]
 pub(super) struct Admission {
     pub rights: Rights,
-    /// The index of the newest state, if it was asked for: the call need not ask again.
+    /// The index of the latest state, if it was fetched, so that the handler need not fetch it
+    /// again.
     pub newest: Option<u64>,
     pub refused: Option<Status>,
 }
 
-/// Judges a call of anybody but the daemon's own user by the least that it needs, as of the newest state: a right that was taken
-/// away is gone from the next call on, on every manager.
+/// Checks that a caller other than the daemon's own user has the minimum permission for a call. It
+/// uses the latest state, so a revocation applies to the next call on every manager.
 pub(super) async fn admit(
     daemon: &Daemon,
     actor: &Actor,
@@ -52,7 +55,8 @@ pub(super) async fn admit(
     let manager = match (daemon.manager(), who) {
         (_, Who::Socket | Who::Login) => return Ok(Admission::default()),
         (Ok(manager), _) => manager,
-        // No binding can be read here. These tell of this machine alone, and what they tell of objects is filtered by no rights.
+        // This node cannot read role bindings. These calls only report on the local machine, and
+        // any object details are filtered as for a caller without permissions.
         (Err(_), _) if !is_remote && is_of_this_node(call) => return Ok(Admission::default()),
         (Err(error), _) => return Err(error.into()),
     };
@@ -60,7 +64,7 @@ pub(super) async fn admit(
         let rights = manager.rights_now(Some(actor));
         Admission { refused: require(&rights, who).or_status().err(), rights, newest }
     };
-    // These read nothing, and are judged where they are applied.
+    // These calls read nothing, and are checked again when they are applied.
     if matches!(call, Call::SecretsCreate | Call::ConfigsCreate) {
         let quick = judged(None);
         if quick.refused.is_none() {
@@ -70,7 +74,7 @@ pub(super) async fn admit(
     let answers_alone = call == Call::SwarmStatus
         || !is_remote && (freshness != Freshness::Newest || is_of_this_node(call));
     let newest = if answers_alone {
-        // Boxed, as it is rare: the future of every call would have room for it.
+        // Box this rare path, so that it does not enlarge every call's future.
         let waited = Box::pin(timeout(MAJORITY_PATIENCE, manager.consensus().catch_up())).await;
         waited.ok().and_then(Result::ok)
     } else {
@@ -81,7 +85,7 @@ pub(super) async fn admit(
     Ok(judged(newest))
 }
 
-/// What a worker and a locked manager answer, too.
+/// Returns whether workers and locked managers also serve this call.
 fn is_of_this_node(call: Call) -> bool {
     matches!(call, Call::SwarmStatus | Call::AuditQuery | Call::AuditVerify)
 }
@@ -94,7 +98,7 @@ fn require(rights: &Rights, who: Who) -> Result<(), AccessRefusal> {
                 let who =
                     if rights.identity().is_some() { "root and admins over '*'" } else { "root" };
                 RefusalKind::Denied
-                    .because(format!("only {who} may do this: {why}. Repeat it as root"))
+                    .because(format!("only {who} may do this: {why}. Retry as root"))
             })
         }),
         Who::Known => rights.require_login(),
@@ -108,7 +112,7 @@ fn require(rights: &Rights, who: Who) -> Result<(), AccessRefusal> {
     }
 }
 
-/// The author of a call, whose rights can be looked up at any time.
+/// A caller whose current permissions can be looked up at any time.
 #[derive(Clone)]
 pub(super) struct Reader {
     pub manager: Arc<Manager>,
@@ -117,7 +121,7 @@ pub(super) struct Reader {
     confirmed_at: Instant,
 }
 
-/// The answers of a call that streams.
+/// The responses of a streaming call.
 pub(super) type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 impl Reader {
@@ -126,7 +130,8 @@ impl Reader {
         Ok(Self { manager: daemon.manager()?, actor, confirmed_at: Instant::now() })
     }
 
-    /// As of a state. The daemon's own user could read all of it from memory.
+    /// Returns the caller's permissions in `state`. The daemon's own user has all of them, because
+    /// it could read the daemon's memory anyway.
     pub(super) fn rights_in(&self, state: &State) -> Rights {
         if self.actor.caller.is_some_and(Caller::owns_daemon) {
             return Rights::root();
@@ -134,12 +139,12 @@ impl Reader {
         state.rights(Some(&self.actor), self.manager.now())
     }
 
-    /// As this manager knows them now.
+    /// Returns the caller's permissions in this manager's current state.
     pub(super) fn rights(&self) -> Rights {
         self.rights_in(&self.manager.consensus().view().state)
     }
 
-    /// Ends a stream with the refusal once its reader has lost the right to it.
+    /// Wraps a stream so that it fails once the caller loses permission to read it.
     pub(super) fn while_allowed<T: Send + 'static>(
         self,
         source: impl Stream<Item = Result<T, Status>> + Send + 'static,
@@ -173,7 +178,8 @@ impl Reader {
         }
     }
 
-    /// A manager that is cut off hears of no revocation.
+    /// Fails a remote caller's stream if this manager has lost its majority, because it would then
+    /// miss revocations.
     async fn require_majority(&mut self) -> Result<(), Status> {
         let is_remote = self.actor.caller == Some(Caller::Remote) || self.actor.client.is_some();
         if !is_remote || self.confirmed_at.elapsed() < MAJORITY_EVERY {
@@ -186,7 +192,7 @@ impl Reader {
         };
         Box::pin(timeout(MAJORITY_AWAITED, confirmed)).await.map_err(|_| {
             Status::unavailable(
-                "this manager cannot reach a majority: try again, or ask another one",
+                "this manager cannot reach a majority: try again, or use another manager",
             )
         })?;
         self.confirmed_at = Instant::now();
@@ -195,8 +201,8 @@ impl Reader {
 }
 
 impl Daemon {
-    /// Starts work for a caller, such as the source of a stream. Unless it is root's, it runs off
-    /// Raft's threads and at that caller's pace.
+    /// Spawns work on behalf of a caller, such as the source of a stream. Unless the caller is
+    /// root, it runs outside Raft's threads and is charged to the caller's CPU budget.
     pub(super) fn spawn_for(
         &self,
         payer: Option<LimitKey>,
@@ -208,7 +214,8 @@ impl Daemon {
         };
     }
 
-    /// A view as new as a call needs it, and what its caller may do there.
+    /// Returns a view with the freshness that the request needs, and the caller's permissions in
+    /// it.
     pub(super) fn view_for<T>(
         &self,
         request: &Request<T>,

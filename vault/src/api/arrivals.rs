@@ -1,4 +1,5 @@
-//! Places at the node port, shared by what a connection counts as: first by its address, then by what it proved.
+//! Connection slots on the node port. Connections are grouped by address during the handshake, and
+//! by authenticated identity afterward.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -16,19 +17,20 @@ use parking_lot::Mutex;
 
 use super::connection_slots::{ConnectionSlot, ConnectionSlots};
 
-/// So many connections are served where everything else is. Each hand-over between threads costs more than these are felt.
+/// Up to this many connections are served on the main runtime, because switching threads would cost
+/// more than the load they add.
 const FEW_CONNECTIONS: usize = 256;
-/// The same of handshakes.
+/// The corresponding threshold for handshakes.
 const FEW_HANDSHAKES: usize = 16;
 
-/// All places at the node port.
+/// All handshake and connection slots on the node port.
 pub(super) struct Arrivals {
     known: Mutex<KnownAddresses>,
     handshakes: ByRank,
     connections: ByRank,
 }
 
-/// Whose place a connection takes, by who its other side is.
+/// Returns the rank and limit key that a connection counts against, based on its peer.
 pub(super) fn counted(caller: Caller, node: Option<NodeId>, from: IpAddr) -> (Rank, LimitKey) {
     let node = node.map_or_else(|| from.into(), LimitKey::Node);
     match caller {
@@ -83,22 +85,22 @@ impl Default for Arrivals {
 }
 
 impl Arrivals {
-    /// Takes the managers' addresses from their records.
+    /// Updates the managers' addresses from their node records.
     pub(super) fn record(&self, state: &State) {
         self.known.lock().record(state.managers().map(|node| node.addr.as_str()));
     }
 
-    /// What a connection counts as before its handshake.
+    /// Classifies a connection before its handshake.
     pub(super) fn origin(&self, peer: IpAddr, route: Route) -> Origin {
         self.known.lock().origin(peer, route)
     }
 
-    /// A place for a handshake.
+    /// Takes a slot for a handshake.
     pub(super) fn shake(&self, origin: Origin) -> ConnectionSlot {
         self.handshakes.of(origin.rank).take(origin.address)
     }
 
-    /// A place for a connection that proved so much, shared with the others that count for the same.
+    /// Takes a slot for a connection, from the share for its authenticated rank and key.
     pub(super) fn stay(&self, from: IpAddr, (proven, key): (Rank, LimitKey)) -> ConnectionSlot {
         if matches!(key, LimitKey::Node(_)) {
             self.prove(from);
@@ -106,17 +108,17 @@ impl Arrivals {
         self.connections.of(proven).take(key)
     }
 
-    /// A place for a connection that is handed on. What it proves there is not heard here.
+    /// Takes a slot for a forwarded connection, whose authentication is not visible to this node.
     pub(super) fn pass(&self, from: IpAddr) -> ConnectionSlot {
         self.connections.nodes.take(from)
     }
 
-    /// A node proved who it is from this address.
+    /// Records that a node has authenticated from this address.
     pub(super) fn prove(&self, from: IpAddr) {
         self.known.lock().prove(from);
     }
 
-    /// Whether there are so many that others would feel them.
+    /// Returns whether there are enough connections or handshakes to slow down other work.
     pub(super) fn are_many(&self) -> bool {
         self.connections.taken() > FEW_CONNECTIONS || self.handshakes.taken() > FEW_HANDSHAKES
     }
@@ -133,9 +135,9 @@ mod tests {
 
     // Case 52.
     #[test]
-    fn the_roots_key_alone_takes_no_place_of_a_node() {
+    fn forged_certificates_cannot_evict_node_connections() {
         let arrivals = Arrivals::default();
-        // Each host has an address and a node of its own.
+        // Each host has its own address and node ID.
         let arrive = |caller, host: u16| {
             let [high, low] = host.to_be_bytes();
             let from = Ipv4Addr::new(10, 0, high, low).into();

@@ -1,4 +1,4 @@
-//! The gate before every call: who may call what, and the record of who did.
+//! The gate that authorizes and audits every call.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -29,13 +29,15 @@ use super::quota::{self, Quotas, Reservation, Terms};
 use super::{errors, read_consistency};
 use crate::node::Daemon;
 
-/// The longest JWT, and what comes with it. A signature by the longest SSH key is shorter.
+/// The maximum size of a login request: the longest JWT plus overhead. A signature from the largest
+/// SSH key is shorter.
 const LOGIN_BYTES_MAX: usize = coffer_pki::jwt::JWT_BYTES_MAX + (1 << 10);
 
-/// Of a refusal in the audit.
+/// The maximum number of characters of a denial message kept in the audit log.
 const DETAIL_LETTERS_MAX: usize = 255;
 
-/// For a call of an operator. Some have queues of their own, or gather an answer for a while.
+/// Returns the quota terms for an operator's call. Calls that have their own queues or buffer their
+/// response reserve more.
 fn terms(call: Call) -> Terms {
     let least_kib = match call {
         Call::ServicesLogs => logs::WAITING_KIB,
@@ -47,12 +49,12 @@ fn terms(call: Call) -> Terms {
     Terms { longest, least_kib, is_prompt: true }
 }
 
-/// Puts the gate before services.
+/// A tower layer that wraps services in the gate.
 #[derive(Clone)]
 pub(super) struct GateLayer {
     daemon: Arc<Daemon>,
     quotas: Quotas,
-    /// The runtime of Raft, on which the gate is created.
+    /// Raft's runtime, on which the gate is created.
     main: Handle,
 }
 
@@ -70,7 +72,7 @@ impl<S> Layer<S> for GateLayer {
     }
 }
 
-/// The gate.
+/// A service that authorizes and audits calls to the inner service.
 #[derive(Clone)]
 pub(super) struct Gate<S> {
     inner: S,
@@ -96,12 +98,12 @@ where
     }
 
     fn call(&mut self, request: Request<Body>) -> Answer {
-        // The one that was made ready goes with the call.
+        // Move the service that was polled ready into the call, and keep the clone.
         let fresh = self.inner.clone();
         let (mut inner, gate) = (std::mem::replace(&mut self.inner, fresh), self.gate.clone());
         let mut visit = Visit::of(&gate.daemon, &request);
         let paces = visit.key.map(|key| [(); 2].map(|()| gate.daemon.paces.of(key)));
-        // Unlocking or leaving starts and stops Raft, which has to be on its own threads.
+        // Unlocking and leaving start and stop Raft, so they must run on its runtime.
         let changes_role =
             visit.call.is_some_and(|call| matches!(call.who(), Who::Socket | Who::Root(_)));
         let main = changes_role.then(|| gate.main.clone());
@@ -117,7 +119,7 @@ where
             };
             let protection = visit.call.filter(|call| !is_cancellable(*call));
             let protection = protection.map(|_| gate.daemon.completions.clone());
-            // The deadline, the audit record and the quota stay with a call that loses its client.
+            // The deadline, audit record and quota still apply if the client disconnects.
             let answer = async move {
                 let denied = request.extensions().get::<Denied>().cloned();
                 let response = answered(inner.call(request), is_one_change).await?;
@@ -135,7 +137,7 @@ where
         });
         let Some([of_call, of_body]) = paces else { return answer };
         if let Some(main) = main {
-            let lost = |_| Ok(Status::internal("the call was cancelled").into_http());
+            let lost = |_| Ok(Status::internal("the call was canceled").into_http());
             return Box::pin(
                 async move { main.spawn(of_call.run(answer)).await.unwrap_or_else(lost) },
             );
@@ -145,30 +147,32 @@ where
 }
 
 impl GateLayer {
-    /// The request as the call gets it. What anybody but the daemon's own user sends and is answered takes of a quota.
+    /// Authorizes a request and prepares it for the handler. Requests and responses count against a
+    /// quota, except for the daemon's own user.
     async fn let_in(
         &self,
         visit: &mut Visit,
         request: Request<Body>,
     ) -> Result<(Request<Body>, Option<Arc<Reservation>>), Status> {
         let (call, actor) = (visit.call.ok_or_else(errors::no_such_call)?, &visit.admitted.actor);
-        // What nodes may call they call on the node port.
+        // Calls for nodes are only served on the node port.
         if actor.caller.is_none_or(|caller| !may(caller, call)) {
             return Err(Status::permission_denied(match (call.who(), actor.caller) {
                 (Who::Root(why), Some(Caller::Operator)) => {
-                    format!("only root may do this: {why}. Repeat it as root")
+                    format!("only root may do this: {why}. Retry as root")
                 }
                 (Who::Root(_) | Who::Socket, Some(Caller::Remote)) => {
-                    "this cannot be done from another machine: repeat it on the node itself"
+                    "this cannot be done from another machine: run it on the node itself"
                         .to_owned()
                 }
                 _ => "this caller may not make this call".to_owned(),
             }));
         }
-        // It stays a stranger's connection, with a stranger's quota and records, also once its key has become a session.
+        // The connection keeps its unauthenticated quota and audit treatment, even after its key
+        // has become a session.
         if matches!(visit.key, Some(LimitKey::Address(_))) && call.who() != Who::Login {
             return Err(Status::unauthenticated(
-                "you are not logged in, or your login has ended: coffer login",
+                "you are not logged in, or your login has expired: run coffer login",
             ));
         }
         let (mut head, mut body) = request.into_parts();
@@ -180,7 +184,8 @@ impl GateLayer {
                 admit(&self.daemon, actor, call, freshness).await?;
             visit.rights = rights;
             match refused {
-                // It is refused once the call has noted for the audit what was asked for.
+                // Defer the denial until the handler has recorded the requested secrets for the
+                // audit.
                 Some(status)
                     if call == Call::SecretsRead && status.code() == Code::PermissionDenied =>
                 {
@@ -199,11 +204,12 @@ impl GateLayer {
     }
 }
 
-/// What the gate knows of one call, for the audit.
+/// The details of one call that the gate collects for the audit.
 struct Visit {
     call: Option<Call>,
     admitted: Admitted,
-    /// Whom it is counted for. Root, and the user of a daemon without root, could take the whole daemon anyway.
+    /// The key that the call's usage is charged to. `None` for root and for the user of a rootless
+    /// daemon, who control the daemon anyway.
     key: Option<LimitKey>,
     rights: Rights,
 }
@@ -212,7 +218,7 @@ impl Visit {
     fn of(daemon: &Daemon, request: &Request<Body>) -> Self {
         let (peer, call) =
             (request.extensions().get::<Peer>(), Call::from_path(request.uri().path()));
-        // Without a peer nobody knows who it is.
+        // Without peer information, the caller is unknown.
         let caller = peer.map(|peer| caller(peer, daemon.is_rootless()));
         let (client, key) = match peer.and_then(|peer| peer.proof.as_ref()) {
             Some(Proof::Certificate(holder)) => (Some(Arc::clone(holder)), None),
@@ -237,7 +243,7 @@ impl Visit {
         Self { call, admitted, key, rights: Rights::default() }
     }
 
-    /// Counts the call, and records it unless the log has.
+    /// Counts the call, and audits it unless it was already audited through the Raft log.
     fn record(self, daemon: &Daemon, response: &Response<Body>) {
         let (code, touched) = (code_of(response), response.extensions().get::<Touched>());
         daemon.meters().calls.count(code.into());
@@ -264,7 +270,7 @@ impl Visit {
         if let LimitKey::Address(_) = key {
             return Attribution::of(&Rights::default(), None, detail);
         }
-        // A call that was refused before any right was looked at has an author all the same.
+        // Identify the caller even if the call was rejected before permissions were loaded.
         let manager = daemon.manager().ok().filter(|_| self.rights.subjects().next().is_none());
         let looked_up = manager.map(|one| one.rights_now(Some(&self.admitted.actor)));
         let rights = looked_up.as_ref().unwrap_or(&self.rights);
@@ -279,7 +285,8 @@ impl Visit {
     }
 }
 
-/// The first sentence of a refusal for a right, which says the one that was missing. It quotes names that were checked, and escaped claims.
+/// Returns the audit detail. For a denial, this is the first sentence of the message, which names
+/// the missing permission and contains only validated names and escaped claims.
 fn detail_of(response: &Response<Body>) -> String {
     if response.extensions().get::<DryRun>().is_some() {
         return "dry run".to_owned();
@@ -308,14 +315,15 @@ async fn answered<E>(
     if is_one_change { one_call(answer).await } else { answer.await }
 }
 
-/// Whether a call only reads the state or proposes a change. Others found, join or restore a cluster, and take
-/// their time.
+/// Returns whether a call only reads the state or proposes a change. Other calls, such as creating,
+/// joining or restoring a cluster, may take longer.
 fn is_one_change(path: &str) -> bool {
     let service = path.strip_prefix("/coffer.v1.").and_then(|rest| rest.split_once('/'));
     matches!(service, Some(("Secrets" | "Configs" | "Services" | "Nodes", _)))
 }
 
-/// The socket's mode let this peer in. The user of a daemon without root is root in that daemon's own namespace.
+/// Classifies a peer that the socket's file mode has already admitted. The user of a rootless
+/// daemon is root in that daemon's namespace.
 pub(super) fn caller(peer: &Peer, is_rootless: bool) -> Caller {
     static OWN: LazyLock<u32> = LazyLock::new(|| rustix::process::geteuid().as_raw());
     match &peer.proof {
@@ -326,7 +334,8 @@ pub(super) fn caller(peer: &Peer, is_rootless: bool) -> Caller {
     }
 }
 
-/// The code of an answer: in its headers if it failed at once, else it is on its way and done.
+/// Returns a response's status code. An immediate failure has it in the headers; anything else
+/// counts as success.
 fn code_of(response: &Response<Body>) -> Code {
     let header = response.headers().get("grpc-status");
     header.map_or(Code::Ok, |code| Code::from_bytes(code.as_bytes()))

@@ -30,7 +30,7 @@ use super::errors;
 use super::quota::{self, Quotas, Terms};
 use crate::node::Daemon;
 
-/// Puts the gate before services.
+/// A tower layer that wraps services in the node gate.
 #[derive(Clone)]
 pub(super) struct NodeGateLayer {
     daemon: Arc<Daemon>,
@@ -43,7 +43,8 @@ impl NodeGateLayer {
         Self { daemon, is_for_strangers: false, quotas: Quotas::default() }
     }
 
-    /// Whoever calls is a stranger, whatever its record says by now: nothing else is served there.
+    /// Creates a gate that treats every caller as unauthenticated, even if it has since gained a
+    /// node record. That server only offers unauthenticated calls.
     pub(super) fn for_strangers(daemon: Arc<Daemon>) -> Self {
         Self { daemon, is_for_strangers: true, quotas: Quotas::default() }
     }
@@ -57,7 +58,7 @@ impl<S> Layer<S> for NodeGateLayer {
     }
 }
 
-/// The gate.
+/// A service that authorizes calls on the node port.
 #[derive(Clone)]
 pub(super) struct NodeGate<S> {
     inner: S,
@@ -129,7 +130,7 @@ where
     }
 }
 
-/// Whom a call is counted for, and on which terms. Strangers' connections have bounds of their own.
+/// Returns the quota key and terms for a call. Unauthenticated connections have separate limits.
 fn counted_for(caller: Caller, call: Call, claim: Option<&Claim>) -> Option<(LimitKey, Terms)> {
     match caller {
         Caller::Worker => {
@@ -137,11 +138,11 @@ fn counted_for(caller: Caller, call: Call, claim: Option<&Claim>) -> Option<(Lim
             // Two messages may be queued for a node that does not read them.
             let is_large = call == Call::DispatcherAssignments;
             let least_kib = if is_large { 2 * (ASSIGNMENT_BYTES_MAX >> 10) } else { CALL_KIB };
-            // Of what tasks write, the first line may come late.
+            // The first message of a task's log stream may arrive late.
             let terms = Terms { longest: REQUEST_BYTES_MAX, least_kib, is_prompt: false };
             Some((LimitKey::Node(id), terms))
         }
-        // One of these was more when it came.
+        // A `Stranger` here had more privileges when it connected.
         Caller::Certified | Caller::Stranger => {
             let longest = STRANGER_MESSAGE_BYTES_MAX;
             Some((LimitKey::Certified, Terms { longest, least_kib: CALL_KIB, is_prompt: true }))
@@ -155,12 +156,12 @@ fn refusal(proven: &Proven) -> Status {
         Proven::Node(claim) => format!("node {} may not make this call", claim.node),
         Proven::Peer(_) => "this peer key may not make this call".to_owned(),
         Proven::Nothing | Proven::Key(_) => {
-            "this call needs a certificate of this cluster".to_owned()
+            "this call requires a certificate from this cluster".to_owned()
         }
     })
 }
 
-/// Returns what the other side of a connection is, and the node that it claims to be.
+/// Classifies the peer of a connection, and returns the node that it claims to be.
 pub(super) fn caller(
     proven: &Proven,
     manager: &Manager,
@@ -186,7 +187,7 @@ pub(super) fn caller(
     }
 }
 
-/// Returns what the holder of a certificate is. No certificate gives a manager's rights.
+/// Classifies the holder of a certificate. No certificate grants a manager's rights.
 fn certified_caller(claim: &Claim, cluster: ClusterId, state: &State, now_secs: u64) -> Caller {
     let is_valid = claim.not_after_secs >= now_secs && claim.cluster == cluster.as_str();
     let id = NodeId::parse(&claim.node).ok().filter(|id| is_valid && !state.was_removed(*id));
@@ -258,7 +259,7 @@ mod tests {
         }
     }
 
-    /// 1 is a manager, 2 a worker, 3 a manager that was demoted, 4 was removed, 5 is not known.
+    /// Node 1 is a manager, 2 a worker, 3 a demoted manager, 4 has been removed, and 5 is unknown.
     fn state() -> State {
         let mut parts = Restoring::default();
         parts.node(node(1, Role::Manager, &[10, 11]));
@@ -270,16 +271,17 @@ mod tests {
 
     // Cases C24, C25, C35, C37.
     #[test]
-    fn the_record_decides_what_a_caller_is_on_every_call() {
+    fn node_record_determines_caller_kind() {
         use leaf::Role::{Manager, Worker};
         let state = state();
         for (n, role, key, now, expected) in [
             // Only the peer link gives a manager's rights.
             (1, Manager, 10, NOW, Caller::Worker),
             (1, Manager, 11, NOW, Caller::Worker),
-            // Its end came while the connection was open.
+            // The certificate expired while the connection was open.
             (1, Manager, 10, NOW + 1, Caller::Stranger),
-            // Signed by the root's key, and none of the record's: by whoever stole that.
+            // The key is not in the node's record, so the certificate was forged with a stolen root
+            // key.
             (1, Manager, 12, NOW, Caller::Certified),
             (1, Worker, 10, NOW, Caller::Worker),
             (2, Worker, 20, NOW, Caller::Worker),
@@ -289,7 +291,7 @@ mod tests {
             (4, Manager, 40, NOW, Caller::Stranger),
             (4, Worker, 40, NOW, Caller::Stranger),
             (5, Worker, 50, NOW, Caller::Stranger),
-            // Nobody has a record of it. Whoever has the root's key can sign that.
+            // This node has no record. Anyone with the root key could have signed the certificate.
             (5, Manager, 50, NOW, Caller::Certified),
         ] {
             let claim = claim(n, role, key);
@@ -309,13 +311,13 @@ mod tests {
 
     // Case C38.
     #[test]
-    fn without_a_certificate_only_the_root_and_a_certificate_can_be_asked_for() {
+    fn unauthenticated_callers_can_only_request_certificates() {
         let nobody = Caller::Stranger;
         let may = CALLS.iter().filter(|(call, ..)| may(nobody, *call)).map(|(_, _, path, _)| *path);
         assert_eq!(
             may.collect::<Vec<_>>(),
             [
-                // It refuses callers that did not come over the peer link.
+                // The handler itself rejects callers that did not use the peer link.
                 "/coffer.v1.Peers/Probe",
                 "/docker.swarmkit.v1.CA/GetRootCACertificate",
                 "/docker.swarmkit.v1.NodeCA/IssueNodeCertificate",

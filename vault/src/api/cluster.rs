@@ -1,4 +1,4 @@
-//! The calls of nodes, by the node port.
+//! The API that other nodes call on the node port.
 
 mod assignments;
 pub(super) mod audit;

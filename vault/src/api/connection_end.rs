@@ -1,4 +1,4 @@
-//! How a connection is told that it is over.
+//! A signal for closing a connection.
 
 use std::io;
 use std::pin::Pin;
@@ -6,7 +6,7 @@ use std::task::{Context, Poll};
 
 use tokio::sync::oneshot;
 
-/// Tells a connection that it is over.
+/// A signal that tells a connection to close.
 pub(super) enum End {
     Never,
     Awaited(oneshot::Receiver<()>),
@@ -14,23 +14,23 @@ pub(super) enum End {
 }
 
 impl End {
-    /// Never.
+    /// Creates a signal that never fires.
     pub(super) fn never() -> Self {
         Self::Never
     }
 
-    /// Once this is sent something.
+    /// Creates a signal that fires when the channel receives a value.
     pub(super) fn awaited(end: oneshot::Receiver<()>) -> Self {
         Self::Awaited(end)
     }
 
-    /// Fails once the connection is over, and from then on; else whoever asks is woken then.
+    /// Returns an error if the signal has fired. Otherwise, registers the waker.
     pub(super) fn poll(&mut self, context: &mut Context<'_>) -> io::Result<()> {
         if let Self::Awaited(end) = self {
             match Pin::new(end).poll(context) {
                 Poll::Pending => {}
                 Poll::Ready(Ok(())) => *self = Self::Come,
-                // Nobody looks any more: this manager ends.
+                // The sender was dropped because this manager is stopping.
                 Poll::Ready(Err(_)) => *self = Self::Never,
             }
         }
@@ -47,9 +47,9 @@ mod tests {
 
     use super::*;
 
-    /// HTTP/2 asks again after a failure, and while a server ends.
+    /// HTTP/2 polls again after an error, and during server shutdown.
     #[test]
-    fn an_end_can_be_asked_for_again_and_again() {
+    fn close_signal_can_be_polled_repeatedly() {
         let mut context = Context::from_waker(Waker::noop());
         let mut asked = |end: &mut End| end.poll(&mut context).is_err();
         let (told, over) = oneshot::channel();

@@ -1,5 +1,5 @@
-//! Connections that are open at the node port, by what their other sides proved: those of a node that was removed or
-//! demoted end with that, on every manager, and not with their next call.
+//! Tracks open connections on the node port by authenticated identity. When a node is removed or
+//! demoted, every manager closes its connections without waiting for their next call.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,16 +27,18 @@ use super::authorize_node::caller;
 use super::cluster::forged_certificates::Suspects;
 use super::connection_end::End;
 
-/// How often is looked for certificates that ended, even if nothing changes.
+/// How often to check for expired certificates when nothing else changes.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// The same while a connection is over and not closed yet.
+/// The check interval while a revoked connection is waiting to be closed.
 const LOOK_SOON: Duration = Duration::from_millis(50);
-/// How long a key is in use before the ones before it end: workers hear of a manager's new key meanwhile.
+/// How long a key must be in use before its predecessors are revoked. This gives workers time to
+/// learn a manager's new key.
 const KEY_SPREADS: Duration = Duration::from_secs(2);
-/// How long an answer may be on its way still: of a manager that demotes itself, say. New calls are refused meanwhile.
+/// The grace period for in-flight responses, such as one to a manager that demotes itself. New
+/// calls are rejected during this time.
 const ANSWERS_GO_FOR: Duration = Duration::from_millis(300);
 
-/// All that are open.
+/// The set of open connections.
 #[derive(Default)]
 pub(super) struct Open {
     all: Mutex<Vec<One>>,
@@ -45,18 +47,20 @@ pub(super) struct Open {
 
 struct One {
     proven: Proven,
-    /// Whether it is served as a stranger's.
+    /// Whether the connection is served as unauthenticated.
     is_strangers: bool,
-    /// The most that it was: it stays open only as that.
+    /// The highest privilege that the peer has had. The connection is closed if it drops below
+    /// this.
     was: Standing,
     since: Instant,
-    /// Since when it is less.
+    /// The time at which the privilege dropped.
     over: Option<Instant>,
     end: oneshot::Sender<()>,
 }
 
 impl Open {
-    /// A connection is open from now on. One that is nobody's stays: its calls are refused in words.
+    /// Registers a connection. One from an unknown peer stays open, so that its calls fail with an
+    /// error message.
     pub(super) fn add(&self, proven: Proven, caller: Caller, rank: Rank) -> End {
         let (end, over) = oneshot::channel();
         let was = standing(caller);
@@ -65,7 +69,8 @@ impl Open {
         End::awaited(over)
     }
 
-    /// Ends those that are over. Gives when to look again, and who has used his newest key for the first time.
+    /// Closes revoked connections. Returns the delay until the next check, and the nodes that have
+    /// started using their newest key.
     fn look(
         &self,
         manager: &Manager,
@@ -80,14 +85,14 @@ impl Open {
             }
             let now = standing(caller(&one.proven, manager, state, now_secs).0);
             if one.is_strangers && now > Standing::Stranger {
-                // Its node connects again, and is served as what it is.
+                // Make the node reconnect, so that it is served with its actual privileges.
                 one.end.send(()).ok();
                 return None;
             }
             if now > Standing::Certified {
                 first_uses.extend(one.proven.node().and_then(|claim| first_use(state, claim)));
             }
-            // Whoever has the root's key can open any number of these.
+            // Anyone with the root key can open any number of these.
             let is_late = now == Standing::Certified && one.since.elapsed() > STRANGER_STAYS_MAX;
             if now >= one.was && !is_late {
                 (one.was, one.over) = (now, None);
@@ -107,7 +112,7 @@ impl Open {
         (if is_over { LOOK_SOON } else { LOOK_EVERY }, first_uses)
     }
 
-    /// Looks whenever something about nodes changes, until consensus ends.
+    /// Checks the connections whenever nodes change, until consensus stops.
     pub(super) async fn keep(&self, manager: Arc<Manager>, arrivals: &Arrivals) {
         let mut views = manager.consensus().views();
         let (mut ending, mut used) = (tokio::spawn(async {}), BTreeMap::new());
@@ -129,7 +134,7 @@ impl Open {
                 ending = tokio::spawn(end_former_keys(Arc::clone(&manager), known));
             }
             let found = if self.suspects.are_due() {
-                // As new as what the leader knows, or a slow disk here would accuse the others.
+                // Use a linearizable read, or a slow local disk could cause a false alarm.
                 let newest = manager.read().await;
                 newest.map_or_else(|_| Vec::new(), |newest| self.suspects.found(&newest.state))
             } else {
@@ -138,7 +143,7 @@ impl Open {
             for node in found {
                 tracing::error!(
                     node,
-                    "the root's key has leaked: a certificate was shown that no manager issued. Run: coffer swarm ca --rotate --compromised"
+                    "the root CA key has leaked: a peer presented a certificate that no manager issued. Run: coffer swarm ca --rotate --compromised"
                 );
                 manager.meters().forged.count(node);
             }
@@ -154,16 +159,17 @@ impl Open {
     }
 }
 
-/// Whoever has a copy of a node's old key can do nothing with it from then on. What fails is found again at the next look.
+/// Revokes nodes' previous keys, which makes any copies useless. Failures are retried at the next
+/// check.
 async fn end_former_keys(manager: Arc<Manager>, first_uses: Vec<(NodeId, KeyPin)>) {
     for (id, pin) in first_uses {
         if let Err(error) = manager.act(Action::Node(NodeAction::EndFormerKeys(id, pin))).await {
-            tracing::debug!(%id, %error, "the former keys of a node stay for now");
+            tracing::debug!(%id, %error, "cannot revoke a node's previous keys yet");
         }
     }
 }
 
-/// What a connection's other side may do, least first.
+/// A peer's privilege level, from lowest to highest.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Standing {
     Stranger,

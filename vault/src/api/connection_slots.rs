@@ -1,4 +1,5 @@
-//! Slots, or places, for connections: shared fairly between those whom they come from, and who loses one is told at once.
+//! Connection slots, shared fairly among clients. A connection that loses its slot is notified
+//! immediately.
 
 use std::future::poll_fn;
 use std::io;
@@ -11,10 +12,10 @@ use tokio::sync::oneshot;
 
 use super::connection_end::End;
 
-/// Slots that connections of many tasks share.
+/// A pool of connection slots that is shared across tasks.
 pub(super) struct ConnectionSlots(Mutex<SlotTable<oneshot::Sender<()>>>);
 
-/// One of them, until it is dropped.
+/// A slot that is released on drop.
 pub(super) struct ConnectionSlot {
     places: Arc<ConnectionSlots>,
     from: LimitKey,
@@ -27,18 +28,18 @@ impl ConnectionSlots {
         Arc::new(Self(Mutex::new(SlotTable::new(share))))
     }
 
-    /// How many are taken.
+    /// Returns the number of slots in use.
     pub(super) fn taken(&self) -> usize {
         self.0.lock().taken()
     }
 
-    /// Gives a place to a connection. Another one may lose its own by that.
+    /// Assigns a slot to a connection, possibly evicting another.
     pub(super) fn take(self: &Arc<Self>, from: impl Into<LimitKey>) -> ConnectionSlot {
         let from = from.into();
         let (close, lost) = oneshot::channel();
         let (number, closed) = self.0.lock().take(from, close);
         if let Some(closed) = closed {
-            // Who ends just now needs not be told.
+            // The evicted connection may already be closing.
             closed.send(()).ok();
         }
         ConnectionSlot { places: Arc::clone(self), from, number, lost: End::awaited(lost) }
@@ -46,12 +47,12 @@ impl ConnectionSlots {
 }
 
 impl ConnectionSlot {
-    /// Fails once the place is lost; else whoever asks is woken then.
+    /// Returns an error if the slot has been lost. Otherwise, registers the waker.
     pub(super) fn poll(&mut self, context: &mut Context<'_>) -> io::Result<()> {
         self.lost.poll(context)
     }
 
-    /// Does some work for the connection, as long as it has its place.
+    /// Runs `work`, canceling it if the slot is lost.
     pub(super) async fn keep<T>(&mut self, work: impl Future<Output = T>) -> io::Result<T> {
         let lost = poll_fn(|context| match self.lost.poll(context) {
             Ok(()) => Poll::Pending,
@@ -77,7 +78,7 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn work_ends_when_its_place_is_lost_and_goes_on_while_it_is_not() {
+    async fn work_is_canceled_when_its_slot_is_lost() {
         let places = ConnectionSlots::new(Share { total: 1, each: 1 });
         let from = LimitKey::User(1);
         let mut first = places.take(from);

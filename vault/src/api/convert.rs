@@ -1,4 +1,4 @@
-//! Messages to checked types, and objects to messages.
+//! Converts requests to validated types, and objects to API messages.
 
 use std::sync::Arc;
 
@@ -28,13 +28,14 @@ use tonic::{Request, Response, Status};
 
 use super::request_error::RequestError;
 
-/// A task's command as it is listed. Ten thousand tasks then fit one answer.
+/// The length at which commands are truncated in task lists, so that 10,000 tasks fit in one
+/// response.
 const COMMAND_SHOWN_BYTES: usize = 100;
 
-/// Stands in place of a command for those who may see a service, and not read it.
+/// The placeholder shown to callers who may see a service but not read it.
 pub(super) const HIDDEN: &str = "(hidden)";
 
-/// What a call acts for.
+/// The identity and accounting context of an authorized call.
 #[derive(Clone)]
 pub(super) struct Admitted {
     pub actor: Actor,
@@ -48,29 +49,29 @@ pub(super) fn payer<T>(request: &Request<T>) -> Option<LimitKey> {
     request.extensions().get::<Admitted>().and_then(|admitted| admitted.key)
 }
 
-/// Beside the answer of a call that only said what it would do.
+/// A response extension that marks a dry run.
 #[derive(Clone, Copy)]
 pub(super) struct DryRun;
 
-/// Accompanies a request that has to be answered with this refusal.
+/// A request extension with the denial that must be returned.
 #[derive(Clone)]
 pub(super) struct Denied(pub Status);
 
-/// What an answer is about.
+/// The objects that a response refers to, for the audit.
 #[derive(Clone)]
 pub(super) struct Touched {
     pub objects: Vec<ObjectId>,
-    /// Of a single one that was shown: it says which binding allowed that.
+    /// The name, if a single object was returned. Used to find the binding that allowed the call.
     pub name: Option<String>,
 }
 
-/// Whether the daemon runs as the user who calls.
+/// Returns whether the caller is the user that the daemon runs as.
 pub(super) fn is_owner<T>(request: &Request<T>) -> bool {
     let admitted = request.extensions().get::<Admitted>();
     admitted.and_then(|admitted| admitted.actor.caller).is_some_and(Caller::owns_daemon)
 }
 
-/// Who calls, unless the daemon runs as that user.
+/// Returns the caller's UID, unless the daemon runs as that user.
 pub(super) fn user_unless_owner<T>(request: &Request<T>) -> Option<u32> {
     let admitted = request.extensions().get::<Admitted>();
     let uid = admitted.map_or(u32::MAX, |admitted| admitted.actor.uid);
@@ -81,7 +82,7 @@ pub(super) fn needed<T>(field: &'static str, value: Option<T>) -> Result<T, Requ
     value.ok_or(RequestError::Missing { field })
 }
 
-/// For whom a call acts, and under which ID it may be sent again.
+/// Builds the context with the call's actor and the request ID that makes retries idempotent.
 pub(super) fn request_context<T>(
     request: &Request<T>,
     request_id: &[u8],
@@ -96,21 +97,22 @@ pub(super) fn request_context<T>(
     })
 }
 
-/// An answer, and the objects that it is about, for the audit.
+/// Builds a response tagged with the objects that it refers to, for the audit.
 pub(super) fn touching<T>(answer: T, objects: Vec<ObjectId>) -> Response<T> {
     let mut response = Response::new(answer);
     response.extensions_mut().insert(Touched { objects, name: None });
     response
 }
 
-/// The same of one object that is shown.
+/// Builds a response tagged with the single object that it returns, for the audit.
 pub(super) fn showing<T>(answer: T, id: ObjectId, name: &str) -> Response<T> {
     let mut response = Response::new(answer);
     response.extensions_mut().insert(Touched { objects: vec![id], name: Some(name.to_owned()) });
     response
 }
 
-/// Answers are remembered by this. Nobody but root gets another caller's answer, or leaves one for another caller to get.
+/// Scopes a request ID to its caller. Results are cached by this ID, so callers other than root can
+/// neither read nor plant another caller's result.
 fn owned_by(actor: &Actor, id: RequestId) -> RequestId {
     if actor.caller.is_some_and(Caller::owns_daemon) {
         return id;
@@ -128,7 +130,7 @@ fn request_id(bytes: &[u8]) -> Result<Option<RequestId>, RequestError> {
     bytes.try_into().map(|id| Some(RequestId(id))).map_err(|_| RequestError::Request)
 }
 
-/// Where a page starts, and how many objects it holds.
+/// Returns the start position and size of a page.
 pub(super) fn page(limit: u32, after: &str) -> (Option<Folded>, usize) {
     let asked = usize::try_from(limit).unwrap_or(PAGE_MAX);
     let limit = if asked == 0 { PAGE_DEFAULT } else { asked.min(PAGE_MAX) };
@@ -136,7 +138,7 @@ pub(super) fn page(limit: u32, after: &str) -> (Option<Folded>, usize) {
     (after, limit)
 }
 
-/// A page of messages, bounded in number and in bytes: one answer holds it whatever its objects carry.
+/// A page of messages, limited in both count and bytes so that it always fits in one response.
 pub(super) struct Page<T> {
     limit: usize,
     messages: Vec<T>,
@@ -150,13 +152,14 @@ impl<T: Message> Page<T> {
         Self { limit, messages: Vec::new(), bytes: 0, last: String::new(), is_cut: false }
     }
 
-    /// Takes the next message, or says that the page is full: the message is then the next page's.
+    /// Adds a message. Returns `false` if the page is full, in which case the message belongs on
+    /// the next page.
     pub(super) fn push(&mut self, name: &str, message: T) -> bool {
         self.push_taking(name, message, 0)
     }
 
-    /// The same for a message whose many small parts take `memory_bytes` once it is read. A client
-    /// refuses an answer that would take too much.
+    /// Like `push`, for a message that occupies `memory_bytes` when decoded. Clients reject
+    /// responses that would use too much memory.
     pub(super) fn push_taking(&mut self, name: &str, message: T, memory_bytes: u64) -> bool {
         let memory_bytes = usize::try_from(memory_bytes).unwrap_or(PAGE_BYTES_MAX);
         let bytes = self.bytes + message.encoded_len().max(memory_bytes);
@@ -171,7 +174,7 @@ impl<T: Message> Page<T> {
         true
     }
 
-    /// The messages, and where the next page starts if there is one.
+    /// Returns the messages and the cursor for the next page, which is empty on the last page.
     pub(super) fn finish(self) -> (Vec<T>, String) {
         let next = if self.is_cut { self.last } else { String::new() };
         (self.messages, next)
@@ -233,7 +236,7 @@ pub(super) fn value_with_versions(
     class: Class,
     object: &Versioned,
 ) -> v1::Value {
-    // The length of a password is a hint.
+    // Even the length of a password leaks information.
     let is_read = rights.may(Verb::Read, class, object.name.as_str());
     let tried = object.pending().filter(|_| object.canary > 0).map(|version| version.number);
     let labels = |number| {
@@ -256,7 +259,7 @@ pub(super) fn value_with_versions(
     }
 }
 
-/// The value of a config, for those who may read it.
+/// Returns a config's data, or nothing if the caller may not read it.
 pub(super) fn data(
     manager: &Manager,
     rights: &Rights,
@@ -274,7 +277,7 @@ pub(super) fn task(state: &State, rights: &Rights, task: &Task) -> v1::Task {
     let service = state.services().get(task.service.object());
     let spec = service.and_then(|service| service.task_spec(task.spec_index));
     let node = state.node(task.node);
-    // Nodes are told to run it; people, as in Swarm, that it is to complete.
+    // Nodes see a job's desired state as running. Users see it as complete, as in Swarm.
     let is_to_complete =
         task.desired == TaskState::Running && service.is_some_and(|of| of.spec.is_job());
     let desired = match task.desired {
@@ -298,7 +301,7 @@ pub(super) fn task(state: &State, rights: &Rights, task: &Task) -> v1::Task {
         state: task.status.state.number(),
         desired_state: desired.number(),
         status_at: nanos(task.status.at),
-        // It may quote the command, or what a health check printed.
+        // The error may quote the command or a health check's output.
         error: if is_read || task.status.error.is_empty() {
             task.status.error.clone()
         } else {
@@ -314,7 +317,7 @@ pub(super) fn task(state: &State, rights: &Rights, task: &Task) -> v1::Task {
     }
 }
 
-/// The command's beginning: a list of tasks repeats it.
+/// Returns a truncated command, because a task list repeats it for every task.
 fn shown_command(spec: &TaskSpec, is_read: bool) -> String {
     let image = spec.image.as_ref().map(|image| image.reference.as_str());
     let words =
@@ -387,21 +390,21 @@ mod tests {
 
     // Case 7.
     #[test]
-    fn pages_are_bounded_whatever_is_asked_for() {
+    fn page_size_is_capped() {
         for (asked, given) in [(0, 100), (1, 1), (1_000, 1_000), (1_001, 1_000), (u32::MAX, 1_000)]
         {
-            assert_eq!(page(asked, "").1, given, "asked {asked}");
+            assert_eq!(page(asked, "").1, given, "requested {asked}");
         }
         assert_eq!(page(0, "Name").0, Some(Folded::of("name")));
     }
 
     // Case 7.
     #[test]
-    fn a_page_says_where_the_next_one_starts_only_if_there_is_one() {
+    fn next_cursor_is_set_only_if_more_remain() {
         let filled = |limit, messages: &[(&str, usize)]| {
             let mut page = Page::of(limit);
             let message = |bytes| v1::InspectValueRequest { reference: "x".repeat(bytes) };
-            // Up to the first that is not taken.
+            // Stop at the first message that does not fit.
             messages.iter().all(|(name, bytes)| page.push(name, message(*bytes)));
             let (messages, next) = page.finish();
             (messages.len(), next)

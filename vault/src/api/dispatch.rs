@@ -1,5 +1,5 @@
-//! From a call's path to the service that answers it. tonic's own router is made for any path; it boxes and
-//! matches more than seven names need.
+//! Routes a call to its service by path. tonic's general-purpose router does more boxing and
+//! matching than a few fixed names need.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use tower::Service;
 use super::errors;
 use crate::node::Daemon;
 
-/// All services.
+/// The router for all API services.
 #[derive(Clone)]
 pub(super) struct Dispatch(pub Arc<Daemon>);
 

@@ -13,14 +13,14 @@ use super::request_error::RequestError;
 use crate::node::join::JoinError;
 use crate::node::{CallError, ForceError, InitError, LeaveError, UnlockError};
 
-/// Neither side need be the older one.
+/// Returns the error for an unknown call. Either side may be the older version.
 pub(super) fn no_such_call() -> Status {
     Status::unimplemented(
-        "this cofferd has no such call, for it is of another version than its caller: use the coffer that came with it",
+        "this cofferd has no such call because its version differs from the client's: use the coffer that came with it",
     )
 }
 
-/// So that a call gives a refusal back by `?`.
+/// An extension trait that converts a refusal to a status, so that handlers can use `?`.
 pub(super) trait OrStatus<T> {
     fn or_status(self) -> Result<T, Status>;
 }
@@ -31,7 +31,8 @@ impl<T, E: Into<Refusal>> OrStatus<T> for Result<T, E> {
     }
 }
 
-/// This node cannot answer as it stands to the cluster. How that is stands beside the text, for other clients than ours.
+/// Builds the error for a call that this node cannot serve in its current role. The role is also
+/// put in the metadata, for third-party clients.
 fn standing(how: &'static str, error: &CallError) -> Status {
     let mut status = Status::new(Code::FailedPrecondition, error.to_string());
     status.metadata_mut().insert("coffer-standing", MetadataValue::from_static(how));
@@ -84,7 +85,7 @@ pub(super) fn of_save(error: &SaveError) -> Status {
     }
 }
 
-/// Whatever is wrong with a backup, it is what was sent that is wrong.
+/// Reports any problem with an uploaded backup as an invalid argument.
 pub(super) fn of_backup(error: &OpenError) -> Status {
     Status::new(Code::InvalidArgument, error.to_string())
 }
@@ -148,7 +149,7 @@ fn of_join(error: &JoinError) -> Status {
     Status::new(code, chain(error))
 }
 
-// So that a call gives them back by `?`.
+// Lets handlers propagate these errors with `?`.
 
 impl From<CallError> for Status {
     fn from(error: CallError) -> Self {
@@ -156,7 +157,7 @@ impl From<CallError> for Status {
     }
 }
 
-/// Whatever is wrong with a request, it is what was sent that is wrong.
+/// Reports any problem with a request as an invalid argument.
 impl From<RequestError> for Status {
     fn from(error: RequestError) -> Self {
         Self::invalid_argument(error.to_string())

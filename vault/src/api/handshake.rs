@@ -1,4 +1,5 @@
-//! From an accepted connection to one that is served: its handshake, within bounds that do not let strangers keep nodes out.
+//! Performs the handshake on accepted connections, with limits that prevent unauthenticated peers
+//! from locking out nodes.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -29,18 +30,19 @@ use super::connection_slots::ConnectionSlot;
 use super::node_connection::Connection;
 use crate::node::Daemon;
 
-/// How often the log says of one address that somebody was not let in, and of how many within that time.
+/// Rejections are logged at most once per address in this interval, and for a limited number of
+/// addresses.
 const TOLD_EVERY: Duration = Duration::from_mins(1);
 const TOLD_MAX: usize = 100;
 
-/// What a connection has until its handshake is done.
+/// The resources that a connection holds until its handshake completes.
 pub(super) struct Waiting {
     pub(super) place: ConnectionSlot,
-    /// Also of one that lost its place, until it is gone.
+    /// Held until the task exits, even if the connection loses its slot.
     pub(super) task: OwnedSemaphorePermit,
 }
 
-/// What it takes to let somebody in.
+/// The shared state for accepting connections.
 pub(super) struct Greeter {
     pub(super) tls: Arc<Tls>,
     pub(super) daemon: Weak<Daemon>,
@@ -50,7 +52,8 @@ pub(super) struct Greeter {
     pub(super) told: Told,
 }
 
-/// Of whom the log said lately that they were not let in: of each address once a minute, and of few.
+/// A rate limiter for logging rejected connections: once a minute per address, for a limited number
+/// of addresses.
 #[derive(Default)]
 pub(super) struct Told(Mutex<BTreeMap<LimitKey, Instant>>);
 
@@ -67,7 +70,8 @@ impl Told {
 }
 
 impl Greeter {
-    /// Shakes hands, or says why not. `None` also after a connection that another manager served.
+    /// Performs the handshake and logs any failure. Returns `None` if it failed or if the
+    /// connection was forwarded to another manager.
     pub(super) async fn greet(
         &self,
         wire: Wire,
@@ -76,11 +80,11 @@ impl Greeter {
     ) -> Option<Connection> {
         match self.let_in(wire, from.ip(), waiting).await {
             Ok(connection) => connection,
-            // Strangers can bring this about as often as they like: no log is to be filled with it.
+            // Anyone can trigger these errors, so they must not be able to flood the log.
             Err(error)
                 if is_given_up(&error) || is_no_tls(&error) || !self.told.is_due(from.ip()) =>
             {
-                tracing::debug!(%from, %error, "a connection ended before its handshake");
+                tracing::debug!(%from, %error, "a connection closed before completing its handshake");
                 None
             }
             Err(error) => {
@@ -104,7 +108,7 @@ impl Greeter {
         if begun.route != Route::Direct {
             place = self.arrivals.shake(origin);
         }
-        // What is large is made only now: of those that never speak there may be very many.
+        // Allocate the large future only now, because many connections may never send anything.
         let answering = answer(begun, origin.address, &self.tls, &self.daemon);
         let answering = Box::pin(self.turns.take(answering));
         let asked = place.keep(timeout_at(late, answering)).await???;
@@ -118,7 +122,7 @@ impl Greeter {
         }
     }
 
-    /// Gives a connection what it needs to be served, by what its other side proved.
+    /// Registers a connection and assigns it a slot, based on the peer's authenticated identity.
     fn admit(&self, stream: TlsStream<Kept>, from: IpAddr) -> io::Result<Connection> {
         let proven = prove(&stream)?;
         let manager = self.daemon.upgrade().and_then(|daemon| daemon.manager().ok());
@@ -140,16 +144,16 @@ impl Greeter {
         Ok(Connection::new(stream, (proven, rank), end, place))
     }
 
-    /// Hands a connection on, until either side ends.
+    /// Forwards a connection to the leader until either side closes it.
     async fn pass(&self, spliced: Spliced, from: IpAddr) {
         let (mut place, start) = (self.arrivals.pass(from), Instant::now());
         let carried = place.keep(spliced.carry(&self.daemon)).await.flatten();
         if is_a_nodes(start.elapsed()) {
-            // It is back in a moment.
+            // Remember the address, because the node will reconnect shortly.
             self.arrivals.prove(from);
         }
         if let Err(error) = carried {
-            tracing::debug!(%from, %error, "a connection to the leader broke");
+            tracing::debug!(%from, %error, "a connection to the leader failed");
         }
     }
 }
@@ -164,7 +168,7 @@ fn is_no_tls(error: &io::Error) -> bool {
     matches!(source, Some(rustls::Error::InvalidMessage(_)))
 }
 
-/// What the other side proved. Whether its certificate holds was judged in the handshake.
+/// Returns the peer's identity. The handshake has already verified its certificate.
 fn prove(stream: &TlsStream<Kept>) -> io::Result<Proven> {
     let session = stream.get_ref().1;
     if session.server_name() == Some(PEER_LINK) {

@@ -1,5 +1,5 @@
-//! The socket's connections: bounded in number, each with the peer that the kernel names, and sorted by who speaks:
-//! gRPC, or a Docker client.
+//! Accepts a limited number of connections on the Unix socket, identifies each peer through the
+//! kernel, and routes it by protocol: gRPC or Docker's API.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -27,102 +27,107 @@ use tonic::transport::server::Connected;
 
 use super::connection_slots::{ConnectionSlot, ConnectionSlots};
 
-/// Connections at one time, far above what people and scripts of one host open. One more, and the user with the most loses the
-/// oldest.
+/// The limit on concurrent connections, far above normal use on one host. Beyond it, the user with
+/// the most connections loses the oldest.
 const CONNECTIONS: Share = Share { total: 1_024, each: 768 };
-/// Open connections, those among them that lost their place and are not closed yet. More wait in the kernel.
+/// The limit on open connections, including evicted ones that have not closed yet. Further
+/// connections wait in the kernel's backlog.
 const OPEN_MAX: usize = CONNECTIONS.total + 64;
-/// What may be on its way on one of them, and in one call of it.
+/// The HTTP/2 flow-control window, per connection and per call.
 pub(super) const WINDOW_BYTES: u32 = 128 << 10;
-/// Calls at work for one connection; more wait.
+/// The number of calls handled concurrently per connection. Further calls wait.
 pub(super) const CALLS_PER_CONNECTION_MAX: usize = 256;
-/// Calls open on one connection, logs that are followed among them.
+/// The limit on open streams per connection, including followed logs.
 pub(super) const STREAMS_PER_CONNECTION_MAX: u32 = 1_024;
-/// gRPC's own headers are a few hundred bytes.
+/// The header size limit. gRPC's own headers take a few hundred bytes.
 pub(super) const HEADER_BYTES_MAX: u32 = 4 << 10;
-/// What a client of HTTP/2 says first: its preface of 24 bytes and the head of one frame.
+/// The size of an HTTP/2 client's greeting: the 24-byte preface and one frame header.
 const GREETING_BYTES: usize = 24 + 9;
-/// How the preface begins, and no request of HTTP/1.
+/// The start of the HTTP/2 preface. No HTTP/1 request starts this way.
 const PREFACE: &[u8] = b"PRI";
-/// The same of HTTP/1: the headers of its first request.
+/// The maximum size of an HTTP/1 client's greeting, which is the headers of its first request.
 const REQUEST_BYTES_MAX: usize = 64 << 10;
-/// A connection that has not said so much by then is closed: it would hold its place for nothing.
+/// A connection that has not sent its greeting within this time is closed to free its slot.
 const GREETING_DEADLINE: Duration = Duration::from_secs(5);
-/// Connections that wait for the server of gRPC. It takes them at once.
+/// The capacity of the queue to a gRPC server, which normally takes connections immediately.
 const SORTED_MAX: usize = 16;
-/// How often it is asked whether a client of HTTP/1 is still there: one that hung up keeps its place for so long.
+/// How often to check whether an HTTP/1 client has disconnected. Its slot stays occupied until
+/// then.
 const GONE_EVERY: Duration = Duration::from_secs(2);
-/// After a failed accept (no descriptors left, say): time for some to be given back.
+/// The delay after a failed accept, which allows time for resources such as descriptors to be
+/// freed.
 const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 
-/// Who is at the other end, by the kernel's word.
+/// The peer of a connection, as reported by the kernel.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Peer {
     pub uid: u32,
     pub pid: Option<i32>,
-    /// Whom it is counted for.
+    /// The key that the peer's usage is charged to.
     pub counted_as: LimitKey,
-    /// Set for one that came over the network.
+    /// Set for a remote peer.
     pub proof: Option<Proof>,
     pub address: Option<IpAddr>,
     pub login_user: Option<Arc<str>>,
 }
 
-/// What somebody on another machine proved.
+/// The credential that a remote peer authenticated with.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Proof {
-    /// A certificate of `--tls-ca`.
+    /// A certificate issued by `--tls-ca`.
     Certificate(Arc<Holder>),
     /// A key, which may be a session.
     Key(KeyDigest),
 }
 
-/// Who takes connections once it is known what they speak.
+/// The servers that connections are routed to once their protocol is known.
 #[derive(Clone)]
 pub(super) struct Servers {
     pub is_owner: Arc<dyn Fn(&Peer) -> bool + Send + Sync>,
     /// gRPC for the daemon's own user.
     pub owner: mpsc::Sender<io::Result<Connection>>,
     pub grpc: mpsc::Sender<io::Result<Connection>>,
-    /// gRPC for strangers, who get very few calls at a time.
+    /// gRPC for unauthenticated callers, who are allowed very few concurrent calls.
     pub logins: mpsc::Sender<io::Result<Connection>>,
     pub docker: Arc<dyn Fn(Connection) + Send + Sync>,
     /// The runtime that serves everyone but the daemon's own user.
     pub callers: Handle,
 }
 
-/// Connections for a server of gRPC, as they come.
+/// A stream of incoming connections for a gRPC server.
 pub(super) type Incoming = ReceiverStream<io::Result<Connection>>;
 
-/// The way to a server of gRPC.
+/// Creates the channel that feeds connections to a gRPC server.
 pub(super) fn incoming() -> (mpsc::Sender<io::Result<Connection>>, Incoming) {
     let (sorted, connections) = mpsc::channel(SORTED_MAX);
     (sorted, ReceiverStream::new(connections))
 }
 
-/// One connection.
+/// A client connection.
 pub(super) struct Connection {
     stream: Corked<UnixStream>,
     peer: Peer,
-    /// Of one that came over the network: done once it is closed.
+    /// For a remote peer, completes when the network connection closes.
     cut: Option<oneshot::Receiver<Infallible>>,
-    /// What was read to find out who speaks, until it is read again.
+    /// The bytes read to detect the protocol, which are replayed to the server.
     said: VecDeque<u8>,
-    /// None if somebody else looks whether it is lost.
+    /// `None` if another task is watching the slot.
     place: Option<ConnectionSlot>,
-    /// Given back once the stream is closed. None for one that came over the network: that is counted there.
+    /// Released when the stream closes. `None` for remote connections, which are counted
+    /// separately.
     _open: Option<OwnedSemaphorePermit>,
 }
 
-/// Who is at the other end of a connection that came by TLS.
+/// The peer of a TLS connection.
 pub(super) struct RemotePeer {
     pub proof: Proof,
     pub address: IpAddr,
-    /// Done once the connection is closed.
+    /// Completes when the connection closes.
     pub cut: oneshot::Receiver<Infallible>,
 }
 
-/// Gives each connection to the server whose language it speaks, until that of gRPC ends. A failed accept ends nothing.
+/// Routes each connection to the server for its protocol, until the gRPC server stops. Accept
+/// errors are not fatal.
 pub(super) async fn sort_connections(socket: UnixListener, servers: Servers) {
     let (places, open) = (ConnectionSlots::new(CONNECTIONS), Arc::new(Semaphore::new(OPEN_MAX)));
     let runtime_of = |peer: &Peer| {
@@ -156,7 +161,8 @@ async fn accept(
                 address: None,
                 login_user: login_user::of(pid, uid),
             };
-            // The runtime that serves it also watches it, or each message would wake two threads.
+            // Register the socket with the runtime that serves it, or each message would wake two
+            // threads.
             let (stream, runtime) = (stream.into_std()?, runtime_of(&peer));
             let _in_runtime = runtime.enter();
             Ok((UnixStream::from_std(stream)?, peer))
@@ -168,7 +174,7 @@ async fn accept(
                 return Connection { stream, peer, cut: None, said, place, _open: open };
             }
             Err(error) => {
-                tracing::warn!(%error, "a connection could not be accepted");
+                tracing::warn!(%error, "cannot accept a connection");
                 tokio::time::sleep(ACCEPT_RETRY).await;
             }
         }
@@ -177,7 +183,7 @@ async fn accept(
 
 async fn sort(mut connection: Connection, servers: Servers) {
     match connection.greeting().await {
-        // While the server ends nobody takes it.
+        // Sending fails only while the server is shutting down.
         Some(true) if (servers.is_owner)(&connection.peer) => {
             drop(servers.owner.send(Ok(connection)).await);
         }
@@ -187,11 +193,11 @@ async fn sort(mut connection: Connection, servers: Servers) {
     }
 }
 
-/// Whoever came over the network: no user of this machine.
+/// The placeholder UID for remote peers, which matches no local user.
 const NOBODY: u32 = u32::MAX - 1;
 
 impl Connection {
-    /// One that came by TLS, and ends here. Whoever carries it looks whether its place is lost.
+    /// Wraps the local end of a relayed TLS connection. The relaying task watches its slot.
     pub(super) fn of_remote(stream: UnixStream, key: LimitKey, remote: RemotePeer) -> Self {
         let (proof, address) = (Some(remote.proof), Some(remote.address));
         let peer =
@@ -200,12 +206,13 @@ impl Connection {
         Self { stream, peer, cut: Some(remote.cut), said, place: None, _open: None }
     }
 
-    /// Fails once its place is lost; else whoever asks is woken then.
+    /// Returns an error if the slot has been lost. Otherwise, registers the waker.
     fn poll_place(&mut self, context: &mut Context<'_>) -> io::Result<()> {
         self.place.as_mut().map_or(Ok(()), |place| place.poll(context))
     }
 
-    /// Writes an answer, and reads on until the other side hangs up: a close with unread bytes could lose the answer.
+    /// Writes a final response, then reads until the peer disconnects. Closing with unread bytes
+    /// could discard the response.
     pub(super) async fn say_last(mut self, answer: &[u8]) {
         self.stream.uncork();
         if self.write_all(answer).await.is_ok() && self.shutdown().await.is_ok() {
@@ -213,7 +220,8 @@ impl Connection {
         }
     }
 
-    /// Reads how the other side begins: whether it speaks HTTP/2. `None` if it says too little in time, or loses its place.
+    /// Reads the greeting and returns whether the peer uses HTTP/2. Returns `None` on a timeout or
+    /// if the slot is lost.
     pub(super) async fn greeting(&mut self) -> Option<bool> {
         let Self { stream, said, place, .. } = self;
         let greeting = timeout(GREETING_DEADLINE, greeting(stream, said));
@@ -243,13 +251,13 @@ async fn greeting(stream: &mut Corked<UnixStream>, kept: &mut VecDeque<u8>) -> i
     Ok(true)
 }
 
-/// Reads until the first request has all of its headers.
+/// Reads until the end of the first request's headers.
 async fn request(stream: &mut Corked<UnixStream>, kept: &mut VecDeque<u8>) -> io::Result<()> {
     let mut part = [0; 4096];
     while kept.len() < REQUEST_BYTES_MAX {
         let ends = kept.iter().rev().take(part.len() + 3);
         let said: Vec<u8> = ends.copied().collect();
-        // Behind them may stand some of the body.
+        // Part of the body may follow the headers.
         if said.windows(4).any(|end| end == b"\n\r\n\r") {
             return Ok(());
         }
@@ -261,7 +269,7 @@ async fn request(stream: &mut Corked<UnixStream>, kept: &mut VecDeque<u8>) -> io
     Ok(())
 }
 
-/// The other end of a connection, to find out whether anybody is there.
+/// A handle for detecting that a connection's peer has disconnected.
 pub(super) struct OtherEnd {
     descriptor: OwnedFd,
     cut: Option<oneshot::Receiver<Infallible>>,
@@ -269,7 +277,8 @@ pub(super) struct OtherEnd {
 }
 
 impl OtherEnd {
-    /// Waits until it is gone, or loses its place. Whoever only stopped to speak may still listen, and is not gone.
+    /// Waits until the peer disconnects or the slot is lost. A half-closed connection does not
+    /// count, because the peer may still be reading.
     pub(super) async fn gone(self) {
         let Self { descriptor, cut, place } = self;
         match place {
@@ -297,8 +306,8 @@ async fn hung_up(descriptor: OwnedFd, cut: Option<oneshot::Receiver<Infallible>>
 }
 
 impl Connection {
-    /// For HTTP/1, which flushes once and does not look whether anybody still reads: its connections go out as they
-    /// are written, and are watched by a descriptor more.
+    /// Prepares the connection for the HTTP/1 server, which flushes only once and does not detect
+    /// disconnects. Disables write buffering, and duplicates the descriptor to watch the peer.
     pub(super) fn of_docker(&mut self) -> io::Result<OtherEnd> {
         self.stream.uncork();
         let descriptor = self.stream.get_ref().as_fd().try_clone_to_owned()?;
@@ -329,7 +338,7 @@ impl AsyncRead for Connection {
             buffer.put_slice(&[byte]);
         }
         if self.said.is_empty() {
-            // It is not needed again.
+            // Free the buffer.
             self.said = VecDeque::new();
         }
         Poll::Ready(Ok(()))
@@ -342,7 +351,7 @@ impl AsyncWrite for Connection {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        // Who never reads what it is sent is not read either.
+        // Check on writes too, because the server stops reading from a peer that never reads.
         self.poll_place(context)?;
         Pin::new(&mut self.stream).poll_write(context, bytes)
     }
@@ -364,7 +373,7 @@ mod tests {
 
     // Case 53.
     #[tokio::test]
-    async fn a_connection_that_lost_its_place_counts_until_it_is_closed() {
+    async fn evicted_connection_counts_until_closed() {
         let folder = coffer_testkit::folder();
         let path = folder.path().join("socket");
         let socket = UnixListener::bind(&path).unwrap();
@@ -377,7 +386,7 @@ mod tests {
         let first = accept(&socket, &places, &open, |_| Handle::current()).await;
         let _second = accept(&socket, &places, &open, |_| Handle::current()).await;
         let mut third = Box::pin(accept(&socket, &places, &open, |_| Handle::current()));
-        assert!(poll_immediate(&mut third).await.is_none(), "there are two already");
+        assert!(poll_immediate(&mut third).await.is_none(), "two connections are already open");
         drop(first);
         third.await;
     }

@@ -1,4 +1,5 @@
-//! A connection to the node port behind its handshake: what its other side proved, and until when it may stay.
+//! An established connection to the node port, with its peer's identity and the limits on its
+//! lifetime.
 
 use std::io;
 use std::pin::Pin;
@@ -17,19 +18,19 @@ use super::cluster::leader_proxy::Kept;
 use super::connection_end::End;
 use super::connection_slots::ConnectionSlot;
 
-/// One connection.
+/// An established connection to the node port.
 pub(super) struct Connection {
     stream: Corked<TlsStream<Kept>>,
     proven: Proven,
     pub(super) rank: Rank,
-    /// Comes when its node may no longer do what it might.
+    /// Fires when the node loses privileges.
     end: End,
     place: ConnectionSlot,
-    /// What a stranger has left.
+    /// The remaining allowance, if the peer is unauthenticated.
     visit: Option<Visit>,
 }
 
-/// A stranger may say so much, and stay until then.
+/// The byte and time limits for an unauthenticated peer.
 struct Visit {
     bytes_left: usize,
     over: Pin<Box<Sleep>>,
@@ -49,8 +50,8 @@ impl Connection {
         Self { stream: Corked::new(stream), proven, rank, end, place, visit }
     }
 
-    /// Fails once it may stay no longer; else whoever asks is woken then. Asked with writes, too: who never reads what it
-    /// is sent is not read either.
+    /// Returns an error if the connection must close. Otherwise, registers the waker. Also called
+    /// on writes, because the server stops reading from a peer that never reads.
     fn poll_stay(&mut self, context: &mut Context<'_>) -> io::Result<()> {
         self.end.poll(context)?;
         self.place.poll(context)?;

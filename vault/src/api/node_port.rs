@@ -1,4 +1,5 @@
-//! The node port: who is served by what, and where. Whom it lets in is decided in `handshake`.
+//! The node port's servers, and the runtimes that they use. `handshake` decides which connections
+//! are accepted.
 
 use std::io;
 use std::sync::Arc;
@@ -36,17 +37,19 @@ use super::strangers;
 use crate::node::Daemon;
 use crate::node::port::NodePort;
 
-/// Connections on their way through the handshake, those among them that lost their place and are not gone yet. More wait.
+/// The limit on concurrent handshakes, including evicted ones that have not exited yet. Further
+/// connections wait.
 const GREETED_MAX: usize =
     2 * (MANAGER_HANDSHAKES_MAX + NODE_HANDSHAKES_MAX + STRANGER_HANDSHAKES_MAX);
-/// Bytes of a request for a certificate, whoever makes it.
-const ASKED_BYTES_MAX: usize = STRANGER_MESSAGE_BYTES_MAX;
-/// Bytes of a worker's page of opens, each of which has less than a thousand.
+/// The maximum size of a certificate request from any caller.
+const CERT_REQUEST_BYTES_MAX: usize = STRANGER_MESSAGE_BYTES_MAX;
+/// The maximum size of a worker's page of open records, each of which is under 1,000 bytes.
 const AUDIT_PAGE_BYTES_MAX: usize = 256 << 10;
-/// After a failed accept (no descriptors left, say): time for some to be given back.
+/// The delay after a failed accept, which allows time for resources such as descriptors to be
+/// freed.
 const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 
-/// Serves the calls of nodes at their port until `stop` is done.
+/// Serves the node port until `stop` completes.
 pub fn serve_nodes(
     port: NodePort,
     own: (Arc<Tls>, Door),
@@ -58,7 +61,7 @@ pub fn serve_nodes(
 
 async fn serve(
     port: NodePort,
-    (tls, door): (Arc<Tls>, Door),
+    (tls, rpc_handler): (Arc<Tls>, Door),
     daemon: Arc<Daemon>,
     stop: BoxFuture<'static, ()>,
 ) -> Result<(), tonic::transport::Error> {
@@ -83,14 +86,14 @@ async fn serve(
                 .http2_keepalive_interval(Some(Duration::from_secs(5)))
                 .http2_keepalive_timeout(Some(Duration::from_secs(5)))
                 .layer(NodeGateLayer::for_nodes(Arc::clone(&daemon)))
-                .add_service(service!(RaftServer, Arc::new(door.clone())))
+                .add_service(service!(RaftServer, Arc::new(rpc_handler.clone())))
                 .add_service(service!(ManagersServer, Arc::clone(&daemon)))
-                .add_service(service!(PeersServer, Arc::clone(&daemon), ASKED_BYTES_MAX))
-                .add_service(service!(CaServer, Arc::clone(&daemon), ASKED_BYTES_MAX))
+                .add_service(service!(PeersServer, Arc::clone(&daemon), CERT_REQUEST_BYTES_MAX))
+                .add_service(service!(CaServer, Arc::clone(&daemon), CERT_REQUEST_BYTES_MAX))
                 .add_service(service!(DispatcherServer, Arc::clone(&daemon), REQUEST_BYTES_MAX))
                 .add_service(service!(LogBrokerServer, Arc::clone(&daemon), REQUEST_BYTES_MAX))
                 .add_service(service!(AuditRelayServer, Arc::clone(&daemon), AUDIT_PAGE_BYTES_MAX))
-                .add_service(service!(NodeCaServer, Arc::clone(&daemon), ASKED_BYTES_MAX))
+                .add_service(service!(NodeCaServer, Arc::clone(&daemon), CERT_REQUEST_BYTES_MAX))
                 .serve_with_incoming_shutdown(ReceiverStream::new($waiting), $stop)
         };
     }
@@ -105,7 +108,7 @@ async fn serve(
     let greeter = Arc::new(greeter);
     let keeping = Arc::clone(&greeter);
     let manager = daemon.manager().ok();
-    // All end together: with this task, too.
+    // All servers stop together, including when this task is dropped.
     let (stopping, stopped) = watch::channel(());
     let stop_beside = || {
         let mut stopped = stopped.clone();
@@ -120,11 +123,11 @@ async fn serve(
     });
     let serving = async {
         let served = serving.await;
-        // They broke with their runtime, or ended as they were told to.
+        // These tasks either stopped on request or were canceled with their runtime.
         let beside = beside.await.unwrap_or(Ok(()));
         strangers.await.unwrap_or(Ok(())).and(beside).and(served)
     };
-    // In one task: when it goes, the port is free at once, for whoever joins again.
+    // Use a single task, so that dropping it frees the port immediately for a rejoin.
     tokio::select! {
         served = serving => served,
         () = accept(port.listener, greeter, connections) => Ok(()),
@@ -132,7 +135,8 @@ async fn serve(
     }
 }
 
-/// Where connections go: strangers, and a crowd of nodes, are served aside, and waited for by nobody else.
+/// The queues to the servers. Unauthenticated peers, and nodes when there are many, are served on a
+/// separate runtime so that they delay no other work.
 #[derive(Clone)]
 struct Connections {
     few: mpsc::Sender<io::Result<Connection>>,
@@ -146,10 +150,10 @@ impl Connections {
         let way = match connection.rank {
             Rank::Stranger => &self.strangers,
             Rank::Node if is_crowd => &self.crowd,
-            // What managers say to each other waits for no crowd.
+            // Traffic between managers must not wait behind other nodes.
             Rank::Node | Rank::Manager => &self.few,
         };
-        // Closed only while the server ends.
+        // The channel is closed only while the server is shutting down.
         way.send(Ok(connection)).await.ok();
     }
 }
@@ -158,11 +162,11 @@ async fn keep(greeter: &Greeter, manager: Option<Arc<Manager>>) {
     if let Some(manager) = manager {
         greeter.open.keep(manager, &greeter.arrivals).await;
     }
-    // Without consensus there is nothing to look at; the port is closed by others.
+    // Without consensus there is nothing to monitor. Other code closes the port.
     std::future::pending::<()>().await;
 }
 
-/// Accepts for ever. A failed accept never ends the server, and a handshake never holds up another.
+/// Accepts connections forever. Accept errors are not fatal, and handshakes run concurrently.
 async fn accept(listener: Port, greeter: Arc<Greeter>, connections: Connections) {
     let tasks = Arc::new(Semaphore::new(GREETED_MAX));
     loop {
@@ -179,7 +183,7 @@ async fn accept(listener: Port, greeter: Arc<Greeter>, connections: Connections)
                 drop(if is_crowd { daemon.aside.spawn(taken) } else { tokio::spawn(taken) });
             }
             Err(error) => {
-                tracing::warn!(%error, "a connection could not be accepted");
+                tracing::warn!(%error, "cannot accept a connection");
                 tokio::time::sleep(ACCEPT_RETRY).await;
             }
         }

@@ -1,4 +1,4 @@
-//! The calls of people and their tools, by the Unix socket or from other machines.
+//! The API that operators and their tools call, over the Unix socket or the network.
 
 mod access;
 mod audit;

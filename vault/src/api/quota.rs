@@ -1,5 +1,6 @@
-//! Memory quotas: how many bytes of unfinished messages, running calls and unread answers one caller can make this daemon hold,
-//! over all its connections. Root and managers have no quota: they could take the whole daemon anyway.
+//! Per-caller memory quotas, which cover incomplete messages, running calls and unread responses
+//! across all of a caller's connections. Root and managers have no quota, because they control the
+//! daemon anyway.
 
 use std::future::poll_fn;
 use std::pin::Pin;
@@ -19,32 +20,32 @@ use tonic::body::Body;
 use tonic::codegen::Bytes;
 use tonic::codegen::http::Response;
 
-/// gRPC's head of a message: whether it is compressed, and its length.
+/// The size of a gRPC message header, which holds a compression flag and the length.
 const HEAD_BYTES: usize = 5;
 
 /// One quota per caller, in KiB.
 #[derive(Clone, Default)]
 pub(super) struct Quotas(Arc<PerKey<LimitKey, Semaphore>>);
 
-/// What a call reserves.
+/// The memory and time limits for one call.
 #[derive(Clone, Copy)]
 pub(super) struct Terms {
-    /// Longer messages are refused.
+    /// The maximum message size.
     pub longest: usize,
-    /// For the call itself, its headers and what is queued for it.
+    /// The minimum reservation, which covers the call itself, its headers and its queues.
     pub least_kib: usize,
-    /// Whether the first message has to come in time, and not only be finished in time.
+    /// Whether the first message's timeout starts with the call rather than with its first byte.
     pub is_prompt: bool,
 }
 
-/// What a call has reserved, until its answer is sent.
+/// The memory reserved for a call until its response has been sent.
 pub(super) struct Reservation {
     quota: Arc<Semaphore>,
     permit: Mutex<Option<OwnedSemaphorePermit>>,
 }
 
 impl Reservation {
-    /// Reserves as much as the largest that is asked for.
+    /// Grows the reservation to at least `kib`.
     fn hold(&self, kib: usize) -> Result<(), Status> {
         let mut permit = self.permit.lock();
         let has = permit.as_ref().map_or(0, OwnedSemaphorePermit::num_permits);
@@ -62,8 +63,8 @@ impl Reservation {
     }
 }
 
-/// A part of an answer that holds its place until it is sent.
-struct Counted(Bytes, #[expect(dead_code, reason = "held, not read")] Arc<Reservation>);
+/// A response chunk that keeps the reservation alive until it is sent.
+struct Counted(Bytes, #[expect(dead_code, reason = "only held to keep the reservation alive")] Arc<Reservation>);
 
 impl AsRef<[u8]> for Counted {
     fn as_ref(&self) -> &[u8] {
@@ -71,7 +72,8 @@ impl AsRef<[u8]> for Counted {
     }
 }
 
-/// HTTP/2 takes a whole part as soon as one byte of it can be sent, and keeps it until the other side reads.
+/// Ties a frame to the reservation. HTTP/2 takes a whole frame as soon as one byte can be sent, and
+/// buffers it until the peer reads it.
 fn counted(frame: Frame<Bytes>, reserved: &Arc<Reservation>) -> Result<Frame<Bytes>, Status> {
     if let Some(data) = frame.data_ref() {
         reserved.hold(data.len().div_ceil(1 << 10))?;
@@ -80,12 +82,12 @@ fn counted(frame: Frame<Bytes>, reserved: &Arc<Reservation>) -> Result<Frame<Byt
 }
 
 impl Quotas {
-    /// The quota of a caller.
+    /// Returns a caller's quota.
     pub(super) fn of(&self, key: LimitKey) -> Arc<Semaphore> {
         self.0.of(key, || Semaphore::new(CALLER_QUOTA_KIB))
     }
 
-    /// Reserves memory for a call and for the messages that it brings.
+    /// Reserves memory for a call and its incoming messages.
     pub(super) fn meter(
         &self,
         key: LimitKey,
@@ -118,16 +120,16 @@ struct Metered {
     head: Vec<u8>,
     /// Bytes of the current message that have not arrived.
     missing: usize,
-    /// Whether a message is due, or has begun.
+    /// Whether a message is expected or partially received.
     is_awaited: bool,
-    /// When the call began, if its first message is due from then on and has not arrived.
+    /// The start of the call, while its first message's timeout is running from then.
     begun: Option<Instant>,
-    /// Its deadline, once it has to be waited for. Most messages are there at once.
+    /// The deadline timer, created lazily because most messages arrive immediately.
     late: Option<Pin<Box<Sleep>>>,
 }
 
 impl Metered {
-    /// Follows the framing of gRPC.
+    /// Tracks gRPC message boundaries in the incoming data.
     fn follow(&mut self, mut data: &[u8]) -> Result<(), Status> {
         while !data.is_empty() {
             if self.missing > 0 {
@@ -153,12 +155,12 @@ impl Metered {
         Ok(())
     }
 
-    /// A call reserves as much as its longest message so far.
+    /// Reserves memory for a message. A call holds enough for its largest message so far.
     fn reserve(&self, length: usize) -> Result<(), Status> {
         if length > self.longest {
             let most = self.longest;
             return Err(Status::out_of_range(format!(
-                "message of {length} bytes, the limit is {most}"
+                "message is {length} bytes, but the limit is {most}"
             )));
         }
         self.reserved.hold(length.div_ceil(1 << 10))
@@ -197,8 +199,8 @@ impl hyper::body::Body for Metered {
     }
 }
 
-/// Reserves memory for an answer, too, and keeps all of it until the answer is sent. Of a stream each message is made once there
-/// is room to send it.
+/// Extends the reservation to cover the response, and holds it until the response is sent. A stream
+/// produces each message only when there is room to send it.
 pub(super) async fn answer(response: Response<Body>, reserved: Arc<Reservation>) -> Response<Body> {
     let (head, mut body) = response.into_parts();
     let first = match poll_fn(|context| Poll::Ready(Pin::new(&mut body).poll_frame(context))).await
@@ -212,9 +214,9 @@ pub(super) async fn answer(response: Response<Body>, reserved: Arc<Reservation>)
     Response::from_parts(head, Body::new(Unsent { first, body, reserved }))
 }
 
-/// An answer that nobody has read yet.
+/// A response body that has not been sent yet.
 struct Unsent {
-    /// What is there already: a frame, or the end.
+    /// The result of the first poll: a frame, or the end of the body.
     first: Poll<Option<Result<Frame<Bytes>, Status>>>,
     body: Body,
     reserved: Arc<Reservation>,
@@ -245,7 +247,7 @@ impl hyper::body::Body for Unsent {
     }
 }
 
-/// Charges the caller for the CPU time of the rest of an answer, such as a stream.
+/// Charges the caller for the CPU time spent on the response body, such as a stream.
 pub(super) fn paced(response: Response<Body>, pace: Pace) -> Response<Body> {
     response.map(|body| Body::new(Paced(body, pace)))
 }
@@ -275,7 +277,7 @@ mod tests {
 
     const TERMS: Terms = Terms { longest: 4 << 20, least_kib: 0, is_prompt: false };
 
-    /// The first bytes of messages, in one body that does not end.
+    /// A body that yields the given chunks and then stays pending.
     struct Said(Vec<Vec<u8>>);
 
     impl hyper::body::Body for Said {
@@ -298,7 +300,7 @@ mod tests {
         [&[0][..], &u32::try_from(length).unwrap().to_be_bytes()].concat()
     }
 
-    /// How a call goes that says this: until it says no more, or is refused.
+    /// Feeds chunks to a metered call until they run out or the call is rejected.
     async fn hears(
         quotas: &Quotas,
         key: LimitKey,
@@ -306,10 +308,10 @@ mod tests {
     ) -> (Result<(), tonic::Code>, Arc<Reservation>) {
         let count = said.len();
         let (mut body, reserved) =
-            quotas.meter(key, TERMS, Body::new(Said(said))).expect("there is room");
+            quotas.meter(key, TERMS, Body::new(Said(said))).expect("the quota is not exhausted");
         for _ in 0..count {
             let frame = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await;
-            if let Err(status) = frame.expect("there is more") {
+            if let Err(status) = frame.expect("the body has another frame") {
                 return (Err(status.code()), reserved);
             }
         }
@@ -318,12 +320,12 @@ mod tests {
 
     // Cases 50, 52.
     #[tokio::test]
-    async fn each_caller_has_a_quota_over_all_its_calls() {
+    async fn quota_is_shared_by_a_callers_calls() {
         let (quotas, longest) = (Quotas::default(), 4 << 20);
         let (one, other) = (LimitKey::User(1), LimitKey::User(2));
         let mut all = Vec::new();
         for _ in 0..CALLER_QUOTA_KIB / (longest >> 10) {
-            // The head comes in two pieces.
+            // Split the header across two chunks.
             let (first, second) = (head(longest)[..2].to_vec(), head(longest)[2..].to_vec());
             let (heard, reserved) = hears(&quotas, one, vec![first, second]).await;
             assert_eq!(heard, Ok(()));
@@ -333,7 +335,7 @@ mod tests {
         assert_eq!(hears(&quotas, one, vec![head(1)]).await.0, refused);
         assert_eq!(hears(&quotas, other, vec![head(longest)]).await.0, Ok(()));
         all.pop();
-        // Many messages of one call take as much as the longest.
+        // A call with many messages reserves only enough for the largest.
         let short = [head(9), vec![0; 9]].concat();
         let messages = vec![head(longest), vec![0; longest], short.repeat(1_000)];
         assert_eq!(hears(&quotas, one, messages).await.0, Ok(()));
@@ -343,10 +345,10 @@ mod tests {
 
     // Case 50.
     #[tokio::test]
-    async fn answers_that_nobody_reads_count_until_they_are_sent() {
+    async fn unread_responses_count_against_the_quota() {
         let (quotas, key, large) = (Quotas::default(), LimitKey::User(1), 4 << 20);
         let answered = async || {
-            let (_, reserved) = quotas.meter(key, TERMS, Body::empty()).expect("there is room");
+            let (_, reserved) = quotas.meter(key, TERMS, Body::empty()).expect("the quota is not exhausted");
             answer(Response::new(Body::new(Said(vec![vec![0; large]]))), reserved).await
         };
         let mut unread = Vec::new();
@@ -358,7 +360,7 @@ mod tests {
         let refused = answered().await;
         let code = i32::from(tonic::Code::ResourceExhausted).to_string();
         assert_eq!(refused.headers()["grpc-status"], code.as_str());
-        // What was given to HTTP/2 is not sent by that.
+        // A frame handed to HTTP/2 still counts until it is sent.
         let mut given = unread.pop().unwrap().into_body();
         let frame = poll_fn(|context| Pin::new(&mut given).poll_frame(context)).await;
         drop(given);
@@ -369,7 +371,7 @@ mod tests {
 
     // Case 52.
     #[tokio::test(start_paused = true)]
-    async fn a_message_has_to_end_in_time() {
+    async fn incomplete_message_times_out() {
         let short = [head(9), vec![0; 9]].concat();
         for (is_prompt, said, is_late) in [
             (false, vec![], false),
@@ -385,7 +387,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn the_deadline_of_a_silent_caller_includes_its_admission() {
+    async fn first_message_deadline_includes_admission_time() {
         let (terms, silence) = (Terms { is_prompt: true, ..TERMS }, Body::new(Said(Vec::new())));
         let begun = Instant::now();
         let (mut body, _) = Quotas::default().meter(LimitKey::Certified, terms, silence).unwrap();
@@ -394,13 +396,13 @@ mod tests {
         assert_eq!(begun.elapsed().as_secs(), MESSAGE_PATIENCE.as_secs());
     }
 
-    /// How a call ends that says so much and no more, if it does.
+    /// Returns the error, if any, for a call that sends these chunks and then stalls.
     async fn end_of(terms: Terms, said: &[&[u8]]) -> Option<tonic::Code> {
         let body = Body::new(Said(said.iter().map(|part| part.to_vec()).collect()));
         let (mut body, _) = Quotas::default().meter(LimitKey::Certified, terms, body).unwrap();
         let mut next = async || poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await;
         for _ in said {
-            next().await.expect("there is more").expect("it is in time");
+            next().await.expect("the body has another frame").expect("the frame arrives before the deadline");
         }
         let ended = tokio::time::timeout(2 * MESSAGE_PATIENCE, next()).await.ok().flatten();
         ended.map(|frame| frame.unwrap_err().code())

@@ -1,42 +1,43 @@
-//! How new an answer has to be: calls that read may say so, in their metadata. The gate looks at it before anybody
-//! acts on it.
+//! The read consistency that a read call can request in its metadata. The gate validates it before
+//! any handler runs.
 
 use coffer_core::access::Call;
 use coffer_raft::Freshness;
 use tonic::codegen::http::HeaderMap;
 use tonic::{Request, Status};
 
-/// Its value is `stale`, or an index of the log that the answer has to reflect.
+/// The header whose value is `stale`, or a log index that the response must include.
 const HEADER: &str = "coffer-read";
 const STALE: &str = "stale";
 
-/// What the metadata of a call say; a call that cannot take it is refused rather than answered otherwise.
+/// Parses the header. A call that does not support it is rejected rather than ignoring it.
 pub(super) fn read(call: Call, headers: &HeaderMap) -> Result<Freshness, Status> {
     let Some(value) = headers.get(HEADER) else { return Ok(Freshness::Newest) };
     if !may_be_old(call) {
         return Err(Status::invalid_argument(
-            "coffer-read: this call always takes the newest state",
+            "coffer-read: this call always uses the latest state",
         ));
     }
     let index = value.to_str().ok().and_then(|text| match text {
         STALE => Some(Freshness::Own),
-        // A sign would be read, too.
+        // Check for digits first, because `parse` would also accept a sign.
         digits if digits.bytes().all(|byte| byte.is_ascii_digit()) => {
             digits.parse().ok().map(Freshness::AtLeast)
         }
         _ => None,
     });
     index.ok_or_else(|| {
-        Status::invalid_argument("coffer-read: neither \"stale\" nor an index of the log")
+        Status::invalid_argument("coffer-read: expected \"stale\" or a log index")
     })
 }
 
-/// What the gate found.
+/// Returns the freshness that the gate attached to the request.
 pub(super) fn of<T>(request: &Request<T>) -> Freshness {
     request.extensions().get().copied().unwrap_or_default()
 }
 
-/// Calls that show objects and nothing else; and the unlock key, which is needed most while the majority is locked.
+/// Returns whether a call allows stale reads. These calls only show objects, or the unlock key,
+/// which is needed most when a majority is locked.
 fn may_be_old(call: Call) -> bool {
     matches!(
         call,
@@ -64,7 +65,7 @@ mod tests {
     }
 
     #[test]
-    fn reading_calls_alone_say_how_new_they_are() {
+    fn only_read_calls_accept_a_freshness_header() {
         assert_eq!(super::read(Call::SecretsList, &HeaderMap::new()).ok(), Some(Freshness::Newest));
         assert_eq!(read(Call::SecretsList, "stale"), Ok(Freshness::Own));
         assert_eq!(

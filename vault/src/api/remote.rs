@@ -1,5 +1,6 @@
-//! `--api-addr`, for people and programs on other machines: gRPC and Docker's API by TLS 1.3. A caller proves a key that is a
-//! session, or has a certificate of `--tls-ca`. Anybody else may log in, for a few seconds. Nobody is root here.
+//! Serves gRPC and Docker's API to other machines at `--api-addr`, over TLS 1.3. A caller
+//! authenticates with a session key or with a certificate issued by `--tls-ca`. Other callers get a
+//! few seconds to log in. No remote caller is root.
 
 mod certificate;
 mod client;
@@ -37,21 +38,24 @@ use visitor::Visitor;
 
 pub(crate) use files::TlsFiles;
 
-/// Connections at one time. They take no place from those of this machine. One more, and the client with the most loses the
-/// oldest.
+/// The limit on concurrent remote connections, which is separate from the local limit. Beyond it,
+/// the client with the most connections loses the oldest.
 const CONNECTIONS: Share = Share { total: 256, each: 128 };
-/// The same of those that have not proved themselves yet, or are to log in, by their addresses.
+/// The corresponding limit, by address, for connections that have yet to authenticate or log in.
 const HANDSHAKES: Share = Share { total: 256, each: 256 };
-/// Open connections, those among them that lost their place and are not closed yet. More wait in the kernel.
+/// The limit on open connections, including evicted ones that have not closed yet. Further
+/// connections wait in the kernel's backlog.
 const OPEN_MAX: usize = CONNECTIONS.total + HANDSHAKES.total + 64;
-/// As on the node port; and as long again for a stranger to log in.
+/// The handshake timeout, as on the node port. An unauthenticated caller then gets the same time to
+/// log in.
 const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(5);
-/// From a client that lost its power, say, nothing will ever come.
+/// The TCP keepalive idle time, which detects clients that vanish, for example by losing power.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
-/// After a failed accept (no descriptors left, say): time for some to be given back.
+/// The delay after a failed accept, which allows time for resources such as descriptors to be
+/// freed.
 const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 
-/// Why nothing is served.
+/// An error from setting up the remote API.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RemoteError {
     #[error("cannot listen at {addr}: choose another --api-addr")]
@@ -60,24 +64,25 @@ pub(crate) enum RemoteError {
         #[source]
         source: io::Error,
     },
-    #[error("{} is no file with {what} in PEM", path.display())]
+    #[error("cannot read {what} in PEM format from {}", path.display())]
     File { path: PathBuf, what: &'static str },
-    #[error("certificate and key of --tls-cert and --tls-key cannot be used")]
+    #[error("cannot use the certificate and key from --tls-cert and --tls-key")]
     Rustls(#[from] rustls::Error),
-    #[error("no client could be let in by --tls-ca")]
+    #[error("cannot use --tls-ca to verify clients")]
     Ca(#[from] rustls::server::VerifierBuilderError),
-    #[error("the certificates in {} have ended", path.display())]
+    #[error("the certificates in {} have expired", path.display())]
     CaEnded { path: PathBuf },
 }
 
-/// The port, and the files of `--tls-ca`, `--tls-cert` and `--tls-key` if there are any.
+/// The remote API's listener, and the `--tls-ca`, `--tls-cert` and `--tls-key` files if they are
+/// set.
 pub(crate) struct Remote {
     listener: TcpListener,
     port: ApiPort,
     files: Option<(Files, Found)>,
 }
 
-/// What all connections share.
+/// The state shared by all remote connections.
 struct Door {
     daemon: Arc<Daemon>,
     acceptor: TlsAcceptor,
@@ -87,7 +92,7 @@ struct Door {
     servers: Servers,
 }
 
-/// Ends with it.
+/// A guard that stops the server on drop.
 pub(crate) struct Serving(AbortHandle);
 
 impl Drop for Serving {
@@ -97,7 +102,7 @@ impl Drop for Serving {
 }
 
 impl Remote {
-    /// Takes the port, and reads the files: what is wrong with them is said at the start.
+    /// Binds the port and reads the TLS files, so that problems are reported at startup.
     pub(crate) async fn bind(port: ApiPort, files: Option<TlsFiles>) -> Result<Self, RemoteError> {
         let files = files.map(|files| Files::open(files, clock::now().secs())).transpose()?;
         let failed = |source| RemoteError::Listen { addr: port.addr, source };
@@ -107,7 +112,7 @@ impl Remote {
     }
 
     pub(super) fn start(self, daemon: &Arc<Daemon>, servers: Servers) -> Serving {
-        tracing::info!(at = %self.port.addr, "Docker's API is served by TLS");
+        tracing::info!(at = %self.port.addr, "serving Docker's API over TLS");
         daemon.meters().clients.serves_at(self.port.clone());
         let certificates = Arc::new(Certificates::of(Arc::clone(daemon)));
         let door = Door {
@@ -148,7 +153,7 @@ impl Remote {
                     tokio::spawn(Arc::clone(&door).answer(stream, from, place, permit));
                 }
                 Some(Err(error)) => {
-                    tracing::warn!(%error, "a connection could not be accepted");
+                    tracing::warn!(%error, "cannot accept a connection");
                     tokio::time::sleep(ACCEPT_RETRY).await;
                 }
                 None => {}
@@ -167,7 +172,7 @@ async fn accept(
 }
 
 impl Door {
-    /// From now on connections are judged by what was found, those that are open, too.
+    /// Applies newly loaded TLS files to both new and open connections.
     fn take_up(&self, found: Found, files: &Files) {
         let (clients, pair) = (&self.daemon.meters().clients, files.pair());
         if let Some(own) = files.own() {
@@ -181,17 +186,17 @@ impl Door {
         if clients.set_trouble(trouble.clone()) {
             match trouble {
                 Some(error) if is_closed => {
-                    tracing::error!(error, "Docker's API refuses all clients of --tls-ca");
+                    tracing::error!(error, "Docker's API is rejecting all --tls-ca clients");
                 }
                 Some(error) => {
-                    tracing::error!(error, "Docker's API keeps its previous certificate");
+                    tracing::error!(error, "Docker's API is still using its previous certificate");
                 }
-                None => tracing::info!("the files of Docker's API can be used again"),
+                None => tracing::info!("the TLS files for Docker's API are usable again"),
             }
         }
     }
 
-    /// One connection, until either side ends, or it may not stay any longer. `_open` is given back then.
+    /// Serves one connection until it closes or is no longer allowed, then releases `_open`.
     async fn answer(
         self: Arc<Self>,
         stream: TcpStream,
@@ -200,7 +205,7 @@ impl Door {
         _open: OwnedSemaphorePermit,
     ) {
         let Ok(Some((stream, mut visitor))) = place.keep(self.greet(stream, from)).await else {
-            tracing::debug!(%from, "a client of --api-addr did not prove a key");
+            tracing::debug!(%from, "an --api-addr client failed to authenticate");
             return;
         };
         let (proof, key) = visitor.proof(from);
@@ -212,7 +217,7 @@ impl Door {
             }
         };
         tokio::select! {
-            // A client that reads nothing keeps no place by that.
+            // Watch the slot here, so that a client cannot avoid eviction by not reading.
             _ = place.keep(carry(stream, proof, key, from, unknown, &self.servers)) => {}
             () = visitor.ended(&self.daemon, HANDSHAKE_DEADLINE) => {}
         }
@@ -235,14 +240,15 @@ impl Door {
     }
 }
 
-/// What a Docker client is told whose key is no session, whatever it asked.
+/// Builds the response to any request from a Docker client whose key has no session.
 fn unauthorized(why: &str) -> String {
     let body = json!({ "message": why }).to_string();
     let head = "HTTP/1.1 401 Unauthorized\r\nContent-Type: application/json\r\nConnection: close";
     format!("{head}\r\nContent-Length: {}\r\n\r\n{body}", body.len())
 }
 
-/// Behind TLS it is served as one of this machine is. `unknown` says why it is a stranger, if it is one.
+/// Relays a decrypted connection to the servers that handle local ones. For an unauthenticated
+/// peer, `unknown` holds the reason.
 async fn carry(
     stream: TlsStream<TcpStream>,
     proof: Proof,
@@ -252,7 +258,8 @@ async fn carry(
     servers: &Servers,
 ) {
     let Ok((ours, theirs)) = UnixStream::pair() else { return };
-    // Dropped with this: what is being answered ends then, and what was sent already is not begun.
+    // Dropped with this future, which cancels requests in progress and discards those not yet
+    // started.
     let (_carried, cut) = oneshot::channel();
     let is_key = matches!(proof, Proof::Key(_));
     let speaking = async move {
@@ -269,7 +276,7 @@ async fn carry(
     let ((mut from_client, mut to_client), (mut from_us, mut to_us)) =
         (split(stream), ours.into_split());
     let carrying = async {
-        // What is not wanted any more, or all said, ends for both.
+        // When either direction ends, close both.
         tokio::select! {
             _ = copy(&mut from_client, &mut to_us) => {}
             _ = copy(&mut from_us, &mut to_client) => {
@@ -291,13 +298,13 @@ mod tests {
 
     // Case 53.
     #[tokio::test]
-    async fn no_more_connections_are_accepted_than_may_be_open() {
+    async fn accept_waits_at_the_connection_limit() {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let (at, open) = (listener.local_addr().unwrap(), Arc::new(Semaphore::new(1)));
         let _clients =
             [TcpStream::connect(at).await.unwrap(), TcpStream::connect(at).await.unwrap()];
         let (stream, _, permit) = accept(&listener, &open).await.unwrap();
-        // What lost its place and is not closed yet counts.
+        // The connection counts until its permit is released.
         drop(stream);
         assert!(accept(&listener, &open).now_or_never().is_none());
         drop(permit);

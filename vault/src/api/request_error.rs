@@ -1,4 +1,4 @@
-//! A request that does not read as what it should be.
+//! Errors from validating API requests.
 
 use coffer_core::id::IdError;
 use coffer_core::keys::seal::ValueSizeError;
@@ -12,12 +12,12 @@ use coffer_core::state::filter::FilterError;
 use coffer_core::template::{DriverError, TemplateError};
 use coffer_service_spec::message::MessageError;
 
-/// What is wrong with it.
+/// An error from validating a request.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum RequestError {
     #[error("invalid argument: {field} is missing")]
     Missing { field: &'static str },
-    #[error("invalid argument: a request ID has 16 bytes")]
+    #[error("invalid argument: a request ID must be 16 bytes")]
     Request,
     #[error("malformed secret reference: {0}")]
     Id(#[from] IdError),
@@ -35,16 +35,16 @@ pub(super) enum RequestError {
     VersionLimit(#[from] VersionLimitError),
     #[error(transparent)]
     Filter(#[from] FilterError),
-    #[error("{count} objects in one request, at most {BATCH_MAX} are taken")]
+    #[error("the request has {count} objects, but the limit is {BATCH_MAX}")]
     Batch { count: usize },
     #[error(transparent)]
     Spec(#[from] SpecError),
     #[error(transparent)]
     Plugin(#[from] DriverNameError),
-    /// Swarm's text.
+    /// Matches Swarm's error message.
     #[error("only updates to Labels are allowed")]
     OnlyLabels,
-    #[error("a value and a driver that gives it: only one of them")]
+    #[error("specify either a value or a driver, not both")]
     ValueAndDriver,
     #[error(transparent)]
     Message(#[from] MessageError),

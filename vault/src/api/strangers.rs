@@ -1,5 +1,6 @@
-//! The node port as callers see it that proved nothing, or a key alone: four calls, in little memory. What one such
-//! connection may say and how long it may stay stands in `node_connection`.
+//! The node port's server for callers that are unauthenticated or have only proved a key. It offers
+//! four calls and uses little memory. `node_connection` has the byte and time limits for these
+//! connections.
 
 use std::io;
 use std::sync::Arc;
@@ -16,14 +17,15 @@ use super::authorize_node::NodeGateLayer;
 use super::node_connection::Connection;
 use crate::node::Daemon;
 
-/// What may be on its way on one connection, and in one call of it: the least that HTTP/2 knows.
+/// The flow-control window per connection and per call, set to HTTP/2's minimum.
 const WINDOW_BYTES: u32 = (1 << 16) - 1;
-/// Calls beyond those that may be open: each that is refused is remembered for a while, and whoever goes on is hung up on.
+/// The number of excess streams tolerated before the peer is disconnected. Each rejected stream
+/// uses memory for a while.
 const REFUSED_CALLS_MAX: usize = 16;
-/// gRPC's own headers are a few hundred bytes.
+/// The header size limit. gRPC's own headers take a few hundred bytes.
 const HEADER_BYTES_MAX: u32 = 8 << 10;
 
-/// Serves these connections until `stop` is done.
+/// Serves these connections until `stop` completes.
 pub(super) async fn serve(
     daemon: Arc<Daemon>,
     connections: Receiver<io::Result<Connection>>,

@@ -1,4 +1,5 @@
-//! Whoever waits for something makes one call, and is sent each change: polling would fill the audit.
+//! Streams changes to a waiting client over a single call, because polling would flood the audit
+//! log.
 
 use std::time::Duration;
 
@@ -12,14 +13,15 @@ use tonic::Status;
 use super::admission::{Answers, Reader};
 use super::errors::OrStatus as _;
 
-/// Between two looks at least: often enough for a person.
+/// The minimum interval between checks, which is fast enough for interactive use.
 const LOOK_EVERY: Duration = Duration::from_millis(100);
-/// Between two looks at most: some of what is shown changes with the clock or the disk, and a right may end.
+/// The maximum interval between checks. Some results depend on the clock or the disk, and
+/// permissions can expire.
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 
 impl Reader {
-    /// What `look` makes of the newest state, at once and whenever that differs. It ends with the first error, and with the right
-    /// to see this kind.
+    /// Streams the result of `look` on the latest state, immediately and whenever it changes. The
+    /// stream ends on the first error, or when the caller may no longer see `kind`.
     pub(super) fn watch<T: Clone + PartialEq + Send + Sync + 'static>(
         self,
         kind: Kind,
@@ -38,7 +40,7 @@ impl Reader {
         }))
     }
 
-    /// The next that is not like the last one, with the index of its state.
+    /// Waits for a result that differs from `last`, and returns it with its state's index.
     async fn next_change<T: PartialEq>(
         &self,
         look: &(impl Fn(&Manager, &View, &Rights) -> Result<T, Status> + Sync),

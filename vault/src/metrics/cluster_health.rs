@@ -1,4 +1,4 @@
-//! How the cluster stands: gathered once, for the status screen and the metrics.
+//! Collects the cluster's health for both `coffer status` and the metrics.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,7 +22,7 @@ use coffer_pki::pem::pem_to_der;
 use coffer_raft::{Standing, View};
 use coffer_storage::watch::DiskState;
 
-/// One manager.
+/// The health of one manager.
 pub(crate) struct Seen {
     pub node_id: String,
     pub addr: String,
@@ -30,7 +30,7 @@ pub(crate) struct Seen {
     pub facts: ManagerFacts,
 }
 
-/// All of it. Answers without a majority, too.
+/// The health of the whole cluster. It is available even without a majority.
 pub(crate) struct ClusterHealth {
     pub view: View,
     pub standing: Standing,
@@ -39,14 +39,15 @@ pub(crate) struct ClusterHealth {
 }
 
 impl ClusterHealth {
-    /// As all managers that answer know it together.
+    /// Collects the health from all reachable managers.
     pub(crate) async fn ask(manager: &Manager) -> Self {
         manager.reports().leader_or_none(manager).await;
-        // Without a leader the time for an election has already passed.
+        // If there is still no leader, skip the read, because we have already waited for an
+        // election.
         let has_read = manager.consensus().standing().leader.is_some() && manager.can_read().await;
         let answers = manager.reports().ask(manager).await;
         let mut health = Self::with(manager, &answers, Some(has_read));
-        // Without a leader nobody records what tasks do.
+        // Task status is not updated while there is no leader.
         if health.facts.has_leader {
             health.facts.services = troubles(&health.view.state, clock::now());
             health.facts.delivery = health.view.state.delivery_troubles(clock::now());
@@ -54,12 +55,13 @@ impl ClusterHealth {
         health
     }
 
-    /// As this manager alone knows it, and without a look at every task.
+    /// Returns the health from local information only, without scanning the tasks.
     pub(crate) fn of(manager: &Manager) -> Self {
         Self::with(manager, &Answers::new(), None)
     }
 
-    /// `has_read` is the outcome of a linearizable read, if one was just tried.
+    /// Combines local information with the managers' reports. `has_read` is the outcome of a
+    /// linearizable read, if one was just attempted.
     fn with(manager: &Manager, answers: &Answers, has_read: Option<bool>) -> Self {
         let view = manager.consensus().view();
         let mut standing = manager.consensus().standing();
@@ -92,7 +94,8 @@ impl ClusterHealth {
             last_index,
             managers: managers
                 .iter()
-                // Before the first state is here, no record says when their certificates end.
+                // Certificate expiry times are unknown until the first state has been replicated
+                // here.
                 .filter(|_| state.cluster().is_some())
                 .map(|one| one.facts.clone())
                 .collect(),
@@ -142,12 +145,13 @@ fn has_leader(standing: &Standing, report: Option<&Report>, has_read: Option<boo
         Some(false) if !standing.is_leader => {
             report.is_some_and(|report| report.leader_id == leader.node_id)
         }
-        // A leader names itself only while a majority answers it.
+        // A leader reports itself as the leader only while a majority responds to it.
         _ => true,
     }
 }
 
-/// Of nodes that are there: what one that is down said last may be otherwise by now.
+/// Returns the names of ready nodes whose Docker Engine is unresponsive. Nodes that are down are
+/// skipped, because their last report may be stale.
 fn silent_engines(state: &State) -> Vec<String> {
     let is_silent = |node: &&Arc<Node>| {
         node.status == NodeStatus::Ready && node.machine.engine_silent_since.is_some()
@@ -189,7 +193,8 @@ fn managers(manager: &Manager, view: &View, standing: &Standing, answers: &Answe
             is_leader: Some(member.raft_id) == standing.leader,
             facts: ManagerFacts {
                 hostname: record.map_or_else(String::new, |node| node.hostname.clone()),
-                // Until those that were there have agreed, the cluster cannot lean on the new one.
+                // The cluster cannot rely on a new voter until the existing voters have committed
+                // the change.
                 is_voter: member.is_voter && !member.is_coming,
                 matched: member.matched,
                 silent_ms: member.silent_millis,
@@ -207,7 +212,8 @@ fn managers(manager: &Manager, view: &View, standing: &Standing, answers: &Answe
     seen.collect()
 }
 
-/// How long a node's certificate lives. One from before `--cert-expiry` was raised is not late for being short.
+/// Returns the lifetime of a node's certificate, so that one issued before `--cert-expiry` was
+/// raised is not reported as overdue.
 fn own_lifetime_secs(node: Option<&Arc<Node>>) -> u64 {
     let der = node.and_then(|node| pem_to_der(&node.certificate).ok()?.into_iter().next());
     let claim = der.and_then(|der| Claim::of(&der).ok());

@@ -1,5 +1,5 @@
-//! HTTP/1 for scrapers and probes: one request a connection, bounded in size, time and number. Bodies of requests are never
-//! read.
+//! An HTTP/1 server for scrapers and probes. It serves one request per connection, with limits on
+//! size, time and concurrency. Request bodies are never read.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -18,28 +18,31 @@ use tokio::sync::{Semaphore, oneshot};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-/// Answered at one time. A scraper or two, a probe, somebody with curl.
+/// The maximum number of concurrent responses, enough for a few scrapers, a probe and a manual
+/// request.
 const ANSWERS_MAX: usize = 16;
-/// Connections that ask, or wait for their answer to begin. One more, and the oldest is closed.
+/// The limit on connections that are sending a request or waiting for a response. Beyond it, the
+/// oldest is closed.
 const ASKING_MAX: usize = 64;
-/// Open connections, those among them that were told to close. More wait in the kernel.
+/// The limit on open connections, including those that are being closed. Further connections wait
+/// in the kernel's backlog.
 const OPEN_MAX: usize = ANSWERS_MAX + ASKING_MAX + 16;
-/// Bytes of a request's head: what Prometheus sends is a few hundred.
+/// The maximum size of a request's headers. Prometheus sends a few hundred bytes.
 const HEAD_BYTES_MAX: usize = 8 << 10;
-/// From the first byte to the last, for question and answer together.
+/// The total time allowed for a request and its response.
 const PATIENCE: Duration = Duration::from_secs(10);
-/// After a failed accept (no descriptors left, say): time for some to be given back.
+/// The delay after a failed accept, which allows time for resources such as descriptors to be
+/// freed.
 const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 
-/// What is answered.
 pub(super) type Answer = Response<String>;
 
-/// A short text.
+/// Builds a plain-text response.
 pub(super) fn text(status: StatusCode, body: &str) -> Answer {
     answer(status, "text/plain; charset=utf-8", body.to_owned())
 }
 
-/// Metrics in their text format.
+/// Builds a response in the Prometheus text format.
 pub(super) fn metrics(body: String) -> Answer {
     answer(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", body)
 }
@@ -52,7 +55,7 @@ fn answer(status: StatusCode, kind: &'static str, body: String) -> Answer {
     answer
 }
 
-/// Serves until `stop` is done; then nobody is served any more. A failed accept never ends it.
+/// Serves until `stop` completes, then aborts all connections. Accept errors are not fatal.
 pub(super) async fn serve<F, A>(
     listener: TcpListener,
     answer: Arc<F>,
@@ -85,20 +88,20 @@ where
                 while serving.try_join_next().is_some() {}
                 asking.retain(|one| !one.is_closed());
                 if asking.len() >= ASKING_MAX {
-                    // Its task hears that nobody waits for it any more.
+                    // Dropping the sender tells the connection's task to close it.
                     asking.pop_front();
                 }
                 let (waits, given_up) = oneshot::channel();
                 asking.push_back(waits);
                 serving.spawn(async move {
-                    // Whoever does not ask or take the answer in time gets none.
+                    // Drop clients that are too slow to send the request or read the response.
                     let conversing = converse(stream, answer.as_ref(), &answers, given_up);
                     timeout(PATIENCE, conversing).await.ok();
                     drop(permit);
                 });
             }
             Err(error) => {
-                tracing::warn!(%error, "a connection for metrics could not be accepted");
+                tracing::warn!(%error, "cannot accept a metrics connection");
                 sleep(ACCEPT_RETRY).await;
             }
         }
@@ -114,7 +117,7 @@ async fn converse<F, A>(
     F: Fn(String) -> A,
     A: Future<Output = Answer>,
 {
-    // Kept until all of the answer is written.
+    // Held until the whole response has been written.
     let place = OnceLock::new();
     let serve = async |request: Request<Incoming>| {
         place.set(answers.acquire().await).ok();
@@ -136,7 +139,7 @@ async fn converse<F, A>(
         }
     };
     tokio::select! {
-        // A scraper that leaves early is no news.
+        // A scraper that disconnects early is not worth logging.
         _ = conversing => {}
         () = given_up => {}
     }
@@ -150,7 +153,7 @@ mod tests {
 
     // Case 53.
     #[tokio::test]
-    async fn connections_that_wait_for_an_answer_are_bounded_too() {
+    async fn waiting_connections_are_limited() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap();
         let answer = Arc::new(|_: String| pending::<Answer>());
@@ -160,14 +163,14 @@ mod tests {
             waiting.spawn(ask(TcpStream::connect(addr).await.unwrap()));
         }
         for closed in 0..OPEN_MAX + 100 - ANSWERS_MAX - ASKING_MAX {
-            // Long before the daemon loses its patience.
+            // This must happen well before the server's own timeout.
             let one = timeout(PATIENCE / 2, waiting.join_next()).await;
             assert!(one.is_ok(), "{closed} were closed");
         }
         serving.abort();
     }
 
-    /// Asks, and waits for the end.
+    /// Sends a request and waits for the connection to close.
     async fn ask(mut stream: TcpStream) {
         stream.write_all(b"GET /readyz HTTP/1.1\r\n\r\n").await.ok();
         stream.read_to_end(&mut Vec::new()).await.ok();

@@ -1,4 +1,4 @@
-//! The page of metrics: what this node knows, in numbers. `docs/how-to/monitoring.md` lists every one of them.
+//! Renders this node's metrics. `docs/how-to/monitoring.md` lists all of them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,7 +14,7 @@ use super::cluster_health::{ClusterHealth, Seen};
 use super::text::{Family, Labels, Text, number};
 use crate::node::{CallError, Daemon};
 
-/// Short for a family.
+/// Builds a metric family.
 const fn of(name: &'static str, help: &'static str) -> Family {
     Family { name, help }
 }
@@ -27,21 +27,21 @@ fn count(count: usize) -> f64 {
     number(u64::try_from(count).unwrap_or(u64::MAX))
 }
 
-/// The page.
+/// Renders the metrics page.
 pub(super) async fn page(daemon: Arc<Daemon>) -> String {
     let mut text = Text::default();
     process(&mut text);
     counted(&mut text, &daemon);
     let manager = daemon.manager();
-    // Nobody waits here with a hold on the daemon.
+    // Do not keep the daemon alive while waiting.
     drop(daemon);
     let is_locked = matches!(manager, Err(CallError::Locked));
     text.gauge(
-        of("coffer_locked", "Whether this manager waits for its unlock key."),
+        of("coffer_locked", "Whether this manager is waiting for its unlock key."),
         truth(is_locked),
     );
     text.gauge(
-        of("coffer_manager", "Whether this node is a manager that serves."),
+        of("coffer_manager", "Whether this node is a serving manager."),
         truth(manager.is_ok()),
     );
     if let Ok(manager) = manager {
@@ -61,16 +61,16 @@ fn process(text: &mut Text) {
     let build = of("coffer_build_info", "The version of cofferd.");
     text.gauges(build, &[(&[("version", env!("CARGO_PKG_VERSION"))], 1.0)]);
     let level =
-        of("coffer_feature_level_known", "The highest feature level that this cofferd knows.");
+        of("coffer_feature_level_known", "The highest feature level that this cofferd supports.");
     text.gauge(level, f64::from(Level::known().0));
-    let memory = of("process_resident_memory_bytes", "Memory that the daemon has.");
+    let memory = of("process_resident_memory_bytes", "Resident memory size of the daemon.");
     text.gauges(memory, &sample(resident_bytes()));
-    let files = of("process_open_fds", "Descriptors that the daemon has open.");
+    let files = of("process_open_fds", "Number of file descriptors that the daemon has open.");
     let open = std::fs::read_dir("/proc/self/fd").map(|all| all.count()).ok();
     text.gauges(files, &sample(open.map(count)));
 }
 
-/// One sample, if it is known.
+/// Returns one unlabeled sample, or none if the value is unknown.
 fn sample(value: Option<f64>) -> Vec<(Labels<'static>, f64)> {
     let none: Labels<'static> = &[];
     value.map(|value| (none, value)).into_iter().collect()
@@ -85,7 +85,7 @@ fn resident_bytes() -> Option<f64> {
 
 fn counted(text: &mut Text, daemon: &Daemon) {
     let meters = daemon.meters();
-    let family = of("coffer_proposals_total", "Changes that were asked for here, by whomever.");
+    let family = of("coffer_proposals_total", "Changes proposed through this manager, from any source.");
     text.counter(family, meters.proposals.value());
     let refusals = meters.refusals.values();
     let labels: Vec<_> =
@@ -93,17 +93,17 @@ fn counted(text: &mut Text, daemon: &Daemon) {
     let samples: Vec<(Labels<'_>, f64)> =
         labels.iter().map(|(labels, count)| (&labels[..], number(*count))).collect();
     text.counters(
-        of("coffer_refusals_total", "Changes that were refused or had no answer, by reason."),
+        of("coffer_refusals_total", "Changes that were rejected or timed out, by reason."),
         &samples,
     );
     let family =
-        of("coffer_reads_total", "Reads that reflect everything acknowledged before them.");
+        of("coffer_reads_total", "Linearizable reads.");
     text.counter(family, meters.reads.value());
-    let family = of("coffer_reads_failed_total", "Reads that no leader answered for in time.");
+    let family = of("coffer_reads_failed_total", "Linearizable reads that no leader confirmed in time.");
     text.counter(family, meters.reads_failed.value());
     let family = of(
         "coffer_forged_certificates_total",
-        "Certificates that were shown here, signed by the root and issued by no manager.",
+        "Certificates presented to this manager that the root CA signed but no manager issued.",
     );
     text.counter(family, meters.forged.seen().0);
     let calls = meters.calls.values();
@@ -115,18 +115,18 @@ fn counted(text: &mut Text, daemon: &Daemon) {
         named.iter().map(|(code, count)| ([("code", code.as_str())], *count)).collect();
     let samples: Vec<(Labels<'_>, f64)> =
         labels.iter().map(|(labels, count)| (&labels[..], number(*count))).collect();
-    text.counters(of("coffer_calls_total", "Calls on the socket, by gRPC's code."), &samples);
+    text.counters(of("coffer_calls_total", "Calls on the socket, by gRPC status code."), &samples);
 }
 
 fn consensus(text: &mut Text, picture: &ClusterHealth) {
     let ClusterHealth { standing, facts, view, .. } = picture;
     let applied = view.applied_index();
     for (name, help, value) in [
-        ("coffer_raft_term", "Raft's term.", number(standing.term)),
-        ("coffer_raft_leader", "Whether this manager leads.", truth(standing.is_leader)),
+        ("coffer_raft_term", "The current Raft term.", number(standing.term)),
+        ("coffer_raft_leader", "Whether this manager is the leader.", truth(standing.is_leader)),
         (
             "coffer_raft_leader_known",
-            "Whether somebody leads and was heard of lately.",
+            "Whether there is a leader that has been heard from recently.",
             truth(facts.has_leader),
         ),
         (
@@ -136,17 +136,17 @@ fn consensus(text: &mut Text, picture: &ClusterHealth) {
         ),
         (
             "coffer_raft_last_index",
-            "The last entry of this manager's log.",
+            "Index of the last entry in this manager's log.",
             number(standing.last_index),
         ),
         (
             "coffer_raft_applied_index",
-            "The last entry that this manager has applied.",
+            "Index of the last entry that this manager has applied.",
             number(applied),
         ),
         (
             "coffer_raft_snapshot_index",
-            "The last entry that the newest snapshot covers.",
+            "Index of the last entry in the newest snapshot.",
             number(standing.snapshot_index),
         ),
         ("coffer_feature_level", "The cluster's feature level.", f64::from(view.state.level().0)),
@@ -155,7 +155,7 @@ fn consensus(text: &mut Text, picture: &ClusterHealth) {
     }
 }
 
-/// A family with one sample for each manager of which there is something to say.
+/// Writes a family with one sample for each manager that has a value.
 fn of_members(
     text: &mut Text,
     managers: &[Seen],
@@ -175,12 +175,12 @@ fn controllers(text: &mut Text, manager: &Manager) {
     let labels: Vec<_> = all.iter().map(|(name, one)| ([("controller", *name)], one)).collect();
     let failures: Vec<(Labels<'_>, f64)> =
         labels.iter().map(|(labels, one)| (&labels[..], f64::from(one.failures))).collect();
-    let family = "Steps of this controller that failed since one succeeded.";
+    let family = "Consecutive failed runs of the controller.";
     text.gauges(of("coffer_controller_failures", family), &failures);
     let succeeded = labels.iter().filter_map(|(labels, one)| Some((labels, one.succeeded_at?)));
     let succeeded: Vec<(Labels<'_>, f64)> =
         succeeded.map(|(labels, at)| (&labels[..], number(at.secs()))).collect();
-    let family = "When a step of this controller succeeded last.";
+    let family = "Time of the controller's last successful run.";
     text.gauges(of("coffer_controller_success_timestamp_seconds", family), &succeeded);
 }
 
@@ -189,38 +189,38 @@ fn members(text: &mut Text, managers: &[Seen]) {
     let mut family = |name, help, value: &dyn Fn(&Seen) -> Option<f64>| {
         of_members(text, managers, of(name, help), value);
     };
-    family("coffer_raft_member_voter", "Whether this manager has a vote.", &|one| {
+    family("coffer_raft_member_voter", "Whether the manager is a voter.", &|one| {
         Some(truth(one.facts.is_voter))
     });
-    family("coffer_raft_member_matched_index", "The last entry that it has on disk.", &|one| {
+    family("coffer_raft_member_matched_index", "Index of the last entry on the manager's disk.", &|one| {
         one.facts.matched.map(number)
     });
-    family("coffer_raft_member_lag_entries", "How many entries it is behind.", &|one| {
+    family("coffer_raft_member_lag_entries", "Number of entries by which the manager lags.", &|one| {
         one.facts.matched.map(|at| number(last.saturating_sub(at)))
     });
     family(
         "coffer_raft_member_silent_seconds",
-        "For how long it has not answered the leader.",
+        "Time since the manager last responded to the leader.",
         &|one| one.facts.silent_ms.map(|ms| number(ms) / 1e3),
     );
-    family("coffer_certificate_end_timestamp_seconds", "When its certificate ends.", &|one| {
+    family("coffer_certificate_end_timestamp_seconds", "Expiry time of the manager's certificate.", &|one| {
         (one.facts.certificate_end_secs > 0).then(|| number(one.facts.certificate_end_secs))
     });
-    let late = "When it should have been renewed at the latest.";
+    let late = "Time after which renewal of the manager's certificate is overdue.";
     family("coffer_certificate_late_timestamp_seconds", late, &|one| {
         let late_secs = one.facts.certificate_late_secs();
         (one.facts.certificate_end_secs > 0).then(|| number(late_secs))
     });
     family(
         "coffer_clock_difference_seconds",
-        "How far its clock is ahead of this manager's.",
+        "How far the manager's clock is ahead of the local clock.",
         &|one| {
             let ahead = one.facts.clock?.ahead_ns;
             let size = number(ahead.unsigned_abs()) / 1e9;
             Some(if ahead < 0 { -size } else { size })
         },
     );
-    family("coffer_clock_doubt_seconds", "By how much that difference may be wrong.", &|one| {
+    family("coffer_clock_doubt_seconds", "Margin of error of the clock difference.", &|one| {
         Some(number(one.facts.clock?.within_ns) / 1e9)
     });
 }
@@ -228,22 +228,22 @@ fn members(text: &mut Text, managers: &[Seen]) {
 fn disk(text: &mut Text, manager: &Manager, picture: &ClusterHealth) {
     let facts = &picture.facts;
     text.gauge(
-        of("coffer_disk_free_bytes", "Free bytes of the disk with the state directory."),
+        of("coffer_disk_free_bytes", "Free space on the disk that holds the state directory."),
         number(facts.disk_free),
     );
     text.gauge(
-        of("coffer_disk_reserve_bytes", "Below so many free bytes writes are refused."),
+        of("coffer_disk_reserve_bytes", "Free space below which writes are rejected."),
         number(facts.disk_reserve),
     );
     let disk = manager.consensus().disk();
     let hangs = matches!(disk.state(), DiskState::Hangs { .. });
-    text.gauge(of("coffer_disk_hanging", "Whether the disk does not answer."), truth(hangs));
+    text.gauge(of("coffer_disk_hanging", "Whether the disk is unresponsive."), truth(hangs));
     let labels: Vec<_> =
         disk.writers().iter().map(|(files, pulse)| ([("files", *files)], pulse)).collect();
     let samples: Vec<_> =
         labels.iter().map(|(labels, pulse)| (&labels[..], pulse.flushes())).collect();
     text.histogram(
-        of("coffer_flush_seconds", "How long the disk took to make a batch safe."),
+        of("coffer_flush_seconds", "Time taken to flush a batch to disk."),
         &samples,
     );
 }
@@ -254,7 +254,7 @@ fn audit(text: &mut Text, picture: &ClusterHealth) {
     text.gauge(
         of(
             "coffer_audit_findings",
-            "Audit logs that were cut off, rewritten or dropped too early within a week.",
+            "Audit logs found truncated, rewritten or dropped too early in the past week.",
         ),
         count(recent.count()),
     );
@@ -263,7 +263,7 @@ fn audit(text: &mut Text, picture: &ClusterHealth) {
     let behind: Vec<_> =
         sinks.iter().map(|(labels, sink)| (&labels[..], number(sink.behind))).collect();
     text.gauges(
-        of("coffer_audit_sink_behind_records", "Audit records that a sink has not taken yet."),
+        of("coffer_audit_sink_behind_records", "Audit records not yet delivered to a sink."),
         &behind,
     );
     let missed: Vec<_> =
@@ -271,7 +271,7 @@ fn audit(text: &mut Text, picture: &ClusterHealth) {
     text.counters(
         of(
             "coffer_audit_sink_missed_total",
-            "Audit records that were dropped before a sink took them.",
+            "Audit records dropped before they were delivered to a sink.",
         ),
         &missed,
     );
@@ -280,33 +280,33 @@ fn audit(text: &mut Text, picture: &ClusterHealth) {
 fn held(text: &mut Text, picture: &ClusterHealth) {
     let (state, facts) = (&picture.view.state, &picture.facts);
     text.gauge(
-        of("coffer_values_memory_bytes", "Memory that secrets, configs and services take."),
+        of("coffer_values_memory_bytes", "Memory used by secrets, configs and services."),
         number(facts.memory_used),
     );
     text.gauge(
-        of("coffer_values_memory_budget_bytes", "Memory that they may take."),
+        of("coffer_values_memory_budget_bytes", "Memory limit for secrets, configs and services."),
         number(facts.memory_budget),
     );
     for (name, help, value) in [
-        ("coffer_secrets", "Secrets of the cluster.", count(state.of_class(Class::Secret).len())),
-        ("coffer_configs", "Configs of the cluster.", count(state.of_class(Class::Config).len())),
-        ("coffer_services", "Services of the cluster.", count(state.services().len())),
+        ("coffer_secrets", "Number of secrets in the cluster.", count(state.of_class(Class::Secret).len())),
+        ("coffer_configs", "Number of configs in the cluster.", count(state.of_class(Class::Config).len())),
+        ("coffer_services", "Number of services in the cluster.", count(state.services().len())),
         (
             "coffer_key_epoch",
             "The epoch of the data key that new values are sealed under.",
             f64::from(state.epoch().0),
         ),
-        ("coffer_key_rotating", "Whether values are being sealed anew.", truth(facts.is_rotating)),
+        ("coffer_key_rotating", "Whether values are being re-encrypted.", truth(facts.is_rotating)),
         (
             "coffer_root_certificate_end_timestamp_seconds",
-            "When the root certificate ends.",
+            "Expiry time of the root CA certificate.",
             number(facts.root_end_secs),
         ),
     ] {
         text.gauge(of(name, help), value);
     }
     let autolock = state.cluster().is_some_and(|cluster| cluster.unlock_key.is_some());
-    text.gauge(of("coffer_autolock", "Whether managers lock their disks."), truth(autolock));
+    text.gauge(of("coffer_autolock", "Whether autolock is enabled."), truth(autolock));
     let backups = &facts.backups;
     let every = backups.schedule.as_ref().map_or(0, |schedule| schedule.every_secs);
     let made = backups.made.map_or(0, |made| made.at.secs());
@@ -314,17 +314,17 @@ fn held(text: &mut Text, picture: &ClusterHealth) {
     for (name, help, value) in [
         (
             "coffer_backup_every_seconds",
-            "How often a backup is to be made; 0 for never.",
+            "Interval between scheduled backups; 0 if disabled.",
             number(every),
         ),
         (
             "coffer_backup_last_verified_timestamp_seconds",
-            "When the last scheduled backup was made and read back; 0 for never.",
+            "Time of the last verified scheduled backup; 0 if there is none.",
             number(made),
         ),
         (
             "coffer_backup_failures_in_a_row",
-            "Scheduled backups that failed since the last that was made.",
+            "Consecutive failures of scheduled backups.",
             f64::from(failed),
         ),
     ] {
@@ -332,7 +332,7 @@ fn held(text: &mut Text, picture: &ClusterHealth) {
     }
     let of_status = |status| count(state.nodes().filter(|node| node.status == status).count());
     text.gauges(
-        of("coffer_nodes", "Nodes of the cluster, by what is known of them."),
+        of("coffer_nodes", "Number of nodes in the cluster, by state."),
         &[
             (&[("state", "ready")], of_status(NodeStatus::Ready)),
             (&[("state", "down")], of_status(NodeStatus::Down)),

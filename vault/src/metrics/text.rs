@@ -1,54 +1,54 @@
-//! The text format of Prometheus: families with their help, samples with their labels.
+//! A writer for the Prometheus text format.
 
 use std::fmt::Write;
 
 use coffer_os::counters::{FLUSH_MICROS, Histogram};
 
-/// Microseconds of a second.
+/// Microseconds per second.
 const MICROS: f64 = 1e6;
 
-/// A page that is being written.
+/// A metrics page under construction.
 #[derive(Default)]
 pub(super) struct Text(String);
 
-/// One family of samples.
+/// A metric family's name and help text.
 #[derive(Clone, Copy)]
 pub(super) struct Family {
     pub name: &'static str,
     pub help: &'static str,
 }
 
-/// A label and its value. Values are IDs and words of this program.
+/// A sample's label names and values. The values are IDs and fixed strings.
 pub(super) type Labels<'a> = &'a [(&'static str, &'a str)];
 
-/// A number as the format has it: what is larger than 2^53 loses its last digits.
+/// Converts an integer to a sample value. Integers above 2^53 lose precision.
 pub(super) fn number(value: u64) -> f64 {
     let (high, low) = (u32::try_from(value >> 32), u32::try_from(value & 0xffff_ffff));
     f64::from(high.unwrap_or_default()) * 4_294_967_296.0 + f64::from(low.unwrap_or_default())
 }
 
 impl Text {
-    /// A family of values that go up and down.
+    /// Writes a family of gauges.
     pub(super) fn gauges(&mut self, family: Family, samples: &[(Labels<'_>, f64)]) {
         self.family(family, "gauge", samples);
     }
 
-    /// One of them, without a label.
+    /// Writes a single unlabeled gauge.
     pub(super) fn gauge(&mut self, family: Family, value: f64) {
         self.gauges(family, &[(&[], value)]);
     }
 
-    /// A family of values that only grow.
+    /// Writes a family of counters.
     pub(super) fn counters(&mut self, family: Family, samples: &[(Labels<'_>, f64)]) {
         self.family(family, "counter", samples);
     }
 
-    /// One of them, without a label.
+    /// Writes a single unlabeled counter.
     pub(super) fn counter(&mut self, family: Family, value: u64) {
         self.counters(family, &[(&[], number(value))]);
     }
 
-    /// How long something took.
+    /// Writes a family of latency histograms.
     pub(super) fn histogram(&mut self, family: Family, samples: &[(Labels<'_>, &Histogram)]) {
         self.head(family, "histogram");
         let name = family.name;
@@ -65,7 +65,7 @@ impl Text {
         }
     }
 
-    /// The page.
+    /// Returns the finished page.
     pub(super) fn finish(self) -> String {
         self.0
     }
@@ -78,19 +78,19 @@ impl Text {
     }
 
     fn head(&mut self, Family { name, help }: Family, kind: &str) {
-        writeln!(self.0, "# HELP {name} {help}\n# TYPE {name} {kind}").expect("memory takes it");
+        writeln!(self.0, "# HELP {name} {help}\n# TYPE {name} {kind}").expect("writing to a String cannot fail");
     }
 
     fn sample(&mut self, name: &str, labels: Labels<'_>, value: f64) {
         self.0.push_str(name);
         for (place, (label, value)) in labels.iter().enumerate() {
             let before = if place == 0 { '{' } else { ',' };
-            // What stands in a label never ends it.
+            // Escape the value, so that it cannot break out of its quotes.
             let value = value.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n");
-            write!(self.0, "{before}{label}=\"{value}\"").expect("memory takes it");
+            write!(self.0, "{before}{label}=\"{value}\"").expect("writing to a String cannot fail");
         }
         let close = if labels.is_empty() { "" } else { "}" };
-        writeln!(self.0, "{close} {value}").expect("memory takes it");
+        writeln!(self.0, "{close} {value}").expect("writing to a String cannot fail");
     }
 }
 
@@ -103,7 +103,7 @@ mod tests {
     const FAMILY: Family = Family { name: "coffer_x", help: "What it is." };
 
     #[test]
-    fn a_family_has_its_help_and_a_line_for_each_sample() {
+    fn family_has_help_and_one_line_per_sample() {
         let mut text = Text::default();
         text.gauges(FAMILY, &[(&[], 1.5), (&[("a", "b"), ("c", "d\"\\\n")], number(1 << 40))]);
         assert_eq!(
@@ -114,7 +114,7 @@ mod tests {
     }
 
     #[test]
-    fn a_histogram_has_its_buckets_sum_and_count() {
+    fn histogram_has_buckets_sum_and_count() {
         let histogram = Histogram::default();
         histogram.record(Duration::from_micros(300));
         let mut text = Text::default();

@@ -1,4 +1,4 @@
-//! What this node says of itself: as a worker when it comes, as a manager where it is.
+//! The description that this node reports to the cluster, as a worker or as a manager.
 
 use coffer_core::feature::Level;
 use coffer_core::labels::Labels;
@@ -9,14 +9,14 @@ use coffer_os::hostname;
 use super::Daemon;
 
 impl Daemon {
-    /// What the managers are told of this node.
+    /// Returns the description that is sent to the managers.
     pub(super) fn described(&self) -> Described {
         let engine_version = env!("CARGO_PKG_VERSION").to_owned();
         let machine = machine(self.config.engine.is_some(), self.config.is_rootless);
         Described { hostname: hostname(), engine_version, level: Level::known(), machine }
     }
 
-    /// The same of a manager that is reached here.
+    /// Returns this node's description as a manager at `addr`.
     pub(super) fn own_place(&self, addr: String) -> ManagerPlace {
         let Described { hostname, engine_version, level, machine } = self.described();
         ManagerPlace { addr, hostname, engine_version, level, machine: Some(machine) }
@@ -28,7 +28,7 @@ fn machine(runs_images: bool, is_rootless: bool) -> Machine {
     let cpus = std::thread::available_parallelism().map_or(1, std::num::NonZero::get);
     let memory = rustix::system::sysinfo();
     let unit = u64::from(memory.mem_unit.max(1));
-    #[expect(clippy::useless_conversion, reason = "the kernel's word is narrower elsewhere")]
+    #[expect(clippy::useless_conversion, reason = "the field is narrower on some architectures")]
     let total = u64::try_from(memory.totalram).unwrap_or(0);
     Machine {
         os: "linux".to_owned(),
@@ -37,7 +37,7 @@ fn machine(runs_images: bool, is_rootless: bool) -> Machine {
         memory_bytes: total.saturating_mul(unit),
         labels: Labels::default(),
         runs_images,
-        // What changes is said by whoever says this.
+        // This changes over time, so the code that sends the description fills it in.
         engine_silent_since: None,
         is_rootless,
     }

@@ -1,5 +1,5 @@
-//! Forcing a new cluster out of what this manager holds. First the other managers are asked: whoever went on without this one
-//! has a cluster with this ID already, and must not get a second one beside it.
+//! Forces a new cluster from this manager's state. The other managers are probed first, because if
+//! they have continued without this one, there would be two clusters with the same ID.
 
 use std::time::Duration;
 
@@ -14,21 +14,19 @@ use super::{CallError, Daemon};
 const STALE_LEADER_MAX: Duration = Duration::from_secs(5);
 const PROBE_EVERY: Duration = Duration::from_millis(500);
 
-/// Why no new cluster was forced.
+/// An error from forcing a new cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum ForceError {
-    #[error("this node holds no cluster: there is nothing to make a new one of")]
+    #[error("this node has no cluster state to create a new cluster from")]
     NotInACluster,
     #[error("{}", CallError::Locked)]
     Locked,
     #[error(
-        "a new cluster was made of this one already, without this manager: {host} at {addr} belongs to it. Another one would have the same ID. \
-         Here: coffer swarm leave --force, then join it. If what this manager holds is to be kept instead, end cofferd on {host} first"
+        "a new cluster has already been forced without this manager, and {host} at {addr} belongs to it. Forcing again would create a second cluster with the same ID. On this node, run coffer swarm leave --force, then join that cluster. To keep this manager's state instead, stop cofferd on {host} first"
     )]
     LeftBehind { host: String, addr: String },
     #[error(
-        "this manager was removed from the cluster, according to {host} at {addr}. Forcing would create a second cluster with the same ID. \
-         Here: coffer swarm leave --force, then join again. If what this manager holds must be kept instead, stop cofferd on the other managers first"
+        "this manager was removed from the cluster, according to {host} at {addr}. Forcing would create a second cluster with the same ID. On this node, run coffer swarm leave --force, then join again. To keep this manager's state instead, stop cofferd on the other managers first"
     )]
     Removed { host: String, addr: String },
     #[error(
@@ -44,28 +42,28 @@ pub enum ForceError {
     Manager(#[from] ManagerError),
 }
 
-/// What a new cluster would be made of.
+/// A preview of the state that a forced cluster would start from.
 pub struct Prospect {
     pub term: u64,
     pub last_index: u64,
-    /// When anything was changed last, as far as this manager knows.
+    /// The time of the last change that this manager knows of.
     pub at: Timestamp,
     pub others: Vec<Asked>,
 }
 
-/// Another manager, and what it answered.
+/// The result of probing another manager.
 pub struct Asked {
     pub node_id: String,
     pub hostname: String,
     pub addr: String,
     pub answers: bool,
-    /// Whether a manager of this cluster answers at its address with a key that is not known here.
+    /// Whether a manager of this cluster responded at this address with an unknown key.
     pub is_stranger: bool,
 }
 
 impl Daemon {
-    /// Describes what a new cluster would be made of, and which peers answer. Refuses if a peer has
-    /// a leader, belongs to a later recovery, or reports that this manager was removed.
+    /// Previews a forced cluster, and reports which peers respond. Fails if a peer has a leader,
+    /// belongs to a later recovery, or reports that this manager was removed.
     pub(crate) async fn prospect(&self) -> Result<Prospect, ForceError> {
         let manager = self.remaining()?;
         let replies = require_lost(&manager).await?;
@@ -85,7 +83,7 @@ impl Daemon {
         Ok(Prospect { term, last_index, at: view.state.clock(), others: others.collect() })
     }
 
-    /// Makes a cluster of what this manager holds. Without it the old one goes on as it was.
+    /// Creates a new cluster from this manager's state. On failure, the manager restarts unchanged.
     pub async fn force_new_cluster(
         &self,
     ) -> Result<recovery::force_new_cluster::RecoveredState, ForceError> {
@@ -113,10 +111,10 @@ impl Daemon {
         found
     }
 
-    /// The manager whose cluster may be lost.
+    /// Returns the manager whose state would be recovered.
     fn remaining(&self) -> Result<std::sync::Arc<Manager>, ForceError> {
         self.manager().map_err(|error| match error {
-            // Unlocking waits for nobody, so it can come first.
+            // Unlocking does not need the other managers, so it can be done first.
             CallError::Locked => ForceError::Locked,
             _ => ForceError::NotInACluster,
         })
@@ -149,7 +147,8 @@ async fn require_lost(manager: &Manager) -> Result<Vec<ProbeReply>, ForceError> 
     }
 }
 
-/// A leader without a majority still sends heartbeats, so its own word overrides its followers'.
+/// Returns whether the leader has lost its majority. Such a leader still sends heartbeats, so its
+/// own report overrides those of its followers.
 fn has_leader_lost_majority(manager: &Manager, replies: &[ProbeReply]) -> bool {
     let standing = manager.consensus().standing();
     if standing.is_leader {

@@ -1,7 +1,7 @@
-//! Joining a cluster: the root by the token's digest, a key and a certificate of one's own, the data keys,
-//! and a place among the managers.
+//! Joins a cluster. The node verifies the root CA against the token's digest and obtains a
+//! certificate. A manager also receives the data keys and a Raft seat.
 //!
-//! Everything is made in a draft folder, as when a cluster is founded.
+//! All files are written to a draft directory first, as when a cluster is created.
 
 use std::io;
 use std::path::Path;
@@ -41,37 +41,38 @@ use tonic::Status;
 use tonic::transport::Channel;
 use zeroize::Zeroizing;
 
-/// A worker has no number in Raft; managers' begin with 1.
+/// The placeholder Raft ID for workers. Managers' IDs start at 1.
 const NO_RAFT_ID: u64 = 0;
-/// How often a manager is asked to let this node in, if the connection breaks, and the time between.
+/// The number of join attempts when the connection fails, and the delay between them.
 const TRIES: usize = 5;
 const AGAIN: Duration = Duration::from_millis(500);
-/// How long a first connection that times out is retried.
+/// How long to keep retrying a first connection that times out.
 const RETRY_TIMEOUTS_FOR: Duration = Duration::from_secs(15);
 
-/// What a node joins with.
+/// The parameters for joining a cluster.
 pub struct Joining {
-    /// Where a manager is reached: "IP:PORT".
+    /// A manager's address, as `IP:PORT`.
     pub remote: String,
     pub token: Zeroizing<String>,
     pub availability: Availability,
     pub place: ManagerPlace,
 }
 
-/// What a node is once it has joined.
+/// A node's role after it has joined.
 pub enum Joined {
     Manager(Box<Manager>),
     Worker(Box<Worker>),
 }
 
-/// Why a node did not join. Nothing of it is left, but for the record that the cluster may have of it.
+/// An error from joining a cluster. No local state remains, but the cluster may keep a record of
+/// the node.
 #[derive(Debug, thiserror::Error)]
 pub enum JoinError {
     #[error(transparent)]
     Token(#[from] TokenError),
     #[error("cannot reach a manager at {addr}: {text}")]
     Dial { addr: String, text: String, is_timeout: bool },
-    /// Somebody else answers there, or the token is of another cluster or of before a rotation.
+    /// The address is wrong, or the token is from another cluster or predates a root rotation.
     #[error(
         "remote CA does not match fingerprint. The token does not belong to the cluster at {addr}, \
          or its root CA was rotated. A token from 'docker swarm join-token' does not work with \
@@ -85,14 +86,14 @@ pub enum JoinError {
     DockerSwarm { addr: String },
     #[error("{0}")]
     Refused(String),
-    #[error("the connection to the manager broke: {0}. Join again")]
+    #[error("the connection to the manager was lost: {0}. Try joining again")]
     Broken(String),
-    /// Certificates would not be valid yet, or soon no more, by one of the two.
-    #[error("this node's clock is {secs} s {} the manager's: set the one that is wrong", if *.is_ahead { "ahead of" } else { "behind" })]
+    /// According to one of the two clocks, certificates would be not yet valid or about to expire.
+    #[error("this node's clock is {secs} s {} the manager's: correct whichever clock is wrong", if *.is_ahead { "ahead of" } else { "behind" })]
     Clock { secs: u64, is_ahead: bool },
-    #[error("the certificate that was issued is not one for this node: {0}")]
+    #[error("the issued certificate is not valid for this node: {0}")]
     Certificate(#[from] IdentityError),
-    #[error("the answer of the manager does not read: {0}")]
+    #[error("invalid response from the manager: {0}")]
     Answer(&'static str),
     #[error(transparent)]
     Request(#[from] MakeError),
@@ -100,7 +101,7 @@ pub enum JoinError {
     Key(#[from] coffer_pki::key::KeyError),
     #[error(transparent)]
     Tls(#[from] TlsError),
-    #[error("no memory for keys")]
+    #[error("cannot allocate memory for keys")]
     Memory(#[from] GuardError),
     #[error("cannot write the cluster's files")]
     Io(#[from] io::Error),
@@ -115,7 +116,7 @@ pub enum JoinError {
 impl From<Status> for JoinError {
     fn from(status: Status) -> Self {
         let text = status.message().to_owned();
-        // What the other side said has no cause here.
+        // A status sent by the manager has no source error, but a transport failure does.
         if std::error::Error::source(&status).is_some() {
             Self::Broken(text)
         } else {
@@ -126,18 +127,18 @@ impl From<Status> for JoinError {
 
 impl From<IdError> for JoinError {
     fn from(_: IdError) -> Self {
-        Self::Answer("not an ID")
+        Self::Answer("malformed ID")
     }
 }
 
 impl From<PemError> for JoinError {
     fn from(_: PemError) -> Self {
-        Self::Answer("not a certificate")
+        Self::Answer("malformed certificate")
     }
 }
 
-/// Joins as what the token is for. A manager follows the log from when the leader reaches it, and votes once it has
-/// caught up.
+/// Joins in the token's role. A manager starts replicating when the leader reaches it, and becomes
+/// a voter once it has caught up.
 pub async fn join(state_dir: &Path, joining: Joining, limits: Limits) -> Result<Joined, JoinError> {
     coffer_manager::remove_draft(state_dir)?;
     let made = make(state_dir, joining, limits).await;
@@ -155,7 +156,7 @@ async fn make(state_dir: &Path, joining: Joining, limits: Limits) -> Result<Join
     Ok(joined)
 }
 
-/// The same in an empty folder that stays where it is.
+/// Joins a cluster, writing this node's files to an empty directory.
 async fn join_in(
     folder: Arc<dyn Folder>,
     joining: Joining,
@@ -181,7 +182,8 @@ async fn join_in(
     Ok(Joined::Worker(Box::new(worker::found(files).await?)))
 }
 
-/// A worker that was made a manager: in a new folder, which then takes the place of the worker's.
+/// Turns a promoted worker into a manager. Its files are written to a new directory, which then
+/// replaces the worker's.
 pub(crate) async fn promoted(
     state_dir: &Path,
     worker: &Worker,
@@ -208,7 +210,7 @@ pub(crate) async fn promoted(
     Ok(manager)
 }
 
-/// A manager that was made a worker: what it needs as such, in a new folder beside its own.
+/// Writes the worker files for a demoted manager to a new directory next to its current one.
 pub(crate) fn demoted(
     state_dir: &Path,
     manager: &Manager,
@@ -245,14 +247,15 @@ fn other_managers(manager: &Manager) -> Vec<ListedManager> {
     managers
 }
 
-/// The new folder takes the place of the one before, in one step: after a crash this node is one or the other.
+/// Atomically replaces the old directory with the new one, so that a crash leaves this node in one
+/// role or the other.
 pub(crate) fn settle(state_dir: &Path) -> io::Result<()> {
     home::at(state_dir).exchange(DRAFT, CLUSTER)?;
     home::at(state_dir).root()?.flush()?;
     coffer_manager::remove_draft(state_dir)
 }
 
-/// Asks for a place among the managers and for the data keys, and writes all that a manager has.
+/// Requests a Raft seat and the data keys, and writes the manager's files.
 async fn take_part(
     folder: Arc<dyn Folder>,
     node: NodeId,
@@ -284,13 +287,13 @@ async fn take_part(
     Ok(files)
 }
 
-/// Whom this node believes from now on, by the word of the manager that let it in.
+/// Fetches the list of managers to trust from the manager that admitted this node.
 async fn list_managers(channel: Channel) -> Result<Vec<ListedManager>, JoinError> {
     Ok(client::peers::list(channel).await?.1)
 }
 
-/// The first contact, and a certificate by it. Until it has one, a busy manager may drop this node for others; whoever comes again with
-/// the same key gets the same certificate.
+/// Makes first contact and obtains a certificate. A busy manager may drop a node that has no
+/// certificate yet, so this retries. A retry with the same key gets the same certificate.
 async fn introduced(
     joining: &Joining,
     digest: RootDigest,
@@ -316,11 +319,11 @@ async fn introduced(
     }
 }
 
-/// How often a manager was asked for one thing.
+/// The number of attempts made for one request.
 struct Tries(usize);
 
 impl Tries {
-    /// Waits before the next try, or gives up with what the last one failed by.
+    /// Waits before the next attempt, or returns the error if there are none left.
     async fn again(&mut self, error: JoinError) -> Result<(), JoinError> {
         if self.0 == TRIES {
             return Err(error);
@@ -332,7 +335,7 @@ impl Tries {
     }
 }
 
-/// The manager that answered first. It is given the token, and nobody else.
+/// The first manager contacted, which is the only one that receives the token.
 struct Contact {
     channel: Channel,
     node: String,
@@ -340,7 +343,7 @@ struct Contact {
 }
 
 impl Contact {
-    /// Another connection to the same manager, now with this node's certificate.
+    /// Reconnects to the same manager with this node's certificate.
     async fn dial(
         &self,
         addr: &str,
@@ -350,7 +353,8 @@ impl Contact {
         let tls = Tls::new(own)?;
         let mut tries = Tries(1);
         loop {
-            // It may take another key at any moment, also between saying so and this connection.
+            // The manager may rotate its key at any time, even between this query and the
+            // connection.
             let key = self.key_now(addr, &tls, cluster).await;
             match dial(tls.client_of(vec![key])?, addr).await {
                 Err(error @ JoinError::Dial { .. }) => tries.again(error).await?,
@@ -359,7 +363,8 @@ impl Contact {
         }
     }
 
-    /// The manager's key: the one that it showed first, or a newer one that the first vouches for.
+    /// Returns the manager's current key: the one that it first presented, or a successor signed by
+    /// that key.
     async fn key_now(&self, addr: &str, tls: &Tls, cluster: ClusterId) -> KeyDigest {
         let asker = Asker { tls, cluster };
         let newer = asker.ask(addr.to_owned()).await.ok().filter(|answer| {
@@ -370,7 +375,8 @@ impl Contact {
     }
 }
 
-/// Takes the root bundle, believed because its digest stands in the token, and then who sent it: a manager, by that root.
+/// Fetches the root bundle and checks it against the token's digest. Then verifies that the sender
+/// has a manager certificate from that root.
 async fn first_contact(addr: &str, digest: RootDigest) -> Result<(Contact, String), JoinError> {
     let dialled = dial_shown(coffer_tls::first_contact()?, addr, ANY_MANAGER).await;
     let (channel, by) = dialled.map_err(|error| dial_error(addr, &error))?;
@@ -388,12 +394,12 @@ async fn first_contact(addr: &str, digest: RootDigest) -> Result<(Contact, Strin
     let chain: Vec<&[u8]> = by.chain.iter().map(AsRef::as_ref).collect();
     let claim = verify_chain(&chain, &shown.roots, own)?;
     if claim.role != Role::Manager {
-        return Err(JoinError::Answer("a worker answers there, and no manager"));
+        return Err(JoinError::Answer("the node at that address is a worker, not a manager"));
     }
     Ok((Contact { channel, node: claim.node, key: claim.key }, shown.roots))
 }
 
-/// This node's ID and certificate, over its own key.
+/// Requests a certificate for this node's key, and returns it with the identity in it.
 async fn certificate(
     channel: Channel,
     joining: &Joining,
@@ -407,7 +413,7 @@ async fn certificate(
     let chain: Vec<&[u8]> = der.iter().map(Vec::as_slice).collect();
     let claim = verify_chain(&chain, roots, clock::now().secs())?;
     if claim.node != issued.node_id || claim.key != own.public.digest() {
-        return Err(JoinError::Answer("the certificate is another node's"));
+        return Err(JoinError::Answer("the certificate belongs to another node"));
     }
     Ok((claim, issued.certificate))
 }
@@ -416,7 +422,7 @@ async fn dial(config: Arc<ClientConfig>, addr: &str) -> Result<Channel, JoinErro
     dial_once(config, addr, ANY_MANAGER).await.map_err(|error| dial_error(addr, &error))
 }
 
-/// The last cause says it best.
+/// Builds a connection error from the innermost cause, which is the most informative.
 fn dial_error(addr: &str, error: &(dyn std::error::Error + 'static)) -> JoinError {
     let causes = std::iter::successors(Some(error), |error| error.source());
     let text = causes.last().map_or_else(String::new, ToString::to_string);

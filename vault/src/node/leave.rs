@@ -1,4 +1,5 @@
-//! Leaving a cluster: first out of the managers, then everything of it is deleted here.
+//! Leaves a cluster. A manager first leaves Raft, and then the node deletes all local cluster
+//! state.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -17,13 +18,14 @@ use tokio::time::{sleep, timeout};
 use super::roles::ROLE_CHANGE_TIMEOUT;
 use super::{CallError, Daemon};
 
-/// How long a manager looks for a leader before it leaves without the others' knowledge.
+/// How long a manager waits for a leader before it leaves without notifying the others.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long the last manager stays for those that were removed while it waited.
+/// How long the last manager keeps running, so that managers removed in the meantime can learn of
+/// their removal.
 const LINGER: Duration = Duration::from_secs(5);
 const CHECK_EVERY: Duration = Duration::from_millis(100);
 
-/// Why this node does not leave. The texts are Swarm's.
+/// An error from leaving a cluster. The messages match Swarm's where it has one.
 #[derive(Debug, thiserror::Error)]
 pub enum LeaveError {
     #[error("This node is not part of a swarm")]
@@ -48,18 +50,18 @@ pub enum LeaveError {
         "this manager has not left, because the others would lose their majority. Start or demote the managers that are down (see coffer status), then leave again"
     )]
     QuorumLoss,
-    #[error("only root may take a manager out of its cluster. Repeat this as root")]
+    #[error("only root may take a manager out of its cluster. Retry as root")]
     RootOnly,
     #[error("cannot delete the cluster's files")]
     Io(#[from] io::Error),
 }
 
 impl Daemon {
-    /// Leaves the cluster. Whoever owns the daemon may have a manager do so, and others a worker.
-    /// Returns `false` if the other managers could not be reached, and so still count this one.
+    /// Leaves the cluster. Only the daemon's owner may do this on a manager. Returns `false` if the
+    /// other managers were unreachable and therefore still list this one.
     pub async fn leave(&self, is_forced: bool, is_owner: bool) -> Result<bool, LeaveError> {
         let _alone = self.founding.lock().await;
-        // Judged now: while this waited, the node may have become a manager.
+        // Check after taking the lock, because the node may have been promoted in the meantime.
         if !is_owner && matches!(self.manager(), Ok(_) | Err(CallError::Locked)) {
             return Err(LeaveError::RootOnly);
         }
@@ -89,7 +91,7 @@ impl Daemon {
 
     fn forget_cluster(&self) -> Result<(), LeaveError> {
         let home = &self.config.state_dir;
-        // One rename, and nothing of it is found any more; what a crash leaves behind is a draft.
+        // A single rename removes the cluster atomically. A crash leaves only a draft directory.
         let root = home::at(home).root()?;
         root.rename(CLUSTER, DRAFT)?;
         root.flush()?;
@@ -99,14 +101,15 @@ impl Daemon {
         }
         coffer_manager::remove_draft(home)?;
         self.locked.set(false);
-        // Whoever brings it into the next cluster says anew where it listens.
+        // The next init or join specifies its own listen address.
         self.forget_listen_addr().ok();
-        // What nobody took up ends with this.
+        // Stop inherited tasks that were never adopted.
         for task in self.held() {
             task.end(&self.config.inheritance.supervisor);
         }
-        // Records of opened secrets outlive the cluster on purpose, or who read them could delete the traces by leaving.
-        tracing::info!("left the cluster; its files are deleted, the records in opens/ stay");
+        // Records of opened secrets are kept on purpose. Otherwise, a user who read secrets could
+        // erase the evidence by leaving.
+        tracing::info!("left the cluster and deleted its files; the records in opens/ were kept");
         Ok(())
     }
 }
@@ -130,8 +133,8 @@ async fn refusal(manager: &Manager) -> LeaveError {
     LeaveError::Manager { consequence }
 }
 
-/// Has this manager removed from Raft, and returns whether that was confirmed. Fails rather than
-/// take the majority away from a cluster that works.
+/// Requests this manager's removal from Raft, and returns whether it was confirmed. Fails if a
+/// working cluster would lose its majority.
 async fn step_down(manager: &Manager) -> Result<bool, LeaveError> {
     let peers = manager.peer_addresses();
     let is_requested = tokio::select! {
@@ -156,21 +159,21 @@ async fn step_down(manager: &Manager) -> Result<bool, LeaveError> {
     Err(LeaveError::StillNeeded(obstacle.unwrap_or(Obstacle::Committing)))
 }
 
-/// Returns once this is the only voter. The others may be leaving at the same time.
+/// Waits until this manager is the only voter. The others may be leaving at the same time.
 async fn until_alone(manager: &Manager) {
     while !manager.consensus().standing().is_only_voter(manager.membership().raft_id) {
         sleep(CHECK_EVERY).await;
     }
 }
 
-/// Returns once no manager answers at any of these addresses.
+/// Waits until no manager responds at any of these addresses.
 async fn until_silent(manager: &Manager, addresses: BTreeSet<String>) {
     while !manager.probe_all(addresses.clone(), PROBE_TIMEOUT).await.is_empty() {
         sleep(CHECK_EVERY).await;
     }
 }
 
-/// Keeps trying while there is no leader.
+/// Requests this manager's demotion, retrying while there is no leader.
 async fn request_demotion(manager: &Manager) -> Result<(), LeaveError> {
     let (id, role) = (manager.node_id(), Some(Role::Worker));
     while matches!(manager.require_quorum_without(id).await, Err(Refusal::QuorumLoss)) {
@@ -184,7 +187,8 @@ async fn request_demotion(manager: &Manager) -> Result<(), LeaveError> {
         tracing::debug!(%error, "cannot request this manager's demotion yet");
         sleep(CHECK_EVERY).await;
     }
-    // If the demotion overtakes this, the node counts as down once it has missed its heartbeats.
+    // If the demotion completes first, the node is marked down later, when it misses its
+    // heartbeats.
     let down = manager.act(Action::Node(NodeAction::Report(vec![(id, NodeStatus::Down)])));
     timeout(REPORT_PATIENCE, down).await.ok();
     Ok(())

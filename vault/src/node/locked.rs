@@ -1,4 +1,4 @@
-//! A locked manager: its disk is under the unlock key, and nobody has given it yet.
+//! A locked manager, whose disk is encrypted under an unlock key that has not been provided yet.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -16,7 +16,7 @@ use zeroize::Zeroizing;
 
 use super::{CallError, Daemon};
 
-/// Why a manager stays locked, or was not locked. Swarm's texts, where Swarm has one.
+/// An error from unlocking a manager. The messages match Swarm's where it has one.
 #[derive(Debug, thiserror::Error)]
 pub enum UnlockError {
     #[error("This node is not part of a swarm")]
@@ -38,12 +38,13 @@ pub enum UnlockError {
     Manager(#[from] ManagerError),
 }
 
-/// What is known of this node while it is locked.
+/// This node's state while it is locked.
 pub(super) struct LockedNode {
     is_locked: AtomicBool,
-    /// Users who tried a wrong key a moment ago. Held while a key is tried: one at a time.
+    /// Users who recently tried a wrong key. The lock is held during an attempt, so attempts run
+    /// one at a time.
     tried: AsyncMutex<BTreeMap<u32, Instant>>,
-    /// Calls that came meanwhile, for the audit.
+    /// Calls received while locked, buffered for the audit log.
     calls: Mutex<VecDeque<Called>>,
 }
 
@@ -61,7 +62,7 @@ impl LockedNode {
         self.is_locked.store(is_locked, Ordering::Release);
     }
 
-    /// How long this user has to wait after a wrong key.
+    /// Returns how much longer this user must wait after a wrong key.
     async fn pause_left(&self, user: Option<u32>) -> Duration {
         let tried = self.tried.lock().await;
         let wrong = user.and_then(|user| tried.get(&user));
@@ -74,9 +75,11 @@ impl LockedNode {
 }
 
 impl Daemon {
-    /// Gives a call to the audit. A locked manager remembers the newest ones until it can; without a cluster there is no audit.
+    /// Records a call in the audit log. A locked manager buffers the most recent calls, and a node
+    /// outside a cluster has no audit log.
     pub(crate) fn record_call(&self, called: Called) {
-        // Asked under the lock: whoever unlocks takes the calls after it has said so.
+        // Check while holding the mutex, because `unlock` clears the flag before it drains the
+        // buffer.
         let mut calls = self.locked.calls.lock();
         if self.locked.is_locked() {
             calls.push_back(called);
@@ -91,20 +94,22 @@ impl Daemon {
         }
     }
 
-    /// Whether this node is locked.
+    /// Returns whether this node is locked.
     pub fn is_locked(&self) -> bool {
         self.locked.is_locked()
     }
 
-    /// Opens this manager's disk with the unlock key, and takes up what it belongs to. Done once the store
-    /// is open: it never waits for other managers, and whoever leaves meanwhile waits for no longer. `user` is who gives
-    /// it, and waits here for a moment after a wrong one; none for who runs this daemon.
+    /// Unlocks this manager's disk and starts the manager. Returns as soon as the store is open,
+    /// without waiting for other managers, so a concurrent leave is not blocked for long.
+    ///
+    /// `user` is the caller, who is delayed after a wrong key, or `None` for the daemon's owner.
     pub async fn unlock(
         &self,
         text: Zeroizing<String>,
         user: Option<u32>,
     ) -> Result<(), UnlockError> {
-        // Nobody else is held up by that. Who gives several keys at once is refused below.
+        // Sleep before locking, so that other users are not delayed. Parallel attempts by one user
+        // are rejected below.
         sleep(self.locked.pause_left(user).await).await;
         let mut tried = self.locked.tried.lock().await;
         let _alone = self.founding.lock().await;

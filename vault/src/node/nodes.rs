@@ -1,4 +1,4 @@
-//! What an operator does to nodes.
+//! Operator actions on nodes.
 
 use coffer_core::labels::Labels;
 use coffer_core::node::seat::Demotion;
@@ -9,7 +9,7 @@ use coffer_manager::{Changed, RequestContext};
 use super::roles::RoleChange;
 use super::{CallError, Daemon};
 
-/// What changes about a node.
+/// The changes to apply to a node.
 #[derive(Clone, Debug, Default)]
 pub struct NodeChange {
     pub role: Option<Role>,
@@ -19,11 +19,11 @@ pub struct NodeChange {
     pub expected: Option<u64>,
 }
 
-/// Another change of the same node came in between so often.
+/// The number of attempts when the update conflicts with another change to the same node.
 const TRIES: usize = 10;
 
 impl Daemon {
-    /// Changes a node. A change of its role returns once Raft agrees.
+    /// Updates a node. For a role change, waits until Raft's membership reflects it.
     pub async fn update_node(
         &self,
         context: RequestContext,
@@ -65,8 +65,8 @@ impl Daemon {
         Err(coffer_manager::CallError::Refused(Refusal::OutOfSequence).into())
     }
 
-    /// Demotes the voters that do not answer, and returns their names. A peer key cannot change
-    /// while a voter is down, so they would keep stolen copies of the others' keys valid.
+    /// Demotes unreachable voters, and returns their names. Peer keys cannot be rotated while a
+    /// voter is down, so such voters would keep stolen copies of the other managers' keys valid.
     pub(crate) async fn demote_silent_voters(
         &self,
         context: &RequestContext,
@@ -83,7 +83,7 @@ impl Daemon {
         Ok(names)
     }
 
-    /// Removes a node for good.
+    /// Removes a node permanently.
     pub async fn remove_node(
         &self,
         context: RequestContext,
@@ -109,7 +109,7 @@ fn update(node: &Node, change: &NodeChange) -> Result<NodeUpdate, coffer_manager
     let is_changed = labels != node.labels;
     Ok(NodeUpdate {
         id: node.id,
-        // Labels are changed as they were read.
+        // The new labels are based on the version that was read, so require that version.
         expected: change.expected.or_else(|| is_changed.then_some(node.meta.version_index)),
         role: change.role,
         availability: change.availability,

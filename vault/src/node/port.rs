@@ -1,4 +1,4 @@
-//! The port where other nodes reach this one.
+//! Binds the node port, on which other nodes connect to this one.
 
 use std::io;
 use std::net::SocketAddr;
@@ -14,21 +14,22 @@ use futures_util::future::BoxFuture;
 
 use super::{Daemon, InitError};
 
-/// A Docker Swarm on the same machine has it, too.
+/// The default port, which a Docker Swarm on the same machine also uses.
 const SWARM_PORT: u16 = 2377;
-/// In the state directory: where the client that brought this node into its cluster had it listen.
+/// The file in the state directory with the listen address that was chosen at init or join.
 const CHOSEN: &str = "listen-addr";
-/// Where a node listens if Docker Swarm has the usual port.
+/// The fallback listen address when Docker Swarm has the default port.
 const SECOND_LISTEN: SocketAddr = SocketAddr::new(DEFAULT_LISTEN.ip(), SWARM_PORT + 1);
 
-/// What a client says of a node that enters a cluster. Empty where it says nothing.
+/// The addresses that a client passes to init or join. Empty if not specified.
 #[derive(Clone, Copy, Default)]
 pub struct Addresses<'a> {
     pub listen: &'a str,
     pub advertise: &'a str,
 }
 
-/// Serves the calls of nodes at their port until the last one is done. It is handed in: this module does not know the API.
+/// A function that serves the node port until its last argument completes. It is injected, so that
+/// this module does not depend on the API.
 pub type ServeNodes = fn(
     NodePort,
     (Arc<Tls>, Door),
@@ -36,13 +37,14 @@ pub type ServeNodes = fn(
     BoxFuture<'static, ()>,
 ) -> BoxFuture<'static, Result<(), tonic::transport::Error>>;
 
-/// The port, before anything is served on it.
+/// A node port that is bound but not yet being served.
 pub struct NodePort {
     pub(crate) listener: Port,
 }
 
 impl NodePort {
-    /// Takes the port. Where somebody has it, the error says who, and how to take another one.
+    /// Binds the port. If it is in use, the error names the process and explains how to choose
+    /// another.
     pub(crate) async fn bind(addr: SocketAddr) -> io::Result<Self> {
         match Port::bind(addr).await {
             Ok(listener) => Ok(Self { listener }),
@@ -54,20 +56,21 @@ impl NodePort {
         }
     }
 
-    /// Where it listens: the port that the kernel chose, if it was asked to.
+    /// Returns the listen address, including the port that the kernel chose if 0 was requested.
     pub(crate) fn local_addr(&self) -> io::Result<SocketAddr> {
         self.listener.local_addr()
     }
 }
 
 impl Daemon {
-    /// Refuses to listen elsewhere than it does.
+    /// Fails if the requested listen address differs from the current one.
     pub fn require_listener(&self, asked: &str) -> Result<(), InitError> {
         let listen = self.listen_addr().map_err(InitError::Port)?;
         Ok(address::require_listener(asked, listen)?)
     }
 
-    /// The node port of a node that is in no cluster yet, and where others reach it. Later starts listen there, too.
+    /// Binds the node port when entering a cluster, and returns it with the advertise address. The
+    /// listen address is saved for later starts.
     pub(super) async fn first_node_port(
         &self,
         addresses: Addresses<'_>,
@@ -88,22 +91,22 @@ impl Daemon {
         Ok((port, addr))
     }
 
-    /// Returns whether no flag ties this node to a port other than the second one.
+    /// Returns whether the flags allow this node to use the fallback port.
     fn may_use_second_port(&self, advertise: &str) -> bool {
         let asked = advertise.parse::<SocketAddr>().ok().or(self.config.advertise);
         self.config.listen == DEFAULT_LISTEN
             && asked.is_none_or(|addr| addr.port() == SECOND_LISTEN.port())
     }
 
-    /// Returns where a joining node should listen. A cluster beside a Docker Swarm uses the second
-    /// port on all nodes, also where Docker is only a worker and leaves the first one free.
+    /// Returns the listen address for a joining node. A cluster that runs alongside a Docker Swarm
+    /// uses the fallback port on all nodes, even on Docker workers, where the default port is free.
     pub(crate) fn listen_beside(&self, remote: &str, asked: String, advertise: &str) -> String {
         let is_beside = remote.ends_with(&format!(":{}", SECOND_LISTEN.port()));
         let follows = asked.is_empty() && is_beside && self.may_use_second_port(advertise);
         if follows { SECOND_LISTEN.to_string() } else { asked }
     }
 
-    /// The node port, and where others reach it.
+    /// Binds the node port, and returns it with the advertise address.
     pub(super) async fn node_port(&self, advertise: &str) -> Result<(NodePort, String), InitError> {
         self.advertised(self.bind_node_port().await, advertise)
     }
@@ -123,7 +126,7 @@ impl Daemon {
         Ok((port, addr.to_string()))
     }
 
-    /// The daemon's own flag goes before what a client chose.
+    /// Returns the listen address. The daemon's flag takes precedence over the saved address.
     fn listen_addr(&self) -> io::Result<SocketAddr> {
         if self.config.listen != DEFAULT_LISTEN {
             return Ok(self.config.listen);
@@ -132,7 +135,7 @@ impl Daemon {
         match home::at(&self.config.state_dir).root()?.read(CHOSEN) {
             Ok(bytes) => String::from_utf8_lossy(&bytes).trim_end().parse().map_err(|_| {
                 let path = path.display();
-                io::Error::other(format!("{path} holds no IP:PORT: correct or remove it"))
+                io::Error::other(format!("{path} does not contain a valid IP:PORT: correct or remove it"))
             }),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(DEFAULT_LISTEN),
             Err(error) => Err(error),
@@ -171,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_port_that_is_taken_is_told_with_its_holder_and_another_port() {
+    fn port_in_use_error_names_holder_and_alternative() {
         let dockerd = Some((812, "dockerd".to_owned()));
         for (addr, holder, expected) in [
             ("0.0.0.0:2377", dockerd, "0.0.0.0:2377 is taken by dockerd (process 812): "),

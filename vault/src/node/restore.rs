@@ -1,4 +1,4 @@
-//! Restoring a backup into a node that is in no cluster.
+//! Restores a backup on a node that is not in a cluster.
 
 use std::sync::Arc;
 
@@ -7,9 +7,9 @@ use coffer_manager::{Founding, Locked, recovery};
 
 use super::{Daemon, InitError};
 
-/// A cluster that was brought back.
+/// The result of restoring a cluster.
 pub struct Restored {
-    /// What the backup said of itself.
+    /// The backup's header.
     pub header: Header,
     pub node_id: coffer_core::id::NodeId,
     pub recovery_epoch: u32,
@@ -18,7 +18,7 @@ pub struct Restored {
 }
 
 impl Daemon {
-    /// Brings a cluster back with this node as its only manager, and runs its services here.
+    /// Restores a cluster with this node as its only manager, and runs its services here.
     pub async fn restore(
         &self,
         contents: Contents,
@@ -29,7 +29,7 @@ impl Daemon {
             return Err(InitError::Exists);
         }
         if self.refuse_second().is_ok() {
-            // A join that failed may have left one.
+            // A failed join may have saved a listen address.
             self.forget_listen_addr().map_err(InitError::Port)?;
         }
         let header = contents.header;

@@ -17,7 +17,7 @@ use super::{CallError, Daemon};
 
 /// How long a caller waits for a role change.
 pub(super) const ROLE_CHANGE_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long a caller then waits for a demoted node to get its worker certificate.
+/// How much longer a caller waits for a demoted node to get its worker certificate.
 const CERTIFICATE_TIMEOUT: Duration = Duration::from_secs(8);
 const CHECK_EVERY: Duration = Duration::from_millis(20);
 
@@ -42,13 +42,13 @@ pub(super) struct RoleChange {
     pub name: String,
     /// The log index of the change.
     pub index: u64,
-    /// The Raft ID that the node had before it.
+    /// The node's Raft ID before the change.
     pub raft_id: Option<u64>,
     pub role: Role,
 }
 
 impl Daemon {
-    /// Returns once a node has a vote, or once it is out of Raft and a worker.
+    /// Waits until a node is a voter, or until it has left Raft and become a worker.
     pub(super) async fn await_role(&self, change: RoleChange) -> Result<(), CallError> {
         #[cfg(debug_assertions)]
         if planted::on(Bug::DesiredRoleTakenForActual) {
@@ -63,8 +63,8 @@ impl Daemon {
             sleep(CHECK_EVERY).await;
         }
         if change.role == Role::Worker {
-            // The documented next step, a rotation of the root, would lock the node out as long as
-            // it has a manager's certificate.
+            // The documented next step is a root rotation, which would lock the node out if it
+            // still had a manager certificate.
             let deadline = Instant::now() + CERTIFICATE_TIMEOUT;
             while self.awaits_worker_certificate(change.id) && Instant::now() < deadline {
                 sleep(CHECK_EVERY).await;
@@ -113,7 +113,7 @@ impl Daemon {
     }
 }
 
-/// Whether a running worker has yet to renew the certificate that it was asked to renew.
+/// Returns whether a running worker has a pending certificate renewal.
 fn is_renewing(manager: &Manager, id: NodeId) -> bool {
     manager.consensus().with_state(|state| {
         state.node(id).is_some_and(|node| {

@@ -8,20 +8,21 @@ use coffer_runner::Engine;
 
 use super::Daemon;
 
-/// The fate of this node's tasks when it gives up a role.
+/// The handling of this node's tasks when it gives up a role.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Tasks {
     Stop,
-    /// They keep running, because the node takes the other role.
+    /// The tasks keep running, because the node is switching to the other role.
     Keep,
 }
 
 impl Daemon {
-    /// How tasks run here, whoever says which.
+    /// Returns the agent's configuration, which is the same in both roles.
     fn setup(&self) -> Setup {
         let mut hide = vec![];
         if self.config.is_rootless {
-            // There the task's user is the daemon's: it could read both, and lift its limits.
+            // In rootless mode, tasks run as the daemon's user, so they could otherwise read both
+            // directories and raise their own limits.
             hide.extend(self.config.confiner.mounts());
             hide.extend([self.config.state_dir.clone(), self.config.run_dir.clone()]);
         }
@@ -42,12 +43,12 @@ impl Daemon {
         }
     }
 
-    /// Returns the volumes of this node, which a daemon without root does not have.
+    /// Returns this node's volumes, or `None` for a rootless daemon.
     pub(crate) fn volumes(&self) -> Option<&Arc<Volumes>> {
         self.config.volumes.as_ref()
     }
 
-    /// Starts the agent, or gives the running one the seat of this node's new role.
+    /// Starts the agent, or switches the running agent to this node's new role.
     pub(super) fn seat_agent(&self, seat: Seat) {
         match &mut *self.agent.lock() {
             Some(agent) => agent.set_seat(Some(seat)),
@@ -67,7 +68,7 @@ impl Daemon {
         }
     }
 
-    /// For the first agent of this process.
+    /// Takes the inherited tasks, which go to this process's first agent.
     pub(super) fn held(&self) -> Vec<HandedOverTask> {
         std::mem::take(&mut self.held.lock())
     }

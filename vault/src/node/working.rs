@@ -1,4 +1,4 @@
-//! This node as a worker: from a join with a worker's token on, until it leaves or is made a manager.
+//! The worker role, from joining with a worker token until the node leaves or is promoted.
 
 use std::pin::Pin;
 use std::sync::{Arc, Weak};
@@ -17,22 +17,22 @@ use tokio::time::{sleep, timeout};
 use super::join::{self, JoinError};
 use super::{CallError, Daemon, InitError, JOIN_PATIENCE, Tasks};
 
-/// After a promotion that did not come about.
+/// The delay before retrying a failed role change.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// What runs while this node is a worker.
+/// The background task that runs while this node is a worker.
 pub(super) struct Working {
     words: watch::Sender<Word>,
     task: JoinHandle<()>,
 }
 
 impl Daemon {
-    /// The worker that this node is.
+    /// Returns this node's worker, if it is in that role.
     pub fn worker(&self) -> Option<Arc<Worker>> {
         self.worker.read().clone()
     }
 
-    /// From here on this node is a worker.
+    /// Starts the worker role.
     pub(super) async fn take_up_worker(&self, worker: Worker) -> Arc<Worker> {
         let worker = Arc::new(worker.with_hints(self.config.managers.clone()));
         let (words, heard) = watch::channel(Word::GoOn);
@@ -44,25 +44,27 @@ impl Daemon {
         worker
     }
 
-    /// The same right after a join: whether it has a session before anybody loses patience.
+    /// Starts the worker role after a join, and returns whether it got a session before the
+    /// timeout.
     pub(super) async fn work_at_once(&self, worker: Worker) -> bool {
         let worker = self.take_up_worker(worker).await;
         timeout(JOIN_PATIENCE, worker.in_session()).await.is_ok()
     }
 
-    /// This node is no worker any more. The managers hear of it if it leaves.
+    /// Stops the worker role. The managers are notified if the node is leaving.
     pub(super) async fn stop_working(&self, word: Word) {
         let Some(working) = self.working.lock().await.take() else { return };
         self.release_agent(Tasks::Stop).await;
         working.words.send_replace(word);
-        // A panic in it was reported where it happened.
+        // A panic in that task has already been reported.
         working.task.await.ok();
         *self.worker.write() = None;
     }
 
-    /// The record says manager: takes part as one. Nothing changes if that fails.
+    /// Switches a promoted worker to the manager role. Nothing changes on failure.
     async fn become_manager(&self, worker: &Worker) -> Result<(), InitError> {
-        // Whoever founds, leaves or unlocks goes first, and may wait for this very task.
+        // Do not wait for the lock. An init, leave or unlock has priority, and may be waiting for
+        // this task.
         let Ok(_alone) = self.founding.try_lock() else { return Err(InitError::Exists) };
         // The flag is newer than the address that the node joined with.
         let joined_at =
@@ -71,9 +73,9 @@ impl Daemon {
         let limits = self.config.limits.clone();
         let place = self.own_place(addr);
         let manager = join::promoted(&self.config.state_dir, worker, &place, limits).await?;
-        tracing::info!(node = %manager.node_id(), "this worker is a manager from now on");
+        tracing::info!(node = %manager.node_id(), "this worker is now a manager");
         *self.worker.write() = None;
-        // Its session is this very task, and over.
+        // The worker's session ran in this same task, and has already ended.
         *self.working.lock().await = None;
         self.start_manager(Arc::new(manager), port).await;
         Ok(())
@@ -82,27 +84,27 @@ impl Daemon {
     /// Erases this manager's copy of the store, and continues as a worker.
     async fn become_worker(&self, demoted: &Weak<Manager>) -> Result<(), InitError> {
         let _alone = self.founding.lock().await;
-        // Meanwhile this node may have left, or be another cluster's.
+        // In the meantime, this node may have left or joined another cluster.
         let manager = self.manager().ok().filter(|now| Arc::downgrade(now).ptr_eq(demoted));
         let Some(manager) = manager else { return Ok(()) };
         // The worker replaces this certificate as soon as it has a session.
         let credentials = manager.locking().read_identity().map_err(JoinError::from)?;
         let files = join::demoted(&self.config.state_dir, &manager, credentials)?;
         let node = manager.node_id();
-        // Its files are let go of once nobody has it.
+        // The manager's files are closed only when the last reference is dropped.
         drop(manager);
         self.stop_managing(Tasks::Keep).await;
         let settled = join::settle(&self.config.state_dir).map_err(JoinError::from);
         match settled.and_then(|()| Ok(Worker::of(files)?)) {
             Ok(worker) => drop(self.take_up_worker(worker).await),
-            // Neither one nor the other here: a new process finds one of them on the disk.
+            // This process now has neither role. After a restart, it finds one of them on disk.
             Err(error) => coffer_os::fail_stop::between_roles(&error),
         }
-        tracing::info!(%node, "this manager is a worker from now on");
+        tracing::info!(%node, "this manager is now a worker");
         Ok(())
     }
 
-    /// What a call that only a manager answers is told here.
+    /// Returns the error for a manager-only call on this node.
     pub(super) fn no_manager(&self) -> CallError {
         if self.locked.is_locked() {
             CallError::Locked
@@ -114,8 +116,8 @@ impl Daemon {
     }
 }
 
-/// Keeps a manager in touch with the others, until it ends or is a worker. Boxed, because a worker may become a manager
-/// and begin this anew.
+/// Watches the other managers until this one stops or is demoted. The future is boxed because it is
+/// recursive: a worker can become a manager again.
 pub(super) fn manage(
     daemon: Weak<Daemon>,
     manager: Arc<Manager>,

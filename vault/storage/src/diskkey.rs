@@ -1,13 +1,14 @@
-//! The disk key's file: the key that opens this node's other files, in one or more slots.
+//! The disk key file, which holds the keys that encrypt this node's other files in one or more
+//! slots.
 //!
 //! ```text
-//! magic "COFFDSK1" | version u16 | slots u16 | slot ... | SHA-256 of all before it
-//! slot: kind u8 | reserved 3 = 0 | version of the unlock key u32 | nonce 24 | body 48
+//! magic "COFFDSK1" | version u16 | slots u16 | slot ... | SHA-256 of all preceding bytes
+//! slot: kind u8 | reserved 3 = 0 | unlock key version u32 | nonce 24 | body 48
 //! ```
-//! Kind 0 is a key in the clear (32 bytes and 16 zeros): autolock is off, and who reads this file reads
-//! this node's disk. Kind 1 is a key under the unlock key. All slots are of one kind. The last slot is the
-//! key that files are written under; those before it are needed while older files are there. The digest
-//! finds damage, not malice.
+//! Kind 0 is a plaintext key (32 bytes and 16 zeros). Autolock is off, so anyone who can read this
+//! file can decrypt this node's disk. Kind 1 is a key sealed under the unlock key. All slots have
+//! the same kind. New files use the key in the last slot, and earlier keys are kept as long as
+//! older files need them. The digest detects corruption, not tampering.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -24,32 +25,32 @@ use zeroize::Zeroizing;
 
 use super::seal::{FileError, array};
 
-/// What a cluster's managers are locked under.
+/// A cluster's unlock key and its version.
 pub struct Locked {
     pub key: UnlockKey,
     pub version: u32,
 }
 
-/// The file's name in the cluster's folder.
+/// The file name in the cluster directory.
 pub const NAME: &str = "disk.key";
 const MAGIC: &[u8; 8] = b"COFFDSK1";
 const VERSION: u16 = 1;
 const HEAD_BYTES: usize = 12;
 const SLOT_BYTES: usize = 80;
-/// The part of a slot that is authenticated along: kind, zeros, version of the unlock key.
+/// The size of a slot's associated data: the kind, the reserved bytes and the unlock key version.
 const SLOT_HEAD: usize = 8;
 const DIGEST_BYTES: usize = 32;
 const CLEAR: u8 = 0;
 const LOCKED: u8 = 1;
 
-/// Bytes of a disk key.
+/// The size of a disk key.
 pub const KEY_BYTES: usize = 32;
 
-/// The key of this node's files, in guarded pages: the newest, and older ones that some file may still be
-/// under. A newer one is added while files are read and written; none is ever exchanged.
+/// The keys for this node's files, in guarded memory: the newest, and older ones that files may
+/// still use. Keys can be added while files are being read and written, but are never replaced.
 pub struct DiskKey {
     keys: Generations,
-    /// The file holds no older generation than this.
+    /// The oldest generation stored in the file.
     first_kept: AtomicUsize,
     lock: Mutex<Option<Lock>>,
 }
@@ -59,29 +60,29 @@ struct Generations {
     next: OnceLock<Box<Self>>,
 }
 
-/// What the file's slots are under.
+/// The unlock key that the file's slots are sealed under.
 struct Lock {
     key: Guarded,
     version: u32,
 }
 
-/// A change that is written to the disk first.
+/// A pending change, which must be written to disk before it is applied.
 pub struct Change {
-    /// The file as it is going to be.
+    /// The new contents of the file.
     pub file: Zeroizing<Vec<u8>>,
     next: Option<Box<Generations>>,
     first_kept: usize,
     lock: Option<Lock>,
 }
 
-/// Writes a new key's random bytes, if there is to be one.
+/// A function that generates a new key's random bytes, or `None` to add no key.
 pub type Fill<'a> = Option<&'a dyn Fn(&mut [u8])>;
 
-/// Gives random nonces.
+/// A source of random nonces.
 pub type Nonces<'a> = &'a mut dyn FnMut() -> [u8; 24];
 
 fn exposed(key: &Guarded) -> &[u8; KEY_BYTES] {
-    key.expose().try_into().expect("a disk key is made with 32 bytes")
+    key.expose().try_into().expect("a disk key is 32 bytes long")
 }
 
 impl Generations {
@@ -102,12 +103,12 @@ impl Lock {
 }
 
 impl DiskKey {
-    /// Makes a key from random bytes that `fill` writes in place.
+    /// Creates a key from random bytes that `fill` writes in place.
     pub fn filled(fill: impl FnOnce(&mut [u8])) -> Result<Self, GuardError> {
         Ok(Self::of(Generations::new(fill)?, None))
     }
 
-    /// The same, locked from the start.
+    /// Like `filled`, but the key is sealed under an unlock key from the start.
     pub fn locked(
         fill: impl FnOnce(&mut [u8]),
         under: &UnlockKey,
@@ -120,13 +121,14 @@ impl DiskKey {
         Self { keys, first_kept: AtomicUsize::new(0), lock: Mutex::new(lock) }
     }
 
-    /// The newest key's bytes.
+    /// Returns the newest key's bytes.
     pub fn expose(&self) -> &[u8; KEY_BYTES] {
-        let newest = self.keys.iter().last().expect("there is always one");
+        let newest = self.keys.iter().last().expect("there is always at least one key");
         exposed(&newest.key)
     }
 
-    /// All keys, the newest first, with their numbers in this process.
+    /// Returns all keys, newest first, with their generation numbers, which are local to this
+    /// process.
     pub fn all(&self) -> Vec<(usize, &[u8; KEY_BYTES])> {
         let all = self.keys.iter().enumerate();
         let mut all: Vec<_> = all.map(|(number, one)| (number, exposed(&one.key))).collect();
@@ -134,42 +136,43 @@ impl DiskKey {
         all
     }
 
-    /// One of them.
+    /// Returns the key of the given generation.
     pub fn generation(&self, number: usize) -> Option<&[u8; KEY_BYTES]> {
         self.keys.iter().nth(number).map(|one| exposed(&one.key))
     }
 
-    /// The number of the newest.
+    /// Returns the newest generation number.
     pub fn newest(&self) -> usize {
         self.keys.iter().count() - 1
     }
 
-    /// The oldest key that the file holds.
+    /// Returns the oldest generation stored in the file.
     pub fn first_kept(&self) -> usize {
         self.first_kept.load(Ordering::Relaxed)
     }
 
-    /// Whether the file is under an unlock key.
+    /// Returns whether the file is sealed under an unlock key.
     pub fn is_locked(&self) -> bool {
         self.lock.lock().is_some()
     }
 
-    /// Whether it is under this one.
+    /// Returns whether the file is sealed under `key`.
     pub fn is_locked_under(&self, key: &UnlockKey) -> bool {
         self.lock.lock().as_ref().is_some_and(|lock| key.equals(lock.key.expose()))
     }
 
-    /// A copy of the unlock key that the file is under.
+    /// Returns a copy of the unlock key that the file is sealed under.
     pub fn unlock_key(&self) -> Option<UnlockKey> {
         self.lock.lock().as_ref().map(|lock| UnlockKey::new(exposed(&lock.key)))
     }
 
-    /// The bytes of the file as it is to be now.
+    /// Encodes the file's current contents.
     pub fn to_file(&self, nonces: Nonces<'_>) -> Zeroizing<Vec<u8>> {
         self.file(None, self.first_kept(), self.lock.lock().as_ref(), nonces)
     }
 
-    /// What the file is to be under another unlock key, or none; with one key more, if there is room.
+    /// Prepares to change or remove the unlock key. Also adds a disk key if `fill_next` is set and
+    /// there is room.
     pub fn change(
         &self,
         under: Option<(&UnlockKey, u32)>,
@@ -184,7 +187,7 @@ impl DiskKey {
         Ok(Change { file, next: next.map(Box::new), first_kept, lock })
     }
 
-    /// The file without the keys before this one.
+    /// Prepares to remove the generations before `first` from the file.
     pub fn without_before(&self, first: usize, nonces: Nonces<'_>) -> Result<Change, GuardError> {
         let first_kept = first.clamp(self.first_kept(), self.newest());
         let lock = self.lock.lock();
@@ -197,11 +200,11 @@ impl DiskKey {
         Ok(Change { file, next: None, first_kept, lock: copied })
     }
 
-    /// Takes a change up whose file is on the disk.
+    /// Applies a change after its file has been written to disk.
     pub fn take(&self, change: Change) {
         if let Some(next) = change.next {
-            let newest = self.keys.iter().last().expect("there is always one");
-            assert!(newest.next.set(next).is_ok(), "one change at a time");
+            let newest = self.keys.iter().last().expect("there is always at least one key");
+            assert!(newest.next.set(next).is_ok(), "disk key changes must not overlap");
         }
         self.first_kept.store(change.first_kept, Ordering::Relaxed);
         *self.lock.lock() = change.lock;
@@ -219,7 +222,7 @@ impl DiskKey {
         let mut file = Zeroizing::new(Vec::with_capacity(length));
         file.extend_from_slice(MAGIC);
         file.extend_from_slice(&VERSION.to_le_bytes());
-        let count = u16::try_from(keys.len()).expect("there are 64 keys at most");
+        let count = u16::try_from(keys.len()).expect("there are at most 64 keys");
         file.extend_from_slice(&count.to_le_bytes());
         for one in keys {
             add_slot(&mut file, exposed(&one.key), lock, nonces);
@@ -229,7 +232,7 @@ impl DiskKey {
         file
     }
 
-    /// Reads a file whose keys are in the clear.
+    /// Parses a file with plaintext keys.
     pub fn parse(file: &[u8]) -> Result<Self, DiskKeyError> {
         let slots = checked_slots(file)?;
         if kind(slots)? == LOCKED {
@@ -240,7 +243,8 @@ impl DiskKey {
         Self::linked(keys.map(|key| key.map_err(DiskKeyError::from)), None)
     }
 
-    /// Reads a file whose keys are under an unlock key. Which of them does not open is not said.
+    /// Parses a file whose keys are sealed under an unlock key. The error does not reveal which
+    /// slot failed.
     pub fn parse_locked(file: &[u8], under: &UnlockKey) -> Result<Self, DiskKeyError> {
         let slots = checked_slots(file)?;
         if kind(slots)? == CLEAR {
@@ -255,7 +259,7 @@ impl DiskKey {
         Self::linked(keys, Some(Lock::new(under, version)?))
     }
 
-    /// Which version of the unlock key a file is under; nothing if its keys are in the clear.
+    /// Returns the version of a file's unlock key, or `None` if its keys are in plaintext.
     pub fn lock_version(file: &[u8]) -> Result<Option<u32>, DiskKeyError> {
         let slots = checked_slots(file)?;
         let is_locked = kind(slots)? == LOCKED;
@@ -276,7 +280,7 @@ impl DiskKey {
     }
 }
 
-/// The slots of a file that is whole.
+/// Validates the file's header and digest, and returns its slots.
 fn checked_slots(file: &[u8]) -> Result<&[u8], DiskKeyError> {
     if file.len() < HEAD_BYTES + DIGEST_BYTES {
         return Err(FileError::TooShort { file: NAME, length: file.len() }.into());
@@ -300,7 +304,7 @@ fn checked_slots(file: &[u8]) -> Result<&[u8], DiskKeyError> {
     Ok(&body[HEAD_BYTES..])
 }
 
-/// The kind of all slots: one file is locked or it is not.
+/// Returns the slots' kind, checking that they all have the same one.
 fn kind(slots: &[u8]) -> Result<u8, DiskKeyError> {
     let first = slots[0];
     let fits = |slot: &[u8]| slot[0] == first && slot[1..4] == [0; 3] && first <= LOCKED;
@@ -335,7 +339,7 @@ fn add_slot(
     place_of_tag.copy_from_slice(&tag);
 }
 
-/// Opens a slot into `key`. On failure nothing of it is there.
+/// Decrypts a slot into `key`, which is zeroed on failure.
 fn open_slot(slot: &[u8], under: &[u8; KEY_BYTES], key: &mut [u8]) -> bool {
     key.copy_from_slice(&slot[32..64]);
     let (nonce, tag) = (array(slot, SLOT_HEAD), array::<16>(slot, 64));
@@ -347,13 +351,13 @@ fn open_slot(slot: &[u8], under: &[u8; KEY_BYTES], key: &mut [u8]) -> bool {
     is_open
 }
 
-/// Which cluster and node it is stands in files under the key that is in here: they do not open for
-/// another node's.
+/// Returns a slot's associated data. It needs no cluster or node ID, because the files that hold
+/// those IDs cannot be opened with another node's disk key.
 fn associated(slot: &[u8]) -> Vec<u8> {
     [b"coffer disk key v1\0".as_slice(), &slot[..SLOT_HEAD]].concat()
 }
 
-/// Never a part of its caller, whose own frame `wipe_stack` does not reach.
+/// Must not be inlined, because `wipe_stack` cannot wipe its caller's own frame.
 #[inline(never)]
 fn encrypt(under: &[u8; KEY_BYTES], nonce: [u8; 24], data: &[u8], text: &mut [u8]) -> Tag {
     XChaCha20Poly1305::new(under.into())
@@ -361,7 +365,7 @@ fn encrypt(under: &[u8; KEY_BYTES], nonce: [u8; 24], data: &[u8], text: &mut [u8
         .expect("a key is far below the cipher's limit")
 }
 
-/// As `encrypt`, for the same reason.
+/// Must not be inlined, for the same reason as `encrypt`.
 #[inline(never)]
 fn decrypt(
     under: &[u8; KEY_BYTES],
@@ -374,7 +378,7 @@ fn decrypt(
     cipher.decrypt_inout_detached(&XNonce::from(nonce), data, text.into(), &tag).is_ok()
 }
 
-/// A disk key's file that gives no key.
+/// An error from reading the disk key file.
 #[derive(Debug, thiserror::Error)]
 pub enum DiskKeyError {
     #[error(transparent)]
@@ -383,14 +387,14 @@ pub enum DiskKeyError {
     Locked,
     #[error("{NAME}: the key is not locked")]
     NotLocked,
-    /// Swarm's text.
+    /// Matches Swarm's error message.
     #[error("swarm could not be unlocked: invalid key provided")]
     WrongKey,
-    #[error("no memory for the disk key")]
+    #[error("cannot allocate memory for the disk key")]
     Memory(#[from] GuardError),
 }
 
-/// Opens a file with the newest disk key, or else an older one.
+/// Opens a file with the newest disk key, falling back to older ones.
 pub fn with_any<T, E>(
     disk_key: &DiskKey,
     open: impl Fn(&[u8; 32]) -> Result<T, E>,

@@ -1,5 +1,5 @@
-//! A folder of files, as the storage sees it: few operations, each of them one system call, so that a
-//! test can stand in for the disk and fail, tear or forget at any of them.
+//! The storage layer's directory abstraction. It has a few operations of one system call each, so
+//! that tests can simulate the disk and inject failures, torn writes or lost writes at any point.
 
 use std::fs;
 use std::io;
@@ -10,24 +10,25 @@ use std::sync::Arc;
 
 use rustix::fs::{AtFlags, FallocateFlags, Mode, OFlags};
 
-/// Files are readable and writable by the daemon's user alone.
+/// Files are readable and writable only by the daemon's user.
 const FILE_MODE: Mode = Mode::from_raw_mode(0o600);
-/// Folders likewise.
+/// Directories are accessible only to the daemon's user.
 const FOLDER_MODE: Mode = Mode::from_raw_mode(0o700);
-/// The unit that the kernel counts a file's blocks in, whatever the file system's own.
+/// The unit of `st_blocks`, regardless of the file system's block size.
 const BLOCK_BYTES: u64 = 512;
 
-/// A folder of files.
+/// A directory of files.
 pub trait Folder: Send + Sync {
-    /// The names of all files in it.
+    /// Lists the file names.
     fn names(&self) -> io::Result<Vec<String>>;
-    /// All bytes of a file.
+    /// Reads a whole file.
     fn read(&self, name: &str) -> io::Result<Vec<u8>>;
-    /// How many bytes a file has.
+    /// Returns a file's size in bytes.
     fn length(&self, name: &str) -> io::Result<u64> {
         Ok(self.read(name)?.len().try_into().expect("sizes fit in 64 bits"))
     }
-    /// Reads a file's bytes from a place on. Returns how many there were: fewer than asked for at its end.
+    /// Reads from a file at `offset`. Returns the number of bytes read, which is short at the end
+    /// of the file.
     fn read_at(&self, name: &str, offset: u64, into: &mut [u8]) -> io::Result<usize> {
         let bytes = self.read(name)?;
         let rest = usize::try_from(offset).ok().and_then(|offset| bytes.get(offset..));
@@ -36,36 +37,36 @@ pub trait Folder: Send + Sync {
         into[..count].copy_from_slice(&rest[..count]);
         Ok(count)
     }
-    /// A new file, which must not be there yet.
+    /// Creates a file, which must not already exist.
     fn create(&self, name: &str) -> io::Result<Arc<dyn StoredFile>>;
-    /// Gives a file another name; one that has it already is replaced.
+    /// Renames a file, replacing any existing file with the new name.
     fn rename(&self, from: &str, to: &str) -> io::Result<()>;
-    /// Takes a file away.
+    /// Removes a file.
     fn remove(&self, name: &str) -> io::Result<()>;
-    /// Returns once the names themselves are on the disk.
+    /// Flushes the directory entries to disk.
     fn flush(&self) -> io::Result<()>;
-    /// A folder inside, made if it is not there.
+    /// Opens a subdirectory, creating it if necessary.
     fn folder(&self, name: &str) -> io::Result<Arc<dyn Folder>>;
-    /// An existing file, for writing.
+    /// Opens an existing file for writing.
     fn open(&self, name: &str) -> io::Result<Arc<dyn StoredFile>>;
 }
 
-/// A file that is written at places.
+/// A file that is written at explicit offsets.
 pub trait StoredFile: Send + Sync {
-    /// Writes all bytes at a place.
+    /// Writes all of `bytes` at `offset`.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
-    /// Returns once what was written is on the disk.
+    /// Flushes the written data to disk.
     fn flush(&self) -> io::Result<()>;
-    /// The same, for a file that nobody reads soon: its pages need not stay in memory.
+    /// Flushes a file that will not be read soon, and drops it from the page cache.
     fn flush_and_forget(&self) -> io::Result<()> {
         self.flush()
     }
-    /// Gives the disk back what the file takes behind a place: it keeps its length, and zeros are read there. On a
-    /// file system that cannot do that nothing changes.
+    /// Frees the disk space after `offset`. The file keeps its length, and that range reads as
+    /// zeros. Does nothing if the file system does not support this.
     fn free_behind(&self, _offset: u64) {}
 }
 
-/// Reads a file from its start, piece by piece.
+/// A sequential reader for a file in a `Folder`.
 pub struct FileReader<'a> {
     folder: &'a dyn Folder,
     name: &'a str,
@@ -87,7 +88,7 @@ impl io::Read for FileReader<'_> {
     }
 }
 
-/// Puts a whole file in place: afterwards it is there with all its bytes, or as it was before.
+/// Replaces a file atomically, so that it has either its old contents or all of the new ones.
 pub fn replace(folder: &dyn Folder, name: &str, bytes: &[u8]) -> io::Result<()> {
     let draft = format!("{name}.new");
     match folder.remove(&draft) {
@@ -101,8 +102,8 @@ pub fn replace(folder: &dyn Folder, name: &str, bytes: &[u8]) -> io::Result<()> 
     folder.flush()
 }
 
-/// The same, and overwrites what was there before: a file that is merely replaced stays on the disk until
-/// something else takes its place. On a disk that writes elsewhere each time it stays all the same.
+/// Replaces a file atomically and overwrites the old contents, which would otherwise stay on disk
+/// until the space is reused. This has no effect on copy-on-write storage.
 pub fn replace_and_wipe(folder: &dyn Folder, name: &str, bytes: &[u8]) -> io::Result<()> {
     let before = match folder.open(name) {
         Ok(file) => Some((file, folder.length(name)?)),
@@ -116,13 +117,14 @@ pub fn replace_and_wipe(folder: &dyn Folder, name: &str, bytes: &[u8]) -> io::Re
     file.flush()
 }
 
-/// A folder of the real disk, held by a descriptor: renaming it or its parents changes nothing.
+/// A directory on the real disk. It is held by descriptor, so renaming it or its parents has no
+/// effect.
 pub struct RealFolder {
     descriptor: OwnedFd,
 }
 
 impl RealFolder {
-    /// Opens a folder that is there.
+    /// Opens an existing directory.
     pub fn open(path: &Path) -> io::Result<Self> {
         let flags = OFlags::DIRECTORY | OFlags::RDONLY | OFlags::CLOEXEC;
         Ok(Self { descriptor: rustix::fs::open(path, flags, Mode::empty())? })
@@ -177,7 +179,7 @@ impl Folder for RealFolder {
     fn create(&self, name: &str) -> io::Result<Arc<dyn StoredFile>> {
         let flags = OFlags::WRONLY | OFlags::CREATE | OFlags::EXCL | OFlags::CLOEXEC;
         let file = rustix::fs::openat(&self.descriptor, name, flags, FILE_MODE)?;
-        // The umask may have taken bits away, never given any; 0600 it is either way.
+        // The umask may have cleared bits, so set the mode explicitly.
         rustix::fs::fchmod(&file, FILE_MODE)?;
         Ok(Arc::new(RealFile(file.into())))
     }
@@ -205,7 +207,8 @@ impl Folder for RealFolder {
             Ok(()) | Err(rustix::io::Errno::EXIST) => {}
             Err(error) => return Err(error.into()),
         }
-        // Also of one that was there: who made it may have died before its name was on the disk.
+        // Sync even if the directory existed, because the process that created it may have crashed
+        // before syncing.
         rustix::fs::fsync(&self.descriptor)?;
         let flags = OFlags::DIRECTORY | OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NOFOLLOW;
         let descriptor = rustix::fs::openat(&self.descriptor, name, flags, Mode::empty())?;
@@ -227,14 +230,14 @@ impl StoredFile for RealFile {
 
     fn flush_and_forget(&self) -> io::Result<()> {
         self.0.sync_data()?;
-        // Advice: where the kernel does not take it, pages stay a little longer.
+        // This is only advisory. If it fails, the pages stay cached a little longer.
         rustix::fs::fadvise(&self.0, 0, None, rustix::fs::Advice::DontNeed).ok();
         Ok(())
     }
 
     fn free_behind(&self, offset: u64) {
         let Ok(known) = self.0.metadata() else { return };
-        // Mostly it was done at an earlier start.
+        // The space was usually freed at an earlier start.
         if known.blocks().saturating_mul(BLOCK_BYTES) > offset && known.len() > offset {
             let hole = FallocateFlags::PUNCH_HOLE | FallocateFlags::KEEP_SIZE;
             rustix::fs::fallocate(&self.0, hole, offset, known.len() - offset).ok();

@@ -1,5 +1,5 @@
-//! The state directory as a node's role changes use it: the cluster's folder, and the draft that
-//! replaces it. A simulation substitutes its own disk here.
+//! The state directory operations that role changes need, on the cluster directory and on the draft
+//! that replaces it. The simulation substitutes its own disk here.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, OnceLock};
@@ -13,17 +13,17 @@ use super::folder::{Folder, RealFolder};
 
 /// A state directory. Paths are relative to it.
 pub trait Home: Send + Sync {
-    /// Returns the directory itself, in which folders can be created and renamed.
+    /// Returns the state directory itself, in which subdirectories can be created and renamed.
     fn root(&self) -> io::Result<Arc<dyn Folder>>;
-    /// Opens a folder without creating it.
+    /// Opens a subdirectory without creating it.
     fn existing(&self, name: &str) -> io::Result<Arc<dyn Folder>>;
-    /// Returns whether a file or folder exists.
+    /// Returns whether a file or directory exists.
     fn contains(&self, path: &Path) -> bool;
     /// Reads a key file, unless another user could have read or replaced it.
     fn read_closed(&self, path: &Path) -> Result<Zeroizing<Vec<u8>>, HomeError>;
-    /// Swaps two folders atomically.
+    /// Swaps two directories atomically.
     fn exchange(&self, one: &str, other: &str) -> io::Result<()>;
-    /// Deletes a folder with its contents.
+    /// Deletes a directory and its contents.
     fn remove_all(&self, name: &str) -> io::Result<()>;
 }
 

@@ -1,25 +1,25 @@
-//! What this node proves itself with: its key, its certificate, the root bundle. One file under the disk
-//! key, so that key and certificate change together or not at all.
+//! This node's credentials: its key, certificate and root bundle. They share one file, sealed under
+//! the disk key, so that the key and certificate change atomically.
 //!
-//! Body of the file: three parts (key, chain, roots), each length u32 | bytes.
+//! The file body has three parts (key, chain, roots), each encoded as `length u32 | bytes`.
 
 use coffer_pki::Credentials;
 use zeroize::Zeroizing;
 
 use super::seal::{FileError, Form, join_parts, open_file, seal_file, split_parts};
 
-/// The file's name in the cluster's folder.
+/// The file name in the cluster directory.
 pub const NAME: &str = "identity";
 const FORM: Form = Form { magic: b"COFFIDN1", version: 1 };
 
-/// The bytes of the file. The nonce must be random.
+/// Encodes and seals the file. The nonce must be random.
 pub fn to_file(credentials: &Credentials, disk_key: &[u8; 32], nonce: [u8; 24]) -> Vec<u8> {
     let parts =
         [credentials.key.as_slice(), credentials.chain.as_bytes(), credentials.roots.as_bytes()];
     seal_file(FORM, disk_key, nonce, &[], &join_parts(&parts))
 }
 
-/// Reads the file.
+/// Decrypts and parses the file.
 pub fn parse(disk_key: &[u8; 32], file: &[u8]) -> Result<Credentials, FileError> {
     let body = open_file(NAME, FORM, disk_key, &[], file)?;
     let content = || FileError::Content { file: NAME, offset: 40 };
@@ -33,7 +33,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_identity_reads_as_it_was_written_and_no_other_way() {
+    fn identity_round_trips_and_rejects_corruption() {
         let credentials = Credentials {
             key: Zeroizing::new(vec![1, 2, 3]),
             chain: "chain".into(),

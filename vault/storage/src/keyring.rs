@@ -1,6 +1,7 @@
-//! The keyring: the data keys by epoch, in guarded pages, and their file under the disk key.
+//! The keyring, which holds the data keys by epoch in guarded memory. Its file is sealed under the
+//! disk key.
 //!
-//! Body of the file: count u32 | (epoch u32 | key 32) ..., epochs rising.
+//! The file body is `count u32 | (epoch u32 | key 32) ...`, in ascending epoch order.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,29 +13,29 @@ use zeroize::Zeroizing;
 
 use super::seal::{FileError, Form, array, open_file, seal_file};
 
-/// Data keys by epoch, on their way between managers.
+/// Copies of data keys by epoch, for transfer between managers.
 pub type Carried = BTreeMap<Epoch, Zeroizing<[u8; KEY_BYTES]>>;
 
-/// The file's name in the cluster's folder.
+/// The file name in the cluster directory.
 pub const NAME: &str = "keyring";
 const FORM: Form = Form { magic: b"COFFRNG1", version: 1 };
 const ENTRY_BYTES: usize = 4 + KEY_BYTES;
 
-/// No key is of this epoch: what is sealed under it is refused.
+/// An epoch that no key has, so values sealed under it are rejected.
 const NEVER: Epoch = Epoch(0);
-/// How far ahead of the epoch in use the keys of 16 unfinished rotations can be.
+/// The furthest that 16 unfinished rotations can advance beyond the epoch in use.
 const LEAD_MAX: u32 = 16 << u16::BITS;
-/// What a key's digest is made of besides its epoch.
+/// The label that is hashed together with the epoch in a key's digest.
 const DIGEST_LABEL: &[u8] = b"coffer data key";
 
-/// Tells a data key from any other one.
+/// Returns a digest that uniquely identifies a data key.
 pub fn digest_of(key: DataKey<'_>) -> KeyDigest {
     let digest = mac(key);
     wipe_stack();
     digest
 }
 
-/// Never a part of its caller, whose own frame `wipe_stack` does not reach.
+/// Must not be inlined, because `wipe_stack` cannot wipe its caller's own frame.
 #[inline(never)]
 fn mac(key: DataKey<'_>) -> KeyDigest {
     let mut context = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, key.bytes));
@@ -51,30 +52,30 @@ pub struct Keyring {
     keys: Vec<(Epoch, Arc<Guarded>)>,
 }
 
-/// A keyring that cannot be had.
+/// An error from loading the keyring.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyringError {
     #[error(transparent)]
     File(#[from] FileError),
-    #[error("no memory for the data keys")]
+    #[error("cannot allocate memory for the data keys")]
     Memory(#[from] GuardError),
 }
 
 impl Keyring {
-    /// A keyring of one key; `fill` writes its random bytes in place.
+    /// Creates a keyring with one key, whose random bytes `fill` writes in place.
     pub fn first(fill: impl FnOnce(&mut [u8])) -> Result<Self, GuardError> {
         Ok(Self { keys: vec![(Epoch(1), Arc::new(Guarded::filled(KEY_BYTES, fill)?))] })
     }
 
-    /// Returns an unused epoch after `in_use`, leaving out `skip` numbers. It follows the keys that
-    /// earlier leaders generated, unless they are implausibly far ahead: any member can send keys.
+    /// Returns an unused epoch after `in_use`, skipping `skip` numbers. It also comes after any
+    /// keys from earlier leaders, except implausibly high ones, since any member can send keys.
     pub fn next_epoch(&self, in_use: Epoch, skip: u16) -> Option<Epoch> {
         let plausible = self.epochs().filter(|one| one.0.saturating_sub(in_use.0) <= LEAD_MAX);
         let first = plausible.fold(in_use, Epoch::max).0.checked_add(1 + u32::from(skip))?;
         (first..=u32::MAX).map(Epoch).find(|epoch| self.key(*epoch).is_none())
     }
 
-    /// The same keys, with a new one for an epoch; `fill` writes its bytes in place.
+    /// Returns a copy with a new key for `epoch`, whose bytes `fill` writes in place.
     pub fn with_key(&self, epoch: Epoch, fill: impl FnOnce(&mut [u8])) -> Result<Self, GuardError> {
         let mut keys = self.keys.clone();
         keys.retain(|(known, _)| *known != epoch);
@@ -83,7 +84,7 @@ impl Keyring {
         Ok(Self { keys })
     }
 
-    /// A keyring of keys that came from another manager; `None` if there are none.
+    /// Builds a keyring from another manager's keys. Returns `None` if there are none.
     pub fn from_keys(keys: &Carried) -> Result<Option<Self>, GuardError> {
         let mut taken = Vec::with_capacity(keys.len());
         for (epoch, key) in keys {
@@ -93,7 +94,7 @@ impl Keyring {
         Ok((!taken.is_empty()).then_some(Self { keys: taken }))
     }
 
-    /// The keys from an epoch on. The newest always stays.
+    /// Returns a copy without the keys before `epoch`. The newest key is always kept.
     #[must_use]
     pub fn without_before(&self, epoch: Epoch) -> Self {
         let epoch = epoch.min(self.newest().epoch);
@@ -101,13 +102,14 @@ impl Keyring {
         Self { keys: kept.map(|(known, key)| (*known, Arc::clone(key))).collect() }
     }
 
-    /// All epochs, rising.
+    /// Returns all epochs in ascending order.
     pub fn epochs(&self) -> impl Iterator<Item = Epoch> {
         self.keys.iter().map(|(epoch, _)| *epoch)
     }
 
-    /// The key to seal under while an epoch is in use. A newer one may be here already that too few managers
-    /// have; where the one in use is not here yet, it is an older one, and what it seals is refused.
+    /// Returns the key to seal with while `epoch` is in use. Newer keys are ignored, because too
+    /// few managers may have them. If the right key has not arrived yet, returns an older one, and
+    /// values sealed with it are rejected.
     pub fn in_use(&self, (epoch, digest): (Epoch, Option<KeyDigest>)) -> DataKey<'_> {
         let is_meant = |known: Epoch| known != epoch || self.has((epoch, digest));
         let known = self.keys.iter().rfind(|(known, _)| *known <= epoch && is_meant(*known));
@@ -117,13 +119,13 @@ impl Keyring {
         DataKey { epoch, bytes: exposed(key) }
     }
 
-    /// Whether the key of an epoch is here, and the one that is meant.
+    /// Returns whether the keyring has a key for the epoch that matches the digest.
     pub fn has(&self, (epoch, digest): (Epoch, Option<KeyDigest>)) -> bool {
         let own = self.key(epoch).map(digest_of);
         own.is_some_and(|own| digest.is_none_or(|meant| meant == own))
     }
 
-    /// The same keys, with another one for an epoch.
+    /// Returns a copy in which `key` replaces the key for `epoch`.
     pub(crate) fn with_other(
         &self,
         epoch: Epoch,
@@ -132,27 +134,27 @@ impl Keyring {
         self.with_key(epoch, |bytes| bytes.copy_from_slice(key))
     }
 
-    /// The key with the highest epoch. It may never come into use.
+    /// Returns the key with the highest epoch, which may never come into use.
     pub fn newest(&self) -> DataKey<'_> {
         let (epoch, key) = self.keys.last().expect("a keyring is never empty");
         DataKey { epoch: *epoch, bytes: exposed(key) }
     }
 
-    /// The key of an epoch, while values may still need it.
+    /// Returns the key for an epoch, if it has not been destroyed.
     pub fn key(&self, epoch: Epoch) -> Option<DataKey<'_>> {
         let (epoch, key) = self.keys.iter().find(|(known, _)| *known == epoch)?;
         Some(DataKey { epoch: *epoch, bytes: exposed(key) })
     }
 
-    /// The bytes of the keyring's file. The nonce must be random.
+    /// Encodes and seals the keyring file. The nonce must be random.
     pub fn to_file(&self, disk_key: &[u8; 32], context: &[u8], nonce: [u8; 24]) -> Vec<u8> {
         seal_file(FORM, disk_key, nonce, context, &self.danger_to_body())
     }
 
-    /// The body of the file in the clear, for whoever seals it otherwise.
+    /// Returns the plaintext file body, for callers that encrypt it themselves.
     pub fn danger_to_body(&self) -> Zeroizing<Vec<u8>> {
         let mut body = Zeroizing::new(Vec::with_capacity(4 + self.keys.len() * ENTRY_BYTES));
-        let count = u32::try_from(self.keys.len()).expect("epochs are counted in 32 bits");
+        let count = u32::try_from(self.keys.len()).expect("the number of epochs fits in 32 bits");
         body.extend_from_slice(&count.to_le_bytes());
         for (epoch, key) in &self.keys {
             body.extend_from_slice(&epoch.0.to_le_bytes());
@@ -161,12 +163,12 @@ impl Keyring {
         body
     }
 
-    /// Reads the keyring's file.
+    /// Decrypts and parses the keyring file.
     pub fn parse(disk_key: &[u8; 32], context: &[u8], file: &[u8]) -> Result<Self, KeyringError> {
         Self::from_body(&open_file(NAME, FORM, disk_key, context, file)?)
     }
 
-    /// Reads the body of the file.
+    /// Parses the plaintext file body.
     pub fn from_body(body: &[u8]) -> Result<Self, KeyringError> {
         let content = FileError::Content { file: NAME, offset: 40 };
         if body.len() < 4 + ENTRY_BYTES || !(body.len() - 4).is_multiple_of(ENTRY_BYTES) {
@@ -190,7 +192,7 @@ impl Keyring {
 }
 
 fn exposed(key: &Guarded) -> &[u8; KEY_BYTES] {
-    key.expose().try_into().expect("data keys are made with 32 bytes")
+    key.expose().try_into().expect("data keys are 32 bytes long")
 }
 
 #[cfg(test)]
@@ -203,7 +205,7 @@ mod tests {
 
     // Case 33.
     #[test]
-    fn epochs_are_added_at_the_end_and_dropped_at_the_start() {
+    fn epochs_are_appended_and_dropped_oldest_first() {
         let ring = Keyring::first(|key| key.fill(1)).unwrap();
         let ring = ring.with_key(Epoch(2), |key| key.fill(2)).unwrap();
         assert_eq!(ring.newest().bytes, &[2; 32]);
@@ -211,11 +213,11 @@ mod tests {
         let ring = ring.without_before(Epoch(2));
         assert_eq!(ring.epochs().collect::<Vec<_>>(), [Epoch(2)]);
         let ring = ring.without_before(Epoch(9));
-        assert_eq!(ring.epochs().collect::<Vec<_>>(), [Epoch(2)], "the newest always stays");
+        assert_eq!(ring.epochs().collect::<Vec<_>>(), [Epoch(2)], "the newest key is always kept");
     }
 
     #[test]
-    fn the_next_epoch_is_always_an_unused_one() {
+    fn next_epoch_is_always_unused() {
         let ring = |epochs: &[u32]| {
             let keys = epochs.iter().map(|epoch| (Epoch(*epoch), Zeroizing::new([1; KEY_BYTES])));
             Keyring::from_keys(&keys.collect()).unwrap().unwrap()
@@ -238,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_that_too_few_may_have_seals_nothing() {
+    fn key_is_not_used_before_its_epoch() {
         let first = Keyring::first(|key| key.fill(1)).unwrap();
         let ring = first.with_key(Epoch(6), |key| key.fill(2)).unwrap();
         for (in_use, sealing) in [(1, 1), (5, 1), (6, 6), (7, 6)] {
@@ -249,7 +251,7 @@ mod tests {
 
     // Case 27.
     #[test]
-    fn a_keyring_reads_as_it_was_written_and_no_other_way() {
+    fn keyring_round_trips_and_rejects_corruption() {
         let ring = Keyring::first(|key| key.fill(5)).unwrap();
         let file = ring.to_file(&[1; 32], b"here", [2; 24]);
         coffer_testkit::assert_golden("keyring", &file);
@@ -266,7 +268,7 @@ mod tests {
     }
 
     #[test]
-    fn another_key_of_the_number_in_use_seals_nothing_and_is_exchanged() {
+    fn key_with_wrong_digest_is_unused_until_replaced() {
         let ring = Keyring::first(|key| key.fill(1)).unwrap();
         let ring = ring.with_key(Epoch(6), |key| key.fill(2)).unwrap();
         let other = ring.with_other(Epoch(6), &[3; KEY_BYTES]).unwrap();
@@ -274,13 +276,13 @@ mod tests {
         let meant = (Epoch(6), digest(&ring));
         assert!(ring.has(meant) && ring.has((Epoch(6), None)) && !other.has(meant));
         assert_eq!(ring.in_use(meant).epoch, Epoch(6));
-        // Under an older one, which is refused.
+        // Sealing falls back to an older epoch, which is rejected.
         assert_eq!(other.in_use(meant).epoch, Epoch(1));
         assert_eq!(other.without_before(Epoch(6)).in_use(meant).epoch, NEVER);
         let mended = other.with_other(Epoch(6), &[2; KEY_BYTES]).unwrap();
         assert_eq!(mended.in_use(meant).epoch, Epoch(6));
         assert_eq!(mended.epochs().collect::<Vec<_>>(), [Epoch(1), Epoch(6)]);
         let same_key = DataKey { epoch: Epoch(7), bytes: &[2; KEY_BYTES] };
-        assert_ne!(Some(digest_of(same_key)), digest(&ring), "the number is part of it");
+        assert_ne!(Some(digest_of(same_key)), digest(&ring), "the digest covers the epoch");
     }
 }

@@ -1,4 +1,4 @@
-//! The keys of this manager in use: the keyring that is current, and its file kept in step with it.
+//! This manager's live keyring, kept in sync with its file.
 
 use std::io;
 use std::sync::Arc;
@@ -16,21 +16,21 @@ use super::folder::{Folder, replace, replace_and_wipe};
 use super::keyring::{self, Keyring};
 use crate::keyring::Carried;
 
-/// A change of the keyring that did not happen.
+/// An error from changing the keyring.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyChangeError {
     #[error("cannot write the keyring")]
     Io(#[from] io::Error),
-    #[error("no memory for a data key")]
+    #[error("cannot allocate memory for a data key")]
     Memory(#[from] GuardError),
-    #[error("all numbers for data keys are used up")]
+    #[error("all data key epochs have been used")]
     Exhausted,
 }
 
-/// The keyring, and where it is kept.
+/// The keyring and its storage location.
 pub struct Keys {
     ring: RwLock<Arc<Keyring>>,
-    /// Held while the keyring changes: file first, memory second.
+    /// Held while the keyring changes. The file is updated before the in-memory copy.
     changing: Mutex<()>,
     folder: Arc<dyn Folder>,
     disk_key: Arc<DiskKey>,
@@ -38,7 +38,7 @@ pub struct Keys {
 }
 
 impl Keys {
-    /// A keyring that was just read or written.
+    /// Wraps a keyring that was just read from or written to disk.
     pub fn new(
         ring: Keyring,
         folder: Arc<dyn Folder>,
@@ -49,13 +49,14 @@ impl Keys {
         Self { ring, changing, folder, disk_key, context }
     }
 
-    /// The keyring as it is now.
+    /// Returns the current keyring.
     pub fn ring(&self) -> Arc<Keyring> {
         Arc::clone(&self.ring.read())
     }
 
-    /// Adds a data key. It is on the disk before anything can be sealed under it. Where there are other
-    /// managers its number is drawn: a leader that was lost may have made another key and told only some.
+    /// Adds a data key, writing it to disk before anything can be sealed under it. If there are
+    /// other managers, the epoch is randomized, because a previous leader may have sent a different
+    /// key to only some of them.
     pub fn add_epoch(
         &self,
         in_use: Epoch,
@@ -70,14 +71,15 @@ impl Keys {
         Ok((epoch, digest))
     }
 
-    /// Copies of all keys, to be carried to another manager.
+    /// Returns copies of all keys, to send to another manager.
     pub fn carried(&self) -> Carried {
         let carried = self.copies();
         wipe_stack();
         carried
     }
 
-    /// Never a part of its caller, whose own frame `wipe_stack` does not reach: each copy goes over the stack.
+    /// Must not be inlined, because each copy passes through the stack and `wipe_stack` cannot wipe
+    /// its caller's own frame.
     #[inline(never)]
     fn copies(&self) -> Carried {
         let ring = self.ring();
@@ -85,8 +87,8 @@ impl Keys {
         keys.map(|key| (key.epoch, Zeroizing::new(*key.bytes))).collect()
     }
 
-    /// Takes the key that is meant from another manager's keys, in place of any other key of its
-    /// epoch. Returns whether that key is here then.
+    /// Imports the key with the given epoch and digest from another manager's keys, replacing any
+    /// local key for that epoch. Returns whether it was found.
     pub fn take_meant(
         &self,
         keys: &Carried,
@@ -101,9 +103,9 @@ impl Keys {
         Ok(true)
     }
 
-    /// Adds the leader's keys, and flushes them before it returns. Keys that were destroyed here do
-    /// not come back. If two leaders chose the same number, the sender's key wins, unless the epoch
-    /// is `in_use` or older.
+    /// Adds the leader's keys, and flushes them before returning. Keys that were destroyed locally
+    /// are not restored. If two leaders chose the same epoch, the sender's key wins, unless the
+    /// epoch is `in_use` or older.
     pub fn take(&self, keys: &Carried, in_use: Epoch) -> Result<(), KeyChangeError> {
         let _changing = self.changing.lock();
         let ring = self.ring();
@@ -117,14 +119,14 @@ impl Keys {
         changed.map_or(Ok(()), |ring| self.keep(ring))
     }
 
-    /// Destroys the keys before an epoch. Nothing may be sealed under them any more.
+    /// Destroys the keys before `epoch`. No value may still be sealed under them.
     pub fn drop_before(&self, epoch: Epoch) -> Result<(), KeyChangeError> {
         let _changing = self.changing.lock();
         let ring = self.ring().without_before(epoch);
         self.keep(ring)
     }
 
-    /// Writes the keyring anew, under the newest disk key.
+    /// Rewrites the keyring file under the newest disk key.
     pub fn write_again(&self) -> Result<(), KeyChangeError> {
         let _changing = self.changing.lock();
         let file = self.ring().to_file(self.disk_key.expose(), &self.context, entropy::random());
@@ -150,9 +152,9 @@ mod tests {
     use super::*;
     use crate::folder::RealFolder;
 
-    /// Two leaders made a key of one number, and the other one's came into use.
+    /// Two leaders generated keys for the same epoch, and the other leader's key came into use.
     #[test]
-    fn a_key_that_another_leader_made_is_taken_in_the_place_of_the_own_one() {
+    fn other_leaders_key_replaces_conflicting_local_key() {
         let home = coffer_testkit::folder();
         let folder = RealFolder::open(home.path()).unwrap();
         let disk_key = Arc::new(DiskKey::filled(|key| key.fill(9)).unwrap());
@@ -166,12 +168,12 @@ mod tests {
             keys.map(|(epoch, byte)| (epoch, Zeroizing::new([byte; KEY_BYTES]))).into()
         };
         keys.take(&carried([1, 3]), Epoch(2)).unwrap();
-        assert!(!keys.ring().has(meant), "a key in use is replaced only by its digest");
-        assert!(!keys.take_meant(&carried([1, 2]), meant).unwrap(), "who has the same wrong one");
+        assert!(!keys.ring().has(meant), "a key in use is replaced only if the digest matches");
+        assert!(!keys.take_meant(&carried([1, 2]), meant).unwrap(), "a peer with the same wrong key cannot help");
         assert!(keys.take_meant(&carried([1, 3]), meant).unwrap());
         assert!(keys.ring().has(meant));
         let file = std::fs::read(home.path().join(keyring::NAME)).unwrap();
-        assert!(Keyring::parse(disk_key.expose(), &[], &file).unwrap().has(meant), "and on disk");
+        assert!(Keyring::parse(disk_key.expose(), &[], &file).unwrap().has(meant), "the key is also on disk");
         keys.take(&carried([1, 2]), Epoch(1)).unwrap();
         assert!(!keys.ring().has(meant), "before it is in use, the sender's key wins");
         keys.drop_before(Epoch(2)).unwrap();

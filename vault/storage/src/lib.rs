@@ -1,5 +1,5 @@
-//! What a manager keeps in its state directory: keys, the log, snapshots. Every byte of it stands in
-//! `docs/reference/formats.md`.
+//! The files in a manager's state directory: keys, the log and snapshots.
+//! `docs/reference/formats.md` specifies their formats.
 
 pub mod diskkey;
 pub mod folder;

@@ -1,7 +1,8 @@
-//! The log on disk: segments of sealed, chained batches, one writer, one flush for all that waited.
+//! The on-disk log, made of segments of sealed, chained batches. A single writer flushes all
+//! pending records together.
 //!
-//! `docs/reference/formats.md` has the bytes and the rule that tells a torn tail from damage. What an entry means
-//! is not known here.
+//! `docs/reference/formats.md` specifies the format, and how a torn tail is distinguished from
+//! corruption. Entries are opaque to this module.
 
 mod error;
 mod format;
@@ -25,50 +26,50 @@ use std::sync::Arc;
 use super::folder::Folder;
 use super::watch::Pulse;
 
-/// How the log uses its disk.
+/// The log's size settings.
 #[derive(Clone, Copy, Debug)]
-#[expect(clippy::struct_field_names, reason = "units stand last")]
+#[expect(clippy::struct_field_names, reason = "the field names end with their unit")]
 pub struct Options {
-    /// Bytes of one segment. A batch never spans two.
+    /// The size of a segment. A batch never spans two segments.
     pub segment_bytes: u64,
-    /// Bytes of records that are written with one flush at most, but for a single larger record.
+    /// The maximum size of the records written in one flush. A single record may be larger.
     pub batch_bytes: usize,
-    /// Bytes of the newest entries that are handed out when the log is opened.
+    /// How many bytes of the newest entries to return when the log is opened.
     pub keep_bytes: usize,
 }
 
-/// Where a log is kept.
+/// A log's storage location.
 #[derive(Clone)]
 pub struct Place {
-    /// The segments.
+    /// The directory with the segments.
     pub folder: Arc<dyn Folder>,
-    /// Outside that folder, so that an older copy of it is found out.
+    /// Stored outside the segment directory, so that restoring an older copy of it is detected.
     pub mark: MarkFile,
 }
 
 impl<F: Folder + 'static> From<Arc<F>> for Place {
-    /// A mark among the segments: where a single folder is all there is.
+    /// Stores the mark next to the segments, for logs that have only one directory.
     fn from(folder: Arc<F>) -> Self {
         let folder: Arc<dyn Folder> = folder;
         Self { mark: MarkFile { folder: Arc::clone(&folder), name: "mark".to_owned() }, folder }
     }
 }
 
-/// Told of each entry while a log is read: those that are purged or void by now too.
+/// A callback for each entry that is read, including entries that were later purged or truncated.
 pub type Visit<'a> = &'a mut dyn FnMut(Position, &[u8]);
 
 impl Default for Options {
     fn default() -> Self {
-        // At the highest write rate measured, a segment lasts a fifth of a second, and the next one is
-        // zeroed in a tenth of that. A batch of one megabyte keeps the flush near its least time.
+        // At the highest measured write rate, a segment fills in 200 ms, and zeroing the next one
+        // takes a tenth of that. A 1 MiB batch keeps flush latency near its minimum.
         Self { segment_bytes: 32 << 20, batch_bytes: 1 << 20, keep_bytes: 1 << 20 }
     }
 }
 
-/// Opens a log: reads what is there, then starts a segment of its own.
+/// Opens a log by reading the existing segments and then starting a new one.
 ///
-/// `entropy` gives 32 random bytes for each segment. `fault` is called once, from the writer's thread,
-/// when the disk failed: nothing is acknowledged after that.
+/// `entropy` provides 32 random bytes for each segment. If the disk fails, `fault` is called once
+/// on the writer's thread, and nothing is acknowledged after that.
 pub fn open(
     place: impl Into<Place>,
     key: LogKey,
@@ -80,7 +81,7 @@ pub fn open(
     open_with(place.into(), key, options, Chance { entropy, fault, pulse }, &mut |_, _| {})
 }
 
-/// What the writer needs of the world besides its folder.
+/// The writer's external dependencies, other than its directory.
 pub struct Chance {
     pub entropy: Box<dyn FnMut() -> [u8; 32] + Send>,
     pub fault: Box<dyn FnOnce(Fault) + Send>,
@@ -88,7 +89,8 @@ pub struct Chance {
     pub pulse: Pulse,
 }
 
-/// The same, and shows each entry while it is read: they need not all be in memory at once.
+/// Like `open`, but passes each entry to `visit` as it is read, so that they need not all be in
+/// memory at once.
 pub fn open_with(
     place: Place,
     key: LogKey,
@@ -105,8 +107,8 @@ pub fn open_with(
     Ok((recovered, LogWriter::start(start)?))
 }
 
-/// Reads a log and checks all of it, without starting a segment: for one that may be written meanwhile.
-/// Hands out the last entry alone. It is asked at each segment whether anybody still wants it.
+/// Verifies a whole log without starting a segment, so it is safe while the log is being written.
+/// Returns only the last entry. Checks `is_wanted` at each segment, to allow cancellation.
 pub fn verify(
     folder: &dyn Folder,
     key: &LogKey,
@@ -115,7 +117,7 @@ pub fn verify(
     read_all(folder, key, &mut |_, _| {}, is_wanted)
 }
 
-/// The same, and shows every record.
+/// Like `verify`, but also passes every entry to `visit`.
 pub fn read_all(
     folder: &dyn Folder,
     key: &LogKey,

@@ -1,9 +1,10 @@
-//! The managers that a node knows by their keys: what a worker trusts, and what a new manager
-//! falls back on if it is demoted before it has the log.
+//! The managers that a node knows, with their keys. A worker trusts this list, and a new manager
+//! falls back on it if it is demoted before it receives the log.
 //!
-//! Body of the file: two lists, those whom the node obeys and those whose word counts (`coffer_core::node::manager_list`). A
-//! list is count u16, then for each manager node ID 25 | Raft ID u64 | address as length u8 and bytes | count u8 of
-//! keys, 32 bytes each.
+//! The file body has two lists: the managers that the node accepts assignments from, and the
+//! electors, whose reports can change that list (see `coffer_core::node::manager_list`). A list is
+//! a u16 count, followed by `node ID 25 | Raft ID u64 | address length u8 | address | key count u8
+//! | keys, 32 each` for each manager.
 
 use coffer_core::id::NodeId;
 use coffer_core::node::manager_list::{ListedManager, Remembered};
@@ -11,12 +12,12 @@ use coffer_core::node::{KEY_DIGEST_BYTES, KeyPin};
 
 use super::seal::{FileError, Form, open_file, seal_file};
 
-/// The file's name in the cluster's folder.
+/// The file name in the cluster directory.
 pub const NAME: &str = "managers";
 const FORM: Form = Form { magic: b"COFFMGR1", version: 1 };
 const ID_BYTES: usize = 25;
 
-/// The bytes of the file. The nonce must be random.
+/// Encodes and seals the file. The nonce must be random.
 pub fn to_file(
     remembered: &Remembered,
     disk_key: &[u8; 32],
@@ -30,7 +31,7 @@ pub fn to_file(
 }
 
 pub(super) fn put_list(body: &mut Vec<u8>, list: &[ListedManager]) {
-    let count = u16::try_from(list.len()).expect("there are 64 at most");
+    let count = u16::try_from(list.len()).expect("there are at most 64 managers");
     body.extend_from_slice(&count.to_le_bytes());
     for manager in list {
         put(body, manager);
@@ -38,7 +39,7 @@ pub(super) fn put_list(body: &mut Vec<u8>, list: &[ListedManager]) {
 }
 
 fn put(body: &mut Vec<u8>, manager: &ListedManager) {
-    let short = |length: usize| u8::try_from(length).expect("addresses are short, keys are few");
+    let short = |length: usize| u8::try_from(length).expect("address lengths and key counts fit in a byte");
     body.extend_from_slice(manager.id.as_str().as_bytes());
     body.extend_from_slice(&manager.raft_id.to_le_bytes());
     body.push(short(manager.addr.len()));
@@ -47,7 +48,7 @@ fn put(body: &mut Vec<u8>, manager: &ListedManager) {
     manager.keys.iter().for_each(|key| body.extend_from_slice(&key.0));
 }
 
-/// Reads the file.
+/// Decrypts and parses the file.
 pub fn parse(disk_key: &[u8; 32], context: &[u8], file: &[u8]) -> Result<Remembered, FileError> {
     let body = open_file(NAME, FORM, disk_key, context, file)?;
     let mut rest = body.as_slice();
@@ -60,7 +61,7 @@ pub fn parse(disk_key: &[u8; 32], context: &[u8], file: &[u8]) -> Result<Remembe
     }
 }
 
-/// The next bytes.
+/// Consumes the next `count` bytes.
 fn take<'a>(rest: &mut &'a [u8], count: usize) -> Option<&'a [u8]> {
     let (taken, after) = rest.split_at_checked(count)?;
     *rest = after;
@@ -92,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn known_managers_read_as_they_were_written_and_no_other_way() {
+    fn manager_list_round_trips_and_rejects_corruption() {
         let manager = |n: u8, keys: &[u8]| ListedManager {
             id: NodeId::from_entropy([n; 17]),
             raft_id: n.into(),

@@ -1,29 +1,29 @@
-//! A manager's own record: which node of which cluster this disk belongs to, under the disk key.
+//! The file that records which cluster and node this disk belongs to, sealed under the disk key.
 //!
-//! Body of the file: cluster ID 25 | node ID 25 | raft ID u64 | recovery epoch u32.
+//! The file body is `cluster ID 25 | node ID 25 | raft ID u64 | recovery epoch u32`.
 
 use coffer_core::id::{ClusterId, NodeId};
 
 use super::seal::{FileError, Form, array, open_file, seal_file};
 
-/// The file's name in the cluster's folder.
+/// The file name in the cluster directory.
 pub const NAME: &str = "node";
 const FORM: Form = Form { magic: b"COFFNOD1", version: 1 };
 const BODY_BYTES: usize = 25 + 25 + 8 + 4;
 
-/// Who this manager is.
+/// This manager's identity in its cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Membership {
     pub cluster: ClusterId,
     pub node: NodeId,
-    /// Never used twice in a cluster.
+    /// Never reused within a cluster.
     pub raft_id: u64,
-    /// Raised whenever a cluster is brought back from a backup or by force.
+    /// Incremented whenever a cluster is restored from a backup or forced.
     pub recovery_epoch: u32,
 }
 
 impl Membership {
-    /// What this manager's other files are sealed for.
+    /// Returns the associated data that binds this manager's other files to it.
     pub fn context(self) -> Vec<u8> {
         let mut context = Vec::with_capacity(50);
         context.extend_from_slice(self.cluster.object().as_bytes());
@@ -31,7 +31,7 @@ impl Membership {
         context
     }
 
-    /// The bytes of the record's file. The nonce must be random.
+    /// Encodes and seals the file. The nonce must be random.
     pub fn to_file(self, disk_key: &[u8; 32], nonce: [u8; 24]) -> Vec<u8> {
         let mut body = self.context();
         body.extend_from_slice(&self.raft_id.to_le_bytes());
@@ -39,7 +39,7 @@ impl Membership {
         seal_file(FORM, disk_key, nonce, &[], &body)
     }
 
-    /// Reads the record's file.
+    /// Decrypts and parses the file.
     pub fn parse(disk_key: &[u8; 32], file: &[u8]) -> Result<Self, FileError> {
         let body = open_file(NAME, FORM, disk_key, &[], file)?;
         let content = || FileError::Content { file: NAME, offset: 40 };
@@ -61,7 +61,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_record_reads_as_it_was_written_and_no_other_way() {
+    fn membership_round_trips_and_rejects_corruption() {
         let membership = Membership {
             cluster: ClusterId::from_entropy([1; 17]),
             node: NodeId::from_entropy([2; 17]),

@@ -1,10 +1,10 @@
-//! Keeps what has time from taking the disk away from what has none.
+//! Throttles background writes, so that they do not delay latency-sensitive ones.
 
 use std::time::{Duration, Instant};
 
 use coffer_os::simulation;
 
-/// Lets a writer be no faster than so many bytes a second.
+/// A rate limiter for a writer, in bytes per second.
 pub(super) struct Pace {
     bytes_per_second: u64,
     since: Instant,
@@ -16,10 +16,11 @@ impl Pace {
         Self { bytes_per_second, since: Instant::now(), written: 0 }
     }
 
-    /// Waits until so many more bytes may have been written. Time that was lost is not caught up with.
+    /// Accounts for `bytes` and sleeps if the writer is too fast. Idle time does not build up
+    /// credit.
     pub(super) fn wait_for(&mut self, bytes: u64) {
         if simulation::simulation().is_some() {
-            // It has one thread for everybody.
+            // Sleeping would block the simulation's only thread.
             return;
         }
         self.written = self.written.saturating_add(bytes);
@@ -36,7 +37,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_writer_is_no_faster_than_its_pace() {
+    fn writer_is_throttled_to_its_rate() {
         let (mut pace, start) = (Pace::new(1_000_000), Instant::now());
         for _ in 0..5 {
             pace.wait_for(10_000);

@@ -1,8 +1,8 @@
-//! A manager's keys for the peer link, under the disk key.
+//! A manager's peer link keys, sealed under the disk key.
 //!
-//! The body of the file has five parts, each length u32 | bytes: the key in use, the next key
-//! (empty if there is none), the rollovers, and the index (u64) and members of the membership that
-//! the manager joined with.
+//! The file body has five parts, each encoded as `length u32 | bytes`: the current key, the next
+//! key (empty if there is none), the rollovers, and the index (u64) and members of the membership
+//! that the manager joined with.
 
 use coffer_core::node::KeyPin;
 use coffer_core::node::peer_set::MemberList;
@@ -16,7 +16,7 @@ use super::node::Membership;
 use super::seal::{FileError, Form, join_parts, open_file, seal_file, split_parts};
 use super::{managers, rollovers};
 
-/// The file's name in the cluster's folder.
+/// The file name in the cluster directory.
 pub const NAME: &str = "peer";
 const FORM: Form = Form { magic: b"COFFPER1", version: 1 };
 
@@ -50,7 +50,7 @@ impl PeerKey {
         Ok(Self { document: Zeroizing::new(document.to_vec()), pin: KeyPin(*digest.bytes()) })
     }
 
-    /// Returns the digest by which the membership names this key.
+    /// Returns the digest that identifies this key in the membership.
     pub fn pin(&self) -> KeyPin {
         self.pin
     }
@@ -62,7 +62,7 @@ impl PeerKey {
 }
 
 impl PeerKeys {
-    /// Generates the first key of a manager.
+    /// Generates a manager's first key.
     pub fn generate() -> Result<Self, KeyError> {
         let (rollovers, joined) = Default::default();
         Ok(Self { current: PeerKey::generate()?, next: None, rollovers, joined })
@@ -122,7 +122,7 @@ mod tests {
     assert_not_impl_any!(PeerKey: std::fmt::Debug, std::fmt::Display, Clone, PartialEq);
 
     #[test]
-    fn the_file_round_trips_and_rejects_damage() {
+    fn peer_file_round_trips_and_rejects_corruption() {
         let (cluster, node) = (ClusterId::from_entropy([1; 17]), NodeId::from_entropy([2; 17]));
         let mut keys = PeerKeys::generate().unwrap();
         let first = keys.current.pin();

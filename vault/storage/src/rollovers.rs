@@ -1,8 +1,8 @@
-//! The signatures by which each of this node's keys vouches for the next (`coffer_pki::rollover`). They
-//! are public, so the file is not encrypted. It is kept across promotions and demotions, so that a
-//! worker that missed both still recognizes this node.
+//! The signatures with which each of this node's keys vouches for the next
+//! (`coffer_pki::rollover`). They are public, so the file is not encrypted. It is kept across
+//! promotions and demotions, so that a worker that missed both still recognizes this node.
 //!
-//! The file: for each one, the oldest first, length u8 | bytes.
+//! The file lists the rollovers oldest first, each as `length u8 | bytes`.
 
 use std::io;
 
@@ -13,7 +13,7 @@ use coffer_pki::rollover::{ROLLOVERS_MAX, Rollover};
 use super::folder::{Folder, replace};
 use super::node::Membership;
 
-/// The file's name in the cluster's folder.
+/// The file name in the cluster directory.
 pub const NAME: &str = "rollovers";
 
 /// Reads the file. A node that has never changed its key has none.
@@ -21,8 +21,8 @@ pub fn read(folder: &dyn Folder) -> Vec<Rollover> {
     folder.read(NAME).map_or_else(|_| Vec::new(), |file| parse(&file))
 }
 
-/// Has the private key `in_use` vouch for `next`, unless they are the same. Call it before `next`
-/// is used.
+/// Appends a signature on `next` by the private key `in_use`, unless they are the same key. Call
+/// this before `next` is used.
 pub fn append(folder: &dyn Folder, own: Membership, in_use: &[u8], next: &[u8]) -> io::Result<()> {
     let Some(rollover) = sign(own, in_use, next).map_err(io::Error::other)? else { return Ok(()) };
     let mut all = read(folder);
@@ -30,7 +30,7 @@ pub fn append(folder: &dyn Folder, own: Membership, in_use: &[u8], next: &[u8]) 
     replace(folder, NAME, &to_file(&all[all.len().saturating_sub(ROLLOVERS_MAX)..]))
 }
 
-/// Copies the file into the folder for this node's next role.
+/// Copies the file into the directory for this node's next role.
 pub fn copy(from: &dyn Folder, to: &dyn Folder) -> io::Result<()> {
     replace(to, NAME, &to_file(&read(from)))
 }
@@ -43,7 +43,7 @@ fn sign(own: Membership, in_use: &[u8], next: &[u8]) -> Result<Option<Rollover>,
     (in_use.public_key().digest() != next).then(|| Rollover::sign(&in_use, node, next)).transpose()
 }
 
-/// The bytes of the file.
+/// Encodes the file.
 pub fn to_file(rollovers: &[Rollover]) -> Vec<u8> {
     let parts = rollovers.iter().flat_map(|one| {
         let bytes = one.encode();
@@ -53,7 +53,7 @@ pub fn to_file(rollovers: &[Rollover]) -> Vec<u8> {
     parts.collect()
 }
 
-/// Reads as far as the file can be read.
+/// Parses the file, skipping invalid or truncated entries.
 pub fn parse(file: &[u8]) -> Vec<Rollover> {
     let mut rest = file;
     let rollovers = std::iter::from_fn(|| {
@@ -73,7 +73,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn rollovers_read_as_they_were_written_and_others_are_passed_over() {
+    fn rollovers_round_trip_and_invalid_ones_are_skipped() {
         let random = entropy::source();
         let key = KeyDocument::generate(&random).unwrap();
         let key = SigningKey::parse(key.expose(), &random).unwrap();
@@ -84,6 +84,6 @@ mod tests {
         assert_eq!(parse(&file[..file.len() - 1]), all[..2]);
         let mut altered = file;
         altered[1] = 0;
-        assert_eq!(parse(&altered), all[1..], "that is no point");
+        assert_eq!(parse(&altered), all[1..], "an invalid curve point is skipped");
     }
 }

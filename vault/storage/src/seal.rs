@@ -1,9 +1,9 @@
-//! Small files under a key: the keyring and a node's own record. One form for both.
+//! The common format of small encrypted files, such as the keyring and the node file.
 //!
 //! ```text
 //! magic 8 | version u16 | reserved u16 = 0 | body length u32 | nonce 24 | body | tag 16
 //! ```
-//! Everything before the nonce, and the context, is authenticated along. Numbers are little-endian.
+//! The bytes before the nonce, and the context, are the associated data. Numbers are little-endian.
 
 use chacha20poly1305::aead::{AeadInOut, KeyInit};
 use chacha20poly1305::{Tag, XChaCha20Poly1305, XNonce};
@@ -14,27 +14,27 @@ const HEAD_BYTES: usize = 16;
 const NONCE_BYTES: usize = 24;
 const TAG_BYTES: usize = 16;
 
-/// What a file is, and the newest version of it that this program writes and reads.
+/// A file type's magic number, and the format version that this program reads and writes.
 #[derive(Clone, Copy)]
 pub struct Form {
     pub magic: &'static [u8; 8],
     pub version: u16,
 }
 
-/// A stored file that cannot be used. Every variant says where.
+/// An error from reading a stored file. Every variant says where the problem is.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FileError {
-    #[error("{file}: {length} bytes, too short to be what it should be")]
+    #[error("{file}: file is too short ({length} bytes)")]
     TooShort { file: &'static str, length: usize },
-    #[error("{file}: offset 0: not a file of this kind")]
+    #[error("{file}: offset 0: wrong file type")]
     OtherMagic { file: &'static str },
-    #[error("{file}: offset 8: written in version {found}, this program reads up to {known}")]
+    #[error("{file}: offset 8: format version {found} is not supported; this program reads up to {known}")]
     OtherVersion { file: &'static str, found: u16, known: u16 },
-    #[error("{file}: offset {offset}: length or reserved bytes do not fit the file")]
+    #[error("{file}: offset {offset}: invalid length or reserved bytes")]
     Length { file: &'static str, offset: usize },
-    #[error("{file}: offset {offset}: does not open: damaged, or of another node")]
+    #[error("{file}: offset {offset}: cannot decrypt: damaged, or belongs to another node")]
     DoesNotOpen { file: &'static str, offset: usize },
-    #[error("{file}: offset {offset}: opened, but does not read as what it should be")]
+    #[error("{file}: offset {offset}: the contents are malformed")]
     Content { file: &'static str, offset: usize },
 }
 
@@ -50,7 +50,7 @@ pub(super) fn join_parts(parts: &[&[u8]]) -> Zeroizing<Vec<u8>> {
     body
 }
 
-/// Splits a body that `join_parts` made of exactly `COUNT` parts.
+/// Splits a body created by `join_parts` into exactly `COUNT` parts.
 pub(super) fn split_parts<const COUNT: usize>(mut body: &[u8]) -> Option<[&[u8]; COUNT]> {
     let mut parts = [&body[..0]; COUNT];
     for part in &mut parts {
@@ -85,7 +85,7 @@ pub(crate) fn seal_file(
     file
 }
 
-/// Never a part of its caller, whose own frame `wipe_stack` does not reach.
+/// Must not be inlined, because `wipe_stack` cannot wipe its caller's own frame.
 #[inline(never)]
 fn encrypt(key: &[u8; 32], nonce: [u8; NONCE_BYTES], data: &[u8], body: &mut [u8]) -> Tag {
     XChaCha20Poly1305::new(key.into())
@@ -93,7 +93,7 @@ fn encrypt(key: &[u8; 32], nonce: [u8; NONCE_BYTES], data: &[u8], body: &mut [u8
         .expect("the body is far below the cipher's limit")
 }
 
-/// Opens the bytes of a file. `name` is for the error.
+/// Decrypts a sealed file. `name` is used in errors.
 pub(crate) fn open_file(
     name: &'static str,
     form: Form,
@@ -116,7 +116,7 @@ pub(crate) fn open_file(
     }
 }
 
-/// As `encrypt`, for the same reason.
+/// Must not be inlined, for the same reason as `encrypt`.
 #[inline(never)]
 fn decrypt(
     key: &[u8; 32],
@@ -129,7 +129,7 @@ fn decrypt(
     cipher.decrypt_inout_detached(&XNonce::from(nonce), data, body.into(), &tag).is_ok()
 }
 
-/// The part between nonce and tag, once the head fits the file.
+/// Validates the header, and returns the ciphertext between the nonce and the tag.
 fn checked_body<'a>(name: &'static str, form: Form, file: &'a [u8]) -> Result<&'a [u8], FileError> {
     let frame = HEAD_BYTES + NONCE_BYTES + TAG_BYTES;
     if file.len() < frame {
@@ -152,7 +152,7 @@ fn checked_body<'a>(name: &'static str, form: Form, file: &'a [u8]) -> Result<&'
     Ok(&file[HEAD_BYTES + NONCE_BYTES..file.len() - TAG_BYTES])
 }
 
-/// `N` bytes from `at` on. The caller has checked that they are there.
+/// Returns the `N` bytes at `at`. The caller must have checked the length.
 pub fn array<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
     bytes.get(at..at + N).and_then(|part| part.try_into().ok()).expect("the length was checked")
 }
@@ -169,7 +169,7 @@ mod tests {
 
     // Case 27.
     #[test]
-    fn any_flipped_or_missing_byte_is_refused_with_the_files_name() {
+    fn corrupted_file_is_rejected_with_its_name() {
         let file = seal_file(FORM, &[1; 32], [2; 24], b"here", b"some body");
         coffer_testkit::assert_golden("sealed-file", &file);
         assert_eq!(open(&file).unwrap(), b"some body");
@@ -177,13 +177,13 @@ mod tests {
             let mut altered = file.clone();
             altered[at] ^= 0x10;
             assert!(open(&altered).unwrap_err().to_string().starts_with("test: "), "byte {at}");
-            assert!(open(&file[..at]).is_err(), "cut at {at}");
+            assert!(open(&file[..at]).is_err(), "truncated at {at}");
         }
-        assert!(open(&[file.as_slice(), &[0]].concat()).is_err(), "one byte more");
+        assert!(open(&[file.as_slice(), &[0]].concat()).is_err(), "a trailing byte is rejected");
     }
 
     #[test]
-    fn another_key_or_context_opens_nothing() {
+    fn wrong_key_or_context_is_rejected() {
         let file = seal_file(FORM, &[1; 32], [2; 24], b"here", b"some body");
         let refused = Err(FileError::DoesNotOpen { file: "test", offset: HEAD_BYTES });
         assert_eq!(open_file("test", FORM, &[2; 32], b"here", &file), refused);

@@ -1,12 +1,12 @@
-//! Snapshot files: records in sealed pieces, under a key that comes from a data key, so that any manager
-//! of the cluster can open them.
+//! Snapshot files, which store records in sealed pieces. The key is derived from a data key, so any
+//! manager in the cluster can open them.
 //!
 //! ```text
 //! head:  magic "COFFSNP1" | version u16 | reserved 2 = 0 | epoch u32 | salt 32
 //! piece: body length u32 | is last u8 | reserved 3 = 0 | body | tag 16
 //! body:  record ...   record: length u32 | bytes
 //! ```
-//! Piece n is sealed with nonce n; the head, n and the piece's own head are authenticated along.
+//! Piece n is sealed with nonce n. The file header, n and the piece header are its associated data.
 
 use std::io::{self, Read};
 use std::sync::Arc;
@@ -29,25 +29,25 @@ const TAG: usize = 16;
 /// A piece is sealed once it has this many bytes: large enough for the cipher's full speed, small enough
 /// to be read without much memory.
 const PIECE_BYTES: usize = 128 << 10;
-/// So many bytes are written before they are flushed: the log's own flush never waits behind more than this.
+/// Flush after this many bytes, so that the log's flushes never wait behind more than this.
 const FLUSH_BYTES: u64 = 1 << 20;
-/// Snapshots are written no faster: they have time, and who waits for the log has not.
+/// The rate limit for writing snapshots, which are less urgent than log writes.
 const BYTES_PER_SECOND: u64 = 200_000_000;
-/// Bytes that are read with one call.
+/// The size of the read buffer.
 const READ_BYTES: usize = 256 << 10;
 
-/// A snapshot that cannot be used. Says where.
+/// An error from reading a snapshot, with the file and offset.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
     #[error("{file}: offset 0: not a snapshot")]
     NotASnapshot { file: String },
-    #[error("{file}: offset 8: written in version {found}, this program reads version {VERSION}")]
+    #[error("{file}: offset 8: format version {found} is not supported; this program reads version {VERSION}")]
     Version { file: String, found: u16 },
     #[error(
         "{file}: offset 12: sealed under epoch {epoch}, which this node's keyring does not have"
     )]
     Epoch { file: String, epoch: u32 },
-    #[error("{file}: offset {offset}: damaged, or of another cluster")]
+    #[error("{file}: offset {offset}: damaged, or belongs to another cluster")]
     Damaged { file: String, offset: u64 },
     #[error("{file}: offset {offset}: cannot be read")]
     Io {
@@ -69,7 +69,7 @@ impl Sealing {
         let cluster = cluster.object();
         let info = [b"coffer snapshot v1\0".as_slice(), cluster.as_bytes()];
         let expanded = prk.expand(&info, &CHACHA20_POLY1305);
-        let key = expanded.map(UnboundKey::from).expect("32 bytes can be expanded");
+        let key = expanded.map(UnboundKey::from).expect("HKDF can produce 32 bytes");
         Self { key: LessSafeKey::new(key), head }
     }
 
@@ -84,7 +84,7 @@ impl Sealing {
     }
 }
 
-/// Writes a snapshot. It has its name only once `finish` returned.
+/// A writer for a snapshot file. The file gets its final name only in `finish`.
 pub struct SnapshotWriter {
     folder: Arc<dyn Folder>,
     name: String,
@@ -93,7 +93,7 @@ pub struct SnapshotWriter {
     offset: u64,
     piece: u64,
     buffer: Vec<u8>,
-    /// Bytes up to here were flushed.
+    /// The offset up to which the file has been flushed.
     flushed: u64,
     pace: Pace,
 }
@@ -163,7 +163,7 @@ impl SnapshotWriter {
         Ok(())
     }
 
-    /// Writes the last piece, and puts the file in place once all of it is on the disk.
+    /// Writes the last piece, flushes the file, and renames it into place.
     pub fn finish(mut self) -> io::Result<()> {
         self.write_piece(true)?;
         self.file.flush_and_forget()?;
@@ -172,7 +172,7 @@ impl SnapshotWriter {
     }
 }
 
-/// Opens every piece of a snapshot and gives out its records, in order. `name` is for the error.
+/// Decrypts a snapshot and passes its records to `record`, in order. `name` is used in errors.
 pub fn read_records(
     name: &str,
     bytes: impl Read,
@@ -216,14 +216,15 @@ pub fn read_records(
     Ok(())
 }
 
-/// What is left of the file.
+/// A reader that tracks its offset in the file.
 struct Source<R> {
     bytes: R,
     offset: u64,
 }
 
 impl<R: Read> Source<R> {
-    /// Reads so many bytes. False if there are fewer: no memory is taken for bytes that are not there.
+    /// Reads `count` bytes, and returns `false` if there are fewer. Memory is only allocated for
+    /// bytes that exist.
     fn take(&mut self, count: usize, into: &mut Vec<u8>) -> io::Result<bool> {
         into.clear();
         let read = self.bytes.by_ref().take(as_u64(count)).read_to_end(into)?;
@@ -232,8 +233,7 @@ impl<R: Read> Source<R> {
     }
 }
 
-/// Reads a piece and leaves what it holds in `body`. Says whether it is the last one; nothing if it does
-/// not open.
+/// Decrypts a piece into `body`. Returns whether it is the last piece, or `None` if it is invalid.
 fn open_piece(
     sealing: &Sealing,
     piece: u64,
@@ -314,16 +314,16 @@ mod tests {
     }
 
     #[test]
-    fn records_of_several_pieces_come_back_in_order() {
+    fn records_round_trip_across_pieces() {
         let records: Vec<_> = (0..5_u8).map(|n| vec![n; 50_000]).collect();
         let bytes = file_of(&records);
         assert_eq!(read(&bytes, cluster(1)).unwrap(), records);
-        assert!(read(&bytes, cluster(2)).is_err(), "another cluster's");
+        assert!(read(&bytes, cluster(2)).is_err(), "another cluster cannot open the snapshot");
     }
 
     // Case 27.
     #[test]
-    fn any_flipped_missing_or_added_byte_is_refused() {
+    fn flipped_missing_or_added_byte_is_rejected() {
         let bytes = file_of(&[b"one".to_vec(), b"two".to_vec()]);
         coffer_testkit::assert_golden("snapshot", &bytes);
         for at in 0..bytes.len() {
@@ -331,7 +331,7 @@ mod tests {
             altered[at] ^= 1;
             let refused = read(&altered, cluster(1)).unwrap_err();
             assert!(refused.to_string().starts_with("s: offset "), "byte {at}: {refused}");
-            assert!(read(&bytes[..at], cluster(1)).is_err(), "cut at {at}");
+            assert!(read(&bytes[..at], cluster(1)).is_err(), "truncated at {at}");
         }
         let longer = [bytes.as_slice(), &[0]].concat();
         assert!(matches!(read(&longer, cluster(1)), Err(SnapshotError::Damaged { .. })));
@@ -339,7 +339,7 @@ mod tests {
 
     // Case 28.
     #[test]
-    fn pieces_that_change_places_are_refused() {
+    fn reordered_pieces_are_rejected() {
         let bytes = file_of(&(0..4_u8).map(|n| vec![n; 140_000]).collect::<Vec<_>>());
         let piece = PIECE_HEAD + 4 + 140_000 + TAG;
         let (first, second) = (HEAD_BYTES, HEAD_BYTES + piece);

@@ -1,7 +1,8 @@
-//! Watches the writers of logs: a write or flush that does not return is noticed, told, and in the end ends
-//! the process. Measured with steady time, from a thread of its own: whatever else hangs, this does not.
+//! Monitors the log writers. A write or flush that hangs is reported, and eventually makes the
+//! process exit. The monitor uses a monotonic clock and its own thread, so it keeps running when
+//! everything else is stuck.
 //!
-//! With several managers, who leads hands over when he is told that his disk hangs.
+//! In a cluster with several managers, a leader whose disk hangs transfers leadership.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -15,16 +16,17 @@ use coffer_os::simulation;
 use tokio::sync::watch;
 use tokio::time::sleep;
 
-/// How often the writers are looked at, for each time that one may hang.
+/// The number of checks per hang timeout.
 const LOOKS: u32 = 4;
 
-/// Whether a writer is at the disk, and since when. Copies are the same one.
+/// A record of whether a writer has a disk operation in progress, and since when. Clones share
+/// state.
 #[derive(Clone)]
 pub struct Pulse(Arc<Beat>);
 
 struct Beat {
     origin: Instant,
-    /// Nanoseconds from `origin` to the begin of what is under way, and one; 0 while nothing is.
+    /// The start of the current operation in nanoseconds since `origin`, plus one. Zero when idle.
     since: AtomicU64,
     flushes: Histogram,
 }
@@ -36,23 +38,23 @@ impl Default for Pulse {
     }
 }
 
-/// Something is under way at the disk until this is dropped.
+/// A guard that marks a disk operation as in progress.
 pub struct Busy<'a>(&'a Pulse);
 
 impl Pulse {
-    /// The writer turns to the disk.
+    /// Marks the start of a disk operation.
     pub fn begin(&self) -> Busy<'_> {
         let since = u64::try_from(self.0.origin.elapsed().as_nanos()).unwrap_or(u64::MAX - 1);
         self.0.since.store(since + 1, Ordering::Relaxed);
         Busy(self)
     }
 
-    /// How long its flushes took.
+    /// Returns the histogram of flush durations.
     pub fn flushes(&self) -> &Histogram {
         &self.0.flushes
     }
 
-    /// When the writer turned to the disk, if it has not come back.
+    /// Returns the start time of the operation in progress, if any.
     fn since(&self) -> Option<Instant> {
         let since = self.0.since.load(Ordering::Relaxed).checked_sub(1)?;
         Some(self.0.origin + Duration::from_nanos(since))
@@ -65,22 +67,22 @@ impl Drop for Busy<'_> {
     }
 }
 
-/// What is known of the disk.
+/// The disk's responsiveness.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DiskState {
     Answers,
-    /// Something that was begun then has not returned. New writes are refused.
+    /// An operation started at `since` has not returned. New writes are rejected.
     Hangs {
         since: Instant,
     },
 }
 
-/// How long the disk may take.
+/// The timeouts for disk operations.
 #[derive(Clone, Copy, Debug)]
 pub struct Patience {
-    /// Then it counts as hanging.
+    /// The time after which the disk is considered hung.
     pub hangs_after: Duration,
-    /// Then it counts as lost.
+    /// The time after which the disk is considered lost.
     pub lost_after: Duration,
 }
 
@@ -90,7 +92,7 @@ impl Default for Patience {
     }
 }
 
-/// The thread that watches. Dropping this ends it.
+/// A handle to the monitor thread. Dropping it stops the thread.
 pub struct DiskWatch {
     state: watch::Receiver<DiskState>,
     writers: Vec<(&'static str, Pulse)>,
@@ -100,7 +102,8 @@ pub struct DiskWatch {
 }
 
 impl DiskWatch {
-    /// Watches these writers, each under the name of its files. `lost` is called once at most.
+    /// Starts monitoring the writers, each labeled with the name of its files. `lost` is called at
+    /// most once.
     pub fn start(
         writers: Vec<(&'static str, Pulse)>,
         patience: Patience,
@@ -125,7 +128,8 @@ impl DiskWatch {
         Ok(Self { state, writers, hangs_after, stop: Some(stop), thread: Some(thread) })
     }
 
-    /// How it is now: looks are rare, and who is told of them may know it later.
+    /// Returns the current state. This can be newer than `states`, which is only updated
+    /// periodically.
     pub fn state(&self) -> DiskState {
         let since = self.writers.iter().filter_map(|(_, pulse)| pulse.since()).min();
         match since.filter(|since| since.elapsed() >= self.hangs_after) {
@@ -134,12 +138,12 @@ impl DiskWatch {
         }
     }
 
-    /// The writers that are watched, each under the name of its files.
+    /// Returns the monitored writers and their labels.
     pub fn writers(&self) -> &[(&'static str, Pulse)] {
         &self.writers
     }
 
-    /// Told of every change: for who must hand something over.
+    /// Returns a receiver that is notified of state changes, for example to transfer leadership.
     pub fn states(&self) -> watch::Receiver<DiskState> {
         self.state.clone()
     }
@@ -149,13 +153,13 @@ impl Drop for DiskWatch {
     fn drop(&mut self) {
         drop(self.stop.take());
         if let Some(thread) = self.thread.take() {
-            // A panic there was reported where it happened.
+            // A panic in that thread has already been reported.
             thread.join().ok();
         }
     }
 }
 
-/// In a simulation, which has no other thread.
+/// Runs the monitor as an async task, for the single-threaded simulation.
 async fn watch_in_turns(mut watching: Watching, every: Duration, stopped: Receiver<()>) {
     while stopped.try_recv() == Err(TryRecvError::Empty) {
         sleep(every).await;
@@ -182,7 +186,7 @@ impl Watching {
         if self.told.send_replace(state) != state {
             tracing::warn!(
                 files = name,
-                "the disk has not answered for {} ms: new writes are refused until it does",
+                "the disk has not responded for {} ms: new writes are rejected until it does",
                 took.as_millis()
             );
         }
@@ -196,7 +200,7 @@ impl Watching {
     fn answers(&self) {
         if let DiskState::Hangs { since } = self.told.send_replace(DiskState::Answers) {
             let took = since.elapsed();
-            tracing::warn!("the disk answers again, after {} ms or less", took.as_millis());
+            tracing::warn!("the disk is responding again, after at most {} ms", took.as_millis());
         }
     }
 }

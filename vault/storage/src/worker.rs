@@ -1,36 +1,36 @@
-//! What a worker remembers of the cluster: where it is reached itself, should it be made a manager, and where the
-//! managers were last. A folder with this file is a worker's.
+//! The addresses that a worker stores: its own, in case it is promoted, and the managers' last
+//! known ones. The presence of this file marks a directory as a worker's.
 //!
-//! Body of the file: own address, count u16, then for each manager its node ID and its address; each text is
-//! length u16 | bytes.
+//! The file body is the worker's address, a u16 count, and each manager's node ID and address. Each
+//! string is encoded as `length u16 | bytes`.
 
 use super::seal::{FileError, Form, open_file, seal_file};
 
-/// The file's name in the cluster's folder.
+/// The file name in the cluster directory.
 pub const NAME: &str = "worker";
 const FORM: Form = Form { magic: b"COFFWRK1", version: 1 };
 
-/// A manager, as nodes are told of it.
+/// A manager's ID and address, as announced to nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Peer {
     pub node_id: String,
     pub addr: String,
 }
 
-/// What stands in the file.
+/// The contents of the worker file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Known {
-    /// "IP:PORT".
+    /// This node's address, as `IP:PORT`.
     pub own: String,
     pub managers: Vec<Peer>,
 }
 
 impl Known {
-    /// The bytes of the file. The nonce must be random.
+    /// Encodes and seals the file. The nonce must be random.
     pub fn to_file(&self, disk_key: &[u8; 32], context: &[u8], nonce: [u8; 24]) -> Vec<u8> {
         let mut body = Vec::new();
         put(&mut body, &self.own);
-        let count = u16::try_from(self.managers.len()).expect("there are 64 at most");
+        let count = u16::try_from(self.managers.len()).expect("there are at most 64 managers");
         body.extend_from_slice(&count.to_le_bytes());
         for manager in &self.managers {
             put(&mut body, &manager.node_id);
@@ -39,7 +39,7 @@ impl Known {
         seal_file(FORM, disk_key, nonce, context, &body)
     }
 
-    /// Reads the file.
+    /// Decrypts and parses the file.
     pub fn parse(disk_key: &[u8; 32], context: &[u8], file: &[u8]) -> Result<Self, FileError> {
         let body = open_file(NAME, FORM, disk_key, context, file)?;
         Self::read(&body).ok_or(FileError::Content { file: NAME, offset: 40 })
@@ -76,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_a_worker_knows_reads_as_it_was_written_and_no_other_way() {
+    fn worker_file_round_trips_and_rejects_corruption() {
         let manager = Peer { node_id: "n".into(), addr: "192.0.2.1:2377".into() };
         let known = Known { own: "192.0.2.9:2377".into(), managers: vec![manager] };
         let file = known.to_file(&[1; 32], b"node", [2; 24]);

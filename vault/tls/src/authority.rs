@@ -1,4 +1,5 @@
-//! TLS to servers that are no nodes: an external CA, which is known by a root of this cluster, and issuers of JWTs.
+//! TLS clients for servers other than nodes: external CAs, which are verified against a cluster
+//! root, and JWT issuers.
 
 use std::fs;
 use std::sync::Arc;
@@ -12,11 +13,11 @@ use rustls::{ClientConfig, RootCertStore};
 
 use super::{Tls, TlsError, certificates, provider};
 
-/// What they are asked in.
+/// These servers use HTTP/1.1.
 const ALPN: &[u8] = b"http/1.1";
 
-/// A client that believes whoever has a certificate of this root for the name that is dialled. It proves itself as this
-/// node, if it is one yet.
+/// Builds a client that trusts certificates issued by `root` for the server's name. It presents
+/// this node's certificate, if there is one yet.
 pub fn to_authority(root: &str, own: Option<&Tls>) -> Result<Arc<ClientConfig>, TlsError> {
     let mut roots = RootCertStore::empty();
     for root in certificates(root)? {
@@ -25,7 +26,7 @@ pub fn to_authority(root: &str, own: Option<&Tls>) -> Result<Arc<ClientConfig>, 
     client(roots, own)
 }
 
-/// A client that believes these certificates, or else those of the system. It proves nothing.
+/// Builds a client that trusts `ca`, or the system's roots by default. It presents no certificate.
 pub fn to_issuer(ca: Option<&str>) -> Result<Arc<ClientConfig>, TlsError> {
     let system = || SYSTEM_BUNDLES.into_iter().find_map(|file| fs::read(file).ok());
     let pem = ca.map(|ca| ca.as_bytes().to_vec()).or_else(system).unwrap_or_default();

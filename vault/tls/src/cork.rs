@@ -1,5 +1,5 @@
-//! A connection whose small writes go out together: HTTP/2 flushes after each larger frame, and every flush would
-//! be a call of the kernel, and under TLS a record.
+//! Coalesces small writes on a connection. HTTP/2 flushes after each larger frame, and every flush
+//! would otherwise cost a system call and a TLS record.
 
 use std::io;
 use std::pin::Pin;
@@ -7,24 +7,25 @@ use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-/// What is held back at most. More goes out at once.
+/// The maximum number of buffered bytes. Beyond this, data is sent immediately.
 const HELD_BYTES_MAX: usize = 32 << 10;
 
-/// Holds back what is written until its task was run once more, behind all others that can run: they may have more
-/// to say. A task that drives HTTP/2 reads each time it runs, and flushes at the end.
+/// A stream that buffers writes until its task is polled again, which gives other ready tasks a
+/// chance to add more. It relies on an HTTP/2 task reading at the start of each poll and flushing
+/// at the end.
 pub struct Corked<S> {
     stream: S,
-    /// What was taken and not sent. Freed, and so wiped, each time that it is.
+    /// The buffered bytes. The buffer is freed, and therefore wiped, each time it is sent.
     held: Vec<u8>,
-    /// How much of that was sent.
+    /// The number of buffered bytes already sent.
     sent: usize,
-    /// Counts the runs of the task.
+    /// The number of times the task has been polled.
     run: u64,
-    /// The run in which a flush was put off.
+    /// The poll in which a flush was deferred.
     put_off: Option<u64>,
     /// Whether anything was written since the last flush.
     is_new: bool,
-    /// Whether a flush sends at once.
+    /// Whether flushes are sent immediately.
     is_open: bool,
 }
 
@@ -34,7 +35,7 @@ impl<S> Corked<S> {
         Self { stream, held, sent: 0, run: 0, put_off: None, is_new: false, is_open: false }
     }
 
-    /// Holds nothing back past a flush from now on: for protocols that do not flush again.
+    /// Stops deferring flushes, for protocols that do not flush a second time.
     pub fn uncork(&mut self) {
         self.is_open = true;
     }
@@ -45,7 +46,7 @@ impl<S> Corked<S> {
 }
 
 impl<S: AsyncWrite + Unpin> Corked<S> {
-    /// Sends what is held back.
+    /// Sends the buffered bytes.
     fn poll_send(&mut self, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         while self.sent < self.held.len() {
             let rest = &self.held[self.sent..];
@@ -59,7 +60,8 @@ impl<S: AsyncWrite + Unpin> Corked<S> {
         Poll::Ready(Ok(()))
     }
 
-    /// Whether a flush can wait: the first one of a run, and others of the same run that have something new.
+    /// Returns whether a flush can be deferred. The first in a poll can, as can later ones in the
+    /// same poll that follow a new write.
     fn can_wait(&mut self, context: &Context<'_>) -> bool {
         let is_new = std::mem::take(&mut self.is_new);
         match self.put_off {
@@ -127,7 +129,7 @@ mod tests {
 
     use super::*;
 
-    /// Knows whether somebody asked for another run.
+    /// A waker that records whether it was woken.
     #[derive(Default)]
     struct Asked(AtomicBool);
 
@@ -137,13 +139,13 @@ mod tests {
         }
     }
 
-    /// Both ends, with room for so many bytes between them.
+    /// Returns both ends of a pipe with a capacity of `room` bytes.
     fn corked(room: usize) -> (Corked<DuplexStream>, DuplexStream) {
         let (one, other) = tokio::io::duplex(room);
         (Corked::new(one), other)
     }
 
-    /// Writes so much and flushes, as a task does in one run.
+    /// Writes `count` bytes and flushes, as a task does in one poll.
     fn say(stream: &mut Corked<DuplexStream>, context: &mut Context<'_>, count: usize) {
         let mut stream = Pin::new(stream);
         let written = stream.as_mut().poll_write(context, &vec![1; count]);
@@ -151,14 +153,14 @@ mod tests {
         assert!(stream.as_mut().poll_flush(context).is_ready());
     }
 
-    /// The start of a run: there is nothing to be read.
+    /// Simulates the start of a poll, with nothing to read.
     fn run(stream: &mut Corked<DuplexStream>, context: &mut Context<'_>) {
         let mut buffer = [0; 10];
         let read = Pin::new(stream).poll_read(context, &mut ReadBuf::new(&mut buffer));
         assert!(read.is_pending());
     }
 
-    /// How much has come to the other end.
+    /// Returns the number of bytes that have arrived at the other end.
     fn come(other: &mut DuplexStream, context: &mut Context<'_>) -> usize {
         let mut buffer = [0; 1 << 10];
         let mut buffer = ReadBuf::new(&mut buffer);
@@ -169,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn flushes_of_one_run_send_nothing_and_the_next_run_sends_all() {
+    fn flushes_are_deferred_until_the_next_poll() {
         let (mut stream, mut other) = corked(1 << 20);
         let asked = Arc::new(Asked::default());
         let waker = Waker::from(Arc::clone(&asked));
@@ -177,14 +179,14 @@ mod tests {
         run(&mut stream, context);
         (0..3).for_each(|_| say(&mut stream, context, 100));
         assert_eq!(come(&mut other, context), 0);
-        assert!(asked.0.load(Ordering::Relaxed), "it runs again, even if nothing happens");
+        assert!(asked.0.load(Ordering::Relaxed), "the task is woken even without other events");
         run(&mut stream, context);
         say(&mut stream, context, 100);
-        assert_eq!(come(&mut other, context), 400, "with what the next run added");
+        assert_eq!(come(&mut other, context), 400, "the data from both polls arrives");
     }
 
     #[test]
-    fn a_flush_with_nothing_new_sends() {
+    fn flush_without_new_data_sends_the_buffer() {
         let (mut stream, mut other) = corked(1 << 20);
         let context = &mut Context::from_waker(Waker::noop());
         say(&mut stream, context, 100);
@@ -192,7 +194,7 @@ mod tests {
         assert_eq!(come(&mut other, context), 100);
     }
 
-    /// Sends all, in parts of these sizes.
+    /// Sends the data in chunks of the given sizes.
     async fn send(stream: &mut Corked<DuplexStream>, mut rest: &[u8], sizes: &[usize]) {
         for size in sizes {
             let part = rest.split_off(..*size).unwrap();
@@ -203,7 +205,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn everything_arrives_in_order_whatever_its_size_and_however_little_room_there_is() {
+    async fn data_arrives_in_order_under_backpressure() {
         let (mut stream, mut other) = corked(1_000);
         let sizes = [1, 10, 999, 5_000, HELD_BYTES_MAX, 3 * HELD_BYTES_MAX + 1, 0, 2];
         let all: Vec<u8> = (0..=u8::MAX).cycle().take(sizes.iter().sum()).collect();

@@ -20,19 +20,21 @@ use tonic::transport::{Channel, Endpoint};
 
 use super::cork::Corked;
 
-/// A refusal is on its way when a handshake ends here.
+/// How long to wait for a rejection alert, which arrives just after the client completes the
+/// handshake.
 const REFUSED_WITHIN: Duration = Duration::from_secs(1);
 
 /// A connection after its handshake.
 pub(super) type Connected = Corked<TlsStream<Wire>>;
 
-/// When somebody was dialled in vain last. Every call on a broken connection would dial at once, and a leader has a
-/// call for everybody with each read: a manager that is down must not be asked a thousand times a second.
+/// The time of the last failed connection attempt, used for backoff. Every call on a broken
+/// connection redials, and a leader calls every manager on each read, so a manager that is down
+/// would otherwise be dialed a thousand times a second.
 #[derive(Default)]
 pub(super) struct Pace(Mutex<Option<Instant>>);
 
 impl Pace {
-    /// Dials, a moment after the last time that it was in vain.
+    /// Dials, first waiting briefly if the previous attempt failed.
     pub(super) async fn dial<T>(
         self: Arc<Self>,
         dialing: impl Future<Output = io::Result<T>>,
@@ -49,7 +51,7 @@ impl Pace {
     }
 }
 
-/// One connection, for one purpose, to a server of this name.
+/// Opens a dedicated connection to the server with this TLS name.
 pub async fn dial_once(
     config: Arc<ClientConfig>,
     addr: &str,
@@ -75,7 +77,8 @@ fn connector(
     }))
 }
 
-/// Whether whoever answers there believes this node: else it says so right behind the handshake. Silence is consent.
+/// Returns whether the server trusts this node's certificate. A server that does not sends an alert
+/// right after the handshake, so silence counts as acceptance.
 pub async fn is_believed(config: Arc<ClientConfig>, addr: &str, name: &str) -> io::Result<bool> {
     let mut stream = connect(config, addr.to_owned(), name.to_owned()).await?;
     match timeout(REFUSED_WITHIN, stream.read_u8()).await {
@@ -91,7 +94,7 @@ fn is_refusal(error: &io::Error) -> bool {
 }
 
 pub(super) fn endpoint() -> Endpoint {
-    // The name is never looked up: connections are made by our own connector.
+    // This name is never resolved, because our own connector opens the connections.
     Endpoint::from_static("http://node.invalid")
         .initial_stream_window_size(1 << 20)
         .initial_connection_window_size(8 << 20)
@@ -99,10 +102,10 @@ pub(super) fn endpoint() -> Endpoint {
         .keep_alive_timeout(Duration::from_secs(5))
 }
 
-/// What whoever answered showed.
+/// The certificates that a server presented.
 #[derive(Clone, Debug)]
 pub struct Shown {
-    /// Its certificates in DER, its own first. It proved the key of that one.
+    /// The chain in DER, leaf first. The server has proved possession of the leaf's key.
     pub chain: Vec<CertificateDer<'static>>,
     pub claim: Claim,
 }
@@ -115,7 +118,8 @@ impl Shown {
     }
 }
 
-/// One connection, and what whoever answered showed: for whom to believe is found out after that.
+/// Opens a connection and returns the server's certificates, so that the caller can decide whether
+/// to trust it.
 pub async fn dial_shown(
     config: Arc<ClientConfig>,
     addr: &str,
@@ -141,7 +145,7 @@ pub(super) async fn connect(
     addr: String,
     name: String,
 ) -> io::Result<Connected> {
-    let late = |_| io::Error::new(io::ErrorKind::TimedOut, "no answer in time");
+    let late = |_| io::Error::new(io::ErrorKind::TimedOut, "connection timed out");
     let addr: SocketAddr = addr.parse().map_err(io::Error::other)?;
     let dialing = timeout(Duration::from_millis(DIAL_MS_MAX), Wire::connect(addr));
     let stream = dialing.await.map_err(late)??;
@@ -156,29 +160,29 @@ pub(super) async fn connect(
 mod tests {
     use super::*;
 
-    /// Dials in vain so often, and says how long it took.
+    /// Makes `times` failing connection attempts, and returns the elapsed time.
     async fn in_vain(pace: &Arc<Pace>, times: usize) -> Duration {
         let start = Instant::now();
         for _ in 0..times {
             let refused = async { Err::<(), _>(io::ErrorKind::ConnectionRefused.into()) };
-            let error = Arc::clone(pace).dial(refused).await.expect_err("it is in vain");
+            let error = Arc::clone(pace).dial(refused).await.expect_err("the connection is refused");
             assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused);
         }
         start.elapsed()
     }
 
     #[tokio::test]
-    async fn who_was_dialled_in_vain_is_dialled_again_after_a_moment() {
+    async fn failed_dial_delays_the_next_attempt() {
         let (pace, pause) = (Arc::<Pace>::default(), Duration::from_millis(DIAL_PAUSE_MS));
         let took = in_vain(&pace, 6).await;
         assert!(took >= 5 * pause, "{took:?}");
     }
 
     #[tokio::test]
-    async fn who_answered_is_dialled_at_once() {
+    async fn successful_dial_clears_the_backoff() {
         let pace = Arc::<Pace>::default();
         in_vain(&pace, 1).await;
-        Arc::clone(&pace).dial(async { Ok(()) }).await.expect("it answers");
-        assert!(pace.0.lock().is_none(), "nothing is to be waited for");
+        Arc::clone(&pace).dial(async { Ok(()) }).await.expect("the connection succeeds");
+        assert!(pace.0.lock().is_none(), "the backoff is cleared");
     }
 }

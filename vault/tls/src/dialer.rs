@@ -22,7 +22,8 @@ use super::dial::{Connected, Pace, connect, endpoint, single_channel};
 use super::peer_link::{PEER_LINK, proven_key};
 use super::revocable::Revocable;
 
-/// The purpose of a connection. Each has its own, so that none waits behind another's bytes.
+/// The purpose of a connection. Each purpose has its own connection, to avoid head-of-line
+/// blocking.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Lane {
     /// Votes and heartbeats, which must never be late.
@@ -50,15 +51,15 @@ pub struct Dialer {
 #[derive(Default)]
 struct Directory {
     peers: PeerSet,
-    /// Addresses at which a peer's key was seen. They take precedence over the membership's. By Raft
-    /// ID, so that none outlives a demotion and misleads the node's next promotion.
+    /// Addresses at which a peer's key was seen, which take precedence over the membership's. Keyed
+    /// by Raft ID, so that a stale address is not reused when a demoted node is promoted again.
     verified: BTreeMap<u64, String>,
     channels: BTreeMap<(String, Lane), Channel>,
-    /// Each open connection: the node, the key that it proved, and the switch that revokes it.
+    /// The node, authenticated key and revocation flag of each open connection.
     connections: Vec<(String, KeyPin, Weak<AtomicBool>)>,
 }
 
-/// Spawns on the runtime that the dialer was created on.
+/// An executor that spawns on the runtime that the dialer was created on.
 #[derive(Clone)]
 struct Home(Option<Handle>);
 
@@ -72,7 +73,7 @@ impl<F: Future<Output: Send + 'static> + Send + 'static> Executor<F> for Home {
 }
 
 impl Dialer {
-    /// Creates a dialer that proves the peer key of these settings.
+    /// Creates a dialer that authenticates with the peer key in `tls`.
     pub fn new(tls: Arc<Tls>) -> Self {
         Self { tls: Some(tls), ..Self::nowhere() }
     }
@@ -126,7 +127,7 @@ impl Dialer {
         self.directory.lock().peers.is_shunned(raft_id)
     }
 
-    /// Whether a peer's reports about this manager count.
+    /// Returns whether a peer's reports about this manager are trusted.
     pub fn is_credible(&self, raft_id: u64) -> bool {
         self.directory.lock().peers.is_credible(raft_id)
     }
@@ -141,7 +142,7 @@ impl Dialer {
         self.directory.lock().peers.members().to_vec()
     }
 
-    /// Returns a member as the log or the join response lists it, without what peers offered.
+    /// Returns a member as listed in the log or the join response, ignoring updates from peers.
     pub fn known_member(&self, id: NodeId) -> Option<ListedManager> {
         self.directory.lock().peers.known().members.iter().find(|member| member.id == id).cloned()
     }
@@ -155,7 +156,7 @@ impl Dialer {
         }
     }
 
-    /// Returns the address at which a manager's key was seen, also if it is not a member yet.
+    /// Returns the address at which a manager's key was seen, even if it is not a member yet.
     pub fn verified_address(&self, raft_id: u64) -> Option<String> {
         self.directory.lock().verified.get(&raft_id).cloned()
     }
@@ -165,8 +166,8 @@ impl Dialer {
         self.directory.lock().address_of(node_id)
     }
 
-    /// Returns the connection to a peer. It connects on first use, and fails unless that peer's key
-    /// answers.
+    /// Returns the connection to a peer. It connects on first use, and fails unless the server has
+    /// that peer's key.
     pub fn channel(&self, node_id: &str, lane: Lane) -> Channel {
         let mut directory = self.directory.lock();
         let channel = directory.channels.entry((node_id.to_owned(), lane)).or_insert_with(|| {
@@ -182,7 +183,7 @@ impl Dialer {
         channel.clone()
     }
 
-    /// Connects to an address once, and returns the key that answered. The key may be anyone's.
+    /// Connects to an address once, and returns the server's key without checking whose it is.
     pub async fn connect_any(&self, addr: &str) -> io::Result<(Channel, KeyPin)> {
         let client = self.tls.as_ref().and_then(|tls| tls.peer_client());
         let (stream, key) = handshake(client, addr.to_owned()).await?;
@@ -211,7 +212,7 @@ async fn connect_peer(
     let directory = directory.upgrade().ok_or(io::ErrorKind::NotConnected)?;
     let addr = directory.lock().address_of(&node_id);
     let addr = addr.ok_or_else(|| refused("the node is not a member of Raft"))?;
-    // In its own task, so that a call that times out does not abort the handshake.
+    // Use a separate task, so that a call that times out does not abort the handshake.
     let connecting = tokio::spawn(handshake(client, addr));
     let (stream, key) = connecting.await.map_err(io::Error::other).flatten()?;
     let mut directory = directory.lock();
@@ -241,7 +242,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_from_before_a_demotion_is_not_used_after_the_next_promotion() {
+    fn old_address_is_not_reused_after_repromotion() {
         let (dialer, id) = (Dialer::nowhere(), NodeId::from_entropy([1; 17]));
         dialer.set_address(id, 7, "192.0.2.1:2377");
         let promoted =

@@ -1,5 +1,6 @@
-//! TLS of the node port: version 1.3 alone, both sides with certificates of the cluster, nothing resumed
-//! (a resumed session would skip the check of the certificate), and credentials that are exchanged live.
+//! TLS for the node port. It uses TLS 1.3 only, with cluster certificates on both sides and
+//! credentials that can be replaced at run time. Session resumption is disabled, because it would
+//! skip certificate verification.
 
 mod authority;
 pub mod cork;
@@ -34,46 +35,46 @@ pub use dialer::{Dialer, Lane};
 pub use peer_link::{PEER_LINK, proven_key};
 pub use verifier::UNKNOWN_KEY;
 
-/// gRPC speaks HTTP/2.
+/// gRPC uses HTTP/2.
 const ALPN: &[u8] = b"h2";
-/// The same for a node whose certificate proves nothing any more, and its key alone does: it is let in to ask for a
-/// new one, and for nothing else.
+/// The ALPN protocol for a returning node, whose certificate is no longer valid. The node
+/// authenticates with only its key, and may only request a new certificate.
 pub const ALPN_RETURN: &[u8] = b"coffer-return/1";
 
-/// Credentials that cannot be used.
+/// An error from loading TLS credentials.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
-    #[error("a certificate in PEM does not read")]
+    #[error("cannot parse a PEM certificate")]
     Pem,
-    #[error("certificate and key cannot be used")]
+    #[error("the certificate and key cannot be used")]
     Rustls(#[from] rustls::Error),
     #[error("the root bundle cannot be used")]
     Roots,
 }
 
-/// TLS as this node speaks it now.
+/// This node's current TLS configuration.
 pub struct Tls {
     current: RwLock<Current>,
-    /// The keys of roots that were given up.
+    /// The keys of root CAs that are no longer trusted.
     denied: Arc<RwLock<Vec<KeyDigest>>>,
-    /// Only a manager has these.
+    /// The peer link settings, which only a manager has.
     peer: RwLock<Option<PeerTls>>,
 }
 
 #[derive(Clone)]
 struct Current {
     server: Arc<ServerConfig>,
-    /// For nodes that return.
+    /// The server configuration for returning nodes.
     returning_server: Arc<ServerConfig>,
     client: Arc<ClientConfig>,
-    /// For this node, if it has to return.
+    /// The client configuration for when this node's own certificate is no longer valid.
     returning_client: Arc<ClientConfig>,
     roots: Arc<str>,
     chain: Arc<str>,
 }
 
 impl Tls {
-    /// Takes a node's credentials up.
+    /// Builds the configuration from a node's credentials.
     pub fn new(credentials: &Credentials) -> Result<Self, TlsError> {
         let denied = Arc::default();
         let current = RwLock::new(Current::new(credentials, &denied)?);
@@ -85,25 +86,25 @@ impl Tls {
         *self.denied.write() = keys;
     }
 
-    /// Proves this key, in PKCS #8 DER, on every new connection of the peer link.
+    /// Uses this PKCS #8 DER key for all new peer link connections.
     pub fn use_peer_key(&self, key: &[u8]) -> Result<(), TlsError> {
         *self.peer.write() = Some(PeerTls::new(key)?);
         Ok(())
     }
 
-    /// Returns the settings for an outgoing connection of the peer link.
+    /// Returns the settings for an outgoing peer link connection.
     pub fn peer_client(&self) -> Option<Arc<ClientConfig>> {
         self.peer.read().as_ref().map(|peer| Arc::clone(&peer.client))
     }
 
-    /// New credentials, for every connection from now on.
+    /// Replaces the credentials for all new connections.
     pub fn exchange(&self, credentials: &Credentials) -> Result<(), TlsError> {
         let next = Current::new(credentials, &self.denied)?;
         *self.current.write() = next;
         Ok(())
     }
 
-    /// For the next connection that comes in.
+    /// Returns the configuration for an incoming connection.
     pub fn server(&self) -> Arc<ServerConfig> {
         self.current().server
     }
@@ -117,12 +118,12 @@ impl Tls {
         Some(if returns { self.current().returning_server } else { self.server() })
     }
 
-    /// For the next connection that goes out.
+    /// Returns the configuration for an outgoing connection.
     pub fn client(&self) -> Arc<ClientConfig> {
         self.current().client
     }
 
-    /// The same, believing nobody but who proves one of these keys.
+    /// Returns a client configuration that only trusts servers with one of these keys.
     pub fn client_of(&self, keys: Vec<KeyDigest>) -> Result<Arc<ClientConfig>, TlsError> {
         let current = self.current();
         let verifier = PeerVerifier::new(&current.roots, Arc::clone(&self.denied))?;
@@ -131,24 +132,25 @@ impl Tls {
         Ok(Arc::new(client))
     }
 
-    /// The same, connecting to whoever answers: who that is must be found out before anything is believed or given.
+    /// Returns a client configuration that accepts any server. The caller must identify the server
+    /// before trusting it or sending it anything sensitive.
     pub fn client_of_anybody(&self) -> Arc<ClientConfig> {
         let mut client = ClientConfig::clone(&self.current().client);
         client.dangerous().set_certificate_verifier(Arc::new(KeyAlone));
         Arc::new(client)
     }
 
-    /// The same for a node that nobody believes by its certificate any more.
+    /// Returns the client configuration for a node whose certificate is no longer trusted.
     pub fn returning_client(&self) -> Arc<ClientConfig> {
         self.current().returning_client
     }
 
-    /// The root bundle in PEM.
+    /// Returns the root bundle in PEM.
     pub fn roots(&self) -> Arc<str> {
         self.current().roots
     }
 
-    /// This node's certificate in PEM, and what leads from it to the root.
+    /// Returns this node's certificate and intermediates in PEM.
     pub fn chain(&self) -> Arc<str> {
         self.current().chain
     }
@@ -199,13 +201,13 @@ impl Current {
     }
 }
 
-/// A client without a certificate that believes a root: for whoever joins.
+/// Builds a client for a joining node, which trusts `roots` and has no certificate.
 pub fn joining(roots: &str) -> Result<Arc<ClientConfig>, TlsError> {
     unproven(PeerVerifier::new(roots, Arc::default())?)
 }
 
-/// A client that believes whoever answers: for fetching the root, whose digest is then compared with the
-/// token's, and for nothing else.
+/// Builds a client that accepts any server. Use it only to fetch the root certificate, which is
+/// then checked against the token's digest.
 pub fn first_contact() -> Result<Arc<ClientConfig>, TlsError> {
     unproven(Arc::new(KeyAlone))
 }
@@ -221,14 +223,15 @@ fn unproven(verifier: Arc<dyn ServerCertVerifier>) -> Result<Arc<ClientConfig>, 
     Ok(Arc::new(client))
 }
 
-/// TLS of `--api-addr`: Docker's clients speak HTTP/1, and `coffer` gRPC.
+/// Builds the TLS configuration for `--api-addr`, with HTTP/1 for Docker's clients and gRPC for
+/// `coffer`.
 pub fn for_people(certificates: Arc<dyn ResolvesServerCert>) -> Arc<ServerConfig> {
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13])
-        .expect("the provider speaks TLS 1.3")
+        .expect("the provider supports TLS 1.3")
         .with_client_cert_verifier(Arc::new(AnyKey))
         .with_cert_resolver(certificates);
-    // A resumed session would skip the proof of the key.
+    // A resumed session would skip the proof of key possession.
     config.send_tls13_tickets = 0;
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.alpn_protocols = vec![b"http/1.1".to_vec(), b"h2".to_vec()];
@@ -254,7 +257,8 @@ mod tests {
 
     use super::*;
 
-    /// A handshake of a client that asks for a name; whether the server then has a certificate of it.
+    /// Performs a handshake with the given server name. On success, returns whether the client
+    /// presented a certificate.
     async fn shake(server: &Tls, client: Arc<ClientConfig>, name: &'static str) -> Option<bool> {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap();
@@ -275,21 +279,21 @@ mod tests {
 
     // Case C43.
     #[tokio::test]
-    async fn nodes_of_one_cluster_reach_each_other_by_their_ids_alone() {
+    async fn server_name_must_match_the_node() {
         let own = credentials("node1");
         let tls = Tls::new(&own).unwrap();
         assert_eq!(shake(&tls, tls.client(), "node1").await, Some(true));
-        assert_eq!(shake(&tls, tls.client(), "node2").await, None, "another node answers there");
+        assert_eq!(shake(&tls, tls.client(), "node2").await, None, "the server is a different node");
         assert_eq!(shake(&tls, joining(&own.roots).unwrap(), "swarm-ca").await, Some(false));
         assert_eq!(shake(&tls, first_contact().unwrap(), "swarm-ca").await, Some(false));
     }
 
     // Case C42.
     #[tokio::test]
-    async fn a_worker_is_believed_by_nobody_who_looks_for_a_manager() {
+    async fn worker_is_not_trusted_as_a_manager() {
         let worker = credentials_as("node1", Role::Worker);
         let tls = Tls::new(&worker).unwrap();
-        assert_eq!(shake(&tls, tls.client(), "node1").await, None, "by its own name");
+        assert_eq!(shake(&tls, tls.client(), "node1").await, None, "not even under its own name");
         assert_eq!(shake(&tls, joining(&worker.roots).unwrap(), "node1").await, None);
         for name in ["swarm-ca", "swarm-manager"] {
             assert_eq!(shake(&tls, joining(&worker.roots).unwrap(), name).await, None, "{name}");
@@ -297,7 +301,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn nodes_of_another_cluster_are_not_let_in_and_not_believed() {
+    async fn nodes_from_another_cluster_are_rejected() {
         let (here, there) = (Tls::new(&credentials("node1")).unwrap(), credentials("node1"));
         let stranger = Tls::new(&there).unwrap();
         assert_eq!(shake(&here, stranger.client(), "node1").await, None);
@@ -305,7 +309,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn new_credentials_are_used_from_the_next_connection_on() {
+    async fn new_connections_use_replaced_credentials() {
         let tls = Tls::new(&credentials("node1")).unwrap();
         let next = credentials("node1");
         tls.exchange(&next).unwrap();
@@ -314,7 +318,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_certificate_is_refused() {
+    fn invalid_pem_is_rejected() {
         let own = credentials("node1");
         let broken = Credentials { chain: "no".into(), key: own.key.clone(), roots: own.roots };
         assert!(matches!(Tls::new(&broken), Err(TlsError::Pem)));

@@ -1,23 +1,25 @@
-//! Who is at the other end of a connection to the node port.
+//! The identity of the peer on a node port connection.
 
 use coffer_core::node::KeyPin;
 use coffer_pki::identity::Claim;
 
-/// What the other side proved.
+/// The identity that a peer proved in the handshake.
 #[derive(Clone, Debug)]
 pub enum Proven {
-    /// It showed no certificate.
+    /// The peer presented no certificate.
     Nothing,
-    /// That it is this node, by a certificate that holds.
+    /// The peer has a valid certificate for this node.
     Node(Claim),
-    /// That it has the key of a certificate that holds no more. Its record may still know it.
+    /// The peer has the key of a certificate that is no longer valid. The node's record may still
+    /// list that key.
     Key(Claim),
-    /// That it has this key, on the peer link. Raft's membership says whose it is, if anyone's.
+    /// The peer has this peer link key. Raft's membership determines which manager, if any, it
+    /// belongs to.
     Peer(KeyPin),
 }
 
 impl Proven {
-    /// The node that it is, as far as certificates tell.
+    /// Returns the node identity from a valid certificate.
     pub fn node(&self) -> Option<&Claim> {
         match self {
             Self::Node(claim) => Some(claim),

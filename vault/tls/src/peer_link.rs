@@ -1,8 +1,8 @@
-//! TLS of the peer link, over which managers call each other.
+//! TLS for the peer link, over which managers call each other.
 //!
-//! Both sides prove a raw public key (RFC 7250). There are no certificates, so no root, expiry or
-//! clock can keep two managers apart. The handshake accepts any key: the caller must then look it
-//! up in Raft's membership before it sends or trusts anything.
+//! Both sides authenticate with a raw public key (RFC 7250). There are no certificates, so a root
+//! change, an expiry or a wrong clock cannot disconnect two managers. The handshake accepts any
+//! key, so the caller must look it up in Raft's membership before it sends or trusts anything.
 
 use std::io;
 use std::sync::Arc;
@@ -49,7 +49,7 @@ impl PeerTls {
             .with_protocol_versions(&[&TLS13])?
             .with_client_cert_verifier(Arc::new(RawKey))
             .with_cert_resolver(Arc::new(AlwaysResolvesServerRawPublicKeys::new(Arc::clone(&own))));
-        // A resumed session would skip the proof of the key.
+        // A resumed session would skip the proof of key possession.
         server.send_tls13_tickets = 0;
         server.session_storage = Arc::new(NoServerSessionStorage {});
         server.alpn_protocols = vec![ALPN.to_vec()];

@@ -1,5 +1,6 @@
-//! Who is believed in a handshake. The rules are `coffer_pki::identity`'s, which looks at more than rustls does: at the root's
-//! end, and at what a certificate is for.
+//! The certificate verifiers for TLS handshakes. They use the rules in `coffer_pki::identity`,
+//! which go beyond those of rustls by also checking the root's expiry and the certificate's
+//! purpose.
 
 use std::sync::Arc;
 
@@ -18,7 +19,7 @@ use rustls::{
 
 use super::{TlsError, certificates};
 
-/// Believes nodes of this cluster, and as whom it calls, a manager alone.
+/// A verifier that accepts any node of this cluster as a client, but only a manager as a server.
 #[derive(Debug)]
 pub(super) struct PeerVerifier {
     roots: String,
@@ -30,7 +31,7 @@ impl PeerVerifier {
         roots: &str,
         denied: Arc<RwLock<Vec<KeyDigest>>>,
     ) -> Result<Arc<Self>, TlsError> {
-        // Told now, and not in every handshake.
+        // Report invalid roots now rather than in every handshake.
         certificates(roots)?;
         Ok(Arc::new(Self { roots: roots.to_owned(), denied }))
     }
@@ -47,7 +48,8 @@ impl PeerVerifier {
     }
 }
 
-/// What the other side is told by its alert, and the log in words.
+/// Converts a verification error to the rustls error that determines the TLS alert and the log
+/// message.
 fn told(error: IdentityError) -> Error {
     Error::InvalidCertificate(match error {
         IdentityError::Expired { .. } => CertificateError::Expired,
@@ -62,7 +64,7 @@ pub(super) fn algorithms() -> WebPkiSupportedAlgorithms {
     ring::default_provider().signature_verification_algorithms
 }
 
-/// How both ends prove their keys: by TLS 1.3, and by nothing older.
+/// Implements handshake signature verification for TLS 1.3, and rejects older versions.
 macro_rules! proves_by_tls13 {
     () => {
         fn verify_tls12_signature(
@@ -71,7 +73,7 @@ macro_rules! proves_by_tls13 {
             _certificate: &CertificateDer<'_>,
             _signed: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
-            Err(Error::General("TLS 1.2 is not spoken".into()))
+            Err(Error::General("TLS 1.2 is not supported".into()))
         }
 
         fn verify_tls13_signature(
@@ -103,17 +105,17 @@ impl ServerCertVerifier for PeerVerifier {
         if claim.role == Role::Manager {
             Ok(ServerCertVerified::assertion())
         } else {
-            Err(Error::General("a worker answers there, and no manager".to_owned()))
+            Err(Error::General("the node at that address is a worker, not a manager".to_owned()))
         }
     }
 
     proves_by_tls13!();
 }
 
-/// What is said of a manager whose certificate is good and whose key is not known.
-pub const UNKNOWN_KEY: &str = "a manager answers there with an unknown key";
+/// The error message for a manager with a valid certificate but an unknown key.
+pub const UNKNOWN_KEY: &str = "the manager at that address has an unknown key";
 
-/// Believes managers whose keys are known, and no others.
+/// A verifier that only accepts managers with known keys.
 #[derive(Debug)]
 pub(super) struct Known {
     pub(super) verifier: Arc<PeerVerifier>,
@@ -142,12 +144,12 @@ impl ServerCertVerifier for Known {
 }
 
 impl ClientCertVerifier for PeerVerifier {
-    /// Whoever joins has no certificate yet. What may be called without one is the gate's to say.
+    /// A joining node has no certificate yet. The gate decides which calls are allowed without one.
     fn client_auth_mandatory(&self) -> bool {
         false
     }
 
-    /// No hints: a node that knows an older root shows what it has.
+    /// Sends no hints, so that a node with a certificate from an older root still presents it.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }
@@ -164,8 +166,9 @@ impl ClientCertVerifier for PeerVerifier {
     proves_by_tls13!();
 }
 
-/// Takes any certificate: the other side proves that it holds the key, and nothing else. What that is worth is said by
-/// a token's digest where a root is fetched, and by the node's record where a node returns.
+/// A verifier that accepts any certificate and only checks possession of its key. Trust is
+/// established afterward, by the token's digest when fetching a root, or by the node's record for a
+/// returning node.
 #[derive(Debug)]
 pub(super) struct KeyAlone;
 
@@ -201,12 +204,14 @@ impl ClientCertVerifier for KeyAlone {
     proves_by_tls13!();
 }
 
-/// Takes any client that proves the key of its certificate. Who that is, is judged behind the handshake.
+/// A verifier that accepts any client that has its certificate's key. The client is identified
+/// after the handshake.
 #[derive(Debug)]
 pub(super) struct AnyKey;
 
 impl ClientCertVerifier for AnyKey {
-    /// Docker's client shows no certificate that none of these signed.
+    /// Sends no hints, because Docker's client would then only present a certificate from one of
+    /// the listed CAs.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }

@@ -1,4 +1,4 @@
-//! Who gains and loses what, as people and scripts read it.
+//! Text and JSON formatting of gained and lost permissions.
 
 use serde_json::{Value, json};
 
@@ -6,14 +6,14 @@ use super::words;
 use crate::client::{Effect, Sample};
 use crate::human;
 
-/// `alice, bob gain read on secret/shop-* until ... (today: shop-db)`.
+/// Formats an effect, such as `alice, bob gain read on secret/shop-* until ... (today: shop-db)`.
 pub(super) fn sentence(effect: &Effect) -> String {
     let subjects = effect.subjects.clone().unwrap_or_default();
     let verb = if effect.is_gain { "gain" } else { "lose" };
     let ending = if subjects.count == 1 { "s" } else { "" };
     let from = match effect.from {
         None => String::new(),
-        Some(0) => " once a wider binding has ended".to_owned(),
+        Some(0) => " once a broader binding expires".to_owned(),
         Some(from) => format!(" from {}", human::to_the_second(from)),
     };
     let until = match effect.until {
@@ -28,7 +28,7 @@ pub(super) fn sentence(effect: &Effect) -> String {
     )
 }
 
-/// `see, read on secret/shop-* except shop-db`.
+/// Formats a permission, such as `see, read on secret/shop-* except shop-db`.
 pub(super) fn right(effect: &Effect) -> String {
     let Effect { verbs, kind, names, except, .. } = effect;
     let slash = if names.is_empty() { "" } else { "/" };
@@ -37,7 +37,7 @@ pub(super) fn right(effect: &Effect) -> String {
     format!("{} on {kind}{slash}{names}{except}", verbs.join(", "))
 }
 
-/// ` (today: shop-db, shop-key)`, if that is told.
+/// Formats the matching objects as ` (today: shop-db, shop-key)`, if the manager included them.
 pub(super) fn objects(effect: &Effect) -> String {
     effect
         .objects
@@ -46,7 +46,8 @@ pub(super) fn objects(effect: &Effect) -> String {
         .unwrap_or_default()
 }
 
-/// A new line with the secrets of some names, if there are any; and how to list them, if they are many.
+/// Returns a line listing the affected secrets, if any. If the list is truncated, adds a command
+/// that shows them all.
 pub(super) fn to_rotate(effect: &Effect) -> Option<String> {
     let sample = effect.objects.as_ref().filter(|objects| objects.count > 0)?;
     let rest = match effect.names.trim_end_matches('*') {
@@ -69,7 +70,7 @@ fn listed(sample: &Sample) -> String {
     }
 }
 
-/// Effects in JSON.
+/// Converts effects to JSON.
 pub(super) fn fields(effects: &[Effect]) -> Value {
     let sample =
         |one: &Sample| json!({"First": one.first, "Count": one.count, "CountIsCut": one.is_cut});
@@ -95,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_effect_says_who_what_when_and_on_which_objects() {
+    fn effect_shows_subjects_permission_period_and_objects() {
         let sample = |first: &str, count, is_cut| {
             Some(Sample { first: vec![first.to_owned()], count, is_cut })
         };

@@ -1,4 +1,4 @@
-//! `coffer access issuer`: whose JWTs the cluster believes.
+//! `coffer access issuer`: the JWT issuers that the cluster trusts.
 
 use std::path::Path;
 
@@ -27,7 +27,7 @@ const COLUMNS: &[Column] = &[
     hidden("GroupsClaim", "GROUPS CLAIM"),
 ];
 
-/// Runs one of the verbs.
+/// Runs a `coffer access issuer` subcommand.
 pub(super) async fn run(host: &Host, command: IssuerCommand) -> Result<(), Failure> {
     match command {
         IssuerCommand::Add(args) => add(host, *args).await,
@@ -45,7 +45,7 @@ pub(super) async fn run(host: &Host, command: IssuerCommand) -> Result<(), Failu
 
 async fn add(host: &Host, args: AddIssuerArgs) -> Result<(), Failure> {
     let AddIssuerArgs { kind, url, keys, ca, private, client_id, scope, groups_claim, name } = args;
-    // Both files are parsed here, too, so that one with a private key is not sent.
+    // Also parse both files locally, so that a file containing a private key is never sent.
     let keys =
         keys.map(|file| Ok::<_, Failure>(KeySet::parse(read(&file)?.as_bytes())?)).transpose()?;
     let issuer = Issuer {
@@ -66,11 +66,10 @@ async fn add(host: &Host, args: AddIssuerArgs) -> Result<(), Failure> {
     Client::connect(host).await?.set_issuer(issuer, keys.map(|keys| keys.to_json().into())).await?;
     Ok(out::line(if kind == IssuerKind::Oidc {
         format!(
-            "Added {name}. To let one of its groups in: coffer access grant {name}:GROUP ROLE NAMES\n\
-             People then run 'coffer login LINE --oidc', with the line of 'coffer access login-line'."
+            "Added {name}. To give one of its groups access: coffer access grant {name}:GROUP ROLE NAMES\nUsers then run 'coffer login LINE --oidc', where LINE comes from 'coffer access login-line'."
         )
     } else {
-        format!("Added {name}. To let a program in: coffer access trust NAME {name} CLAIM=VALUE...")
+        format!("Added {name}. To give a program access: coffer access trust NAME {name} CLAIM=VALUE...")
     })?)
 }
 
@@ -78,7 +77,7 @@ fn read_ca(file: &Path) -> Result<String, Failure> {
     let pem = read(file)?;
     let wrong = |error| {
         Failure::new(format_args!(
-            "expected certificates in PEM and nothing else in {}: {error}",
+            "expected only PEM certificates in {}: {error}",
             file.display()
         ))
     };

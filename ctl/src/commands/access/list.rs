@@ -1,4 +1,5 @@
-//! `coffer access ls`, `inspect` and `who`: what the managers let the caller see of others' rights.
+//! `coffer access ls`, `inspect` and `who`. The managers limit the results to what the caller can
+//! see.
 
 use coffer_core::access::SubjectName;
 use serde_json::{Value, json};
@@ -30,12 +31,12 @@ const HOLDER_COLUMNS: &[Column] = &[
     shown("How", "HOW"),
 ];
 
-/// A name that is not in the list.
+/// The error for a subject that is missing from the list.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("identity or group {0} not found, or not yours to see: 'coffer access ls' lists them")]
+#[error("identity or group {0} not found, or not visible to you; see 'coffer access ls'")]
 struct NotListed(SubjectName);
 
-/// One line for each identity and group.
+/// Lists identities and groups.
 pub(super) async fn list(host: &Host, args: &ListArgs) -> Result<(), Failure> {
     let format = Format::parse(args.format.as_deref(), args.quiet)?;
     let subjects = Client::connect(host).await?.subjects().await?;
@@ -62,12 +63,13 @@ fn kind(subject: &Subject) -> &'static str {
     if subject.is_group { "group" } else { "identity" }
 }
 
-/// Empty for groups, and for callers who are not told: only those who see all access get an identity's ID.
+/// Returns an identity's status. This is empty for groups, and when the identity's ID was withheld
+/// because the caller cannot see all access.
 fn status(subject: &Subject, now_ns: i64) -> String {
     let word = match subject {
         Subject { is_group: true, .. } => "",
         Subject { is_suspended: true, .. } => "suspended",
-        Subject { until, .. } if (1..=now_ns).contains(until) => "ended",
+        Subject { until, .. } if (1..=now_ns).contains(until) => "expired",
         Subject { invited_until, logins, .. } if *invited_until > now_ns && logins.is_empty() => {
             "invited"
         }
@@ -79,7 +81,7 @@ fn status(subject: &Subject, now_ns: i64) -> String {
     word.to_owned()
 }
 
-/// All that is told of some of them.
+/// Prints the details of the named subjects.
 pub(super) async fn inspect(
     host: &Host,
     format: Option<&str>,
@@ -116,18 +118,18 @@ fn document(subject: &Subject, all: &[Subject]) -> Value {
     })
 }
 
-/// One line for each who has a right.
+/// Lists the holders of a permission.
 pub(super) async fn who(host: &Host, right: &RightArgs, args: &ListArgs) -> Result<(), Failure> {
     let format = Format::parse(args.format.as_deref(), args.quiet)?;
     let (holders, is_cut) = Client::connect(host).await?.who(right.parts()).await?;
     let rows = holders.into_iter().map(holder_row).collect();
     Listing { columns: HOLDER_COLUMNS, rows }.print(&format)?;
     if format == Format::Table {
-        out::line("\nRoot on a manager may always do everything.")?;
+        out::line("\nRoot on a manager always has full access.")?;
     }
     if is_cut {
         return Err(Failure::new(
-            "there are more than these: 'coffer access ls' lists all bindings",
+            "this list is truncated; run 'coffer access ls' to see all bindings",
         ));
     }
     Ok(())
@@ -151,13 +153,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_status_says_whether_an_identity_can_log_in() {
+    fn status_shows_whether_identity_can_log_in() {
         let (id, logins) = ("i".to_owned(), vec!["host-1:1000".to_owned()]);
         let active = || Subject { id: id.clone(), logins: logins.clone(), ..Subject::default() };
         for (subject, expected) in [
             (active(), "active"),
             (Subject { is_suspended: true, until: 1, ..active() }, "suspended"),
-            (Subject { until: 5, ..active() }, "ended"),
+            (Subject { until: 5, ..active() }, "expired"),
             (Subject { until: 2 * human::NS_PER_SEC, ..active() }, "until 1970-01-01T00:00:02Z"),
             (Subject { invited_until: 6, logins: Vec::new(), ..active() }, "invited"),
             (Subject { invited_until: 6, ..active() }, "active"),

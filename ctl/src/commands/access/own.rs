@@ -1,4 +1,4 @@
-//! `coffer whoami` and `can-i`: what the managers take the caller for, and why they would say yes or no.
+//! `coffer whoami` and `coffer can-i`: the caller's identity and permissions.
 
 use coffer_core::access::{Kind, Verb};
 use serde_json::{Value, json};
@@ -12,10 +12,10 @@ use crate::host::Host;
 use crate::lines::LineFormat;
 use crate::out;
 
-/// The answer is no.
+/// The exit code when the permission is denied.
 const CODE_NO: u8 = 1;
 
-/// Of a list, below its first item.
+/// The separator that aligns list items under the first one.
 const NEXT_LINE: &str = "\n           ";
 
 /// Shows the caller's identity, login and bindings.
@@ -60,11 +60,11 @@ fn rights(own: &WhoAmIResponse) -> Vec<String> {
         return vec!["all: root on a manager needs no binding".to_owned()];
     }
     if own.bindings.is_empty() {
-        return vec!["none: ask an admin for 'coffer access grant'".to_owned()];
+        return vec!["none: ask an admin to run 'coffer access grant'".to_owned()];
     }
     let lines = own.bindings.iter().map(|binding| match words::role_over_names(binding) {
         what if binding.subject == own.identity => what,
-        what => format!("{what}, by group {}", binding.subject),
+        what => format!("{what}, via group {}", binding.subject),
     });
     lines.collect()
 }
@@ -88,7 +88,7 @@ fn fields(own: &WhoAmIResponse, context: &str) -> Value {
     })
 }
 
-/// Says yes or no, and ends accordingly.
+/// Prints `yes` or `no`, and sets the exit code to match.
 pub(crate) async fn can_i(host: &Host, args: &CanIArgs) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
     let answer = client.can_i(args.right.parts(), args.subject.as_ref()).await?;
@@ -107,7 +107,7 @@ pub(crate) async fn can_i(host: &Host, args: &CanIArgs) -> Result<(), Failure> {
         reason.into_iter().try_for_each(out::progress)?;
         if args.explain && !answer.services.is_empty() {
             let services = answer.services.join(", ");
-            out::progress(format_args!("A new value reaches these services: {services}."))?;
+            out::progress(format_args!("A new value would reach these services: {services}."))?;
         }
     }
     if answer.allowed { Ok(()) } else { Err(Failure::said(CODE_NO)) }
@@ -122,11 +122,11 @@ fn explanation(
         (Some(binding), true) => {
             return format!("{} is {}.", binding.subject, words::role_over_names(binding));
         }
-        (None, true) => return "Root on a manager may always do everything.".to_owned(),
+        (None, true) => return "Root on a manager always has full access.".to_owned(),
         (_, false) => {}
     }
     let Some(smallest) = answer.roles.first() else {
-        return format!("No role has the right '{verb}' on {kind}: see 'coffer access roles'.");
+        return format!("No role has the '{verb}' permission on {kind}; see 'coffer access roles'.");
     };
     let (over, names) = match (kind.has_names(), verb) {
         (true, _) => (name, name),
@@ -136,8 +136,7 @@ fn explanation(
     let subject = if subject.is_empty() { "IDENTITY" } else { subject };
     let granters = answer.granters.iter().map(String::as_str).chain(["root on a manager"]);
     format!(
-        "It needs one of these roles over {over}: {}.\nWho can grant it: {}.\n\n    \
-         coffer access grant {subject} {smallest} '{names}'",
+        "This requires one of these roles over {over}: {}.\nWho can grant it: {}.\n\n    coffer access grant {subject} {smallest} '{names}'",
         answer.roles.join(", "),
         granters.collect::<Vec<_>>().join(", ")
     )
@@ -148,18 +147,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_no_says_what_is_missing_and_who_can_help() {
+    fn denial_lists_required_roles_and_granters() {
         let roles = ["reader", "admin"].map(str::to_owned).to_vec();
         let no = CanIResponse { roles, granters: vec!["lea".to_owned()], ..Default::default() };
         assert_eq!(
             explanation(&no, (Verb::Read, Kind::Secret, "shop-db"), "bob"),
-            "It needs one of these roles over shop-db: reader, admin.\n\
-             Who can grant it: lea, root on a manager.\n\n    \
-             coffer access grant bob reader 'shop-db'"
+            "This requires one of these roles over shop-db: reader, admin.\nWho can grant it: lea, root on a manager.\n\n    coffer access grant bob reader 'shop-db'"
         );
         assert_eq!(
             explanation(&CanIResponse::default(), (Verb::Use, Kind::Node, ""), "bob"),
-            "No role has the right 'use' on node: see 'coffer access roles'."
+            "No role has the 'use' permission on node; see 'coffer access roles'."
         );
     }
 }

@@ -1,4 +1,5 @@
-//! `coffer access export`, `plan`, `apply` and `test`. A file is read and tested here; the managers compare it with the cluster.
+//! `coffer access export`, `plan`, `apply` and `test`. Policy files are parsed and tested locally,
+//! and the managers compare them with the cluster.
 
 use std::fs::File;
 use std::io::{self, IsTerminal as _, Read as _};
@@ -18,19 +19,19 @@ use crate::host::Host;
 use crate::lines::LineFormat;
 use crate::{clock, human, out};
 
-/// The cluster differs from the file, or a test does not hold.
+/// The exit code when the cluster differs from the file, or a test fails.
 const CODE_DIFFERS: u8 = 2;
-/// Access has changed since the plan.
+/// The exit code when access has changed since the plan.
 const CODE_STALE: u8 = 3;
 
-/// A file that was read.
+/// A parsed policy file with its name and source text.
 struct Source {
     name: String,
     text: String,
     file: PolicyFile,
 }
 
-/// Runs one of the verbs.
+/// Runs a policy subcommand.
 pub(super) async fn run(host: &Host, command: PolicyCommand) -> Result<(), Failure> {
     match command {
         PolicyCommand::Export { scope, format } => export(host, &scope, format).await,
@@ -58,7 +59,7 @@ impl Source {
     fn read(path: &Path) -> Result<Self, Failure> {
         let is_input = path == Path::new("-");
         let name = if is_input { "standard input".to_owned() } else { path.display().to_string() };
-        // One byte more, so that a file that is too long is refused and not cut.
+        // Read one extra byte, so that an oversized file is rejected rather than truncated.
         let (limit, mut bytes) =
             (u64::try_from(POLICY_FILE_BYTES_MAX + 1).unwrap_or(u64::MAX), Vec::new());
         let read = if is_input {
@@ -75,7 +76,7 @@ impl Source {
         Ok(Self { name, text, file })
     }
 
-    /// A line for each test of this file that does not hold under the facts of another, or of itself.
+    /// Runs this file's tests against `policy`, and returns one line per failure.
     fn failures_under(&self, policy: &Self) -> Vec<String> {
         let now = Timestamp::from_nanos(clock::now_ns().unsigned_abs());
         let placed = |error: LineError| format!("{}: {error}", self.name);
@@ -96,7 +97,7 @@ fn test(policy: &Source, tests: Option<&Source>) -> Result<(), Failure> {
     if let Some((name, line)) = tests.and_then(|one| Some((&one.name, one.file.first_fact_line()?)))
     {
         return Err(Failure::new(format_args!(
-            "{name}: line {line}: a file of tests has only 'can' and 'cannot' lines"
+            "{name}: line {line}: a test file may contain only 'can' and 'cannot' lines"
         )));
     }
     let sources = || [policy].into_iter().chain(tests);
@@ -112,7 +113,7 @@ fn test(policy: &Source, tests: Option<&Source>) -> Result<(), Failure> {
     if failures.is_empty() { Ok(()) } else { Err(Failure::said(CODE_DIFFERS)) }
 }
 
-/// A file whose own tests fail is not planned.
+/// Runs the file's own tests and, if they pass, requests a plan.
 async fn plan(host: &Host, source: &Source) -> Result<PolicyPlan, Failure> {
     let failures = source.failures_under(source);
     if !failures.is_empty() {
@@ -123,7 +124,7 @@ async fn plan(host: &Host, source: &Source) -> Result<PolicyPlan, Failure> {
 
 async fn apply(host: &Host, source: &Source, index: Option<u64>, yes: bool) -> Result<(), Failure> {
     let planned = plan(host, source).await?;
-    // What this says is the warning: without a reader, nothing is applied.
+    // The plan is the user's only warning, so do not apply it if it cannot be printed.
     out::line(screen(&planned))
         .map_err(|error| Failure::new(format_args!("cannot show the plan: {error}")))?;
     if planned.changes.is_empty() {
@@ -138,14 +139,14 @@ async fn apply(host: &Host, source: &Source, index: Option<u64>, yes: bool) -> R
     if !yes && planned.changes.iter().any(|change| change.takes_away) {
         if !io::stdin().is_terminal() {
             return Err(Failure::new(
-                "nothing was changed: this plan takes something away, and standard input is not a terminal; give -y (--yes) if it is meant",
+                "nothing was changed: this plan removes access, and standard input is not a terminal; pass --yes to confirm",
             ));
         }
-        if !confirm::is_confirmed(host, "This takes something away. Apply it?") {
+        if !confirm::is_confirmed(host, "This plan removes access. Apply it?") {
             return Err(AccessError::Cancelled.into());
         }
     }
-    // The connection of before has ended if the question was open for long.
+    // Reconnect, since the connection may have closed during the prompt.
     let client = Client::connect(host).await?;
     match client.apply_policy(&source.text, planned.index).await {
         Ok(()) => Ok(out::progress("Applied.")?),
@@ -172,7 +173,7 @@ fn screen(plan: &PolicyPlan) -> String {
     if !plan.changes.is_empty() {
         let mut effects: Vec<_> = plan.effects.iter().map(effects::sentence).collect();
         if plan.has_more_effects {
-            effects.push("... and more, which are not listed".to_owned());
+            effects.push("... and more".to_owned());
         }
         parts.push(plan.changes.iter().map(change_line).collect::<Vec<_>>().join("\n"));
         parts.extend((!effects.is_empty()).then(|| effects.join("\n")));
@@ -189,7 +190,7 @@ fn change_line(FactChange { before, after, .. }: &FactChange) -> String {
         ("", after) => format!("+ {after}"),
         (before, "") => format!("- {before}"),
         (before, after) => {
-            let end = before.rsplit_once(" until ").map_or("no end", |(_, end)| end);
+            let end = before.rsplit_once(" until ").map_or("no expiry", |(_, end)| end);
             format!("~ {after} (was: {end})")
         }
     }
@@ -197,11 +198,11 @@ fn change_line(FactChange { before, after, .. }: &FactChange) -> String {
 
 fn summary(plan: &PolicyPlan) -> String {
     if plan.changes.is_empty() {
-        return "No changes: access is as the file says.".to_owned();
+        return "No changes: access already matches the file.".to_owned();
     }
     let taking = plan.changes.iter().filter(|change| change.takes_away).count();
     let all = count(u64::try_from(plan.changes.len()).unwrap_or(u64::MAX), "change", "changes");
-    format!("{all}, {taking} taking something away. Index: {}", plan.index)
+    format!("{all}, {taking} removing access. Index: {}", plan.index)
 }
 
 fn fields(plan: &PolicyPlan) -> Value {

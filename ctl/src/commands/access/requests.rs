@@ -28,7 +28,7 @@ const COLUMNS: &[Column] = &[
     hidden("Adds", "ADDS"),
 ];
 
-/// Runs one of the verbs.
+/// Runs a role request subcommand.
 pub(super) async fn run(host: &Host, command: RequestCommand) -> Result<(), Failure> {
     match command {
         RequestCommand::Request(args) => create(host, args).await,
@@ -50,14 +50,13 @@ async fn create(host: &Host, args: RequestArgs) -> Result<(), Failure> {
     let next = if approvers.is_empty() {
         let subject = request.binding.clone().unwrap_or_default().subject;
         format!(
-            "No other identity is admin over these names for that long, so nobody can approve it.\n\
-             Root on a manager can grant it:\n\n    coffer access grant {subject} {role} '{names}' --for {}",
+            "Nobody can approve this, because no other identity is an admin over these names for that long.\nRoot on a manager can grant it:\n\n    coffer access grant {subject} {role} '{names}' --for {}",
             lifetime(lasts_secs)
         )
     } else {
         let (who, until) = (approvers.join(", "), human::to_the_second(request.until));
         format!(
-            "Who can approve it, until {until}: {who}. Send them:\n\n    coffer access approve {}",
+            "The request expires at {until} and can be approved by: {who}. Send them:\n\n    coffer access approve {}",
             request.id
         )
     };
@@ -94,15 +93,15 @@ fn row(request: &AccessRequest) -> Row {
     Row { cells, labels: Labels::new(), mark: "" }
 }
 
-/// Shows what is approved before it is. If it is not open, the managers say why.
+/// Shows a request and then approves it. If the request is not open, the managers report why.
 async fn approve(host: &Host, id: ObjectId, yes: bool) -> Result<(), Failure> {
     let all = Client::connect(host).await?.requests().await?;
     if let Some(request) = all.iter().find(|one| one.id == id.as_str() && one.status == "open") {
         out::progress(screen(request))?;
-        // The requester sends this command line: nothing is approved unseen.
+        // The requester supplied this command line, so make sure the approver sees what it grants.
         if !yes && !io::stdin().is_terminal() {
             return Err(Failure::new(
-                "nothing was approved: standard input is not a terminal. If you mean it, add -y (--yes)",
+                "nothing was approved: standard input is not a terminal; pass --yes to confirm",
             ));
         }
         if !yes && !confirm::is_confirmed(host, "Approve it?") {
@@ -134,10 +133,10 @@ fn screen(request: &AccessRequest) -> String {
 
 fn additions(request: &AccessRequest) -> Vec<String> {
     if request.effects.is_empty() {
-        return vec!["nothing that other bindings do not give already".to_owned()];
+        return vec!["nothing beyond what existing bindings already grant".to_owned()];
     }
     let lines = request.effects.iter().map(|effect| {
-        let longer = if effect.from.is_some() { ", for longer than now" } else { "" };
+        let longer = if effect.from.is_some() { ", with a later expiry" } else { "" };
         format!("{}{longer}{}", effects::right(effect), effects::objects(effect))
     });
     lines.collect()

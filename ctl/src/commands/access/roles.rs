@@ -1,4 +1,4 @@
-//! `coffer access roles`: the table that the managers decide by.
+//! `coffer access roles`: prints the role table that the managers enforce.
 
 use coffer_core::access::{Kind, Role, Verb};
 use serde_json::{Value, json};
@@ -8,17 +8,18 @@ use crate::page::Page;
 use crate::{out, table};
 
 const LEGEND: &str = "
-s  see     the name and state of an object, never a value
-r  read    a value; a service's command, environment and logs; the audit log
+s  see     an object's name and state, but never its value
+r  read    values; a service's command, environment and logs; the audit log
 u  use     give a secret or config to a service
 w  write   create and change; for access: grant and revoke
 x  remove
 
-Nodes, the cluster and the audit log have no names: 'see' on them holds by a binding over any
-names, all else only by one over '*'.
+Nodes, the cluster and the audit log have no names. A binding on any names is
+enough to 'see' them, but all other permissions require a binding on '*'.
 
-'use' keeps a value out of terminals and CI logs. It does not keep it from somebody who may choose
-the command that a service runs. And whoever may write a service can run commands on the nodes.
+'use' keeps a value out of terminals and CI logs, but does not hide it from
+anyone who can choose a service's command. Anyone who can write a service can
+run commands on the nodes.
 ";
 
 /// Prints the table of roles with its legend.

@@ -1,4 +1,4 @@
-//! `coffer access trust` and `token`: how pipelines and other programs are let in.
+//! `coffer access trust` and `token`: logins for pipelines and other programs.
 
 use std::io::{self, IsTerminal as _};
 
@@ -27,16 +27,16 @@ const TOKEN_COLUMNS: &[Column] = &[
     shown("From", "FROM"),
 ];
 
-/// Why a token is not removed.
+/// An error from removing a token.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 enum RemoveError {
-    #[error("token {0} not found: 'coffer access token ls' lists them")]
+    #[error("token {0} not found; see 'coffer access token ls'")]
     NotFound(String),
-    #[error("expected a token's ID, and not the token itself: 'coffer access token ls' lists them")]
+    #[error("expected a token ID, not the token itself; see 'coffer access token ls'")]
     NoId,
 }
 
-/// Runs one of the verbs.
+/// Runs a trust, token or issuer subcommand.
 pub(super) async fn run(host: &Host, command: TrustCommand) -> Result<(), Failure> {
     match command {
         TrustCommand::Trust(args) => trust(host, args).await,
@@ -47,7 +47,7 @@ pub(super) async fn run(host: &Host, command: TrustCommand) -> Result<(), Failur
     }
 }
 
-/// Gives the answer, and a sentence about the program's rights.
+/// Adds a login, and returns the response with a summary of the program's permissions.
 async fn add(
     host: &Host,
     args: &ProgramArgs,
@@ -67,24 +67,25 @@ async fn add(
     let shared = known.as_ref().map(shared_rights);
     let added = client.add_login(login).await?;
     let Some(binding) = binding else {
-        let advice = || format!("To give {name} rights: coffer access grant {name} ROLE NAMES");
+        let advice = || format!("To grant {name} a role: coffer access grant {name} ROLE NAMES");
         return Ok((added, shared.unwrap_or_else(advice)));
     };
-    // A token is shown once: nothing may fail before that.
+    // Ignore errors here, because the token has not been printed yet and is shown only once.
     let reach = client.grant(&binding, true).await.as_ref().map(fitting).unwrap_or_default();
     let granted = format!("{name} is {}. {reach}", words::role_over_names(&binding));
     Ok((added, [granted].into_iter().chain(shared).collect::<Vec<_>>().join("\n")))
 }
 
-/// What an identity had before this login: whoever wanted a second pipeline with other rights wanted another name.
+/// Describes an existing identity's logins and roles. The new login shares them, so a pipeline that
+/// needs different permissions should use another name.
 fn shared_rights(known: &Subject) -> String {
-    let logins = known.logins.iter().map(|login| format!("logs in by {login}"));
-    let tokens = known.tokens.iter().map(|token| format!("logs in by the token {}", token.id));
+    let logins = known.logins.iter().map(|login| format!("logs in with {login}"));
+    let tokens = known.tokens.iter().map(|token| format!("logs in with token {}", token.id));
     let roles = known.bindings.iter().map(|one| format!("is {}", words::role_over_names(one)));
     let groups = known.groups.iter().map(|group| format!("is in the group {group}"));
     let name = &known.name;
     let first =
-        format!("Note: {name} existed already, and each of its logins has all of its rights.");
+        format!("Note: {name} already exists, and all of its logins share the same permissions.");
     let had =
         logins.chain(tokens).chain(roles).chain(groups).map(|fact| format!("  {name} {fact}"));
     [first].into_iter().chain(had).collect::<Vec<_>>().join("\n")
@@ -103,8 +104,8 @@ async fn trust(host: &Host, args: TrustArgs) -> Result<(), Failure> {
         all.find(|(one, _)| one.name == login.issuer().as_str()).unwrap_or_default();
     // Another admin may have added an issuer under a well-known name.
     let trusted = match issuer.ca {
-        _ if are_keys_given => ", with keys that an admin gave",
-        Some(_) => ", with a CA that an admin gave",
+        _ if are_keys_given => ", with keys supplied by an admin",
+        Some(_) => ", with a CA supplied by an admin",
         None => "",
     };
     let work = match role {
@@ -113,12 +114,12 @@ async fn trust(host: &Host, args: TrustArgs) -> Result<(), Failure> {
     };
     let job = job(&added, &issuer.kind, &login, name.as_str(), &work);
     Ok(out::line(format_args!(
-        "{name} logs in by: {login}\nThe issuer is {}{trusted}.\n{rights}\n\n{job}",
+        "{name} logs in with: {login}\nThe issuer is {}{trusted}.\n{rights}\n\n{job}",
         issuer.url
     ))?)
 }
 
-/// What to put into the job, as its service wants it.
+/// Returns the job configuration for this kind of issuer.
 fn job(added: &AddedLogin, kind: &str, by: &JwtLogin, name: &str, work: &str) -> String {
     let AddedLogin { line, audience, .. } = added;
     let login = format!("coffer login {line} --as {name}");
@@ -149,7 +150,8 @@ fn job(added: &AddedLogin, kind: &str, by: &JwtLogin, name: &str, work: &str) ->
 }
 
 async fn create_token(host: &Host, args: CreateAccessTokenArgs) -> Result<(), Failure> {
-    // 'never' is refused with the same words as any end that is too late.
+    // Map 'never' to the maximum, so that it gets the same error as any other expiry that is too
+    // late.
     let until =
         args.end.seen_from(clock::now_ns()).map_or(0, |end| if end == 0 { i64::MAX } else { end });
     let from = args.from.iter().map(ToString::to_string).collect();
@@ -160,9 +162,7 @@ async fn create_token(host: &Host, args: CreateAccessTokenArgs) -> Result<(), Fa
         return Ok(out::line(secret.as_str())?);
     }
     Ok(out::line(format_args!(
-        "This token is shown only once. Put it into a file that only the program can read:\n\n    {}\n\n\
-         The program logs in with:\n\n    coffer login {} --token-file FILE\n\n\
-         It expires at {}. To end it earlier: coffer access token rm {}\n{rights}",
+        "This token is shown only once. Save it in a file that only the program can read:\n\n    {}\n\nThe program logs in with:\n\n    coffer login {} --token-file FILE\n\nIt expires at {}. To revoke it sooner: coffer access token rm {}\n{rights}",
         secret.as_str(),
         added.line,
         human::to_the_second(token.until),
@@ -170,7 +170,7 @@ async fn create_token(host: &Host, args: CreateAccessTokenArgs) -> Result<(), Fa
     ))?)
 }
 
-/// Each with its identity.
+/// Returns all tokens, each with the name of its identity.
 async fn tokens(client: &Client) -> Result<Vec<(String, AccessToken)>, Failure> {
     let subjects = client.subjects().await?.into_iter();
     Ok(subjects.flat_map(|one| std::iter::repeat(one.name).zip(one.tokens)).collect())

@@ -1,11 +1,11 @@
-//! A binding as people and scripts read it.
+//! Text and JSON formatting of bindings.
 
 use serde_json::{Value, json};
 
 use crate::client::Binding;
 use crate::human;
 
-/// `developer over shop-*`, with its end if it has one.
+/// Formats a binding as `developer over shop-*`, followed by its expiry if it has one.
 pub(super) fn role_over_names(binding: &Binding) -> String {
     let Binding { role, names, until, .. } = binding;
     match *until {
@@ -14,22 +14,22 @@ pub(super) fn role_over_names(binding: &Binding) -> String {
     }
 }
 
-/// An end in a table.
+/// Formats an expiry for a table cell.
 pub(super) fn end_cell(until: i64) -> String {
     if until == 0 { "never".to_owned() } else { human::to_the_second(until) }
 }
 
-/// The day of a moment in UTC, unless that is 0.
+/// Returns the UTC date of a timestamp, or `None` for 0.
 pub(super) fn day(at: i64) -> Option<String> {
     human::to_the_second(at).split_once('T').filter(|_| at != 0).map(|(day, _)| day.to_owned())
 }
 
-/// An end in JSON: `null` for none.
+/// Converts an expiry to JSON, using `null` for no expiry.
 pub(super) fn end_field(until: i64) -> Value {
     (until != 0).then(|| human::rfc3339(until)).into()
 }
 
-/// Bindings in JSON.
+/// Converts bindings to JSON.
 pub(super) fn fields(bindings: &[Binding]) -> Value {
     let one = |Binding { subject, role, names, until }: &Binding| json!({"Subject": subject, "Role": role, "Names": names, "Until": end_field(*until)});
     bindings.iter().map(one).collect()

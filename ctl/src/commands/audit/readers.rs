@@ -20,7 +20,7 @@ const COLUMNS: &[Column] = &[
     hidden("FirstAt", "FIRST AT"),
     hidden("LastAt", "LAST AT"),
 ];
-/// The most lines. Readers beyond them are counted together.
+/// The maximum number of summary lines. Any further readers are counted together.
 const LINES_MAX: usize = 100_000;
 
 /// The reader, its node, the version if known, and the kind of access.
@@ -28,7 +28,7 @@ type Key = (String, String, u64, &'static str);
 
 #[derive(Default)]
 struct Summary {
-    /// For each key: how often, first and last.
+    /// The count, first time and last time for each key.
     lines: BTreeMap<Key, (u64, i64, i64)>,
     /// The reasons why reads may be missing.
     gaps: BTreeSet<String>,

@@ -1,4 +1,5 @@
-//! One audit record as a line of the table, and as fields for `--format`. Calls and opens have the same of both.
+//! Formats an audit record as a table row or as `--format` fields. Calls and opens share the same
+//! layout.
 
 use serde_json::{Value, json};
 
@@ -8,7 +9,7 @@ use crate::human;
 use crate::limits::AUDIT_OBJECTS_SHOWN;
 use crate::page::{Page, Tone, wrap};
 
-/// The user that managers record for whoever came over the network.
+/// The UID that managers record for remote callers.
 const REMOTE_UID: u32 = u32::MAX - 1;
 
 pub(super) fn header(mut page: Page) -> Page {
@@ -53,19 +54,19 @@ fn narrow_columns(time: &str, who: &str, call: &str) -> String {
     format!("{time:<19}  {who:<15}  {call:<22}  ")
 }
 
-/// Records come one by one, so that the widths are those of what is usual.
+/// Lays out one row. Records are streamed, so the column widths are fixed to fit typical values.
 fn in_columns([time, who, uid, pid, call, outcome, objects]: [&str; 7]) -> String {
     format!(
         "{time:<30}   {who:<17}   {uid:<10}   {pid:<7}   {call:<23}   {outcome:<18}   {objects}"
     )
 }
 
-/// Whether the cluster did this by itself.
+/// Returns whether the cluster itself performed the action.
 fn has_no_caller(record: &AuditRecord) -> bool {
     matches!(record.call.as_str(), "audit" | "canary" | "certificate issued")
 }
 
-/// Whether the caller was on another machine, so that its user and process are not known.
+/// Returns whether the caller was remote, in which case its UID and PID are unknown.
 fn is_remote(record: &AuditRecord) -> bool {
     !record.client_serial.is_empty() || (record.uid, record.pid) == (REMOTE_UID, 0)
 }
@@ -103,7 +104,7 @@ fn notes(record: &AuditRecord) -> Vec<String> {
         notes.extend([format!("{by}on {}", host(record)), open.program.clone(), open.gap.clone()]);
     }
     let client = format!("{} {}", record.client_serial, record.client);
-    // What others chose comes last: they cannot write into another column.
+    // Put caller-controlled text last, so that it cannot spoof another column.
     let labelled = [
         ("", record.detail.as_str()),
         ("binding: ", &record.binding),
@@ -134,7 +135,7 @@ pub(super) fn host(record: &AuditRecord) -> String {
     }
 }
 
-/// Root has no identity, and is told apart by the manager that it called.
+/// Formats the caller. Root has no identity, so it is identified by the manager that it called.
 pub(super) fn who(record: &AuditRecord) -> String {
     let reader = record.open.as_ref().map(|open| &open.reader).filter(|reader| !reader.is_empty());
     match (reader, record.login_user.as_str()) {
@@ -179,7 +180,7 @@ fn objects(record: &AuditRecord) -> String {
 }
 
 pub(super) fn fields(record: &AuditRecord) -> Value {
-    // 0 would be root.
+    // Use null when there is no caller, since UID 0 would mean root.
     let called = |number: u32| (!has_no_caller(record)).then_some(number);
     let (open, service, object) = (record.open.as_ref(), service(record), record.objects.first());
     json!({
@@ -230,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn a_record_is_one_line_with_who_and_what() {
+    fn record_renders_as_one_line() {
         let root = AuditRecord {
             pid: 7,
             call: "/coffer.v1.Secrets/Create".into(),

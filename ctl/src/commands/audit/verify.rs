@@ -10,7 +10,7 @@ use crate::host::Host;
 use crate::lines::LineFormat;
 use crate::{human, out};
 
-/// Says what each log holds, and fails with what is wrong.
+/// Prints a summary of each log, and fails if there are any problems.
 pub(super) async fn verify(
     host: &Host,
     opens: bool,
@@ -22,7 +22,7 @@ pub(super) async fn verify(
     let checkpoints: Vec<String> = lines.map(str::to_owned).collect();
     if checkpoints.is_empty() && !since.is_empty() {
         return Err(Failure::new(
-            "--since is empty: give it the lines of 'coffer audit checkpoint'",
+            "--since is empty; pass the output of 'coffer audit checkpoint'",
         ));
     }
     let answer = Client::connect(host).await?.verify_audit(opens, checkpoints).await?;
@@ -71,7 +71,7 @@ fn plain(log: &VerifiedLog) -> String {
     };
     format!(
         "{hostname} {name}: {held}, {}{dropped}",
-        if *whole { "chain whole" } else { "NOT WHOLE" }
+        if *whole { "chain intact" } else { "CHAIN BROKEN" }
     )
 }
 
@@ -95,15 +95,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_log_is_told_with_what_it_holds_and_what_was_dropped() {
+    fn summary_shows_retained_and_dropped_records() {
         for (first, last, whole, expected) in [
-            (1, 0, true, "0 records, chain whole"),
-            (1, 12, false, "12 records, 1 to 12, NOT WHOLE"),
+            (1, 0, true, "0 records, chain intact"),
+            (1, 12, false, "12 records, 1 to 12, CHAIN BROKEN"),
             (
                 4,
                 12,
                 true,
-                "9 records, 4 to 12, chain whole; 3 from before 1970-01-01T00:00:01Z were dropped",
+                "9 records, 4 to 12, chain intact; 3 from before 1970-01-01T00:00:01Z were dropped",
             ),
         ] {
             let (hostname, log) = ("one".to_owned(), "reads".to_owned());

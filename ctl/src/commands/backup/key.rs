@@ -1,4 +1,5 @@
-//! What a backup is sealed or opened with: from files, standard input or a prompt, into buffers that are wiped.
+//! Reads backup keys and passphrases from files, standard input or a prompt into buffers that are
+//! wiped on drop.
 
 use std::fs::File;
 use std::io::{self, IsTerminal};
@@ -15,7 +16,8 @@ use crate::limits::BACKUP_KEY_BYTES_MAX;
 use crate::plaintext::{ReadError, fill};
 use crate::prompt::{self, PromptError};
 
-/// Opens a file; '-' is standard input, without the buffer of the standard library, which nobody would wipe.
+/// Opens a file, or standard input for `-`. Bypasses the standard library's input buffer, which is
+/// never wiped.
 pub(super) fn open(path: &Path) -> io::Result<File> {
     if path == Path::new("-") {
         io::stdin().as_fd().try_clone_to_owned().map(File::from)
@@ -24,7 +26,7 @@ pub(super) fn open(path: &Path) -> io::Result<File> {
     }
 }
 
-/// Recipients, or a passphrase.
+/// Returns the recipients or passphrase to encrypt with.
 pub(super) fn lock(args: &SaveBackupArgs) -> Result<(Vec<String>, Zeroizing<Vec<u8>>), Failure> {
     let mut recipients = args.recipients.clone();
     if let Some(path) = &args.recipients_file {
@@ -38,7 +40,8 @@ pub(super) fn lock(args: &SaveBackupArgs) -> Result<(Vec<String>, Zeroizing<Vec<
     Ok((recipients, passphrase))
 }
 
-/// An identity, or a passphrase. `backup` is what else is read.
+/// Returns the identity or passphrase to decrypt `backup` with. They cannot both come from standard
+/// input.
 pub(super) fn key(args: &BackupKeyArgs, backup: &Path) -> Result<BackupKey, Failure> {
     let stdin = Path::new("-");
     let file = args.identity.as_deref().or(args.passphrase_file.as_deref());
@@ -64,7 +67,7 @@ fn typed(
     if typed.is_empty() { Err(BackupError::NoPassphrase.into()) } else { Ok(typed) }
 }
 
-/// A passphrase's file may end with a line's end, which is not part of it.
+/// Reads a passphrase file, stripping trailing newlines.
 fn passphrase_of(path: &Path) -> Result<Zeroizing<Vec<u8>>, BackupError> {
     let mut bytes = read(path)?;
     while bytes.last().is_some_and(|last| b"\r\n".contains(last)) {
@@ -88,7 +91,7 @@ fn recipients_of(path: &Path) -> Result<Vec<String>, BackupError> {
     if wanted.is_empty() { Err(BackupError::Empty { file: file() }) } else { Ok(wanted) }
 }
 
-/// Reads a small file into one buffer that never grows: growing would leave copies behind.
+/// Reads a small file into a fixed-size buffer, since reallocating would leave copies in memory.
 fn read(path: &Path) -> Result<Zeroizing<Vec<u8>>, BackupError> {
     let mut source = open(path).map_err(|error| unreadable(path, &error))?;
     let mut buffer = Zeroizing::new(vec![0; BACKUP_KEY_BYTES_MAX + 1]);

@@ -1,5 +1,5 @@
-//! `coffer backup keygen`: a key pair for backups. `cofferd` makes it, as it knows the format, and writes the private key straight
-//! into its file: it never passes here.
+//! `coffer backup keygen`. `cofferd` implements the key format, so it generates the pair and writes
+//! the private key directly to the file. This process never sees the private key.
 
 use std::io::{self, IsTerminal as _};
 use std::path::Path;
@@ -12,7 +12,8 @@ use crate::exit::Failure;
 use crate::human::os_error;
 use crate::out;
 
-/// Has a pair made, and prints the public key: to standard error if the private one goes to standard output.
+/// Generates a key pair and prints the public key. If the private key goes to standard output, the
+/// public key goes to standard error.
 pub(super) fn keygen(path: &Path) -> Result<(), Failure> {
     if path == Path::new("-") && io::stdout().is_terminal() {
         return Err(BackupError::KeyOnTerminal.into());
@@ -35,7 +36,7 @@ pub(super) fn keygen(path: &Path) -> Result<(), Failure> {
     }
     out::line(said)?;
     out::error_line(format_args!(
-        "The private key is in {name}. Keep it away from the cluster, in two places: nothing else opens the backups."
+        "The private key is in {name}. Keep two copies outside the cluster; backups cannot be decrypted without it."
     ));
     Ok(())
 }

@@ -1,4 +1,5 @@
-//! Where a backup goes: a new file, which has its name only once all of it is on the disk, or standard output.
+//! Backup output, to standard output or a new file. A file gets its final name only after it has
+//! been fully synced to disk.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, IsTerminal, Write};
@@ -9,13 +10,13 @@ use std::process::Stdio;
 use super::BackupError;
 use crate::human::os_error;
 
-/// A backup on its way out.
+/// The destination of a backup.
 pub(super) enum Target {
     Stdout,
     File(Draft),
 }
 
-/// A file that is removed again unless it is finished.
+/// A partial file that is deleted on drop unless it was finished.
 pub(super) struct Draft {
     file: File,
     part: PathBuf,
@@ -36,7 +37,7 @@ fn refused(path: &Path, error: &io::Error) -> BackupError {
 }
 
 impl Target {
-    /// Makes the file, readable by its owner alone. One that is there is not touched.
+    /// Creates the file, readable only by its owner. Never overwrites an existing file.
     pub(super) fn create(path: &Path) -> Result<Self, BackupError> {
         if path == Path::new("-") {
             return if io::stdout().is_terminal() {
@@ -61,7 +62,7 @@ impl Target {
         matches!(self, Self::Stdout)
     }
 
-    /// Where another program writes in our place.
+    /// Returns a handle through which a child process can write to the target.
     pub(super) fn stdio(&self) -> Result<Stdio, BackupError> {
         match self {
             Self::Stdout => Ok(Stdio::inherit()),
@@ -72,7 +73,6 @@ impl Target {
         }
     }
 
-    /// Writes the next bytes.
     pub(super) fn write(&mut self, bytes: &[u8]) -> Result<(), BackupError> {
         match self {
             Self::Stdout => io::stdout().lock().write_all(bytes),
@@ -81,7 +81,7 @@ impl Target {
         .map_err(|error| refused(self.path(), &error))
     }
 
-    /// Gives the file its name once it is on the disk. Returns the name.
+    /// Syncs the file, moves it into place and returns its name.
     pub(super) fn finish(mut self) -> Result<String, BackupError> {
         match &mut self {
             Self::Stdout => io::stdout().lock().flush(),
@@ -102,11 +102,11 @@ impl Target {
 impl Draft {
     fn finish(&mut self) -> io::Result<()> {
         self.file.sync_all()?;
-        // A link never takes the place of what came there meanwhile; a rename would.
+        // Unlike a rename, a hard link never overwrites a file that appeared in the meantime.
         match std::fs::hard_link(&self.part, &self.path) {
             Ok(()) => std::fs::remove_file(&self.part)?,
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => return Err(error),
-            // Some file systems have no links.
+            // Some file systems do not support hard links.
             Err(_) => std::fs::rename(&self.part, &self.path)?,
         }
         self.is_done = true;

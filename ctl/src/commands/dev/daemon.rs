@@ -1,4 +1,4 @@
-//! The `cofferd` of a throw-away cluster: found, started, waited for, stopped.
+//! Finds, starts and stops the temporary cluster's `cofferd`.
 
 use std::fs::{self, File};
 use std::io;
@@ -17,16 +17,16 @@ use crate::host::Host;
 use crate::human::os_error;
 use crate::limits::POLL_EVERY;
 
-/// How long the daemon may take until it answers, and until it has ended.
+/// Timeouts for the daemon's startup and shutdown.
 const START_SECS: u64 = 20;
 const STOP_SECS: u64 = 10;
 
-/// Lines of the daemon's log that are shown when it failed.
+/// The number of daemon log lines to show on failure.
 const LAST_LINES: usize = 20;
 
 const BINARY: &str = "cofferd";
 
-/// The binary beside this one, else the first in PATH.
+/// Looks for `cofferd` next to this executable, and then in `PATH`.
 pub(crate) fn find() -> Option<PathBuf> {
     let beside = std::env::current_exe().ok().and_then(|own| own.parent().map(Path::to_owned));
     let listed = std::env::var_os("PATH").unwrap_or_default();
@@ -34,14 +34,15 @@ pub(crate) fn find() -> Option<PathBuf> {
     folders.map(|folder| folder.join(BINARY)).find(|candidate| candidate.is_file())
 }
 
-/// A running daemon; killed if it is dropped before it was stopped.
+/// A running daemon, which is killed on drop unless it has been stopped.
 pub(super) struct Daemon {
     child: Child,
     log: PathBuf,
 }
 
 impl Daemon {
-    /// Starts it in a process group of its own: Ctrl-C is for us, and we stop the daemon in order.
+    /// Starts the daemon in its own process group, so that Ctrl-C reaches only this process, which
+    /// then stops it cleanly.
     pub(super) fn start(binary: &Path, place: &Place) -> Result<Self, DevError> {
         let failed = |error: io::Error| DevError::Start {
             binary: binary.to_owned(),
@@ -54,7 +55,7 @@ impl Daemon {
         if !rustix::process::geteuid().is_root() {
             command.arg("--rootless");
         }
-        // What is set for the daemon of this node is not meant for this one.
+        // Do not inherit settings meant for this machine's real daemon.
         let inherited = std::env::vars_os().map(|(name, _)| name);
         for name in inherited.filter(|name| name.to_string_lossy().starts_with("COFFERD_")) {
             command.env_remove(name);
@@ -64,7 +65,7 @@ impl Daemon {
         Ok(Self { child, log: place.log() })
     }
 
-    /// Waits until it answers; notices if it dies before.
+    /// Waits until the daemon responds, and fails if it exits first.
     pub(super) async fn ready(&mut self, host: &Host) -> Result<Client, DevError> {
         let started = Instant::now();
         let mut last_error = None;
@@ -83,7 +84,7 @@ impl Daemon {
         Err(DevError::unready(START_SECS, last_error, self.last_lines()))
     }
 
-    /// Waits until it ends without having been asked to.
+    /// Waits for the daemon to exit unexpectedly.
     pub(super) async fn ended(&mut self) -> DevError {
         loop {
             if let Some(status) = self.poll() {
@@ -93,7 +94,7 @@ impl Daemon {
         }
     }
 
-    /// Asks it to end, and after a while makes it.
+    /// Sends SIGTERM, and kills the daemon if it does not exit in time.
     pub(super) async fn stop(mut self) -> Result<(), DevError> {
         let asked = Instant::now();
         if self.poll().is_none() {
@@ -104,7 +105,7 @@ impl Daemon {
                 self.kill();
                 let lines = self.last_lines();
                 return Err(DevError::Stop(format!(
-                    "it did not end within {STOP_SECS} seconds and was killed; it said:\n{lines}"
+                    "it did not exit within {STOP_SECS} seconds and was killed; its last output was:\n{lines}"
                 )));
             }
             sleep(POLL_EVERY).await;
@@ -112,7 +113,7 @@ impl Daemon {
         Ok(())
     }
 
-    /// How it ended, if it did. An error would mean that it is not our child.
+    /// Returns the exit status if the daemon has exited. `try_wait` cannot fail for our own child.
     fn poll(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().ok().flatten()
     }

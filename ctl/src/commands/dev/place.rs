@@ -1,4 +1,4 @@
-//! The directory of a throw-away cluster: for this user alone, with a name that nobody can guess.
+//! The temporary cluster's directory, which is private to the user and has an unguessable name.
 
 use std::fs::{self, DirBuilder};
 use std::io;
@@ -9,7 +9,7 @@ use crate::chance;
 use crate::commands::dev::DevError;
 use crate::human::os_error;
 
-/// Removed with all it holds when it goes away.
+/// A temporary directory that is removed recursively on drop.
 pub(super) struct Place {
     root: PathBuf,
     is_removed: bool,
@@ -40,7 +40,7 @@ impl Place {
         self.run_dir().join("coffer.sock")
     }
 
-    /// What the daemon says goes here.
+    /// Returns the path of the daemon's log file.
     pub(super) fn log(&self) -> PathBuf {
         self.root.join("cofferd.log")
     }
@@ -62,7 +62,8 @@ impl Drop for Place {
     }
 }
 
-/// The user's runtime directory, if it is theirs: whoever owns the parent could swap the child.
+/// Returns the user's runtime directory if they own it, or else `/tmp`. Another owner could replace
+/// our directory.
 fn parent() -> PathBuf {
     let own = std::env::var_os("XDG_RUNTIME_DIR").map(PathBuf::from);
     own.filter(|path| path.is_absolute() && is_ours(path)).unwrap_or_else(|| "/tmp".into())
@@ -80,7 +81,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_place_is_private_and_goes_away_with_what_it_holds() {
+    fn directory_is_private_and_removed_recursively() {
         let place = Place::create().unwrap();
         let root = place.root().to_owned();
         assert_eq!(fs::metadata(&root).unwrap().permissions().mode() & 0o777, 0o700);
@@ -91,7 +92,7 @@ mod tests {
     }
 
     #[test]
-    fn a_forgotten_place_goes_away_too() {
+    fn directory_is_removed_on_drop() {
         let root = Place::create().unwrap().root().to_owned();
         assert!(!root.exists());
     }

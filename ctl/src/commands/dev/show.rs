@@ -1,4 +1,4 @@
-//! The way of one secret, step by step, with the commands that anybody could type.
+//! The demo, which follows one secret step by step and prints the equivalent commands.
 
 use std::time::Duration;
 
@@ -22,17 +22,17 @@ use crate::{chance, out};
 const SECRET: &str = "first-secret";
 const SERVICE: &str = "first-service";
 
-/// What the task does, as it is typed and as it is shown. It has no single quote.
+/// The task's script. It is displayed inside single quotes, so it must not contain any.
 const SCRIPT: &str = "
        f=/run/secrets/first-secret; old=$(cat $f)
        echo \"$old\"; ls -l /run/secrets; echo \"(the task waits for a new value)\"
        until new=$(cat $f) && [ \"$new\" != \"$old\" ]; do sleep 0.1; done
        echo \"$new\"; echo \"(the task now sleeps)\"; exec sleep infinity";
 
-/// Something that the task says once it has come so far.
+/// A line that the task prints when it reaches a certain point.
 struct Milestone {
     line: &'static str,
-    /// What did not happen if the line does not come.
+    /// The error text to use if the line never appears.
     missed: &'static str,
     secs_max: u64,
 }
@@ -46,9 +46,9 @@ const FIRST_READ: Milestone = Milestone {
 const SECOND_READ: Milestone =
     Milestone { line: "(the task now sleeps)", missed: "did not read the new value", secs_max: 10 };
 
-/// Goes the whole way once.
+/// Runs the demo.
 pub(super) async fn run(client: &Client) -> Result<(), Failure> {
-    step("1. This node becomes the first manager of a new cluster.", "coffer swarm init")?;
+    step("1. Create a cluster with this node as its first manager.", "coffer swarm init")?;
     let (made, _) = client.init(String::new(), false, false, &SwarmSettingsArgs::default()).await?;
     answer(&format!("Swarm initialized: current node ({}) is now a manager.", made.node_id))?;
 
@@ -56,18 +56,18 @@ pub(super) async fn run(client: &Client) -> Result<(), Failure> {
     let service_id = create_service(client, secret_id).await?;
 
     let typed = format!("coffer service logs {SERVICE}");
-    step("4. What the task saw, inside its own namespaces; the file exists for it alone.", &typed)?;
+    step("4. Check the task's output. The file exists only inside the task.", &typed)?;
     answer_lines(&output_until(client, &service_id, &FIRST_READ).await?)?;
 
     if !has_fuse() {
-        answer("(/dev/fuse cannot be opened here: secrets are files in memory, and a new value")?;
-        answer("reaches a task when it is started again. As root it reaches it at once.)")?;
+        answer("(/dev/fuse is unavailable, so secrets are in-memory files, and a task sees a")?;
+        answer("new value only after it restarts. Run this as root to see live updates.)")?;
         return Ok(out::line("")?);
     }
     rotate_secret(client).await?;
 
     let typed = format!("coffer service logs --tail 2 {SERVICE}");
-    step("6. The same task, which was not restarted: it opened the file again.", &typed)?;
+    step("6. The same task reads the new value, without a restart.", &typed)?;
     let lines = output_until(client, &service_id, &SECOND_READ).await?;
     let is_before = |line: &&LogsChunk| line.line != FIRST_READ.line.as_bytes();
     let behind: Vec<_> = lines.iter().skip_while(is_before).skip(1).cloned().collect();
@@ -75,7 +75,7 @@ pub(super) async fn run(client: &Client) -> Result<(), Failure> {
     Ok(out::line("")?)
 }
 
-/// Whether the daemon that was started here can change the files of a running task.
+/// Returns whether FUSE is available, which the daemon needs to update a running task's files.
 fn has_fuse() -> bool {
     std::fs::File::options().read(true).write(true).open("/dev/fuse").is_ok()
 }
@@ -83,7 +83,7 @@ fn has_fuse() -> bool {
 async fn create_secret(client: &Client) -> Result<String, Failure> {
     let sample = format!("hello from coffer {}", chance::hex::<4>());
     let typed = format!("echo '{sample}' | coffer secret create {SECRET} -");
-    step("2. A first secret. It is sealed before it is kept.", &typed)?;
+    step("2. Create a secret. It is encrypted before it is stored.", &typed)?;
     let value = (SECRET.to_owned(), Plaintext::sample(&format!("{sample}\n")));
     let ids = client.create_secrets(Class::Secret, vec![value], &Traits::default()).await?;
     let id = ids.into_iter().next().expect("there is an ID for every secret");
@@ -95,7 +95,7 @@ async fn create_service(client: &Client, secret_id: String) -> Result<String, Fa
     let typed =
         format!("coffer service create --name {SERVICE} --secret {SECRET} -- sh -c '{SCRIPT}'");
     step(
-        "3. A service that may read it: its task prints the file, and again once it is new.",
+        "3. Start a service that prints the secret, and prints it again when it changes.",
         &typed,
     )?;
     let id = client.create_service(&spec(&secret_id)?).await?;
@@ -106,7 +106,7 @@ async fn create_service(client: &Client, secret_id: String) -> Result<String, Fa
 async fn rotate_secret(client: &Client) -> Result<(), Failure> {
     let sample = format!("hello again from coffer {}", chance::hex::<4>());
     let typed = format!("echo '{sample}' | coffer secret rotate {SECRET} -");
-    step("5. A new value for it, while the task runs.", &typed)?;
+    step("5. Rotate the secret while the task is running.", &typed)?;
     let value = (SECRET.to_owned(), Plaintext::sample(&format!("{sample}\n")));
     let rotation = Rotation { is_active: true, ..Rotation::default() };
     let numbers = client.rotate_secrets(Class::Secret, vec![value], rotation).await?;
@@ -118,7 +118,7 @@ fn step(words: &str, command: &str) -> Result<(), Failure> {
     Ok(out::line(format_args!("   $ {command}"))?)
 }
 
-/// The blank line comes with the answer, so that each step is shown as it happens.
+/// Prints a line of a step's output, indented under its command.
 fn answer(text: &str) -> Result<(), Failure> {
     Ok(out::line(format_args!("   {text}"))?)
 }
@@ -141,7 +141,7 @@ fn spec(secret_id: &str) -> Result<ServiceSpec, Failure> {
     Ok(ServiceSpec::of(ServiceName::parse(SERVICE)?, task))
 }
 
-/// Waits until the task has come so far; notices if it fails.
+/// Waits until the task reaches `milestone`, and returns an error if it fails first.
 async fn output_until(
     client: &Client,
     service_id: &str,
@@ -158,7 +158,7 @@ async fn output_until(
             return Err(DevError::Task(describe(failed, &lines)).into());
         }
         if started.elapsed() > Duration::from_secs(milestone.secs_max) {
-            let state = tasks.first().map_or("not there", |task| task.current().word());
+            let state = tasks.first().map_or("missing", |task| task.current().word());
             let (state, secs) = (state.to_lowercase(), milestone.secs_max);
             return Err(DevError::NoOutput { missed: milestone.missed, secs, state }.into());
         }
@@ -189,7 +189,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_script_can_be_typed_and_says_what_is_waited_for() {
+    fn script_is_quotable_and_prints_milestones() {
         assert!(!SCRIPT.contains('\''));
         assert!(SCRIPT.contains(&format!("/run/secrets/{SECRET};")));
         for milestone in [FIRST_READ, SECOND_READ] {

@@ -1,4 +1,4 @@
-//! How the cluster stands, if a daemon of this machine says so.
+//! The cluster health check, which needs a local daemon.
 
 use super::{Finding, Grade};
 use crate::client::{Client, StatusResponse};
@@ -7,7 +7,8 @@ use crate::host::Host;
 
 const WHAT: &str = "cluster";
 
-/// What `coffer status` says. Nothing where no daemon answers (the socket's finding says that) or the node is in no cluster.
+/// Returns the warnings from `coffer status`. Returns nothing if the node is not in a cluster, or
+/// if no daemon responds, which the socket check reports.
 pub(super) async fn ask(host: &Host) -> Vec<Finding> {
     let Ok(client) = Client::connect(host).await else { return Vec::new() };
     client.status().await.map_or_else(|_| Vec::new(), |status| judge(&status))

@@ -1,5 +1,5 @@
-//! How long the disk takes to make something safe. It is asked by a process of its own: whoever waits for a disk that hangs cannot
-//! end, and `coffer doctor` is asked just then.
+//! Measures disk flush latency. This runs in a child process, because a process blocked on a hung
+//! disk cannot exit, and that is exactly when `coffer doctor` is needed.
 
 use std::io::{self, BufRead, BufReader};
 use std::os::fd::OwnedFd;
@@ -15,23 +15,23 @@ use rustix::io::Errno;
 use super::look::{Hidden, nearest};
 use crate::out;
 
-/// Flushes that are timed.
+/// The number of flushes to time.
 const FLUSHES: usize = 20;
-/// Bytes of each, as the log's least batch.
+/// The bytes written per flush, matching the log's smallest batch.
 const FLUSH_BYTES: usize = 4_096;
-/// A disk that is so slow is not asked further.
+/// The time limit for the whole measurement.
 pub(super) const PATIENCE: Duration = Duration::from_secs(5);
-/// What the other process says in place of a time, with the number of the error behind it.
+/// The prefix that the child prints on failure, followed by an errno.
 const FAILED: &str = "failed ";
 
-/// Half of the flushes take so long at most, and the longest so long: `PATIENCE` if none returned.
+/// The median and maximum flush latency. Both are `FLUSH_TIMEOUT` if no flush completed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Flushes {
     pub(super) half: Duration,
     pub(super) longest: Duration,
 }
 
-/// Has flushes timed where the state directory is or would be.
+/// Times flushes on the disk that holds, or would hold, the state directory.
 pub(super) fn ask(state_dir: &Path) -> Result<Flushes, Hidden> {
     let mut command = Command::new(std::env::current_exe()?);
     command.args(["doctor", "--time-flushes", "--state-dir"]).arg(nearest(state_dir));
@@ -40,7 +40,7 @@ pub(super) fn ask(state_dir: &Path) -> Result<Flushes, Hidden> {
     let (lines, said) = mpsc::channel();
     if let Some(output) = timing.stdout.take() {
         thread::spawn(move || {
-            // Nobody listens any more once it took too long.
+            // Sending fails once the receiver has timed out.
             BufReader::new(output)
                 .lines()
                 .map_while(Result::ok)
@@ -60,7 +60,7 @@ pub(super) fn ask(state_dir: &Path) -> Result<Flushes, Hidden> {
     if is_over {
         timing.wait()?;
     } else {
-        // It ends once the disk answers, and nobody waits for that.
+        // Do not wait for the child, which cannot exit until the disk responds.
         timing.kill()?;
     }
     Ok(judge(took))
@@ -79,14 +79,14 @@ fn parse(line: &str) -> io::Result<Duration> {
     line.parse().map(Duration::from_nanos).map_err(io::Error::other)
 }
 
-/// The other process: says how long each flush took.
+/// Runs in the child process and prints the duration of each flush.
 pub(super) fn time(directory: &Path) -> io::Result<()> {
     let timed = nameless(directory).and_then(|file| {
         for _ in 0..FLUSHES {
             let start = Instant::now();
             rustix::io::write(&file, &[0; FLUSH_BYTES])?;
             rustix::fs::fdatasync(&file)?;
-            // Whoever asked may have given up.
+            // The parent may have timed out.
             out::line(start.elapsed().as_nanos()).map_err(|_| Errno::PIPE)?;
         }
         Ok(())
@@ -94,7 +94,8 @@ pub(super) fn time(directory: &Path) -> io::Result<()> {
     timed.or_else(|error| out::line(format!("{FAILED}{}", error.raw_os_error())))
 }
 
-/// A file without a name, that goes by itself. Where a file system knows none, one whose name is taken away at once.
+/// Creates an anonymous temporary file. Without `O_TMPFILE` support, creates a named file and
+/// unlinks it immediately.
 fn nameless(directory: &Path) -> rustix::io::Result<OwnedFd> {
     let (flags, mode) = (OFlags::WRONLY | OFlags::CLOEXEC, Mode::RUSR | Mode::WUSR);
     match rustix::fs::open(directory, flags | OFlags::TMPFILE, mode) {
@@ -112,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn half_of_the_flushes_and_the_longest_are_told() {
+    fn reports_median_and_maximum_latency() {
         let ms = Duration::from_millis;
         let half_and_longest = |took: &[u64]| {
             let Flushes { half, longest } = judge(took.iter().copied().map(ms).collect());

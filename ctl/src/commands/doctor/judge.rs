@@ -1,4 +1,4 @@
-//! Judging: what was seen in, a grade and a cure out. Looks at nothing itself.
+//! Turns probe results into grades and hints. Does no I/O.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -12,22 +12,22 @@ use super::look::{Entry, Hidden, Limit, Port};
 const KERNEL_OLDEST: (u32, u32) = (5, 10);
 /// The first kernel that resends FUSE requests. This is only advice: the daemon probes for it.
 const KERNEL_RESENDS: (u32, u32) = (6, 9);
-/// Bytes that the daemon locks at most: keys and delivered values.
+/// The most memory that the daemon locks for keys and delivered values.
 const LOCKED_BYTES: u64 = 64 << 20;
-/// Descriptors for all connections of the node port, the socket's, and files.
+/// Enough file descriptors for node connections, socket connections and files.
 const DESCRIPTORS: u64 = 16_384;
-/// Below these many free bytes the daemon refuses writes.
+/// The free space below which the daemon rejects writes.
 const SPACE_RESERVE: u64 = 160 << 20;
-/// Room for the log, the audit, and two snapshots of a small cluster.
+/// Enough space for a small cluster's Raft log, audit log and two snapshots.
 const SPACE_ENOUGH: u64 = 1 << 30;
-/// 2025: no machine that runs this is older.
+/// The start of 2025. A clock that reads earlier than this must be wrong.
 const CLOCK_LEAST_SECS: i64 = 1_735_689_600;
 const FLUSH_SLOW: Duration = Duration::from_millis(20);
 const FLUSH_BAD: Duration = Duration::from_millis(500);
 
 const OTHER_PORT: &str = "start cofferd with another port, as in --listen-addr 0.0.0.0:2378";
 
-/// The first two numbers of a kernel's release.
+/// Parses the major and minor version from a kernel release.
 fn version(release: &str) -> Option<(u32, u32)> {
     let mut numbers = release.split(|c: char| !c.is_ascii_digit());
     Some((numbers.next()?.parse().ok()?, numbers.next()?.parse().ok()?))
@@ -52,35 +52,35 @@ pub(super) fn kernel(release: &str) -> Finding {
 pub(super) fn fuse(opened: Result<(), Hidden>) -> Finding {
     let what = "FUSE";
     match opened {
-        Ok(()) => Finding::fine(what, "/dev/fuse opens"),
+        Ok(()) => Finding::fine(what, "/dev/fuse is accessible"),
         Err(Hidden::NotAllowed) => Finding::poor(
             what,
-            "/dev/fuse does not open for this user",
-            "as root it should; for a rootless daemon: chmod 0666 /dev/fuse",
+            "this user cannot open /dev/fuse",
+            "root should be able to; for a rootless daemon, run: chmod 0666 /dev/fuse",
         ),
         Err(Hidden::NotThere) => Finding::poor(
             what,
-            "there is no /dev/fuse: secrets are files in memory",
-            "modprobe fuse; in a container, give it the device",
+            "/dev/fuse is missing, so secrets are delivered as in-memory files",
+            "run 'modprobe fuse'; in a container, pass the device through",
         ),
         Err(Hidden::Failed(error)) => Finding::poor(
             what,
-            format!("/dev/fuse does not open: {error}"),
-            "modprobe fuse; in a container, give it the device",
+            format!("cannot open /dev/fuse: {error}"),
+            "run 'modprobe fuse'; in a container, pass the device through",
         ),
     }
 }
 
-/// Asked by whoever is not root.
+/// Grades user namespace support, which is checked only for non-root users.
 pub(super) fn user_namespaces(allowed: u64) -> Finding {
     let what = "namespaces";
     if allowed > 0 {
-        return Finding::fine(what, "this user may make user namespaces: cofferd --rootless runs");
+        return Finding::fine(what, "this user can create user namespaces, so cofferd --rootless will work");
     }
     Finding::poor(
         what,
-        "this user may not make user namespaces: cofferd --rootless does not run",
-        "run cofferd as root, or allow them: sysctl user.max_user_namespaces, kernel.unprivileged_userns_clone, kernel.apparmor_restrict_unprivileged_userns",
+        "this user cannot create user namespaces, which cofferd --rootless needs",
+        "run cofferd as root, or check these sysctls: user.max_user_namespaces, kernel.unprivileged_userns_clone, kernel.apparmor_restrict_unprivileged_userns",
     )
 }
 
@@ -91,21 +91,21 @@ fn whose(limit: Limit) -> &'static str {
 pub(super) fn locked_memory((limit, is_root): (Limit, bool)) -> Finding {
     let what = "locked memory";
     match limit.value {
-        None => Finding::fine(what, format!("not limited, for {}", whose(limit))),
+        None => Finding::fine(what, format!("unlimited for {}", whose(limit))),
         Some(bytes) if is_root => {
-            Finding::fine(what, format!("{} KiB; root is not bound by it", bytes >> 10))
+            Finding::fine(what, format!("{} KiB (does not apply to root)", bytes >> 10))
         }
         Some(bytes) if bytes >= LOCKED_BYTES => {
-            Finding::fine(what, format!("{} MiB, for {}", bytes >> 20, whose(limit)))
+            Finding::fine(what, format!("{} MiB for {}", bytes >> 20, whose(limit)))
         }
         Some(bytes) => Finding::poor(
             what,
             format!(
-                "{} KiB, for {}: what does not fit might be swapped",
+                "{} KiB for {}: anything beyond that may be swapped to disk",
                 bytes >> 10,
                 whose(limit)
             ),
-            "LimitMEMLOCK=infinity in the unit, or ulimit -l; or no swap",
+            "set LimitMEMLOCK=infinity in the unit, raise ulimit -l, or disable swap",
         ),
     }
 }
@@ -115,23 +115,23 @@ pub(super) fn descriptors(limit: Limit) -> Finding {
     match limit.value {
         Some(count) if count < DESCRIPTORS => Finding::poor(
             what,
-            format!("{count}, for {}: fewer than connections may come", whose(limit)),
-            "LimitNOFILE=65536 in the unit, or ulimit -n",
+            format!("{count} for {}: too few for the maximum number of connections", whose(limit)),
+            "set LimitNOFILE=65536 in the unit, or raise ulimit -n",
         ),
-        Some(count) => Finding::fine(what, format!("{count}, for {}", whose(limit))),
-        None => Finding::fine(what, "not limited"),
+        Some(count) => Finding::fine(what, format!("{count} for {}", whose(limit))),
+        None => Finding::fine(what, "unlimited"),
     }
 }
 
 pub(super) fn swap(places: Option<&[String]>) -> Finding {
     let what = "swap";
     match places {
-        None => Finding::unseen(what, "/proc/swaps does not read"),
+        None => Finding::unseen(what, "cannot read /proc/swaps"),
         Some([]) => Finding::fine(what, "none"),
         Some(places) => Finding::poor(
             what,
-            format!("{}: keys are locked, what libraries copy is not", places.join(", ")),
-            "swapoff, or swap to an encrypted device",
+            format!("{}: keys are locked in memory, but copies made by libraries can be swapped", places.join(", ")),
+            "disable swap with swapoff, or use an encrypted swap device",
         ),
     }
 }
@@ -139,37 +139,37 @@ pub(super) fn swap(places: Option<&[String]>) -> Finding {
 pub(super) fn core_dumps(pattern: Option<&str>) -> Finding {
     let what = "core dumps";
     match pattern {
-        None => Finding::unseen(what, "/proc/sys/kernel/core_pattern does not read"),
+        None => Finding::unseen(what, "cannot read /proc/sys/kernel/core_pattern"),
         Some(pattern) if pattern.starts_with('|') => {
-            Finding::fine(what, "go to a program; cofferd makes none: it is not dumpable")
+            Finding::fine(what, "piped to a program, but disabled for cofferd")
         }
-        Some(_) => Finding::fine(what, "cofferd makes none: it is not dumpable"),
+        Some(_) => Finding::fine(what, "disabled for cofferd"),
     }
 }
 
 pub(super) fn clock((is_kept, now_secs): (Option<bool>, i64)) -> Finding {
     let (what, cure) = ("clock", "run chrony or systemd-timesyncd: timedatectl set-ntp true");
     if now_secs < CLOCK_LEAST_SECS {
-        let found = format!("it says {now_secs} s since 1970, which is long past");
+        let found = format!("the clock is far in the past ({now_secs} s since 1970)");
         return Finding::bad(what, found, cure);
     }
     match is_kept {
-        Some(true) => Finding::fine(what, "kept in step"),
-        Some(false) => Finding::poor(what, "the clock is not synchronised", cure),
-        None => Finding::unseen(what, "the kernel does not say whether it is kept in step"),
+        Some(true) => Finding::fine(what, "synchronized"),
+        Some(false) => Finding::poor(what, "the clock is not synchronized", cure),
+        None => Finding::unseen(what, "the kernel does not report whether the clock is synchronized"),
     }
 }
 
 fn hidden(what: &'static str, why: Hidden) -> Finding {
     match why {
-        Hidden::NotAllowed => Finding::unseen(what, "not for this user"),
-        Hidden::NotThere => Finding::unseen(what, "there is nothing there"),
+        Hidden::NotAllowed => Finding::unseen(what, "permission denied"),
+        Hidden::NotThere => Finding::unseen(what, "not found"),
         Hidden::Failed(error) => Finding::unseen(what, error),
     }
 }
 
 pub(super) fn space(free: Result<u64, Hidden>) -> Finding {
-    let (what, cure) = ("disk space", "make room, or give the state directory a disk of its own");
+    let (what, cure) = ("disk space", "free up space, or move the state directory to a dedicated disk");
     match free {
         Err(why) => hidden(what, why),
         Ok(free) if free < SPACE_RESERVE => Finding::bad(
@@ -190,28 +190,28 @@ pub(super) fn space(free: Result<u64, Hidden>) -> Finding {
 
 pub(super) fn file_system(kind: Option<&str>) -> Finding {
     let what = "file system";
-    let cure = "put the state directory on a disk of this machine: ext4, xfs, btrfs";
+    let cure = "put the state directory on a local disk (ext4, xfs or btrfs)";
     match kind {
-        None => Finding::unseen(what, "its kind is not known"),
+        None => Finding::unseen(what, "unknown type"),
         Some(kind @ ("tmpfs" | "ramfs" | "devtmpfs")) => {
-            Finding::bad(what, format!("{kind}: it forgets everything at a restart"), cure)
+            Finding::bad(what, format!("{kind}: all data is lost on reboot"), cure)
         }
         Some(kind)
             if ["nfs", "cifs", "smb", "9p", "fuse"].iter().any(|net| kind.starts_with(net)) =>
         {
             let found =
-                format!("{kind}: whether a flush reaches a disk is not this machine's to say");
+                format!("{kind}: flushes are not guaranteed to reach a disk");
             Finding::poor(what, found, cure)
         }
         Some("overlay") => {
-            Finding::poor(what, "overlay: a container's layer goes with the container", cure)
+            Finding::poor(what, "overlay: data is lost when the container is removed", cure)
         }
         Some(kind) => Finding::fine(what, kind),
     }
 }
 
 pub(super) fn flush(took: Result<Flushes, Hidden>) -> Finding {
-    let (what, cure) = ("flush", "each write waits for it: use a disk of its own, an SSD at best");
+    let (what, cure) = ("flush", "every write waits for a flush; use a dedicated disk, ideally an SSD");
     let Flushes { half, longest } = match took {
         Err(why) => return hidden(what, why),
         Ok(took) => took,
@@ -219,11 +219,11 @@ pub(super) fn flush(took: Result<Flushes, Hidden>) -> Finding {
     if longest >= PATIENCE {
         return Finding::bad(
             what,
-            format!("one has not returned for {} s: the disk hangs", PATIENCE.as_secs()),
-            "see what the kernel says of it: dmesg; cofferd there waits, too",
+            format!("no flush completed within {} s: the disk is not responding", PATIENCE.as_secs()),
+            "check dmesg for disk errors; cofferd will also block on this disk",
         );
     }
-    let found = format!("half of them take {half:.1?} or less, the longest took {longest:.1?}");
+    let found = format!("median latency {half:.1?}, maximum {longest:.1?}");
     if half >= FLUSH_BAD {
         Finding::bad(what, found, cure)
     } else if half >= FLUSH_SLOW {
@@ -238,26 +238,26 @@ pub(super) fn port(port: Port, addr: SocketAddr) -> Finding {
     match port {
         Port::Free => Finding::fine(what, format!("{addr} is free")),
         Port::Daemons(pid) => {
-            Finding::fine(what, format!("{addr} is taken; cofferd runs as {pid}"))
+            Finding::fine(what, format!("{addr} belongs to cofferd (process {pid})"))
         }
         Port::Others(_, name) if name == "dockerd" && addr.to_string() == "0.0.0.0:2377" => {
-            Finding::fine(what, "Docker Swarm has port 2377, so swarm init and join use 2378")
+            Finding::fine(what, "Docker Swarm is using port 2377, so swarm init and join use 2378")
         }
         Port::Others(pid, name) => {
-            Finding::bad(what, format!("{addr} is taken by {name} (process {pid})"), OTHER_PORT)
+            Finding::bad(what, format!("{addr} is in use by {name} (process {pid})"), OTHER_PORT)
         }
         Port::PerhapsDaemons(pid) => {
-            Finding::unseen(what, format!("{addr} is taken, perhaps by cofferd (process {pid})"))
+            Finding::unseen(what, format!("{addr} is in use, possibly by cofferd (process {pid})"))
         }
         Port::Taken => Finding::bad(
             what,
-            format!("{addr} is taken, and no cofferd runs"),
-            format!("see who has it: ss -ltnp 'sport = :{}'; {OTHER_PORT}", addr.port()),
+            format!("{addr} is in use, but cofferd is not running"),
+            format!("find the process with: ss -ltnp 'sport = :{}'; or {OTHER_PORT}", addr.port()),
         ),
         Port::NoSuchAddress(error) => Finding::bad(
             what,
-            format!("nothing can listen at {addr}: {error}"),
-            "give cofferd an address of this machine: --listen-addr",
+            format!("cannot listen on {addr}: {error}"),
+            "set cofferd's --listen-addr to one of this machine's addresses",
         ),
     }
 }
@@ -267,16 +267,16 @@ pub(super) fn state_dir(path: &Path, entry: Result<Entry, Hidden>) -> Finding {
     let entry = match entry {
         Ok(entry) => entry,
         Err(Hidden::NotThere) => {
-            return Finding::fine(what, format!("{name} is not there yet: cofferd makes it"));
+            return Finding::fine(what, format!("{name} does not exist yet; cofferd will create it"));
         }
         Err(why) => return hidden(what, why),
     };
     if entry.is_link {
-        let cure = "name the directory itself: --state-dir";
-        return Finding::bad(what, format!("{name} is a link: cofferd refuses it"), cure);
+        let cure = "set --state-dir to the real directory";
+        return Finding::bad(what, format!("{name} is a symlink, which cofferd rejects"), cure);
     }
     if entry.mode & 0o077 != 0 {
-        let found = format!("{name} is open to others ({:04o}): cofferd refuses it", entry.mode);
+        let found = format!("{name} is accessible to other users ({:04o}), which cofferd rejects", entry.mode);
         return Finding::bad(what, found, format!("chmod 0700 {name}"));
     }
     if entry.uid != 0 && !entry.is_own {
@@ -295,28 +295,28 @@ pub(super) fn socket(
     let entry = match entry {
         Ok(entry) => entry,
         Err(Hidden::NotThere) => {
-            return Finding::fine(what, format!("{name} is not there: no cofferd serves it"));
+            return Finding::fine(what, format!("{name} does not exist; cofferd is not running"));
         }
         Err(why) => return hidden(what, why),
     };
     if entry.mode & 0o007 != 0 {
-        let found = format!("everybody may use {name} ({:04o})", entry.mode);
+        let found = format!("any user can connect to {name} ({:04o})", entry.mode);
         return Finding::bad(
             what,
             found,
-            format!("chmod o= {name}: who gets in commands the cluster"),
+            format!("run 'chmod o= {name}'; anyone who can connect can control the cluster"),
         );
     }
     match connected {
-        Ok(()) => Finding::fine(what, format!("{name}, {:04o}, answers", entry.mode)),
+        Ok(()) => Finding::fine(what, format!("{name}, {:04o}, accepting connections", entry.mode)),
         Err(Hidden::NotAllowed) => Finding {
-            cure: "root may, and members of the group coffer: they command the cluster".to_owned(),
-            ..Finding::unseen(what, format!("{name} is not for this user"))
+            cure: "only root and the coffer group can connect, since the socket controls the cluster".to_owned(),
+            ..Finding::unseen(what, format!("this user cannot access {name}"))
         },
         Err(Hidden::NotThere | Hidden::Failed(_)) => Finding::bad(
             what,
-            format!("nobody answers at {name}"),
-            "start cofferd: systemctl start coffer; then see its log",
+            format!("cannot connect to {name}"),
+            "start cofferd with 'systemctl start coffer', then check its log",
         ),
     }
 }
@@ -333,12 +333,12 @@ mod tests {
         assert_eq!(
             finding.cure.is_empty(),
             grade == Grade::Fine,
-            "a cure where one is due: {finding:?}"
+            "expected a hint exactly when there is a problem: {finding:?}"
         );
     }
 
     #[test]
-    fn a_kernel_is_judged_by_what_live_secrets_need() {
+    fn grades_kernel_version() {
         for (release, grade) in [
             ("6.15.0", Grade::Fine),
             ("6.18.44-generic", Grade::Fine),
@@ -354,37 +354,37 @@ mod tests {
     }
 
     #[test]
-    fn limits_are_judged_by_what_the_daemon_takes() {
+    fn grades_resource_limits() {
         let limit = |value| Limit { value, is_daemons: true };
-        judged(locked_memory((limit(None), false)), Grade::Fine, "not limited");
+        judged(locked_memory((limit(None), false)), Grade::Fine, "unlimited");
         judged(locked_memory((limit(Some(8 << 20)), true)), Grade::Fine, "root");
-        judged(locked_memory((limit(Some(8 << 20)), false)), Grade::Poor, "8192 KiB, for cofferd");
+        judged(locked_memory((limit(Some(8 << 20)), false)), Grade::Poor, "8192 KiB for cofferd");
         judged(locked_memory((limit(Some(128 << 20)), false)), Grade::Fine, "128 MiB");
-        judged(descriptors(limit(Some(1_024))), Grade::Poor, "1024, for cofferd");
+        judged(descriptors(limit(Some(1_024))), Grade::Poor, "1024 for cofferd");
         judged(descriptors(Limit { value: Some(65_536), is_daemons: false }), Grade::Fine, "shell");
         judged(swap(Some(&[])), Grade::Fine, "none");
         judged(swap(Some(&["/dev/sda2".to_owned()])), Grade::Poor, "/dev/sda2");
         judged(swap(None), Grade::Unseen, "/proc/swaps");
-        judged(user_namespaces(0), Grade::Poor, "may not");
-        judged(user_namespaces(9), Grade::Fine, "may make");
+        judged(user_namespaces(0), Grade::Poor, "cannot create");
+        judged(user_namespaces(9), Grade::Fine, "can create");
         judged(core_dumps(Some("|/usr/lib/x")), Grade::Fine, "program");
     }
 
     #[test]
-    fn a_clock_is_right_when_it_is_kept_and_not_long_past() {
+    fn grades_clock_sync_and_plausibility() {
         let now = CLOCK_LEAST_SECS + 1;
-        judged(clock((Some(true), now)), Grade::Fine, "kept");
-        judged(clock((Some(false), now)), Grade::Poor, "not synchronised");
-        judged(clock((None, now)), Grade::Unseen, "does not say");
-        judged(clock((Some(true), 86_400)), Grade::Bad, "long past");
+        judged(clock((Some(true), now)), Grade::Fine, "synchronized");
+        judged(clock((Some(false), now)), Grade::Poor, "not synchronized");
+        judged(clock((None, now)), Grade::Unseen, "does not report");
+        judged(clock((Some(true), 86_400)), Grade::Bad, "far in the past");
     }
 
     #[test]
-    fn a_disk_is_judged_by_room_kind_and_speed() {
+    fn grades_disk_space_type_and_latency() {
         judged(space(Ok(1 << 40)), Grade::Fine, "MiB free");
         judged(space(Ok(500 << 20)), Grade::Poor, "500 MiB");
         judged(space(Ok(1 << 20)), Grade::Bad, "writes are refused");
-        judged(space(Err(Hidden::NotAllowed)), Grade::Unseen, "not for this user");
+        judged(space(Err(Hidden::NotAllowed)), Grade::Unseen, "permission denied");
         for (kind, grade) in [
             ("ext4", Grade::Fine),
             ("tmpfs", Grade::Bad),
@@ -401,39 +401,39 @@ mod tests {
         judged(flush(took(1)), Grade::Fine, "1.0ms");
         judged(flush(took(30)), Grade::Poor, "30.0ms");
         judged(flush(took(900)), Grade::Bad, "900.0ms");
-        judged(flush(took(5_000)), Grade::Bad, "the disk hangs");
+        judged(flush(took(5_000)), Grade::Bad, "the disk is not responding");
     }
 
     #[test]
-    fn a_port_and_paths_are_judged_by_who_has_them() {
+    fn grades_port_state_directory_and_socket() {
         let addr = "0.0.0.0:2377".parse().unwrap();
         judged(port(Port::Free, addr), Grade::Fine, "free");
-        judged(port(Port::Daemons(7), addr), Grade::Fine, "runs as 7");
-        judged(port(Port::Taken, addr), Grade::Bad, "no cofferd runs");
+        judged(port(Port::Daemons(7), addr), Grade::Fine, "cofferd (process 7)");
+        judged(port(Port::Taken, addr), Grade::Bad, "cofferd is not running");
         let dockerd = Port::Others(8, "dockerd".to_owned());
         judged(port(dockerd, addr), Grade::Fine, "use 2378");
         let other = Port::Others(8, "nginx".to_owned());
-        judged(port(other, addr), Grade::Bad, "is taken by nginx (process 8)");
-        judged(port(Port::PerhapsDaemons(7), addr), Grade::Unseen, "perhaps by cofferd");
-        judged(port(Port::NoSuchAddress("x".into()), addr), Grade::Bad, "nothing can listen");
+        judged(port(other, addr), Grade::Bad, "is in use by nginx (process 8)");
+        judged(port(Port::PerhapsDaemons(7), addr), Grade::Unseen, "possibly by cofferd");
+        judged(port(Port::NoSuchAddress("x".into()), addr), Grade::Bad, "cannot listen");
         let path = Path::new("/p");
         let entry = |mode, uid, is_own| Ok(Entry { mode, uid, is_link: false, is_own });
         judged(state_dir(path, entry(0o700, 0, true)), Grade::Fine, "/p, 0700");
-        judged(state_dir(path, entry(0o750, 0, true)), Grade::Bad, "open to others (0750)");
+        judged(state_dir(path, entry(0o750, 0, true)), Grade::Bad, "accessible to other users (0750)");
         judged(state_dir(path, entry(0o700, 33, false)), Grade::Bad, "user 33");
-        judged(state_dir(path, Err(Hidden::NotThere)), Grade::Fine, "not there yet");
-        judged(state_dir(path, Err(Hidden::NotAllowed)), Grade::Unseen, "this user");
+        judged(state_dir(path, Err(Hidden::NotThere)), Grade::Fine, "does not exist yet");
+        judged(state_dir(path, Err(Hidden::NotAllowed)), Grade::Unseen, "permission denied");
         let link = Entry { mode: 0o777, uid: 0, is_link: true, is_own: true };
-        judged(state_dir(path, Ok(link)), Grade::Bad, "a link");
-        judged(socket(path, entry(0o660, 0, true), Ok(())), Grade::Fine, "answers");
-        judged(socket(path, entry(0o666, 0, true), Ok(())), Grade::Bad, "everybody");
+        judged(state_dir(path, Ok(link)), Grade::Bad, "a symlink");
+        judged(socket(path, entry(0o660, 0, true), Ok(())), Grade::Fine, "accepting connections");
+        judged(socket(path, entry(0o666, 0, true), Ok(())), Grade::Bad, "any user");
         judged(
             socket(path, entry(0o660, 0, true), Err(Hidden::NotAllowed)),
             Grade::Unseen,
-            "not for",
+            "cannot access",
         );
         let failed = Err(Hidden::Failed("refused".into()));
-        judged(socket(path, entry(0o600, 0, true), failed), Grade::Bad, "nobody answers");
-        judged(socket(path, Err(Hidden::NotThere), Ok(())), Grade::Fine, "not there");
+        judged(socket(path, entry(0o600, 0, true), failed), Grade::Bad, "cannot connect");
+        judged(socket(path, Err(Hidden::NotThere), Ok(())), Grade::Fine, "does not exist");
     }
 }

@@ -1,4 +1,4 @@
-//! Looking: what the kernel and the file system say. Nothing is judged here, and nothing is left behind.
+//! Probes of the kernel and file system. They only gather facts and leave nothing behind.
 
 use std::net::{SocketAddr, TcpListener};
 use std::os::unix::fs::MetadataExt;
@@ -15,10 +15,10 @@ use crate::clock;
 
 const DAEMON: &str = "cofferd";
 
-/// What was not seen, and why.
+/// An error that prevented a check.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Hidden {
-    /// This user may not.
+    /// The current user lacks permission.
     NotAllowed,
     NotThere,
     Failed(String),
@@ -44,13 +44,13 @@ pub(super) fn kernel() -> String {
     rustix::system::uname().release().to_string_lossy().into_owned()
 }
 
-/// Whether the device opens.
+/// Checks that `/dev/fuse` can be opened.
 pub(super) fn fuse() -> Result<(), Hidden> {
     fs::File::options().read(true).write(true).open("/dev/fuse")?;
     Ok(())
 }
 
-/// How many user namespaces there may be, for whoever is not root; 0 also where something forbids them.
+/// Returns the user namespace limit, or 0 if another setting forbids them. Returns `None` for root.
 pub(super) fn user_namespaces() -> Option<u64> {
     if rustix::process::geteuid().is_root() {
         return None;
@@ -61,7 +61,7 @@ pub(super) fn user_namespaces() -> Option<u64> {
     if is_forbidden { Some(0) } else { setting("/proc/sys/user/max_user_namespaces") }
 }
 
-/// A limit of a daemon that runs.
+/// Reads a resource limit of the running daemon.
 fn limit_of_daemon(name: &str) -> Option<Limit> {
     let limits = fs::read_to_string(format!("/proc/{}/limits", daemon()?)).ok()?;
     let line = limits.lines().find_map(|line| line.strip_prefix(name))?;
@@ -70,7 +70,7 @@ fn limit_of_daemon(name: &str) -> Option<Limit> {
     Some(Limit { value, is_daemons: true })
 }
 
-/// A limit in bytes or descriptors, none if there is none; and whether it is a running daemon's own.
+/// A resource limit (`None` if unlimited), and whether it was read from a running daemon.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Limit {
     pub(super) value: Option<u64>,
@@ -84,7 +84,7 @@ fn limit(name: &str, resource: Resource) -> Limit {
     })
 }
 
-/// Memory that may be locked. Root is not bound by it.
+/// Returns the locked memory limit, and whether the user is root and therefore exempt.
 pub(super) fn locked_memory() -> (Limit, bool) {
     let is_root = rustix::process::geteuid().is_root();
     (limit("Max locked memory", Resource::Memlock), is_root)
@@ -94,7 +94,7 @@ pub(super) fn descriptors() -> Limit {
     limit("Max open files", Resource::Nofile)
 }
 
-/// Where the kernel may swap to.
+/// Returns the active swap devices and files.
 pub(super) fn swap() -> Option<Vec<String>> {
     let text = fs::read_to_string("/proc/swaps").ok()?;
     let place = |line: &str| line.split_whitespace().next().map(str::to_owned);
@@ -106,25 +106,25 @@ pub(super) fn core_pattern() -> Option<String> {
     Some(text.trim().to_owned())
 }
 
-/// Whether the clock is kept, and seconds since 1970.
+/// Returns whether the clock is synchronized, and the Unix time in seconds.
 pub(super) fn clock() -> (Option<bool>, i64) {
     (coffer_memory::sys::clock_is_kept().ok(), clock::now_ns() / 1_000_000_000)
 }
 
-/// The directory itself, or the nearest one above it that is there.
+/// Returns `path` if it exists, or else its nearest existing ancestor.
 pub(super) fn nearest(path: &Path) -> PathBuf {
     let path = std::path::absolute(path).unwrap_or_else(|_| path.to_owned());
     let there = path.ancestors().find(|path| path.exists());
     there.unwrap_or_else(|| Path::new("/")).to_owned()
 }
 
-/// Free bytes.
+/// Returns the free space in bytes.
 pub(super) fn space(state_dir: &Path) -> Result<u64, Hidden> {
     let disk = rustix::fs::statvfs(nearest(state_dir))?;
     Ok(disk.f_bavail.saturating_mul(disk.f_frsize))
 }
 
-/// The file system's kind: of the mount with the directory's own device.
+/// Returns the directory's file system type, by finding the mount with the same device.
 pub(super) fn file_system(state_dir: &Path) -> Option<String> {
     let device = fs::metadata(nearest(state_dir)).ok()?.dev();
     let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
@@ -136,17 +136,17 @@ pub(super) fn file_system(state_dir: &Path) -> Option<String> {
     })
 }
 
-/// Who has the port.
+/// The status of the node port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Port {
     Free,
-    /// A daemon has it.
+    /// In use by `cofferd`.
     Daemons(u32),
-    /// Another program has it.
+    /// In use by another program.
     Others(u32, String),
-    /// A daemon runs. Whether it is the one that has the port, this user does not see.
+    /// In use while `cofferd` is running, but this user cannot see which process owns it.
     PerhapsDaemons(u32),
-    /// It is taken, and no daemon runs that this user sees.
+    /// In use, and no `cofferd` is visible to this user.
     Taken,
     NoSuchAddress(String),
 }
@@ -163,7 +163,8 @@ pub(super) fn port(addr: SocketAddr) -> Port {
     }
 }
 
-/// The process that listens there, and its name. Those of other users only root sees.
+/// Returns the PID and name of the process listening on `addr`. Only root can see other users'
+/// sockets.
 fn port_holder(addr: SocketAddr) -> Option<(u32, String)> {
     let tables = ["/proc/net/tcp", "/proc/net/tcp6"];
     let tables = tables.map(|path| fs::read_to_string(path).unwrap_or_default());
@@ -186,12 +187,12 @@ fn name_of(pid: u32) -> Option<String> {
     Some(fs::read_to_string(format!("/proc/{pid}/comm")).ok()?.trim().to_owned())
 }
 
-/// A `cofferd` that runs here.
+/// Returns the PID of a running `cofferd`.
 fn daemon() -> Option<u32> {
     processes().find(|pid| name_of(*pid).is_some_and(|name| name == DAEMON))
 }
 
-/// What stands at a path.
+/// The mode and ownership of a file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Entry {
     pub(super) mode: u32,
@@ -207,7 +208,7 @@ pub(super) fn entry(path: &Path) -> Result<Entry, Hidden> {
     Ok(Entry { mode, uid, is_link: found.is_symlink(), is_own: uid == own })
 }
 
-/// Whether somebody listens at a socket, and lets this user in.
+/// Checks that this user can connect to `socket`.
 pub(super) fn may_connect(socket: &Path) -> Result<(), Hidden> {
     rustix::fs::accessat(rustix::fs::CWD, socket, rustix::fs::Access::WRITE_OK, AtFlags::EACCESS)?;
     UnixStream::connect(socket)?;

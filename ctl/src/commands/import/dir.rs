@@ -1,4 +1,4 @@
-//! `import dir`: each regular file of a directory is a secret.
+//! `import dir`: imports each regular file in a directory as a secret.
 
 use std::ffi::{OsStr, OsString};
 use std::fs::{self, File};
@@ -18,7 +18,7 @@ use crate::human::os_error;
 use crate::limits::IMPORT_MAX;
 use crate::plaintext::Plaintext;
 
-/// Why a directory gives nothing.
+/// An error from reading the directory.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 enum DirError {
     #[error("cannot read the directory {folder}: {reason}")]
@@ -27,14 +27,14 @@ enum DirError {
     TooMany(String),
 }
 
-/// What an entry is that is no value.
+/// The reason that a directory entry was not imported.
 #[derive(Debug, PartialEq, Eq)]
 enum Passed {
     Skipped(&'static str),
     Failed(String),
 }
 
-/// Imports all files, each by itself.
+/// Imports each file independently.
 pub(super) async fn import(host: &Host, args: &ImportArgs, path: &Path) -> Result<(), Failure> {
     let shown = path.display().to_string();
     let unreadable = |error: io::Error| {
@@ -69,7 +69,8 @@ pub(super) async fn import(host: &Host, args: &ImportArgs, path: &Path) -> Resul
     target.finish(&shown)
 }
 
-/// In their order; one more than may be is enough to know.
+/// Returns the sorted entry names. Reads at most one more than the limit, which is enough to detect
+/// an excess.
 fn names_in(path: &Path) -> io::Result<Vec<OsString>> {
     let entries = fs::read_dir(path)?.take(IMPORT_MAX + 1);
     let mut names: Vec<OsString> =
@@ -78,22 +79,23 @@ fn names_in(path: &Path) -> io::Result<Vec<OsString>> {
     Ok(names)
 }
 
-/// Opens a regular file, also through links that stay in the directory, as those of a mounted secret do.
+/// Opens a regular file. Follows symlinks that stay inside the directory, since mounted secrets use
+/// them.
 fn open(folder: &File, name: &OsStr) -> Result<File, Passed> {
     if name.as_encoded_bytes().starts_with(b".") {
         return Err(Passed::Skipped("a hidden file"));
     }
-    // Nobody may be at the other end of a pipe.
+    // Use `NONBLOCK` so that a FIFO without a writer does not hang the open.
     let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NONBLOCK | OFlags::NOCTTY;
     let file = match openat2(folder, name, flags, Mode::empty(), ResolveFlags::BENEATH) {
         Ok(file) => File::from(file),
-        Err(Errno::XDEV) => return Err(Passed::Skipped("a link that leads out of the directory")),
+        Err(Errno::XDEV) => return Err(Passed::Skipped("a symlink that points outside the directory")),
         Err(Errno::NXIO) => return Err(Passed::Skipped("not a regular file")),
         Err(error) => return Err(Passed::Failed(os_error(&io::Error::from(error)))),
     };
     match file.metadata() {
         Ok(found) if found.is_file() => Ok(file),
-        Ok(found) if found.is_dir() => Err(Passed::Skipped("a directory: import it by itself")),
+        Ok(found) if found.is_dir() => Err(Passed::Skipped("a directory: import it separately")),
         Ok(_) => Err(Passed::Skipped("not a regular file")),
         Err(error) => Err(Passed::Failed(os_error(&error))),
     }
@@ -108,7 +110,7 @@ mod tests {
     use crate::chance;
 
     #[test]
-    fn files_are_opened_and_nothing_outside_the_directory() {
+    fn opens_only_regular_files_inside_directory() {
         let path = std::env::temp_dir().join(format!("coffer-import-{}", chance::hex::<8>()));
         fs::create_dir_all(path.join("inner")).unwrap();
         for (name, text) in [("plain", "a"), (".hidden", "b"), ("inner/file", "c")] {
@@ -128,9 +130,9 @@ mod tests {
             ("plain", Ok("a".to_owned())),
             ("in", Ok("c".to_owned())),
             (".hidden", skipped("a hidden file")),
-            ("inner", skipped("a directory: import it by itself")),
-            ("out", skipped("a link that leads out of the directory")),
-            ("up", skipped("a link that leads out of the directory")),
+            ("inner", skipped("a directory: import it separately")),
+            ("out", skipped("a symlink that points outside the directory")),
+            ("up", skipped("a symlink that points outside the directory")),
             ("none", Err(Passed::Failed("no such file or directory".to_owned()))),
         ] {
             assert_eq!(read(name), expected, "{name}");

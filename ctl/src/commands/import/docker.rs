@@ -1,4 +1,4 @@
-//! `import docker`: secrets and configs of a Docker Swarm that this machine is a manager of.
+//! `import docker`: imports secrets and configs from the Docker Swarm that this machine manages.
 
 use std::io::{self, IsTerminal};
 
@@ -14,10 +14,11 @@ use crate::out;
 use crate::plaintext::{Plaintext, ReadError};
 use crate::signals::Signals;
 
-/// Secrets that one service mounts: what is read at once, some 50 MB at most, is in memory at once.
+/// The maximum number of secrets per service. A batch is held in memory, so this caps usage at
+/// about 50 MB.
 const MOUNTED_MAX: usize = 100;
 
-/// Why nothing more is imported.
+/// An error that aborts a Docker import.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 enum DockerError {
     #[error("only root can read the secrets of a container: run this with sudo")]
@@ -26,7 +27,7 @@ enum DockerError {
     Interrupted,
 }
 
-/// Imports those that are named, or all.
+/// Imports the named secrets and configs, or all of them.
 pub(super) async fn import(host: &Host, args: &ImportDockerArgs) -> Result<(), Failure> {
     let engine = Engine::parse(&args.docker_host)?;
     if !args.import.dry_run && !rustix::process::geteuid().is_root() {
@@ -39,7 +40,7 @@ pub(super) async fn import(host: &Host, args: &ImportDockerArgs) -> Result<(), F
         let is_named = |one: &Listed, name: &String| one.name.eq_ignore_ascii_case(name);
         for name in &args.names {
             if !secrets.iter().chain(&configs).any(|one| is_named(one, name)) {
-                target.fail(name.clone(), "the old swarm has nothing of this name");
+                target.fail(name.clone(), "not found in the old swarm");
             }
         }
         secrets.retain(|one| args.names.iter().any(|name| is_named(one, name)));
@@ -76,7 +77,8 @@ async fn take(
     target.take(Found { class, source, name, labels, value, note: "" }).await;
 }
 
-/// Has services mount the secrets, one after the other, and removes each before its secrets are taken in.
+/// Reads the secrets in batches through temporary services. Each service is removed before its
+/// batch is imported.
 async fn read_all(
     engine: &Engine,
     image: &str,
@@ -84,7 +86,7 @@ async fn read_all(
     target: &mut Target,
 ) -> Result<(), Failure> {
     let node_id = engine.node_id().await?;
-    // From here on, Ctrl-C does not end the program before the service is gone.
+    // Catch Ctrl-C from here on, so that the service is always removed before exiting.
     let mut signals = Signals::listen().map_err(Failure::to_start)?;
     if io::stderr().is_terminal() {
         out::error_line("Starting a service in the old swarm that mounts the secrets ...");

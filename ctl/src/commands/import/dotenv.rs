@@ -1,6 +1,7 @@
-//! The dialect of `.env` files that Docker Compose reads. Variables in values are not filled in, but told of.
+//! A parser for Docker Compose's `.env` syntax. Variable references are flagged but not expanded.
 //!
-//! Values go from the text into buffers that are wiped and never grow. Errors name lines, and nothing that stands in them.
+//! Values are copied into fixed-capacity buffers that are wiped on drop. Errors include line
+//! numbers but never file contents.
 
 use zeroize::Zeroizing;
 
@@ -8,27 +9,27 @@ use zeroize::Zeroizing;
 pub(super) struct Variable {
     pub(super) name: String,
     pub(super) line: usize,
-    /// None for a bare `NAME`, whose value the caller of Compose has.
+    /// `None` for a bare `NAME`, which Compose takes from the environment.
     pub(super) value: Option<Content>,
 }
 
-/// What stands behind the `=`.
+/// The value after the `=`.
 pub(super) struct Content {
     pub(super) text: Zeroizing<String>,
-    /// Compose would put the value of a variable into it.
+    /// Whether the value contains a reference that Compose would expand.
     pub(super) has_variable: bool,
 }
 
-/// Why a text is no such file.
+/// A syntax error in a `.env` file.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum DotenvError {
     #[error("line {0}: expected NAME=value, with letters, digits, '_', '.' and '-' in the name")]
     Name(usize),
-    #[error("line {0}: the quote that begins there does not end")]
+    #[error("line {0}: unterminated quote")]
     OpenQuote(usize),
 }
 
-/// Reads all variables, in their order.
+/// Parses all variables, in file order.
 pub(super) fn parse(text: &str) -> Result<Vec<Variable>, DotenvError> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
     let (mut rest, mut variables) = (Rest { text, line: 1 }, Vec::new());
@@ -41,14 +42,14 @@ pub(super) fn parse(text: &str) -> Result<Vec<Variable>, DotenvError> {
     Ok(variables)
 }
 
-/// What is not read yet, and the line that it begins in.
+/// The remaining input and its line number.
 struct Rest<'a> {
     text: &'a str,
     line: usize,
 }
 
 impl<'a> Rest<'a> {
-    /// Goes on behind so many bytes, and gives them.
+    /// Consumes and returns the next `bytes` bytes.
     fn take(&mut self, bytes: usize) -> &'a str {
         let (taken, rest) = self.text.split_at_checked(bytes).unwrap_or((self.text, ""));
         self.line += taken.matches('\n').count();
@@ -56,12 +57,12 @@ impl<'a> Rest<'a> {
         taken
     }
 
-    /// Goes on where the other text begins, which is the end of this one.
+    /// Advances to `end`, which must be a suffix of the remaining input.
     fn go_to(&mut self, end: &str) {
         self.take(self.text.len().saturating_sub(end.len()));
     }
 
-    /// Passes over blanks and comments. Whether anything is left.
+    /// Skips whitespace and comments, and returns whether any input remains.
     fn find_statement(&mut self) -> bool {
         loop {
             self.go_to(self.text.trim_start());
@@ -72,14 +73,14 @@ impl<'a> Rest<'a> {
         }
     }
 
-    /// The name, and whether a value follows.
+    /// Consumes a name, and returns it along with whether a value follows.
     fn take_name(&mut self) -> Result<(String, bool), DotenvError> {
         let line = self.line;
         let exported = self.text.strip_prefix("export");
         if let Some(rest) = exported.filter(|rest| rest.starts_with([' ', '\t'])) {
             self.go_to(rest.trim_start());
         }
-        // A colon does, as in YAML.
+        // A colon is also accepted as the separator, as in YAML.
         let name = self.take(self.text.find(['=', ':', '\n']).unwrap_or(self.text.len())).trim();
         let has_value = self.text.starts_with(['=', ':']);
         self.take(1);
@@ -108,7 +109,7 @@ impl<'a> Rest<'a> {
     }
 }
 
-/// Where the quote ends: at the first such character without a backslash before it.
+/// Returns the offset of the first unescaped `quote`.
 fn length_before(text: &str, quote: char) -> Option<usize> {
     let mut is_escaped = false;
     let mut letters = text.char_indices();
@@ -120,7 +121,7 @@ fn length_before(text: &str, quote: char) -> Option<usize> {
     end.map(|(at, _)| at)
 }
 
-/// In single quotes, only the quote itself can be escaped.
+/// Decodes a single-quoted value, in which only the quote itself can be escaped.
 fn literal(quoted: &str) -> Content {
     let mut content = Content::of_length(quoted.len());
     for (number, part) in quoted.split("\\'").enumerate() {
@@ -130,7 +131,7 @@ fn literal(quoted: &str) -> Content {
     content
 }
 
-/// In double quotes, a backslash before anything that it does not escape is one.
+/// Decodes a double-quoted value. Unknown escapes keep their backslash.
 fn unescaped(quoted: &str) -> Content {
     let mut content = Content::of_length(quoted.len());
     let mut rest = quoted;
@@ -144,7 +145,7 @@ fn unescaped(quoted: &str) -> Content {
     content
 }
 
-/// The letter that an escape stands for, and what is behind it.
+/// Decodes one escape sequence, returning the character and the remaining input.
 fn letter_of(escape: &str) -> Option<(char, &str)> {
     let mut letters = escape.chars();
     let letter = match letters.next()? {
@@ -170,12 +171,14 @@ fn octal(digits: &str) -> Option<(char, &str)> {
 }
 
 impl Content {
-    /// Nothing yet, and room for so many bytes: a buffer that grows leaves copies behind.
+    /// Creates an empty value with a fixed capacity, since reallocating would leave copies in
+    /// memory.
     fn of_length(bytes: usize) -> Self {
         Self { text: Zeroizing::new(String::with_capacity(bytes)), has_variable: false }
     }
 
-    /// Adds a text in which `$$` is a plain `$`, and another `$` begins a variable.
+    /// Appends `text`, in which `$$` is a literal `$` and any other `$` may start a variable
+    /// reference.
     fn push(&mut self, text: &str) {
         let mut rest = text;
         while let Some((before, behind)) = rest.split_once('$') {
@@ -199,7 +202,7 @@ mod tests {
 
     assert_not_impl_any!(Content: Debug, Display, Clone, PartialEq);
 
-    /// Names with their values; a bare name has none.
+    /// Parses `text` into name-value pairs. A bare name has no value.
     fn read(text: &str) -> Result<Vec<(String, Option<String>)>, DotenvError> {
         let variables = parse(text)?.into_iter();
         let value = |content: Content| content.text.to_string();
@@ -207,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn a_value_is_what_compose_would_read() {
+    fn values_parse_like_compose() {
         for (text, expected) in [
             ("A=b", "b"),
             ("A=", ""),
@@ -244,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn names_and_comments_stand_between_values() {
+    fn parses_bare_names_comments_and_line_numbers() {
         let text = "# one\n\nA=1\n  # two=2\nB\nexportC=3\nD.e-f='4' E=5\nF=\"6\n7\"\n#";
         let found = read(text).unwrap();
         let found: Vec<_> =
@@ -264,7 +267,7 @@ mod tests {
     }
 
     #[test]
-    fn a_variable_in_a_value_is_kept_and_told() {
+    fn variable_references_are_kept_and_flagged() {
         for (value, text, expected) in [
             ("$B", "$B", true),
             ("a${B:-c}", "a${B:-c}", true),
@@ -283,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_wrong_is_told_by_its_line_alone() {
+    fn errors_report_only_the_line_number() {
         for (text, expected) in [
             ("A=1\nhunter2!", DotenvError::Name(2)),
             ("A B=1", DotenvError::Name(1)),

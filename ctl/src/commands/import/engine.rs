@@ -1,4 +1,4 @@
-//! The Docker Engine of this machine, which is a manager of the old swarm: what is asked of it.
+//! A client for the local Docker Engine, which must be a manager of the source swarm.
 
 use std::path::PathBuf;
 
@@ -15,43 +15,43 @@ use zeroize::Zeroizing;
 use crate::client::Labels;
 use crate::http::{self, HttpError};
 
-/// The way to it.
+/// A Docker Engine, identified by its socket path.
 pub(super) struct Engine(PathBuf);
 
-/// A secret or config of the old swarm.
+/// A secret or config in the source swarm.
 pub(super) struct Listed {
     pub(super) id: String,
     pub(super) name: String,
     pub(super) labels: Labels,
-    /// A config's value. That of a secret is never told.
+    /// A config's value. Docker never returns the value of a secret.
     pub(super) data: Zeroizing<Vec<u8>>,
-    /// Why its tasks do not read what it was made with.
+    /// The reason it cannot be imported, if tasks see something other than its stored value.
     pub(super) obstacle: Option<&'static str>,
 }
 
-/// Why it gave no answer that can be used.
+/// An error from a Docker Engine request.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum EngineError {
     #[error(
-        "invalid Docker host '{0}': expected the engine of this machine, as in unix:///var/run/docker.sock"
+        "invalid Docker host '{0}': expected a local socket such as unix:///var/run/docker.sock"
     )]
     Host(String),
     #[error("the Docker Engine at {}: {reason}", .socket.display())]
     Http { socket: PathBuf, reason: HttpError },
     #[error("Error response from the Docker Engine: {text}")]
     Refused { status: StatusCode, text: String },
-    #[error("the answer of the Docker Engine is not understood")]
+    #[error("unexpected response from the Docker Engine")]
     Answer,
 }
 
 impl Engine {
-    /// Reads `--docker-host`.
+    /// Parses `--docker-host`.
     pub(super) fn parse(host: &str) -> Result<Self, EngineError> {
         let path = host.strip_prefix("unix://").filter(|path| !path.is_empty());
         path.map(|path| Self(path.into())).ok_or_else(|| EngineError::Host(host.to_owned()))
     }
 
-    /// Asks it something. Without an answer there is `Null`.
+    /// Sends a request and returns the JSON response, or `Null` if the body is empty.
     pub(super) async fn ask(
         &self,
         method: Method,
@@ -65,7 +65,7 @@ impl Engine {
             .header(USER_AGENT, http::AGENT)
             .header(CONTENT_TYPE, "application/json")
             .body(body.map_or_else(String::new, Value::to_string))
-            .expect("paths are quoted");
+            .expect("paths are percent-encoded");
         let failed = |reason| EngineError::Http { socket: self.0.clone(), reason };
         let answer = http::ask(UnixStream::connect(&self.0), request).await.map_err(failed)?;
         let said = match answer.text() {
@@ -80,14 +80,14 @@ impl Engine {
         Err(EngineError::Refused { status: answer.status, text })
     }
 
-    /// What this machine is called in the old swarm.
+    /// Returns this machine's node ID in the source swarm.
     pub(super) async fn node_id(&self) -> Result<String, EngineError> {
         let info = self.ask(Method::GET, "/info", None).await?;
         let id = info["Swarm"]["NodeID"].as_str().filter(|id| !id.is_empty());
         id.map(str::to_owned).ok_or(EngineError::Answer)
     }
 
-    /// All secrets or configs of the old swarm, in the order of their names.
+    /// Lists the source swarm's secrets or configs, sorted by name.
     pub(super) async fn list(&self, class: Class) -> Result<Vec<Listed>, EngineError> {
         let answer = self.ask(Method::GET, &format!("/{class}s"), None).await?;
         let all = answer.as_array().ok_or(EngineError::Answer)?.iter();
@@ -126,7 +126,7 @@ fn listed(value: &Value) -> Option<Listed> {
     let Object { id, spec } = Object::deserialize(value).ok()?;
     let is_set = |driver: Option<Driver>| driver.is_some_and(|driver| !driver.name.is_empty());
     let obstacle = if is_set(spec.templating) {
-        Some("a template, which every task reads otherwise: create it with --template-driver")
+        Some("it is a template that renders differently for each task: create it with --template-driver")
     } else if is_set(spec.driver) {
         Some("its value comes from a plugin: create it with --driver")
     } else {
@@ -143,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_engine_of_this_machine_is_meant() {
+    fn docker_host_must_be_a_unix_socket() {
         Engine::parse("unix:///run/docker.sock").unwrap();
         for host in ["", "unix://", "tcp://10.0.0.1:2376", "/run/docker.sock"] {
             assert_eq!(Engine::parse(host).err(), Some(EngineError::Host(host.to_owned())));
@@ -151,7 +151,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_listed_has_its_labels_and_says_what_cannot_be_read() {
+    fn listing_keeps_labels_and_flags_unimportable_objects() {
         for (spec, data, obstacle) in [
             (json!({"Name": "n", "Labels": {"a": "b"}}), "", ""),
             (json!({"Name": "n", "Labels": {"a": "b"}, "Data": "YSA9IDE="}), "a = 1", ""),

@@ -1,4 +1,4 @@
-//! `import env`: each variable of an `.env` file is a secret.
+//! `import env`: imports each variable in a `.env` file as a secret.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -16,15 +16,15 @@ use crate::human::os_error;
 use crate::limits::ENV_FILE_BYTES_MAX;
 use crate::plaintext;
 
-/// What is to be known about a value that Compose would have filled in.
-const VARIABLE: &str = "'$' was not filled in: check this value";
+/// The note for a value that Compose would have expanded.
+const VARIABLE: &str = "'$' was not expanded: check this value";
 
-/// Why a file has no variables to import.
+/// An error from reading a `.env` file.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 enum EnvError {
     #[error("cannot read {file}: {reason}")]
     Unreadable { file: String, reason: String },
-    #[error("{0} has more than {ENV_FILE_BYTES_MAX} bytes")]
+    #[error("{0} is larger than {ENV_FILE_BYTES_MAX} bytes")]
     TooLarge(String),
     #[error("{0} is not text")]
     NotText(String),
@@ -32,7 +32,7 @@ enum EnvError {
     Wrong { file: String, reason: DotenvError },
 }
 
-/// Imports all variables of a file, or none if it is not understood.
+/// Imports a file's variables. Imports nothing if the file has a syntax error.
 pub(super) async fn import(host: &Host, args: &ImportArgs, path: &Path) -> Result<(), Failure> {
     let file = path.display().to_string();
     let bytes = plaintext::read_file(path, ENV_FILE_BYTES_MAX + 1)
@@ -43,7 +43,7 @@ pub(super) async fn import(host: &Host, args: &ImportArgs, path: &Path) -> Resul
     let text = std::str::from_utf8(&bytes).map_err(|_| EnvError::NotText(file.clone()))?;
     let variables =
         dotenv::parse(text).map_err(|reason| EnvError::Wrong { file: file.clone(), reason })?;
-    // Of two with one name, the later counts.
+    // If a name appears twice, the last value wins.
     let last: BTreeMap<String, usize> =
         variables.iter().map(|variable| (variable.name.clone(), variable.line)).collect();
     let mut target = Target::open(host, args, &[Class::Secret]).await?;
@@ -51,11 +51,11 @@ pub(super) async fn import(host: &Host, args: &ImportArgs, path: &Path) -> Resul
         let Variable { name, line, value } = variable;
         let source = format!("line {line}");
         let Some(content) = value else {
-            target.skip(source, format!("{name} has no value here, but in the environment"));
+            target.skip(source, format!("{name} takes its value from the environment"));
             continue;
         };
         if let Some(later) = last.get(&name).filter(|later| **later != line) {
-            target.skip(source, format!("{name} has another value in line {later}"));
+            target.skip(source, format!("{name} is redefined on line {later}"));
             continue;
         }
         let note = if content.has_variable { VARIABLE } else { "" };

@@ -1,11 +1,12 @@
-//! Reads JSON with secrets in it where it lies: what is taken out goes into a buffer that is wiped. A library would make copies
-//! that nobody wipes, and other numbers than were written.
+//! An in-place parser for JSON that contains secrets. Extracted values go into buffers that are
+//! wiped on drop. A JSON library would leave unwiped copies and reformat numbers.
 
 use zeroize::Zeroizing;
 
 const BLANKS: [char; 4] = [' ', '\t', '\n', '\r'];
 
-/// The members of an object, names and values as they are written. `None` if it is no object, or does not end.
+/// Returns an object's members as raw name and value slices, or `None` if the input is not a
+/// complete object.
 pub(super) fn members(object: &str) -> Option<Vec<(&str, &str)>> {
     let mut rest = object.trim_matches(BLANKS).strip_prefix('{')?.strip_suffix('}')?;
     let mut members = Vec::new();
@@ -22,13 +23,13 @@ pub(super) fn members(object: &str) -> Option<Vec<(&str, &str)>> {
     Some(members)
 }
 
-/// One member of an object, as it is written.
+/// Returns the raw value of one member.
 pub(super) fn member<'a>(object: &'a str, name: &str) -> Option<&'a str> {
     let is_it = |written: &str| text(written).is_some_and(|text| *text == name);
     members(object)?.into_iter().find_map(|(written, value)| is_it(written).then_some(value))
 }
 
-/// The value at the beginning, and what is behind it and its blanks.
+/// Splits off the first value, returning it and the rest of the input.
 fn split_value(json: &str) -> Option<(&str, &str)> {
     let json = json.trim_start_matches(BLANKS);
     let (mut depth, mut is_text, mut is_escaped) = (0_usize, false, false);
@@ -54,10 +55,10 @@ fn split_value(json: &str) -> Option<(&str, &str)> {
     (is_whole && !value.is_empty()).then_some((value, behind))
 }
 
-/// What a text in quotes says.
+/// Decodes a JSON string literal.
 pub(super) fn text(written: &str) -> Option<Zeroizing<String>> {
     let mut rest = written.strip_prefix('"')?.strip_suffix('"')?;
-    // No escape is shorter than what it stands for: this never grows.
+    // Decoding never makes the text longer, so this buffer is never reallocated.
     let mut text = Zeroizing::new(String::with_capacity(rest.len()));
     while let Some((before, escape)) = rest.split_once('\\') {
         text.push_str(before);
@@ -84,7 +85,7 @@ fn letter_of(escape: &str) -> Option<(char, &str)> {
     Some((letter, letters.as_str()))
 }
 
-/// Four digits, or twice four for a letter beyond the first 65,536.
+/// Decodes a `\u` escape, which is four hex digits or a surrogate pair.
 fn unicode(digits: &str) -> Option<(char, &str)> {
     let (first, rest) = unit(digits)?;
     if let Some(letter) = char::from_u32(first.into()) {
@@ -106,7 +107,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn members_are_given_as_they_are_written() {
+    fn members_are_returned_verbatim() {
         for (object, expected) in [
             ("{}", Some(vec![])),
             (" { } \n", Some(vec![])),
@@ -132,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn no_part_of_an_answer_is_taken_for_the_whole() {
+    fn truncated_objects_are_rejected() {
         let whole = r#"{"data":{"a":"b\"{","c":[1,2]},"d":"e"}"#;
         assert!(members(whole).is_some());
         for length in 0..whole.len() {
@@ -141,7 +142,7 @@ mod tests {
     }
 
     #[test]
-    fn a_text_is_what_json_says() {
+    fn decodes_json_strings() {
         for (written, expected) in [
             (r#""""#, Some("")),
             (r#""a\"b\\c\/d""#, Some("a\"b\\c/d")),
@@ -159,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn a_member_is_found_by_its_name() {
+    fn finds_member_by_decoded_name() {
         let object = r#"{"a":1,"\u0062":{"c":2}}"#;
         assert_eq!(member(object, "b"), Some(r#"{"c":2}"#));
         assert_eq!(member(object, "c"), None);

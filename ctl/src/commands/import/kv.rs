@@ -1,5 +1,5 @@
-//! The KV engine of Vault and OpenBao in both its versions: where a secret is, what the answers say, and what its keys are
-//! called here. Asks nobody.
+//! Request paths, response parsing and name mapping for versions 1 and 2 of the Vault and OpenBao
+//! KV engine. Does no I/O.
 
 use coffer_http::quoted;
 use serde_json::Value;
@@ -7,36 +7,36 @@ use zeroize::Zeroizing;
 
 use super::json;
 
-/// Where a KV engine is mounted, and how it keeps its secrets.
+/// A KV engine's mount path and version.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Mount {
     path: String,
     layout: Layout,
 }
 
-/// What the engine calls its version.
+/// The KV engine version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Layout {
     Plain,
-    /// The second: it keeps earlier values, and says when they were deleted.
+    /// KV version 2, which keeps old values and records deletions.
     Versioned,
 }
 
-/// An answer that is of no use.
+/// An error from interpreting a Vault response.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum KvError {
     #[error(
-        "'{path}' is an engine of the type '{kind}', and only 'kv' has secrets to import: give its path with --mount"
+        "'{path}' is a '{kind}' engine, but only 'kv' engines can be imported; select one with --mount"
     )]
     OtherEngine { path: String, kind: String },
-    #[error("its answer is not understood: is it Vault or OpenBao?")]
+    #[error("unexpected response; is this a Vault or OpenBao server?")]
     Answer,
 }
 
-/// What there is at a path.
+/// The contents of a KV path.
 pub(super) enum Secret {
     Keys(Vec<Key>),
-    /// Why there is no value.
+    /// The value was deleted or destroyed; holds the reason to report.
     Gone(&'static str),
 }
 
@@ -44,23 +44,23 @@ pub(super) enum Secret {
 pub(super) struct Key {
     pub(super) name: String,
     pub(super) value: Zeroizing<String>,
-    /// It is no text, but a number, a list or the like.
+    /// Whether the value is non-string JSON, such as a number or a list.
     pub(super) is_json: bool,
 }
 
 impl Mount {
-    /// Where is said what is mounted at a path.
+    /// Returns the API path that describes the mount at `path`.
     pub(super) fn question(path: &str) -> String {
         format!("/v1/sys/internal/ui/mounts/{}", quoted(path))
     }
 
-    /// Reads the answer to that.
+    /// Parses the mount description.
     pub(super) fn parse(path: &str, answer: &str) -> Result<Self, KvError> {
         let answer: Value = serde_json::from_str(answer).map_err(|_| KvError::Answer)?;
         let mount = &answer["data"];
         let kind = mount["type"].as_str().ok_or(KvError::Answer)?;
         let path = path.to_owned();
-        // Its name before there was a second version.
+        // `generic` is the old name for KV version 1.
         if !["kv", "generic"].contains(&kind) {
             return Err(KvError::OtherEngine { path, kind: kind.to_owned() });
         }
@@ -69,7 +69,7 @@ impl Mount {
         Ok(Self { path, layout })
     }
 
-    /// Where the names in a folder are listed.
+    /// Returns the API path that lists a directory.
     pub(super) fn list(&self, folder: &str) -> String {
         let part = match self.layout {
             Layout::Plain => "",
@@ -78,7 +78,7 @@ impl Mount {
         format!("/v1/{}{part}/{}?list=true", quoted(&self.path), quoted(folder))
     }
 
-    /// Where a secret is read.
+    /// Returns the API path that reads a secret.
     pub(super) fn read(&self, secret: &str) -> String {
         let part = match self.layout {
             Layout::Plain => "",
@@ -87,7 +87,7 @@ impl Mount {
         format!("/v1/{}{part}/{}", quoted(&self.path), quoted(secret))
     }
 
-    /// What such an answer has in it. A deleted value has one, too.
+    /// Parses a read response, including one for a deleted value.
     pub(super) fn secret(&self, answer: &str) -> Option<Secret> {
         let data = json::member(answer, "data")?;
         match self.layout {
@@ -118,23 +118,23 @@ fn keys(object: &str) -> Option<Vec<Key>> {
     json::members(object)?.into_iter().map(key).collect()
 }
 
-/// The names in a folder; those of folders end with a slash.
+/// Parses a list response. Directory names end with a slash.
 pub(super) fn names(answer: &str) -> Option<Vec<String>> {
     let answer: Value = serde_json::from_str(answer).ok()?;
     let names = answer["data"]["keys"].as_array()?.iter();
     names.map(|name| name.as_str().map(str::to_owned)).collect()
 }
 
-/// What a refusal says, if it says anything.
+/// Extracts the message from an error response, if there is one.
 pub(super) fn refusal(answer: &str) -> Option<String> {
     let answer: Value = serde_json::from_str(answer).ok()?;
     let said: Vec<&str> = answer["errors"].as_array()?.iter().filter_map(Value::as_str).collect();
-    // Some come in several lines, with blanks before them.
+    // Collapse indented, multi-line messages into one line.
     let words: Vec<&str> = said.iter().flat_map(|text| text.split_whitespace()).collect();
     (!words.is_empty()).then(|| words.join(" "))
 }
 
-/// What a key of a secret is called here: by both their names, with a '-' for all that names here do not have.
+/// Builds a Coffer secret name from a path and a key, replacing invalid characters with `-`.
 pub(super) fn name_of(secret: &str, key: &str) -> String {
     let letter = |letter: char| {
         let is_fine = letter.is_ascii_alphanumeric() || "-_.".contains(letter);
@@ -162,7 +162,7 @@ mod tests {
     }
 
     #[test]
-    fn each_version_has_its_paths() {
+    fn api_paths_depend_on_kv_version() {
         for (answer, list, read) in [
             (PLAIN, "/v1/kv/a%20b/?list=true", "/v1/kv/a%20b/c"),
             (VERSIONED, "/v1/kv/metadata/a%20b/?list=true", "/v1/kv/data/a%20b/c"),
@@ -177,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn an_answer_gives_the_keys_of_a_secret() {
+    fn parses_keys_from_read_response() {
         let data = r#"{"user":"a","pass":"b\n\u003c","port":5432,"big":1e400,"on":true,"more":{"x":["y"]},"none":null}"#;
         let versioned = format!(
             r#"{{"request_id":"r","data":{{"data":{data},"metadata":{{"destroyed":false,"version":3}}}}}}"#
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn a_deleted_value_is_told_from_a_broken_answer() {
+    fn deleted_value_differs_from_malformed_response() {
         let gone = |metadata: &str| {
             let answer = format!(r#"{{"data":{{"data":null,"metadata":{metadata}}}}}"#);
             match mount(VERSIONED).secret(&answer) {
@@ -224,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn lists_and_refusals_are_read() {
+    fn parses_list_and_error_responses() {
         let listed = names(r#"{"data":{"keys":["a","b/"]}}"#);
         assert_eq!(listed, Some(vec!["a".to_owned(), "b/".to_owned()]));
         assert_eq!(names(r#"{"data":{"keys":[1]}}"#), None);
@@ -234,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_has_the_path_and_the_key() {
+    fn name_combines_path_and_key() {
         for (secret, key, expected) in [
             ("db", "password", "db-password"),
             ("app/db", "pass word", "app-db-pass-word"),

@@ -1,7 +1,8 @@
-//! A service of the old swarm that mounts secrets and sleeps, while root reads them out of its container.
+//! A temporary service in the source swarm that mounts secrets and sleeps while root reads them
+//! from its container.
 //!
-//! They never go through its output: a Docker Engine writes that to its disk. Nobody in the container can read them: its process
-//! is not root, and they are root's.
+//! The values never pass through the container's output, which Docker writes to disk. The container
+//! cannot read them either, because they belong to root and its process is unprivileged.
 
 use std::fs::File;
 use std::io;
@@ -20,54 +21,53 @@ use crate::human::os_error;
 use crate::limits::POLL_EVERY;
 use crate::plaintext::{Plaintext, ReadError};
 
-/// It may have to fetch its image first.
+/// The startup timeout, which allows for pulling the image.
 const START_DEADLINE: Duration = Duration::from_mins(3);
 
-/// If nobody can remove it, it ends by itself.
+/// How long the task sleeps. It then exits on its own, in case the service could not be removed.
 const SLEEPS_SECS: u32 = 600;
 
-/// Nobody: no user of the container owns a secret.
+/// The `nobody` user, which does not own any of the secrets.
 const USER: &str = "65534:65534";
 
-/// Such a service.
+/// A temporary service that mounts a batch of secrets.
 pub(super) struct OneTimeService<'a> {
     engine: &'a Engine,
     name: String,
     secrets: &'a [Listed],
 }
 
-/// Why its secrets cannot be read.
+/// An error from reading secrets through the temporary service.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum ServiceError {
     #[error(transparent)]
     Engine(#[from] EngineError),
-    #[error("the service that mounts the secrets does not run: {0}")]
+    #[error("the service that mounts the secrets is not running: {0}")]
     Ended(String),
     #[error(
-        "the service that mounts the secrets does not run after {minutes} minutes: it is {0}; \
-         name an image that this machine has with --image",
+        "the service that mounts the secrets did not start within {minutes} minutes (state: {0}); use --image to choose an image that is already on this machine",
         minutes = START_DEADLINE.as_secs() / 60
     )]
     Late(String),
     #[error(
-        "cannot look into the container that has the secrets: {0}; is its Docker Engine on this machine?"
+        "cannot access the container that mounts the secrets: {0}; is its Docker Engine on this machine?"
     )]
     Process(String),
 }
 
-/// How its only task stands.
+/// The status of the service's only task.
 #[derive(Debug, PartialEq, Eq)]
 enum Standing {
-    /// By the number of its process.
+    /// Running with this PID.
     Runs(u64),
-    /// In its own word.
+    /// Still starting, with Docker's name for the state.
     Comes(String),
-    /// It will not run any more, or not without help.
+    /// Stopped, or unable to start without intervention.
     Ended(String),
 }
 
 impl<'a> OneTimeService<'a> {
-    /// Not made yet.
+    /// Prepares a service without creating it.
     pub(super) fn of(engine: &'a Engine, secrets: &'a [Listed]) -> Self {
         Self { engine, name: format!("coffer-import-{}", chance::hex::<4>()), secrets }
     }
@@ -76,14 +76,15 @@ impl<'a> OneTimeService<'a> {
         &self.name
     }
 
-    /// Makes it, to run on this machine. It must be removed whatever comes of this: the answer alone may be lost.
+    /// Creates the service on this machine. The caller must remove it even if this fails, since
+    /// only the response may have been lost.
     pub(super) async fn create(&self, image: &str, node_id: &str) -> Result<(), ServiceError> {
         let spec = specification(&self.name, image, node_id, self.secrets);
         self.engine.ask(Method::POST, "/services/create", Some(&spec)).await?;
         Ok(())
     }
 
-    /// Waits for it, and reads all secrets, in their order.
+    /// Waits for the task to start, and then reads the secrets in order.
     pub(super) async fn read(&self) -> Result<Vec<Result<Plaintext, ReadError>>, ServiceError> {
         let process = self.process().await?;
         let root = File::open(format!("/proc/{process}/root"))
@@ -94,7 +95,7 @@ impl<'a> OneTimeService<'a> {
         Ok(self.secrets.iter().map(read).collect())
     }
 
-    /// Removes it, and with it its container.
+    /// Removes the service and its container.
     pub(super) async fn remove(&self) -> Result<(), EngineError> {
         let path = format!("/services/{}", self.name);
         match self.engine.ask(Method::DELETE, &path, None).await {
@@ -120,7 +121,8 @@ impl<'a> OneTimeService<'a> {
     }
 }
 
-/// Secrets are mounted under their IDs: if the process is another one, by a number of another machine, it has no such file.
+/// Builds the service spec. Secrets are mounted under their IDs, so that if the PID comes from
+/// another machine, the unrelated local process has no matching files.
 fn specification(name: &str, image: &str, node_id: &str, secrets: &[Listed]) -> Value {
     let mount = |secret: &Listed| {
         json!({
@@ -155,7 +157,7 @@ fn standing(tasks: &Value) -> Standing {
     let process = status["ContainerStatus"]["PID"].as_u64().filter(|process| *process > 0);
     match (state, process, error) {
         ("running", Some(process), _) => Standing::Runs(process),
-        // No node may run it: this machine is drained, for example.
+        // The task cannot be scheduled, for example because this node is drained.
         ("pending", _, Some(error)) => Standing::Ended(error),
         ("complete" | "shutdown" | "failed" | "rejected" | "remove" | "orphaned", _, error) => {
             Standing::Ended(error.unwrap_or_else(|| state.to_owned()))
@@ -164,7 +166,7 @@ fn standing(tasks: &Value) -> Standing {
     }
 }
 
-/// Opens a secret of a container, whose own links lead nowhere else.
+/// Opens a container's secret, resolving symlinks within the container's root.
 fn open(root: &File, id: &str) -> io::Result<File> {
     let flags = OFlags::RDONLY | OFlags::CLOEXEC;
     let path = format!("run/secrets/{id}");
@@ -176,7 +178,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_task_is_waited_for_until_it_runs_or_cannot() {
+    fn classifies_task_as_starting_running_or_stopped() {
         let task = |status: Value| standing(&json!([{"Status": status}]));
         let comes = |state: &str| Standing::Comes(state.to_owned());
         let ended = |reason: &str| Standing::Ended(reason.to_owned());
@@ -196,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn the_service_runs_here_once_and_writes_no_log() {
+    fn service_runs_locally_without_restarts_or_logs() {
         let secret = Listed {
             id: "s1".to_owned(),
             name: "db".to_owned(),

@@ -1,4 +1,4 @@
-//! What came of each value: told as a table with a sum below it, or in the form that was asked for.
+//! The import report, printed as a table with totals or in a custom format.
 
 use std::collections::BTreeMap;
 
@@ -17,24 +17,24 @@ const COLUMNS: &[Column] = &[
     hidden("Kind", "KIND"),
 ];
 
-/// What came of one value, in the order in which they are summed up.
+/// The outcome for one value. Totals are printed in this order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Outcome {
-    /// It would be created.
+    /// Would be created, but this is a dry run.
     New,
     Created,
     Rotated,
-    /// It has this value already.
+    /// Already has this value.
     Same,
-    /// It is there, with whatever value, and was left alone.
+    /// Already exists and was not compared or changed.
     Exists,
     /// There was no value.
     Skipped,
-    /// There was a value, and it is not in Coffer.
+    /// There was a value, but it could not be imported.
     Failed,
 }
 
-/// One value.
+/// The report entry for one value.
 pub(super) struct Line {
     pub(super) class: Class,
     pub(super) source: String,
@@ -43,7 +43,7 @@ pub(super) struct Line {
     pub(super) detail: String,
 }
 
-/// All of them, in the order in which they were found.
+/// All report entries, in the order found.
 #[derive(Default)]
 pub(super) struct Report(Vec<Line>);
 
@@ -70,7 +70,7 @@ impl Report {
         self.0.is_empty()
     }
 
-    /// How many values are not in Coffer.
+    /// Returns the number of values that failed to import.
     pub(super) fn failures(&self) -> usize {
         self.0.iter().filter(|line| line.outcome == Outcome::Failed).count()
     }
@@ -88,7 +88,7 @@ impl Report {
         Listing { columns: COLUMNS, rows: self.0.iter().map(row).collect() }
     }
 
-    /// `3 created, 1 failed`.
+    /// Returns the totals, such as `3 created, 1 failed`.
     fn sum(&self) -> String {
         let mut counts = BTreeMap::new();
         for line in &self.0 {
@@ -116,7 +116,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_report_is_a_table_and_its_sum() {
+    fn report_renders_table_and_totals() {
         let mut report = Report::default();
         for (source, name, outcome, detail) in [
             ("line 1", "A", Outcome::Created, ""),

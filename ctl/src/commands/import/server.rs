@@ -1,4 +1,4 @@
-//! The server that Vault or OpenBao runs on: where it is, and how it is asked.
+//! An HTTP client for a Vault or OpenBao server.
 
 use std::io;
 
@@ -10,17 +10,17 @@ use tokio_rustls::TlsConnector;
 
 use crate::http::{self, Answer, HttpError};
 
-/// A server, and what it is asked with.
+/// A server's address and credentials.
 pub(super) struct Server {
     pub(super) address: Address,
     /// None for plain HTTP.
     pub(super) tls: Option<TlsConnector>,
-    /// Marked as a secret, so that nothing shows it.
+    /// Marked as sensitive so that it is never printed.
     pub(super) token: HeaderValue,
     pub(super) namespace: Option<HeaderValue>,
 }
 
-/// `https://HOST:PORT/PREFIX`, in its parts.
+/// A parsed `https://HOST:PORT/PREFIX` URL.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Address {
     pub(super) is_encrypted: bool,
@@ -30,13 +30,13 @@ pub(super) struct Address {
     prefix: String,
 }
 
-/// An address that cannot be used. It is not shown: somebody may have put a password into it.
+/// The error for an invalid address. It omits the address, which might contain a password.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[error("invalid address: expected a URL such as https://vault:8200, without a user")]
+#[error("invalid address: expected a URL such as https://vault:8200, without credentials")]
 pub(super) struct AddressError;
 
 impl Address {
-    /// Reads `--address`.
+    /// Parses `--address`.
     pub(super) fn parse(text: &str) -> Result<Self, AddressError> {
         Self::of(text).ok_or(AddressError)
     }
@@ -61,7 +61,7 @@ impl Address {
         })
     }
 
-    /// Whether it is this machine, whose own connections nobody else reads.
+    /// Returns whether this is a loopback address, whose traffic never crosses the network.
     pub(super) fn is_here(&self) -> bool {
         let ip = self.host.parse::<std::net::IpAddr>();
         self.host == "localhost" || ip.is_ok_and(|ip| ip.is_loopback())
@@ -69,7 +69,7 @@ impl Address {
 }
 
 impl Server {
-    /// Asks for something, by a path that is quoted.
+    /// Sends a GET request. `path` must already be percent-encoded.
     pub(super) async fn get(&self, path: &str) -> Result<Answer, HttpError> {
         let Address { authority, host, port, prefix, .. } = &self.address;
         let mut request = Request::get(format!("{prefix}{path}"))
@@ -80,7 +80,7 @@ impl Server {
         if let Some(namespace) = &self.namespace {
             request = request.header("X-Vault-Namespace", namespace);
         }
-        let request = request.body(String::new()).expect("the path is quoted");
+        let request = request.body(String::new()).expect("the path is percent-encoded");
         let connecting = TcpStream::connect((host.as_str(), *port));
         let Some(tls) = &self.tls else { return http::ask(connecting, request).await };
         let shaking = async {
@@ -96,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_address_is_a_url_of_http() {
+    fn address_must_be_http_or_https_url() {
         let address = |is_encrypted, authority: &str, host: &str, port, prefix: &str| Address {
             is_encrypted,
             authority: authority.to_owned(),
@@ -120,7 +120,7 @@ mod tests {
     }
 
     #[test]
-    fn this_machine_is_known_by_its_names() {
+    fn recognizes_loopback_addresses() {
         for (text, expected) in [
             ("http://localhost:1", true),
             ("http://127.3.2.1", true),

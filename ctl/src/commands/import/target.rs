@@ -1,4 +1,4 @@
-//! Takes values in, one by one: a value that cannot be taken does not stop the others.
+//! Imports values one at a time, so that one failure does not stop the rest.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,20 +14,20 @@ use crate::listing::Format;
 use crate::out;
 use crate::plaintext::{Plaintext, ReadError};
 
-/// A value that was found elsewhere.
+/// A value read from an import source.
 pub(super) struct Found {
     pub(super) class: Class,
-    /// Where it is there.
+    /// The value's location in the source.
     pub(super) source: String,
-    /// What it is to be called here, behind the prefix.
+    /// The name to import it under, without the prefix.
     pub(super) name: String,
     pub(super) labels: Labels,
     pub(super) value: Result<Plaintext, ReadError>,
-    /// What is to be known about it.
+    /// A note for the report.
     pub(super) note: &'static str,
 }
 
-/// The cluster that they are taken into, and what was said about how.
+/// The destination cluster and the import options.
 pub(super) struct Target {
     client: Client,
     format: Format,
@@ -35,25 +35,25 @@ pub(super) struct Target {
     labels: Labels,
     is_dry: bool,
     rotates: bool,
-    /// What was there before.
+    /// The names that existed before the import.
     existing: BTreeSet<(Class, Folded)>,
-    /// The names of this import, and where each came from.
+    /// The names used by this import, and the source of each.
     taken: BTreeMap<(Class, Folded), String>,
     report: Report,
 }
 
-/// What is to be done with a value.
+/// The action to take for a value.
 #[derive(Debug, PartialEq, Eq)]
 enum Step {
     Create,
-    /// Only if the value differs, which the daemon finds out.
+    /// Rotate if the daemon finds that the value differs.
     Rotate,
-    /// Nothing is, and this is told.
+    /// Change nothing and report this outcome.
     Tell(Outcome, &'static str),
 }
 
 impl Target {
-    /// Connects, and looks what is there already.
+    /// Connects and lists the existing objects.
     pub(super) async fn open(
         host: &Host,
         args: &ImportArgs,
@@ -79,7 +79,7 @@ impl Target {
         })
     }
 
-    /// Whether it matters what value such a secret or config has.
+    /// Returns whether importing this name requires reading its value.
     pub(super) fn needs_value(&self, class: Class, name: &str) -> bool {
         let key = (class, Folded::of(&format!("{}{name}", self.prefix)));
         match step(self.existing.contains(&key), self.is_dry, self.rotates) {
@@ -88,7 +88,7 @@ impl Target {
         }
     }
 
-    /// Takes one value in, or says why not.
+    /// Imports one value and records the outcome.
     pub(super) async fn take(&mut self, found: Found) {
         let Found { class, source, name, labels, value, note } = found;
         let name = format!("{}{name}", self.prefix);
@@ -102,12 +102,12 @@ impl Target {
         self.report.add(Line { class, source, name, outcome, detail });
     }
 
-    /// Tells of something that has no value.
+    /// Records an entry that has no value to import.
     pub(super) fn skip(&mut self, source: String, reason: impl Into<String>) {
         self.tell(source, Outcome::Skipped, reason.into());
     }
 
-    /// Tells of something whose value cannot be had.
+    /// Records an entry whose value could not be read.
     pub(super) fn fail(&mut self, source: String, reason: impl Into<String>) {
         self.tell(source, Outcome::Failed, reason.into());
     }
@@ -136,11 +136,12 @@ impl Target {
         }
     }
 
-    /// Whether the name is there already. An error says why it cannot be had.
+    /// Reserves `name` for this import and returns whether it already exists. Fails if the name is
+    /// invalid or a duplicate.
     fn place(&mut self, class: Class, name: &str, source: &str) -> Result<bool, String> {
         let key = (class, SecretName::parse(name).map_err(|error| error.to_string())?.folded());
         if let Some(other) = self.taken.get(&key) {
-            return Err(format!("the value of {other} has this name already"));
+            return Err(format!("this name is already used by {other}"));
         }
         let is_there = self.existing.contains(&key);
         self.taken.insert(key, source.to_owned());
@@ -169,14 +170,14 @@ impl Target {
         match self.client.rotate_secrets(class, values, rotation).await {
             Ok(numbers) => match numbers.first() {
                 Some(number) if *number > 0 => (Outcome::Rotated, format!("version {number}")),
-                // No number: the value is the current one already.
+                // No new version means that the value was unchanged.
                 Some(_) | None => (Outcome::Same, String::new()),
             },
             Err(error) => refused(&error),
         }
     }
 
-    /// Tells what came of all values. It is an error if any of them is not in Coffer, or if there was none.
+    /// Prints the report. Fails if any value failed, or if there was nothing to import.
     pub(super) fn finish(self, place: &str) -> Result<(), Failure> {
         if self.report.is_empty() {
             return Err(Failure::new(format_args!("there is nothing to import in {place}")));
@@ -187,9 +188,9 @@ impl Target {
         }
         match self.report.failures() {
             0 => Ok(()),
-            1 => Err(Failure::new("1 value was not imported: the report says why")),
+            1 => Err(Failure::new("1 value was not imported; see the report for details")),
             count => Err(Failure::new(format_args!(
-                "{count} values were not imported: the report says why"
+                "{count} values were not imported; see the report for details"
             ))),
         }
     }
@@ -200,8 +201,8 @@ fn step(is_there: bool, is_dry: bool, rotates: bool) -> Step {
         (false, false, _) => Step::Create,
         (false, true, _) => Step::Tell(Outcome::New, ""),
         (true, false, true) => Step::Rotate,
-        (true, true, true) => Step::Tell(Outcome::Exists, "it is rotated if its value differs"),
-        (true, _, false) => Step::Tell(Outcome::Exists, "left alone: --rotate compares its value"),
+        (true, true, true) => Step::Tell(Outcome::Exists, "would be rotated if its value differs"),
+        (true, _, false) => Step::Tell(Outcome::Exists, "not changed: pass --rotate to update it"),
     }
 }
 
@@ -214,7 +215,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_dry_run_changes_nothing_and_what_exists_is_changed_by_rotate_alone() {
+    fn action_depends_on_dry_run_and_rotate() {
         for (is_there, is_dry, rotates, expected) in [
             (false, false, false, Step::Create),
             (false, false, true, Step::Create),

@@ -1,4 +1,4 @@
-//! `import vault`: each key of each secret below a path of a KV engine.
+//! `import vault`: imports every key under a path in a KV engine.
 
 use std::env;
 use std::path::{Path, PathBuf};
@@ -21,23 +21,23 @@ use crate::human::os_error;
 use crate::limits::IMPORT_MAX;
 use crate::{out, plaintext, tls};
 
-/// Bytes of a token: those that carry all their rights in themselves have some kilobytes.
+/// The maximum token size. Self-contained tokens can be several kilobytes long.
 const TOKEN_BYTES_MAX: usize = 64 << 10;
 
-/// Why nothing is imported.
+/// An error that aborts a Vault import.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 enum VaultError {
     #[error("cannot read the token from {file}: {reason}")]
     Unreadable { file: String, reason: String },
-    #[error("a token is needed: set VAULT_TOKEN, give --token-file, or log in with 'vault login'")]
+    #[error("a token is required: set VAULT_TOKEN, pass --token-file, or run 'vault login'")]
     NoToken,
-    #[error("the token or the namespace has characters that none has")]
+    #[error("the token or namespace contains invalid characters")]
     Header,
     #[error("{address}: {reason}")]
     Server { address: String, reason: String },
 }
 
-/// Why one path gives nothing.
+/// An error from reading one path.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 enum PathError {
     #[error(transparent)]
@@ -48,7 +48,7 @@ enum PathError {
     Answer(#[from] KvError),
 }
 
-/// Imports what is at a path, and all below it.
+/// Imports a path recursively.
 pub(super) async fn import(host: &Host, args: &ImportVaultArgs) -> Result<(), Failure> {
     let server = server(args)?;
     let path = args.mount.trim_matches('/');
@@ -57,14 +57,15 @@ pub(super) async fn import(host: &Host, args: &ImportVaultArgs) -> Result<(), Fa
         VaultError::Server { address, reason }
     })?;
     let mut target = Target::open(host, &args.import, &[Class::Secret]).await?;
-    // The last is next. What ends with a slash is a folder; the whole engine is one without a name.
+    // A stack of paths to visit. A trailing slash marks a directory, and the empty path is the
+    // root.
     let mut open = first_paths(&args.path);
     let mut seen = 0;
     while let Some(path) = open.pop() {
         seen += 1;
         if seen > IMPORT_MAX {
             let reason =
-                format!("there are more than {IMPORT_MAX} paths: import the others by themselves");
+                format!("there are more than {IMPORT_MAX} paths: import the rest separately");
             target.fail(path, reason);
             break;
         }
@@ -78,16 +79,16 @@ pub(super) async fn import(host: &Host, args: &ImportVaultArgs) -> Result<(), Fa
         match read(&server, &mount, &path).await {
             Ok(Some(Secret::Keys(keys))) => take(&mut target, &path, keys).await,
             Ok(Some(Secret::Gone(reason))) => target.skip(path, reason),
-            // The path that was typed may be that of a folder alone.
+            // The requested path may be only a directory.
             Ok(None) => {}
             Err(error) => target.fail(path, error.to_string()),
         }
     }
     let typed = args.path.trim_matches('/');
-    target.finish(&format!("{path}/{typed}: the path begins behind the mount"))
+    target.finish(&format!("{path}/{typed} (the path is relative to the mount)"))
 }
 
-/// The secret of that name, and the folder.
+/// Returns the starting paths, since `typed` can name both a secret and a directory.
 fn first_paths(typed: &str) -> Vec<String> {
     let path = typed.trim_matches('/');
     match path {
@@ -104,7 +105,7 @@ async fn take(target: &mut Target, path: &str, keys: Vec<Key>) {
     for Key { name: key, value, is_json } in keys {
         let (source, name) = (format!("{path} {key}"), kv::name_of(path, &key));
         let value = value_of(&source, value);
-        let note = if is_json { "no text, but JSON, as it stands there" } else { "" };
+        let note = if is_json { "not a string: imported as raw JSON" } else { "" };
         let (class, labels) = (Class::Secret, Labels::new());
         target.take(Found { class, source, name, labels, value, note }).await;
     }
@@ -118,7 +119,7 @@ async fn find_mount(server: &Server, path: &str) -> Result<Mount, PathError> {
     Ok(Mount::parse(path, answer.text())?)
 }
 
-/// An empty folder is none.
+/// Lists a directory. Vault reports an empty directory as not found.
 async fn list(server: &Server, mount: &Mount, folder: &str) -> Result<Vec<String>, PathError> {
     let answer = server.get(&mount.list(folder)).await?;
     match answer.status {
@@ -130,11 +131,11 @@ async fn list(server: &Server, mount: &Mount, folder: &str) -> Result<Vec<String
     }
 }
 
-/// Nothing if there is no such secret.
+/// Reads a secret, or returns `None` if it does not exist.
 async fn read(server: &Server, mount: &Mount, path: &str) -> Result<Option<Secret>, PathError> {
     let answer = server.get(&mount.read(path)).await?;
     match answer.status {
-        // What was deleted is not found, but told of.
+        // A deleted secret returns 404, but the body still describes it.
         StatusCode::NOT_FOUND => Ok(mount.secret(answer.text())),
         status if status.is_success() => {
             mount.secret(answer.text()).map(Some).ok_or(PathError::Answer(KvError::Answer))
@@ -144,7 +145,7 @@ async fn read(server: &Server, mount: &Mount, path: &str) -> Result<Option<Secre
 }
 
 fn refused(status: StatusCode, answer: &str) -> PathError {
-    PathError::Refused(kv::refusal(answer).unwrap_or_else(|| format!("the answer is {status}")))
+    PathError::Refused(kv::refusal(answer).unwrap_or_else(|| format!("the server returned {status}")))
 }
 
 fn server(args: &ImportVaultArgs) -> Result<Server, Failure> {
@@ -152,7 +153,7 @@ fn server(args: &ImportVaultArgs) -> Result<Server, Failure> {
     let tls = if address.is_encrypted { Some(tls::connector(args.ca.as_deref())?) } else { None };
     if tls.is_none() && !address.is_here() {
         out::error_line(
-            "WARNING! By http:// the token and all values cross the network unencrypted.",
+            "WARNING! With http://, the token and all values cross the network unencrypted.",
         );
     }
     let header = |text: &[u8]| HeaderValue::from_bytes(text).map_err(|_| VaultError::Header);
@@ -162,7 +163,7 @@ fn server(args: &ImportVaultArgs) -> Result<Server, Failure> {
     Ok(Server { address, tls, token, namespace })
 }
 
-/// From where Vault's own command line has it, unless a file is named.
+/// Reads the token from `file`, or else from the same places as the Vault CLI.
 fn token(file: Option<&Path>) -> Result<Zeroizing<Vec<u8>>, VaultError> {
     let own = env::var("VAULT_TOKEN").map(|token| Zeroizing::new(token.into_bytes()));
     if let (None, Some(token)) = (file, own.ok().filter(|token| !token.is_empty())) {
@@ -182,7 +183,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_path_is_a_secret_and_a_folder_unless_it_says_which() {
+    fn ambiguous_path_is_tried_as_secret_and_directory() {
         for (typed, expected) in [
             ("app", &["app/", "app"][..]),
             ("/app/db", &["app/db/", "app/db"]),

@@ -1,5 +1,6 @@
-//! A person's login at a provider of OIDC: the code flow with PKCE (RFC 7636), and a redirect to this program (RFC 8252). Logins
-//! that end at a server have been tricked into giving the token to whoever sent the link; this one ends where it began.
+//! OIDC login using the authorization code flow with PKCE (RFC 7636) and a loopback redirect (RFC
+//! 8252). Flows that finish at a server can be phished into giving the token to whoever sent the
+//! link. This flow finishes on the machine that started it.
 
 use std::net::Ipv4Addr;
 use std::process::{Command, Stdio};
@@ -27,36 +28,37 @@ use crate::exit::Failure;
 use crate::human::os_error;
 use crate::{chance, out, tls};
 
-/// Time to find a password and a second factor.
+/// The time allowed for entering a password and a second factor.
 const BROWSER_PATIENCE: Duration = Duration::from_mins(5);
-/// Browsers open connections in advance, and say nothing on them.
+/// The timeout per connection. Browsers open speculative connections that never send a request.
 const REQUEST_PATIENCE: Duration = Duration::from_secs(5);
 const CONNECTIONS_MAX: usize = 16;
-/// A browser also sends the cookies of all else that runs on this machine.
+/// The request size limit. It is generous because browsers also send the cookies of every other
+/// local service.
 const REQUEST_BYTES_MAX: u64 = 64 << 10;
 
-/// Why the browser brought no code.
+/// An error from the browser step of a login.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 enum BrowserError {
     #[error("cannot listen for the browser at 127.0.0.1: {0}")]
     Listen(String),
-    #[error("the browser did not come back within 5 minutes: run the command again")]
+    #[error("the browser login did not finish within 5 minutes; run the command again")]
     Late,
     #[error("the provider refused the login: {0}")]
     Refused(String),
-    #[error("the browser came back from another provider than it was sent to")]
+    #[error("the browser redirect came from an unexpected provider")]
     OtherIssuer,
 }
 
-/// What a provider says of itself.
+/// The settings from a provider's discovery document.
 struct Endpoints {
     authorization: HttpsUrl,
     token: HttpsUrl,
-    /// Its redirects say whom they are from (RFC 9207).
+    /// Whether the provider's redirects include the `iss` parameter (RFC 9207).
     names_itself: bool,
 }
 
-/// Has the person log in with a browser, and gives the ID token for this session's key.
+/// Runs the browser login and returns an ID token bound to the session key.
 pub(super) async fn id_token(
     provider: &Issuer,
     session: &KeyDigest,
@@ -110,7 +112,8 @@ async fn discover(issuer: &str, tls: &TlsConnector) -> Result<Endpoints, Failure
     })
 }
 
-/// Without a desktop, `xdg-open` would start a browser in this terminal.
+/// Prints the URL and tries to open it. Skips `xdg-open` without a desktop, where it would start a
+/// text browser in this terminal.
 fn open(url: &str) {
     out::error_line(format_args!("Log in with a browser on this machine:\n\n    {url}\n"));
     let has_desktop = ["DISPLAY", "WAYLAND_DISPLAY"].iter().any(|name| env::var_os(name).is_some());
@@ -122,7 +125,8 @@ fn open(url: &str) {
     }
 }
 
-/// The query of the first request with this state. Any page and any user of this machine can send others.
+/// Returns the query of the first request with the expected `state`. Other requests are ignored,
+/// since any web page or local user can send them.
 async fn redirected(listener: &TcpListener, state: &str) -> io::Result<String> {
     let accepted = stream::repeat(()).then(|()| listener.accept());
     let answered = accepted.map(async |accepted| match accepted {
@@ -131,7 +135,7 @@ async fn redirected(listener: &TcpListener, state: &str) -> io::Result<String> {
     });
     let mut found =
         Box::pin(answered.buffer_unordered(CONNECTIONS_MAX).filter_map(async |one| one));
-    found.next().await.expect("connections are accepted without end")
+    found.next().await.expect("the accept stream never ends")
 }
 
 async fn answer(mut stream: TcpStream, state: &str) -> Option<String> {
@@ -142,7 +146,7 @@ async fn answer(mut stream: TcpStream, state: &str) -> Option<String> {
     let query =
         query.filter(|query| web::form_field(query, "state").is_some_and(|said| said == state));
     let (status, text) = match query {
-        Some(_) => ("200 OK", "You can close this page, and return to your terminal.\n"),
+        Some(_) => ("200 OK", "You can close this page and return to your terminal.\n"),
         None => ("404 Not Found", "This is not the login that coffer is waiting for.\n"),
     };
     let head = "Content-Type: text/plain\r\nCache-Control: no-store\r\nConnection: close";
@@ -168,7 +172,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_code_is_taken_from_the_provider_that_was_asked_alone() {
+    fn code_is_accepted_only_from_expected_issuer() {
         let refused = BrowserError::Refused(r#""access_denied" "not you\u{1b}""#.to_owned());
         for (query, names_itself, expected) in [
             ("code=a%2Fb&iss=https%3A%2F%2Fid", true, Ok("a/b".to_owned())),
@@ -182,7 +186,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn neither_a_silent_connection_nor_another_state_ends_the_wait() {
+    async fn idle_connections_and_wrong_state_are_ignored() {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.unwrap();
         let at = listener.local_addr().unwrap();
         let visit = async |state: &str| {

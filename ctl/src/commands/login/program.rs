@@ -1,4 +1,5 @@
-//! Where a job or a program finds its JWT or its token. Neither is ever taken from an argument, which other users can read.
+//! Finds the JWT or token for a job or program. Neither is accepted as an argument, because other
+//! users can read those.
 
 use std::env;
 use std::path::{Path, PathBuf};
@@ -17,29 +18,29 @@ use crate::exit::Failure;
 use crate::human::os_error;
 use crate::{plaintext, tls};
 
-/// What `id_tokens` calls it in a job of GitLab.
+/// The variable that a GitLab job declares under `id_tokens`.
 pub(crate) const JWT_VARIABLE: &str = "COFFER_JWT";
-/// Where a pod has its projected token.
+/// The directory where a pod's projected token is mounted.
 pub(crate) const POD_FOLDER: &str = "/var/run/secrets/coffer";
 const GITHUB_URL: &str = "ACTIONS_ID_TOKEN_REQUEST_URL";
 const GITHUB_BEARER: &str = "ACTIONS_ID_TOKEN_REQUEST_TOKEN";
 
-/// What a program shows. Has no Debug, on purpose.
+/// A machine credential. Deliberately does not implement `Debug`.
 pub(super) enum Credential {
     Token(AccessToken),
     Jwt(Zeroizing<String>),
-    /// GitHub gives a JWT when it is asked, for the audience that it is told.
+    /// The GitHub Actions endpoint that issues a JWT for a given audience.
     GitHub {
         url: String,
         bearer: Zeroizing<String>,
     },
 }
 
-/// Why a program has nothing to show.
+/// An error from loading a machine credential.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum CredentialError {
     #[error(
-        "expected the name of a file, or '-' for standard input, and not the token itself: others can read it there"
+        "expected a file name or '-' for standard input, not the token itself: other users can see command-line arguments"
     )]
     NoFile,
     #[error("cannot read {}: {reason}", .file.display())]
@@ -49,17 +50,17 @@ pub(super) enum CredentialError {
          'id_tokens: {JWT_VARIABLE}'. In Kubernetes, mount a projected token at {POD_FOLDER}/jwt. Elsewhere, use --jwt-file"
     )]
     Missing,
-    #[error("{GITHUB_URL} or {GITHUB_BEARER} is not as GitHub Actions sets it")]
+    #[error("{GITHUB_URL} or {GITHUB_BEARER} has an invalid value")]
     GitHub,
 }
 
 impl Credential {
-    /// The one that a flag names.
+    /// Loads the credential specified by a flag, if any.
     pub(super) fn typed(args: &LoginArgs) -> Result<Option<Self>, Failure> {
         Self::of_files(args.token_file.clone(), args.jwt_file.clone())
     }
 
-    /// The one that the environment names, or else the one of a pod.
+    /// Loads a credential from the environment, falling back to a pod's projected token.
     pub(super) fn found() -> Result<Option<Self>, Failure> {
         let variable = |name| env::var(name).ok().filter(|value| !value.is_empty());
         let file = |name| variable(name).map(PathBuf::from);
@@ -83,13 +84,13 @@ impl Credential {
         }
     }
 
-    /// What is no JWT is not sent: it may be another secret.
+    /// Checks that `text` is a JWT, so that some other secret is never sent by mistake.
     fn of_jwt(text: &str) -> Result<Self, Failure> {
         Jwt::parse(text.trim())?;
         Ok(Self::Jwt(Zeroizing::new(text.trim().to_owned())))
     }
 
-    /// As a manager is sent it.
+    /// Builds the login request for this credential.
     pub(super) async fn request(&self, entrance: &Entrance<'_>) -> Result<LoginRequest, Failure> {
         let jwt = match self {
             Self::Token(token) => {

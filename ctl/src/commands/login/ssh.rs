@@ -1,4 +1,5 @@
-//! Finds the user's SSH key, and has OpenSSH sign with it. The private key never passes here.
+//! Finds the user's SSH key and signs with it through OpenSSH. This process never reads the private
+//! key.
 
 use std::io::{self, IsTerminal as _, Write as _};
 use std::path::{Path, PathBuf};
@@ -9,7 +10,7 @@ use coffer_pki::login::SSH_NAMESPACE;
 use crate::context;
 use crate::human::os_error;
 
-/// Kinds of keys that managers verify: no certificates, and no other curves.
+/// The key types that managers can verify. Certificates and other curves are not supported.
 const KINDS: [&str; 5] = [
     "ssh-ed25519",
     "sk-ssh-ed25519@openssh.com",
@@ -18,37 +19,37 @@ const KINDS: [&str; 5] = [
     "ssh-rsa",
 ];
 
-/// What `ssh-keygen` calls the keys that it makes.
+/// The default key file names used by `ssh-keygen`.
 const FILES: [&str; 5] = ["id_ed25519", "id_ed25519_sk", "id_ecdsa", "id_ecdsa_sk", "id_rsa"];
 
-/// Says whether OpenSSH asks for a passphrase by another program.
+/// The variable that controls whether OpenSSH uses an askpass program.
 const ASKPASS: &str = "SSH_ASKPASS_REQUIRE";
 
-/// Why nothing was signed.
+/// An error from signing with an SSH key.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(super) enum SignError {
     #[error(
-        "there is no SSH key in the agent or in ~/.ssh: make one with 'ssh-keygen -t ed25519', or name one with --key FILE"
+        "no SSH key found in the agent or in ~/.ssh; create one with 'ssh-keygen -t ed25519', or pass --key FILE"
     )]
     NoKey,
-    #[error("cannot use the SSH key {}: {reason}; name another one with --key FILE", .file.display())]
+    #[error("cannot use the SSH key {}: {reason}; choose another with --key FILE", .file.display())]
     Missing { file: PathBuf, reason: String },
-    #[error("cannot run ssh-keygen: {0}; install OpenSSH's client, version 8.1 or newer")]
+    #[error("cannot run ssh-keygen: {0}; install the OpenSSH client, version 8.1 or newer")]
     Program(String),
     #[error(
-        "ssh-keygen did not sign with {}: if the key belongs in an agent, add it with ssh-add; or name another one with --key FILE",
+        "ssh-keygen could not sign with {}; add the key to your agent with ssh-add, or choose another with --key FILE",
         .0.display()
     )]
     Failed(PathBuf),
 }
 
-/// The path of a key as it holds in every directory.
+/// Checks that a key file exists and returns its absolute path.
 pub(super) fn existing(file: &Path) -> Result<PathBuf, SignError> {
     let found = file.metadata().and_then(|_| std::path::absolute(file));
     found.map_err(|error| SignError::Missing { file: file.to_owned(), reason: os_error(&error) })
 }
 
-/// The first public key of the agent that can be used, as a line of a file.
+/// Returns the agent's first supported public key, formatted as a key file line.
 pub(super) fn first_in_agent() -> Option<String> {
     let listed = Command::new("ssh-add").arg("-L").stdin(Stdio::null()).output().ok()?;
     first_usable(&String::from_utf8_lossy(&listed.stdout))
@@ -59,23 +60,24 @@ fn first_usable(listed: &str) -> Option<String> {
     listed.lines().find(is_usable).map(|line| format!("{line}\n"))
 }
 
-/// The first of the keys that SSH itself would try.
+/// Returns the first default key file that exists in `~/.ssh`.
 pub(super) fn first_in_home() -> Result<PathBuf, SignError> {
     let folder = context::in_home(".ssh").ok_or(SignError::NoKey)?;
     FILES.iter().map(|file| folder.join(file)).find(|file| file.exists()).ok_or(SignError::NoKey)
 }
 
-/// The armored signature. `ssh-keygen` asks for a passphrase or a touch itself.
+/// Returns an armored signature of `message`. `ssh-keygen` handles any passphrase or touch prompt.
 pub(super) fn sign(key: &Path, message: &[u8]) -> Result<String, SignError> {
     let failed = |error: io::Error| SignError::Program(os_error(&error));
     let mut command = Command::new("ssh-keygen");
     command.args(["-q", "-Y", "sign", "-n", SSH_NAMESPACE, "-f"]).arg(key);
-    // With a pipe as its input it would ask for a passphrase in a window, by a program that many desktops lack.
+    // With piped input, `ssh-keygen` would use a graphical askpass program, which many desktops
+    // lack.
     if io::stderr().is_terminal() && std::env::var_os(ASKPASS).is_none() {
         command.env(ASKPASS, "never");
     }
     let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().map_err(failed)?;
-    // If it has ended without reading, its exit code says so.
+    // Ignore write errors. If the child exited early, its exit code reports the failure.
     child.stdin.take().expect("standard input is a pipe").write_all(message).ok();
     let output = child.wait_with_output().map_err(failed)?;
     let signature = String::from_utf8(output.stdout).ok().filter(|_| output.status.success());
@@ -87,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_of_the_agent_that_no_manager_takes_are_passed_over() {
+    fn unsupported_agent_keys_are_skipped() {
         let listed = "ssh-ed25519-cert-v01@openssh.com A a\necdsa-sha2-nistp521 B b\nssh-rsa C c\n";
         assert_eq!(first_usable(listed).as_deref(), Some("ssh-rsa C c\n"));
         assert_eq!(first_usable("The agent has no identities.\n"), None);

@@ -1,4 +1,4 @@
-//! Questions to an issuer over HTTPS, and the queries of URLs.
+//! HTTPS requests to issuers, and query-string helpers.
 
 use std::io;
 
@@ -13,7 +13,8 @@ use tokio_rustls::TlsConnector;
 
 use crate::http::{self, Answer};
 
-/// An issuer gave nothing that can be used. Its URL is not repeated whole: a query may hold a secret.
+/// An error from a request to an issuer. It includes only the host, since the URL's query may
+/// contain a secret.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("cannot log in through {host}: {reason}")]
 pub(super) struct WebError {
@@ -27,7 +28,7 @@ impl WebError {
     }
 }
 
-/// Asks one question, which has to go well.
+/// Sends a request, treating any unsuccessful status as an error.
 pub(super) async fn ask(
     url: &HttpsUrl,
     tls: &TlsConnector,
@@ -48,31 +49,31 @@ pub(super) async fn ask(
     }
     let said = ["error", "error_description"].map(|name| field(url, &answer, name));
     let said: Vec<_> = said.iter().flatten().map(|text| quoted(text)).collect();
-    Err(WebError::at(url, format!("it answers {} {}", answer.status, said.join(" ")).trim_end()))
+    Err(WebError::at(url, format!("the server returned {} {}", answer.status, said.join(" ")).trim_end()))
 }
 
-/// One text of an answer in JSON.
+/// Returns a string field from a JSON response.
 pub(super) fn field(url: &HttpsUrl, answer: &Answer, name: &str) -> Result<String, WebError> {
     let mut all: Value = serde_json::from_str(answer.text()).unwrap_or_default();
     match all.get_mut(name).map(Value::take) {
         Some(Value::String(text)) => Ok(text),
-        _ => Err(WebError::at(url, format_args!("its answer has no '{name}'"))),
+        _ => Err(WebError::at(url, format_args!("the response has no '{name}'"))),
     }
 }
 
-/// A URL with more in its query.
+/// Appends parameters to a URL's query string.
 pub(super) fn with_query(url: &str, query: &str) -> String {
     format!("{url}{}{query}", if url.contains('?') { '&' } else { '?' })
 }
 
-/// As a query, or as the body of a form.
+/// Encodes fields as a query string or form body.
 pub(super) fn form(fields: &[(&str, &str)]) -> String {
     let fields =
         fields.iter().map(|(name, value)| format!("{name}={}", coffer_http::quoted(value)));
     fields.collect::<Vec<_>>().join("&")
 }
 
-/// One field of a query.
+/// Returns the decoded value of a query parameter.
 pub(super) fn form_field(query: &str, name: &str) -> Option<String> {
     let value = query.split('&').find_map(|field| field.strip_prefix(name)?.strip_prefix('='))?;
     coffer_pki::url::percent_decoded(&value.replace('+', " "))

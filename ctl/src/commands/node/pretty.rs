@@ -1,4 +1,4 @@
-//! `coffer node inspect --pretty`: a node as people read it, in Docker's words where it has them.
+//! `coffer node inspect --pretty`, using Docker's labels where they exist.
 
 use coffer_proto::v1::Node;
 use coffer_service_spec::objects::node_message;
@@ -10,7 +10,7 @@ use crate::out;
 
 const NANO_CPUS: u64 = 1_000_000_000;
 
-/// A line for each thing that is known.
+/// Renders a node with one line per known field.
 pub(super) fn text(node: &Node, now_ns: i64) -> String {
     let known = |amount: u64, text: String| if amount == 0 { String::new() } else { text };
     let cpus = known(node.nano_cpus, (node.nano_cpus / NANO_CPUS).to_string());
@@ -53,7 +53,8 @@ pub(super) fn text(node: &Node, now_ns: i64) -> String {
     .concat()
 }
 
-/// What its tasks can be. Unknown until the node has described itself.
+/// Returns the kinds of task that a node can run. Empty until the node has reported its
+/// description.
 fn runs(node: &Node) -> &'static str {
     match (node.is_engine, node.runs_images) {
         _ if node.os.is_empty() => "",
@@ -63,19 +64,19 @@ fn runs(node: &Node) -> &'static str {
     }
 }
 
-/// When a node's certificate ends, in seconds since 1970; 0 if that is not known.
+/// Formats a certificate's expiry. `end` is in Unix seconds, or 0 if unknown.
 fn certificate(end: u64, now_ns: i64) -> String {
     let end_ns = i64::try_from(end).unwrap_or(i64::MAX).saturating_mul(NS_PER_SEC);
     match end_ns {
         0 => String::new(),
         end_ns if end_ns <= now_ns => {
-            format!("ended {}", human::age(now_ns, end_ns).to_lowercase())
+            format!("expired {}", human::age(now_ns, end_ns).to_lowercase())
         }
-        end_ns => format!("ends in {}", human::duration(end_ns - now_ns).to_lowercase()),
+        end_ns => format!("expires in {}", human::duration(end_ns - now_ns).to_lowercase()),
     }
 }
 
-/// What is not known has no line, and a heading with nothing below it neither.
+/// Renders a section, omitting empty fields. An empty section has no heading either.
 fn lines(heading: &str, all: &[(&str, &str)]) -> String {
     let margin = if heading.is_empty() { "" } else { " " };
     let known = all.iter().filter(|(_, found)| !found.is_empty());
@@ -125,25 +126,13 @@ mod tests {
     }
 
     #[test]
-    fn a_worker_is_shown_with_what_is_known_of_it() {
-        let expected = "ID:                 i\n\
-                        Labels:\n \
-                        - disk=ssd\n\
-                        Hostname:           db-1\n\
-                        Confirmed:          No: see coffer node confirm --help\n\
-                        Joined at:          1970-01-01 00:00:00 +0000 utc\n\
-                        Role:               worker\n\
-                        Status:\n \
-                        State:             Ready\n \
-                        Availability:      Active\n \
-                        Address:           10.0.0.4\n \
-                        Certificate:       ends in 3 months\n\
-                        Engine Version:     0.1.0\n";
+    fn worker_output_omits_unknown_fields() {
+        let expected = "ID:                 i\nLabels:\n - disk=ssd\nHostname:           db-1\nConfirmed:          No: see coffer node confirm --help\nJoined at:          1970-01-01 00:00:00 +0000 utc\nRole:               worker\nStatus:\n State:             Ready\n Availability:      Active\n Address:           10.0.0.4\n Certificate:       expires in 3 months\nEngine Version:     0.1.0\n";
         assert_eq!(text(&node(), 0), expected);
     }
 
     #[test]
-    fn a_manager_is_shown_with_its_machine_and_its_place_in_raft() {
+    fn manager_output_includes_platform_and_raft_status() {
         let manager = Node {
             role: NodeRole::Manager.into(),
             manager: Some(ManagerStatus { leader: true, ..ManagerStatus::default() }),
@@ -158,8 +147,8 @@ mod tests {
         };
         let shown = text(&manager, 86_400 * 91 * SEC);
         for expected in [
-            " Message:           the Docker Engine has not answered since 1970-01-01T00:00:01Z\n",
-            " Certificate:       ended 24 hours ago\n",
+            " Message:           the Docker Engine has not responded since 1970-01-01T00:00:01Z\n",
+            " Certificate:       expired 24 hours ago\n",
             "Manager Status:\n Raft Status:       Reachable\n Leader:            Yes\n",
             "Platform:\n Operating System:  linux\n Architecture:      x86_64\n",
             "Resources:\n CPUs:              2\n Memory:            3072 MiB\n",

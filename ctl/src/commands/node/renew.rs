@@ -11,11 +11,12 @@ use crate::exit::{self, Failure};
 use crate::host::Host;
 use crate::out;
 
-/// A node that is connected renews within a second; one that reconnects needs several.
+/// How long to wait for a renewal. A connected node takes under a second, and a reconnecting node
+/// takes several.
 const RENEWAL_TIMEOUT: Duration = Duration::from_mins(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Why a node has no new certificate.
+/// An error from waiting for a renewal.
 #[derive(Debug, thiserror::Error)]
 enum RenewError {
     #[error("node {0} is down; it will renew its certificate when it returns")]
@@ -50,7 +51,7 @@ pub(crate) async fn renew(host: &Host, detach: bool, references: &[String]) -> R
     exit::all(errors)
 }
 
-/// Returns the node's record once it has renewed, is down, or has run out of time.
+/// Polls a node until it has renewed, is down or times out, and returns its record.
 async fn wait(client: &Client, id: &str) -> Result<Node, CallError> {
     let deadline = Instant::now() + RENEWAL_TIMEOUT;
     loop {

@@ -1,4 +1,5 @@
-//! The service of `coffer run` needs a name that its caller may write: `shop-run-...` for a developer over `shop-*`.
+//! Picks a service name for `coffer run` that the caller is allowed to use, such as `shop-run-...`
+//! for a developer on `shop-*`.
 
 use coffer_core::access::{Kind, Names, Role, Verb};
 use coffer_core::name::ServiceName;
@@ -7,7 +8,8 @@ use coffer_core::service::ServiceSpec;
 use crate::client::{Binding, CallError, Client, Refusal};
 use crate::host::Host;
 
-/// Creates a service whose name was made up. On the socket most callers may use any name, and are asked for no rights first.
+/// Creates a service with a generated name. On the local socket most callers can use any name, so
+/// this tries the plain name before looking up permissions.
 pub(super) async fn create_service(
     host: &Host,
     client: &Client,
@@ -29,8 +31,8 @@ pub(super) async fn create_service(
     }
 }
 
-/// The name behind the shortest prefix under which a service can be made and removed again. Nothing if no prefix is needed, or
-/// none helps.
+/// Prepends the shortest prefix under which the caller can create and remove services. Returns
+/// `None` if no prefix is needed or none would work.
 fn prefixed(name: &ServiceName, bindings: &[Binding]) -> Option<ServiceName> {
     let runs =
         |role: Role| role.has(Verb::Write, Kind::Service) && role.has(Verb::Remove, Kind::Service);
@@ -48,7 +50,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_made_up_name_fits_the_names_of_who_may_run_services() {
+    fn generated_name_gets_an_allowed_prefix() {
         for (held, expected) in [
             (&[("developer", "shop-*")][..], Some("shop-run-1")),
             (&[("reader", "a-*"), ("operator", "*"), ("deployer", "shop_*")], Some("shop_run-1")),

@@ -1,4 +1,4 @@
-//! Services are made and changed: what was typed becomes a specification, or changes the one that is there.
+//! Creates and updates services by turning command-line arguments into specs.
 
 use std::sync::Arc;
 
@@ -20,7 +20,7 @@ use crate::grant::{self, GrantRequest};
 use crate::host::Host;
 use crate::{chance, out};
 
-/// Creates a service, prints its ID, and waits until it runs unless told not to.
+/// Creates a service and prints its ID. Waits for it to converge unless detached.
 pub(crate) async fn create(host: &Host, mut args: CreateServiceArgs) -> Result<(), Failure> {
     refuse_duplicates(&args.secrets, &args.configs)?;
     let mode = args.mode.unwrap_or_default();
@@ -30,7 +30,7 @@ pub(crate) async fn create(host: &Host, mut args: CreateServiceArgs) -> Result<(
         name => ServiceName::parse(name)?,
     };
     let (env, mut words) = (args.env.settle()?, args.words);
-    // There is one word at least.
+    // Clap guarantees at least one word.
     let image = if args.is_command { String::new() } else { words.remove(0) };
     let registry = args.container.shared.registry_secret.take();
     let mut task = TaskSpec { command: words, env, ..TaskSpec::default() };
@@ -44,7 +44,7 @@ pub(crate) async fn create(host: &Host, mut args: CreateServiceArgs) -> Result<(
     task.set_start(start)?;
     let mut spec = ServiceSpec {
         labels: Labels::parse(args.labels.into_iter().collect())?,
-        // As in Docker, a job has as many tasks as may run at once, unless it says otherwise.
+        // As in Docker, a job's replica count defaults to its maximum concurrency.
         replicas: if mode.is_global() {
             0
         } else {
@@ -68,7 +68,7 @@ pub(crate) async fn create(host: &Host, mut args: CreateServiceArgs) -> Result<(
     wait(&client, args.wait, &id).await
 }
 
-/// A global service has as many tasks as there are nodes.
+/// Rejects replica settings for a global service, which runs one task per node.
 fn refuse_numbers(is_global: bool, typed: &SettingArgs) -> Result<(), ServiceError> {
     if is_global && typed.replicas.is_some() {
         return Err(ServiceError::GlobalReplicas);
@@ -79,7 +79,7 @@ fn refuse_numbers(is_global: bool, typed: &SettingArgs) -> Result<(), ServiceErr
     Ok(())
 }
 
-/// Two files of one name cannot be: known before anybody is asked.
+/// Rejects duplicate target files before contacting the daemon.
 pub(crate) fn refuse_duplicates(
     secrets: &[GrantRequest],
     configs: &[GrantRequest],
@@ -88,7 +88,7 @@ pub(crate) fn refuse_duplicates(
     Ok(grant::refuse_duplicates(Class::Config, configs)?)
 }
 
-/// Looks up secrets and configs, and grants them beside those that are granted already.
+/// Looks up secrets and configs and adds them to the task's grants.
 pub(crate) async fn grant_files(
     client: &Client,
     task: &mut TaskSpec,
@@ -105,12 +105,12 @@ pub(crate) async fn grant_files(
     Ok(())
 }
 
-/// Waits until a service runs as it is to, unless told not to.
+/// Waits for a service to converge unless detached.
 pub(crate) async fn wait(client: &Client, how: WaitArgs, id: &str) -> Result<(), Failure> {
     if how.detach { Ok(()) } else { converge::wait(client, id, how.quiet).await }
 }
 
-/// Changes a service, prints what was asked for, and waits until its tasks were replaced.
+/// Updates a service, prints its reference and waits for its tasks to be replaced.
 pub(crate) async fn update(host: &Host, mut args: UpdateServiceArgs) -> Result<(), Failure> {
     if args.rollback {
         return rollback(host, args.wait, &args.reference).await;
@@ -123,7 +123,7 @@ pub(crate) async fn update(host: &Host, mut args: UpdateServiceArgs) -> Result<(
     grant_registry(&client, task, args.container.shared.registry_secret.take()).await?;
     let added = [std::mem::take(&mut args.secret_add), std::mem::take(&mut args.config_add)];
     change_files(&client, task, [&args.secret_rm, &args.config_rm], added).await?;
-    // What is said of it comes after that, and counts.
+    // An explicit `--secret-update` is applied later and overrides this.
     task.settle_follow(Follow::Restart);
     let (wait_args, reference) = (args.wait, args.reference.clone());
     edit(&mut spec, args)?;
@@ -132,7 +132,7 @@ pub(crate) async fn update(host: &Host, mut args: UpdateServiceArgs) -> Result<(
     wait(&client, wait_args, &service.id).await
 }
 
-/// Takes secrets and configs away first, then adds others: what was there can be replaced with one command.
+/// Removes secrets and configs before adding new ones, so that one command can replace them.
 pub(crate) async fn change_files(
     client: &Client,
     task: &mut TaskSpec,
@@ -149,7 +149,7 @@ pub(crate) async fn change_files(
     grant_files(client, task, added).await
 }
 
-/// Takes away first, then adds.
+/// Applies the update flags to `spec`, with removals before additions.
 fn edit(spec: &mut ServiceSpec, args: UpdateServiceArgs) -> Result<(), Failure> {
     let mut labels = spec.labels.as_map().clone();
     labels.retain(|key, _| !args.label_rm.contains(key));
@@ -170,7 +170,7 @@ fn edit(spec: &mut ServiceSpec, args: UpdateServiceArgs) -> Result<(), Failure> 
     }
     let [constraints, preferences] = &placed;
     let placement = Placement::parse(constraints, preferences)?;
-    // They are those of the image that Docker's client looked up.
+    // The Docker CLI derived the platforms from the old image, so a new image clears them.
     let platforms = if args.image.is_some() { Vec::new() } else { platforms.clone() };
     spec.placement = Placement { max_per_node: *max_per_node, platforms, ..placement };
     let task = Arc::make_mut(&mut spec.task);
@@ -197,7 +197,7 @@ fn edit(spec: &mut ServiceSpec, args: UpdateServiceArgs) -> Result<(), Failure> 
     Ok(args.settings.apply(spec)?)
 }
 
-/// Sets how many tasks services have, then waits for all of them.
+/// Scales the services, and then waits for all of them to converge.
 pub(crate) async fn scale(
     host: &Host,
     how: WaitArgs,
@@ -221,7 +221,7 @@ pub(crate) async fn scale(
     Ok(())
 }
 
-/// Gives a service its previous specification back.
+/// Restores a service's previous spec.
 pub(crate) async fn rollback(host: &Host, how: WaitArgs, reference: &str) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
     let service = client.inspect_service(reference).await?;
@@ -230,7 +230,7 @@ pub(crate) async fn rollback(host: &Host, how: WaitArgs, reference: &str) -> Res
     wait(&client, how, &service.id).await
 }
 
-/// Has images fetched with the secret that was named, if one was.
+/// Applies `--registry-secret`, if it was passed.
 pub(crate) async fn grant_registry(
     client: &Client,
     task: &mut TaskSpec,
@@ -248,7 +248,8 @@ pub(crate) async fn grant_registry(
     Ok(())
 }
 
-/// The server also finds beginnings of IDs; a grant is for the exact name, without case.
+/// Looks up an object by its exact name, ignoring case. Rejects the ID prefix matches that the
+/// server also returns.
 async fn find(client: &Client, class: Class, name: &str) -> Result<v1::Value, Failure> {
     match client.inspect_secret(class, name).await {
         Ok(found) if found.spec().name.eq_ignore_ascii_case(name) => Ok(found),

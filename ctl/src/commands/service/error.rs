@@ -1,6 +1,6 @@
-//! Why a service is not as it was asked for.
+//! Errors from service commands.
 
-/// Why a change of a service is refused before the daemon is asked, or did not come to its end.
+/// An error from validating a service change or waiting for it to finish.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ServiceError {
     #[error("replicas can only be used with replicated or replicated-job mode")]
@@ -14,12 +14,12 @@ pub(crate) enum ServiceError {
     )]
     JobFailed { name: String, failed: u64, wanted: u64 },
     #[error(
-        "no task of {0} is stopping: remove, scale or update the service first. Name one that was removed by its ID, which 'coffer status' shows"
+        "no task of {0} is stopping: remove, scale or update the service first. For a removed service, use the ID shown by 'coffer status'"
     )]
     NotStopping(String),
     #[error("Docker Engines always wait for the stop period: run 'docker kill' on {}", .0.join(", "))]
     OnEngines(Vec<String>),
-    /// Swarm's words.
+    /// The message matches Docker Swarm's.
     #[error("service {0} paused: {1}")]
     Paused(&'static str, String),
 }

@@ -1,4 +1,4 @@
-//! `coffer service inspect --pretty`: a service as people read it, and how its last update went.
+//! `coffer service inspect --pretty`: a readable summary of a service and its last update.
 
 use coffer_core::secret::Class;
 use coffer_core::service::{
@@ -9,16 +9,16 @@ use coffer_service_spec::Service;
 use super::started;
 use crate::{human, out};
 
-/// A line for each thing that there is.
+/// Renders a service with one line per non-empty field.
 pub(super) fn text(service: &Service, now_ns: i64) -> String {
     let spec = &service.spec;
     let labels = spec.labels.as_map().iter().map(|(key, value)| format!("{key}={value}"));
     let files = |class| -> Vec<String> { spec.task.files_of(class).map(file_text).collect() };
     let (running, wanted) = (service.running_tasks, service.desired_tasks);
     let tasks = match service.job {
-        None => format!("{running} of {wanted} run"),
+        None => format!("{running} of {wanted} running"),
         Some(job) => {
-            format!("{} of {wanted} completed, {} failed, {running} run", job.completed, job.failed)
+            format!("{} of {wanted} completed, {} failed, {running} running", job.completed, job.failed)
         }
     };
     let update = service.update.as_ref().map(|update| update_text(update, now_ns));
@@ -44,7 +44,8 @@ pub(super) fn text(service: &Service, now_ns: i64) -> String {
     lines.collect()
 }
 
-/// As it is typed: a version is named if it is not the current one, and the environment variable that it is in, too.
+/// Formats a grant, including its version unless that is `current`, and its environment variable if
+/// it has one.
 fn file_text(grant: &Grant) -> String {
     let name = match grant.version.to_string().as_str() {
         "current" => grant.name.to_string(),
@@ -77,7 +78,7 @@ fn placement(placement: &Placement) -> String {
     constraints.chain(preferences).collect::<Vec<_>>().join(", ")
 }
 
-/// As they are typed: `8080:80/tcp`, or `80/tcp` if the engine picks the node's port.
+/// Formats ports as `8080:80/tcp`, or `80/tcp` if the engine picks the published port.
 fn ports(task: &TaskSpec) -> String {
     let port = |port: &Port| {
         let inside = format!("{}/{}", port.target, port.protocol.word());
@@ -87,19 +88,20 @@ fn ports(task: &TaskSpec) -> String {
     ports.map(port).collect::<Vec<_>>().join(", ")
 }
 
-/// A rollback that worked is no failure: the service does what it did before.
+/// Describes the last update. A completed rollback is not shown as a failure, since the service
+/// works as before.
 fn update_text(update: &Update, now_ns: i64) -> String {
     let at = update.ended_at.unwrap_or(update.started_at);
     let at = i64::try_from(at.nanos()).unwrap_or(i64::MAX);
     let (age, why) = (human::age(now_ns, at).to_lowercase(), &update.message);
     match (update.cause, update.progress) {
         (Cause::Rollback, Progress::Done) => {
-            format!("rolled back {age}; the service runs as before the update")
+            format!("rolled back {age}; the previous spec is running")
         }
-        (Cause::Rollback, Progress::Going) => format!("being rolled back, begun {age}: {why}"),
+        (Cause::Rollback, Progress::Going) => format!("rolling back, started {age}: {why}"),
         (Cause::Rollback, Progress::Paused) => format!("rollback paused {age}: {why}"),
         (Cause::Spec | Cause::Values, Progress::Done) => format!("completed {age}"),
-        (Cause::Spec | Cause::Values, Progress::Going) => format!("going on, begun {age}"),
+        (Cause::Spec | Cause::Values, Progress::Going) => format!("in progress, started {age}"),
         (Cause::Spec | Cause::Values, Progress::Paused) => format!("paused {age}: {why}"),
     }
 }
@@ -130,7 +132,7 @@ mod tests {
     }
 
     #[test]
-    fn it_is_shown_where_a_service_runs_and_what_it_reads_and_publishes() {
+    fn output_includes_placement_ports_and_secrets() {
         let grant = |name: &str, version: &str| {
             let file = GivenFile { target: name, uid: "", gid: "", mode: 0o444, version };
             Grant::parse(Class::Secret, (&"0".repeat(25), name), file).unwrap()
@@ -155,17 +157,17 @@ mod tests {
     }
 
     #[test]
-    fn a_service_is_shown_with_what_became_of_its_update() {
+    fn output_includes_last_update_status() {
         let task = TaskSpec { command: vec!["sleep".to_owned()], ..TaskSpec::default() };
         let mut service = service(task);
-        let start = "ID            s\nName          web\nMode          replicated\nTasks         1 of 1 run\n";
+        let start = "ID            s\nName          web\nMode          replicated\nTasks         1 of 1 running\n";
         let end = "Command       sleep\n";
         assert_eq!(text(&service, 0), format!("{start}{end}"));
         for (cause, progress, expected) in [
             (
                 Cause::Rollback,
                 Progress::Done,
-                "rolled back 3 seconds ago; the service runs as before the update",
+                "rolled back 3 seconds ago; the previous spec is running",
             ),
             (Cause::Rollback, Progress::Paused, "rollback paused 3 seconds ago: task x failed"),
             (Cause::Spec, Progress::Paused, "paused 3 seconds ago: task x failed"),

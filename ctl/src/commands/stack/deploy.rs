@@ -1,5 +1,5 @@
-//! `coffer stack deploy`: everything is read and looked up first; then the cluster is changed, values before services.
-//! If one of these changes is refused, those before it are taken back.
+//! `coffer stack deploy`. Reads and validates everything first, and then applies values before
+//! services. If a change is rejected, the earlier ones are rolled back.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,11 +23,10 @@ use crate::limits::REQUEST_BYTES_MAX;
 use crate::out;
 use crate::plaintext::Plaintext;
 
-/// Follows what went wrong once the cluster had taken all changes.
-const STAYS: &str = "The stack is deployed, and stays so. To go back, deploy the former files, or use 'coffer service rollback' and \
-    'coffer secret rollback'.";
+/// The note added to errors that occur after all changes were applied.
+const STAYS: &str = "The stack remains deployed. To revert it, deploy the previous files, or use 'coffer service rollback' and 'coffer secret rollback'.";
 
-/// Makes the cluster what the files say.
+/// Updates the cluster to match the Compose files.
 pub(super) async fn deploy(host: &Host, args: DeployArgs) -> Result<(), Failure> {
     let files = read_files(&args.compose)?;
     let (document, unset) = compose::merged(&files, &folder_of(&args.compose), &variable, false)?;
@@ -64,7 +63,8 @@ pub(super) async fn deploy(host: &Host, args: DeployArgs) -> Result<(), Failure>
         Ok(ids) => ids,
         Err(failure) => return Err(Box::pin(undo::take_back(&client, done, failure)).await),
     };
-    // What is removed cannot be brought back, so it comes last. Whether somebody waits changes nothing in the cluster.
+    // Prune last, because removals cannot be undone. A failed wait is not rolled back, so that
+    // `--detach` does not affect the result.
     let rest = async {
         prune(&client, &args, &kept, &values).await?;
         for id in ids.iter().filter(|_| !args.detach) {
@@ -75,7 +75,7 @@ pub(super) async fn deploy(host: &Host, args: DeployArgs) -> Result<(), Failure>
     Box::pin(rest).await.map_err(|failure: Failure| failure.with_note_unless_said(STAYS))
 }
 
-/// Refuses a service that the cluster would refuse whatever it holds.
+/// Rejects a service that is invalid regardless of the cluster's state.
 fn refuse_unfit(service: &StackService) -> Result<(), Failure> {
     let mut spec = service.spec.clone();
     let any = ObjectId::from_entropy([0; 17]);
@@ -88,7 +88,7 @@ fn refuse_unfit(service: &StackService) -> Result<(), Failure> {
     checked.map_err(|error| Failure::new(format_args!("service {}: {error}", service.spec.name)))
 }
 
-/// The secret that an image is fetched with need not be one that the files name.
+/// Checks that the registry secret exists, if the Compose files do not define it.
 async fn look_up_registry(
     client: &Client,
     service: &StackService,
@@ -98,7 +98,7 @@ async fn look_up_registry(
     service::grant_registry(client, &mut TaskSpec::default(), Some(Registry(other))).await
 }
 
-/// Makes and changes everything, notes it in `done`, and gives the IDs of the services.
+/// Applies all changes, records them in `done`, and returns the service IDs.
 async fn change(
     client: &Client,
     [secrets, configs]: [Vec<Wanted>; 2],
@@ -108,7 +108,7 @@ async fn change(
     Box::pin(settle(client, Class::Secret, secrets, done)).await?;
     Box::pin(settle(client, Class::Config, configs, done)).await?;
     let mut ids = Vec::new();
-    // What a job does cannot be taken back, so it starts only once all other services were taken.
+    // A job's effects cannot be undone, so start jobs only after all other services are accepted.
     services.sort_by_key(|(service, _)| service.spec.is_job());
     for (service, known) in services {
         ids.push(Box::pin(put(client, service, known, done)).await?);
@@ -135,21 +135,21 @@ async fn prune(
     Ok(())
 }
 
-/// Services that share a network find each other on one node alone.
+/// Warns that services on a shared network can reach each other only on the same node.
 async fn warn_of_nodes(client: &Client, services: &[StackService]) {
     let mut networks = services.iter().flat_map(|service| service.spec.task.networks());
     let mut seen = BTreeSet::new();
     let Some(shared) = networks.find(|one| !seen.insert(&one.network)) else { return };
-    // Who may not see nodes sees none, and cannot know.
+    // Also warn if the caller cannot list nodes, since there may be several.
     if !client.nodes().await.is_ok_and(|list| list.nodes.len() == 1) {
         out::error_line(format_args!(
-            "network {} does not span nodes: its services find each other only where they run on the same node. If they must talk, {ACROSS_NODES}",
+            "network {} does not span nodes: its services can reach each other only on the same node. If they need to communicate, {ACROSS_NODES}",
             shared.network
         ));
     }
 }
 
-/// One secret or config on its way. There is no value of what others give.
+/// A secret or config being deployed. External and driver-backed objects have no plaintext.
 struct Wanted {
     value: StackValue,
     plaintext: Option<Plaintext>,
@@ -180,7 +180,7 @@ fn with_values(class: Class, values: Vec<StackValue>) -> Result<Vec<Wanted>, Fai
     values.into_iter().map(read).collect()
 }
 
-/// Finds what is there already, and refuses what could not be made of it.
+/// Looks up existing objects, and rejects any that conflict with the Compose files.
 async fn look_up(
     client: &Client,
     class: Class,
@@ -202,7 +202,7 @@ async fn look_up(
             }
             (None, _) | (_, Source::External) => {}
             (Some(one), _) if one.spec().labels.get(STACK_LABEL).is_none_or(|of| of != stack) => {
-                let cure = "make it external in the file, or give it another name there";
+                let cure = "mark it as external or rename it in the Compose file";
                 return Err(StackError::Foreign(class.to_string(), name.clone(), cure).into());
             }
             (Some(one), _)
@@ -215,7 +215,7 @@ async fn look_up(
     Ok(found)
 }
 
-/// Makes what is not there; of the rest, all values that changed get a version, as one.
+/// Creates missing objects, and rotates all changed values together.
 async fn settle(
     client: &Client,
     class: Class,
@@ -256,7 +256,7 @@ async fn settle(
     rotate(client, class, again, before, done).await
 }
 
-/// Gives those values a version that are not the current ones. `before` says, in the same order, how each stood.
+/// Rotates the values that have changed. `before` holds their previous versions, in the same order.
 async fn rotate(
     client: &Client,
     class: Class,
@@ -280,11 +280,11 @@ async fn rotate(
     Ok(())
 }
 
-/// As many values together as one request takes.
+/// Splits values into batches that each fit in one request.
 fn parts(values: Vec<(String, Plaintext)>) -> Vec<Vec<(String, Plaintext)>> {
     let (mut parts, mut room) = (Vec::<Vec<_>>::new(), 0);
     for (name, value) in values {
-        // Beside the value there are its name and some marks.
+        // Allow for the name and the encoding overhead.
         let bytes = value.size_bytes() + name.len() + 64;
         match parts.last_mut() {
             Some(part) if bytes <= room => part.push((name, value)),
@@ -298,7 +298,7 @@ fn parts(values: Vec<(String, Plaintext)>) -> Vec<Vec<(String, Plaintext)>> {
     parts
 }
 
-/// The service of this name, if it is there and the stack's.
+/// Looks up a service by name. Fails if it exists outside this stack.
 async fn look_up_service(
     client: &Client,
     stack: &str,
@@ -310,7 +310,7 @@ async fn look_up_service(
             Ok(Some(known))
         }
         Ok(_) => {
-            let (kind, cure) = ("service".to_owned(), "give it another name in the file");
+            let (kind, cure) = ("service".to_owned(), "rename it in the Compose file");
             Err(StackError::Foreign(kind, name.to_owned(), cure).into())
         }
         Err(CallError::Refused { refusal: Refusal::Absence, .. }) => Ok(None),
@@ -318,7 +318,7 @@ async fn look_up_service(
     }
 }
 
-/// Makes or changes one service, and gives its ID.
+/// Creates or updates a service and returns its ID.
 async fn put(
     client: &Client,
     service: StackService,
@@ -358,7 +358,7 @@ async fn prune_services(
     Ok(())
 }
 
-/// Removes what no file names and no service reads.
+/// Removes values that are neither in the Compose files nor used by a service.
 async fn prune_values(
     client: &Client,
     class: Class,
@@ -371,14 +371,14 @@ async fn prune_values(
             continue;
         }
         let reader = services.iter().find(|service| {
-            // It may go back to what it was.
+            // Include the previous spec, since the service may be rolled back.
             let specs = std::iter::once(&service.spec).chain(service.previous.as_deref());
             let mut grants = specs.flat_map(|spec| &spec.task.grants);
             grants.any(|grant| grant.object.as_str() == value.id)
         });
         if let Some(reader) = reader {
             out::error_line(format_args!(
-                "{class} {} stays: service {} reads it, or would after a rollback",
+                "keeping {class} {}: service {} uses it, or would after a rollback",
                 value.spec().name,
                 reader.spec.name
             ));
@@ -396,7 +396,7 @@ mod tests {
     use crate::limits::value_bytes_max;
 
     #[test]
-    fn values_go_together_as_far_as_one_request_takes() {
+    fn values_are_batched_by_request_size() {
         let value = |bytes: usize| {
             let plaintext = Plaintext::of_bytes(Class::Config, "x", Zeroizing::new(vec![1; bytes]));
             ("x".to_owned(), plaintext.unwrap())

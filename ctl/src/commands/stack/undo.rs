@@ -1,7 +1,7 @@
-//! What a deploy has changed so far, and how that is taken back when a later change is refused.
+//! Tracks a deploy's changes and rolls them back if a later one is rejected.
 //!
-//! Only what the cluster confirmed is noted, and only what is still as the deploy left it is taken back: somebody else may
-//! have been at work meanwhile.
+//! Only confirmed changes are recorded. An object is rolled back only if it is still as the deploy
+//! left it, since another client may have changed it.
 
 use coffer_core::secret::Class;
 use coffer_proto::v1;
@@ -22,7 +22,7 @@ pub(super) enum Done {
         before: Box<v1::Value>,
         labels: Labels,
     },
-    /// Those of one request: they go back together, as they came.
+    /// The rotations from one request, which are also rolled back together.
     Rotated(Class, Vec<Rotated>),
     CreatedService {
         name: String,
@@ -39,45 +39,45 @@ pub(super) struct Rotated {
     pub(super) added: u32,
 }
 
-/// Why a change stays.
+/// An error from rolling back a change.
 #[derive(Debug, thiserror::Error)]
 enum UndoError {
-    #[error("it was changed again meanwhile")]
+    #[error("it has been modified since")]
     ChangedAgain,
-    #[error("it is a job, and a rollback would run its former version again")]
+    #[error("it is a job, and rolling back would rerun its previous version")]
     Job,
     #[error(transparent)]
     Call(#[from] CallError),
 }
 
-/// The number of the version that tasks read.
+/// Returns the current version number.
 pub(super) fn current(value: &v1::Value) -> Option<u32> {
     let mut versions = value.versions.iter();
     versions.find(|one| one.labels.iter().any(|label| label == "current")).map(|one| one.number)
 }
 
-/// Takes back, the last change first, and adds to the failure what came of each.
+/// Rolls back the changes in reverse order, and adds each outcome to `failure`.
 pub(super) async fn take_back(client: &Client, done: Vec<Done>, mut failure: Failure) -> Failure {
     let mut is_answering = true;
     let mut is_whole = true;
     for change in done.iter().rev() {
-        // Each further call would wait as long in vain.
+        // Stop calling an unresponsive daemon, since every call would time out.
         let undone = if is_answering { Some(change.undo(client).await) } else { None };
         is_whole &= matches!(undone, Some(Ok(())));
         let what = change.text();
         failure = failure.with_note(match undone {
-            Some(Ok(())) => format!("Taken back: {what}"),
+            Some(Ok(())) => format!("Rolled back: {what}"),
             Some(Err(error)) => {
                 is_answering = !is_silence(&error);
-                format!("Not taken back: {what}: {error}")
+                format!("Not rolled back: {what}: {error}")
             }
-            None => format!("Not taken back: {what}"),
+            None => format!("Not rolled back: {what}"),
         });
     }
     if is_whole {
         return failure;
     }
-    failure.with_note("The stack is partly deployed: remove the cause, and deploy again.")
+    failure.with_note("The stack is partly deployed: fix the error and deploy again.")
 }
 
 fn is_silence(error: &UndoError) -> bool {
@@ -126,7 +126,8 @@ impl Done {
     }
 }
 
-/// The versions that were added stay: a task may have used them for something that lasts.
+/// Reactivates the previous versions. The new ones are kept, because a task may have used them for
+/// something persistent.
 async fn rotate_back(client: &Client, class: Class, all: &[Rotated]) -> Result<(), UndoError> {
     let mut versions = Vec::new();
     for Rotated { id, before, added, .. } in all {
@@ -140,7 +141,7 @@ async fn rotate_back(client: &Client, class: Class, all: &[Rotated]) -> Result<(
 
 async fn roll_back(client: &Client, before: &Service) -> Result<(), UndoError> {
     let now = client.inspect_service(&before.id).await?;
-    // It may have gone back by itself.
+    // The service may have rolled back automatically.
     if now.spec == before.spec {
         return Ok(());
     }

@@ -1,6 +1,6 @@
-//! Verbs that change what is there: `rm`, `activate`, `rollback`, `destroy`, `update`.
+//! Subcommands that modify existing objects: `rm`, `activate`, `rollback`, `destroy` and `update`.
 //!
-//! Each prints what it was given once that is done.
+//! On success, each prints the references that it was given.
 
 use std::num::NonZeroU32;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::exit::Failure;
 use crate::host::Host;
 use crate::out;
 
-/// Removes each object that can be removed.
+/// Removes the objects, reporting any errors at the end.
 pub(super) async fn remove(
     host: &Host,
     class: Class,
@@ -27,14 +27,14 @@ pub(super) async fn remove(
         .await
 }
 
-/// Makes one version of each current: all or none.
+/// Atomically activates one version of each object.
 pub(super) async fn activate(host: &Host, class: Class, targets: &[String]) -> Result<(), Failure> {
     let parsed = targets.iter().map(|typed| parse_target(typed)).collect::<Result<_, _>>()?;
     Client::connect(host).await?.activate_versions(class, parsed).await?;
     print(targets)
 }
 
-/// `NAME` or `NAME@VERSION`. No name has a `@`.
+/// Parses `NAME` or `NAME@VERSION`. Names cannot contain `@`.
 fn parse_target(typed: &str) -> Result<(String, String), VersionedError> {
     match typed.split_once('@') {
         None => Ok((typed.to_owned(), String::new())),
@@ -43,7 +43,7 @@ fn parse_target(typed: &str) -> Result<(String, String), VersionedError> {
     }
 }
 
-/// Aborts the canary of each object, or makes its previous version current: all or none.
+/// Atomically rolls back each object, by aborting its canary or activating its previous version.
 pub(super) async fn roll_back(
     host: &Host,
     class: Class,
@@ -63,15 +63,15 @@ pub(super) async fn roll_back(
     Ok(wait::until(&client, class, &versions, goal, timeout).await?)
 }
 
-/// How sure somebody is that a version is to go.
+/// The safety overrides for destroying a version.
 pub(super) struct Sure {
-    /// Need not be asked.
+    /// Skip the confirmation prompt.
     pub(super) yes: bool,
-    /// Also from under tasks.
+    /// Destroy the version even if tasks are using it.
     pub(super) force: bool,
 }
 
-/// Takes the value of one version away, after a yes.
+/// Destroys one version's value, after confirmation.
 pub(super) async fn destroy(
     host: &Host,
     class: Class,
@@ -83,8 +83,7 @@ pub(super) async fn destroy(
         confirm::ask(
             host,
             &format!(
-                "WARNING! The value of version {version} of {class} {reference} will be gone for good.\n\
-             Are you sure you want to continue?"
+                "WARNING! Version {version} of {class} {reference} will be permanently destroyed.\nAre you sure you want to continue?"
             ),
         )?;
     }
@@ -92,14 +91,14 @@ pub(super) async fn destroy(
     Ok(out::line(reference)?)
 }
 
-/// Changes an object's labels and how many versions of it are kept.
+/// Updates an object's labels and version limit.
 pub(super) async fn update(host: &Host, class: Class, args: ChangeArgs) -> Result<(), Failure> {
     let ChangeArgs { labels_add, labels_rm, version_limit, reference } = args;
     let client = Client::connect(host).await?;
     let labels = if labels_add.is_empty() && labels_rm.is_empty() {
         None
     } else {
-        // Another change in between is refused by the version index that was seen here.
+        // Sending the version index makes the update fail if there is a concurrent change.
         let found = client.inspect_secret(class, &reference).await?;
         let labels = changed(class, found.spec().labels.clone(), labels_add, &labels_rm)?;
         Some((labels, found.version_index))
@@ -108,7 +107,7 @@ pub(super) async fn update(host: &Host, class: Class, args: ChangeArgs) -> Resul
     Ok(out::line(reference)?)
 }
 
-/// Takes away before it adds, so that a key can do both.
+/// Applies removals before additions, so that a key can appear in both.
 fn changed(
     class: Class,
     mut labels: Labels,
@@ -133,7 +132,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_version_is_named_behind_an_at() {
+    fn parses_version_after_at_sign() {
         let target = |name: &str, version: &str| Ok((name.to_owned(), version.to_owned()));
         for (typed, expected) in [
             ("a", target("a", "")),
@@ -147,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn labels_are_taken_away_before_others_are_added() {
+    fn label_removals_apply_before_additions() {
         let labels = |pairs: &[(&str, &str)]| -> Labels {
             pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
         };

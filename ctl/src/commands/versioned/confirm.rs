@@ -1,4 +1,4 @@
-//! Asks before something is gone for good.
+//! Confirmation prompts for irreversible actions.
 
 use std::io::{self, BufRead, IsTerminal};
 
@@ -7,7 +7,7 @@ use crate::host::Host;
 use crate::limits::ANSWER_BYTES_MAX;
 use crate::out;
 
-/// Asks on the terminal. Without one nobody can answer, and that is a no.
+/// Asks for confirmation, and fails if standard input is not a terminal.
 pub(crate) fn ask(host: &Host, question: &str) -> Result<(), VersionedError> {
     if !io::stdin().is_terminal() {
         return Err(VersionedError::NobodyToAsk);
@@ -15,7 +15,8 @@ pub(crate) fn ask(host: &Host, question: &str) -> Result<(), VersionedError> {
     if is_confirmed(host, question) { Ok(()) } else { Err(VersionedError::Cancelled) }
 }
 
-/// Asks, and names the cluster if it is not this machine's: the user may have forgotten which context is in use.
+/// Asks a yes-or-no question. The prompt names a remote cluster, in case the user has forgotten
+/// which context is active.
 pub(crate) fn is_confirmed(host: &Host, question: &str) -> bool {
     let place = host.context().map(|_| format!("In {host}: ")).unwrap_or_default();
     out::prompt(&format!("{place}{question} [y/N] "));
@@ -33,7 +34,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_plain_yes_is_a_yes() {
+    fn only_y_or_yes_confirms() {
         for (answer, expected) in [
             ("y\n", true),
             ("Y\n", true),

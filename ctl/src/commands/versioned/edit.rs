@@ -1,4 +1,5 @@
-//! `coffer config edit`: the value in an editor, and the next version if it was changed. `secret` does the same for secrets.
+//! `coffer config edit`: opens the value in an editor and saves any change as a new version. The
+//! `secret` submodule handles secrets.
 
 mod secret;
 
@@ -22,14 +23,14 @@ use crate::plaintext::Plaintext;
 use crate::signals::Signals;
 use crate::{chance, environment, out};
 
-/// Memory that every Linux has: nothing of it is left after a restart.
+/// A tmpfs that every Linux system has. Its contents do not survive a reboot.
 const MEMORY: &str = "/dev/shm";
 
-/// Why nothing was edited.
+/// An error from editing a value.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum EditError {
     #[error(
-        "a secret is edited in memory alone, and neither XDG_RUNTIME_DIR nor {MEMORY} is a tmpfs: give the new value to 'coffer secret rotate'"
+        "secrets can only be edited in memory, but neither XDG_RUNTIME_DIR nor {MEMORY} is a tmpfs; use 'coffer secret rotate' instead"
     )]
     NoMemory,
     #[error("cannot write {}: {reason}", .file.display())]
@@ -44,19 +45,19 @@ pub(crate) enum EditError {
     Editor { editor: String, status: ExitStatus },
 }
 
-/// Has a config edited, and prints the number of its new version. A text that does not become one is kept.
+/// Edits a config and prints its new version number. If saving fails, the edited file is kept.
 pub(super) async fn edit(host: &Host, class: Class, reference: &str) -> Result<(), Failure> {
     match class {
         Class::Secret => return secret::edit(host, reference).await,
         Class::Config => {}
     }
     let found = Client::connect(host).await?.inspect_secret(class, reference).await?;
-    // It becomes the name of a file, which must not lead elsewhere.
+    // Validate the name to prevent path traversal, since it becomes a file name.
     let name = SecretName::parse(&found.spec().name)?;
     let memory = PathBuf::from(MEMORY);
     let parent = if memory.is_dir() { memory } else { std::env::temp_dir() };
     let mut draft = Draft::create(&parent, name.as_str(), &found.data)?;
-    // From here on Ctrl-C is for the editor: it would end this program, and leave the file behind.
+    // Leave Ctrl-C to the editor. Otherwise it would kill this process and leave the file behind.
     Signals::listen().map_err(Failure::to_start)?;
     let edited = run_editor(&draft, class);
     let text = draft.read()?;
@@ -73,7 +74,7 @@ pub(super) async fn edit(host: &Host, class: Class, reference: &str) -> Result<(
     Ok(out::text(rotate::line(name.as_str(), number))?)
 }
 
-/// Makes the text the next version, unless somebody else has changed the object since this version index.
+/// Stores `value` as a new version, unless the object has changed since version index `expected`.
 async fn store(
     host: &Host,
     class: Class,
@@ -82,17 +83,17 @@ async fn store(
     value: Plaintext,
 ) -> Result<u32, Failure> {
     let rotation = Rotation { is_active: true, expected, ..Rotation::default() };
-    // The connection of before has ended if the editor was open for long.
+    // Reconnect, since the connection may have closed while the editor was open.
     let client = Client::connect(host).await?;
     let values = vec![(name.to_owned(), value)];
     let numbers = client.rotate_secrets(class, values, rotation).await?;
     Ok(numbers.into_iter().next().unwrap_or_default())
 }
 
-/// Waits until the editor has ended.
+/// Runs the editor and waits for it to exit.
 fn run_editor(draft: &Draft, class: Class) -> Result<(), EditError> {
     let editor = editor(environment::of_caller);
-    // The variable may hold flags, too, or a whole line for the shell.
+    // Use a shell, because the variable may contain flags or a full command line.
     let line = format!("{editor} \"$@\"");
     let mut command = Command::new("sh");
     command.args(["-c", &line, &editor]);
@@ -106,13 +107,14 @@ fn run_editor(draft: &Draft, class: Class) -> Result<(), EditError> {
     }
 }
 
-/// What the user has chosen to edit with. An empty variable is as good as none.
+/// Returns the user's editor. An empty variable counts as unset.
 fn editor(variable: impl Fn(&str) -> Option<String>) -> String {
     let mut chosen = ["VISUAL", "EDITOR"].into_iter().filter_map(variable);
     chosen.find(|line| !line.trim().is_empty()).unwrap_or_else(|| "vi".to_owned())
 }
 
-/// A text in a file for its owner alone. Its directory goes away with all that the editor left there, unless it is kept.
+/// A private temporary file. Unless it is kept, its directory is removed on drop, along with
+/// anything that the editor left there.
 struct Draft {
     folder: PathBuf,
     file: PathBuf,
@@ -145,12 +147,12 @@ impl Draft {
         })
     }
 
-    /// Leaves the text where it is, and says where.
+    /// Keeps the file and returns a message with its location.
     fn keep(&mut self, name: &str) -> String {
         self.is_kept = true;
         let file = self.file.display();
         format!(
-            "your text is kept until this machine restarts; to use it: coffer config rotate {name} {file}"
+            "your edits are saved until the next reboot; to apply them, run: coffer config rotate {name} {file}"
         )
     }
 }
@@ -168,7 +170,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_editor_is_the_users_choice_or_vi() {
+    fn editor_comes_from_environment_or_defaults_to_vi() {
         for (visual, chosen, expected) in [
             (None, None, "vi"),
             (None, Some("nano"), "nano"),

@@ -1,4 +1,5 @@
-//! Whose tasks hold which version, in words. The newest version comes first, services by their names.
+//! Formats which services hold which versions. Versions are sorted newest first, and services by
+//! name.
 
 use std::cmp::Reverse;
 
@@ -9,14 +10,14 @@ use crate::{human, out};
 
 const LAGGING_SHOWN: usize = 20;
 
-/// Of one version: `api (1), web (2)`.
+/// Formats the holders of one version, such as `api (1), web (2)`.
 pub(super) fn of_version(holders: &[Holder], number: u32) -> String {
     let named = sorted(holders, number);
     let named = named.iter().map(|holder| format!("{} ({})", holder.service, counts(holder)));
     named.collect::<Vec<_>>().join(", ")
 }
 
-/// Returns `3` for the tasks of a service, and `2 nodes, 1 unit` where there is more to tell.
+/// Formats a holder's counts as `3` if there are only tasks, and otherwise as `2 nodes, 1 unit`.
 fn counts(holder: &Holder) -> String {
     if !holder.is_volume && total(holder) == holder.tasks {
         return holder.tasks.to_string();
@@ -29,7 +30,7 @@ fn counts(holder: &Holder) -> String {
     words.collect::<Vec<_>>().join(", ")
 }
 
-/// Returns the number of tasks, nodes of a volume, containers and units.
+/// Returns the total number of tasks (or a volume's nodes), containers and units.
 pub(super) fn total(holder: &Holder) -> u64 {
     holder.tasks.saturating_add(holder.containers).saturating_add(holder.units)
 }
@@ -48,14 +49,14 @@ pub(super) fn canary_text(Canary { version, state, reason, .. }: &Canary) -> Str
     out::printable(&format!("v{version} {state}{colon}{reason}"))
 }
 
-/// Lists the first holders that lag, one in a line, and says how many more there are.
+/// Returns one line for each of the first few lagging holders, followed by a count of the rest.
 pub(super) fn lagging_lines(lagging: &[LaggingHolder]) -> Vec<String> {
     let more = lagging.len().saturating_sub(LAGGING_SHOWN);
     let lines = lagging.iter().take(LAGGING_SHOWN).map(lagging_text);
     lines.chain((more > 0).then(|| format!("and {more} more"))).collect()
 }
 
-/// Of all versions: `3: api (1), web (2); 2: web (1)`.
+/// Formats the holders of all versions, such as `3: api (1), web (2); 2: web (1)`.
 pub(super) fn in_a_cell(holders: &[Holder]) -> String {
     let mut numbers: Vec<_> = holders.iter().map(|holder| Reverse(holder.version)).collect();
     numbers.sort_unstable();
@@ -67,7 +68,7 @@ pub(super) fn in_a_cell(holders: &[Holder]) -> String {
     each.collect::<Vec<_>>().join("; ")
 }
 
-/// The versions of an object, oldest first, as `inspect` has them.
+/// Returns an object's versions as JSON for `inspect`, oldest first.
 pub(super) fn json_versions(found: &v1::Value) -> Vec<Value> {
     let version = |version: &Version| {
         let holders = sorted(&found.holders, version.number);
@@ -88,7 +89,7 @@ pub(super) fn json_versions(found: &v1::Value) -> Vec<Value> {
     found.versions.iter().map(version).collect()
 }
 
-/// The same for people, under a heading.
+/// Formats an object's versions and rollout status for `inspect --pretty`.
 pub(super) fn pretty_versions(found: &v1::Value) -> String {
     let line = |version: &Version| {
         let labels = match version.labels.join(", ") {
@@ -115,7 +116,7 @@ pub(super) fn pretty_versions(found: &v1::Value) -> String {
     .concat()
 }
 
-/// Adds the canary, the holders that lag and the blind spots to an object, where there are any.
+/// Adds any canary, lagging holders and blind spots to an object's JSON.
 pub(super) fn add_rollout(object: &mut Value, found: &v1::Value) {
     if let Some(Canary { version, state, reason, ended_at }) = &found.canary {
         let ended_at = (*ended_at != 0).then(|| human::rfc3339(*ended_at));
@@ -142,7 +143,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn holders_are_named_by_version_and_service() {
+    fn holders_are_sorted_by_version_and_service() {
         let holder = |(version, service, tasks): &(u32, &str, u64)| Holder {
             version: *version,
             service: (*service).to_owned(),

@@ -1,5 +1,5 @@
-//! `inspect`: Swarm's fields in Swarm's order, then the versions and whose tasks hold them. A config is
-//! shown with its value.
+//! `inspect`: prints the same fields as Docker Swarm, followed by the versions and their holders.
+//! Configs also include their value.
 
 use coffer_core::secret::Class;
 use coffer_proto::v1;
@@ -14,7 +14,7 @@ use crate::host::Host;
 use crate::inspect::Shape;
 use crate::{human, out};
 
-/// Shows each object that is there, then what was wrong with the others.
+/// Prints the objects, reporting any errors at the end.
 pub(super) async fn inspect(
     host: &Host,
     class: Class,
@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn an_object_is_inspected_with_swarms_fields_in_swarms_order() {
+    fn json_fields_match_docker_order() {
         for (class, data) in [(Class::Secret, ""), (Class::Config, ",\"Data\":\"YSA9IDEK\"")] {
             let expected = format!(
                 "{{\"ID\":\"i\",\"Version\":{{\"Index\":11}},\"CreatedAt\":\"2026-11-20T20:31:12.518797996Z\",\
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn the_pretty_form_of_a_secret_lists_labels_only_where_there_are_any() {
+    fn pretty_secret_omits_empty_labels() {
         let time = "2026-11-20 20:31:12.518797996 +0000 utc";
         let end = format!("Created at:        {time}\nUpdated at:        {time}\n");
         let start = "ID:                i\nName:              n\n";
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn the_pretty_form_of_a_config_ends_with_its_value() {
+    fn pretty_config_ends_with_value() {
         let time = "2026-11-20 20:31:12.518797996 +0000 utc";
         assert_eq!(
             pretty_text(Class::Config, &object(&[("a", "b")])),
@@ -138,7 +138,7 @@ mod tests {
     }
 
     #[test]
-    fn versions_are_shown_with_their_labels_and_holders() {
+    fn versions_include_labels_and_holders() {
         let version = |number, labels: &[&str]| Version {
             number,
             created_at: 0,

@@ -1,5 +1,5 @@
-//! `ls`: what the filters let through, as the daemon sees it, in the natural order of names. Behind Swarm's
-//! columns: whose tasks hold which version.
+//! `ls`: lists the objects that pass the daemon's filters, naturally sorted by name. Adds a holders
+//! column to Docker Swarm's.
 
 use coffer_core::secret::Class;
 use coffer_proto::v1;
@@ -72,7 +72,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_row_shows_ages_and_only_secrets_have_a_driver() {
+    fn rows_show_ages_and_class_specific_columns() {
         let at = 1_795_206_672_518_797_996;
         for (class, expected) in [
             (

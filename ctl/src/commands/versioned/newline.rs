@@ -1,11 +1,12 @@
-//! The newline that `echo` writes behind a value. It is a part of the value, and a password with it is another one: so it is
-//! taken away, or spoken of.
+//! Handles the trailing newline that `echo` adds. It would become part of a password, so it is
+//! either trimmed or warned about.
 
 use super::VersionedError;
 use crate::out;
 use crate::plaintext::Plaintext;
 
-/// Takes one newline from the end of each value, if that is wanted, and otherwise says which of them end as `echo` ends them.
+/// Trims one trailing newline from each value if requested. Otherwise warns about values that look
+/// like `echo` output.
 pub(super) fn settle(
     values: &mut [(String, Plaintext)],
     is_trimmed: bool,

@@ -1,4 +1,4 @@
-//! `rotate`: the next version of one object or of several, which then change as one.
+//! `rotate`: atomically adds a new version to one or more objects.
 
 use std::num::NonZeroU8;
 use std::path::Path;
@@ -17,9 +17,9 @@ use crate::plaintext::Plaintext;
 
 const STDIN: &str = "-";
 
-/// Rotates, and prints the number that each object got.
+/// Rotates the objects and prints their new version numbers.
 pub(super) async fn rotate(host: &Host, class: Class, args: RotateArgs) -> Result<(), Failure> {
-    // Without files, every word is a name.
+    // These modes take no files, so every argument is a name.
     let sources = if args.fetch || args.content.generate.is_some() {
         args.typed.iter().map(|name| (name.as_str(), None)).collect()
     } else {
@@ -40,7 +40,8 @@ pub(super) async fn rotate(host: &Host, class: Class, args: RotateArgs) -> Resul
     if !args.fetch && args.content.generate.is_none() {
         newline::settle(&mut values, args.content.trim_newline)?;
     }
-    // `activate` or a service will look for a version that waits or has a label: it is made in any case.
+    // Create pending or labeled versions even if the value is unchanged, since `activate` or a
+    // service will look for them.
     let is_named = !args.activate || !args.label.is_empty();
     let rotation = Rotation {
         is_active: args.activate,
@@ -58,15 +59,15 @@ pub(super) async fn rotate(host: &Host, class: Class, args: RotateArgs) -> Resul
         .await?)
 }
 
-/// What is printed of one object. No number means that its value was the current one already.
+/// Formats the result for one object. A `number` of 0 means that the value was unchanged.
 pub(crate) fn line(name: &str, number: u32) -> String {
     match number {
-        0 => format!("{name} has this value already: nothing was changed\n"),
+        0 => format!("{name} already has this value: nothing was changed\n"),
         _ => format!("{name} version {number}\n"),
     }
 }
 
-/// Names with their files: `NAME FILE`, a lone `NAME`, or `NAME=FILE` for each. No name has a `=`.
+/// Parses `NAME FILE`, a single `NAME`, or a list of `NAME=FILE` pairs. Names cannot contain `=`.
 fn parse_sources(
     class: Class,
     typed: &[String],
@@ -95,7 +96,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn objects_stand_with_their_files() {
+    fn parses_name_and_file_arguments() {
         let pair = |text: &str| Err(VersionedError::RotatePair(text.to_owned()));
         let form = || Err(VersionedError::RotateForm(Class::Secret));
         for (typed, expected) in [

@@ -1,4 +1,4 @@
-//! `versions`: what is kept of one object, the newest first.
+//! `versions`: lists an object's retained versions, newest first.
 
 use std::cmp::Reverse;
 
@@ -33,7 +33,8 @@ pub(super) async fn list(
     let format = Format::parse(args.format.as_deref(), args.quiet)?;
     let found = Client::connect(host).await?.inspect_secret(class, reference).await?;
     listing(found.versions, &found.holders, clock::now_ns()).print(&format)?;
-    // People disable an old password when they see no holder, so doubts go with every format.
+    // Print these warnings in every format, because users disable an old password once they see no
+    // holders.
     for text in &found.blind_spots {
         out::error_line(format_args!("warning: {}", out::printable(text)));
     }
@@ -60,7 +61,7 @@ fn row(version: &Version, holders: &[Holder], now: i64) -> Row {
         version.number.to_string(),
         version.labels.join(","),
         human::age(now, version.created_at),
-        // Those who may neither read nor write a value are not told its length.
+        // The size is hidden from callers who can neither read nor write the value.
         if version.size == 0 { "-".to_owned() } else { format!("{}B", version.size) },
         services.join(","),
         holders().map(holders::total).fold(0, u64::saturating_add).to_string(),
@@ -74,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn versions_are_listed_with_the_newest_first() {
+    fn versions_are_listed_newest_first() {
         let version = |number, labels: &[&str]| Version {
             number,
             created_at: i64::from(number) * 1_000_000_000,

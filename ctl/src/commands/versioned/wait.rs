@@ -1,4 +1,4 @@
-//! Waits until a canary has ended, or until every holder has the new version.
+//! Waits for a canary to finish, or for every holder to receive the new version.
 
 use std::time::Duration;
 
@@ -23,7 +23,7 @@ pub(super) struct Goal {
     pub holders: bool,
 }
 
-/// The reason why a rotation did not arrive.
+/// An error from waiting for a rotation.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum WaitError {
     #[error("the new version is stored, but its progress is unknown")]
@@ -35,7 +35,7 @@ pub(super) enum WaitError {
     #[error("{name}: v{version} is current, but not every holder has it:\n  {}", .lagging.join("\n  "))]
     Lagging { name: String, version: u32, lagging: Vec<String> },
     #[error(
-        "{name}: the canary of v{version} is still running. It continues; to abort it: coffer {class} rollback {name}"
+        "{name}: the canary of v{version} is still running and will continue; to abort it, run: coffer {class} rollback {name}"
     )]
     CanaryRuns { class: Class, name: String, version: u32 },
 }
@@ -44,11 +44,12 @@ pub(super) enum WaitError {
 enum Progress {
     /// The text to show.
     Done(String),
-    /// The text to show, and the error if time is up.
+    /// The text to show, and the error to return on timeout.
     Waiting(String, WaitError),
 }
 
-/// Waits for each object with its new version, or 0 if its value did not change.
+/// Waits for each object to reach `goal`. `rotated` pairs each name with its new version, or 0 if
+/// the value was unchanged.
 pub(super) async fn until(
     client: &Client,
     class: Class,
@@ -66,7 +67,7 @@ pub(super) async fn until(
         loop {
             let progress = match client.inspect_secret(class, name).await {
                 Ok(found) => judge(class, &found, *version, goal)?,
-                // A change of leader does not end the rotation.
+                // The rotation continues through a leader change.
                 Err(error @ CallError::Refused { refusal: Refusal::Unavailable, .. }) => {
                     Progress::Waiting("waiting for the managers".to_owned(), error.into())
                 }
@@ -98,11 +99,11 @@ fn done_text(found: &v1::Value, goal: Goal) -> String {
     let holders = match others.map(holders::total).sum::<u64>() {
         _ if !goal.holders => format!("v{version} is current"),
         0 => format!("every holder has v{version}"),
-        fixed => format!("v{version} has arrived, except at holders of a fixed version ({fixed})"),
+        fixed => format!("v{version} is rolled out, except to holders pinned to another version ({fixed})"),
     };
     match goal.canary {
         true if found.holders.is_empty() => {
-            format!("nothing holds it, so no task tried it; {holders}")
+            format!("no task uses it, so the canary tested nothing; {holders}")
         }
         true => format!("the canary passed; {holders}"),
         false => holders,

@@ -1,4 +1,4 @@
-//! Services that run at once and say what the fake knows.
+//! Fake services, whose tasks are running immediately and log the stored secrets.
 
 use std::pin::Pin;
 
@@ -131,8 +131,8 @@ impl Services for Answers {
 
     type LogsStream = Pin<Box<dyn Stream<Item = Result<v1::LogsChunk, Status>> + Send>>;
 
-    /// Every task complains, and prints the first and the second value of all secrets, each with what
-    /// the task of `coffer dev` says behind it.
+    /// Logs one line to stderr, and then the first two versions of each secret, each followed by
+    /// the matching `coffer dev` milestone.
     async fn logs(&self, _: Request<v1::LogsRequest>) -> Answer<Self::LogsStream> {
         let chunk = |stream: v1::LogStream, line: &[u8]| v1::LogsChunk {
             task_id: TASK.to_owned(),

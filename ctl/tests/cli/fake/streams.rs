@@ -1,4 +1,4 @@
-//! Events and audit records, as the test put them in.
+//! Fake event and audit streams that replay the test's data.
 
 use std::pin::Pin;
 
@@ -12,7 +12,7 @@ use super::{Answer, Answers, answer};
 
 type Sent<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-/// What is there, and then, unless it is to end, nothing for ever.
+/// Streams `messages`, and then either closes or stays open forever.
 fn sent<T: Send + 'static>(messages: Vec<T>, ends: bool) -> Sent<T> {
     let messages = stream::iter(messages.into_iter().map(Ok));
     if ends { Box::pin(messages) } else { Box::pin(messages.chain(stream::pending())) }

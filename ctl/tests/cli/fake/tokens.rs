@@ -1,4 +1,4 @@
-//! Join tokens beside the standing ones: two that are there, and whatever is made.
+//! A fake join token service that lists two fixed tokens and accepts any create request.
 
 use coffer_proto::v1;
 use coffer_proto::v1::tokens_server::Tokens;
@@ -16,7 +16,7 @@ impl Tokens for Answers {
     ) -> Answer<v1::CreateTokenResponse> {
         let asked = request.into_inner();
         let ends_at =
-            asked.ttl_secs.map(|secs| i64::try_from(secs).expect("it fits") * 1_000_000_000);
+            asked.ttl_secs.map(|secs| i64::try_from(secs).expect("the TTL fits in i64") * 1_000_000_000);
         answer(v1::CreateTokenResponse {
             token: "SWMTKN-1-f".to_owned(),
             listed: Some(v1::Token {

@@ -1,4 +1,4 @@
-//! Secrets and configs with their versions, by the same code for both.
+//! Fake versioned secrets and configs, which share one implementation.
 
 use std::collections::BTreeMap;
 
@@ -17,9 +17,9 @@ pub(crate) struct Stored {
     pub(crate) version_index: u64,
     pub(crate) version_limit: u32,
     pub(crate) values: BTreeMap<u32, Vec<u8>>,
-    /// Label to number.
+    /// Maps version labels to version numbers.
     pub(crate) tags: BTreeMap<String, u32>,
-    /// Set by a test: version, service, tasks.
+    /// `(version, service, tasks)` entries set by the test.
     pub(crate) holders: Vec<(u32, String, u64)>,
 }
 
@@ -65,7 +65,7 @@ impl Stored {
                 .filter(|tag| tag.1 == number)
                 .map(|tag| tag.0.clone())
                 .collect(),
-            size: u64::try_from(value.len()).expect("it fits"),
+            size: u64::try_from(value.len()).expect("the length fits in u64"),
         };
         let data = if class == Class::Config { self.values[&current].clone() } else { Vec::new() };
         let holder = |(version, service, tasks): &(u32, String, u64)| v1::Holder {
@@ -160,7 +160,7 @@ impl Answers {
         answer(v1::CreateValuesResponse { ids, index: 11 })
     }
 
-    /// One object a page, so that every list has pages.
+    /// Returns one object per page, to exercise pagination.
     fn list_secrets(
         &self,
         class: Class,
@@ -187,7 +187,7 @@ impl Answers {
         answer(v1::InspectValueResponse { value: Some(found), index: 11 })
     }
 
-    /// Two values an answer at most, so that longer requests take several.
+    /// Returns at most two values per response, to exercise batching.
     fn read_secrets(
         &self,
         class: Class,
@@ -325,7 +325,7 @@ impl Answers {
     }
 }
 
-/// The same nine calls for each of the two services, and those that one has alone.
+/// Implements the nine calls that both services share, plus any that are specific to one.
 macro_rules! answers_as {
     ($service:ident, $class:expr, $($call:ident: $request:ident => $response:ident by $by:ident;)*) => {
         #[tonic::async_trait]

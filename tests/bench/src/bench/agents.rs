@@ -1,5 +1,5 @@
-//! Nodes that behave as workers do: each holds a session, believes what it is told to, and takes a new certificate when
-//! it is asked to.
+//! Simulated workers. Each holds a session, updates its trust bundle, and renews its certificate on
+//! request.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -21,27 +21,27 @@ use tokio_rustls::TlsConnector;
 use crate::Failure;
 use crate::wire::Wire;
 
-/// Who leads answers by this name, or is handed the connection.
+/// The server name for reaching the leader. Other managers forward these connections to it.
 pub const LEADER: &str = "swarm-manager";
-/// After a session that broke.
+/// The delay before reconnecting after a session fails.
 const RETRY: Duration = Duration::from_millis(500);
 
-/// What a node has.
+/// A node's credentials.
 pub struct Identity {
-    /// PEM.
+    /// The certificate chain in PEM.
     chain: String,
     roots: String,
     key: Vec<u8>,
 }
 
-/// What all of them are told from outside.
+/// Instructions from the benchmark to all workers.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
 pub struct Wish {
-    /// Everybody takes so many certificates by himself, all at one time.
+    /// The number of renewals requested so far. Incrementing it makes all workers renew at once.
     pub renewals: u64,
 }
 
-/// Has a worker join, and keeps it for ever. `renewed` is told of each certificate.
+/// Joins a worker and runs it forever. Increments `renewed` after each renewal.
 pub async fn live(
     addr: String,
     token: String,
@@ -54,7 +54,7 @@ pub async fn live(
     loop {
         match hold(&addr, &mut own, &mut wishes, done).await {
             Ok(session) => {
-                // As a worker does: the session stands until there is another certificate.
+                // Like a real worker, keep the session open until the new certificate arrives.
                 own = issue(&addr, "", &own.roots, Some(&own)).await?;
                 drop(session);
                 done = wishes.borrow().renewals;
@@ -65,10 +65,10 @@ pub async fn live(
     }
 }
 
-/// A session that stands.
+/// An open session.
 type Session = (DispatcherClient<Wire>, tonic::Streaming<swarmkit::SessionMessage>);
 
-/// Holds a session until a new certificate is wanted.
+/// Holds a session until the certificate needs to be renewed.
 async fn hold(
     addr: &str,
     own: &mut Identity,

@@ -1,4 +1,5 @@
-//! Docker's API on both: what it costs before our calls, and how long a list of many secrets takes.
+//! Benchmarks the Docker API on Coffer and Swarm, measuring its overhead over gRPC and the time to
+//! list many secrets.
 
 use std::error::Error;
 use std::path::Path;
@@ -15,24 +16,24 @@ use crate::swarm::{self, Swarm};
 
 const CLIENTS: usize = 64;
 const BYTES: usize = 1_024;
-/// Looks at one list.
+/// The number of list requests to time.
 const LOOKS: usize = 20;
 
-/// What is measured, and for how long.
+/// The benchmark's parameters.
 pub struct Wanted {
     pub secs: f64,
     pub rounds: usize,
-    /// Secrets in the list.
+    /// The number of secrets to list.
     pub listed: usize,
 }
 
-/// Creations by gRPC and by the API, beside a swarm's; then a list.
+/// Measures list latency and the creation rate over gRPC and the Docker API, compared with Swarm.
 pub async fn measure(
     wanted: &Wanted,
     managers: &[Daemon],
     swarm: &Swarm,
 ) -> Result<Table, Box<dyn Error>> {
-    // First, while there are no others.
+    // Measure listing first, before any other secrets exist.
     let ours = list(&managers[0].socket(), wanted.listed).await?;
     let theirs = list(&swarm.socket(0), wanted.listed).await?;
     let secs = Duration::from_secs_f64(wanted.secs);
@@ -68,12 +69,13 @@ pub async fn measure(
     row("coffer, gRPC", median(grpc.clone()), "secrets/s", Value::Null);
     row("coffer, Docker's API", median(api.clone()), "secrets/s", json!(ratio(&api, &grpc)));
     row("swarm", median(swarms.clone()), "secrets/s", json!(ratio(&api, &swarms)));
-    row("coffer: a list of many", ours / 1e3, "ms", json!(theirs / ours));
-    row("swarm: the same", theirs / 1e3, "ms", Value::Null);
+    row("coffer: large list", ours / 1e3, "ms", json!(theirs / ours));
+    row("swarm: large list", theirs / 1e3, "ms", Value::Null);
     Ok(table)
 }
 
-/// Makes so many with one label, and asks for them again and again. The median in microseconds.
+/// Creates `count` secrets with one label and lists them repeatedly. Returns the median latency in
+/// microseconds.
 async fn list(socket: &Path, count: usize) -> Result<f64, Box<dyn Error>> {
     let mut engine = Engine::connect(socket).await?;
     for number in 0..count {
@@ -86,7 +88,7 @@ async fn list(socket: &Path, count: usize) -> Result<f64, Box<dyn Error>> {
         let asked = Instant::now();
         let listed = engine.call("GET", path, "").await?;
         latencies.push(asked.elapsed());
-        assert_eq!(listed.as_array().map(Vec::len), Some(count), "all of them are listed");
+        assert_eq!(listed.as_array().map(Vec::len), Some(count), "all secrets should be listed");
     }
     let [median] = latencies.percentiles([0.5]);
     Ok(median)

@@ -1,4 +1,5 @@
-//! `State::apply` of one creation on a large state, in this process: no log, no disk, no wire.
+//! Times `State::apply` for one create on a large state, in process and without the log, disk or
+//! network.
 
 use std::error::Error;
 use std::sync::Arc;
@@ -18,24 +19,25 @@ use coffer_core::state::command::{
 };
 use coffer_core::time::Timestamp;
 
-/// Creations that are timed.
+/// The number of creates to time.
 const TIMED: usize = 20_000;
-/// Snapshots that are timed.
+/// The number of snapshots to time.
 const SNAPSHOTS: usize = 1_000;
-/// As many entries are applied before a view is published, about as with 64 clients.
+/// The number of entries applied between published views, roughly as with 64 clients.
 const BATCH: usize = 16;
 
-/// Times of one apply, on average.
+/// Timings for a single apply.
 pub struct Applied {
-    /// With no view of the state held.
+    /// The mean time while no view of the state is held.
     pub alone: Duration,
-    /// With the view of the batch before held, as the daemon publishes it.
+    /// The mean time while the previous batch's view is held, as in the daemon.
     pub published: Duration,
-    /// What a snapshot costs who applies: to take a view of all, and the first apply while it is held. The longest.
+    /// The longest pause caused by a snapshot, covering taking the view and the first apply after
+    /// it.
     pub pause: Duration,
 }
 
-/// Fills a state, then times creations on it.
+/// Fills a state with `objects` secrets, and then times creates on it.
 pub fn measure(objects: usize, size: usize) -> Result<Applied, Box<dyn Error>> {
     let mut state = State::default();
     state.apply(1, command(cluster()));
@@ -49,7 +51,7 @@ pub fn measure(objects: usize, size: usize) -> Result<Applied, Box<dyn Error>> {
     Ok(Applied { alone, published, pause })
 }
 
-/// Makes one creation after the other.
+/// A generator of create commands.
 struct Next {
     number: usize,
     random: u64,
@@ -57,11 +59,11 @@ struct Next {
 }
 
 impl Next {
-    /// A new secret under a name and an ID that stand anywhere in their order.
+    /// Returns a command that creates a secret with a random name and ID.
     fn create(&mut self) -> Result<Command, Box<dyn Error>> {
         let mut entropy = [0; 17];
         for part in entropy.chunks_mut(8) {
-            // Marsaglia's xorshift: even enough, and the same in every run.
+            // Marsaglia's xorshift is uniform enough, and gives the same sequence in every run.
             self.random ^= self.random << 13;
             self.random ^= self.random >> 7;
             self.random ^= self.random << 17;
@@ -84,11 +86,11 @@ impl Next {
     fn apply(&mut self, state: &mut State) -> Result<(), Box<dyn Error>> {
         let command = self.create()?;
         let applied = state.apply(state.index() + 1, command);
-        assert!(matches!(applied.outcome, Outcome::Created(_)), "a new name is free");
+        assert!(matches!(applied.outcome, Outcome::Created(_)), "the generated name should be unused");
         Ok(())
     }
 
-    /// The longest of many times to take a view, and to apply one creation while it is held.
+    /// Repeatedly takes a view and applies one create while holding it. Returns the longest time.
     fn longest_pause(&mut self, state: &mut State) -> Result<Duration, Box<dyn Error>> {
         let mut longest = Duration::ZERO;
         for _ in 0..SNAPSHOTS {
@@ -102,7 +104,8 @@ impl Next {
         Ok(longest)
     }
 
-    /// The mean time of one apply; with `batch`, a copy of the state is held and renewed so often.
+    /// Returns the mean time per apply. If `batch` is nonzero, holds a copy of the state and
+    /// refreshes it every `batch` entries.
     fn timed(&mut self, state: &mut State, batch: usize) -> Result<Duration, Box<dyn Error>> {
         let commands: Vec<_> = (0..TIMED).map(|_| self.create()).collect::<Result<_, _>>()?;
         let mut held = None;

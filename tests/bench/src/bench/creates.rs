@@ -1,4 +1,4 @@
-//! Creations of secrets and reads of configs: the load on managers.
+//! Load generators that create secrets and read configs.
 
 use coffer_proto::v1::configs_client::ConfigsClient;
 use coffer_proto::v1::secrets_client::SecretsClient;
@@ -7,15 +7,15 @@ use tonic::Status;
 
 use crate::wire::Wire;
 
-/// Makes secrets whose names no other client uses.
+/// A client that creates uniquely named secrets.
 pub struct Creator {
     client: SecretsClient<Wire>,
-    /// First part of the names: unlike any other client's.
+    /// A name prefix that is unique to this client.
     prefix: String,
     next: usize,
-    /// Secrets of one request.
+    /// The number of secrets per request.
     batch: usize,
-    /// Bytes of one value.
+    /// The size of each value in bytes.
     size: usize,
 }
 
@@ -25,7 +25,7 @@ impl Creator {
         Self { client, prefix, next: 0, batch, size }
     }
 
-    /// Makes the next secrets.
+    /// Creates the next batch of secrets.
     pub async fn create(&mut self) -> Result<(), Status> {
         let first = self.next;
         self.next += self.batch;
@@ -39,7 +39,7 @@ impl Creator {
     }
 }
 
-/// Reads one config with its value, linearizably.
+/// A client that performs linearizable reads of one config and its value.
 pub struct Reader {
     client: ConfigsClient<Wire>,
     name: String,
@@ -50,7 +50,7 @@ impl Reader {
         Self { client: ConfigsClient::new(channel), name: name.to_owned() }
     }
 
-    /// Makes the config that is read.
+    /// Creates the config to be read.
     pub async fn make(&mut self, size: usize) -> Result<(), Status> {
         let spec = Some(ValueSpec { name: self.name.clone(), ..ValueSpec::default() });
         let value = NewValue { spec, value: vec![0xa5; size], ..NewValue::default() };

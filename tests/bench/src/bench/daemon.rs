@@ -1,4 +1,4 @@
-//! One real `cofferd` with folders of its own, and connections to its socket.
+//! Runs a real `cofferd` in its own directories, and connects to its socket.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -14,20 +14,20 @@ use tonic::codegen::http::Uri;
 
 use crate::wire::Wire;
 
-/// How long a daemon may take to serve its socket.
+/// How long to wait for a daemon to accept connections.
 const PATIENCE: Duration = Duration::from_secs(60);
-/// The node port of the first manager; the others have the ports behind it.
+/// The first manager's node port. The others use the following ports.
 const FIRST_PORT: u16 = 23_770;
 
 fn node_addr(number: u16) -> String {
     format!("127.0.0.1:{}", FIRST_PORT + number)
 }
 
-/// A folder below a parent that is removed when this is dropped.
+/// A temporary directory that is removed on drop.
 pub struct Scratch(PathBuf);
 
 impl Scratch {
-    /// Makes a folder that nobody else may read.
+    /// Creates a directory that only its owner can access.
     pub fn new(parent: &Path, name: &str) -> io::Result<Self> {
         let path = parent.join(format!("coffer-bench-{}-{name}", std::process::id()));
         std::fs::DirBuilder::new().create(&path)?;
@@ -52,13 +52,13 @@ fn close(path: &Path) -> io::Result<()> {
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o700))
 }
 
-/// A program that stands beside this one, as cargo puts them.
+/// Returns the path of a binary in the same directory as this one, where cargo puts it.
 pub fn sibling(name: &str) -> PathBuf {
     let own = std::env::current_exe().unwrap_or_default();
     own.with_file_name(name)
 }
 
-/// Room for all audit records of a run.
+/// Large enough for all audit records from one run.
 pub const AUDIT_MAX_BYTES: u64 = 16 << 30;
 
 /// A running manager.
@@ -70,7 +70,7 @@ pub struct Daemon {
 }
 
 impl Daemon {
-    /// Starts a daemon in new folders and makes it a cluster of one.
+    /// Starts a daemon in new directories, and initializes a single-node cluster.
     pub async fn found(program: &Path, parent: &Path) -> io::Result<Self> {
         let daemon = Self::start(program, parent, 0)?;
         let init = InitRequest { advertise_addr: node_addr(0), ..InitRequest::default() };
@@ -78,7 +78,7 @@ impl Daemon {
         Ok(daemon)
     }
 
-    /// The same under a supervisor.
+    /// Like `init`, but runs the daemon under a supervisor.
     pub async fn found_held(program: &Path, parent: &Path) -> io::Result<Self> {
         let mut daemon = Self::start(program, parent, 0)?;
         daemon.end(Signal::TERM)?;
@@ -88,7 +88,7 @@ impl Daemon {
         Ok(daemon)
     }
 
-    /// The daemon below a supervisor.
+    /// Returns the PID of the supervised daemon.
     pub fn child(&self) -> Option<Pid> {
         let path = format!("/proc/{0}/task/{0}/children", self.pid());
         let children = std::fs::read_to_string(path).ok()?;
@@ -99,7 +99,7 @@ impl Daemon {
         Pid::from_raw(children.split_whitespace().find(is_daemon)?.parse().ok()?)
     }
 
-    /// Starts so many managers of one cluster; the first leads.
+    /// Starts a cluster of `count` managers. The first is the leader.
     pub async fn cluster(program: &Path, parent: &Path, count: u16) -> io::Result<Vec<Self>> {
         let mut managers = vec![Self::found(program, parent).await?];
         let mut first = SwarmClient::new(managers[0].connect().await?);
@@ -112,7 +112,7 @@ impl Daemon {
             let mut swarm = SwarmClient::new(daemon.connect().await?);
             let joined = swarm.join(join).await.map_err(io::Error::other)?.into_inner();
             if !joined.done {
-                return Err(io::Error::other("a manager got no vote in time"));
+                return Err(io::Error::other("timed out waiting for a manager to become a voter"));
             }
             managers.push(daemon);
         }
@@ -134,17 +134,17 @@ impl Daemon {
         self.child.id()
     }
 
-    /// The address of the node port.
+    /// Returns the address of the node port.
     pub fn addr(&self) -> String {
         node_addr(self.number)
     }
 
-    /// The address of `--api-addr`, once it serves people.
+    /// Returns the address that `enable_remote_api` passes to `--api-addr`.
     pub fn api_addr(&self) -> String {
         node_addr(self.number + 100)
     }
 
-    /// Starts it again, with `--api-addr`.
+    /// Restarts the daemon with `--api-addr`.
     pub async fn serve_people(&mut self) -> io::Result<()> {
         self.end(Signal::TERM)?;
         let mut command = command(&self.program, self.scratch.path(), self.number, false);
@@ -160,7 +160,7 @@ impl Daemon {
         self.scratch.path().join("run/coffer.sock")
     }
 
-    /// A new connection, once the daemon serves.
+    /// Opens a connection, waiting until the daemon is ready.
     pub async fn connect(&self) -> io::Result<Wire> {
         let path = self.socket();
         let asked = Instant::now();
@@ -173,46 +173,48 @@ impl Daemon {
         }
     }
 
-    /// A connection of another user, to a daemon that serves. Needs root.
+    /// Connects to a running daemon as another user. Needs root.
     pub async fn connect_as(&self, uid: u32) -> io::Result<Wire> {
         let path = self.socket();
-        // One thread takes the user's ID, which is what the daemon is told; root's capabilities get it past the socket's mode.
+        // Connect from a thread with the user's ID, which is what the daemon sees. The thread keeps
+        // root's capabilities to bypass the socket's permissions.
         let connecting = std::thread::spawn(move || {
             let roots = capabilities(None)?;
             set_thread_res_uid(Uid::ROOT, Uid::from_raw(uid), Uid::ROOT)?;
             set_capabilities(None, roots)?;
             std::os::unix::net::UnixStream::connect(path)
         });
-        let stream = connecting.join().expect("it does not panic")?;
+        let stream = connecting.join().expect("the connecting thread should not panic")?;
         stream.set_nonblocking(true)?;
         Wire::over(UnixStream::from_std(stream)?, &Uri::from_static("http://coffer.sock")).await
     }
 
-    /// Ends the daemon by a signal, waits for its end, and starts it again in the same folders.
+    /// Stops the daemon with a signal, waits for it to exit, and restarts it in the same
+    /// directories.
     pub fn restart(&mut self, signal: Signal) -> io::Result<()> {
         self.end(signal)?;
         self.start_again()
     }
 
-    /// Sends a signal, and waits for nothing.
+    /// Sends a signal without waiting.
     pub fn signal(&self, signal: Signal) -> io::Result<()> {
         Ok(kill_process(Pid::from_child(&self.child), signal)?)
     }
 
-    /// Waits for the daemon's end and starts it again in the same folders.
+    /// Waits for the daemon to exit, and restarts it in the same directories.
     pub fn start_again(&mut self) -> io::Result<()> {
         self.child.wait()?;
         self.child = start(&self.program, self.scratch.path(), self.number)?;
         Ok(())
     }
 
-    /// Ends the daemon by a signal.
+    /// Stops the daemon with a signal.
     pub fn end(&mut self, signal: Signal) -> io::Result<()> {
         kill_process(Pid::from_child(&self.child), signal)?;
         self.child.wait().map(drop)
     }
 
-    /// A figure of /proc/PID/status, in bytes.
+    /// Returns a field from `/proc/PID/status`, in bytes.
     pub fn memory(&self, name: &str) -> u64 {
         let path = format!("/proc/{}/status", self.pid());
         let status = std::fs::read_to_string(path).unwrap_or_default();

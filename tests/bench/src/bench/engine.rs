@@ -1,4 +1,4 @@
-//! Calls to a Docker Engine on its Unix socket: as much of HTTP/1.1 as it speaks.
+//! A minimal HTTP/1.1 client for a Docker Engine's Unix socket.
 
 use std::io;
 use std::path::Path;
@@ -7,13 +7,13 @@ use serde_json::Value;
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufStream};
 use tokio::net::UnixStream;
 
-/// One connection, one call at a time.
+/// A connection that handles one request at a time.
 pub struct Engine {
     stream: BufStream<UnixStream>,
 }
 
 fn garbled(what: &str) -> io::Error {
-    io::Error::new(io::ErrorKind::InvalidData, format!("the engine's answer has no {what}"))
+    io::Error::new(io::ErrorKind::InvalidData, format!("the engine's response has no valid {what}"))
 }
 
 impl Engine {
@@ -21,12 +21,13 @@ impl Engine {
         Ok(Self { stream: BufStream::new(UnixStream::connect(socket).await?) })
     }
 
-    /// Calls, and gives what was answered; a refusal is an error with its text.
+    /// Sends a JSON request and returns the response. A non-2xx status becomes an error that
+    /// includes the body.
     pub async fn call(&mut self, method: &str, path: &str, body: &str) -> io::Result<Value> {
         self.send(method, path, ("application/json", body.as_bytes())).await
     }
 
-    /// The same with a body of any kind.
+    /// Like `call`, but accepts any content type.
     pub async fn send(
         &mut self,
         method: &str,
@@ -84,7 +85,7 @@ impl Engine {
         let mut body = Vec::new();
         loop {
             let size = usize::from_str_radix(&self.line().await?, 16);
-            let size = size.map_err(|_| garbled("size of a chunk"))?;
+            let size = size.map_err(|_| garbled("chunk size"))?;
             let start = body.len();
             body.resize(start + size, 0);
             self.stream.read_exact(&mut body[start..]).await?;

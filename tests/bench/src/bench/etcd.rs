@@ -1,5 +1,5 @@
-//! Debian's etcd as people run it: one node or several, TLS towards clients and between nodes, certificates on
-//! P-256.
+//! Runs Debian's etcd in a typical configuration, with one or more nodes, and P-256 TLS for both
+//! clients and peers.
 
 use std::ffi::OsString;
 use std::io;
@@ -30,7 +30,7 @@ fn url(port: u16, number: u16) -> String {
     format!("https://127.0.0.1:{}", port + number)
 }
 
-/// etcdserverpb.PutRequest, as far as it is needed.
+/// The fields of `etcdserverpb.PutRequest` that we need.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct PutRequest {
     #[prost(bytes = "vec", tag = "1")]
@@ -39,18 +39,19 @@ pub struct PutRequest {
     pub value: Vec<u8>,
 }
 
-/// etcdserverpb.RangeRequest: a linearizable read of one key.
+/// An `etcdserverpb.RangeRequest` for a linearizable read of one key.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct RangeRequest {
     #[prost(bytes = "vec", tag = "1")]
     pub key: Vec<u8>,
 }
 
-/// What comes back is not looked at.
+/// A response whose fields are ignored.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct PutResponse {}
 
-/// The program: what was named, what is in PATH, or Debian's package unpacked into a folder.
+/// Finds the etcd binary. Tries the given path, then `PATH`, and otherwise unpacks Debian's
+/// package.
 pub fn program(named: Option<&Path>, into: &Path) -> io::Result<PathBuf> {
     if let Some(named) = named {
         return Ok(named.to_owned());
@@ -64,19 +65,19 @@ pub fn program(named: Option<&Path>, into: &Path) -> io::Result<PathBuf> {
     Ok(into.join("usr/bin/etcd"))
 }
 
-/// A running cluster of etcd.
+/// A running etcd cluster.
 pub struct Etcd {
     program: PathBuf,
     scratch: Scratch,
     children: Vec<Child>,
-    /// How clients believe the servers.
+    /// The client TLS configuration that trusts the servers.
     tls: Arc<ClientConfig>,
-    /// The node that leads.
+    /// The index of the leader.
     leader: usize,
 }
 
 impl Etcd {
-    /// Starts so many nodes of one cluster in a new folder.
+    /// Starts a cluster of `count` nodes in a new directory.
     pub async fn start(program: &Path, parent: &Path, count: u16) -> io::Result<Self> {
         let scratch = Scratch::new(parent, "etcd")?;
         let tls = certificates(scratch.path()).map_err(io::Error::other)?;
@@ -135,7 +136,7 @@ impl Etcd {
         command
     }
 
-    /// The node whose own ID is the leader's, by what each says of itself.
+    /// Returns the node that reports itself as the leader.
     pub async fn find_leader(&self) -> io::Result<usize> {
         for number in 0..self.children.len() {
             let mut grpc = tonic::client::Grpc::new(self.connect_to(number).await?);
@@ -156,37 +157,37 @@ impl Etcd {
         self.children.iter().map(Child::id).collect()
     }
 
-    /// A new connection to one node.
+    /// Opens a connection to one node.
     pub async fn connect_to(&self, number: usize) -> io::Result<Wire> {
-        let port = CLIENT_PORT + u16::try_from(number).expect("there are a few nodes");
+        let port = CLIENT_PORT + u16::try_from(number).expect("the node index fits in u16");
         let stream = TcpStream::connect(("127.0.0.1", port)).await?;
         stream.set_nodelay(true)?;
-        let name = ServerName::try_from("127.0.0.1").expect("an address");
+        let name = ServerName::try_from("127.0.0.1").expect("the IP address is valid");
         let stream = TlsConnector::from(Arc::clone(&self.tls)).connect(name, stream).await?;
         let origin = url(CLIENT_PORT, 0).parse().map_err(io::Error::other)?;
         Wire::over(stream, &origin).await
     }
 
-    /// Sends a signal to one node, and waits for nothing.
+    /// Sends a signal to one node without waiting.
     pub fn signal(&self, node: usize, signal: Signal) -> io::Result<()> {
         Ok(kill_process(Pid::from_child(&self.children[node]), signal)?)
     }
 
-    /// Waits for a node's end and starts it again with what it has.
+    /// Waits for a node to exit, and restarts it with its existing data.
     pub fn restart(&mut self, node: usize) -> io::Result<()> {
         self.children[node].wait()?;
-        let count = u16::try_from(self.children.len()).expect("there are a few nodes");
-        let number = u16::try_from(node).expect("there are a few nodes");
+        let count = u16::try_from(self.children.len()).expect("the node count fits in u16");
+        let number = u16::try_from(node).expect("the node index fits in u16");
         self.children[node] = self.command(number, count).spawn()?;
         Ok(())
     }
 
-    /// A new connection to a node that does not lead.
+    /// Opens a connection to a follower.
     pub async fn connect_to_follower(&self) -> io::Result<Wire> {
         self.connect_to(if self.leader == 0 { 1 } else { 0 }).await
     }
 
-    /// A new connection to the leader.
+    /// Opens a connection to the leader.
     pub async fn connect(&self) -> io::Result<Wire> {
         self.connect_to(self.leader).await
     }
@@ -201,7 +202,7 @@ impl Drop for Etcd {
     }
 }
 
-/// Writes a server's certificate and key; returns what clients need to believe it.
+/// Writes a server certificate and key, and returns a client configuration that trusts them.
 fn certificates(
     home: &Path,
 ) -> Result<Arc<ClientConfig>, Box<dyn std::error::Error + Send + Sync>> {
@@ -224,7 +225,7 @@ fn certificates(
     Ok(Arc::new(config))
 }
 
-/// etcdserverpb.StatusResponse, as far as it is needed.
+/// The fields of `etcdserverpb.StatusResponse` that we need.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct StatusResponse {
     #[prost(message, optional, tag = "1")]
@@ -233,14 +234,14 @@ pub struct StatusResponse {
     pub leader: u64,
 }
 
-/// etcdserverpb.ResponseHeader, as far as it is needed.
+/// The fields of `etcdserverpb.ResponseHeader` that we need.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct Header {
     #[prost(uint64, tag = "2")]
     pub member_id: u64,
 }
 
-/// Reads one key, linearizably.
+/// A client that performs linearizable reads of one key.
 pub struct Getter {
     grpc: tonic::client::Grpc<Wire>,
     key: Vec<u8>,
@@ -261,7 +262,7 @@ impl Getter {
     }
 }
 
-/// Puts values under keys that no other client uses.
+/// A client that writes values under unique keys.
 pub struct Putter {
     grpc: tonic::client::Grpc<Wire>,
     prefix: String,
@@ -274,7 +275,7 @@ impl Putter {
         Self { grpc: tonic::client::Grpc::new(channel), prefix, next: 0, size }
     }
 
-    /// Puts the next value.
+    /// Writes the next value.
     pub async fn put(&mut self) -> Result<(), Status> {
         let key = format!("{}-{}", self.prefix, self.next).into_bytes();
         self.next += 1;

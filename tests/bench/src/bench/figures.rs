@@ -1,10 +1,10 @@
-//! Figures of a run: latencies with their percentiles, medians, and tables as text or JSON.
+//! Benchmark statistics and output: latency percentiles, medians, and text or JSON tables.
 
 use std::time::Duration;
 
 use serde_json::{Map, Value};
 
-/// Latencies of one cell. Sorted once, when they are asked for.
+/// The latency samples from one measurement. They are sorted only when percentiles are requested.
 #[derive(Clone, Debug, Default)]
 pub struct Latencies(Vec<Duration>);
 
@@ -21,7 +21,7 @@ impl Latencies {
         self.0.len()
     }
 
-    /// The latencies at these shares (0 to 1), in microseconds.
+    /// Returns the latencies at the given quantiles (0 to 1), in microseconds.
     pub fn percentiles<const N: usize>(&mut self, shares: [f64; N]) -> [f64; N] {
         self.0.sort_unstable();
         let last = self.0.len().saturating_sub(1);
@@ -32,14 +32,14 @@ impl Latencies {
     }
 }
 
-/// The middle one of some figures.
+/// Returns the median, or 0 if there are no values.
 pub fn median(figures: impl IntoIterator<Item = f64>) -> f64 {
     let mut figures: Vec<f64> = figures.into_iter().collect();
     figures.sort_by(f64::total_cmp);
     figures.get(figures.len() / 2).copied().unwrap_or(0.0)
 }
 
-/// Rows under headings, as text or as one JSON object each.
+/// A results table, printed as text or as one JSON object per row.
 pub struct Table {
     headings: Vec<&'static str>,
     rows: Vec<Vec<Value>>,
@@ -51,7 +51,7 @@ impl Table {
     }
 
     pub fn row(&mut self, cells: Vec<Value>) {
-        assert_eq!(cells.len(), self.headings.len(), "a row has a cell under each heading");
+        assert_eq!(cells.len(), self.headings.len(), "a row must have one cell per heading");
         self.rows.push(cells);
     }
 
@@ -81,12 +81,12 @@ impl Table {
     }
 }
 
-/// The first column to the left, figures to the right.
+/// Pads a cell. The first column is left-aligned, and numbers are right-aligned.
 fn aligned(cell: &str, width: usize, left: bool) -> String {
     if left { format!("{cell:<width$}") } else { format!("{cell:>width$}") }
 }
 
-/// A figure with as many places as it deserves; other cells as they are.
+/// Formats a cell, showing decimals only for small fractional numbers.
 fn shown(cell: &Value) -> String {
     match cell {
         Value::Null => "-".to_owned(),

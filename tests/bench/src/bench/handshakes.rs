@@ -1,4 +1,5 @@
-//! Whole handshakes, both sides with a certificate: of a manager's node port, and of a server that is rustls alone.
+//! Measures full mutual TLS handshakes against a manager's node port and against a plain rustls
+//! server.
 
 use std::io::{self, BufRead};
 use std::path::Path;
@@ -25,12 +26,13 @@ use crate::nodes::Client;
 const CLUSTER: &str = "0123456789abcdefghijklmno";
 const NODES: [&str; 2] = ["n0de56789abcdefghijklmnop", "n1de56789abcdefghijklmnop"];
 const DAY_SECS: u64 = 24 * 3_600;
-/// What a client of HTTP/2 says first: a server that speaks it waits for that.
+/// The HTTP/2 client preface, which the server waits for.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
-/// What the bare server says to whoever shook hands: as long as the settings of HTTP/2.
+/// The plain server's reply after a handshake. It is the same size as the HTTP/2 settings frame.
 const GREETING: [u8; 27] = [0; 27];
 
-/// A server of its own process that shakes hands, greets, and hangs up with the other side.
+/// A plain TLS server in a child process. It completes the handshake, sends a greeting, and waits
+/// for the client to disconnect.
 pub struct Bare {
     child: Child,
     pub addr: String,
@@ -38,7 +40,7 @@ pub struct Bare {
 }
 
 impl Bare {
-    /// Starts it with keys of a throw-away cluster, which stand in a file meanwhile.
+    /// Starts the server with throwaway keys, which are passed in a temporary file.
     pub fn start(dir: &Path) -> Result<Self, Failure> {
         let random = SystemRandom::new();
         let root_key = KeyDocument::generate(&random)?;
@@ -82,7 +84,7 @@ fn der(pem: &str) -> Result<CertificateDer<'static>, Failure> {
     Ok(CertificateDer::from(der.ok_or("no certificate")?))
 }
 
-/// Serves bare TLS, and prints where.
+/// Runs the plain TLS server and prints its address.
 pub async fn serve(file: &Path) -> Result<(), Failure> {
     let bytes = std::fs::read(file)?;
     let split = bytes.iter().position(|byte| *byte == 0).ok_or("no key")?;
@@ -117,8 +119,8 @@ pub async fn serve(file: &Path) -> Result<(), Failure> {
     }
 }
 
-/// So many clients shake hands, one time after the other. Each waits until the server has said something, so that it
-/// has looked at the client's certificate. Returns how many there were.
+/// Runs `clients` handshake loops and returns the total number of handshakes. Each waits for the
+/// server's first bytes, which shows that it has verified the client certificate.
 pub async fn count(
     client: &Client,
     addr: String,

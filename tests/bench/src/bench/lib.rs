@@ -1,4 +1,4 @@
-//! What the programs share that measure.
+//! Code shared by the benchmark programs.
 
 pub mod agents;
 pub mod api;
@@ -22,5 +22,5 @@ pub mod swarm;
 pub mod told;
 pub mod wire;
 
-/// Why something could not be measured.
+/// An error that aborts a benchmark.
 pub type Failure = Box<dyn std::error::Error + Send + Sync>;

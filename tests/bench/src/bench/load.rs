@@ -1,4 +1,5 @@
-//! Clients that ask one server, each again as soon as it has its answer.
+//! A closed-loop load generator, in which each client sends its next request as soon as it gets a
+//! response.
 
 use std::time::{Duration, Instant};
 
@@ -10,10 +11,10 @@ use crate::figures::Latencies;
 use crate::machine::Meter;
 use crate::swarm;
 
-/// Asked before anything is counted.
+/// The warm-up period before measuring starts.
 const WARM: Duration = Duration::from_millis(300);
 
-/// One client with one request under way at a time.
+/// A client with one request in flight at a time.
 pub trait Client: Send + 'static {
     fn ask(&mut self) -> impl Future<Output = Result<(), Status>> + Send;
 }
@@ -48,24 +49,24 @@ impl Client for swarm::Creator {
     }
 }
 
-/// One cell of one round.
+/// The result of one measurement in one round.
 pub struct Cell {
     pub per_second: f64,
     /// p50 and p99 in microseconds.
     pub latencies: [f64; 2],
-    /// CPU time of the server for one request, in microseconds.
+    /// Server CPU time per request, in microseconds.
     pub server_us: f64,
-    /// The share of all CPUs that others used, 0 to 1.
+    /// The fraction of total CPU used by unrelated processes, from 0 to 1.
     pub neighbours: f64,
 }
 
-/// Connections for a number of clients.
+/// Returns the number of connections to use for this many clients.
 pub fn connections(clients: usize) -> usize {
     clients.min(16)
 }
 
-/// Has all clients ask for some time. All of a cluster's processes are one server; those of the other
-/// cluster of the run are idle, and no neighbours.
+/// Runs all clients for `secs`. CPU time is summed over the `server` processes. The `idle`
+/// processes belong to the other cluster in the comparison, and do not count as unrelated load.
 pub async fn load<C: Client>(
     clients: Vec<C>,
     secs: Duration,
@@ -83,7 +84,7 @@ pub async fn load<C: Client>(
     let used = meter.used();
     let mut latencies = Latencies::default();
     for asked in asking {
-        latencies.merge(asked.await.expect("a client does not panic")?);
+        latencies.merge(asked.await.expect("the client task should not panic")?);
     }
     let count = latencies.count() as f64;
     Ok(Cell {
@@ -95,7 +96,7 @@ pub async fn load<C: Client>(
     })
 }
 
-/// What was answered between two moments.
+/// Runs one client, and returns the latencies of the responses received between `from` and `until`.
 async fn ask<C: Client>(mut client: C, from: Instant, until: Instant) -> Result<Latencies, Status> {
     let mut latencies = Latencies::default();
     loop {

@@ -1,30 +1,31 @@
-//! What the machine and single processes used, by the kernel's count in /proc.
+//! Reads system-wide and per-process CPU usage from `/proc`.
 
 use std::fs;
 use std::time::Duration;
 
-/// The CPU time of a process and of the children it has waited for, in the kernel's ticks.
+/// Returns a process's user and system CPU time, in clock ticks.
 fn ticks_of(process: &str) -> u64 {
     let stat = fs::read_to_string(format!("/proc/{process}/stat")).unwrap_or_default();
-    // The name in parentheses may hold anything; fields are counted from behind it.
+    // The name in parentheses can contain anything, so count fields from after it.
     let fields = stat.rsplit_once(')').map_or("", |(_, rest)| rest);
     let fields: Vec<&str> = fields.split_whitespace().collect();
     let field = |place: usize| fields.get(place).and_then(|text| text.parse::<u64>().ok());
     field(11).unwrap_or(0) + field(12).unwrap_or(0)
 }
 
-/// Ticks that all CPUs were busy, and ticks in all.
+/// Returns the busy and total ticks across all CPUs.
 fn machine_ticks() -> (u64, u64) {
     let stat = fs::read_to_string("/proc/stat").unwrap_or_default();
     let first = stat.lines().next().unwrap_or_default();
     let fields: Vec<u64> = first.split_whitespace().filter_map(|text| text.parse().ok()).collect();
-    // user nice system idle iowait irq softirq steal; guests are counted within the first two.
+    // The fields are user, nice, system, idle, iowait, irq, softirq and steal. Guest time is
+    // included in the first two.
     let total: u64 = fields.iter().take(8).sum();
     let idle = fields.get(3).unwrap_or(&0) + fields.get(4).unwrap_or(&0);
     (total - idle, total)
 }
 
-/// A moment, to measure from.
+/// The CPU counters at the start of a measurement.
 pub struct Meter {
     servers: Vec<(u32, u64)>,
     own: u64,
@@ -32,14 +33,14 @@ pub struct Meter {
     total: u64,
 }
 
-/// What was used since that moment.
+/// The CPU usage since a `Meter` was started.
 #[derive(Clone, Debug, Default)]
 pub struct Used {
     /// CPU time of each server.
     pub servers: Vec<Duration>,
     /// CPU time of this process.
     pub own: Duration,
-    /// The share of all CPUs that others used, 0 to 1.
+    /// The fraction of total CPU used by unrelated processes, from 0 to 1.
     pub neighbours: f64,
 }
 

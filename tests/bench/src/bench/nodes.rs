@@ -1,4 +1,4 @@
-//! Nodes that join a cluster and renew their certificates, over connections that stand.
+//! Simulated nodes that join a cluster and renew their certificates over persistent connections.
 
 use std::io;
 use std::sync::Arc;
@@ -24,17 +24,17 @@ use crate::daemon::Daemon;
 use crate::figures::Latencies;
 use crate::wire::Wire;
 
-/// The name that every manager's certificate has.
+/// The server name in every manager's certificate.
 pub const MANAGER: &str = "swarm-manager";
-/// Requests that each node has ready; it goes round.
+/// The number of pregenerated CSRs that each node cycles through.
 const REQUESTS: usize = 64;
 
-/// Who shakes hands: a node with its certificate, or somebody who has none yet.
+/// A TLS client, with or without a node certificate.
 #[derive(Clone)]
 pub struct Client(Arc<ClientConfig>);
 
 impl Client {
-    /// Believes one root, and has a certificate and its key, or none.
+    /// Creates a client that trusts `root`, with an optional certificate and key.
     pub fn new(
         root: CertificateDer<'static>,
         own: Option<(CertificateDer<'static>, KeyDocument)>,
@@ -53,12 +53,12 @@ impl Client {
             }
         };
         config.alpn_protocols = vec![b"h2".to_vec()];
-        // Each handshake is a whole one.
+        // Force a full handshake every time.
         config.resumption = rustls::client::Resumption::disabled();
         Ok(Self(Arc::new(config)))
     }
 
-    /// Shakes hands with whoever listens there.
+    /// Connects to `addr` and performs the TLS handshake.
     pub async fn dial(&self, addr: &str) -> io::Result<TlsStream<TcpStream>> {
         let stream = TcpStream::connect(addr).await?;
         stream.set_nodelay(true)?;
@@ -73,20 +73,20 @@ impl Client {
     }
 }
 
-/// A node that stands connected.
+/// A node with an open connection.
 pub struct Node {
     pub client: Client,
     calls: NodeCaClient<Wire>,
     requests: Vec<Vec<u8>>,
 }
 
-/// Nodes, and how long each took to join.
+/// The joined nodes, and how long each took to join.
 pub struct Joined {
     pub nodes: Vec<Node>,
     pub joins: Latencies,
 }
 
-/// Has so many workers join, one after the other, spread over all managers.
+/// Joins `count` workers one at a time, spread across all managers.
 pub async fn join(managers: &[Daemon], count: usize) -> Result<Joined, Failure> {
     let mut swarm = SwarmClient::new(managers[0].connect().await?);
     let token = swarm.join_tokens(JoinTokensRequest {}).await?.into_inner().worker;
@@ -133,7 +133,8 @@ fn requests() -> Result<Vec<Vec<u8>>, Failure> {
     (0..REQUESTS).map(one).collect()
 }
 
-/// Every node has one certificate after the other, each over another key. Returns how many there were.
+/// Renews every node's certificate in a loop, changing the key each time. Returns the total number
+/// of renewals.
 pub async fn renew(joined: &Joined, time: Duration) -> Result<usize, Failure> {
     let end = Instant::now() + time;
     let mut tasks = JoinSet::new();

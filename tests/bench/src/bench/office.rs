@@ -1,4 +1,4 @@
-//! A cluster whose leader can be found, ended and started again: managers, or etcd.
+//! A common interface for finding, stopping and restarting the leader of a Coffer or etcd cluster.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -15,10 +15,10 @@ use crate::wire::Wire;
 
 const PATIENCE: Duration = Duration::from_secs(30);
 const PAUSE: Duration = Duration::from_millis(20);
-/// Bytes of a value that is written.
+/// The size of each written value, in bytes.
 const SIZE: usize = 1024;
 
-/// Writes one value after the other.
+/// A client that writes values one at a time.
 pub enum Writer {
     Coffer(Creator),
     Etcd(Putter),
@@ -33,29 +33,29 @@ impl Writer {
     }
 }
 
-/// What a change of leaders needs of a cluster.
-#[allow(async_fn_in_trait, reason = "both that have it are here")]
+/// The cluster operations that the failover benchmark needs.
+#[allow(async_fn_in_trait, reason = "both implementations are in this file")]
 pub trait Office {
     fn count(&self) -> usize;
 
-    /// Which node leads.
+    /// Returns the index of the leader.
     async fn leader(&self) -> io::Result<usize>;
 
-    /// A connection to a node that runs.
+    /// Connects to a running node.
     async fn connect(&self, node: usize) -> io::Result<Wire>;
 
     fn writer(&self, channel: Wire, prefix: String) -> Writer;
 
-    /// A read that reflects all that was acknowledged: a node that is behind answers late.
+    /// Performs a linearizable read, which blocks until the node has caught up.
     async fn read(&self, channel: Wire) -> Result<(), Status>;
 
-    /// Ends a node and waits for its end.
+    /// Sends a node a signal to stop it.
     fn end(&mut self, node: usize, signal: Signal) -> io::Result<()>;
 
     async fn start_again(&mut self, node: usize) -> io::Result<()>;
 }
 
-/// Which node leads, once one does.
+/// Waits for a leader and returns its index.
 pub async fn leader(nodes: &impl Office) -> io::Result<usize> {
     let asked = Instant::now();
     loop {
@@ -79,7 +79,7 @@ impl Office for Vec<Daemon> {
         let addr = list.nodes.iter().find(leads).and_then(|node| node.manager.as_ref());
         let addr = addr.map(|manager| manager.addr.clone()).unwrap_or_default();
         let found = self.iter().position(|daemon| daemon.addr() == addr);
-        found.ok_or_else(|| io::Error::other("no manager leads"))
+        found.ok_or_else(|| io::Error::other("the cluster has no leader"))
     }
 
     async fn connect(&self, node: usize) -> io::Result<Wire> {

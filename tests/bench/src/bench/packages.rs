@@ -1,16 +1,17 @@
-//! Debian's packages: downloaded and unpacked into a folder. Nothing is installed, nothing is started.
+//! Downloads Debian packages and unpacks them into a directory, without installing or starting
+//! anything.
 
 use std::io;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-/// Runs a program to its end; its complaint goes to standard error.
+/// Runs a command to completion, passing its standard error through.
 pub fn run(command: &mut Command) -> io::Result<()> {
     let status = command.stdout(Stdio::null()).status()?;
     if status.success() { Ok(()) } else { Err(io::Error::other(format!("{command:?}: {status}"))) }
 }
 
-/// Downloads packages into a folder and unpacks them there.
+/// Downloads packages into a directory and unpacks them there.
 pub fn unpack(names: &[&str], into: &Path) -> io::Result<()> {
     run(Command::new("apt-get").arg("download").args(names).current_dir(into))?;
     for entry in std::fs::read_dir(into)? {

@@ -1,4 +1,4 @@
-//! Clients that write all the time while the leader changes, and the times of what was acknowledged.
+//! Clients that write continuously during a failover and record when each write is acknowledged.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -9,24 +9,24 @@ use tokio::time::timeout;
 
 use crate::office::{Office, Writer};
 
-/// A write that takes longer is given up and made anew.
+/// The timeout after which a write is abandoned and retried.
 const ATTEMPT: Duration = Duration::from_millis(250);
-/// Between a write that was refused and the next one.
+/// The delay after a rejected write.
 const PAUSE: Duration = Duration::from_millis(5);
-/// Acknowledgements that are awaited before the leader goes.
+/// The number of acknowledgments to wait for before stopping the leader.
 const SETTLED: usize = 100;
-/// How long after a planned change gaps are looked for.
+/// How long to watch for gaps after a planned failover.
 const AFTER: Duration = Duration::from_secs(2);
-/// The longest that anything is waited for.
+/// The overall timeout for any wait.
 const PATIENCE: Duration = Duration::from_secs(30);
 
-/// Running writers. They end when this is dropped.
+/// A set of running writers, which stop when it is dropped.
 pub struct Writers {
     _tasks: JoinSet<()>,
     acks: tokio::sync::Mutex<UnboundedReceiver<Instant>>,
 }
 
-/// Starts writers at all nodes but one.
+/// Starts writers on all nodes except `but`.
 pub async fn start<O: Office>(
     nodes: &O,
     but: usize,
@@ -61,10 +61,10 @@ impl Writers {
         let ack = timeout(PATIENCE, acks.recv())
             .await
             .map_err(|_| io::Error::other("no write was acknowledged in time"))?;
-        ack.ok_or_else(|| io::Error::other("all writers ended"))
+        ack.ok_or_else(|| io::Error::other("all writers have stopped"))
     }
 
-    /// Waits until writes are acknowledged, and says when the leader may go.
+    /// Waits until writes are flowing, and returns the current time.
     pub async fn settled(&self) -> io::Result<Instant> {
         for _ in 0..SETTLED {
             self.next().await?;
@@ -72,9 +72,10 @@ impl Writers {
         Ok(Instant::now())
     }
 
-    /// From a moment to the first acknowledgement of what the dead leader did not answer.
+    /// Returns the time from `at` to the first write acknowledged by a new leader.
     pub async fn first_after(&self, at: Instant) -> io::Result<Duration> {
-        // What was on its way when the leader was killed may still arrive; a gap ends that.
+        // Acknowledgments that were in flight when the leader was killed may still arrive, so wait
+        // for a gap.
         let mut last = at;
         loop {
             let ack = self.next().await?;
@@ -88,7 +89,7 @@ impl Writers {
         }
     }
 
-    /// The longest time without an acknowledgement within some time of a moment.
+    /// Returns the longest gap between acknowledgments shortly after `at`.
     pub async fn longest_gap(&self, at: Instant) -> io::Result<Duration> {
         let (mut last, mut longest) = (at, Duration::ZERO);
         loop {
@@ -119,7 +120,7 @@ pub async fn all_serve<O: Office>(nodes: &O, round: usize) -> io::Result<()> {
             match timeout(Duration::from_secs(2), asked).await {
                 Ok(Ok(())) => break,
                 _ if Instant::now() > until => {
-                    return Err(io::Error::other(format!("node {node} serves no more")));
+                    return Err(io::Error::other(format!("node {node} is no longer serving requests")));
                 }
                 _ => tokio::time::sleep(PAUSE).await,
             }

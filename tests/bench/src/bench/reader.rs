@@ -1,4 +1,5 @@
-//! What runs inside tasks: reads its secrets as fast as it can, and writes down what it saw into a file on the host.
+//! The program that runs inside benchmark tasks. It reads its secrets as fast as possible, and logs
+//! the results to a file on the host.
 
 use std::fs::File;
 use std::io::{Read, Write};
@@ -9,21 +10,22 @@ use rustix::time::{ClockId, clock_gettime};
 
 use crate::Failure;
 
-/// The secrets of the comparison: their names, and how long they are.
+/// The names and sizes of the secrets used in the tmpfs comparison.
 pub const SIZES: [(&str, usize); 3] = [("s64", 64), ("s4096", 4_096), ("s500000", 500_000)];
-/// The secret that changes.
+/// The name of the secret that gets rotated.
 pub const CHANGING: &str = "now";
-/// A value of that secret, a number that rises, and the nanosecond in which somebody saw it first.
+/// A value of the rotated secret, which is an increasing number, and the time in nanoseconds when
+/// it was first seen.
 pub type Seen = (usize, u128);
-/// Rounds in turns, each of so many reads.
+/// The number of alternating rounds, and of reads per round.
 const ROUNDS: usize = 30;
 const READS: usize = 400;
-/// A read that takes longer was held up.
+/// Reads slower than this count as stalls.
 const HELD_UP: Duration = Duration::from_millis(1);
 
 /// Runs one of the modes: `opens`, `follow`, `gaps`.
 pub fn run(words: &[String]) -> Result<(), Failure> {
-    let [mode, out] = words else { return Err("a mode and a directory are needed".into()) };
+    let [mode, out] = words else { return Err("expected a mode and a directory".into()) };
     let name = format!("{}-{}", rustix::system::uname().nodename().to_string_lossy(), now_ns());
     let path = PathBuf::from(out).join(name);
     let mut out = File::create(&path)?;
@@ -41,23 +43,23 @@ pub fn run(words: &[String]) -> Result<(), Failure> {
         }
         "follow" => follow(&mut out),
         "gaps" => gaps(&mut out),
-        _ => Err("no such mode".into()),
+        _ => Err("unknown mode".into()),
     }
 }
 
-/// By the clock that all processes of a host share.
+/// Returns the monotonic time, which is comparable across all processes on the host.
 pub fn now_ns() -> u128 {
     let now = clock_gettime(ClockId::Monotonic);
     let part = |number: i64| u128::try_from(number).unwrap_or_default();
     part(now.tv_sec) * 1_000_000_000 + part(now.tv_nsec)
 }
 
-/// Opens, reads to the end and closes.
+/// Opens a file, reads it to the end, and closes it.
 fn read(path: &Path, room: &mut [u8]) -> std::io::Result<usize> {
     let mut file = File::open(path)?;
     let mut length = 0;
     loop {
-        // As programs do that know the size: the last read finds the end.
+        // Like a program that knows the file's size, finish with one more read to detect EOF.
         let part = if length == room.len() { &mut room[..1] } else { &mut room[length..] };
         match file.read(part)? {
             0 => return Ok(length),
@@ -66,7 +68,7 @@ fn read(path: &Path, room: &mut [u8]) -> std::io::Result<usize> {
     }
 }
 
-/// Nanoseconds for one read, of the best rounds: of a secret, and of the same bytes in a tmpfs.
+/// Returns the best nanoseconds per read for a secret, and for the same bytes on a tmpfs.
 fn compare(secret: &str, size: usize, threads: usize) -> Result<(f64, f64), Failure> {
     let ours = PathBuf::from("/run/secrets").join(secret);
     let theirs = PathBuf::from("/tmp").join(secret);
@@ -98,7 +100,7 @@ fn round(path: &Path, size: usize, threads: usize) -> Result<f64, Failure> {
     Ok(start.elapsed().as_nanos() as f64 / (READS * threads) as f64)
 }
 
-/// Writes down when each value was seen first.
+/// Logs the time at which each value is first seen.
 fn follow(out: &mut File) -> Result<(), Failure> {
     let path = PathBuf::from("/run/secrets").join(CHANGING);
     let (mut room, mut last) = (vec![0; 100], Vec::new());
@@ -108,12 +110,12 @@ fn follow(out: &mut File) -> Result<(), Failure> {
             last = room[..length].to_vec();
             writeln!(out, "{} {}", String::from_utf8_lossy(&last), now_ns())?;
         }
-        // Three of them share two cores with all that is measured.
+        // Sleep briefly, because three readers share two cores with the system under test.
         std::thread::sleep(Duration::from_micros(500));
     }
 }
 
-/// Writes down how long reads were held up, in microseconds.
+/// Logs the duration of each stalled read, in microseconds.
 fn gaps(out: &mut File) -> Result<(), Failure> {
     let path = PathBuf::from("/run/secrets").join(CHANGING);
     let mut room = vec![0; 100];

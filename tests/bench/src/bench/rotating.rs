@@ -1,5 +1,6 @@
-//! A new password for a service that runs on three nodes: here a rotation, there another secret and an update, which is how
-//! Docker says it is done. Both from the first request until the last task reads the new one.
+//! Measures a password change for a service on three nodes, from the first request until the last
+//! task reads the new value. Coffer rotates the secret. Swarm creates a new secret and updates the
+//! service, as Docker recommends.
 
 use std::error::Error;
 use std::os::unix::fs::PermissionsExt;
@@ -25,21 +26,21 @@ type Failure = Box<dyn Error>;
 
 const NAME: &str = "db-password";
 const PATIENCE: Duration = Duration::from_secs(60);
-/// Writes down each value that it sees first.
+/// A script that logs each new value it sees.
 const READER: &str = "while :; do read now < /run/secrets/db-password; [ \"$now\" = \"$old\" ] || echo \"$now\" >> \"$0/$$-$(cat /proc/sys/kernel/random/uuid)\"; old=$now; done";
 
 async fn until(what: &str, mut is_so: impl FnMut() -> bool) -> Result<(), Failure> {
     let start = Instant::now();
     while !is_so() {
         if start.elapsed() > PATIENCE {
-            return Err(format!("{what}: not in time").into());
+            return Err(format!("timed out waiting until {what}").into());
         }
         sleep(Duration::from_micros(200)).await;
     }
     Ok(())
 }
 
-/// Rotates so often. Tasks are commands that never end.
+/// Measures `rounds` rotations in Coffer, with long-running command tasks.
 pub async fn ours(managers: &[Daemon], dir: &Path, rounds: usize) -> Result<Latencies, Failure> {
     let out = Scratch::new(dir, "seen")?;
     fs::set_permissions(out.path(), fs::Permissions::from_mode(0o777))?;
@@ -66,7 +67,7 @@ pub async fn ours(managers: &[Daemon], dir: &Path, rounds: usize) -> Result<Late
         let texts = files.filter_map(|file| fs::read_to_string(file.path()).ok());
         texts.filter(|text| text.lines().any(|line| line == value)).count()
     };
-    until("all read", || seen("v0") == managers.len()).await?;
+    until("all tasks have read the secret", || seen("v0") == managers.len()).await?;
     let mut latencies = Latencies::default();
     for round in 1..=rounds {
         let value = format!("v{round}");
@@ -78,13 +79,13 @@ pub async fn ours(managers: &[Daemon], dir: &Path, rounds: usize) -> Result<Late
         };
         let request = RotateValuesRequest { versions: vec![version], ..Default::default() };
         secrets.rotate(request).await?;
-        until("all read the new one", || seen(&value) == managers.len()).await?;
+        until("all tasks have read the new value", || seen(&value) == managers.len()).await?;
         latencies.push(start.elapsed());
     }
     Ok(latencies)
 }
 
-/// An archive of an image with a shell.
+/// Builds a tar archive of an image that contains a shell.
 fn image(dir: &Path) -> io::Result<Vec<u8>> {
     let place = Scratch::new(dir, "image")?;
     unpack(&["busybox-static"], place.path())?;
@@ -102,15 +103,15 @@ fn image(dir: &Path) -> io::Result<Vec<u8>> {
     fs::read(archive)
 }
 
-/// Makes another secret and updates the service so often, all tasks at one time, and none of them is waited for when it ends.
-/// A new task that runs has the new secret.
+/// Measures `rounds` secret replacements in Swarm. All tasks are updated at once, and old ones are
+/// killed immediately. A new task has the new secret as soon as it is running.
 pub async fn theirs(swarm: &Swarm, dir: &Path, rounds: usize) -> Result<Latencies, Failure> {
     let (nodes, image) = (swarm.pids().len(), image(dir)?);
     for number in 0..nodes {
         swarm.import(u16::try_from(number)?, "box", &image).await?;
     }
     let secret = async |value: &str| -> Result<Value, Failure> {
-        // Base64 is not needed for what both sides take as it is.
+        // The contents do not matter, so use a fixed value instead of encoding one.
         let made = json!({"Name": format!("{NAME}-{value}"), "Data": "djAK"});
         let made = swarm.call(0, "POST", "/secrets/create", made).await?;
         let file = json!({"Name": NAME, "UID": "0", "GID": "0", "Mode": 292});
@@ -141,7 +142,7 @@ pub async fn theirs(swarm: &Swarm, dir: &Path, rounds: usize) -> Result<Latencie
         let start = Instant::now();
         while !running(value).await? {
             if start.elapsed() > PATIENCE {
-                return Err("an update did not come to its end".into());
+                return Err("timed out waiting for the service update".into());
             }
             sleep(Duration::from_millis(5)).await;
         }

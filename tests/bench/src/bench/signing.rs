@@ -1,4 +1,5 @@
-//! From a request to a certificate, beside one verification and one signature of the same kind.
+//! Measures issuing a certificate from a CSR, compared with one raw verification and one raw
+//! signature.
 
 use std::hint::black_box;
 use std::time::{Duration, Instant};
@@ -18,13 +19,13 @@ use crate::Failure;
 const CLUSTER: &str = "0123456789abcdefghijklmno";
 const NODE: &str = "n0de56789abcdefghijklmnop";
 const NOW_SECS: u64 = 1_800_000_000;
-/// As many bytes as a certificate has that is signed.
+/// The approximate size of a certificate's signed part.
 const SIGNED_BYTES: usize = 500;
 
-/// How many a second.
+/// Signing rates, in operations per second.
 pub struct Signed {
     pub certificates: f64,
-    /// The same as a manager does it, which opens the root key for each certificate.
+    /// The rate when the root key is opened for each certificate, as a manager does.
     pub opened: f64,
     pub bare: f64,
 }

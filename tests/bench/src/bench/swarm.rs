@@ -1,4 +1,5 @@
-//! Docker Swarm as people run it: Debian's engines, each in a network namespace of its own, all managers.
+//! Runs a typical Docker Swarm from Debian's packages. Every engine is a manager and has its own
+//! network namespace.
 
 use std::ffi::OsString;
 use std::io;
@@ -15,10 +16,10 @@ use crate::engine::Engine;
 use crate::packages::{run, unpack};
 
 const PATIENCE: Duration = Duration::from_secs(60);
-/// What an engine takes to end its containers' daemon with it.
+/// How long to wait for an engine to shut down, along with its containerd.
 const ENDS_IN: Duration = Duration::from_secs(15);
 const PORT: u16 = 2377;
-/// The engine, what it runs, and the libraries of both.
+/// The engine, the programs that it runs, and their libraries.
 const PACKAGES: [&str; 11] = [
     "docker.io",
     "containerd",
@@ -32,7 +33,7 @@ const PACKAGES: [&str; 11] = [
     "libmnl0",
     "libnfnetlink0",
 ];
-/// An engine keeps files in /run and wants one tree of cgroups; neither is to be the machine's own.
+/// Gives an engine a private `/run` and a unified cgroup mount, so that it does not use the host's.
 const START: &str = "mount --make-rprivate / && mount -t tmpfs none /run && mkdir -p /sys/fs/cgroup \
     && { ! mountpoint -q /sys/fs/cgroup || umount -R /sys/fs/cgroup; } \
     && mount -t cgroup2 none /sys/fs/cgroup && exec \"$@\"";
@@ -46,7 +47,7 @@ pub struct Swarm {
     network: String,
 }
 
-/// Creates secrets with names that no other client uses.
+/// A client that creates uniquely named secrets.
 pub struct Creator {
     engine: Engine,
     prefix: String,
@@ -54,7 +55,7 @@ pub struct Creator {
     next: usize,
 }
 
-/// A folder with the programs.
+/// Unpacks the engine packages and returns their directory.
 pub fn programs(into: &Path) -> io::Result<PathBuf> {
     unpack(&PACKAGES, into)?;
     Ok(into.to_owned())
@@ -65,7 +66,7 @@ fn ip(line: &str) -> io::Result<()> {
 }
 
 impl Swarm {
-    /// Starts so many engines and makes them the managers of one swarm; the first leads.
+    /// Starts `count` engines as the managers of one swarm. The first is the leader.
     pub async fn start(programs: &Path, parent: &Path, count: u16) -> io::Result<Self> {
         if !geteuid().is_root() {
             return Err(io::Error::other("engines need network namespaces: run this as root"));
@@ -150,14 +151,14 @@ impl Swarm {
         Ok(command)
     }
 
-    /// Gives an engine an image.
+    /// Imports an image into an engine.
     pub async fn import(&self, number: u16, name: &str, archive: &[u8]) -> io::Result<()> {
         let mut engine = Engine::connect(&self.socket(number)).await?;
         let path = format!("/images/create?fromSrc=-&repo={name}&tag=latest");
         engine.send("POST", &path, ("application/x-tar", archive)).await.map(drop)
     }
 
-    /// Asks one of the engines.
+    /// Sends a request to one of the engines.
     pub async fn call(
         &self,
         number: u16,
@@ -170,7 +171,7 @@ impl Swarm {
         engine.call(method, path, &body).await
     }
 
-    /// Asks until the answer is as it should be.
+    /// Polls `path` until the response satisfies `is_there`.
     async fn wait_for(
         &self,
         number: u16,
@@ -184,7 +185,7 @@ impl Swarm {
                 Err(error) if asked.elapsed() > PATIENCE => return Err(error),
                 Ok(_) if asked.elapsed() > PATIENCE => {
                     return Err(io::Error::other(format!(
-                        "{path} of an engine does not get ready"
+                        "timed out polling {path} on an engine"
                     )));
                 }
                 _ => tokio::time::sleep(Duration::from_millis(50)).await,
@@ -219,17 +220,17 @@ impl Swarm {
         self.children.iter().map(Child::id).collect()
     }
 
-    /// Someone who creates secrets at the leader, on a connection of his own.
+    /// Returns a client that creates secrets on the leader over its own connection.
     pub async fn creator(&self, prefix: String, bytes: usize) -> io::Result<Creator> {
         Creator::at(&self.socket(0), prefix, bytes).await
     }
 }
 
 impl Creator {
-    /// The same at any socket that speaks Docker's API.
+    /// Connects to any socket that serves the Docker API.
     pub async fn at(socket: &Path, prefix: String, bytes: usize) -> io::Result<Self> {
         let engine = Engine::connect(socket).await?;
-        // Base64 of bytes that are all 0xa5.
+        // Build the base64 encoding of repeated 0xa5 bytes.
         let rest = ["", "pQ==", "paU="][bytes % 3];
         Ok(Self { engine, prefix, data: "paWl".repeat(bytes / 3) + rest, next: 0 })
     }

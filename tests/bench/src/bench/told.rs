@@ -1,4 +1,5 @@
-//! Workers that take tasks and their secrets, and say when a value reached them. They run nothing.
+//! Simulated workers that accept tasks and secrets without running anything, and report when each
+//! value arrives.
 
 use std::time::Duration;
 
@@ -13,7 +14,7 @@ use crate::agents::{LEADER, dial, issue};
 use crate::reader::{Seen, now_ns};
 use crate::wire::Wire;
 
-/// Joins, and tells of each value and when it came, under its own number.
+/// Joins a worker, and reports each value and its arrival time, tagged with `number`.
 pub async fn live(
     addr: String,
     token: String,
@@ -46,7 +47,7 @@ pub async fn live(
                 let mut updates = Vec::new();
                 for change in message.changes {
                     match change.assignment.and_then(|assignment| assignment.item) {
-                        // Those that are taken back have none.
+                        // Removals carry no spec.
                         Some(Item::Secret(value)) => {
                             let Some(swarmkit::ValueSpec { data, .. }) = value.spec else { continue };
                             seen.send((number, (String::from_utf8(data)?.parse()?, at))).ok();

@@ -1,5 +1,5 @@
-//! One connection of HTTP/2, driven with as little as it takes: on one machine, what the clients use is not
-//! there for the servers.
+//! A minimal HTTP/2 client connection. It is kept cheap because clients and servers compete for CPU
+//! on one machine.
 
 use std::future::poll_fn;
 use std::io;
@@ -15,10 +15,10 @@ use http_body::{Body as _, Frame};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tonic::body::Body;
 
-/// Room that a server has for answers, of a call and of all.
+/// The receive window per stream. The connection's window is a multiple of it.
 const WINDOW: u32 = 1 << 20;
 
-/// A connection; a copy of it is the same connection. Once it ended, every call fails.
+/// An HTTP/2 connection, shared between clones. Once it closes, every call fails.
 #[derive(Clone)]
 pub struct Wire {
     sender: SendRequest<Bytes>,
@@ -27,7 +27,7 @@ pub struct Wire {
 }
 
 impl Wire {
-    /// Speaks HTTP/2 over a stream to `origin`.
+    /// Performs the HTTP/2 handshake with `origin` over `stream`.
     pub async fn over<S>(stream: S, origin: &Uri) -> io::Result<Self>
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
@@ -56,7 +56,7 @@ impl tower::Service<Request<Body>> for Wire {
         let (mut parts, body) = request.into_parts();
         let mut uri = parts.uri.into_parts();
         (uri.scheme, uri.authority) = (Some(self.scheme.clone()), Some(self.authority.clone()));
-        parts.uri = Uri::from_parts(uri).expect("a path with an origin");
+        parts.uri = Uri::from_parts(uri).expect("a scheme, authority and path form a valid URI");
         let sent = self.sender.send_request(Request::from_parts(parts, ()), false);
         Box::pin(async move {
             let (answer, stream) = sent?;
@@ -66,7 +66,7 @@ impl tower::Service<Request<Body>> for Wire {
     }
 }
 
-/// Sends what a request has, all of it at once: the window that a server gives is not waited for here.
+/// Queues the whole request body at once, without waiting for flow control.
 async fn send(mut body: Body, mut stream: SendStream<Bytes>) -> Result<(), h2::Error> {
     let mut last = Bytes::new();
     while let Some(frame) = poll_fn(|cx| Pin::new(&mut body).poll_frame(cx)).await {
@@ -79,7 +79,7 @@ async fn send(mut body: Body, mut stream: SendStream<Bytes>) -> Result<(), h2::E
     stream.send_data(last, true)
 }
 
-/// The body of an answer, with its trailers.
+/// A response body, including its trailers.
 pub struct Answer {
     body: RecvStream,
     data_ended: bool,

@@ -1,4 +1,5 @@
-//! Calls that are made by hand, as no client of ours makes them: by strangers, by each role, and across a revocation.
+//! Handcrafted calls that our clients never make: unauthenticated, in each role, and across a
+//! revocation.
 
 use std::error::Error as _;
 use std::fs;
@@ -16,13 +17,13 @@ use crate::access::issuer::Issuer;
 use crate::access::people::{Person, api_addr, as_root, refused, serving, serving_nodes, words};
 
 impl Person {
-    /// A connection by this person's session, to any manager.
+    /// Connects to any manager with this person's session.
     pub(super) fn wire(&self, node: &Node) -> Wire {
         let file = |name| fs::read_to_string(self.session_folder().join(name)).unwrap();
         Wire::remote(&api_addr(node), &file("ca.pem"), &file("cert.pem"), &file("key.pem"))
     }
 
-    /// Signs for the key of a certificate.
+    /// Builds a signed login request for a certificate's key.
     fn login(&self, asked: &v1::ChallengeResponse, certificate: &str) -> v1::LoginRequest {
         let der = coffer_pki::pem::pem_to_der(certificate).unwrap().remove(0);
         let key = coffer_pki::client::ClientCertificate::read(&der).unwrap().key;
@@ -42,14 +43,15 @@ impl Person {
     }
 }
 
-/// A connection by a key that nobody knows.
+/// Connects with a key that the cluster does not know.
 fn stranger(node: &Node, believing: &Person) -> Wire {
     let own = rcgen::generate_simple_self_signed([]).unwrap();
     let ca = fs::read_to_string(believing.session_folder().join("ca.pem")).unwrap();
     Wire::remote(&api_addr(node), &ca, &own.cert.pem(), &own.signing_key.serialize_pem())
 }
 
-/// The daemon's own answer: a stranger's connection is closed after a few seconds, and then made again.
+/// Retries a call until the daemon itself responds. An unauthenticated connection is closed after a
+/// few seconds and has to be reopened.
 fn answer(wire: &Wire, path: &str, message: &[u8]) -> Result<Vec<u8>, Status> {
     wait_for("the daemon answers", || {
         Some(wire.call(path, message.to_vec()))
@@ -62,11 +64,11 @@ fn ask<T: Message + Default>(wire: &Wire, call: &str, request: impl Message) -> 
     Ok(T::decode(said.as_slice()).unwrap())
 }
 
-/// No message: a call that passes the gate fails when it is read, and nothing is done.
+/// An invalid message. An authorized call fails to decode it, and so has no effect.
 const BROKEN: &[u8] = &[0xff];
 
 #[test]
-fn every_call_needs_a_login_and_its_right() {
+fn every_call_requires_login_and_permission() {
     let Some([node]) = serving_nodes() else { return };
     let _daemon = node.start_cluster();
     let person = Person::new("pat").invited(&node, "");
@@ -99,7 +101,7 @@ fn every_call_needs_a_login_and_its_right() {
 }
 
 #[test]
-fn a_stranger_gets_nothing_into_the_log_and_a_signature_holds_for_one_key_alone() {
+fn failed_logins_and_stolen_signatures_write_no_log_entry() {
     let Some([node]) = serving_nodes() else { return };
     let _daemon = node.start_cluster();
     let alice = Person::new("alice").invited(&node, "--role admin --names *");
@@ -124,11 +126,11 @@ fn a_stranger_gets_nothing_into_the_log_and_a_signature_holds_for_one_key_alone(
         assert_eq!(refused.code(), Code::PermissionDenied, "{refused}");
     }
     let line = as_root(&node, "access login-line");
-    refused(Person::new("mallory").coffer(&format!("login {line}")), "is not known here");
-    let logins = wait_for("the refusals are in the audit", || {
+    refused(Person::new("mallory").coffer(&format!("login {line}")), "is not registered");
+    let logins = wait_for("the rejected logins appear in the audit log", || {
         let all =
             node.coffer(&["audit", "tail", "--format", "{{.Call}} {{.Index}} {{.Detail}}"]).said();
-        all.contains("is not known here").then_some(all)
+        all.contains("is not registered").then_some(all)
     });
     let remote = as_root(&node, "audit --call login --format {{.Address}}");
     assert!(remote.lines().all(|address| address.starts_with("127.")), "{remote}");
@@ -138,7 +140,7 @@ fn a_stranger_gets_nothing_into_the_log_and_a_signature_holds_for_one_key_alone(
 }
 
 #[test]
-fn a_right_that_is_taken_away_is_gone_on_every_manager_and_its_streams_end() {
+fn revocation_applies_on_all_managers_and_closes_streams() {
     let Some(nodes) = serving_nodes::<2>() else { return };
     let _daemons = cluster::form(&nodes);
     let dev = Person::new("dev").invited(&nodes[0], "--role reader --names other");
@@ -153,7 +155,7 @@ fn a_right_that_is_taken_away_is_gone_on_every_manager_and_its_streams_end() {
         until: 0,
     };
     let change = |call: &str| root.call(call, field(1, &binding.encode_to_vec())).unwrap();
-    // By connections that stay open, and without a pause.
+    // Reuse open connections, and do not pause between calls.
     for _ in 0..10 {
         for (call, expected) in [("Grant", Code::Ok), ("Revoke", Code::NotFound)] {
             change(&format!("/coffer.v1.Access/{call}"));
@@ -166,7 +168,7 @@ fn a_right_that_is_taken_away_is_gone_on_every_manager_and_its_streams_end() {
             }
         }
     }
-    // The best of a few: a busy machine may hold any one of them up.
+    // Take the best of several attempts, because a busy machine may delay any one of them.
     let is_prompt = (0..5).any(|_| {
         change("/coffer.v1.Access/Grant");
         let mut logs = wires[1]
@@ -175,14 +177,14 @@ fn a_right_that_is_taken_away_is_gone_on_every_manager_and_its_streams_end() {
         assert!(logs.message().unwrap().is_some());
         change("/coffer.v1.Access/Revoke");
         let revoked = Instant::now();
-        assert_eq!(logs.message().unwrap_err().code(), Code::NotFound, "it is hidden now");
+        assert_eq!(logs.message().unwrap_err().code(), Code::NotFound, "the service should now be hidden");
         revoked.elapsed() < Duration::from_secs(1)
     });
-    assert!(is_prompt, "a stream ends within a second");
+    assert!(is_prompt, "the stream should close within a second");
 }
 
 #[test]
-fn what_is_shown_has_no_value_length_command_or_name_that_is_not_for_its_reader() {
+fn responses_hide_what_the_caller_may_not_see() {
     let Some([node]) = serving_nodes() else { return };
     let _daemon = node.start_cluster();
     let wire = Person::new("aude").invited(&node, "--role auditor --names shop-*").wire(&node);
@@ -225,7 +227,7 @@ fn what_is_shown_has_no_value_length_command_or_name_that_is_not_for_its_reader(
 }
 
 #[test]
-fn no_plugin_is_asked_and_no_guess_is_compared_before_the_right_is_judged() {
+fn authorization_precedes_plugin_calls_and_value_comparisons() {
     let Some([node]) = serving_nodes() else { return };
     let plugins = node.scratch().path("plugins");
     fs::create_dir(&plugins).unwrap();
@@ -243,9 +245,9 @@ fn no_plugin_is_asked_and_no_guess_is_compared_before_the_right_is_judged() {
     node.secret("bank-db", b"guess");
     refused(
         dev.coffer("secret create --driver safe shop-db"),
-        "may not choose what a plugin is asked",
+        "may not choose what is requested from a plugin",
     );
-    assert!(plugin.accept().is_err(), "the plugin was asked");
+    assert!(plugin.accept().is_err(), "the plugin was called");
     let wire = dev.wire(&node);
     for guess in [&b"guess"[..], b"wrong"] {
         let rotate = [field(1, &[field(1, b"bank-db"), field(2, guess)].concat()), number(6, 1)];
@@ -254,14 +256,14 @@ fn no_plugin_is_asked_and_no_guess_is_compared_before_the_right_is_judged() {
             [field(1, b"bank-db"), field(5, &[field(1, b"bank-db"), field(2, guess)].concat())];
         assert_eq!(wire.code("/coffer.v1.Secrets/Update", update.concat()), Code::PermissionDenied);
     }
-    wait_until("the audit has the missing right", || {
+    wait_until("the audit log records the missing permission", || {
         as_root(&node, "audit tail --format {{.Identity}}:{{.Detail}}")
             .contains("dev:dev may not write secret/bank-db\n")
     });
 }
 
 #[test]
-fn wrong_guesses_of_a_value_are_counted_and_slowed_and_rotations_are_not() {
+fn wrong_guesses_are_rate_limited_but_rotations_are_not() {
     let Some([node]) = serving_nodes() else { return };
     let _daemon = node.start_cluster();
     let dev = Person::new("dev").invited(&node, "--role developer --names shop-*");
@@ -271,7 +273,7 @@ fn wrong_guesses_of_a_value_are_counted_and_slowed_and_rotations_are_not() {
         let same = [field(1, b"shop-db"), field(2, guess)].concat();
         wire.code("/coffer.v1.Secrets/Update", [field(1, b"shop-db"), field(5, &same)].concat())
     };
-    // With an index that it never had, a miss changes nothing.
+    // The expected index never matches, so a wrong guess changes nothing.
     let rotate = |guess: &[u8], expected| {
         let version = [field(1, b"shop-db"), field(2, guess), number(3, expected)].concat();
         wire.code("/coffer.v1.Secrets/Rotate", [field(1, &version), number(6, 1)].concat())
@@ -281,14 +283,14 @@ fn wrong_guesses_of_a_value_are_counted_and_slowed_and_rotations_are_not() {
     let guess = |n: u32| if n.is_multiple_of(2) { update(b"wrong") } else { rotate(b"wrong", 1) };
     let answered = (0..2_000).take_while(|n| guess(*n) != Code::ResourceExhausted).count();
     assert!((1_000..1_100).contains(&answered), "{answered}");
-    // One of them may meet the guess that comes every ten seconds.
+    // The limit grants a new guess every ten seconds, so one of these may get through.
     let hit = [guess(0), update(b"next"), guess(1), update(b"next")];
     assert!(hit[1] == Code::ResourceExhausted || hit[3] == Code::ResourceExhausted, "{hit:?}");
     node.coffer_reading(&["secret", "rotate", "shop-db", "-"], b"root's").said();
 }
 
 #[test]
-fn whoever_waits_for_a_service_makes_one_call_that_ends_with_the_right() {
+fn service_wait_uses_one_stream_that_revocation_closes() {
     let Some([node]) = serving_nodes() else { return };
     let _daemon = node.start_cluster();
     let dev = Person::new("dev").invited(&node, "--role developer --names shop-*");
@@ -296,7 +298,7 @@ fn whoever_waits_for_a_service_makes_one_call_that_ends_with_the_right() {
     let wire = dev.wire(&node);
     let status: v1::StatusResponse = ask(&wire, "Swarm/Status", v1::StatusRequest {}).unwrap();
     assert_eq!(status.services, 1);
-    let calls = wait_for("the last call is in the audit", || {
+    let calls = wait_for("the last call appears in the audit log", || {
         let calls = as_root(&node, "audit tail --format {{.Identity}}:{{.Call}}");
         calls.contains("dev:/coffer.v1.Swarm/Status").then_some(calls)
     });
@@ -317,7 +319,7 @@ fn whoever_waits_for_a_service_makes_one_call_that_ends_with_the_right() {
 }
 
 #[test]
-fn a_strangers_connection_stays_one_after_its_key_has_logged_in() {
+fn connection_opened_before_login_stays_unauthenticated() {
     let Some([node]) = serving_nodes() else { return };
     let _daemon = node.start_cluster();
     let alice = Person::new("alice").invited(&node, "");
@@ -332,7 +334,7 @@ fn a_strangers_connection_stays_one_after_its_key_has_logged_in() {
     let (connected, wire) = (Instant::now(), connect());
     answer(&wire, "/coffer.v1.Access/Login", &login.encode_to_vec()).unwrap();
     let code = wire.code("/coffer.v1.Access/WhoAmI", Vec::new());
-    // Later it is a new connection.
+    // After a few seconds the client has reconnected, and the new connection is authenticated.
     assert!(
         code == Code::Unauthenticated || connected.elapsed() > Duration::from_secs(4),
         "{code}"
@@ -341,7 +343,7 @@ fn a_strangers_connection_stays_one_after_its_key_has_logged_in() {
 }
 
 #[test]
-fn nobody_gets_or_plants_the_answer_of_another_caller_and_reads_are_no_changes() {
+fn request_ids_are_per_caller_and_reads_are_not_changes() {
     let Some([node]) = serving_nodes() else { return };
     let _daemon = node.start_cluster();
     let dev = Person::new("dev").invited(&node, "--role developer --names shop-*");
@@ -364,7 +366,7 @@ fn nobody_gets_or_plants_the_answer_of_another_caller_and_reads_are_no_changes()
 }
 
 #[test]
-fn neither_a_jwt_that_is_shown_without_end_nor_forged_ones_lock_a_pipeline_out() {
+fn replayed_or_forged_jwts_cannot_lock_out_a_pipeline() {
     let Some([node]) = cluster::nodes().map(|nodes| nodes.map(serving)) else { return };
     let _daemon = node.start_cluster();
     let ([issuer, forger], job) =
@@ -392,7 +394,7 @@ fn neither_a_jwt_that_is_shown_without_end_nor_forged_ones_lock_a_pipeline_out()
         assert_eq!(show(&sign(&forger, jti)).code(), Code::PermissionDenied);
     }
     assert!(logins_left() >= 9_999);
-    // The key is a session already, so that these are counted and cost no entry of the log.
+    // The key already has a session, so these logins are counted without adding log entries.
     let stolen = sign(&issuer, 1);
     assert!((0..2_000).any(|_| show(&stolen).message().starts_with("too many logins")));
     assert!(logins_left() > 8_000);

@@ -1,5 +1,5 @@
-//! An issuer of JWTs, as a CI service is one: it serves its keys over HTTPS, gives a job its JWT as GitHub does, and can be made
-//! to do one thing wrong.
+//! A fake JWT issuer, modeled on a CI service. It serves its keys over HTTPS, issues job tokens as
+//! GitHub does, and can be told to misbehave.
 
 use std::io;
 use std::net::SocketAddr;
@@ -19,10 +19,10 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::pki_types::PrivatePkcs8KeyDer;
 
-/// What a job of GitHub asks for its JWT with.
+/// The bearer token that a GitHub job uses to request its JWT.
 pub(crate) const BEARER: &str = "the-runners-own";
 
-/// How the issuer answers.
+/// The issuer's behavior.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub(crate) enum Manner {
     Honest,
@@ -31,14 +31,14 @@ pub(crate) enum Manner {
     Redirects,
     Huge,
     CallsItselfOtherwise,
-    /// Says that its keys are at this URL.
+    /// Advertises this URL for its keys.
     PointsAt(&'static str),
 }
 
 pub(crate) struct Issuer {
     scratch: Scratch,
     state: Arc<Mutex<State>>,
-    /// Ends the server with it.
+    /// Dropping the runtime stops the server.
     _runtime: Runtime,
 }
 
@@ -46,9 +46,9 @@ pub(crate) struct State {
     url: String,
     key: EcdsaKeyPair,
     pub(crate) manner: Manner,
-    /// How far its clock is ahead.
+    /// How far ahead the issuer's clock is.
     pub(crate) ahead_secs: u64,
-    /// How often it was asked for its description.
+    /// The number of requests for the discovery document.
     pub(crate) asked: u64,
     /// The claims of the job that asks for a JWT.
     pub(crate) job: Value,
@@ -59,7 +59,7 @@ fn new_key() -> EcdsaKeyPair {
     EcdsaKeyPair::from_pkcs8(&ES256, document.as_ref(), &SystemRandom::new()).unwrap()
 }
 
-/// A certificate for an address, which is its own CA: as `ca.pem` and `key.pem` in a folder, too.
+/// Creates a self-signed certificate for an address, and also writes it to `ca.pem` and `key.pem`.
 pub(crate) fn certified(address: &str, folder: &Scratch) -> CertifiedKey<rcgen::KeyPair> {
     let own = rcgen::generate_simple_self_signed([address.to_owned()]).unwrap();
     std::fs::write(folder.path("ca.pem"), own.cert.pem()).unwrap();
@@ -68,7 +68,7 @@ pub(crate) fn certified(address: &str, folder: &Scratch) -> CertifiedKey<rcgen::
 }
 
 impl Issuer {
-    /// Serves at an address of this host.
+    /// Starts an issuer on a local address.
     pub(crate) fn at(address: &str) -> Self {
         let scratch = Scratch::new();
         let own = certified(address, &scratch);
@@ -109,14 +109,14 @@ impl Issuer {
         self.scratch.path("ca.pem")
     }
 
-    /// For `access issuer add`.
+    /// Returns the flags for `access issuer add`.
     pub(crate) fn flags(&self) -> String {
         format!("--url {} --private --ca {}", self.url(), self.ca().display())
     }
 }
 
 impl State {
-    /// From now on it has another key, and the former no longer.
+    /// Replaces the signing key and stops publishing the old one.
     pub(crate) fn change_key(&mut self) {
         self.key = new_key();
     }
@@ -131,7 +131,7 @@ impl State {
         json!({"keys": [{"kid": kid, "kty": "EC", "crv": "P-256", "x": x, "y": y}]}).to_string()
     }
 
-    /// A JWT for an hour, with these claims besides.
+    /// Signs a JWT that is valid for an hour and includes the given claims.
     pub(crate) fn sign(&self, audience: &str, claims: &Value) -> String {
         let now = coffer_os::clock::now().secs() + self.ahead_secs;
         let mut all = json!({"iss": self.url, "aud": audience, "iat": now, "exp": now + 3_600});
@@ -142,7 +142,7 @@ impl State {
         format!("{signed}.{}", encode_url(signature.as_ref()))
     }
 
-    /// Status and further headers, and the body; nothing if it is never to come.
+    /// Returns the status with any extra headers, and the body. Returns `None` to never respond.
     fn answer(&mut self, head: &str) -> Option<(String, String)> {
         let (url, path) = (&self.url, head.split(' ').nth(1).unwrap_or_default());
         self.asked += u64::from(path == "/.well-known/openid-configuration");
@@ -150,7 +150,7 @@ impl State {
             |issuer: &str, keys: &str| json!({"issuer": issuer, "jwks_uri": keys}).to_string();
         let body = match (self.manner, path.strip_prefix("/job?api-version=2.0&audience=")) {
             (_, Some(audience)) if head.contains(&format!("authorization: Bearer {BEARER}\r")) => {
-                assert!(audience.starts_with("coffer%3Aroot-"), "a cluster chose it: {audience}");
+                assert!(audience.starts_with("coffer%3Aroot-"), "the cluster should choose the audience: {audience}");
                 json!({"value": self.sign(&audience.replace("%3A", ":"), &self.job)}).to_string()
             }
             (_, Some(_)) => return Some(("401 Unauthorized".into(), String::new())),
@@ -169,7 +169,7 @@ impl State {
     }
 }
 
-/// One question.
+/// Serves one request.
 async fn serve(
     acceptor: TlsAcceptor,
     state: Arc<Mutex<State>>,

@@ -1,4 +1,5 @@
-//! Rights and logins over a cluster's life: restarts, new keys, a restore, a lost majority; and users of a manager's own machine.
+//! Tests permissions and logins across restarts, key rotations, a restore and quorum loss. Also
+//! covers local users on a manager.
 
 use coffer_tests::node::{clean, is_root};
 use coffer_tests::{Node, Operator, Run, binaries, cluster, skipped};
@@ -6,7 +7,7 @@ use coffer_tests::{Node, Operator, Run, binaries, cluster, skipped};
 use crate::access::people::{Person, as_root, refused, serving_nodes};
 
 #[test]
-fn a_login_and_a_revocation_outlive_new_keys_a_restart_and_a_restore() {
+fn access_state_survives_rotation_restart_and_restore() {
     let Some([old, new]) = serving_nodes() else { return };
     let daemon = old.start_cluster();
     old.secret("db", b"value");
@@ -29,7 +30,7 @@ fn a_login_and_a_revocation_outlive_new_keys_a_restart_and_a_restore() {
     daemon.end();
     let _daemon = new.start();
     let restored = new.coffer(&["backup", "restore", "-i", &key, &backup]).said();
-    assert!(restored.contains("Rights are as they were when the backup was made"), "{restored}");
+    assert!(restored.contains("Permissions were restored too"), "{restored}");
     assert_eq!(as_root(&new, "access ls"), bindings);
     assert_eq!(as_root(&new, "access inspect alice --format {{.Sessions}}"), "0");
     let is_warned = || new.coffer(&["status"]).stdout.contains("login-line --rotate");
@@ -41,13 +42,13 @@ fn a_login_and_a_revocation_outlive_new_keys_a_restart_and_a_restore() {
 }
 
 #[test]
-fn without_a_majority_somebody_on_another_machine_gets_the_status_and_nothing_stale() {
+fn remote_user_without_quorum_gets_status_but_no_stale_data() {
     let Some(nodes) = serving_nodes::<2>() else { return };
     let mut daemons = cluster::form(&nodes);
     nodes[0].secret("db", b"value");
     let alice = Person::new("alice").invited(&nodes[0], "--role developer --names *");
     daemons.pop().unwrap().kill();
-    coffer_tests::wait_until("she sees what is wrong", || {
+    coffer_tests::wait_until("status reports the missing leader", || {
         alice.coffer("status").stdout.contains("no leader")
     });
     let listed = alice.coffer("secret ls --stale");
@@ -55,9 +56,9 @@ fn without_a_majority_somebody_on_another_machine_gets_the_status_and_nothing_st
 }
 
 #[test]
-fn a_member_of_the_group_keeps_its_rights_until_they_are_revoked_and_can_be_an_identity() {
+fn local_group_member_can_be_revoked_or_given_an_identity() {
     if !is_root() {
-        return skipped("needs root: it calls as another user");
+        return skipped("needs root to call as another user");
     }
     let Some(node) = Node::for_test() else { return };
     let _daemon = node.start_cluster();
@@ -94,9 +95,9 @@ fn a_member_of_the_group_keeps_its_rights_until_they_are_revoked_and_can_be_an_i
 }
 
 #[test]
-fn root_of_a_container_that_has_the_socket_is_root_unless_it_has_users_of_its_own() {
+fn container_root_counts_as_root_without_a_user_namespace() {
     if !is_root() {
-        return skipped("needs root: it calls as another user");
+        return skipped("needs root to call as another user");
     }
     let Some(node) = Node::for_test() else { return };
     let _daemon = node.start_cluster();

@@ -1,4 +1,4 @@
-//! A login from its invitation to its end, as `coffer` shows it.
+//! Tests a `coffer` login from invitation to logout.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -10,15 +10,15 @@ use crate::access::people::{LOGIN_ENDED, Person, api_addr, as_root, refused, ser
 const WHO: &str = "whoami --format {{.Identity}}";
 
 #[test]
-fn an_invitation_lets_in_one_key_and_only_at_its_own_cluster() {
+fn invitation_admits_one_key_to_one_cluster() {
     let Some([node]) = serving_nodes() else { return };
     let _daemon = node.start_cluster();
     let line = as_root(&node, "access invite -q alice");
     let (alice, mallory) = (Person::new("alice"), Person::new("mallory"));
-    // Another root: the code is not sent, and is still good afterwards.
+    // With the wrong root digest, the code is not sent and remains valid.
     let digest = line.split('/').nth(3).unwrap();
     let other = format!("login {}", line.replace(digest, &"0".repeat(digest.len())));
-    refused(alice.coffer(&other), "its certificate is not of this cluster's API root");
+    refused(alice.coffer(&other), "its certificate was not issued by this cluster's API root");
     assert_eq!(alice.coffer("context ls -q").word(), "local");
     alice.coffer(&format!("login {line}")).said();
     assert_eq!(alice.coffer(WHO).word(), "alice");
@@ -30,7 +30,7 @@ fn an_invitation_lets_in_one_key_and_only_at_its_own_cluster() {
 }
 
 #[test]
-fn a_login_is_private_ends_on_the_managers_and_survives_a_dead_address() {
+fn login_is_private_revocable_and_survives_a_dead_address() {
     let Some([node]) = serving_nodes() else { return };
     let _daemon = node.start_cluster();
     let alice = Person::new("alice").invited(&node, "");
@@ -44,7 +44,7 @@ fn a_login_is_private_ends_on_the_managers_and_survives_a_dead_address() {
     }
     assert_eq!(alice.coffer("logout").word(), "Logged out of work.");
     fs::rename(copy, &folder).unwrap();
-    assert_eq!(alice.coffer(WHO).code, LOGIN_ENDED, "a copy of the key is worth nothing");
+    assert_eq!(alice.coffer(WHO).code, LOGIN_ENDED, "a copy of the key should be useless after logout");
 
     let file = alice.home().path(".config/coffer/contexts/work.json");
     let mut context: Value = serde_json::from_slice(&fs::read(&file).unwrap()).unwrap();
@@ -57,7 +57,7 @@ fn a_login_is_private_ends_on_the_managers_and_survives_a_dead_address() {
 }
 
 #[test]
-fn a_new_api_root_is_believed_only_by_a_new_line() {
+fn new_api_root_requires_a_new_login_line() {
     let Some([node]) = serving_nodes() else { return };
     let _daemon = node.start_cluster();
     let alice = Person::new("alice").invited(&node, "");

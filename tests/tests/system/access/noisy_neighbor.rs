@@ -1,7 +1,8 @@
-//! One developer does the worst that the APIs allow on three managers, while another team rotates.
+//! One developer abuses the APIs of three managers as hard as possible while another team rotates a
+//! secret.
 //!
-//! The short form checks that everything still works. Times and elections depend on the machine
-//! being otherwise idle, so they are checked only with `COFFER_NOISE_SECS` (`.ci/long neighbor`).
+//! The short run checks that everything still works. Latency and elections depend on an otherwise
+//! idle machine, so they are checked only with `COFFER_NOISE_SECS` (`.ci/long neighbor`).
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,12 +19,13 @@ use crate::attacks::doors::kib;
 
 const MEMORY_BUDGET: usize = 128 * MIB;
 const TASK_DATA_MEMORY: usize = 32 * MIB;
-/// As `docs/reference/limits.md` states it.
+/// The memory limit documented in `docs/reference/limits.md`.
 const DAEMON_BYTES_MAX: usize = 512 * MIB + 2 * MEMORY_BUDGET + TASK_DATA_MEMORY;
-/// Calls that the attacker keeps open on each manager, of each kind.
+/// The number of concurrent calls of each kind that the attacker makes to each manager.
 const CALLS_AT_ONCE: usize = 4;
 
-/// The attacker. Its clients get only the CPU time that the daemons leave: they would run elsewhere.
+/// The attacker. Its clients run at low priority, because in practice they would run on another
+/// machine.
 struct Attacker(Person);
 
 impl Attacker {
@@ -32,7 +34,7 @@ impl Attacker {
         Run::of(command.arg(binaries::coffer()).args(words(line)).args(more), input)
     }
 
-    /// Leaves services that keep the cluster busy by themselves.
+    /// Creates services that keep the cluster busy on their own.
     fn prepare(&self) {
         let name = "n".repeat(200_000);
         let bomb =
@@ -55,7 +57,7 @@ impl Attacker {
         }
     }
 
-    /// Does one round of one kind of attack. Many are refused, which is part of it.
+    /// Runs one round of one kind of attack. Many of the calls are expected to be rejected.
     fn round(&self, kind: usize, round: usize) {
         match kind {
             0 => {
@@ -100,7 +102,7 @@ impl Attacker {
     }
 }
 
-/// The calls whose answers are the most work.
+/// Returns the calls that are most expensive to serve.
 fn reads() -> [(&'static str, Vec<u8>); 4] {
     let wanted = (0..1_000)
         .map(|number| v1::ReadValue { reference: format!("shop-S{number}"), ..Default::default() });
@@ -115,7 +117,7 @@ fn reads() -> [(&'static str, Vec<u8>); 4] {
     ]
 }
 
-/// The streams that a developer may open.
+/// Returns the streams that a developer may open.
 fn streams() -> [(&'static str, Vec<u8>); 3] {
     let reference = || "shop-loop".to_owned();
     let logs = v1::LogsRequest { reference: reference(), follow: true, ..Default::default() };
@@ -126,7 +128,7 @@ fn streams() -> [(&'static str, Vec<u8>); 3] {
     ]
 }
 
-/// Ends the attack, also when the test fails.
+/// A guard that stops the attack even if the test fails.
 struct StopOnDrop<'a>(&'a AtomicBool);
 
 impl Drop for StopOnDrop<'_> {
@@ -150,7 +152,7 @@ fn term(node: &Node) -> Option<u64> {
 }
 
 #[test]
-fn a_noisy_neighbor_stops_neither_the_cluster_nor_another_teams_rotations() {
+fn noisy_neighbor_does_not_block_other_teams() {
     let long = std::env::var("COFFER_NOISE_SECS").ok().map(|secs| secs.parse().unwrap());
     let Some(nodes) = serving_nodes::<3>() else { return };
     let Some(_) = coffer_tests::engine::docker() else { return };

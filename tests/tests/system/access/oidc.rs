@@ -1,4 +1,5 @@
-//! People log in through a real provider of OIDC: npm's `oidc-provider`, which insists on PKCE and signs with RS256.
+//! Tests login through a real OIDC provider: npm's `oidc-provider`, which requires PKCE and signs
+//! with RS256.
 
 use std::fs;
 use std::process::{Command, Stdio};
@@ -10,9 +11,9 @@ use crate::access::issuer::certified;
 use crate::access::people::{Background, LOGIN_ENDED, Person, as_root, refused, serving};
 
 #[test]
-fn people_log_in_at_a_provider_by_an_invitation_or_by_a_group() {
+fn oidc_login_works_by_invitation_or_group() {
     let Some(packages) = packages::npm("oidc-provider", &["oidc-provider@9.16"]) else {
-        return skipped("needs Node.js and npm's oidc-provider: it cannot be downloaded");
+        return skipped("needs Node.js and npm's oidc-provider, which cannot be downloaded");
     };
     let Some(hosts) = Hosts::for_test(2) else { return };
     let (folder, script) =
@@ -26,7 +27,7 @@ fn people_log_in_at_a_provider_by_an_invitation_or_by_a_group() {
     let _daemon = node.start_cluster();
     node.secret("shop-db", b"value");
     let (url, ca) = (
-        wait_for("the provider serves", || fs::read_to_string(folder.path("url")).ok()),
+        wait_for("the provider is listening", || fs::read_to_string(folder.path("url")).ok()),
         folder.path("ca.pem"),
     );
     let (line, laptop) =
@@ -58,7 +59,7 @@ fn people_log_in_at_a_provider_by_an_invitation_or_by_a_group() {
     assert_eq!(
         enters("olga", "login"),
         olga,
-        "the context knows the way, and the subject its identity"
+        "the context should remember the login method, and the subject should keep its identity"
     );
     as_root(&node, &format!("access suspend {olga}"));
     assert_eq!(laptop.coffer("whoami").code, LOGIN_ENDED);
@@ -67,5 +68,5 @@ fn people_log_in_at_a_provider_by_an_invitation_or_by_a_group() {
     let invitation = format!("login {} --oidc", as_root(&node, "access invite -q samuel"));
     assert_eq!([enters("sam", &invitation), enters("sam", "login")], ["samuel", "samuel"]);
     refused(laptop.coffer("secret read shop-db"), "samuel may not read any secret");
-    refused(browsing("mallory", &invitation), "this invitation was used");
+    refused(browsing("mallory", &invitation), "this invitation was already used");
 }

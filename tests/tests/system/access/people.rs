@@ -1,4 +1,5 @@
-//! Managers that serve people, and people with a home directory and an SSH key of their own.
+//! Fixtures for managers that serve the remote API, and for users with their own home directory and
+//! SSH key.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,27 +9,28 @@ use coffer_tests::hosts::on;
 use coffer_tests::node::clean;
 use coffer_tests::{Node, Run, Scratch, binaries, engine, skipped, wait_until};
 
-/// What `coffer` exits with when its login has ended.
+/// The exit code of `coffer` when its session is no longer valid.
 pub(crate) const LOGIN_ENDED: Option<i32> = Some(4);
 
-/// Where a node with an address serves people.
+/// Returns the address of a node's remote API.
 pub(crate) fn api_addr(node: &Node) -> String {
     let (host, _) = node.address().and_then(|address| address.rsplit_once(':')).unwrap();
     format!("{host}:2376")
 }
 
-/// The same node with `--api-addr`.
+/// Returns the node with `--api-addr` set.
 pub(crate) fn serving(node: Node) -> Node {
     let addr = api_addr(&node);
     node.with_environment(vec![("COFFERD_API_ADDR".to_owned(), addr)])
 }
 
-/// So many nodes on this host that serve people. `None`, said aloud, where they cannot run, or nobody can log in.
+/// Returns `COUNT` local nodes that serve the remote API. Reports a skip and returns `None` if they
+/// cannot run or SSH is missing.
 pub(crate) fn serving_nodes<const COUNT: usize>() -> Option<[Node; COUNT]> {
     has_ssh().then(coffer_tests::cluster::nodes)?.map(|nodes| nodes.map(serving))
 }
 
-/// Whether OpenSSH's client is there; says so aloud if not.
+/// Returns whether OpenSSH's client is installed, and reports a skip if not.
 pub(crate) fn has_ssh() -> bool {
     let is_there = Command::new("ssh-keygen").arg("-?").output().is_ok();
     if !is_there {
@@ -37,25 +39,25 @@ pub(crate) fn has_ssh() -> bool {
     is_there
 }
 
-/// The words of a command that has no blank inside one.
+/// Splits a command line on whitespace. Quoting is not supported.
 pub(crate) fn words(line: &str) -> Vec<&str> {
     line.split_whitespace().collect()
 }
 
-/// Runs `coffer` as root on a manager, which has to go well, and gives what it said.
+/// Runs `coffer` as root on a manager, asserts success, and returns the output.
 #[track_caller]
 pub(crate) fn as_root(node: &Node, line: &str) -> String {
     node.coffer(&words(line)).word()
 }
 
-/// Asserts that a command failed with this in its error, and gives the whole error.
+/// Asserts that a command failed with `text` in its error, and returns the whole error.
 #[track_caller]
 pub(crate) fn refused(run: Run, text: &str) -> String {
     assert!(run.code == Some(1) && run.stderr.contains(text), "expected {text:?}: {run:?}");
     run.stderr
 }
 
-/// A process that ends with the test.
+/// A background process that is killed on drop.
 pub(crate) struct Background(pub(crate) Child);
 
 impl Drop for Background {
@@ -65,7 +67,7 @@ impl Drop for Background {
     }
 }
 
-/// Somebody at a machine with `coffer`, Docker's client and an SSH key.
+/// A user with `coffer`, Docker's client and an SSH key.
 pub(crate) struct Person {
     pub(crate) name: &'static str,
     /// The network namespace, if not this host's.
@@ -75,7 +77,7 @@ pub(crate) struct Person {
 }
 
 impl Person {
-    /// Has a key in `~/.ssh`, and is known to no cluster.
+    /// Creates a user with a key in `~/.ssh` that no cluster knows yet.
     pub(crate) fn new(name: &'static str) -> Self {
         let person = Self::without_key(name);
         fs::create_dir(person.home.path(".ssh")).unwrap();
@@ -85,17 +87,18 @@ impl Person {
         person
     }
 
-    /// Has an empty home: a job, or somebody who logs in with a browser.
+    /// Creates a user with an empty home directory, such as a CI job or someone who logs in with a
+    /// browser.
     pub(crate) fn without_key(name: &'static str) -> Self {
         Self { name, host: None, agent: None, home: Scratch::new() }
     }
 
-    /// The same on a host of `coffer_tests::hosts`.
+    /// Moves the user to a host from `coffer_tests::hosts`.
     pub(crate) fn on_host(self, host: String) -> Self {
         Self { host: Some(host), ..self }
     }
 
-    /// The same with the key in an agent, and in no file.
+    /// Moves the user's key into an SSH agent and deletes the key file.
     pub(crate) fn with_agent(self) -> Self {
         let (socket, mut agent) = (self.home.path("agent"), clean(Path::new("ssh-agent")));
         agent.args(["-D", "-a"]).arg(&socket).stdout(Stdio::null()).stderr(Stdio::null());
@@ -107,7 +110,8 @@ impl Person {
         person
     }
 
-    /// Root on a manager invites the person, with more flags such as a role; and the person logs in there, to the context `work`.
+    /// Invites the user as root, with extra `flags` such as a role, and logs the user in under the
+    /// context `work`.
     #[track_caller]
     pub(crate) fn invited(self, manager: &Node, flags: &str) -> Self {
         let line = as_root(manager, &format!("access invite -q {} {flags}", self.name));
@@ -124,19 +128,19 @@ impl Person {
         self.home.path(".ssh/id_ed25519")
     }
 
-    /// Where `ca.pem`, `cert.pem` and `key.pem` of the context `work` are.
+    /// Returns the directory that holds `ca.pem`, `cert.pem` and `key.pem` for the context `work`.
     pub(crate) fn session_folder(&self) -> PathBuf {
         self.home.path(".cache/coffer/work")
     }
 
-    /// A program as this person starts it.
+    /// Builds a command that runs in this user's environment.
     pub(crate) fn command(&self, program: &Path) -> Command {
         let mut command = self.host.as_ref().map_or_else(|| clean(program), |at| on(at, program));
         command.env("HOME", self.home.folder()).current_dir(self.home.folder());
         for variable in ["SSH_AUTH_SOCK", "DOCKER_CONFIG", "DOCKER_CONTEXT", "VISUAL"] {
             command.env_remove(variable);
         }
-        // The tests themselves may be a job of GitHub.
+        // The tests themselves may be running in GitHub Actions.
         command.env_remove("ACTIONS_ID_TOKEN_REQUEST_URL");
         if self.agent.is_some() {
             command.env("SSH_AUTH_SOCK", self.home.path("agent"));
@@ -144,7 +148,7 @@ impl Person {
         command
     }
 
-    /// `coffer` with these words, not started yet.
+    /// Builds a `coffer` command without starting it.
     pub(crate) fn coffer_command(&self, line: &str) -> Command {
         let mut command = self.command(&binaries::coffer());
         command.args(words(line));
@@ -156,14 +160,15 @@ impl Person {
         self.coffer_reading(line, b"")
     }
 
-    /// Runs `coffer` with so much on standard input.
+    /// Runs `coffer` with `input` on standard input.
     pub(crate) fn coffer_reading(&self, line: &str, input: &[u8]) -> Run {
         Run::of(&mut self.coffer_command(line), input)
     }
 
-    /// Runs Docker's client as the guide says: behind `coffer context env`. The test has made sure that there is one.
+    /// Runs Docker's client after `coffer context env`, as the guide describes. The caller must
+    /// check that the client is installed.
     pub(crate) fn docker(&self, line: &str, input: &[u8]) -> Run {
-        let docker = engine::docker().expect("Docker's client is there");
+        let docker = engine::docker().expect("Docker's client is installed");
         let mut shell = self.command(Path::new("sh"));
         shell.args(["-c", r#"eval "$("$0" context env)" && exec "$@""#]).arg(binaries::coffer());
         Run::of(shell.arg(docker.get_program()).args(words(line)), input)

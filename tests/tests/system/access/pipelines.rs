@@ -1,4 +1,5 @@
-//! Pipelines and programs log in from other machines, by JWTs and tokens; and issuers that are slow, down, change their keys or lie.
+//! Tests remote logins with JWTs and tokens, including issuers that are slow, are down, rotate
+//! their keys or lie.
 
 use std::fs;
 use std::time::Instant;
@@ -12,13 +13,13 @@ use crate::access::people::{LOGIN_ENDED, Person, api_addr, as_root, refused, ser
 
 const WHO: &str = "whoami --format {{.Identity}}";
 
-/// The arguments of the `coffer login` that a screen says to run.
+/// Extracts the arguments of the `coffer login` command suggested in the output.
 fn login_in(screen: &str) -> String {
     let rest = screen.split_once("coffer login ").unwrap_or_else(|| panic!("{screen}")).1;
     format!("login {} --name work", rest.lines().next().unwrap())
 }
 
-/// The word behind another one.
+/// Returns the word that follows `before`.
 fn behind(screen: &str, before: &str) -> String {
     screen.split_once(before).unwrap().1.split([',', '\n', ' ']).next().unwrap().to_owned()
 }
@@ -28,7 +29,7 @@ impl Person {
         Run::of(self.coffer_command(line).envs(variables.iter().copied()), b"")
     }
 
-    /// As a job of GitHub Actions with these claims.
+    /// Runs `coffer` as a GitHub Actions job with the given claims.
     fn on_github(&self, line: &str, github: &Issuer, claims: Value) -> Run {
         github.state().job = claims;
         let (url, ca) = (format!("{}/job?api-version=2.0", github.url()), github.ca());
@@ -42,9 +43,9 @@ impl Person {
 }
 
 #[test]
-fn a_pipeline_reads_its_one_secret_and_nothing_else_and_deploys_by_dockers_client() {
+fn pipeline_reads_only_its_secret_and_deploys_with_docker() {
     if engine::docker().is_none() {
-        return skipped("needs Debian's docker.io: it is not there and cannot be downloaded");
+        return skipped("needs Debian's docker.io, which is not installed and cannot be downloaded");
     }
     let Some(hosts) = Hosts::for_test(3) else { return };
     let nodes = [0, 1].map(|at| serving(Node::for_test().unwrap().on_host(&hosts, at)));
@@ -65,7 +66,7 @@ fn a_pipeline_reads_its_one_secret_and_nothing_else_and_deploys_by_dockers_clien
     {
         let said = refused(
             job.on_github(&login, &github, claims(repository, environment)),
-            "fits no login of ci-shop",
+            "matches no login of ci-shop",
         );
         assert!(said.contains(&format!("it has repository_id=\"{repository}\"")), "{said}");
     }
@@ -73,7 +74,7 @@ fn a_pipeline_reads_its_one_secret_and_nothing_else_and_deploys_by_dockers_clien
     assert!(said.starts_with("Logged in to work as ci-shop, until "), "{said}");
     assert_eq!(job.coffer("secret read shop-db").said(), "shop's own");
     assert_eq!(job.coffer("secret ls --format {{.Name}}").word(), "shop-db");
-    refused(job.coffer("secret read shop-key"), "not found, or not for ci-shop");
+    refused(job.coffer("secret read shop-key"), "not found, or not visible to ci-shop");
     for line in
         ["secret rm shop-db", "node ls", "access issuer ls", "access token create ci-shop", trust]
     {
@@ -88,7 +89,7 @@ fn a_pipeline_reads_its_one_secret_and_nothing_else_and_deploys_by_dockers_clien
     assert_eq!(as_root(leader, "service ls --format {{.Name}}"), "shop-web");
 
     let told = format!(r#"iss="{}" jti="run-17" sub="repo:shop/web\n""#, github.url());
-    let record = wait_for("the login is in the audit", || {
+    let record = wait_for("the login appears in the audit log", || {
         let all = follower.coffer(&words("audit tail -n 1000 --format json")).said();
         assert!(!all.contains("eyJ"), "{all}");
         let mut all = all.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
@@ -101,7 +102,7 @@ fn a_pipeline_reads_its_one_secret_and_nothing_else_and_deploys_by_dockers_clien
 }
 
 #[test]
-fn jobs_of_gitlab_and_pods_of_two_clusters_log_in_by_keys_that_were_given() {
+fn gitlab_jobs_and_pods_log_in_with_static_issuer_keys() {
     let Some([node]) = cluster::nodes().map(|nodes| nodes.map(serving)) else { return };
     let _daemon = node.start_cluster();
     let ([gitlab, east, west], job) =
@@ -123,7 +124,7 @@ fn jobs_of_gitlab_and_pods_of_two_clusters_log_in_by_keys_that_were_given() {
     refused(on_gitlab(&login, "coffer:other"), &format!("with the audience {audience}"));
     on_gitlab(&login, &audience).said();
     as_root(&node, &format!("access trust second {main} ref=main"));
-    refused(on_gitlab("login", &audience), "fits several identities: ci, second");
+    refused(on_gitlab("login", &audience), "matches several identities: ci, second");
     assert!(on_gitlab("login --as second", &audience).said().contains(" as second, "));
     let another = main.replace("42", "77");
     let screen =
@@ -132,7 +133,7 @@ fn jobs_of_gitlab_and_pods_of_two_clusters_log_in_by_keys_that_were_given() {
         screen.contains("second existed already") && screen.contains("project_id=42"),
         "{screen}"
     );
-    assert!(!screen.contains("coffer exec"), "a deployer reads no value: {screen}");
+    assert!(!screen.contains("coffer exec"), "a deployer cannot read values: {screen}");
 
     let (sub, file) = ("system:serviceaccount:shop:web", job.home().path("jwt"));
     as_root(
@@ -144,8 +145,8 @@ fn jobs_of_gitlab_and_pods_of_two_clusters_log_in_by_keys_that_were_given() {
         fs::write(&file, signer.state().sign(&audience, &claims) + "\n").unwrap();
         job.coffer_with("login", &[("COFFER_JWT_FILE", file.to_str().unwrap())])
     };
-    refused(in_pod(&east), "this JWT of east fits no login");
-    refused(in_pod(&gitlab), "names none of its issuer's keys");
+    refused(in_pod(&east), "this JWT from east matches no login");
+    refused(in_pod(&gitlab), "key ID does not match any of the issuer's keys");
     assert!(in_pod(&west).said().contains(" as pod, "));
     refused(node.coffer(&words("access issuer rm west")), "is used by pod");
     as_root(&node, "access issuer rm --force west");
@@ -153,7 +154,7 @@ fn jobs_of_gitlab_and_pods_of_two_clusters_log_in_by_keys_that_were_given() {
 }
 
 #[test]
-fn a_token_is_shown_once_and_holds_from_its_network_until_it_is_removed() {
+fn token_is_shown_once_network_bound_and_revocable() {
     let Some(hosts) = Hosts::for_test(3) else { return };
     let node = serving(Node::for_test().unwrap().on_host(&hosts, 0));
     let _daemon = node.start_cluster();
@@ -174,7 +175,7 @@ fn a_token_is_shown_once_and_holds_from_its_network_until_it_is_removed() {
         program.coffer(&login.replace(" - ", &format!(" {token} "))),
         "not the token itself",
     );
-    refused(program.coffer_reading(&login, &token.as_bytes()[..42]), "this is not a token");
+    refused(program.coffer_reading(&login, &token.as_bytes()[..42]), "invalid or mistyped token");
     refused(
         thief.coffer_reading(&login, token.as_bytes()),
         &format!("may not be used from {}", hosts.address(2)),
@@ -186,17 +187,17 @@ fn a_token_is_shown_once_and_holds_from_its_network_until_it_is_removed() {
 
     fs::write(program.home().path("token"), as_root(&node, "access token create backup -q"))
         .unwrap();
-    refused(node.coffer(&words("access token create backup")), "has 2 tokens already");
+    refused(node.coffer(&words("access token create backup")), "already has 2 tokens");
     let seen = [said, listed(), as_root(&node, "audit tail -n 1000 --format json")].concat();
     assert!(!seen.contains(&token) && seen.contains(r#""LastUsed":"20"#), "{seen}");
     as_root(&node, &format!("access token rm {}", behind(&screen, "token rm ")));
     assert_eq!(program.coffer(WHO).code, LOGIN_ENDED);
-    refused(program.coffer_reading(&login, token.as_bytes()), "is not known here");
+    refused(program.coffer_reading(&login, token.as_bytes()), "is not registered");
     program.coffer_with("login", &[("COFFER_TOKEN_FILE", "token")]).said();
 }
 
 #[test]
-fn an_issuer_that_lies_or_is_where_it_may_not_be_is_not_added() {
+fn misbehaving_or_forbidden_issuer_is_not_added() {
     let Some(hosts) = Hosts::for_test(1) else { return };
     let node = Node::for_test().unwrap().on_host(&hosts, 0);
     let (_daemon, issuer) = (node.start_cluster(), Issuer::at(&hosts.outside()));
@@ -206,17 +207,17 @@ fn an_issuer_that_lies_or_is_where_it_may_not_be_is_not_added() {
     refused(add(&format!("--url {} --private", issuer.url())), "cannot fetch the keys");
     refused(
         add(&issuer.flags().replace("ca.pem", "key.pem")),
-        "certificates in PEM and nothing else",
+        "expected only PEM certificates",
     );
-    refused(add("--url https://localhost --private"), "where keys are never fetched");
+    refused(add("--url https://localhost --private"), "keys are never fetched");
     assert_eq!(issuer.state().asked, 0);
     for (manner, why) in [
-        (Manner::Down, "it answers with status 503"),
-        (Manner::Redirects, "it answers with status 302"),
-        (Manner::Huge, "its answer has more than 262144 bytes"),
-        (Manner::CallsItselfOtherwise, "it calls itself \"https://other\""),
-        (Manner::PointsAt("https://169.254.169.254/keys"), "where keys are never fetched"),
-        (Manner::PointsAt("https://[::ffff:127.0.0.1]/keys"), "where keys are never fetched"),
+        (Manner::Down, "the server responded with status 503"),
+        (Manner::Redirects, "the server responded with status 302"),
+        (Manner::Huge, "the response is larger than 262144 bytes"),
+        (Manner::CallsItselfOtherwise, "the issuer identifies itself as \"https://other\""),
+        (Manner::PointsAt("https://169.254.169.254/keys"), "keys are never fetched"),
+        (Manner::PointsAt("https://[::ffff:127.0.0.1]/keys"), "keys are never fetched"),
         (Manner::PointsAt("http://keys/"), "must use TLS"),
     ] {
         issuer.state().manner = manner;
@@ -229,11 +230,11 @@ fn an_issuer_that_lies_or_is_where_it_may_not_be_is_not_added() {
 }
 
 #[test]
-fn logins_follow_an_issuers_keys_and_go_on_while_it_is_slow_or_down() {
+fn jwt_logins_survive_issuer_key_rotation_and_outages() {
     let Some(hosts) = Hosts::for_test(1) else { return };
     let node = Node::for_test().unwrap().on_host(&hosts, 0);
     let Some(mut environment) = faketime::environment(&node) else {
-        return skipped("needs libfaketime: it is not there and cannot be downloaded");
+        return skipped("needs libfaketime, which is not installed and cannot be downloaded");
     };
     environment.push(("COFFERD_API_ADDR".to_owned(), api_addr(&node)));
     let node = node.with_environment(environment);
@@ -245,42 +246,42 @@ fn logins_follow_an_issuers_keys_and_go_on_while_it_is_slow_or_down() {
     let show = |jwt: &str| job.coffer_reading(&login, jwt.as_bytes());
     let (first, since) = (sign(), Instant::now());
     show(&first).said();
-    assert_eq!(issuer.state().asked, 1, "keys are kept");
+    assert_eq!(issuer.state().asked, 1, "the keys should be cached");
 
     issuer.state().change_key();
     wait_until("the new key is fetched", || show(&sign()).code == Some(0));
     for _ in 0..5 {
-        refused(show(&first), "names none of its issuer's keys");
+        refused(show(&first), "key ID does not match any of the issuer's keys");
     }
     assert!(
         issuer.state().asked <= 2 + since.elapsed().as_secs() / 60,
-        "strangers cause no fetches"
+        "unauthenticated callers should not trigger fetches"
     );
 
-    // A JWT is too early until the manager's clock has followed.
+    // A JWT is not yet valid until the manager's clock has caught up.
     let later = |ahead_secs: u64, manner| {
         (issuer.state().ahead_secs, issuer.state().manner) = (ahead_secs, manner);
         faketime::step(&node, ahead_secs.try_into().unwrap());
     };
     for (ahead_secs, manner, why) in
-        [(400, Manner::Slow, "no answer within 5 s"), (800, Manner::Down, "status 503")]
+        [(400, Manner::Slow, "no response within 5 s"), (800, Manner::Down, "status 503")]
     {
         later(ahead_secs, manner);
-        wait_until("the last keys hold", || show(&sign()).code == Some(0));
+        wait_until("a login succeeds with the cached keys", || show(&sign()).code == Some(0));
         wait_until(why, || as_root(&node, "access issuer ls --format {{.Keys}}").ends_with(why));
     }
     later(1_200, Manner::Honest);
     let withdrawn = sign();
     issuer.state().change_key();
-    wait_until("a key that was withdrawn goes", || show(&withdrawn).stderr.contains("names none"));
+    wait_until("the withdrawn key is rejected", || show(&withdrawn).stderr.contains("key ID does not match"));
 
     issuer.state().manner = Manner::Down;
     drop(daemon);
     let (_daemon, before) = (node.start(), issuer.state().asked);
-    wait_until("no keys outlast a restart", || {
+    wait_until("a login fails because the restart cleared the key cache", || {
         show(&sign()).stderr.contains("cannot fetch the keys")
     });
-    wait_until("the job has tried again by itself", || issuer.state().asked >= before + 2);
+    wait_until("the job has retried automatically", || issuer.state().asked >= before + 2);
     issuer.state().manner = Manner::Honest;
     wait_until("the issuer is back", || show(&sign()).code == Some(0));
 }

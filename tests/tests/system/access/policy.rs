@@ -1,4 +1,4 @@
-//! Requests for a role, and access as a file, as people type them.
+//! Tests role requests and policy files from the command line.
 
 use std::fs;
 
@@ -7,7 +7,7 @@ use coffer_tests::{Run, wait_until};
 use crate::access::people::{Person, as_root, refused, serving_nodes};
 
 #[test]
-fn somebody_else_approves_a_request_and_the_audit_has_its_reason() {
+fn role_request_needs_another_approver_and_is_audited() {
     let Some([node]) = serving_nodes() else { return };
     let _daemon = node.start_cluster();
     node.secret("shop-db", b"value");
@@ -42,16 +42,16 @@ fn somebody_else_approves_a_request_and_the_audit_has_its_reason() {
     let closed = dana.coffer("access requests --format {{.Status}}:{{.ClosedBy}}").said();
     assert_eq!(closed, "withdrawn:dana\ndenied:lea\napproved:lea\n");
     let record = format!("lea:request {id} approved: dana reader 'shop-*' --for 90m:incident-7");
-    wait_until("the audit has the approval with its reason", || {
+    wait_until("the audit log has the approval and its reason", || {
         as_root(&node, "audit tail --format {{.Identity}}:{{.Detail}}:{{.Note}}").contains(&record)
     });
 
     let shortened = as_root(&node, "access grant dana reader shop-* --for 1m");
     assert!(
-        shortened.contains("This shortens the binding that dana has: it lasted until "),
+        shortened.contains("This shortens dana's existing binding, which was valid until "),
         "{shortened}"
     );
-    let advice = "dana\ndana could get the values of these secrets; consider rotating them:\n  shop-* (today: shop-db)";
+    let advice = "dana\ndana had access to these secrets; consider rotating them:\n  shop-* (today: shop-db)";
     assert_eq!(
         ["suspend", "rm"].map(|verb| as_root(&node, &format!("access {verb} dana"))),
         [advice; 2]
@@ -59,7 +59,7 @@ fn somebody_else_approves_a_request_and_the_audit_has_its_reason() {
 }
 
 #[test]
-fn a_file_is_exported_tested_planned_and_applied() {
+fn policy_file_is_exported_tested_planned_and_applied() {
     let Some([node]) = serving_nodes() else { return };
     let _daemon = node.start_cluster();
     node.secret("shop-db", b"value");
@@ -70,10 +70,10 @@ fn a_file_is_exported_tested_planned_and_applied() {
     let whole = as_root(&node, "access export") + "\n";
     assert_eq!(
         by_root("access plan --exit-code -", &whole).word(),
-        "No changes: access is as the file says."
+        "No changes: access already matches the file."
     );
     let whole = whole + "group team ann bob\n";
-    for expected in ["Applied.", "as the file says."] {
+    for expected in ["Applied.", "already matches the file."] {
         assert!(by_root("access apply -", &whole).word().ends_with(expected));
     }
 
@@ -93,7 +93,7 @@ fn a_file_is_exported_tested_planned_and_applied() {
     ends(
         lea.coffer("access test shop.policy"),
         2,
-        "line 4: team can read secret/shop-db, by: grant team",
+        "line 4: team can read secret/shop-db, because of: grant team",
     );
     ends(lea.coffer("access apply shop.policy"), 1, "line 4: team can read");
     write("grant team reader shop-*\ncan team read secret/shop-db\n");
@@ -114,7 +114,7 @@ fn a_file_is_exported_tested_planned_and_applied() {
     ends(lea.coffer("access apply shop.policy"), 1, "- grant ann developer shop-db");
     ends(lea.coffer("access apply -y shop.policy"), 0, "Applied.");
     assert_eq!(as_root(&node, "can-i read secret/shop-db --as bob"), "yes");
-    wait_until("the audit has each change", || {
+    wait_until("the audit log has every change", || {
         as_root(&node, "audit tail --format {{.Identity}}:{{.Detail}}")
             .contains("lea:apply; revoke ann developer shop-db; grant team reader shop-*")
     });

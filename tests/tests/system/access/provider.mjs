@@ -1,5 +1,5 @@
 #!/usr/bin/env node
-// A provider of OIDC by npm's oidc-provider, and a browser for it.
+// An OIDC provider built on npm's oidc-provider, and a browser for it.
 //
 //   provider.mjs serve PACKAGES ADDRESS   serves with ca.pem and key.pem of this folder, and writes its URL to the file `url`
 //   provider.mjs URL                      opens a page as the user $WHO, and follows all redirects

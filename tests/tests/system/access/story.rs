@@ -1,5 +1,6 @@
-//! A team lead, two developers, an auditor and a leaver, at two laptops and two managers. Each does what the role allows, and is
-//! refused the rest, by `coffer` and by Docker's client.
+//! A scenario with a team lead, two developers, an auditor and a departing employee, on two laptops
+//! and two managers. Each can do exactly what their role allows, with both `coffer` and Docker's
+//! client.
 
 use std::fs::{self, File};
 use std::process::Stdio;
@@ -15,9 +16,9 @@ use crate::access::people::{
 const NAMES: &str = "secret ls --format {{.Name}}";
 const BY_DAEMON: &str = "Error response from daemon: ";
 
-/// Who is in the story. Dana calls the leader, all others the follower.
+/// The people in the scenario. Dana calls the leader, and everyone else calls the follower.
 struct Team<'a> {
-    /// Where root is.
+    /// The node on which root runs commands.
     leader: &'a Node,
     lead: Person,
     dana: Person,
@@ -27,9 +28,9 @@ struct Team<'a> {
 }
 
 #[test]
-fn each_of_a_team_does_what_the_role_allows_and_nothing_else() {
+fn team_members_can_do_only_what_their_roles_allow() {
     if engine::docker().is_none() {
-        return skipped("needs Debian's docker.io: it is not there and cannot be downloaded");
+        return skipped("needs Debian's docker.io, which is not installed and cannot be downloaded");
     }
     let Some(hosts) = has_ssh().then(|| Hosts::for_test(4)).flatten() else { return };
     let nodes = [0, 1].map(|at| serving(Node::for_test().unwrap().on_host(&hosts, at)));
@@ -52,7 +53,7 @@ fn each_of_a_team_does_what_the_role_allows_and_nothing_else() {
     assert!(as_root(leader, "access group add shop-team dana omar leo").contains("no rights yet"));
     let said = as_root(leader, "access invite bob --role reader --names shop");
     assert!(
-        said.ends_with("Today these names match 0 secrets, 0 configs and 0 services."),
+        said.ends_with("These names currently match 0 secrets, 0 configs and 0 services."),
         "{said}"
     );
 
@@ -87,8 +88,7 @@ impl Team<'_> {
     fn the_lead_grants_within_the_shop_alone(&self) {
         assert_eq!(
             self.lead.coffer("access grant shop-team developer shop-*").said(),
-            "This is for 3 identities. Today these names match 1 secret, 0 configs and 0 services.\n\
-             shop-team is now developer over shop-*.\n"
+            "This applies to 3 identities. These names currently match 1 secret, 0 configs and 0 services.\nshop-team is now developer over shop-*.\n"
         );
         let lines = [
             "access grant lea admin *",
@@ -102,7 +102,7 @@ impl Team<'_> {
             "audit tail",
         ];
         all_refused(&lines, |line| self.lead.coffer(line));
-        refused(self.lead.coffer("access invite eve"), "are for root and for admins over '*'");
+        refused(self.lead.coffer("access invite eve"), "require root or an admin over '*'");
         let listed = self.lead.coffer("access ls").said();
         assert!(
             listed.contains("developer over shop-*") && !listed.contains("auditor"),
@@ -114,7 +114,7 @@ impl Team<'_> {
     fn a_developer_works_in_the_shop(&self) {
         let dana = &self.dana;
         let own = dana.coffer("whoami").said();
-        assert!(own.contains("developer over shop-*, by group shop-team"), "{own}");
+        assert!(own.contains("developer over shop-*, via group shop-team"), "{own}");
         assert_eq!(dana.coffer("secret read shop-db").said(), "shop's own");
         dana.coffer_reading("secret create shop-key -", b"one").said();
         let edited =
@@ -127,7 +127,7 @@ impl Team<'_> {
             "service create -q --update-monitor 1ms --name shop-web --secret shop-db -- sleep 1000";
         dana.coffer(create).said();
         let reach = dana.coffer("can-i write secret/shop-db --explain").said();
-        assert!(reach.contains("reaches these services: shop-web."), "{reach}");
+        assert!(reach.contains("would reach these services: shop-web."), "{reach}");
         assert!(dana.coffer("service ps shop-web").said().contains("Running"));
         assert!(matches!(dana.coffer("status").code, Some(0 | 2)));
         assert_eq!(dana.coffer("complete -- secret read shop-d").word(), "shop-db");
@@ -186,8 +186,8 @@ impl Team<'_> {
         for (name, reads) in [("dana", true), ("lea", true), ("aude", false)] {
             assert_eq!(readers.lines().any(|line| line == name), reads, "{name}: {readers}");
         }
-        // Dana read it at the other manager.
-        let record = wait_for("the read is in the audit", || {
+        // Dana's read went to the other manager.
+        let record = wait_for("the read appears in the audit log", || {
             let all = auditor.coffer("audit tail -n 1000 --format json").said();
             let mut all = all.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
             let is_read =
@@ -208,14 +208,14 @@ impl Team<'_> {
         let mut events = leaver.coffer_command("events --since 1h");
         events.stdout(File::create(&seen).unwrap()).stderr(Stdio::null());
         let mut events = Background(events.spawn().unwrap());
-        wait_until("events come", || fs::read_to_string(&seen).unwrap().contains("shop-web"));
+        wait_until("events arrive", || fs::read_to_string(&seen).unwrap().contains("shop-web"));
         as_root(self.leader, "access suspend leo");
         assert_eq!(leaver.coffer("secret read shop-db").code, LOGIN_ENDED);
         assert_eq!(leaver.docker(NAMES, b"").code, Some(1));
         refused(leaver.coffer("login"), BY_DAEMON);
         wait_until("the stream ends", || events.0.try_wait().unwrap().is_some());
         assert!(!fs::read_to_string(&seen).unwrap().contains("prod-db"));
-        // A new person of the same name has nothing of the old one's.
+        // A new user with the same name inherits nothing from the old one.
         as_root(self.leader, "access rm leo");
         let namesake = Person::new("leo").invited(self.leader, "");
         refused(namesake.coffer("secret read shop-db"), "may not read any secret");
@@ -233,7 +233,7 @@ impl Team<'_> {
         );
         refused(
             self.lead.coffer("access revoke dana developer shop-*"),
-            "but the group shop-team has",
+            "but the group shop-team does",
         );
         let said = self.lead.coffer("access revoke shop-team developer shop-*").word();
         assert_eq!(said, "shop-team is no longer developer over shop-*.");

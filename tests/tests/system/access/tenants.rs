@@ -1,4 +1,4 @@
-//! A caller with rights over one prefix cannot take a manager or a node from the others.
+//! Checks that a caller with permissions on one prefix cannot monopolize a manager or a node.
 
 use std::io::{Read as _, Write as _};
 use std::os::unix::net::UnixStream;
@@ -18,7 +18,7 @@ pub(super) fn developer(name: &'static str, node: &Node, prefix: &str) -> Person
     Person::new(name).invited(node, &format!("--role developer --names {prefix}-*"))
 }
 
-/// Returns a node that serves people, with one more setting.
+/// Returns a node that serves the remote API, with one extra setting.
 fn node_with(variable: &str, value: usize) -> Option<Node> {
     let [node] = serving_nodes()?;
     let settings = [("COFFERD_API_ADDR", api_addr(&node)), (variable, value.to_string())];
@@ -29,7 +29,7 @@ fn errors(node: &Node, service: &str) -> String {
     node.coffer(&["service", "ps", "--no-trunc", "--format", "{{.Error}}", service]).stdout
 }
 
-/// Creates services whose specifications have about a megabyte each.
+/// Creates services whose specs are about a megabyte each.
 fn create_large_services(person: &Person, count: usize) {
     for number in 0..count {
         let line = format!("service create -d --name shop-{number} --restart-condition none");
@@ -42,7 +42,7 @@ fn create_large_services(person: &Person, count: usize) {
 }
 
 #[test]
-fn expensive_templates_stop_neither_root_nor_another_team() {
+fn expensive_templates_do_not_block_other_callers() {
     let Some(nodes) = serving_nodes::<3>() else { return };
     let _daemons = cluster::form(&nodes);
     let node = &nodes[0];
@@ -68,12 +68,12 @@ fn a_daemon_can_start_without_its_tasks() {
     let Some(node) = node_with("COFFERD_NO_TASKS", 1) else { return };
     let daemon = node.start_cluster();
     as_root(&node, "service create -d --name web -- sleep 1000");
-    wait_until("the task says why", || errors(&node, "web").contains("started with --no-tasks"));
+    wait_until("the task reports why it did not start", || errors(&node, "web").contains("started with --no-tasks"));
     daemon.end();
 }
 
 #[test]
-fn files_count_against_the_nodes_budget_and_leave_room_for_other_teams() {
+fn file_budget_leaves_room_for_other_teams() {
     let Some(node) = node_with("COFFERD_TASKS_MEMORY", 256 * MIB) else { return };
     let daemon = node.start_cluster();
     let mallory = developer("mallory", &node, "shop");
@@ -83,7 +83,7 @@ fn files_count_against_the_nodes_budget_and_leave_room_for_other_teams() {
     let create =
         format!("service create -d --name shop-big --isolation memory {grants} -- sleep 1000");
     mallory.coffer(&create).succeeded();
-    wait_until("it is rejected", || errors(&node, "shop-big").contains("--task-data-memory"));
+    wait_until("the task is rejected", || errors(&node, "shop-big").contains("--task-data-memory"));
     node.secret("pw", b"works");
     node.service("bank-web", &["pw"], "cat /run/secrets/pw; echo; sleep 1000");
     node.logs_with("bank-web", "works");
@@ -91,7 +91,7 @@ fn files_count_against_the_nodes_budget_and_leave_room_for_other_teams() {
 }
 
 #[test]
-fn a_prefix_gets_a_quarter_of_the_memory_and_of_the_tasks() {
+fn prefix_gets_a_quarter_of_memory_and_tasks() {
     let Some(node) = node_with("COFFERD_MEMORY_BUDGET", 8 * MIB) else { return };
     let daemon = node.start_cluster();
     let (mallory, alice) = (developer("mallory", &node, "shop"), developer("alice", &node, "bank"));
@@ -112,7 +112,7 @@ fn a_prefix_gets_a_quarter_of_the_memory_and_of_the_tasks() {
 }
 
 #[test]
-fn dockers_lists_of_large_services_do_not_fill_a_manager() {
+fn docker_listings_of_large_services_use_bounded_memory() {
     let Some(node) = node_with("COFFERD_NO_TASKS", 1) else { return };
     let Some(_) = coffer_tests::engine::docker() else { return };
     let daemon = node.start_cluster();
@@ -121,13 +121,13 @@ fn dockers_lists_of_large_services_do_not_fill_a_manager() {
     let before = kib(&daemon, "VmHWM");
     thread::scope(|scope| {
         for _ in 0..16 {
-            // Some may be refused, after they have waited for the others.
+            // Some calls may be rejected after queuing behind the others.
             scope.spawn(|| mallory.docker("service ps -q shop-11", b""));
         }
     });
     let grown = (kib(&daemon, "VmHWM") - before) >> 10;
     assert!(grown < 128, "{grown} MiB");
-    // The last service's template is past what a list keeps, and is fetched again.
+    // The last service's template does not fit in the listing's cache, so it is fetched again.
     let mut socket = UnixStream::connect(node.socket()).unwrap();
     socket.write_all(b"GET /tasks HTTP/1.0\r\n\r\n").unwrap();
     let mut answer = String::new();
@@ -139,7 +139,7 @@ fn dockers_lists_of_large_services_do_not_fill_a_manager() {
 }
 
 #[test]
-fn a_removed_task_loses_its_secrets_whatever_its_stop_period() {
+fn removed_task_loses_secrets_despite_long_grace_period() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     let stop = node.scratch().name().to_owned();
@@ -159,14 +159,14 @@ fn a_removed_task_loses_its_secrets_whatever_its_stop_period() {
     as_root(&node, "service rm removed");
     as_root(&node, "service update -d --secret-rm updated updated");
     as_root(&node, "secret rm updated");
-    wait_until("both tasks cannot read any more, and end", || {
+    wait_until("both tasks lose access and exit", || {
         !tasks.iter().any(|task| task.lives())
     });
     daemon.end();
 }
 
 #[test]
-fn a_manager_without_a_majority_ends_streams_to_other_machines() {
+fn manager_without_quorum_closes_remote_streams() {
     let Some(nodes) = serving_nodes::<2>() else { return };
     let mut daemons = cluster::form(&nodes);
     let alice = developer("alice", &nodes[0], "bank");
@@ -183,7 +183,7 @@ fn a_manager_without_a_majority_ends_streams_to_other_machines() {
 }
 
 #[test]
-fn a_secret_that_is_named_many_times_is_audited_once() {
+fn secret_named_many_times_is_audited_once() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     node.secret("pw", b"value");
@@ -196,7 +196,7 @@ fn a_secret_that_is_named_many_times_is_audited_once() {
 }
 
 #[test]
-fn root_is_told_of_tasks_that_do_not_stop_and_can_kill_them() {
+fn stuck_tasks_are_reported_and_root_can_kill_them() {
     let Some([node]) = serving_nodes() else { return };
     let daemon = node.start_cluster();
     let mallory = developer("mallory", &node, "shop");
@@ -212,24 +212,24 @@ fn root_is_told_of_tasks_that_do_not_stop_and_can_kill_them() {
     as_root(&node, "service rm --kill shop-killed");
     as_root(&node, "service scale -d shop-scaled=0");
     as_root(&node, "service rm shop-removed");
-    wait_until("the task of rm --kill ends", || !killed.1.lives());
+    wait_until("the task removed with --kill exits", || !killed.1.lives());
     refused(mallory.coffer("service kill shop-scaled"), "only root and admins");
-    wait_until("status names both", || {
+    wait_until("status lists both tasks", || {
         let status = node.coffer(&["status"]).stdout;
-        let warning = status.lines().find(|line| line.contains("told to stop and still run"));
+        let warning = status.lines().find(|line| line.contains("still running after being told to stop"));
         warning.is_some_and(|line| line.contains("shop-scaled") && line.contains(&removed.0))
     });
     for (reference, task) in [("shop-scaled", scaled.1), (&removed.0, removed.1)] {
         assert!(task.lives());
         let said = as_root(&node, &format!("service kill {reference}"));
         assert_eq!(said, format!("{reference}: tasks killed: 1"));
-        wait_until("the task ends", || !task.lives());
+        wait_until("the task exits", || !task.lives());
     }
     daemon.end();
 }
 
 #[test]
-fn old_revisions_that_a_task_keeps_open_count_against_the_nodes_budget() {
+fn open_old_revisions_count_against_the_node_budget() {
     let Some(node) = node_with("COFFERD_TASK_DATA_MEMORY", 64 * MIB) else { return };
     let daemon = node.start_cluster();
     let value = |number: u8| vec![number; 1_000_000];
@@ -239,7 +239,7 @@ fn old_revisions_that_a_task_keeps_open_count_against_the_nodes_budget() {
     let script = "cd /run/configs; while :; do now=$(readlink ..data); if [ $now != \"$seen\" ]; \
         then seen=$now; exec 3<big 4<b 5<c; sleep 1000 & echo holds $now.; fi; sleep 0.05; done";
     node.coffer(&[&words(create)[..], &[script]].concat()).said();
-    // Its team has 32 MiB, and each revision takes 3 MB.
+    // The team's share is 32 MiB, and each revision takes 3 MB.
     let is_refused = || daemon.log().contains("--task-data-memory");
     let rotations = (1..20).take_while(|number| {
         let holds =
@@ -253,7 +253,7 @@ fn old_revisions_that_a_task_keeps_open_count_against_the_nodes_budget() {
 }
 
 #[test]
-fn a_flood_of_changes_leaves_the_records_of_others_in_the_audit() {
+fn audit_flood_does_not_evict_other_callers_records() {
     let Some(node) = node_with("COFFERD_AUDIT_MAX_BYTES", 16 * MIB) else { return };
     let daemon = node.start_cluster();
     let (mallory, alice) = (developer("mallory", &node, "shop"), developer("alice", &node, "bank"));
@@ -262,7 +262,7 @@ fn a_flood_of_changes_leaves_the_records_of_others_in_the_audit() {
     let records = || node.coffer(&words("audit --changes --since 1h --who alice"));
     let flood =
         || mallory.coffer(&format!("service scale -d {}", "shop-web=0 ".repeat(100))).succeeded();
-    // The record of a service's update names each of its grants, and so takes 25 kB.
+    // The record of a service update lists every grant, which makes it 25 kB.
     mallory.coffer_reading("secret create shop-pw -", b"value").succeeded();
     let grants: Vec<_> =
         (0..999).map(|number| format!("--secret source=shop-pw,target=f{number}")).collect();
@@ -280,7 +280,7 @@ fn a_flood_of_changes_leaves_the_records_of_others_in_the_audit() {
 }
 
 #[test]
-fn a_share_of_a_node_belongs_to_a_binding_whatever_the_first_word_of_its_names() {
+fn node_shares_follow_bindings_not_first_name_segments() {
     let Some([manager, worker]) = serving_nodes() else { return };
     let setting = ("COFFERD_TASK_DATA_MEMORY".to_owned(), (32 * MIB).to_string());
     let worker = worker.with_environment(vec![setting]);
@@ -308,7 +308,7 @@ fn a_share_of_a_node_belongs_to_a_binding_whatever_the_first_word_of_its_names()
 }
 
 #[test]
-fn objects_with_very_many_labels_leave_the_list_readable() {
+fn objects_with_many_labels_can_still_be_listed() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     let labels: Vec<_> = (0..10_000).map(|number| format!("-l{number:x}=")).collect();
@@ -327,18 +327,18 @@ fn a_mount_with_a_huge_path_is_refused() {
     let daemon = node.start_cluster();
     let mount = format!("type=tmpfs,target=/{}", "x".repeat(20_000));
     let create = node.coffer(&words(&format!("service create -d --mount {mount} busybox")));
-    assert!(create.code != Some(0) && create.stderr.contains("of all mounts have"), "{create:?}");
+    assert!(create.code != Some(0) && create.stderr.contains("mount paths and names are too long"), "{create:?}");
     daemon.end();
 }
 
 #[test]
-fn the_end_of_a_canary_is_recorded_for_whoever_started_it() {
+fn canary_result_is_audited_under_its_initiator() {
     let Some([node]) = serving_nodes() else { return };
     let daemon = node.start_cluster();
     let alice = developer("alice", &node, "bank");
     alice.coffer_reading("secret create bank-pw -", b"old").succeeded();
     alice.coffer_reading("secret rotate --canary 1 bank-pw -", b"new").succeeded();
-    wait_until("its end is among her records", || {
+    wait_until("the canary's result appears in Alice's records", || {
         node.coffer(&words("audit --changes --who alice")).stdout.contains("canary v2 passed")
     });
     daemon.end();

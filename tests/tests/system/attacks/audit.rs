@@ -1,4 +1,4 @@
-//! The audit, when its file goes or what is to be told would forge lines.
+//! Attacks on the audit log: removing its files and injecting forged lines.
 
 use std::fs;
 
@@ -14,38 +14,39 @@ fn verified(node: &Node) -> coffer_tests::Run {
     node.coffer(&["audit", "verify"])
 }
 
-/// Whoever turns logs over sends a signal and moves files: the one changes nothing, the other is found.
+/// Log rotation tools send a signal and move files. The signal must have no effect, and the move
+/// must be detected.
 // Case 55.
 #[test]
-fn an_audit_that_is_moved_away_is_missed_and_a_hang_up_ends_nothing() {
+fn moved_audit_log_is_detected_and_sighup_is_ignored() {
     let Some(node) = Node::for_test() else { return };
     let mut daemon = node.start_cluster();
     node.secret("before", b"value");
     daemon.signal(Signal::HUP);
-    wait_until("it says so", || daemon.log().contains("SIGHUP"));
+    wait_until("the daemon logs the signal", || daemon.log().contains("SIGHUP"));
     node.secret("after", b"value");
     assert!(!daemon.has_ended());
-    assert!(verified(&node).said().contains("chain whole"));
+    assert!(verified(&node).said().contains("chain intact"));
     daemon.end();
     let folder = node.state_dir().join("cluster/audit");
     let moved = node.scratch().path("moved");
     fs::rename(&folder, &moved).unwrap();
     let refused =
-        coffer_tests::Daemon::try_start(&node, node.cofferd()).err().expect("it is missed");
+        coffer_tests::Daemon::try_start(&node, node.cofferd()).err().expect("the missing audit log is detected");
     assert!(refused.log.contains(".seg is missing"), "{}", refused.log);
     if folder.exists() {
         fs::remove_dir_all(&folder).unwrap();
     }
     fs::rename(&moved, &folder).unwrap();
     let daemon = node.start();
-    assert!(verified(&node).said().contains("chain whole"));
+    assert!(verified(&node).said().contains("chain intact"));
     daemon.end();
 }
 
-/// A line end in what a manager says of itself would make lines in others' logs and screens.
+/// A newline in a manager's hostname or version could forge lines in other nodes' logs and output.
 // Case 55.
 #[test]
-fn what_a_manager_says_of_itself_makes_no_lines_of_its_own() {
+fn manager_description_cannot_inject_log_lines() {
     let Some(nodes) = nodes::<2>() else { return };
     let _daemons = form(&nodes);
     settled(&nodes);

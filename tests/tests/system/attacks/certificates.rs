@@ -1,4 +1,4 @@
-//! The log of what the root signed, and the list of what was taken back.
+//! Tests the certificate log and the revocation list.
 
 use std::process::Command;
 
@@ -10,7 +10,7 @@ use coffer_tests::{Impostor, Node, StolenRoot, wait_until};
 use super::tokens::{ask, request};
 use super::{Empty, settled};
 
-/// The log as one manager shows it: kind, node and serial number of each certificate.
+/// Returns the kind, node and serial number of each certificate in a manager's log.
 fn log(node: &Node) -> Vec<[String; 3]> {
     let format = "{{.Kind}}|{{.Node}}|{{.Serial}}";
     let said = node.coffer(&["swarm", "ca", "log", "--format", format]).said();
@@ -25,10 +25,10 @@ fn verified(node: &Node) -> String {
     node.coffer(&["swarm", "ca", "log", "--verify"]).said().trim().to_owned()
 }
 
-/// A root whose key is known here signs for a manager, behind the managers' backs.
+/// The test uses a stolen root key to sign a manager certificate without the managers' knowledge.
 // Cases C37, C79.
 #[test]
-fn a_certificate_that_no_manager_issued_raises_an_alarm() {
+fn forged_certificate_raises_an_alarm() {
     let Some([node]) = nodes::<1>() else { return };
     let daemon = node.start_cluster();
     let stolen = StolenRoot::of(&node);
@@ -37,8 +37,9 @@ fn a_certificate_that_no_manager_issued_raises_an_alarm() {
     let impostor = Impostor::with(&node, &forged);
     let refused = impostor.call(&node, "/coffer.v1.Managers/Keyring", &Empty {});
     assert_eq!(refused.unwrap_err().code(), tonic::Code::PermissionDenied);
-    wait_until("it is told", || node.coffer(&["status"]).stdout.contains("root's key has leaked"));
-    // Nor from a manager that cannot know yet whether its records are old.
+    wait_until("status reports the leak", || node.coffer(&["status"]).stdout.contains("root CA key has leaked"));
+    // A restarted manager also rejects it, although it cannot yet know whether its records are
+    // current.
     daemon.end();
     let _daemon = node.start();
     for path in ["/coffer.v1.Managers/Keyring", "/coffer.v1.Managers/Admit"] {
@@ -47,10 +48,10 @@ fn a_certificate_that_no_manager_issued_raises_an_alarm() {
     }
 }
 
-/// A node renews so often in ten minutes, and no more.
+/// Each node has a limited number of renewals per ten minutes.
 // Case C79.
 #[test]
-fn forged_certificates_use_up_no_renewals() {
+fn forged_certificates_do_not_consume_renewals() {
     let Some([node]) = nodes::<1>() else { return };
     let _daemon = node.start_cluster();
     let stolen = StolenRoot::of(&node);
@@ -65,7 +66,7 @@ fn forged_certificates_use_up_no_renewals() {
 
 // Cases C65, C78.
 #[test]
-fn what_is_issued_is_in_one_chain_and_what_is_taken_back_on_a_list() {
+fn issued_certificates_are_logged_and_revoked_ones_listed() {
     let Some(nodes) = nodes::<3>() else { return };
     let mut daemons = form(&nodes);
     settled(&nodes);
@@ -75,12 +76,12 @@ fn what_is_issued_is_in_one_chain_and_what_is_taken_back_on_a_list() {
     let manager = |n: usize| ("manager", ids[n].as_str());
     assert_eq!(told, [("root", ""), manager(0), manager(1), manager(2)]);
     let head = verified(&nodes[0]);
-    assert!(head.starts_with("4 certificates, all of them, chain whole, head "), "{head}");
+    assert!(head.starts_with("4 certificates in total, chain intact, head "), "{head}");
     for node in &nodes[1..] {
-        assert_eq!(log(node), first, "every manager has the same");
+        assert_eq!(log(node), first, "every manager should have the same log");
         assert_eq!(verified(node), head);
     }
-    // It outlives the daemon, with what only its audit has.
+    // The certificate log survives a restart, including the parts kept only in the audit log.
     daemons.pop().expect("three").end();
     daemons.push(nodes[2].start());
     settled(&nodes);
@@ -92,23 +93,24 @@ fn what_is_issued_is_in_one_chain_and_what_is_taken_back_on_a_list() {
     assert!(!revoked(&nodes[0]).is_some_and(|list| list.contains(&gone)));
     demote(&nodes[0], &ids[2]);
     daemons.pop().expect("three").end();
-    wait_until("it is removed", || nodes[0].coffer(&["node", "rm", "-f", &ids[2]]).code == Some(0));
+    wait_until("the node is removed", || nodes[0].coffer(&["node", "rm", "-f", &ids[2]]).code == Some(0));
     for node in &nodes[..2] {
         if let Some(list) = revoked(node) {
-            assert!(list.contains(&gone), "{gone} is wanted: {list}");
+            assert!(list.contains(&gone), "expected {gone} in: {list}");
         }
     }
 }
 
-/// The serial numbers on a manager's list, as OpenSSL reads them, which also checks the root's signature.
+/// Returns a manager's revocation list as printed by OpenSSL, which also verifies the root CA's
+/// signature.
 fn revoked(node: &Node) -> Option<String> {
     let [list, root] = ["crl.pem", "root.pem"].map(|name| node.scratch().path(name));
-    std::fs::write(&list, node.coffer(&["swarm", "ca", "crl"]).said()).expect("there is room");
-    std::fs::write(&root, node.coffer(&["swarm", "ca"]).said()).expect("there is room");
+    std::fs::write(&list, node.coffer(&["swarm", "ca", "crl"]).said()).expect("the file is writable");
+    std::fs::write(&root, node.coffer(&["swarm", "ca"]).said()).expect("the file is writable");
     let mut openssl = Command::new("openssl");
     openssl.args(["crl", "-noout", "-text", "-in"]).arg(list).arg("-CAfile").arg(root);
     let Ok(read) = openssl.output() else {
-        coffer_tests::skipped("needs openssl: another reader of the list");
+        coffer_tests::skipped("needs openssl to parse the revocation list independently");
         return None;
     };
     let verdict = String::from_utf8_lossy(&read.stderr).into_owned();

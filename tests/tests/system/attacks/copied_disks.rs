@@ -1,4 +1,5 @@
-//! Whoever has an old copy of a manager's disk: its key, its certificate, and the root's key.
+//! Attacks with an old copy of a manager's disk, which holds its key, its certificate and the root
+//! CA key.
 
 use coffer_pki::Credentials;
 use coffer_tests::cluster::{form, id, nodes, wait_listed};
@@ -8,53 +9,54 @@ use tonic::Code;
 
 use super::tokens::{ask, request};
 
-/// The manager itself has another key by then. Nor does a connection last that was made before.
+/// The rotation gives the real manager a new key. Connections opened before the rotation also stop
+/// working.
 // Case C79.
 #[test]
-fn after_another_root_an_old_copy_of_a_managers_disk_takes_no_certificate() {
+fn copied_disk_gets_no_certificate_after_root_rotation() {
     let Some(nodes) = nodes::<3>() else { return };
     let _managers = form(&nodes);
     let copied = credentials(&nodes[2]);
     let connected = Impostor::with(&nodes[2], &copied);
     let list = || connected.call(&nodes[0], "/coffer.v1.Managers/List", &super::Empty {});
-    list().expect("it is a manager's");
+    list().expect("the copied certificate is still valid");
     let peer = Impostor::of(&nodes[2]);
     let keyring = |from| peer.call(from, "/coffer.v1.Managers/Keyring", &super::Empty {});
     assert!(nodes[..2].iter().any(|node| keyring(node).is_ok()), "the copy has the peer key");
     let rotated = nodes[0].coffer(&["swarm", "ca", "--rotate", "--compromised"]);
     assert_eq!(rotated.code, Some(0), "{rotated:?}");
-    // He believes whoever answers.
+    // The attacker simply trusts the new root CA.
     let copied = Credentials { roots: credentials(&nodes[0]).roots, ..copied };
     for manager in &nodes[..2] {
         let copy = Impostor::with(&nodes[2], &copied).by_key_alone();
-        let refused = ask(&copy, manager, &request(), "").expect_err("the key has ended");
+        let refused = ask(&copy, manager, &request(), "").expect_err("the old key is no longer accepted");
         assert_eq!(refused.code(), Code::FailedPrecondition, "{refused}");
     }
-    list().expect_err("the connection is over");
+    list().expect_err("the old connection is closed");
     for manager in &nodes[..2] {
         keyring(manager).expect_err("the peer key was replaced");
     }
-    assert_eq!(nodes[2].coffer(&["secret", "ls"]).code, Some(0), "the manager itself goes on");
+    assert_eq!(nodes[2].coffer(&["secret", "ls"]).code, Some(0), "the real manager should keep working");
 }
 
-/// It has seen nothing of that, and could be anybody who has its disk.
+/// The node missed both changes, so it is indistinguishable from an attacker who has its disk.
 // Case C79.
 #[test]
-fn who_was_demoted_while_he_was_off_needs_an_operator_after_another_root() {
+fn manager_demoted_offline_must_reenroll_after_root_rotation() {
     let Some(nodes) = nodes::<3>() else { return };
     let mut managers = form(&nodes);
     let (own, copied) = (id(&nodes[2]), credentials(&nodes[2]));
     managers.pop().expect("three").kill();
     let demoted = |node: &Node| node.coffer(&["node", "demote", &own]).code == Some(0);
-    wait_until("it is demoted", || demoted(&nodes[0]));
+    wait_until("the manager is demoted", || demoted(&nodes[0]));
     wait_listed(&nodes[0], &own, "Down");
     assert_eq!(nodes[0].coffer(&["swarm", "ca", "--rotate"]).code, Some(0));
     let returns = || {
         let copy = Impostor::with(&nodes[2], &copied).by_key_alone();
         ask(&copy, &nodes[0], &request(), "")
     };
-    let refused = returns().expect_err("it was a manager");
+    let refused = returns().expect_err("a former manager needs reenrollment");
     assert!(refused.message().contains(&format!("coffer node reenroll {own}")), "{refused}");
     nodes[0].coffer(&["node", "reenroll", &own]).said();
-    assert_eq!(returns().expect("an operator said so"), own);
+    assert_eq!(returns().expect("an operator allowed reenrollment"), own);
 }

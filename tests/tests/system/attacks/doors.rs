@@ -1,4 +1,4 @@
-//! The node port and the socket under more than they can take.
+//! Overload tests for the node port and the socket.
 
 use std::fs;
 use std::io::Write;
@@ -14,73 +14,76 @@ use rustix::net::{AddressFamily, SocketFlags, SocketType, connect, socket_with};
 
 use super::{go_on, settled};
 
-/// More than the handshakes that a manager has at one time, several times over.
+/// Several times a manager's limit on concurrent handshakes.
 const STORM: usize = 800;
-/// How many there are instead, if somebody says so: 10,000, say.
+/// The environment variable that overrides the connection count, for example with 10,000.
 const STORM_VARIABLE: &str = "COFFER_TEST_CONNECTIONS";
-/// Descriptors that a daemon may have: far fewer than it has places for connections.
+/// The daemon's file descriptor limit, far below its number of connection slots.
 const DESCRIPTORS: usize = 96;
 
-/// A field of `/proc/PID/status`, in KiB.
+/// Returns a field of `/proc/PID/status`, in KiB.
 pub(crate) fn kib(daemon: &Daemon, field: &str) -> u64 {
-    let status = fs::read_to_string(format!("/proc/{}/status", daemon.pid())).expect("it runs");
+    let status = fs::read_to_string(format!("/proc/{}/status", daemon.pid())).expect("the daemon is running");
     let line = status.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':'));
-    line.and_then(|line| line.split_whitespace().next()?.parse().ok()).expect("it says so")
+    line.and_then(|line| line.split_whitespace().next()?.parse().ok()).expect("the field is present")
 }
 
-/// How many connections to make, and descriptors enough for them, here and in the daemons.
+/// Returns the number of connections to open, and raises the descriptor limit for the test and its
+/// daemons to match.
 fn storm() -> usize {
     let Some(count) = std::env::var(STORM_VARIABLE).ok() else { return STORM };
     let count: usize = count.parse().expect("a number of connections");
-    want_descriptors(u64::try_from(count).expect("it fits") + 1_000);
+    want_descriptors(u64::try_from(count).expect("the count fits in u64") + 1_000);
     count
 }
 
-/// A connection that is made at once, or waits in the queues of the port until there is a place.
+/// Starts a connection without blocking. It may wait in the port's backlog until a slot is free.
 fn knocking(address: SocketAddrV4) -> TcpStream {
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let socket = socket_with(AddressFamily::INET, SocketType::STREAM, flags, None);
-    let socket = socket.expect("there are descriptors");
+    let socket = socket.expect("a file descriptor is available");
     match connect(&socket, &address) {
         Ok(()) | Err(Errno::INPROGRESS) => TcpStream::from(socket),
         Err(error) => panic!("{error}"),
     }
 }
 
-/// Connections without a greeting, with half of one, and with one letter now and then.
+/// Opens connections that send either nothing or only part of a TLS hello.
 // Cases 22, 50.
 #[test]
-fn a_storm_of_half_open_joins_takes_no_memory_and_no_place() {
+fn half_open_connections_exhaust_neither_memory_nor_slots() {
     let Some(nodes) = nodes::<4>() else { return };
     let storm = storm();
     let mut daemons = form(&nodes[..3]);
     settled(&nodes[..3]);
-    let address = nodes[0].address().expect("it has one").parse().expect("it is one");
+    let address = nodes[0].address().expect("the node has an address").parse().expect("the address is valid");
     let before = kib(&daemons[0], "VmRSS");
     let silent: Vec<_> = (0..storm).map(|_| knocking(address)).collect();
     for (count, stream) in silent.iter().enumerate() {
         if count % 2 == 1 {
-            // A handshake record that promises more than comes. Those that wait in a queue say it never.
+            // Send a truncated handshake record. Connections that are still in the backlog never
+            // send it.
             (&*stream).write_all(&[0x16, 3, 1, 2, 0, 1, 0]).ok();
         }
     }
     println!("{} half-open connections", silent.len());
     let taken = kib(&daemons[0], "VmRSS").saturating_sub(before);
     assert!(taken < 64 << 10, "{taken} KiB");
-    // Managers who are connected already feel nothing, and one more gets in.
+    // Connected managers are unaffected, and a new one can join.
     let three = [&nodes[0], &nodes[1], &nodes[2]];
     go_on(&three, &mut daemons.iter_mut().collect::<Vec<_>>(), "during");
     let _fourth = nodes[3].start();
     let token = token(&nodes[0], "manager");
-    wait_until("one more joins", || join(&nodes[3], &nodes[0], &token).code == Some(0));
+    wait_until("a fourth manager joins", || join(&nodes[3], &nodes[0], &token).code == Some(0));
     drop(silent);
     go_on(&three, &mut daemons.iter_mut().collect::<Vec<_>>(), "after");
 }
 
-/// Without descriptors no connection can be accepted; with some again, all goes on.
+/// A daemon with no free file descriptors cannot accept connections, but must recover when some are
+/// released.
 // Case 53.
 #[test]
-fn a_daemon_without_descriptors_serves_again_once_it_has_some() {
+fn daemon_recovers_from_descriptor_exhaustion() {
     if !crate::can_inspect_daemons() {
         return;
     }
@@ -103,16 +106,16 @@ fn a_daemon_without_descriptors_serves_again_once_it_has_some() {
         taken.extend(UnixStream::connect(node.socket()));
         open() >= DESCRIPTORS
     });
-    // The last of them may just have been given to somebody: it is missed by who comes next.
-    wait_until("it says so", || {
-        let says_so = daemon.log().contains("could not be accepted");
+    // The previous connection may have taken the last descriptor, so only the next one fails.
+    wait_until("the daemon logs the failed accept", || {
+        let says_so = daemon.log().contains("cannot accept a connection");
         if !says_so {
             taken.extend(UnixStream::connect(node.socket()));
         }
         says_so
     });
     drop(taken);
-    wait_until("it serves again", || node.coffer(&["config", "ls"]).code == Some(0));
+    wait_until("the daemon serves requests again", || node.coffer(&["config", "ls"]).code == Some(0));
     node.secret("after", b"value");
     daemon.end();
 }

@@ -1,4 +1,4 @@
-//! Entries that no sound manager sends.
+//! Raft entries that a correct manager never sends.
 
 use coffer_tests::cluster::{form, nodes};
 use coffer_tests::peers::{AppendRequest, AppendResponse, Entry, LogId, Vote};
@@ -33,13 +33,13 @@ fn send(impostor: &Impostor, to: &Node, request: &AppendRequest) -> Result<Appen
     AppendResponse::decode(&answer[..]).map_err(|error| Status::data_loss(error.to_string()))
 }
 
-/// Three managers, one of which is gone and in other hands.
+/// Starts three managers, then kills one and returns an impostor with its credentials.
 fn taken_over<'a>(nodes: &'a [Node; 3]) -> (Impostor, Vec<Daemon<'a>>) {
     let mut daemons = form(nodes);
     settled(nodes);
     nodes[0].coffer_reading(&["config", "create", "before", "-"], b"value").said();
     let impostor = Impostor::of(&nodes[2]);
-    daemons.pop().expect("three were started").kill();
+    daemons.pop().expect("three daemons were started").kill();
     (impostor, daemons)
 }
 
@@ -48,20 +48,21 @@ fn all_go_on(nodes: &[Node; 3], daemons: &mut [Daemon], name: &str) {
     go_on(&[&nodes[1], &nodes[0]], &mut daemons.iter_mut().collect::<Vec<_>>(), "before");
 }
 
-/// An entry of no known kind is refused before it is in any log: nobody stops on it, now or after a restart.
+/// An entry of an unknown kind is rejected before it reaches any log, so it cannot stop a manager,
+/// either now or after a restart.
 // Case 40.
 #[test]
-fn an_entry_that_does_not_read_is_refused_before_it_is_kept() {
+fn undecodable_entry_is_rejected_before_it_is_stored() {
     let Some(nodes) = nodes::<3>() else { return };
     let (impostor, mut daemons) = taken_over(&nodes);
-    // An unknown action (field 999 of a command), a higher feature level than there is, no payload at all,
-    // and what is not even a message.
+    // An unknown action (field 999 of a command), an unsupported feature level, an empty payload,
+    // and invalid protobuf.
     let unknown: &[u8] = &[0x12, 0x05, 0xba, 0x3e, 0x02, 0x08, 0x01];
     let level: &[u8] = &[0x12, 0x06, 0x20, 0xff, 0xff, 0xff, 0xff, 0x0f];
     for payload in [unknown, level, b"".as_slice(), b"\xff\xff\xff".as_slice()] {
         for node in &nodes[..2] {
             let answer = send(&impostor, node, &append(&impostor, FAR_TERM, &[payload]));
-            let code = answer.expect_err("it is refused").code();
+            let code = answer.expect_err("the entry is rejected").code();
             assert_eq!(code, Code::InvalidArgument, "{payload:?}");
             let stream = vec![append(&impostor, FAR_TERM, &[payload]).encode_to_vec()];
             let answers = impostor.exchange(node, APPEND, stream);
@@ -76,27 +77,27 @@ fn an_entry_that_does_not_read_is_refused_before_it_is_kept() {
 
 // Case 41.
 #[test]
-fn entries_out_of_place_of_an_old_term_or_too_long_change_nothing() {
+fn misplaced_stale_or_oversized_entries_change_nothing() {
     let Some(nodes) = nodes::<3>() else { return };
     let (impostor, mut daemons) = taken_over(&nodes);
     // A blank entry.
     let blank: &[u8] = &[0x0a, 0x00];
     for node in &nodes[..2] {
         let old = send(&impostor, node, &append(&impostor, 0, &[blank]));
-        let old = old.expect("it answers");
-        assert!(old.higher_vote.is_some() && old.kept.is_none(), "of an old term: {old:?}");
+        let old = old.expect("the manager responds");
+        assert!(old.higher_vote.is_some() && old.kept.is_none(), "entry from an old term: {old:?}");
         let gap = send(&impostor, node, &append(&impostor, FAR_TERM, &[blank]));
-        let gap = gap.expect("it answers");
-        assert!(gap.kept.is_none(), "behind a gap: {gap:?}");
+        let gap = gap.expect("the manager responds");
+        assert!(gap.kept.is_none(), "entry after a gap: {gap:?}");
         let mut holes = append(&impostor, FAR_TERM, &[blank, blank]);
         holes.entries[1].id = Some(at(&impostor, FAR_TERM, u64::MAX));
         let holes = send(&impostor, node, &holes);
-        assert!(holes.is_err() || holes.is_ok_and(|answer| answer.kept.is_none()), "with a hole");
+        assert!(holes.is_err() || holes.is_ok_and(|answer| answer.kept.is_none()), "non-contiguous entries were accepted");
         let long = vec![b'x'; 80 << 20];
         let long = send(&impostor, node, &append(&impostor, FAR_TERM, &[&long]));
-        assert!(long.is_err(), "80 MiB");
+        assert!(long.is_err(), "an 80 MiB entry was accepted");
         let nothing = send(&impostor, node, &AppendRequest::default());
-        assert_eq!(nothing.expect_err("it is refused").code(), Code::InvalidArgument);
+        assert_eq!(nothing.expect_err("the empty request is rejected").code(), Code::InvalidArgument);
     }
     all_go_on(&nodes, &mut daemons, "after");
 }

@@ -1,4 +1,4 @@
-//! Strangers who take all that a node port gives them: places, memory, time.
+//! Unauthenticated clients that try to exhaust the node port's connection slots, memory and time.
 
 use std::fs;
 use std::net::SocketAddr;
@@ -16,62 +16,64 @@ use tokio::time::{sleep, timeout};
 use super::doors::kib;
 use super::settled;
 
-/// What a manager may grow by under all of it.
+/// The maximum growth of a manager's memory during all the attacks.
 const GROWTH_KIB: u64 = 32 << 10;
-/// Connections that never begin to speak, all the time.
+/// The number of silent connections to keep open.
 const HALF_OPEN: usize = 3_000;
-/// Calls of one connection, and bytes of them in all: some of what a manager would keep if nothing stopped it.
+/// The calls per connection and their total bytes, which a manager without limits would buffer.
 const LARGE: (usize, usize) = (16, 64 << 20);
 
 fn descriptors(daemon: &Daemon) -> usize {
     fs::read_dir(format!("/proc/{}/fd", daemon.pid())).map_or(0, Iterator::count)
 }
 
-/// What a manager has in memory, and its descriptors. From now on the most that it has is counted anew.
+/// Returns a manager's resident memory and descriptor count, and resets its peak memory counter.
 fn held(daemon: &Daemon) -> (u64, usize) {
-    fs::write(format!("/proc/{}/clear_refs", daemon.pid()), "5").expect("it is ours");
+    fs::write(format!("/proc/{}/clear_refs", daemon.pid()), "5").expect("the test owns the process");
     (kib(daemon, "VmRSS"), descriptors(daemon))
 }
 
-/// Three connections, each with many calls at once whose messages are as large as any manager's.
+/// Opens three connections, each with many concurrent calls as large as a manager may send.
 async fn pour_on(addr: SocketAddr) {
     let pouring = async |number| {
-        let stream = Stranger::new(number).shake(addr).await.expect("strangers may ask");
+        let stream = Stranger::new(number).shake(addr).await.expect("unauthenticated clients may connect");
         pour(stream, ISSUE, LARGE.0, 16 << 20, LARGE.1).await
     };
     let taken = tokio::join!(pouring(1), pouring(2), pouring(3));
-    println!("of the largest calls were taken: {taken:?} bytes");
+    println!("bytes accepted from the largest calls: {taken:?}");
 }
 
-/// More handshakes without a certificate than there are places for, and silence behind them: the first ones are closed.
+/// Opens more idle unauthenticated connections than there are slots, and checks that the oldest is
+/// closed.
 async fn fall_silent(addr: SocketAddr) {
     let mut silent = Vec::new();
     for _ in 0..STRANGERS_MAX + 64 {
-        silent.push(Stranger::new(4).shake(addr).await.expect("strangers may ask"));
+        silent.push(Stranger::new(4).shake(addr).await.expect("unauthenticated clients may connect"));
     }
     let mut first = silent.swap_remove(0);
     let heard = timeout(Duration::from_secs(10), first.read_u8()).await;
-    assert!(heard.expect("it is closed for a newer one").is_err());
+    assert!(heard.expect("the oldest connection is evicted").is_err());
 }
 
-/// Takes every place, asks there as often as a stranger's bytes allow, and reads no answer before it is hung up on.
+/// Fills every slot and sends requests up to the unauthenticated byte limit, without reading any
+/// response until the server hangs up.
 async fn ask_and_never_read(addr: SocketAddr) {
     let questions = calls(2_000, ANSWERED[0]);
     assert!(questions.len() > STRANGER_BYTES_MAX);
     let mut deaf = Vec::new();
     for _ in 0..STRANGERS_MAX {
-        let mut stream = Stranger::new(6).shake(addr).await.expect("strangers may ask");
-        // It may be hung up on before all is said.
+        let mut stream = Stranger::new(6).shake(addr).await.expect("unauthenticated clients may connect");
+        // The server may hang up before everything is sent.
         stream.write_all(&questions).await.ok();
         deaf.push(stream);
     }
     for mut stream in deaf {
         let heard = timeout(2 * STRANGER_STAYS_MAX, stream.read_to_end(&mut Vec::new())).await;
-        assert!(heard.is_ok(), "it is hung up on");
+        assert!(heard.is_ok(), "the server should close the connection");
     }
 }
 
-/// Keeps thousands of connections open that say nothing, from one address; each that is closed is made again.
+/// Keeps thousands of silent connections open from one address, and reopens any that are closed.
 async fn storm(addr: SocketAddr) {
     let mut knocking = JoinSet::new();
     for _ in 0..HALF_OPEN {
@@ -91,7 +93,7 @@ async fn knock_for_ever(addr: SocketAddr) {
 
 // Cases 22, 50, 52.
 #[test]
-fn strangers_fill_no_manager_and_keep_nobody_out() {
+fn unauthenticated_floods_neither_exhaust_memory_nor_block_joins() {
     if !crate::can_inspect_daemons() {
         return;
     }
@@ -105,26 +107,26 @@ fn strangers_fill_no_manager_and_keep_nobody_out() {
     let before = both.map(|at| held(&daemons[at]));
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
-    let runtime = runtime.expect("threads can be had");
+    let runtime = runtime.expect("the runtime starts");
     for at in both {
         runtime.block_on(pour_on(port(&nodes[at])));
         runtime.block_on(ask_and_never_read(port(&nodes[at])));
         runtime.block_on(fall_silent(port(&nodes[at])));
     }
-    // Where the leader hangs up, the follower that handed the connection on does, too.
+    // When the leader closes a connection, so does the follower that forwarded it.
     wait_until("the follower hangs up", || {
         descriptors(&daemons[follower]) < before[1].1 + 2 * STRANGERS_MAX
     });
     let storming = runtime.spawn(storm(port(&nodes[leader])));
-    wait_until("it storms", || descriptors(&daemons[leader]) > before[0].1 + 200);
+    wait_until("the flood is under way", || descriptors(&daemons[leader]) > before[0].1 + 200);
     let _fourth = nodes[3].start();
     let token = token(&nodes[leader], "manager");
     let joined = join(&nodes[3], &nodes[leader], &token);
-    assert_eq!(joined.code, Some(0), "at the first attempt: {joined:?}");
+    assert_eq!(joined.code, Some(0), "the first join attempt should succeed: {joined:?}");
     let grown = [0, 1].map(|at| kib(&daemons[both[at]], "VmHWM").saturating_sub(before[at].0));
     println!("leader and follower grew by {grown:?} KiB");
     assert!(grown.into_iter().all(|grown| grown < GROWTH_KIB), "{grown:?} KiB");
-    // A manager that comes back gets in, too.
+    // A restarted manager can also reconnect.
     let own = id(&nodes[follower]);
     daemons.remove(follower).kill();
     wait_listed(&nodes[leader], &own, "Down Unreachable");

@@ -1,5 +1,5 @@
-//! Frames and messages on the node port that no node sends, behind a good handshake: by a stranger without a
-//! certificate, and by somebody who has a manager's.
+//! Malformed frames and messages sent to the node port after a valid handshake, both without a
+//! certificate and with a manager's.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,9 +25,9 @@ use tonic::Code;
 use super::doors::kib;
 use super::{go_on, settled};
 
-/// Frames of one flood.
+/// The number of frames in one flood.
 const FLOOD: u32 = 20_000;
-/// What a manager may take at the most for floods, or for the largest messages.
+/// The most memory that a manager may use for floods or maximum-size messages.
 const MEMORY_KIB: u64 = 96 << 10;
 
 async fn shaken(node: &Node, config: Arc<ClientConfig>) -> TlsStream<TcpStream> {
@@ -36,16 +36,18 @@ async fn shaken(node: &Node, config: Arc<ClientConfig>) -> TlsStream<TcpStream> 
     TlsConnector::from(config).connect(name, stream).await.unwrap()
 }
 
-/// Calls that get the largest messages, too: of a stranger, of a manager, with a command inside.
+/// The calls that are also sent maximum-size messages: an unauthenticated one, a manager-only one,
+/// and one that carries a command.
 const WITH_LARGE: [&str; 3] = [
     "/docker.swarmkit.v1.NodeCA/IssueNodeCertificate",
     "/coffer.v1.Managers/Admit",
     "/coffer.v1.Raft/Propose",
 ];
-/// A message that every call gets.
+/// Messages up to this size are sent to every call.
 const SMALL_BYTES: usize = 64 << 10;
 
-/// How many frames of a flood are taken before the connection ends, or nobody reads it any more.
+/// Sends a flood, and returns how many frames were accepted before the server closed the connection
+/// or stopped reading.
 async fn poured(node: &Node, config: Arc<ClientConfig>, first: &[u8], next: &Frames) -> u32 {
     let mut stream = shaken(node, config).await;
     stream.write_all(&[PREFACE, &frame(4, 0, 0, &[]), first].concat()).await.unwrap();
@@ -61,24 +63,24 @@ async fn poured(node: &Node, config: Arc<ClientConfig>, first: &[u8], next: &Fra
 
 // Case 51.
 #[test]
-fn floods_of_frames_on_the_node_port_take_little_memory_and_nobodys_place() {
+fn frame_floods_use_little_memory_and_block_no_one() {
     let Some(nodes) = nodes::<3>() else { return };
     let mut daemons = form(&nodes);
     settled(&nodes);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let own = credentials(&nodes[2]);
     let configs = [
-        coffer_tls::joining(&own.roots).expect("a root"),
-        Tls::new(&own).expect("an identity").client(),
+        coffer_tls::joining(&own.roots).expect("the root CA is valid"),
+        Tls::new(&own).expect("the credentials are valid").client(),
     ];
     let before = kib(&daemons[0], "VmHWM");
-    for (who, config) in ["a stranger", "a manager"].into_iter().zip(configs) {
+    for (who, config) in ["an unauthenticated client", "a manager"].into_iter().zip(configs) {
         for (what, first, next) in floods() {
             let flood = poured(&nodes[0], Arc::clone(&config), &first, &next);
             let taken = runtime.block_on(flood);
-            println!("{what} by {who}: {taken} were taken");
+            println!("{what} from {who}: {taken} accepted");
         }
-        // A window that is never opened: the answer waits, and nothing else does.
+        // A flow-control window that never opens must stall only its own responses.
         let stalled = runtime.block_on(async {
             let mut stream = shaken(&nodes[0], Arc::clone(&config)).await;
             let none = frame(4, 0, 0, &[0, 4, 0, 0, 0, 0]);
@@ -93,7 +95,7 @@ fn floods_of_frames_on_the_node_port_take_little_memory_and_nobodys_place() {
         drop(stalled);
     }
     let taken = kib(&daemons[0], "VmHWM").saturating_sub(before);
-    println!("{taken} KiB at the most");
+    println!("peak memory growth: {taken} KiB");
     assert!(taken < MEMORY_KIB, "{taken} KiB");
     go_on(&nodes.each_ref(), &mut daemons.iter_mut().collect::<Vec<_>>(), "after");
     all_sound(&daemons);
@@ -105,15 +107,16 @@ fn all_sound(daemons: &[Daemon]) {
     }
 }
 
-/// Once it is asked rightly, it waits for whatever comes.
+/// After a valid request, this call waits indefinitely for events.
 const STANDS: &str = "/docker.swarmkit.v1.LogBroker/ListenSubscriptions";
 /// A valid request is answered at once, and the call then stays open by design.
 const SESSION: &str = "/docker.swarmkit.v1.Dispatcher/Session";
 
-/// Whatever a message is made of, each call on the node port ends in time; what does not read is refused.
+/// Every call on the node port must finish in time regardless of the message, and undecodable
+/// messages must be rejected.
 // Case 52.
 #[test]
-fn messages_on_the_node_port_that_are_no_nodes_are_refused_in_little_memory() {
+fn malformed_node_port_messages_are_rejected_in_bounded_memory() {
     let Some(nodes) = nodes::<3>() else { return };
     let mut daemons = form(&nodes);
     settled(&nodes);
@@ -127,7 +130,7 @@ fn messages_on_the_node_port_that_are_no_nodes_are_refused_in_little_memory() {
     let messages = [
         ("deep", true, deep(10_000)),
         ("deeper", true, deep(PEER_MESSAGE_BYTES_MAX / start.len() / 2 - 1)),
-        ("no UTF-8", false, text),
+        ("invalid UTF-8", false, text),
         ("many fields", false, field(3, b"").repeat(30_000)),
         ("a million fields", false, field(3, b"").repeat(1 << 20)),
         ("a million numbers", false, number(99, 1).repeat(1 << 20)),
@@ -147,27 +150,27 @@ fn messages_on_the_node_port_that_are_no_nodes_are_refused_in_little_memory() {
             } else {
                 impostor.send(&nodes[0], path, vec![message.clone()])
             };
-            // What nobody knows is passed over, and so is what stands in a field that a call does not have.
+            // Unknown fields are ignored, so a message that decodes may be accepted.
             let code = answer.map_or_else(|status| status.code(), |_| Code::Ok);
             assert_ne!(code, Code::DeadlineExceeded, "{path}, {what}");
             assert!(!is_broken || code != Code::Ok, "{path}, {what}");
         }
     }
     let taken = kib(&daemons[0], "VmHWM").saturating_sub(before);
-    println!("{taken} KiB at the most");
+    println!("peak memory growth: {taken} KiB");
     assert!(taken < MEMORY_KIB, "{taken} KiB");
     go_on(&nodes.each_ref(), &mut daemons.iter_mut().collect::<Vec<_>>(), "after");
     all_sound(&daemons);
 }
 
-/// Who has nothing any more when he sends, over a connection from before.
-const ENDED: &str = "the root's key, by a certificate that ended";
+/// An attacker whose certificate expires between connecting and sending.
+const ENDED: &str = "the root CA key, with an expired certificate";
 const ENDS_AFTER: Duration = Duration::from_secs(4);
 
-/// Messages of 16 MiB that never end, in as many calls as one connection may have open.
+/// Sends unfinished 16 MiB messages on as many calls as one connection allows.
 // Cases 52, C79.
 #[test]
-fn neither_a_worker_nor_the_roots_key_alone_fills_a_manager() {
+fn worker_or_stolen_root_key_cannot_exhaust_manager_memory() {
     let Some(nodes) = nodes::<2>() else { return };
     let [manager, worker] = &nodes;
     let (daemon, _working) = (manager.start_cluster(), worker.start());
@@ -180,7 +183,7 @@ fn neither_a_worker_nor_the_roots_key_alone_fills_a_manager() {
     let admit = "/coffer.v1.Managers/Admit";
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     for (who, credentials, path, length, most_kib) in [
-        ("the root's key", forged, admit, 16 << 20, 32 << 10),
+        ("the root CA key", forged, admit, 16 << 20, 32 << 10),
         (ENDED, short, "/docker.swarmkit.v1.NodeCA/IssueNodeCertificate", 16 << 20, 32 << 10),
         (
             "a worker",
@@ -191,7 +194,7 @@ fn neither_a_worker_nor_the_roots_key_alone_fills_a_manager() {
         ),
     ] {
         let before = kib(&daemon, "VmRSS");
-        let config = Tls::new(&credentials).expect("an identity").client();
+        let config = Tls::new(&credentials).expect("the credentials are valid").client();
         let taken = runtime.block_on(async {
             let stream = shaken(manager, config).await;
             if who == ENDED {
@@ -200,7 +203,7 @@ fn neither_a_worker_nor_the_roots_key_alone_fills_a_manager() {
             timeout(Duration::from_secs(5), pour(stream, path, 150, length, 600 << 20)).await
         });
         let more = kib(&daemon, "VmHWM").saturating_sub(before);
-        println!("{who}: {taken:?} bytes were taken, and {more} KiB");
+        println!("{who}: {taken:?} bytes accepted, memory grew by {more} KiB");
         assert!(more < most_kib, "{who}: {more} KiB");
     }
     manager.secret("after", b"value");

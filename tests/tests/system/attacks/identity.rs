@@ -1,4 +1,5 @@
-//! Who somebody is, is what his certificate proves; what he may do, the record says.
+//! Checks that the certificate determines a caller's identity, and the node record determines its
+//! permissions.
 
 use coffer_core::access::{CALLS, Who};
 use coffer_tests::cluster::{form, listed, nodes, voters, wait_listed};
@@ -11,22 +12,23 @@ fn code(answer: Result<Vec<u8>, Status>) -> Code {
     answer.map_or_else(|status| status.code(), |_| Code::Ok)
 }
 
-/// Every call that is for managers or operators is refused by each of these.
+/// Asserts that each node in `by` rejects every call except those open to `may`.
 fn assert_shut_out(impostor: &Impostor, by: &[&Node], may: &[Who]) {
     for (_, _, path, who) in CALLS.iter().filter(|(.., who)| !may.contains(who)) {
         for node in by {
             let call = || code(impostor.call(node, path, &Empty {}));
-            // Connections of somebody who lost a right are closed, and a call may be on its way just then.
+            // A node's connections are closed when it loses a permission, so retry a call that was
+            // in flight.
             let code = Some(call()).filter(|code| *code != Code::Unknown).unwrap_or_else(call);
             assert_eq!(code, Code::PermissionDenied, "{path}, for {who:?}");
         }
     }
 }
 
-/// The certificate still says manager; the record says worker, and not even that in the end.
+/// The certificate still says manager, but the record says worker and is eventually removed.
 // Cases 11, 13, 14, 47.
 #[test]
-fn who_was_demoted_or_removed_may_make_no_managers_call() {
+fn demoted_or_removed_node_cannot_make_manager_calls() {
     let Some(nodes) = nodes::<3>() else { return };
     let mut daemons = form(&nodes);
     settled(&nodes);
@@ -40,8 +42,8 @@ fn who_was_demoted_or_removed_may_make_no_managers_call() {
     nodes[0].coffer(&["node", "demote", &impostor.id()]).said();
     let left = [&nodes[0], &nodes[1]];
     for node in left {
-        wait_until("two vote", || voters(node) == 2);
-        // Read so that it is new.
+        wait_until("two voters remain", || voters(node) == 2);
+        // A read brings this manager up to date.
         listed(node, &impostor.id());
     }
     assert_shut_out(&impostor, &left, &[Who::Nodes, Who::Certified, Who::Anybody]);
@@ -49,7 +51,7 @@ fn who_was_demoted_or_removed_may_make_no_managers_call() {
         let admitted = code(impostor.call(node, "/coffer.v1.Managers/Admit", &Empty {}));
         assert_eq!(admitted, Code::PermissionDenied);
     }
-    daemons.pop().expect("three were started").kill();
+    daemons.pop().expect("three daemons were started").kill();
     wait_listed(&nodes[0], &impostor.id(), "Down");
     nodes[0].coffer(&["node", "rm", &impostor.id()]).said();
     for node in left {
@@ -60,7 +62,7 @@ fn who_was_demoted_or_removed_may_make_no_managers_call() {
 
 // Case 12.
 #[test]
-fn nobody_is_who_he_says_unless_his_certificate_says_so() {
+fn claimed_sender_must_match_the_certificate() {
     let Some(nodes) = nodes::<3>() else { return };
     let _daemons = form(&nodes);
     settled(&nodes);
@@ -76,7 +78,7 @@ fn nobody_is_who_he_says_unless_his_certificate_says_so() {
 
 // Case 41.
 #[test]
-fn calls_of_another_cluster_time_or_receiver_are_refused() {
+fn calls_with_wrong_cluster_epoch_or_recipient_are_rejected() {
     let Some(nodes) = nodes::<3>() else { return };
     let _daemons = form(&nodes);
     settled(&nodes);

@@ -1,4 +1,4 @@
-"""What Python's cryptography and pkilint say of root.pem, leaf.pem and crl.pem: one finding in a line."""
+"""Checks root.pem, leaf.pem and crl.pem with cryptography and pkilint; one finding per line."""
 
 import contextlib
 import io

@@ -1,5 +1,5 @@
-//! GnuTLS, NSS, Python's cryptography, pkilint, sslyze, testssl.sh and CFSSL judge one manager. What they say against it
-//! stands here with the reason why it is accepted, or fails.
+//! Checks a manager with GnuTLS, NSS, Python's cryptography, pkilint, sslyze, testssl.sh and CFSSL.
+//! Any finding fails the test unless it is listed here with a reason for accepting it.
 
 use std::ffi::OsString;
 use std::fs;
@@ -23,27 +23,28 @@ const PROGRAMS: [&str; 10] = [
     "libunbound8",
     "testssl.sh",
 ];
-/// Exact ones: what they find changes with them.
+/// The versions are pinned because findings change between releases.
 const MODULES: [&str; 2] = ["pkilint==0.13.3", "sslyze==6.3.1"];
-/// What pkilint finds and is accepted, and why.
+/// Accepted pkilint findings, with reasons.
 const ACCEPTED: [(&str, &str); 3] = [
     (
         "pkix.subject_key_identifier_rfc7093_method_1_identified",
-        "names the standard that it follows",
+        "only reports which standard the identifier follows",
     ),
-    ("pkix.invalid_domain_name_syntax", "engines dial by Swarm's names, which are of one part"),
-    ("pkix.invalid_uri_syntax", "its checker does not know the scheme spiffe"),
+    ("pkix.invalid_domain_name_syntax", "Docker Engines connect using Swarm's single-label names"),
+    ("pkix.invalid_uri_syntax", "the checker does not recognize the spiffe scheme"),
 ];
-/// What testssl.sh looks at: the versions alone take it half a minute. All of it with COFFER_TESTSSL=1.
+/// The default testssl.sh checks. Protocol versions alone take half a minute, so the full scan runs
+/// only with `COFFER_TESTSSL=1`.
 const QUICK: &[&str] = &["-p"];
 const WHOLE: &[&str] = &["-p", "-S", "-P", "-g"];
-/// What it says against a manager and is accepted, and why.
+/// Accepted testssl.sh findings, with reasons.
 const ACCEPTED_BY_SCAN: [(&str, &str); 2] = [
-    ("engine_problem", "is about the machine's own OpenSSL"),
-    ("cert_revocation", "records decide in a swarm; others take `coffer swarm ca crl`"),
+    ("engine_problem", "concerns the machine's own OpenSSL"),
+    ("cert_revocation", "nodes check revocation against node records; other clients use `coffer swarm ca crl`"),
 ];
 
-/// Programs of others, and a folder with what they judge.
+/// The third-party tools, and a directory with the files that they check.
 struct Judges<'a> {
     programs: PathBuf,
     modules: PathBuf,
@@ -54,7 +55,7 @@ struct Judges<'a> {
 impl Judges<'_> {
     fn command(&self, program: &str) -> Command {
         let mut libraries = OsString::new();
-        for folder in fs::read_dir(self.programs.join("usr/lib")).expect("it is there").flatten() {
+        for folder in fs::read_dir(self.programs.join("usr/lib")).expect("the library directory exists").flatten() {
             for part in [folder.path(), folder.path().join("nss")] {
                 libraries.push(part);
                 libraries.push(":");
@@ -66,18 +67,18 @@ impl Judges<'_> {
     }
 
     fn ask(&self, program: &str, args: &[&str]) -> (bool, String) {
-        said(self.command(program).args(args).output().expect("it runs"))
+        said(self.command(program).args(args).output().expect("the program starts"))
     }
 
     fn python(&self, script: &str, args: &[&str]) -> (bool, String) {
         let mut python = Command::new("python3");
         python.args(["-c", script]).args(args).env("PYTHONPATH", &self.modules);
-        said(python.current_dir(&self.at).output().expect("it runs"))
+        said(python.current_dir(&self.at).output().expect("python3 starts"))
     }
 
-    /// IP and port of the manager.
+    /// Returns the manager's IP address and port.
     fn address(&self) -> (&str, &str) {
-        self.node.address().expect("it has one").split_once(':').expect("with a port")
+        self.node.address().expect("the node has an address").split_once(':').expect("the address has a port")
     }
 }
 
@@ -87,17 +88,17 @@ fn said(output: Output) -> (bool, String) {
 }
 
 #[test]
-fn others_believe_what_a_manager_issues_and_serves() {
+fn third_party_tools_accept_manager_certificates_and_tls() {
     let Some(node) = Node::for_test().map(Node::with_address) else { return };
     let Some((programs, modules)) = debian("judges", &PROGRAMS).zip(python("linters", &MODULES))
     else {
-        return coffer_tests::skipped("needs programs of Debian and Python that cannot be had");
+        return coffer_tests::skipped("needs Debian and Python packages that cannot be downloaded");
     };
     let _daemon = node.start_cluster();
     let at = node.scratch().path("judged");
-    fs::create_dir(&at).expect("there is room");
+    fs::create_dir(&at).expect("the directory can be created");
     let judges = Judges { programs, modules, node: &node, at };
-    let write = |name, text: String| fs::write(judges.at.join(name), text).expect("there is room");
+    let write = |name, text: String| fs::write(judges.at.join(name), text).expect("the file is writable");
     write("root.pem", node.coffer(&["swarm", "ca"]).said());
     write("crl.pem", node.coffer(&["swarm", "ca", "crl"]).said());
     write("leaf.pem", credentials(&node).chain);
@@ -161,7 +162,7 @@ fn sslyze_finds_nothing(judges: &Judges<'_>) {
     let versions = ["--sslv2", "--sslv3", "--tlsv1", "--tlsv1_1", "--tlsv1_2", "--tlsv1_3"];
     let others = ["--certinfo", "--certinfo_ca_file", "root.pem", "--resum", "--reneg"];
     let whom = ["--compression", "--sni", "swarm-manager", "--json_out", "sslyze.json"];
-    let address = judges.node.address().expect("it has one");
+    let address = judges.node.address().expect("the node has an address");
     let args = [&versions[..], &others, &whom, &[address]].concat();
     let (_, text) = judges.python(include_str!("scan.py"), &args);
     let report = read(&judges.at.join("sslyze.json"));
@@ -176,22 +177,22 @@ fn sslyze_finds_nothing(judges: &Judges<'_>) {
     assert_eq!(renegotiation["is_vulnerable_to_client_renegotiation_dos"], false);
     let served = &found["certificate_info"]["result"]["certificate_deployments"][0];
     assert_eq!(served["received_chain_has_valid_order"], true);
-    let paths = served["path_validation_results"].as_array().expect("it is a list");
+    let paths = served["path_validation_results"].as_array().expect("the results are a list");
     let own = paths.iter().find(|path| path["trust_store"]["name"] == "Supplied CA file");
-    assert_eq!(own.expect("it is there")["was_validation_successful"], true, "{text}");
+    assert_eq!(own.expect("the supplied CA has a result")["was_validation_successful"], true, "{text}");
 }
 
 fn read(path: &Path) -> Value {
-    let text = fs::read_to_string(path).expect("it was written");
-    serde_json::from_str(&text).expect("it is JSON")
+    let text = fs::read_to_string(path).expect("the report exists");
+    serde_json::from_str(&text).expect("the report is valid JSON")
 }
 
-/// Beside the others: it waits most of the time.
+/// Starts testssl.sh in the background, because it spends most of its time waiting.
 fn begin_scan(judges: &Judges<'_>) -> Child {
-    // It will not go on without a program that looks names up, and then looks none up.
+    // testssl.sh refuses to run without a DNS lookup tool, even though it will not use one.
     let tools = judges.at.join("tools");
-    fs::create_dir(&tools).expect("there is room");
-    std::os::unix::fs::symlink("/bin/false", tools.join("host")).expect("there is room");
+    fs::create_dir(&tools).expect("the directory can be created");
+    std::os::unix::fs::symlink("/bin/false", tools.join("host")).expect("the symlink can be created");
     let mut path = tools.into_os_string();
     path.push(":");
     path.push(std::env::var_os("PATH").unwrap_or_default());
@@ -204,13 +205,13 @@ fn begin_scan(judges: &Judges<'_>) -> Child {
     testssl.args(["--quiet", "--warnings", "off", "--color", "0", "--add-ca", "root.pem"]);
     testssl.args(["--ip", ip, "--nodns", "none", "--jsonfile", "testssl.json"]);
     testssl.arg(format!("https://swarm-manager:{port}"));
-    testssl.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("it runs")
+    testssl.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("testssl.sh starts")
 }
 
 fn end_scan(judges: &Judges<'_>, mut scan: Child) {
-    scan.wait().expect("it ends");
+    scan.wait().expect("testssl.sh exits");
     let report = read(&judges.at.join("testssl.json"));
-    let found = report.as_array().expect("it is a list");
+    let found = report.as_array().expect("the report is a list");
     let text = |one: &Value, field: &str| one[field].as_str().unwrap_or_default().to_owned();
     for (version, expected) in [
         ("SSLv2", "not offered"),
@@ -232,7 +233,7 @@ fn end_scan(judges: &Judges<'_>, mut scan: Child) {
     assert!(new.is_empty(), "{new:#?}");
 }
 
-/// Ends with the test.
+/// A server process that is killed on drop.
 struct Served(Child);
 
 impl Drop for Served {
@@ -242,7 +243,7 @@ impl Drop for Served {
     }
 }
 
-/// The program that the protocol is named for, as an external CA.
+/// Uses the real CFSSL server as an external CA.
 fn cfssl_signs(judges: &Judges<'_>) {
     const MAKE: &str = r#"set -e
         openssl ecparam -name prime256v1 -genkey -noout -out ca.key
@@ -258,26 +259,26 @@ fn cfssl_signs(judges: &Judges<'_>) {
     make = Command::new("sh");
     let (ip, _) = judges.address();
     make.args(["-c", MAKE]).arg(cfssl).arg(ip).current_dir(&judges.at);
-    let made = said(make.output().expect("it runs"));
+    let made = said(make.output().expect("the shell starts"));
     assert!(made.0, "{}", made.1);
-    // An address of this test alone, so that the port is free.
+    // The port is free because no other test uses this address.
     let port = "8888";
     let mut server = judges.command("cfssl");
     server.args(["serve", "-address", ip, "-port", port, "-ca", "ca.pem", "-ca-key", "ca.key"]);
     server.args(["-tls-cert", "server.pem", "-tls-key", "server-key.pem"]);
     server.args(["-config", "config.json"]);
-    let log = fs::File::create(judges.at.join("cfssl.log")).expect("there is room");
-    let _served = Served(server.stdout(Stdio::null()).stderr(log).spawn().expect("it runs"));
-    wait_until("it serves", || std::net::TcpStream::connect(format!("{ip}:{port}")).is_ok());
+    let log = fs::File::create(judges.at.join("cfssl.log")).expect("the log file can be created");
+    let _served = Served(server.stdout(Stdio::null()).stderr(log).spawn().expect("cfssl starts"));
+    wait_until("cfssl is listening", || std::net::TcpStream::connect(format!("{ip}:{port}")).is_ok());
     let root = judges.at.join("ca.pem");
-    let root = root.to_str().expect("paths of tests are text");
+    let root = root.to_str().expect("test paths are UTF-8");
     let url = format!("protocol=cfssl,url=https://{ip}:{port}/api/v1/cfssl/sign");
     let run =
         judges.node.coffer(&["swarm", "ca", "--rotate", "--ca-cert", root, "--external-ca", &url]);
     assert_eq!(run.code, Some(0), "{run:?}");
     let shown = judges.node.coffer(&["swarm", "ca", "bundle"]).said();
-    assert_eq!(shown, fs::read_to_string(root).expect("it is there"));
+    assert_eq!(shown, fs::read_to_string(root).expect("ca.pem exists"));
     let left = judges.node.coffer(&["swarm", "ca", "--rotate"]);
     let is_vouched = !left.stdout.contains("does not vouch for the new one");
-    assert!(left.code == Some(0) && is_vouched, "it signs that root, too: {left:?}");
+    assert!(left.code == Some(0) && is_vouched, "CFSSL should cross-sign the new root: {left:?}");
 }

@@ -19,8 +19,8 @@ fn remove(by: &Node, node_id: &str) {
     by.coffer(&["node", "rm", "--force", node_id]).succeeded();
 }
 
-/// Managers 0 and 1 keep running and remove those after 2, while 2 is off. The removed ones then
-/// answer probes with the fields of `lie`.
+/// Removes managers 3 and up while manager 2 is down and managers 0 and 1 keep running. The removed
+/// managers then answer probes with the fields from `lie`.
 fn removed_unseen(
     nodes: &[Node],
     lie: impl Fn() -> Vec<u8>,
@@ -59,20 +59,20 @@ fn read_index(impostor: &Impostor, to: &Node) -> Code {
 }
 
 #[test]
-fn two_liars_neither_lead_a_manager_nor_trick_its_operator_into_forcing() {
+fn two_liars_can_neither_lead_nor_provoke_forced_recovery() {
     let Some(nodes) = nodes::<5>() else { return };
     let (_daemons, liars) = removed_unseen(&nodes, || accusing(&nodes[..2]));
     let victim = &nodes[2];
     let daemon = victim.start();
-    wait_until("it reports the dispute", || {
+    wait_until("status reports the dispute", || {
         victim.coffer(&["status"]).stdout.contains("each report that the other was removed")
     });
     for (liar, _) in &liars {
-        wait_until("it refuses the liar", || read_index(liar, victim) == Code::PermissionDenied);
+        wait_until("the victim rejects the liar", || read_index(liar, victim) == Code::PermissionDenied);
     }
     let refused = victim.coffer(&FORCE);
     assert!(refused.code == Some(1) && refused.stderr.contains("has a leader"), "{refused:?}");
-    // The remedy that `status` gives.
+    // Apply the fix that `status` suggests.
     drop(liars);
     daemon.end();
     let _daemon = victim.start();
@@ -81,33 +81,33 @@ fn two_liars_neither_lead_a_manager_nor_trick_its_operator_into_forcing() {
 
 // Cases 13, 47.
 #[test]
-fn a_liar_does_not_shorten_the_wait_for_informed_managers() {
+fn liar_cannot_shorten_the_startup_probe() {
     let Some(nodes) = nodes::<4>() else { return };
     let (daemons, liars) = removed_unseen(&nodes, || accusing(&nodes[..2]));
     daemons.into_iter().for_each(Daemon::kill);
     let start = Instant::now();
     let _daemon = nodes[2].start();
-    wait_until("it accepts Raft calls", || {
+    wait_until("the manager accepts Raft calls", || {
         read_index(&liars[0].0, &nodes[2]) == Code::FailedPrecondition
     });
-    assert!(!liars[0].1.heard().is_empty(), "the liar was asked");
+    assert!(!liars[0].1.heard().is_empty(), "the liar should have been probed");
     assert!(start.elapsed() >= START_PROBE_MAX, "{:?}", start.elapsed());
 }
 
 // Cases 13, 47.
 #[test]
-fn a_removed_manager_raises_no_alarm_about_a_second_cluster() {
+fn removed_manager_cannot_trigger_a_split_cluster_alarm() {
     let Some(nodes) = nodes::<4>() else { return };
     let (_daemons, liars) = removed_unseen(&nodes, || recovery_epoch(99));
     let _daemon = nodes[2].start();
     wait_for_write(&nodes[2]);
-    assert!(!liars[0].1.heard().is_empty(), "the liar was asked");
+    assert!(!liars[0].1.heard().is_empty(), "the liar should have been probed");
     let status = nodes[2].coffer(&["status"]);
     assert!(!status.stdout.contains("two clusters"), "{status:?}");
 }
 
 #[test]
-fn a_data_key_that_a_manager_planted_is_never_used_after_its_removal() {
+fn planted_data_key_is_unused_after_manager_removal() {
     let Some(nodes) = nodes::<2>() else { return };
     let daemons = form(&nodes);
     settled(&nodes);
@@ -127,10 +127,10 @@ fn a_data_key_that_a_manager_planted_is_never_used_after_its_removal() {
     let is_replaced = |old: &[_]| matches!(&others()[..], [new] if !old.contains(new));
     let old = others();
     victim.coffer(&["node", "demote", &impostor.id()]).succeeded();
-    wait_until("the removal brings a fresh key", || is_replaced(&old));
+    wait_until("the removal generates a new data key", || is_replaced(&old));
     let old = others();
     victim.coffer(&["swarm", "rotate-keys"]).succeeded();
-    wait_until("so does a rotation on a lone manager", || is_replaced(&old));
+    wait_until("a rotation on a single manager generates a new data key", || is_replaced(&old));
     daemons.into_iter().for_each(Daemon::kill);
     let _daemon = victim.start();
     assert_eq!(victim.coffer(&["secret", "read", "before"]).stdout, "value");

@@ -1,4 +1,5 @@
-//! Managers who are none any more, who were cut off by force, or who run another version.
+//! Tests managers that were removed, were split off by a forced recovery, or run a different
+//! version.
 
 use coffer_core::feature::Level;
 use coffer_tests::cluster::{
@@ -20,7 +21,7 @@ fn names(node: &Node) -> String {
 
 // Case 47.
 #[test]
-fn who_was_removed_comes_back_with_his_disk_and_the_old_token_as_nobody() {
+fn removed_manager_cannot_return_with_old_disk_or_token() {
     let Some(nodes) = nodes::<4>() else { return };
     let mut daemons: Vec<_> = form(&nodes[..3]).into_iter().map(Some).collect();
     settled(&nodes[..3]);
@@ -31,48 +32,48 @@ fn who_was_removed_comes_back_with_his_disk_and_the_old_token_as_nobody() {
     daemons[2].take().unwrap().kill();
     wait_listed(stays[0], &gone_id, "Down Unreachable");
     stays[0].coffer(&["node", "demote", &gone_id]).said();
-    wait_until("two vote", || voters(stays[0]) == 2);
+    wait_until("two voters remain", || voters(stays[0]) == 2);
     wait_for_newer_key(&stays, 1);
-    // The token that it knew lets nobody in, and its certificate opens nothing that a manager may.
+    // The old token no longer works, and the old certificate is rejected for manager calls.
     let _other = nodes[3].start();
     let refused = join(&nodes[3], stays[0], &old_token);
     assert!(refused.stderr.contains(NO_TOKEN), "{refused:?}");
     for path in ["Managers/Keyring", "Managers/Admit", "Raft/Append", "Raft/Vote"] {
         for node in stays {
-            // Read first, so that the change is known there.
+            // Read first, so that this manager has applied the change.
             listed(node, &gone_id);
             let answer = impostor.call(node, &format!("/coffer.v1.{path}"), &Empty {});
             assert_eq!(answer.unwrap_err().code(), Code::PermissionDenied, "{path}");
         }
     }
     stays[0].coffer(&["node", "rm", &gone_id]).said();
-    // Its disk comes back, and stands for elections that nobody hears of.
+    // The removed manager restarts and calls elections, which the others ignore.
     daemons[2] = Some(gone.start());
-    wait_until("it has no leader", || gone.coffer(&["status"]).code == Some(2));
+    wait_until("the removed manager reports no leader", || gone.coffer(&["status"]).code == Some(2));
     stays[1].secret("after", b"value");
     let refused = gone.coffer_reading(&["secret", "create", "no", "-"], b"value");
     assert_eq!(refused.code, Some(1), "{refused:?}");
-    assert_eq!(gone.coffer(&["secret", "ls"]).code, Some(1), "nor does it read");
+    assert_eq!(gone.coffer(&["secret", "ls"]).code, Some(1), "reads should also fail");
     assert_eq!(names(stays[0]), "after\nbefore\n");
     assert_eq!((voters(stays[0]), listed(stays[0], &gone_id)), (2, String::new()));
-    // It is welcome as somebody else.
+    // The machine can rejoin as a new node.
     gone.coffer(&["swarm", "leave", "--force"]).said();
     join(gone, stays[1], &token(stays[1], "manager")).said();
     assert_ne!(id(gone), gone_id);
-    wait_until("it reads", || names(gone) == "after\nbefore\n");
+    wait_until("the rejoined node lists both secrets", || names(gone) == "after\nbefore\n");
 }
 
-/// Both go on, each with what it was told, and neither hears the other.
+/// Both clusters keep running with their own writes, and neither accepts calls from the other.
 // Case 48.
 #[test]
-fn a_cluster_that_is_forced_while_the_majority_lives_takes_nothing_of_it() {
+fn forced_cluster_is_isolated_from_the_surviving_majority() {
     let Some(nodes) = nodes::<3>() else { return };
     let daemons = form(&nodes);
     settled(&nodes);
     nodes[0].secret("before", b"value");
     let lead = leader(&nodes.each_ref());
     let (forced, stays) = (&nodes[(lead + 1) % 3], [&nodes[lead], &nodes[(lead + 2) % 3]]);
-    wait_until("it follows", || names(forced) == "before\n");
+    wait_until("the follower has the secret", || names(forced) == "before\n");
     let forced_id = id(forced);
     let old = [Impostor::of(forced), Impostor::of(stays[0])];
     // The command is refused while the others answer.
@@ -83,13 +84,13 @@ fn a_cluster_that_is_forced_while_the_majority_lives_takes_nothing_of_it() {
     forced.secret("in-the-new", b"value");
     stays[0].secret("in-the-old", b"value");
     stays[1].secret("in-the-old-too", b"value");
-    // As itself, as it was before, as one of those whom it left.
+    // Try the forced manager's new identity, its old one, and that of a manager it left behind.
     for (impostor, to) in [(&Impostor::of(forced), stays[0]), (&old[0], forced), (&old[1], forced)]
     {
         let refused = impostor.call(to, READ_INDEX, &Empty {}).unwrap_err();
-        assert_eq!(refused.code(), Code::PermissionDenied, "by {} to {}", impostor.id(), id(to));
+        assert_eq!(refused.code(), Code::PermissionDenied, "from {} to {}", impostor.id(), id(to));
     }
-    wait_until("it is missed", || listed(stays[0], &forced_id).starts_with("Down"));
+    wait_until("the old cluster lists the forced manager as down", || listed(stays[0], &forced_id).starts_with("Down"));
     assert_eq!((voters(forced), voters(stays[0])), (1, 3));
     assert_eq!(names(forced), "before\nin-the-new\n");
     assert_eq!(names(stays[1]), "before\nin-the-old\nin-the-old-too\n");
@@ -99,11 +100,11 @@ fn a_cluster_that_is_forced_while_the_majority_lives_takes_nothing_of_it() {
     assert_eq!(names(forced), "before\nin-the-new\n");
 }
 
-/// A newer program among these, whichever of them leads: what it says beyond what they know is passed over,
-/// and the level stays at what all know, so that the older one may come back.
+/// One manager runs a newer version. Whichever manager leads, unknown fields are ignored and the
+/// feature level stays at one that all of them support, so a downgrade remains possible.
 // Case 49.
 #[test]
-fn a_newer_manager_changes_nothing_for_the_others_and_may_become_older_again() {
+fn newer_manager_is_compatible_and_can_be_downgraded() {
     let Some(nodes) = nodes::<3>() else { return };
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
     settled(&nodes);
@@ -126,7 +127,7 @@ fn a_newer_manager_changes_nothing_for_the_others_and_may_become_older_again() {
     ];
     let request = [field(1, &field(27, &place.concat())), field(900, b"what nobody knows yet")];
     impostor.send(&nodes[lead], "/coffer.v1.Raft/Propose", vec![request.concat()]).unwrap();
-    wait_until("its version is known", || nodes.iter().all(|node| version(node) == "99.0.0"));
+    wait_until("all managers show the newer version", || nodes.iter().all(|node| version(node) == "99.0.0"));
     let unknown = [field(900, b"new"), number(901, 7)].concat();
     let answer = impostor.send(&nodes[lead], READ_INDEX, vec![unknown]);
     assert!(lead == 2 || answer.is_ok(), "{answer:?}");
@@ -136,10 +137,10 @@ fn a_newer_manager_changes_nothing_for_the_others_and_may_become_older_again() {
         daemons[lead].take().unwrap().kill();
         daemons[lead] = Some(nodes[lead].start());
     }
-    // It becomes what it was before.
+    // Downgrade the manager.
     daemons[2].take().unwrap().kill();
     daemons[2] = Some(nodes[2].start());
-    wait_until("its version is known", || nodes.iter().all(|node| version(node) == known));
+    wait_until("all managers show the original version", || nodes.iter().all(|node| version(node) == known));
     let all_know = u64::from(Level::known().0);
     assert!(nodes.iter().all(|node| level(node) == Some(all_know)), "{:?}", level(&nodes[0]));
     let mut daemons: Vec<_> = daemons.iter_mut().flatten().collect::<Vec<&mut Daemon>>();

@@ -1,5 +1,5 @@
-//! Whoever has the root's key, or was a manager once, commands nobody: neither managers that were off, nor workers, nor
-//! nodes that join.
+//! Checks that neither the root CA key nor a former manager's identity gives control over managers
+//! that were offline, workers, or joining nodes.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -21,7 +21,7 @@ const HEARTBEAT: &str = "/coffer.v1.Raft/Heartbeat";
 const LIST: &str = "/coffer.v1.Managers/List";
 const SESSION: &str = "/docker.swarmkit.v1.Dispatcher/Session";
 
-/// What a leader of a far term says, in somebody's name.
+/// Builds a heartbeat in which `raft_id` claims to be the leader of a far-future term.
 fn leads(raft_id: u64) -> AppendRequest {
     let vote = Vote { term: FAR_TERM, node: raft_id, committed: true };
     AppendRequest { vote: Some(vote), ..AppendRequest::default() }
@@ -31,11 +31,11 @@ fn term(node: &Node) -> u64 {
     status(node).and_then(|status| status["Term"].as_u64()).unwrap_or(0)
 }
 
-/// Every call that a manager may make is refused to this certificate's owner.
+/// Asserts that every manager call from this impostor is rejected.
 fn assert_nobody(impostor: &Impostor, node: &Node, raft_id: u64) {
     let envelope = Envelope { from: raft_id.to_string(), ..impostor.envelope(node) };
     let led = impostor.call_as(node, &envelope, HEARTBEAT, &leads(raft_id));
-    assert_eq!(led.expect_err("it is refused").code(), Code::PermissionDenied);
+    assert_eq!(led.expect_err("the heartbeat is rejected").code(), Code::PermissionDenied);
     for path in [
         "/coffer.v1.Raft/Vote",
         "/coffer.v1.Raft/Append",
@@ -49,13 +49,13 @@ fn assert_nobody(impostor: &Impostor, node: &Node, raft_id: u64) {
         LIST,
     ] {
         let refused = impostor.call_as(node, &envelope, path, &Empty {});
-        assert_eq!(refused.expect_err("it is refused").code(), Code::PermissionDenied, "{path}");
+        assert_eq!(refused.expect_err("the call is rejected").code(), Code::PermissionDenied, "{path}");
     }
 }
 
 // Cases C35, C79.
 #[test]
-fn the_roots_key_alone_makes_no_manager() {
+fn root_key_is_not_enough_to_impersonate_a_manager() {
     let Some(nodes) = nodes::<3>() else { return };
     let mut daemons = form(&nodes);
     settled(&nodes);
@@ -77,43 +77,44 @@ fn the_roots_key_alone_makes_no_manager() {
             assert_nobody(&on_peer_link, node, raft_id);
         }
     }
-    wait_until("an alarm tells it", || {
-        nodes.iter().any(|node| node.coffer(&["status"]).stdout.contains("root's key has leaked"))
+    wait_until("status reports the leak", || {
+        nodes.iter().any(|node| node.coffer(&["status"]).stdout.contains("root CA key has leaked"))
     });
-    // Nor does one believe him that was off.
+    // A manager that was offline does not trust the attacker either.
     daemons.pop().expect("three").end();
     let _daemon = nodes[2].start();
     let impostor = Impostor::with(&nodes[1], &forged[0]);
     assert_nobody(&impostor, &nodes[2], 77);
-    wait_until("it votes again", || voters(&nodes[2]) == 3);
+    wait_until("the restarted manager is a voter again", || voters(&nodes[2]) == 3);
     assert_nobody(&impostor, &nodes[2], 77);
     assert!(nodes.iter().all(|node| term(node) < FAR_TERM));
 }
 
-/// It was removed while another manager was off, whose records still know it. Were it believed there, it could lead that
-/// one, and by its vote the cluster.
+/// The attacker was removed while another manager was offline, so that manager's records still list
+/// it. If trusted there, the attacker could lead that manager and use its vote to take over the
+/// cluster.
 // Cases 13, 47.
 #[test]
-fn a_removed_manager_leads_nobody_who_was_off_meanwhile() {
+fn removed_manager_cannot_lead_a_manager_that_was_offline() {
     let Some(nodes) = nodes::<4>() else { return };
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
     settled(&nodes);
     let (off, gone) = (&nodes[2], &nodes[3]);
     let (impostor, gone_id) = (Impostor::of(gone), id(gone));
     let disk = credentials(gone);
-    daemons[2].take().expect("it runs").kill();
+    daemons[2].take().expect("the daemon is running").kill();
     demote(&nodes[0], &gone_id);
-    daemons[3].take().expect("it runs").kill();
+    daemons[3].take().expect("the daemon is running").kill();
     wait_listed(&nodes[0], &gone_id, "Down");
     nodes[0].coffer(&["node", "rm", &gone_id]).said();
-    // It says that nothing changed, as somebody would who runs an older version.
-    let _false = Impostor::serve(&disk, gone.address().expect("it has one"), &[]);
+    // The attacker reports no changes, as a manager running an older version would.
+    let _false = Impostor::serve(&disk, gone.address().expect("the node has an address"), &[]);
     daemons[2] = Some(off.start());
     let envelope = impostor.envelope(off);
     let mut tries = 0;
-    wait_until("it votes with the others again", || {
+    wait_until("the restarted manager has rejoined the other voters", || {
         let led = impostor.call_as(off, &envelope, HEARTBEAT, &leads(impostor.raft_id()));
-        let code = led.expect_err("it leads a manager that was off").code();
+        let code = led.expect_err("the removed manager's heartbeat is rejected").code();
         assert!(
             matches!(code, Code::PermissionDenied | Code::Unknown | Code::Unavailable),
             "{code}"
@@ -125,10 +126,10 @@ fn a_removed_manager_leads_nobody_who_was_off_meanwhile() {
     off.secret("after", b"value");
 }
 
-/// It has its certificate for weeks yet.
+/// The removed manager's certificate remains valid for weeks.
 // Cases 13, 47.
 #[test]
-fn a_removed_manager_commands_no_worker_that_was_off_meanwhile() {
+fn removed_manager_cannot_control_a_worker_that_was_offline() {
     let Some(nodes) = nodes::<3>() else { return };
     let mut managers = form(&nodes[..2]);
     let worker = &nodes[2];
@@ -137,29 +138,29 @@ fn a_removed_manager_commands_no_worker_that_was_off_meanwhile() {
     let worker_id = worker.coffer(&["info", "--format", "{{.Swarm.NodeID}}"]);
     let gone = &nodes[1];
     let (gone_id, disk) = (id(gone), credentials(gone));
-    wait_until("the worker knows both", || {
+    wait_until("the worker knows both managers", || {
         worker.coffer(&["status"]).code == Some(0) && leader(&[&nodes[0], gone]) < 2
     });
     daemon.end();
     demote(&nodes[0], &gone_id);
     managers.pop().expect("two").kill();
-    let addr = gone.address().expect("it has one");
+    let addr = gone.address().expect("the node has an address");
     let answers = [(SESSION, Vec::new())];
     let false_manager = Impostor::serve(&disk, addr, &answers);
     for _ in 0..4 {
-        // Which manager it calls first is chance.
+        // The worker picks its first manager at random.
         let daemon = worker.start();
-        wait_until("it has a session", || worker.coffer(&["status"]).code == Some(0));
+        wait_until("the worker has a session", || worker.coffer(&["status"]).code == Some(0));
         daemon.end();
     }
     let heard = false_manager.heard();
     assert!(heard.iter().all(|path| path == LIST), "{heard:?} {worker_id:?}");
 }
 
-/// Also with the root's key, which every manager's disk has.
+/// This includes the old root CA key, which is on every manager's disk.
 // Case C79.
 #[test]
-fn after_another_root_a_removed_managers_disk_lets_nobody_in() {
+fn removed_managers_disk_is_useless_after_root_rotation() {
     let Some(nodes) = nodes::<3>() else { return };
     let mut managers = form(&nodes[..2]);
     let _worker = nodes[2].start();
@@ -173,30 +174,30 @@ fn after_another_root_a_removed_managers_disk_lets_nobody_in() {
     managers.pop().expect("two").kill();
     wait_listed(&nodes[0], &gone_id, "Down");
     nodes[0].coffer(&["node", "rm", &gone_id]).said();
-    assert!(asks(&nodes[0]), "it is asked for until it is done");
+    assert!(asks(&nodes[0]), "status should recommend a rotation until one is done");
     assert_eq!(nodes[0].coffer(&["swarm", "ca", "--rotate", "-q"]).code, Some(0));
     assert!(!asks(&nodes[0]));
     let forged = stolen.manager(own.cluster.as_str(), own.node.as_str());
     for impostor in [&disk, &Impostor::with(&nodes[0], &forged)] {
-        // Not even a handshake.
-        let refused = impostor.call(&nodes[0], LIST, &Empty {}).expect_err("it is refused");
+        // Even the handshake fails.
+        let refused = impostor.call(&nodes[0], LIST, &Empty {}).expect_err("the call is rejected");
         assert_ne!(refused.code(), Code::PermissionDenied, "{refused}");
     }
-    assert!(nodes[2].coffer(&["status"]).code == Some(0), "the worker went along");
+    assert!(nodes[2].coffer(&["status"]).code == Some(0), "the worker should have followed the rotation");
 }
 
-/// The network is his, and his certificate is good.
+/// The attacker controls the network and has a valid certificate.
 // Case C47.
 #[test]
-fn a_joining_node_shows_its_token_to_the_manager_that_answered_first_and_to_nobody_else() {
+fn join_token_is_sent_only_to_the_first_manager() {
     let Some(nodes) = nodes::<3>() else { return };
     let mut managers = form(&nodes[..2]);
     let (gone, disk) = (&nodes[1], credentials(&nodes[1]));
     demote(&nodes[0], &id(gone));
     managers.pop().expect("two").kill();
-    let addr = gone.address().expect("it has one").to_owned();
+    let addr = gone.address().expect("the node has an address").to_owned();
     let false_manager = Impostor::serve(&disk, &addr, &[]);
-    let honest = nodes[0].address().expect("it has one").to_owned();
+    let honest = nodes[0].address().expect("the node has an address").to_owned();
     let count = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&count);
     let between = door(move |number| {
@@ -208,9 +209,9 @@ fn a_joining_node_shows_its_token_to_the_manager_that_answered_first_and_to_nobo
     let token = token(&nodes[0], "worker");
     let joined = nodes[2].coffer(&["swarm", "join", "--token", &token, &between]);
     assert_eq!(joined.code, Some(1), "{joined:?}");
-    assert!(joined.stderr.contains("with an unknown key"), "{joined:?}");
-    assert!(count.load(Ordering::SeqCst) > 1, "it was led to one manager only");
-    // It is asked whether its key is a newer one of the first manager's, and told nothing.
+    assert!(joined.stderr.contains("has an unknown key"), "{joined:?}");
+    assert!(count.load(Ordering::SeqCst) > 1, "the node was never routed to the second manager");
+    // The node only asks whether this is a newer key of the first manager. It reveals nothing.
     let heard = false_manager.heard();
     assert!(heard.iter().all(|path| path == LIST), "{heard:?}");
 }

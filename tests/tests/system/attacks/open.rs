@@ -1,4 +1,4 @@
-//! Connections that stand open while what the record says of their node changes.
+//! Tests connections that are open while their node's record changes.
 
 use std::time::{Duration, Instant};
 
@@ -16,21 +16,22 @@ use tokio_rustls::rustls::pki_types::ServerName;
 
 use super::settled;
 
-/// Within so long everything is closed, on every manager. Of two connections one may come late to this test on a busy machine.
+/// How quickly managers must close the connections. On a busy machine, the test may notice one of
+/// the two closes late.
 const CLOSED_WITHIN: Duration = Duration::from_secs(1);
 
-/// A connection with a node's certificate to each of these.
+/// Connects to each node in `to` with a node certificate.
 fn connected(runtime: &Runtime, own: &Credentials, to: &[&Node]) -> Vec<TlsStream<TcpStream>> {
-    let tls = Tls::new(own).expect("they can be used");
+    let tls = Tls::new(own).expect("the credentials are valid");
     let connect = async |node: &Node| {
-        let stream = TcpStream::connect(node.address().expect("it has one")).await.unwrap();
+        let stream = TcpStream::connect(node.address().expect("the node has an address")).await.unwrap();
         let name = ServerName::try_from(id(node)).unwrap();
         TlsConnector::from(tls.client()).connect(name, stream).await.unwrap()
     };
     to.iter().map(|node| runtime.block_on(connect(node))).collect()
 }
 
-/// A connection on the peer link from a manager to each of these.
+/// Opens a peer link from a manager to each node in `to`.
 fn linked(runtime: &Runtime, from: &Node, to: &[&Node]) -> Vec<TlsStream<TcpStream>> {
     let tls = Tls::new(&impostor::credentials(from)).unwrap();
     tls.use_peer_key(impostor::peer_keys(from).unwrap().current.expose()).unwrap();
@@ -42,11 +43,11 @@ fn linked(runtime: &Runtime, from: &Node, to: &[&Node]) -> Vec<TlsStream<TcpStre
     to.iter().map(|node| runtime.block_on(connect(node))).collect()
 }
 
-/// Waits until all are closed, and asserts that it was soon.
+/// Waits until all streams are closed, and asserts that this happened promptly.
 #[track_caller]
 fn closed(runtime: &Runtime, streams: &mut [TlsStream<TcpStream>], since: Instant) {
     let took = streams.iter_mut().map(|stream| {
-        assert!(is_closed(runtime, stream, PATIENCE), "it stays open");
+        assert!(is_closed(runtime, stream, PATIENCE), "the connection stayed open");
         since.elapsed()
     });
     let took: Vec<_> = took.collect();
@@ -54,7 +55,7 @@ fn closed(runtime: &Runtime, streams: &mut [TlsStream<TcpStream>], since: Instan
     assert!(took.iter().any(|took| *took < CLOSED_WITHIN), "closed after {took:?}");
 }
 
-/// Reads until the other side hangs up: whether that comes in time.
+/// Returns whether the peer closes the stream within the given time.
 fn is_closed(runtime: &Runtime, stream: &mut TlsStream<TcpStream>, within: Duration) -> bool {
     let hung_up = async {
         let mut bytes = [0; 1024];
@@ -65,7 +66,7 @@ fn is_closed(runtime: &Runtime, stream: &mut TlsStream<TcpStream>, within: Durat
 
 // Cases 14, 15, C26.
 #[test]
-fn open_connections_of_who_was_demoted_or_removed_are_closed_by_every_manager() {
+fn demotion_and_removal_close_connections_on_every_manager() {
     let Some(nodes) = nodes::<3>() else { return };
     let mut daemons = form(&nodes);
     settled(&nodes);
@@ -77,15 +78,15 @@ fn open_connections_of_who_was_demoted_or_removed_are_closed_by_every_manager() 
     nodes[0].coffer(&["node", "demote", &gone]).said();
     let demoted = Instant::now();
     closed(&runtime, &mut as_manager, demoted);
-    assert!(!is_closed(&runtime, &mut stays[0], Duration::from_millis(300)), "another node's");
-    // A worker's from here on.
+    assert!(!is_closed(&runtime, &mut stays[0], Duration::from_millis(300)), "another node's link was closed");
+    // From here on, the node connects as a worker.
     let mut as_worker = connected(&runtime, &impostor::credentials(&nodes[2]), &left);
     for stream in &mut as_worker {
-        assert!(!is_closed(&runtime, stream, Duration::from_millis(300)), "it may stay");
+        assert!(!is_closed(&runtime, stream, Duration::from_millis(300)), "the worker's connection was closed");
     }
-    daemons.pop().expect("three were started").kill();
+    daemons.pop().expect("three daemons were started").kill();
     wait_listed(left[0], &gone, "Down");
-    wait_until("it is removed", || left[0].coffer(&["node", "rm", &gone]).code == Some(0));
+    wait_until("the node is removed", || left[0].coffer(&["node", "rm", &gone]).code == Some(0));
     let removed = Instant::now();
     closed(&runtime, &mut as_worker, removed);
 }

@@ -1,4 +1,4 @@
-//! A leader whose own log does not read.
+//! Tests a leader that cannot read its own log.
 
 use std::fs::{self, File};
 use std::os::unix::fs::FileExt;
@@ -8,16 +8,16 @@ use coffer_tests::{Daemon, Node, wait_until};
 
 use super::{go_on, settled};
 
-/// Past what a manager keeps of the log in memory, several times over.
+/// Enough data to exceed a manager's in-memory log cache several times over.
 const SECRETS: usize = 12;
 const SECRET_BYTES: usize = 500_000;
 const BLOCK: u64 = 4096;
-/// How often it is tried to have one leader all the time.
+/// The number of attempts to get through the test without a leader change.
 const TRIES: usize = 3;
-/// From here to there every block is damaged: behind what the cluster's founding wrote, before the newest entries.
+/// The blocks to damage. They lie after the cluster's initial entries and before the newest ones.
 const DAMAGED: std::ops::Range<u64> = (1 << 20) / BLOCK..(4 << 20) / BLOCK;
 
-/// Changes a byte in each of many blocks of the log, under the daemon that writes it.
+/// Corrupts one byte in each of many log blocks while the daemon is running.
 fn damage(node: &Node) {
     for entry in fs::read_dir(node.state_dir().join("cluster/log")).unwrap().flatten() {
         let file = File::options().read(true).write(true).open(entry.path()).unwrap();
@@ -36,8 +36,8 @@ fn count(node: &Node) -> usize {
     node.coffer(&["secret", "ls", "-q"]).stdout.lines().count()
 }
 
-/// Whether the leader was asked for what it cannot read, and all went as it should. On a busy machine the office
-/// may go to somebody else meanwhile, who can.
+/// Makes the leader read its damaged log, and checks the outcome. Returns `false` if leadership
+/// moved to a healthy manager first, which can happen on a busy machine.
 fn asked_and_ended(nodes: &[Node; 3]) -> bool {
     let mut daemons: Vec<_> = form(nodes).into_iter().map(Some).collect();
     settled(nodes);
@@ -53,7 +53,7 @@ fn asked_and_ended(nodes: &[Node; 3]) -> bool {
     daemons[away] = Some(nodes[away].start());
     let damaged = daemons[lead].as_mut().unwrap();
     let mut has_ended = false;
-    wait_until("it ends, or somebody else leads", || {
+    wait_until("the leader exits or is replaced", || {
         has_ended = damaged.has_ended();
         has_ended || leader_of(&[&nodes[other]]).is_some()
     });
@@ -61,14 +61,14 @@ fn asked_and_ended(nodes: &[Node; 3]) -> bool {
     if !has_ended && !log.contains("Raft stopped unexpectedly") {
         return false;
     }
-    wait_until("it ends", || damaged.has_ended());
+    wait_until("the damaged manager exits", || damaged.has_ended());
     assert!(log.contains(": damaged") && !log.contains("panicked"), "{log}");
     for node in [&nodes[away], &nodes[other]] {
-        wait_until("nothing is lost", || count(node) == SECRETS);
+        wait_until("all secrets are present", || count(node) == SECRETS);
     }
-    // Nor does it come back with what it has.
+    // The damaged manager also refuses to restart.
     let refused = Daemon::try_start(&nodes[lead], nodes[lead].cofferd());
-    let refused = refused.err().expect("it does not start");
+    let refused = refused.err().expect("the daemon refuses to start");
     assert!(refused.log.contains("offset"), "{}", refused.log);
     daemons.remove(lead);
     let mut left: Vec<_> = daemons.iter_mut().flatten().collect();
@@ -76,16 +76,17 @@ fn asked_and_ended(nodes: &[Node; 3]) -> bool {
     true
 }
 
-/// What it cannot read it does not make up: it ends, somebody else leads, and nothing is lost.
+/// The leader must not send corrupt entries. It exits, another manager takes over, and nothing is
+/// lost.
 // Case 43.
 #[test]
-fn a_leader_that_cannot_read_its_log_sends_nothing_and_ends() {
+fn leader_with_unreadable_log_sends_nothing_and_exits() {
     for _ in 0..TRIES {
         let Some(nodes) = nodes::<3>() else { return };
         if asked_and_ended(&nodes) {
             return;
         }
-        println!("the leader went before it was asked");
+        println!("leadership changed before the damaged log was read");
     }
-    panic!("no leader stays for long enough, {TRIES} times");
+    panic!("leadership changed too early in all {TRIES} attempts");
 }

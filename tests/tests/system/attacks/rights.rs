@@ -1,4 +1,5 @@
-//! Members of the socket's group who would be root, and workers that say they are somebody else.
+//! Privilege escalation attempts by members of the socket's group, and by workers that claim
+//! another node's hostname.
 
 use std::io::{Read, Write};
 use std::os::unix::net::{UnixListener, UnixStream};
@@ -12,11 +13,11 @@ use coffer_tests::{Node, Operator, skipped, wait_until};
 fn assert_roots(operator: &Operator, args: &[&str]) {
     let run = operator.coffer(args);
     let is_refused = run.code == Some(1) && run.stderr.contains("only root may");
-    // Tokens and unlock keys begin so.
+    // Join tokens and unlock keys start with this prefix.
     assert!(is_refused && !run.stdout.contains("SWM"), "{args:?}: {run:?}");
 }
 
-/// What Docker's API answers.
+/// Sends a GET request to the Docker API and returns the raw response.
 fn docker(node: &Node, path: &str) -> String {
     let mut stream = UnixStream::connect(node.socket()).unwrap();
     let request = format!("GET {path} HTTP/1.1\r\nHost: d\r\nConnection: close\r\n\r\n");
@@ -27,9 +28,9 @@ fn docker(node: &Node, path: &str) -> String {
 }
 
 #[test]
-fn a_member_of_the_sockets_group_makes_no_manager_and_runs_nothing_as_root() {
+fn socket_group_member_cannot_escalate_to_manager_or_root() {
     if !is_root() {
-        return skipped("needs root, to be another user");
+        return skipped("needs root to act as another user");
     }
     let Some(nodes) = nodes::<3>() else { return };
     let (managers, worker) = nodes.split_at(2);
@@ -38,7 +39,7 @@ fn a_member_of_the_sockets_group_makes_no_manager_and_runs_nothing_as_root() {
     let [of_workers, of_managers] = ["worker", "manager"].map(|role| token(&managers[0], role));
     join(&worker[0], &managers[0], &of_workers).said();
     let worker = id(&worker[0]);
-    // By a manager that leads and by one that hands calls on.
+    // Try both the leader and a follower, which forwards calls.
     for node in managers {
         let operator = Operator::of(node);
         for args in [
@@ -65,22 +66,22 @@ fn a_member_of_the_sockets_group_makes_no_manager_and_runs_nothing_as_root() {
         assert!(swarm.contains("only root may see the managers' join token"), "{swarm}");
         assert!(!swarm.contains(&of_managers), "the managers' token is shown");
 
-        // All else goes on.
+        // Everything else is still allowed.
         assert_eq!(operator.coffer(&["swarm", "join-token", "-q", "worker"]).word(), of_workers);
         operator.coffer(&["node", "update", "--label-add", "rack=a", &worker]).said();
         operator.coffer(&["node", "update", "--availability", "pause", &worker]).said();
     }
-    assert_eq!(token(&managers[0], "manager"), of_managers, "nothing was changed");
+    assert_eq!(token(&managers[0], "manager"), of_managers, "the token should be unchanged");
     let role = managers[0].coffer(&["node", "inspect", "--format", "{{.Spec.Role}}", &worker]);
     assert_eq!(role.word(), "worker");
 }
 
 #[test]
-fn a_worker_gets_neither_a_secret_nor_a_role_by_what_it_calls_itself() {
+fn spoofed_hostname_gains_no_secret_or_role() {
     let Some(nodes) = nodes::<2>() else { return };
     let [manager, worker] = &nodes;
     let _daemons = [manager.start_cluster(), worker.start()];
-    // Both are on this machine, so the worker calls itself as the manager does.
+    // Both nodes run on this machine, so the worker reports the same hostname as the manager.
     join(worker, manager, &token(manager, "worker")).said();
     let (own, liar) = (id(manager), id(worker));
     let hostname =
@@ -100,7 +101,7 @@ fn a_worker_gets_neither_a_secret_nor_a_role_by_what_it_calls_itself() {
         ["--constraint", &constraint, "--", "sh", "-c", "cat /run/secrets/pw; echo; sleep 999"];
     manager.coffer(&[&create[..], &command].concat()).said();
     let cure = format!("coffer node confirm {liar}");
-    wait_until("its task says what to do", || docker(manager, "/v1.41/tasks").contains(&cure));
+    wait_until("the task shows the hint", || docker(manager, "/v1.41/tasks").contains(&cure));
     assert_eq!(manager.coffer(&["node", "ps", "-q", &liar]).said(), "");
     let said = manager.coffer(&["node", "confirm", &liar]).said();
     assert_eq!(said, format!("Node {liar} is confirmed as {hostname}.\n"));
@@ -108,9 +109,9 @@ fn a_worker_gets_neither_a_secret_nor_a_role_by_what_it_calls_itself() {
 }
 
 #[test]
-fn the_docker_engine_behind_a_manager_answers_to_root_alone() {
+fn only_root_can_reach_the_proxied_docker_engine() {
     if !is_root() {
-        return skipped("needs root, to be another user");
+        return skipped("needs root to act as another user");
     }
     let Some([node]) = nodes::<1>() else { return };
     let socket = node.scratch().path("docker.sock");
@@ -131,6 +132,6 @@ fn the_docker_engine_behind_a_manager_answers_to_root_alone() {
     {
         assert!(docker(&node, path).ends_with("engine"), "{path}");
         let said = operator.does(|node| docker(node, path));
-        assert!(said.contains("none is open to you here"), "{path}: {said}");
+        assert!(said.contains("none is available to you on this node"), "{path}: {said}");
     }
 }

@@ -1,4 +1,4 @@
-"""sslyze, which asks in HTTP/1 whether a certificate is needed: managers speak HTTP/2 alone, and hang up."""
+"""Runs sslyze. Its client certificate probe uses HTTP/1, which makes managers disconnect."""
 
 import sys
 

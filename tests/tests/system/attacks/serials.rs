@@ -1,4 +1,4 @@
-//! Serial numbers of certificates, over leaders that go and a cluster that comes back from a backup.
+//! Checks that certificate serial numbers stay unique across leader changes and a restore.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -10,11 +10,11 @@ use coffer_tests::{Node, wait_until};
 
 use super::settled;
 
-/// Throw-away keys of age, of this test alone.
+/// Throwaway age keys, used only by tests.
 const IDENTITY: &str = "AGE-SECRET-KEY-1QURSWPC8QURSWPC8QURSWPC8QURSWPC8QURSWPC8QURSWPC8QURSKMP32K";
 const RECIPIENT: &str = "age1zwlyl6h27gzv0lfntr7fcqrjrzqazap8sy5zylkxwneh7llf0dksu37mwt";
 
-/// What is inside a value of DER, and what stands behind it.
+/// Splits DER input into the first value's contents and the remaining bytes.
 fn opened(der: &[u8]) -> (&[u8], &[u8]) {
     let (start, length) = match der[1] {
         0x81 => (3, usize::from(der[2])),
@@ -24,22 +24,22 @@ fn opened(der: &[u8]) -> (&[u8], &[u8]) {
     (&der[start..start + length], &der[start + length..])
 }
 
-/// The serial numbers of a node's certificate and of what it was issued by.
+/// Returns the serial numbers of a node's certificate and of its issuer.
 fn serials(node: &Node) -> [Vec<u8>; 2] {
     let credentials = credentials(node);
     [&credentials.chain, &credentials.roots].map(|pem| {
-        let der = pem_to_der(pem).expect("it is PEM").remove(0);
+        let der = pem_to_der(pem).expect("the certificate is valid PEM").remove(0);
         let (version, rest) = opened(opened(opened(&der).0).0);
-        assert_eq!(version, [2, 1, 2], "a certificate of version 3");
-        assert_eq!(rest[0], 2, "a number");
+        assert_eq!(version, [2, 1, 2], "expected a version 3 certificate");
+        assert_eq!(rest[0], 2, "expected an INTEGER tag");
         opened(rest).0.to_vec()
     })
 }
 
-/// Two clusters go on from one state, and whoever counts on in it would give the same number twice.
+/// After a restore, two clusters continue from the same state, so a counter would issue duplicates.
 // Case 23.
 #[test]
-fn no_serial_number_comes_twice_over_leaders_and_a_restore() {
+fn serial_numbers_stay_unique_across_failover_and_restore() {
     let Some(nodes) = nodes::<6>() else { return };
     let [first, second, third, late, restored, later] = &nodes;
     let mut daemons: Vec<_> = form(&nodes[..3]).into_iter().map(Some).collect();
@@ -53,7 +53,7 @@ fn no_serial_number_comes_twice_over_leaders_and_a_restore() {
     let left = [&nodes[(old + 1) % 3], &nodes[(old + 2) % 3]];
     let _late = late.start();
     let by = left[leader(&left)];
-    wait_until("one more joins", || join(late, by, &token(by, "worker")).code == Some(0));
+    wait_until("another node joins", || join(late, by, &token(by, "worker")).code == Some(0));
     let _restored = restored.start();
     restored.coffer(&["backup", "restore", "-i", &key, &backup]).said();
     let _later = later.start();

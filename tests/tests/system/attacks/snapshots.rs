@@ -1,4 +1,4 @@
-//! Snapshots that no sound manager sends.
+//! Snapshots that a correct manager never sends.
 
 use std::collections::HashMap;
 use std::fs;
@@ -34,25 +34,25 @@ struct Member {
     addr: String,
 }
 
-/// The newest snapshot of a node.
+/// Reads a node's newest snapshot.
 fn newest(node: &Node) -> Vec<u8> {
     let folder = node.state_dir().join("cluster/snapshots");
-    let files = fs::read_dir(folder).expect("it is there").flatten().map(|entry| entry.path());
+    let files = fs::read_dir(folder).expect("the snapshot directory exists").flatten().map(|entry| entry.path());
     let newest = files.filter(|path| path.extension().is_some_and(|end| end == "snap")).max();
-    fs::read(newest.expect("there is one")).expect("it is there")
+    fs::read(newest.expect("a snapshot exists")).expect("the snapshot is readable")
 }
 
 fn drafts(node: &Node) -> usize {
     let folder = node.state_dir().join("cluster/snapshots");
-    let names = fs::read_dir(folder).expect("it is there").flatten();
+    let names = fs::read_dir(folder).expect("the snapshot directory exists").flatten();
     names.filter(|entry| entry.file_name().to_string_lossy().contains("incoming")).count()
 }
 
-/// A head that would make whoever takes it up forget all that he has.
+/// Builds a snapshot header that would replace the entire state of any manager that accepted it.
 fn head(impostor: &Impostor, nodes: &[Node]) -> SnapshotPiece {
     let owns = nodes.iter().map(coffer_tests::impostor::membership);
     let members = owns.zip(nodes).map(|(own, node)| {
-        let addr = node.address().expect("it has one").to_owned();
+        let addr = node.address().expect("the node has an address").to_owned();
         (own.raft_id, Member { node_id: own.node.to_string(), addr })
     });
     let members: HashMap<_, _> = members.collect();
@@ -71,15 +71,16 @@ fn bytes(part: &[u8]) -> SnapshotPiece {
     SnapshotPiece { head: None, bytes: Some(part.to_vec()) }
 }
 
-/// Of another cluster, of this one in another order, short, changed, longer, without its head, with two.
+/// Sends snapshots that are foreign, reordered, truncated, modified or extended, or that have no
+/// header or two.
 // Cases 41, 42.
 #[test]
-fn snapshots_that_are_foreign_or_not_whole_are_refused_and_nobody_stops() {
+fn foreign_or_damaged_snapshots_are_rejected_safely() {
     let Some(nodes) = nodes::<3>() else { return };
     let Some(foreign) = Node::for_test() else { return };
     let mut daemons = form(&nodes);
     settled(&nodes);
-    // Each writes a snapshot after it.
+    // Each manager writes a snapshot after a key rotation.
     nodes[0].coffer_reading(&["config", "create", "before", "-"], b"value").said();
     nodes[0].coffer(&["swarm", "rotate-keys"]).said();
     let foreign_daemon = foreign.start_cluster();
@@ -87,20 +88,20 @@ fn snapshots_that_are_foreign_or_not_whole_are_refused_and_nobody_stops() {
     let (own, foreign) = (newest(&nodes[2]), newest(&foreign));
     drop(foreign_daemon);
     let impostor = Impostor::of(&nodes[2]);
-    daemons.pop().expect("three were started").kill();
+    daemons.pop().expect("three daemons were started").kill();
     let head = head(&impostor, &nodes);
     let half = own.len() / 2;
     let mut changed = own.clone();
     changed[half] ^= 1;
     let sent: [(&str, Vec<SnapshotPiece>); 8] = [
-        ("of another cluster", vec![head.clone(), bytes(&foreign)]),
-        ("of another place in the log", vec![head.clone(), bytes(&own)]),
-        ("in another order", vec![head.clone(), bytes(&own[half..]), bytes(&own[..half])]),
+        ("from another cluster", vec![head.clone(), bytes(&foreign)]),
+        ("from another log position", vec![head.clone(), bytes(&own)]),
+        ("reordered", vec![head.clone(), bytes(&own[half..]), bytes(&own[..half])]),
         ("short", vec![head.clone(), bytes(&own[..half])]),
         ("changed", vec![head.clone(), bytes(&changed)]),
         ("longer", vec![head.clone(), bytes(&own), bytes(b"more")]),
-        ("without a head", vec![bytes(&own)]),
-        ("with two", vec![head.clone(), bytes(&own[..half]), head.clone(), bytes(&own[half..])]),
+        ("without a header", vec![bytes(&own)]),
+        ("with two headers", vec![head.clone(), bytes(&own[..half]), head.clone(), bytes(&own[half..])]),
     ];
     for (what, pieces) in sent {
         for node in &nodes[..2] {
@@ -114,7 +115,7 @@ fn snapshots_that_are_foreign_or_not_whole_are_refused_and_nobody_stops() {
         }
         let mut running: Vec<_> = daemons.iter_mut().collect();
         go_on(&[&nodes[0], &nodes[1]], &mut running, "after");
-        assert_eq!(drafts(&nodes[0]) + drafts(&nodes[1]), 0, "{what}: it is not kept");
+        assert_eq!(drafts(&nodes[0]) + drafts(&nodes[1]), 0, "{what}: the partial snapshot should be deleted");
     }
     let mut running: Vec<_> = daemons.iter_mut().collect();
     go_on(&[&nodes[0], &nodes[1]], &mut running, "before");

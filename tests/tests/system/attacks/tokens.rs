@@ -1,4 +1,4 @@
-//! Join tokens that end: what they let in, and what whoever shows one is told.
+//! Tests limited join tokens: which nodes they admit, and what error a rejected caller sees.
 
 use std::collections::BTreeSet;
 use std::thread;
@@ -14,7 +14,7 @@ use super::settled;
 
 const ISSUE: &str = "/docker.swarmkit.v1.NodeCA/IssueNodeCertificate";
 const NO_TOKEN: &str = "A valid join token is necessary to join this cluster";
-/// Uses of the token that everybody wants at one time, and those who want it.
+/// The token's use limit. `KEYS` nodes compete for these uses at the same time.
 const USES: usize = 5;
 const KEYS: usize = 12;
 
@@ -24,7 +24,7 @@ struct IssueRequest {
     csr: Vec<u8>,
     #[prost(string, tag = "3")]
     token: String,
-    /// Of a node that runs `cofferd`.
+    /// Set by nodes that run `cofferd`.
     #[prost(uint32, tag = "1000")]
     coffer_level: u32,
 }
@@ -35,14 +35,15 @@ struct IssueResponse {
     node_id: String,
 }
 
-/// A request for a certificate over a new key.
+/// Generates a certificate signing request for a new key.
 pub(super) fn request() -> Vec<u8> {
     let random = coffer_os::entropy::source();
     let document = KeyDocument::generate(&random).unwrap();
     csr::make(&SigningKey::parse(document.expose(), &random).unwrap()).unwrap().into_bytes()
 }
 
-/// Asks a manager for a node of that key. The caller's own certificate means nothing then.
+/// Requests a node certificate from a manager and returns the node ID. With a token, the caller's
+/// own certificate is ignored.
 pub(super) fn ask(
     by: &Impostor,
     manager: &Node,
@@ -51,7 +52,7 @@ pub(super) fn ask(
 ) -> Result<String, Status> {
     let asked = IssueRequest { csr: csr.to_vec(), token: token.to_owned(), coffer_level: 1 };
     let answer = by.call(manager, ISSUE, &asked)?;
-    Ok(IssueResponse::decode(&answer[..]).expect("it reads").node_id)
+    Ok(IssueResponse::decode(&answer[..]).expect("the response decodes").node_id)
 }
 
 fn create(node: &Node, more: &[&str]) -> String {
@@ -68,10 +69,10 @@ fn assert_no_token(answer: Result<String, Status>, why: &str) {
     assert_eq!((refused.code(), refused.message()), (Code::InvalidArgument, NO_TOKEN), "{why}");
 }
 
-/// Each key asks both managers at one time, as a node does whose first answer is late.
+/// Each key is submitted to both managers at once, as happens when a node's first response is late.
 // Cases C49, C50.
 #[test]
-fn a_token_lets_in_as_often_as_was_said_however_it_is_asked() {
+fn token_use_limit_holds_under_concurrent_requests() {
     let Some(nodes) = nodes::<2>() else { return };
     let _daemons = form(&nodes);
     settled(&nodes);
@@ -88,14 +89,14 @@ fn a_token_lets_in_as_often_as_was_said_however_it_is_asked() {
     let by = Impostor::of(&nodes[1]);
     let mut let_in = BTreeSet::new();
     for (csr, answers) in keys.iter().zip(answers.chunks(2)) {
-        // The same again, long after the last use.
+        // Repeat the request after the token is used up.
         let again = ask(&by, &nodes[0], csr, &token);
         let Ok(id) = &again else {
             assert_no_token(again, "one too many");
             continue;
         };
         for answer in answers {
-            assert_eq!(answer.as_ref().ok(), Some(id), "one key is one node: {answer:?}");
+            assert_eq!(answer.as_ref().ok(), Some(id), "one key should map to one node: {answer:?}");
         }
         assert!(let_in.insert(id.clone()), "one node for each key");
     }
@@ -107,7 +108,7 @@ fn a_token_lets_in_as_often_as_was_said_however_it_is_asked() {
 
 // Cases 20, C44.
 #[test]
-fn whoever_shows_a_token_that_ended_hears_what_a_stranger_hears() {
+fn expired_and_revoked_tokens_fail_like_unknown_ones() {
     let Some(nodes) = nodes::<1>() else { return };
     let [node] = &nodes;
     let daemon = node.start_cluster();
@@ -121,31 +122,32 @@ fn whoever_shows_a_token_that_ended_hears_what_a_stranger_hears() {
     shown(&lasting[..lasting.len() - 1], "cut");
 
     let short = create(node, &["--ttl", "1s"]);
-    wait_until("it ends", || listed(node, "{{.Status}}") == "expired");
+    wait_until("the token expires", || listed(node, "{{.Status}}") == "expired");
     shown(&short, "expired");
     let revoked = create(node, &["--ttl", "0"]);
     let csr = request();
-    let first = ask(&by, node, &csr, &revoked).expect("it is good");
+    let first = ask(&by, node, &csr, &revoked).expect("the token is valid");
     let format = "{{.ID}} {{.Status}}";
     let good =
         listed(node, format).lines().find_map(|line| line.strip_suffix(" good").map(str::to_owned));
-    node.coffer(&["swarm", "join-token", "revoke", &good.expect("it is listed")]).said();
+    node.coffer(&["swarm", "join-token", "revoke", &good.expect("the token is listed")]).said();
     shown(&revoked, "revoked");
-    assert_no_token(ask(&by, node, &csr, &revoked), "revoked, for whom it let in, too");
-    assert!(node.coffer(&["node", "ls", "-q"]).said().contains(&first), "who stays");
+    assert_no_token(ask(&by, node, &csr, &revoked), "revoked, even for a node that it admitted");
+    assert!(node.coffer(&["node", "ls", "-q"]).said().contains(&first), "the admitted node should remain");
     let log = daemon.log();
     for why in ["is expired", "is revoked"] {
-        assert!(log.contains(why), "the operator is told: {log}");
+        assert!(log.contains(why), "the log should give the reason: {log}");
     }
     for text in [&short, &revoked] {
         assert!(!log.contains(text.rsplit('-').next().unwrap()), "{log}");
     }
 }
 
-/// Whoever led can sign, and nobody believes it before the others have it on their disks.
+/// A leader without a majority can still sign, but the certificate is not trusted until the other
+/// managers have stored it.
 // Cases C19, C20.
 #[test]
-fn without_a_majority_no_certificate_is_given_out() {
+fn no_certificate_is_issued_without_a_majority() {
     let Some(nodes) = nodes::<3>() else { return };
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
     settled(&nodes);
@@ -154,15 +156,15 @@ fn without_a_majority_no_certificate_is_given_out() {
     let (by, csr) = (Impostor::of(&nodes[led]), request());
     let others = [(led + 1) % 3, (led + 2) % 3];
     for other in others {
-        daemons[other].take().expect("it was started").kill();
+        daemons[other].take().expect("the daemon is running").kill();
     }
-    let refused = ask(&by, &nodes[led], &csr, &token).expect_err("nobody else has it");
+    let refused = ask(&by, &nodes[led], &csr, &token).expect_err("the certificate cannot be replicated");
     let codes = [Code::Unavailable, Code::DeadlineExceeded];
     assert!(codes.contains(&refused.code()), "{refused:?}");
     let known = nodes[led].coffer(&["node", "ls", "-q", "--stale"]).said();
-    assert_eq!(known.lines().count(), 3, "and no record of it");
+    assert_eq!(known.lines().count(), 3, "no node record should be created");
     let _again = others.map(|other| nodes[other].start());
-    wait_until("it is given out", || ask(&by, &nodes[led], &csr, &token).is_ok());
+    wait_until("the certificate is issued", || ask(&by, &nodes[led], &csr, &token).is_ok());
     let known = nodes[led].coffer(&["node", "ls", "-q"]).said();
-    assert_eq!(known.lines().count(), 4, "once, however often it was asked for");
+    assert_eq!(known.lines().count(), 4, "retries should create only one node");
 }

@@ -6,7 +6,7 @@ use coffer_tests::{Node, wait_until};
 use super::{IDENTITY, file, save, text};
 use crate::lock::run_unread;
 
-/// The unlock key in what a command showed.
+/// Extracts the unlock key from a command's output.
 #[track_caller]
 fn key_in(said: &str) -> String {
     let key = said.split_whitespace().find(|word| word.starts_with("SWMKEY-1-"));
@@ -18,7 +18,7 @@ fn unlock(node: &Node, key: &str) -> coffer_tests::Run {
 }
 
 #[test]
-fn a_restored_cluster_has_an_unlock_key_of_its_own() {
+fn restored_cluster_gets_a_new_unlock_key() {
     let (Some(old), Some(new)) = (Node::for_test(), Node::for_test()) else { return };
     let daemon = old.start_cluster();
     old.secret("pw", b"behind a lock");
@@ -29,14 +29,14 @@ fn a_restored_cluster_has_an_unlock_key_of_its_own() {
 
     let other = new.start();
     let said = new.coffer(&["backup", "restore", "-i", &key, &backup]).said();
-    assert!(said.contains("The unlock key is new as well."), "{said}");
+    assert!(said.contains("The unlock key has also been rotated."), "{said}");
     let after = key_in(&said);
     assert_ne!(after, before);
     assert_eq!(new.coffer(&["swarm", "unlock-key", "-q"]).said().trim(), after);
     other.end();
 
     let other = new.start();
-    assert_eq!(unlock(&new, &before).code, Some(1), "who knew the old one opens nothing");
+    assert_eq!(unlock(&new, &before).code, Some(1), "the old unlock key should be rejected");
     wait_until("the pause after a wrong key is over", || unlock(&new, &after).code == Some(0));
     assert!(new.coffer(&["secret", "ls", "-q"]).said().lines().count() == 1);
     other.end();

@@ -1,4 +1,5 @@
-//! Backups that are made by themselves: who makes them, what is kept, and what is said when they fail.
+//! Tests scheduled backups: which manager takes them, how many are kept, and how failures are
+//! reported.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -17,7 +18,7 @@ fn backups(node: &Node) -> Value {
     status(node).map_or(Value::Null, |status| status["Backups"].clone())
 }
 
-/// Names of the backups in a directory, oldest first.
+/// Returns the names of the backups in a directory, oldest first.
 fn files(dir: &Path) -> Vec<String> {
     let entries = fs::read_dir(dir).map(|all| all.flatten().collect::<Vec<_>>());
     let names = entries.unwrap_or_default().into_iter();
@@ -34,7 +35,7 @@ fn warned(node: &Node, text: &str) -> bool {
 }
 
 #[test]
-fn a_cluster_of_a_day_without_any_is_warned_of() {
+fn missing_backup_schedule_warns_after_a_day() {
     let Some(node) = Node::for_test() else { return };
     let Some(environment) = faketime::environment(&node) else {
         return skipped("needs libfaketime");
@@ -43,17 +44,17 @@ fn a_cluster_of_a_day_without_any_is_warned_of() {
     let _daemon = node.start_cluster();
     assert!(!warned(&node, "no backups are scheduled"));
     faketime::step(&node, 86_400);
-    wait_until("it is warned of", || warned(&node, "no backups are scheduled"));
+    wait_until("the warning appears", || warned(&node, "no backups are scheduled"));
     let status = node.coffer(&["status"]);
-    assert_eq!(status.code, Some(0), "it is healthy all the same: {status:?}");
+    assert_eq!(status.code, Some(0), "the cluster should still be healthy: {status:?}");
     let dir = node.scratch().path("backups");
     let at = ["--backup-dir", dir.to_str().unwrap()];
     node.coffer(&[&UPDATE[..], &at[..]].concat()).said();
-    wait_until("it is not any more", || !warned(&node, "no backups are scheduled"));
+    wait_until("the warning clears", || !warned(&node, "no backups are scheduled"));
 }
 
 #[test]
-fn a_follower_makes_them_and_the_newest_are_kept() {
+fn follower_takes_backups_and_keeps_the_newest() {
     let Some(nodes) = nodes::<2>() else { return };
     let _daemons = form(&nodes);
     let dir = nodes[0].scratch().path("backups");
@@ -62,24 +63,24 @@ fn a_follower_makes_them_and_the_newest_are_kept() {
     let kept = ["--backup-keep", "2", "--backup-dir", at];
     nodes[1].coffer(&[&UPDATE[..], &kept[..]].concat()).said();
     let leads = leader(&[&nodes[0], &nodes[1]]);
-    let made = wait_for("one was made", || {
+    let made = wait_for("a backup is verified", || {
         let backups = backups(&nodes[0]);
         (backups["LastVerifiedAt"].as_i64()? > 0).then_some(backups)
     });
     assert_eq!(text(&made, "LastVerifiedNodeID"), id(&nodes[1 - leads]), "{made}");
     assert_eq!((&made["EverySecs"], &made["Keep"]), (&2.into(), &2.into()), "{made}");
-    let first = files(&dir).first().cloned().expect("it is there");
-    wait_until("it went when others came", || {
+    let first = files(&dir).first().cloned().expect("a backup exists");
+    wait_until("the oldest backup is pruned", || {
         let files = files(&dir);
         files.len() <= 3 && !files.contains(&first)
     });
     nodes[0].coffer(&["swarm", "update", "--backup-every", "0"]).said();
-    wait_until("nobody makes any", || backups(&nodes[1])["EverySecs"] == 0);
-    wait_until("two are left, and no draft", || {
+    wait_until("the schedule is disabled", || backups(&nodes[1])["EverySecs"] == 0);
+    wait_until("two backups and no partial file remain", || {
         let all = fs::read_dir(&dir).unwrap().count();
         all == 2 && files(&dir).len() == 2
     });
-    // Each is a backup like any other, of mode 0600, and opens with the recipient's key alone.
+    // Each file is an ordinary backup with mode 0600, and only the recipient's key opens it.
     let newest = dir.join(files(&dir).last().unwrap());
     assert_eq!(fs::metadata(&newest).unwrap().permissions().mode() & 0o777, 0o600);
     let (key, other) = (
@@ -95,7 +96,7 @@ fn a_follower_makes_them_and_the_newest_are_kept() {
 }
 
 #[test]
-fn a_failure_is_told_and_the_next_try_mends_it() {
+fn failed_backup_is_reported_and_retried() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     let dir = node.scratch().path("backups");
@@ -103,37 +104,37 @@ fn a_failure_is_told_and_the_next_try_mends_it() {
     fs::set_permissions(&dir, fs::Permissions::from_mode(0o777)).unwrap();
     let at = dir.to_str().unwrap();
     node.coffer(&[&UPDATE[..], &["--backup-dir", at]].concat()).said();
-    wait_until("the failure is told", || warned(&node, "the last backup failed"));
+    wait_until("the failure is reported", || warned(&node, "the last backup failed"));
     let failed = backups(&node);
     assert!(text(&failed, "Failure").contains("chmod go-w"), "{failed}");
     assert!(failed["FailedInARow"].as_u64() >= Some(1), "{failed}");
-    assert!(files(&dir).is_empty(), "nothing is there that is no backup");
+    assert!(files(&dir).is_empty(), "a failed backup should leave no file");
     fs::set_permissions(&dir, fs::Permissions::from_mode(0o700)).unwrap();
-    wait_until("it is made", || backups(&node)["LastVerifiedAt"].as_i64() > Some(0));
-    wait_until("nothing is said any more", || !warned(&node, "the last backup failed"));
-    // A restart does not forget it.
+    wait_until("a backup succeeds", || backups(&node)["LastVerifiedAt"].as_i64() > Some(0));
+    wait_until("the warning clears", || !warned(&node, "the last backup failed"));
+    // The schedule survives a restart.
     let before = backups(&node)["LastVerifiedIndex"].as_u64();
     daemon.end();
     let daemon = node.start();
-    wait_until("the next is made", || backups(&node)["LastVerifiedIndex"].as_u64() > before);
+    wait_until("the next backup is taken", || backups(&node)["LastVerifiedIndex"].as_u64() > before);
     daemon.end();
 }
 
 #[test]
-fn a_schedule_that_makes_no_sense_changes_nothing() {
+fn invalid_backup_schedule_is_rejected() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     for (args, expected) in [
-        (&["--backup-keep", "3"][..], "say how often, with --backup-every"),
-        (&["--backup-every", "6h"], "Name one: --backup-recipient"),
+        (&["--backup-keep", "3"][..], "set an interval with --backup-every"),
+        (&["--backup-every", "6h"], "Specify each with --backup-recipient"),
         (&["--backup-every", "6h", "--backup-recipient", RECIPIENT], "must be an absolute path"),
         (
             &["--backup-every", "6h", "--backup-recipient", "age1no", "--backup-dir", "/b"],
-            "recipient 1 is no public key of age",
+            "recipient 1 is not an age public key",
         ),
         (
             &["--backup-every", "1s", "--backup-recipient", RECIPIENT, "--backup-dir", "/b"],
-            "a backup every 1 s is refused",
+            "invalid backup interval of 1 s",
         ),
     ] {
         let run = node.coffer(&[&["swarm", "update"], args].concat());

@@ -1,4 +1,4 @@
-//! A daemon that is not there, is not one, or must not start.
+//! Tests errors for a missing daemon, an invalid socket, and a daemon that must refuse to start.
 
 use std::fs;
 use std::net::TcpListener;
@@ -11,23 +11,23 @@ use coffer_tests::{Daemon, Node, Run, binaries, skipped};
 
 use crate::bad_input::SOMEBODY;
 
-/// How a start ends that must be refused: at once, with an error in the log.
+/// Asserts that the daemon exits during startup with `text` in its error log.
 #[track_caller]
 fn refused(node: &Node, command: Command, text: &str) {
     match Daemon::try_start(node, command) {
-        Ok(daemon) => panic!("it started:\n{}", daemon.log()),
+        Ok(daemon) => panic!("the daemon started unexpectedly:\n{}", daemon.log()),
         Err(ended) => {
             assert_eq!(ended.status.code(), Some(1), "{}", ended.log);
             assert!(ended.log.contains("ERROR"), "{}", ended.log);
-            assert!(ended.log.contains(text), "not \"{text}\" but: {}", ended.log);
+            assert!(ended.log.contains(text), "expected \"{text}\", got: {}", ended.log);
         }
     }
 }
 
 #[test]
-fn a_daemon_that_is_gone_is_named_with_what_to_do() {
+fn unreachable_daemon_error_includes_socket_and_hint() {
     let Some(node) = Node::for_test() else { return };
-    let start = "is it running? start it with 'systemctl start coffer' or 'cofferd', or try 'coffer dev'; for a cluster elsewhere, see 'coffer login --help'";
+    let start = "is it running? Start it with 'systemctl start coffer' or 'cofferd', or try 'coffer dev'. For a remote cluster, see 'coffer login --help'";
     let said = |reason: &str, advice: &str| {
         format!("cannot reach cofferd at unix://{}: {reason}; {advice}", node.socket().display())
     };
@@ -36,7 +36,7 @@ fn a_daemon_that_is_gone_is_named_with_what_to_do() {
     node.coffer(&["secret", "ls"]).refused(&said("connection refused", start));
     fs::remove_file(node.socket()).unwrap();
     fs::write(node.socket(), "").unwrap();
-    let elsewhere = "give the path of cofferd's socket with -H";
+    let elsewhere = "pass the path to cofferd's socket with -H";
     node.coffer(&["secret", "ls"]).refused(&said("it is not a socket", elsewhere));
     fs::remove_file(node.socket()).unwrap();
     node.start().end();
@@ -45,18 +45,18 @@ fn a_daemon_that_is_gone_is_named_with_what_to_do() {
 
 // Case 36.
 #[test]
-fn a_state_directory_that_others_can_read_is_refused() {
+fn state_directory_accessible_to_others_is_rejected() {
     let Some(node) = Node::for_test() else { return };
     fs::create_dir(node.state_dir()).unwrap();
     for mode in [0o755, 0o750, 0o701, 0o720] {
         fs::set_permissions(node.state_dir(), PermissionsExt::from_mode(mode)).unwrap();
         let path = node.state_dir().display().to_string();
         let text = format!(
-            "{path} can be read or written by others (mode {mode:04o}); close it with: chmod 0700 {path}"
+            "{path} can be read or written by others (mode {mode:04o}); fix it with: chmod 0700 {path}"
         );
         refused(&node, node.cofferd(), &text);
         let found = fs::metadata(node.state_dir()).unwrap().permissions().mode();
-        assert_eq!(found & 0o7777, mode, "it is left as it was");
+        assert_eq!(found & 0o7777, mode, "the mode should be unchanged");
         assert_eq!(fs::read_dir(node.state_dir()).unwrap().count(), 0);
     }
     assert!(!node.run_dir().exists());
@@ -64,7 +64,7 @@ fn a_state_directory_that_others_can_read_is_refused() {
 
 // Case 36.
 #[test]
-fn a_key_file_that_others_could_read_is_refused() {
+fn key_file_readable_by_others_is_rejected() {
     let Some(node) = Node::for_test() else { return };
     node.start_cluster().end();
     let cluster = node.state_dir().join("cluster");
@@ -73,8 +73,7 @@ fn a_key_file_that_others_could_read_is_refused() {
         for mode in [0o644, 0o640, 0o606] {
             fs::set_permissions(&path, PermissionsExt::from_mode(mode)).unwrap();
             let text = format!(
-                "{path} can be read or written by others (mode {mode:04o}): who could read it may have \
-                 what it protects. Close it with: chmod 0600 {path}",
+                "{path} can be read or written by others (mode {mode:04o}), so the secrets that it protects may have been exposed. Fix it with: chmod 0600 {path}",
                 path = path.display()
             );
             refused(&node, node.cofferd(), &text);
@@ -83,40 +82,40 @@ fn a_key_file_that_others_could_read_is_refused() {
         let elsewhere = node.scratch().path(name);
         fs::rename(&path, &elsewhere).unwrap();
         std::os::unix::fs::symlink(&elsewhere, &path).unwrap();
-        refused(&node, node.cofferd(), &format!("{} is not a plain file", path.display()));
+        refused(&node, node.cofferd(), &format!("{} is not a regular file", path.display()));
         fs::rename(&elsewhere, &path).unwrap();
     }
     node.start().end();
 }
 
 #[test]
-fn a_state_directory_that_is_none_is_refused() {
+fn state_path_must_be_a_directory() {
     let Some(node) = Node::for_test() else { return };
     let path = node.scratch().file("state", b"text").display().to_string();
-    let text = format!("{path} is not a directory; give another one with --state-dir");
+    let text = format!("{path} is not a directory; choose another one with --state-dir");
     refused(&node, node.cofferd(), &text);
     assert_eq!(fs::read(&path).unwrap(), b"text");
 }
 
 #[test]
-fn a_state_directory_that_another_daemon_holds_is_refused() {
+fn state_directory_locked_by_another_daemon_is_rejected() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     node.secret("pw", b"value");
     let path = node.state_dir().display().to_string();
     let text = format!("{path} is held by another cofferd (process {})", daemon.pid());
     refused(&node, node.cofferd(), &text);
-    // The one that holds it has not noticed.
+    // The running daemon is unaffected.
     assert_eq!(node.coffer(&["secret", "ls", "--format", "{{.Name}}"]).said(), "pw\n");
     daemon.end();
 }
 
-/// As on a host that is a manager of a Docker Swarm already.
+/// This happens on a host that is already a Docker Swarm manager.
 #[test]
-fn a_port_that_is_taken_is_told_with_who_has_it_and_another_one() {
+fn port_conflict_names_the_process_and_suggests_a_fix() {
     let Some(node) = Node::for_test().map(Node::with_address) else { return };
-    let address = node.address().expect("it has one").to_owned();
-    // Only root sees whose a socket is.
+    let address = node.address().expect("the node has an address").to_owned();
+    // Only root can see which process owns a socket.
     let holder =
         if is_root() { format!("(process {})", std::process::id()) } else { String::new() };
     let taken = TcpListener::bind(&address).unwrap();
@@ -133,22 +132,22 @@ fn a_port_that_is_taken_is_told_with_who_has_it_and_another_one() {
 }
 
 #[test]
-fn a_state_directory_of_another_user_is_refused() {
+fn state_directory_owned_by_another_user_is_rejected() {
     if !is_root() {
-        return skipped("needs root, to give a directory away");
+        return skipped("needs root to change a directory's owner");
     }
     let Some(node) = Node::for_test() else { return };
     fs::create_dir(node.state_dir()).unwrap();
     fs::set_permissions(node.state_dir(), PermissionsExt::from_mode(0o700)).unwrap();
     std::os::unix::fs::chown(node.state_dir(), Some(SOMEBODY), None).unwrap();
     let path = node.state_dir().display().to_string();
-    let text = format!("{path} belongs to user {SOMEBODY}, this daemon runs as user 0");
+    let text = format!("{path} belongs to user {SOMEBODY}, but this daemon runs as user 0");
     refused(&node, node.cofferd(), &text);
 }
 
-/// As somebody, or as ourselves if we are nobody special.
+/// Runs as an unprivileged user, or as the current user if that is not root.
 #[test]
-fn without_root_the_daemon_says_how_to_start_it() {
+fn unprivileged_daemon_suggests_rootless_mode() {
     let scratch = coffer_tests::Scratch::new();
     let (_, cofferd) = binaries::installed(&scratch);
     let mut command = coffer_tests::node::clean(&cofferd);
@@ -159,12 +158,12 @@ fn without_root_the_daemon_says_how_to_start_it() {
     command.arg("--state-dir").arg(&state).arg("--run-dir").arg(&run);
     let Run { code, stdout, stderr } = Run::of(&mut command, b"");
     assert_eq!((code, stdout.as_str()), (Some(1), ""), "{stderr}");
-    assert!(stderr.contains("cofferd must be root, or be started with --rootless"), "{stderr}");
+    assert!(stderr.contains("cofferd must run as root or be started with --rootless"), "{stderr}");
     assert!(!state.exists() && !run.exists());
 }
 
 #[test]
-fn a_command_line_that_does_not_parse_ends_with_125() {
+fn invalid_command_line_exits_with_125() {
     for (args, text) in [
         (&["--bogus"][..], "unexpected argument '--bogus'"),
         (&["bogus"], "unexpected argument 'bogus'"),
@@ -191,7 +190,7 @@ fn a_command_line_that_does_not_parse_ends_with_125() {
 }
 
 #[test]
-fn a_bad_value_in_the_environment_ends_with_125_as_a_flag_does() {
+fn invalid_environment_variable_exits_with_125() {
     let mut command = coffer_tests::node::clean(&binaries::cofferd());
     let run = Run::of(command.env("COFFERD_LOG_LEVEL", "loud"), b"");
     assert_eq!(run.code, Some(125), "{run:?}");

@@ -1,4 +1,4 @@
-//! Links in the way of a task's files: the host's `/run` does not decide where secrets go.
+//! Checks that symlinks in the host's `/run` cannot redirect a task's secrets.
 
 use std::fs;
 use std::path::Path;
@@ -7,7 +7,7 @@ use std::process::Command;
 use coffer_tests::node::{clean, is_root};
 use coffer_tests::{Daemon, Node, skipped};
 
-/// The same command in a mount namespace of its own, where `/run` is laid out by a script first.
+/// Wraps a command in a new mount namespace, where the `layout` script first populates `/run`.
 fn on_another_host(layout: &str, command: &Command) -> Command {
     let mut unshare = clean(Path::new("unshare"));
     let script = format!("set -e; mount -t tmpfs tmpfs /run; {layout}; exec \"$0\" \"$@\"");
@@ -18,9 +18,9 @@ fn on_another_host(layout: &str, command: &Command) -> Command {
 
 // Case 4.
 #[test]
-fn a_link_in_the_way_of_the_secrets_leads_nowhere() {
+fn host_symlinks_do_not_redirect_secrets() {
     if !is_root() {
-        return skipped("needs root, to lay out another /run");
+        return skipped("needs root to mount a different /run");
     }
     let Some(node) = Node::for_test() else { return };
     let victim = node.scratch().path("victim");

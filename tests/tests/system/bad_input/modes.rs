@@ -1,4 +1,4 @@
-//! Whatever the umask of whoever starts the daemon: what it makes is closed to others.
+//! Checks that the daemon's files are private regardless of the umask it inherits.
 
 use std::fs;
 use std::os::unix::fs::{FileTypeExt, PermissionsExt};
@@ -9,13 +9,13 @@ use coffer_tests::{Daemon, Node};
 
 // Case 36.
 #[test]
-fn files_are_closed_under_an_open_umask() {
+fn files_are_private_with_a_permissive_umask() {
     files_are_closed_under("000");
 }
 
 // Case 36.
 #[test]
-fn files_are_closed_under_a_narrow_umask() {
+fn files_are_private_with_a_restrictive_umask() {
     files_are_closed_under("077");
 }
 
@@ -33,7 +33,7 @@ fn files_are_closed_under(umask: &str) {
     daemon.end();
 }
 
-/// The same command, started by a shell that has set its umask.
+/// Wraps a command in a shell that sets the umask.
 fn under_umask(umask: &str, command: &Command) -> Command {
     let mut shell = coffer_tests::node::clean(Path::new("sh"));
     shell.args(["-c", &format!("umask {umask}; exec \"$0\" \"$@\"")]);
@@ -49,7 +49,7 @@ fn all_is_closed(node: &Node) {
         let mode = found.permissions().mode() & 0o7777;
         let kind = found.file_type();
         let allowed: &[u32] = match () {
-            // Where there is a group `coffer`, it may pass to the socket.
+            // If the group `coffer` exists, it may traverse this directory to reach the socket.
             () if path == node.run_dir() => &[0o700, 0o710],
             () if kind.is_dir() => &[0o700],
             () if kind.is_socket() => &[0o600, 0o660],

@@ -1,4 +1,4 @@
-//! The same for what comes later: rotated values, values that were refused, tokens, keys.
+//! Leak checks for rotated values, rejected values, tokens and keys.
 
 use std::sync::atomic::AtomicBool;
 use std::{fs, thread};
@@ -10,7 +10,7 @@ use super::{Passed, nothing_is_found, talkative};
 
 // Case 57.
 #[test]
-fn values_that_are_rotated_or_refused_are_nowhere() {
+fn rotated_and_rejected_values_do_not_leak() {
     let Some(node) = Node::for_test() else { return };
     let markers: Vec<Marker> = (0..6).map(|_| Marker::new()).collect();
     let is_over = AtomicBool::new(false);
@@ -45,11 +45,12 @@ fn rotate_and_refuse(node: &Node, markers: &[Marker]) {
     ] {
         assert_eq!(run(refused, 3), Some(1), "{refused:?}");
     }
-    // In a directory of its own, which is not searched: here the value is the user's.
+    // The user's own copy goes in a separate directory, which is not searched.
     let own = Scratch::new();
     let file = format!("db={}", own.file("value", value(4)).display());
     assert_eq!(run(&["secret", "rotate", &file], 4), Some(0));
-    // A value in the wrong place is taken for a file's name, and the user told so: it is his.
+    // A value passed as an argument is treated as a file name and echoed in the error, but only to
+    // the user who typed it.
     assert_eq!(run(&["secret", "rotate", "db", "no-such-file"], 5), Some(1));
     for read in [&["secret", "inspect", "db"][..], &["secret", "versions", "db"], &["secret", "ls"]]
     {
@@ -57,21 +58,21 @@ fn rotate_and_refuse(node: &Node, markers: &[Marker]) {
     }
     let audit = node.coffer(&["audit", "tail", "--format", "json"]).said();
     let all = format!("{audit}{}{}", said.concat(), daemon.log());
-    assert!(audit.contains("Secrets/Rotate"), "there is an audit to search");
+    assert!(audit.contains("Secrets/Rotate"), "the audit log should not be empty");
     assert!(markers.iter().all(|marker| !marker.is_in(all.as_bytes())));
     nothing_is_found(node, markers, "after rotating");
     node.coffer(&["swarm", "rotate-keys", "-d"]).said();
     let keyring = || KeyFiles::of(node).keyring;
     wait_until("one epoch is left", || keyring().epochs().map(|epoch| epoch.0).eq([2]));
     node.coffer(&["secret", "destroy", "-f", "--version", "1", "db"]).said();
-    nothing_is_found(node, markers, "after every value was sealed anew");
+    nothing_is_found(node, markers, "after all values were re-encrypted");
     daemon.kill();
     nothing_is_found(node, markers, "after a kill");
 }
 
 // Case 57.
 #[test]
-fn tokens_and_keys_are_nowhere_but_where_they_are_kept_or_asked_for() {
+fn tokens_and_keys_do_not_leak() {
     let Some(node) = Node::for_test() else { return };
     let daemon = talkative(&node, "json");
     node.coffer(&["swarm", "init"]).said();
@@ -86,10 +87,10 @@ fn tokens_and_keys_are_nowhere_but_where_they_are_kept_or_asked_for() {
     });
     markers.push(Marker::of(KeyFiles::of(&node).keyring.newest().bytes));
     let audit = node.coffer(&["audit", "tail", "--format", "json"]).said();
-    assert!(audit.contains("Swarm/JoinTokens"), "there is an audit to search");
+    assert!(audit.contains("Swarm/JoinTokens"), "the audit log should not be empty");
     assert!(markers.iter().all(|marker| !marker.is_in(audit.as_bytes())));
     nothing_is_found(&node, &markers, "after tokens were shown and the data key rotated");
-    // The disk key lies in the clear, in one file and no other.
+    // The disk key is stored unencrypted in exactly one file.
     let disk_key = [Marker::of(before.disk_key.expose())];
     let (files, _) = search::files_with(&disk_key, node.scratch().folder());
     let kept = node.state_dir().join("cluster/disk.key");
@@ -97,5 +98,5 @@ fn tokens_and_keys_are_nowhere_but_where_they_are_kept_or_asked_for() {
     assert!(disk_key[0].is_in(&fs::read(kept).unwrap()));
     assert!(!disk_key[0].is_in(daemon.log().as_bytes()));
     daemon.end();
-    nothing_is_found(&node, &markers, "after the end");
+    nothing_is_found(&node, &markers, "after shutdown");
 }

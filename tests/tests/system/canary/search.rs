@@ -1,4 +1,4 @@
-//! A text that is nowhere by chance, and the search for it in every form that it may have been given.
+//! Unique marker values, and a search for them in every encoding that they might leak in.
 
 use std::fs;
 use std::path::Path;
@@ -8,7 +8,7 @@ use coffer_tests::processes::pids;
 use coffer_tests::scratch::random_name;
 use data_encoding::HEXLOWER;
 
-/// Bytes compared at once: most of a log's file is zeros.
+/// The block size for skipping zeros, which make up most of a log file.
 const BLOCK: usize = 4096;
 
 /// A value to be searched for.
@@ -18,13 +18,13 @@ pub(crate) struct Marker {
 }
 
 impl Marker {
-    /// A new one, unlike any other.
+    /// Generates a unique marker.
     pub(crate) fn new() -> Self {
         let text = format!("canary-{}{}", random_name(), random_name());
         Self { forms: forms_of(text.as_bytes()), text }
     }
 
-    /// Bytes that somebody else made: a key, the secret of a token.
+    /// Creates a marker from existing bytes, such as a key or a token's secret.
     pub(crate) fn of(bytes: &[u8]) -> Self {
         Self { forms: forms_of(bytes), text: String::from_utf8_lossy(bytes).into_owned() }
     }
@@ -33,12 +33,12 @@ impl Marker {
         &self.text
     }
 
-    /// As it is, in hexadecimal, in base64 at each of the three places in a group.
+    /// Returns the marker as raw bytes, as hex, and as base64 at each of the three alignments.
     pub(crate) fn forms(&self) -> &[Vec<u8>] {
         &self.forms
     }
 
-    /// Whether it is there in any form.
+    /// Returns whether `bytes` contains the marker in any encoding.
     pub(crate) fn is_in(&self, bytes: &[u8]) -> bool {
         self.forms.iter().any(|form| contains(bytes, form))
     }
@@ -53,7 +53,8 @@ fn forms_of(bytes: &[u8]) -> Vec<Vec<u8>> {
     forms
 }
 
-/// Whole groups of three bytes only: what stands before and behind does not change these.
+/// Encodes only complete three-byte groups, whose encoding does not depend on the surrounding
+/// bytes.
 fn inner_base64(bytes: &[u8], url: bool) -> Vec<u8> {
     let letters = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
     let letter = |six: usize| match (letters[six], url) {
@@ -79,7 +80,7 @@ fn contains(bytes: &[u8], form: &[u8]) -> bool {
     false
 }
 
-/// The files below a folder in which a marker stands, and how many were searched.
+/// Returns the files under a directory that contain a marker, and the number of files searched.
 pub(crate) fn files_with(markers: &[Marker], folder: &Path) -> (Vec<String>, usize) {
     let (mut found, mut searched) = (Vec::new(), 0);
     for entry in fs::read_dir(folder).unwrap().flatten() {
@@ -90,7 +91,8 @@ pub(crate) fn files_with(markers: &[Marker], folder: &Path) -> (Vec<String>, usi
             found.extend(below);
             searched += more;
         } else if kind.is_file() {
-            // A file that was removed meanwhile is searched under its next name, or is gone.
+            // A file that has vanished was either deleted, or renamed and is searched under its new
+            // name.
             let bytes = without_empty_blocks(&fs::read(&path).unwrap_or_default());
             searched += 1;
             let is_there = markers.iter().any(|marker| marker.is_in(&bytes));
@@ -100,7 +102,7 @@ pub(crate) fn files_with(markers: &[Marker], folder: &Path) -> (Vec<String>, usi
     (found, searched)
 }
 
-/// Leaves out blocks of zeros. No marker starts or ends with so many, so none is torn apart by this.
+/// Drops all-zero blocks. No marker starts or ends with that many zeros, so none is split.
 fn without_empty_blocks(bytes: &[u8]) -> Vec<u8> {
     let zeros = [0; BLOCK];
     let mut kept = Vec::new();
@@ -112,7 +114,8 @@ fn without_empty_blocks(bytes: &[u8]) -> Vec<u8> {
     kept
 }
 
-/// The arguments and environments of processes in which a marker stands, as far as this user may look.
+/// Returns the process command lines and environments that contain a marker, among those that this
+/// user can read.
 pub(crate) fn processes_with(markers: &[Marker]) -> Vec<String> {
     let files = pids()
         .into_iter()
@@ -124,7 +127,7 @@ pub(crate) fn processes_with(markers: &[Marker]) -> Vec<String> {
     files.filter(holds).collect()
 }
 
-/// Looks at all processes again and again, until it is told that it is over.
+/// Scans all processes repeatedly until `is_over` is set.
 pub(crate) fn watch_processes(markers: &[Marker], is_over: &AtomicBool) -> Vec<String> {
     let mut found = Vec::new();
     while !is_over.load(Ordering::Relaxed) {

@@ -1,4 +1,4 @@
-//! Questions about the audit over all nodes.
+//! Tests cluster-wide audit queries.
 
 use std::fs::{self, File};
 use std::path::Path;
@@ -11,9 +11,9 @@ fn coffer(node: &Node, line: &str) -> coffer_tests::Run {
 }
 
 #[test]
-fn whoever_read_a_secret_is_found_from_any_manager_after_its_removal_and_a_silent_node_is_named() {
+fn audit_finds_readers_of_removed_secret_and_reports_unreachable_nodes() {
     if !coffer_tests::node::is_root() || !Path::new("/dev/fuse").exists() {
-        return coffer_tests::skipped("needs root and FUSE: opens are recorded");
+        return coffer_tests::skipped("needs root and FUSE to record opens");
     }
     let Some(nodes) = nodes::<3>() else { return };
     let (_managers, worker) = (form(&nodes[..2]), nodes[2].start());
@@ -29,11 +29,11 @@ fn whoever_read_a_secret_is_found_from_any_manager_after_its_removal_and_a_silen
     ["secret read db", "secret read other", "service rm web"]
         .iter()
         .for_each(|line| drop(coffer(leader, line).said()));
-    wait_until("it is removed", || coffer(leader, "secret rm db").code == Some(0));
+    wait_until("the secret is removed", || coffer(leader, "secret rm db").code == Some(0));
     let reads =
         "audit reads DB --records --since 7d --format {{.Call}},{{.ServiceName}},{{.ObjectName}}";
     for asked in [leader, follower] {
-        wait_until("both are told, once", || {
+        wait_until("each read is listed once", || {
             let said = coffer(asked, reads).stdout;
             said.split_once('\n').is_some_and(|(given, rest)| {
                 given.contains("CreateService")
@@ -53,17 +53,17 @@ fn whoever_read_a_secret_is_found_from_any_manager_after_its_removal_and_a_silen
         "{run:?}"
     );
     coffer(follower, "audit reads never").refused_by_daemon(
-        "no secret, config, service or node is or was called never: try its full ID",
+        "no current or removed secret, config, service or node is named never: try its full ID",
     );
 }
 
 #[test]
-fn pages_and_followers_go_on_by_number_and_show_each_change_once() {
+fn audit_paging_and_following_show_each_change_once() {
     let Some(nodes) = nodes::<2>() else { return };
     let _daemons = form(&nodes);
     let create = |number: usize| drop(nodes[number % 2].secret(&format!("s{number}"), b"value"));
     (0..5).for_each(create);
-    // Both have all of them by now.
+    // A read ensures that both managers have applied all the changes.
     nodes.iter().for_each(|node| drop(coffer(node, "secret ls").said()));
     let (cursor, output) = (nodes[0].scratch().path("cursor"), nodes[0].scratch().path("followed"));
     let creates = "audit --call Secrets/Create --format {{.ObjectName}}";
@@ -74,9 +74,9 @@ fn pages_and_followers_go_on_by_number_and_show_each_change_once() {
     let follow = format!("{from_cursor} -f -n 4");
     let mut follower = nodes[0].coffer_command(&follow.split(' ').collect::<Vec<_>>());
     let mut follower = follower.stdout(File::create(&output).unwrap()).spawn().unwrap();
-    wait_until("it follows", || fs::read_to_string(&output).unwrap() == "s4\n");
+    wait_until("the command prints the first record", || fs::read_to_string(&output).unwrap() == "s4\n");
     (5..8).for_each(create);
-    wait_until("it has enough", || follower.try_wait().unwrap().is_some());
+    wait_until("the command exits at its record limit", || follower.try_wait().unwrap().is_some());
     assert!(follower.wait().unwrap().success());
     assert_eq!(fs::read_to_string(&output).unwrap(), "s4\ns5\ns6\ns7\n");
 }

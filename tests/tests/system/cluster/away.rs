@@ -1,4 +1,4 @@
-//! Managers that were away while the log went on without them.
+//! Tests managers that were offline while the log advanced.
 
 use std::path::Path;
 use std::process::Command;
@@ -6,7 +6,8 @@ use std::process::Command;
 use coffer_tests::cluster::{form, leader, nodes, status, wait_for_newer_key};
 use coffer_tests::{Daemon, Node, wait_until};
 
-/// Small files of the log: a snapshot is due, and what is behind it goes, after some hundred KiB.
+/// A small log segment size, so that a snapshot is taken and the log is purged after a few hundred
+/// KiB.
 const SEGMENT: u32 = 65_536;
 
 fn snapshot_index(node: &Node) -> u64 {
@@ -17,11 +18,12 @@ fn applied(node: &Node) -> u64 {
     status(node).unwrap()["AppliedIndex"].as_u64().unwrap()
 }
 
-/// Writes until the snapshots of these have passed an index and the log behind them is gone.
+/// Writes until each node's snapshot has passed `index` and the older log entries are purged.
 pub(crate) fn write_past(nodes: &[&Node], index: u64) {
     let value = vec![b'x'; 60_000];
     let mut count = 0;
-    // The log behind a snapshot goes with the next look at it, which is before the next snapshot is made.
+    // Wait for two snapshots, because the entries that the first covers are purged before the
+    // second is taken.
     for _ in 0..2 {
         let past = |node: &Node| snapshot_index(node).max(index + 8);
         let past: Vec<_> = nodes.iter().map(|node| (*node, past(node))).collect();
@@ -29,13 +31,13 @@ pub(crate) fn write_past(nodes: &[&Node], index: u64) {
             let name = format!("big-{count}");
             nodes[0].coffer_reading(&["secret", "create", &name, "-"], &value).said();
             count += 1;
-            assert!(count < 400, "the log gets long and no snapshot comes");
+            assert!(count < 400, "the log keeps growing without a snapshot");
         }
     }
 }
 
 #[test]
-fn a_manager_that_was_away_while_the_log_was_purged_gets_a_snapshot() {
+fn manager_offline_during_log_purge_receives_a_snapshot() {
     let Some(nodes) = nodes::<3>() else { return };
     let nodes = nodes.map(|node| node.with_log_segments_of(SEGMENT));
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
@@ -47,18 +49,18 @@ fn a_manager_that_was_away_while_the_log_was_purged_gets_a_snapshot() {
     daemons[away] = Some(nodes[away].start());
     let names = |node: &Node| node.coffer(&["secret", "ls", "--format", "{{.Name}}"]).said();
     assert_eq!(names(&nodes[away]), names(&nodes[here[0]]));
-    assert!(snapshot_index(&nodes[away]) > before, "it was brought up by a snapshot");
+    assert!(snapshot_index(&nodes[away]) > before, "the manager should have caught up from a snapshot");
     nodes[away].secret("after", b"value");
-    // And what it took lasts.
+    // The installed snapshot survives a restart.
     daemons[away].take().unwrap().kill();
     daemons[away] = Some(nodes[away].start());
     assert_eq!(names(&nodes[away]), names(&nodes[here[1]]));
 }
 
-/// The snapshot that it gets is sealed under a key that it has never seen.
+/// The manager receives a snapshot sealed under a key that it has never seen.
 // Case 42.
 #[test]
-fn a_manager_that_missed_a_key_rotation_and_the_log_comes_back() {
+fn manager_catches_up_after_key_rotation_and_log_purge() {
     let Some(nodes) = nodes::<3>() else { return };
     let nodes = nodes.map(|node| node.with_log_segments_of(SEGMENT));
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
@@ -74,15 +76,15 @@ fn a_manager_that_missed_a_key_rotation_and_the_log_comes_back() {
     daemons[away] = Some(nodes[away].start());
     let shown =
         |node: &Node| node.coffer(&["config", "inspect", "--format", "{{.Spec.Data}}", "c"]).stdout;
-    wait_until("it opens what is sealed under the new key", || shown(&nodes[away]) == "c2hvd24=\n");
+    wait_until("the manager reads a value sealed under the new key", || shown(&nodes[away]) == "c2hvd24=\n");
     assert_eq!(wait_for_newer_key(&nodes.each_ref(), 1), newer);
     daemons.into_iter().flatten().for_each(Daemon::end);
 }
 
-/// Everything that one manager has on its disk, from before a change that it had taken.
+/// Rolls a manager's whole disk back to before a change that it had applied.
 // Case 29.
 #[test]
-fn an_older_copy_of_a_managers_whole_disk_serves_nothing_old() {
+fn manager_with_rolled_back_disk_serves_no_stale_data() {
     let Some(nodes) = nodes::<3>() else { return };
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
     nodes[0].coffer_reading(&["config", "create", "c", "-"], b"old").said();
@@ -96,22 +98,22 @@ fn an_older_copy_of_a_managers_whole_disk_serves_nothing_old() {
     copy(&back.state_dir(), &older);
     daemons[away] = Some(back.start());
     here.coffer_reading(&["config", "rotate", "c", "-"], b"new").said();
-    wait_until("it has taken the change", || shown(back) == "bmV3\n");
+    wait_until("the manager has applied the change", || shown(back) == "bmV3\n");
     daemons[away].take().unwrap().kill();
     std::fs::remove_dir_all(back.state_dir()).unwrap();
     copy(&older, &back.state_dir());
     daemons[away] = Some(back.start());
-    wait_until("it has caught up, and shows nothing old before", || {
+    wait_until("the manager has caught up", || {
         let said = shown(back);
-        assert_ne!(said, "b2xk\n", "what is old is not current");
+        assert_ne!(said, "b2xk\n", "the manager served a stale value");
         said == "bmV3\n"
     });
     back.secret("after", b"value");
-    assert_eq!(shown(here), "bmV3\n", "and the others go on");
+    assert_eq!(shown(here), "bmV3\n", "the other managers should be unaffected");
     daemons.into_iter().flatten().for_each(Daemon::end);
 }
 
-/// With modes and owners, which are looked at.
+/// Copies a directory, preserving modes and owners because the daemon checks them.
 fn copy(from: &Path, to: &Path) {
     let copied = Command::new("cp").arg("-a").arg(from).arg(to).status().unwrap();
     assert!(copied.success());

@@ -1,4 +1,5 @@
-//! Calls of several steps finish although their client disconnects or the daemon gets SIGTERM.
+//! Checks that multi-step calls finish even if the client disconnects or the daemon receives
+//! SIGTERM.
 
 use std::io::Write;
 use std::os::unix::net::UnixStream;
@@ -47,7 +48,7 @@ fn an_interrupted_leave_finishes_even_after_sigterm() {
     let mut daemon = node.start_cluster();
     let task = interrupt(&node, &["swarm", "leave", "--force"]);
     daemon.signal(Signal::TERM);
-    // Other calls are cut after two seconds.
+    // Other calls are aborted after two seconds.
     holds_for("the daemon waits for the leave", Duration::from_secs(3), || !daemon.has_ended());
     task.signal(Signal::KILL).unwrap();
     daemon.end();

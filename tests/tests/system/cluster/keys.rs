@@ -1,4 +1,4 @@
-//! The data key, between managers.
+//! Tests data key distribution between managers.
 
 use coffer_tests::cluster::{form, leader, nodes, wait_for_newer_key};
 use coffer_tests::{Daemon, Node};
@@ -8,7 +8,7 @@ fn shown(node: &Node) -> String {
 }
 
 #[test]
-fn a_rotation_of_the_data_key_reaches_every_manager_and_old_keys_go() {
+fn data_key_rotation_replaces_keys_on_every_manager() {
     let Some(nodes) = nodes::<3>() else { return };
     let daemons = form(&nodes);
     nodes[0].coffer_reading(&["config", "create", "c", "-"], b"shown").said();
@@ -26,7 +26,7 @@ fn a_rotation_of_the_data_key_reaches_every_manager_and_old_keys_go() {
 
 // Case 33.
 #[test]
-fn a_manager_that_was_down_during_a_rotation_fetches_the_key() {
+fn manager_offline_during_rotation_fetches_the_key() {
     let Some(nodes) = nodes::<3>() else { return };
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
     nodes[0].coffer_reading(&["config", "create", "c", "-"], b"shown").said();
@@ -41,10 +41,11 @@ fn a_manager_that_was_down_during_a_rotation_fetches_the_key() {
     nodes[away].secret("after", b"value");
 }
 
-/// The leader dies again and again while keys are rotated: every value opens on every manager afterwards.
+/// Kills the leader repeatedly during key rotations. Every manager must still be able to open every
+/// value.
 // Case 33.
 #[test]
-fn rotations_whose_leaders_are_killed_end_with_one_key_everywhere() {
+fn key_rotation_converges_despite_killed_leaders() {
     let Some(nodes) = nodes::<3>() else { return };
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
     nodes[0].coffer_reading(&["config", "create", "c", "-"], b"shown").said();

@@ -10,13 +10,13 @@ use coffer_tests::wait::PATIENCE;
 use coffer_tests::{Daemon, Node, Run, binaries, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 
-/// How long writes may wait for another leader on a very busy machine; on an idle one it is well below a second
-/// (docs/notes/performance.md).
+/// How long a write may wait for a new leader on a very busy machine. On an idle machine the wait
+/// is well under a second (docs/notes/performance.md).
 const ELECTION: Duration = Duration::from_secs(20);
-/// The longest that a call waits without a majority, and some.
+/// The longest that a call waits without a majority, plus a margin.
 const BOUND: Duration = Duration::from_secs(25);
 
-/// For longer than this a leader is not named that is not heard.
+/// How long a leader can be silent before managers stop reporting it as the leader.
 const SILENCE: Duration = Duration::from_millis(LEADER_SILENT_MS);
 
 const NO_LEADER: &str = "The swarm does not have a leader.";
@@ -30,7 +30,7 @@ fn names(node: &Node) -> String {
     node.coffer(&["secret", "ls", "--format", "{{.Name}}"]).said()
 }
 
-/// What a command says at a terminal.
+/// Runs `coffer` in a pseudo-terminal and returns its output.
 fn at_a_terminal(node: &Node, args: &str) -> String {
     let (coffer, socket) = (binaries::coffer(), node.socket());
     let line = format!("'{}' -H 'unix://{}' {args}", coffer.display(), socket.display());
@@ -38,7 +38,7 @@ fn at_a_terminal(node: &Node, args: &str) -> String {
 }
 
 #[test]
-fn a_killed_leader_is_replaced_and_catches_up_when_it_comes_back() {
+fn killed_leader_is_replaced_and_catches_up_on_restart() {
     let Some(nodes) = nodes::<3>() else { return };
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
     nodes[0].secret("before", b"value");
@@ -48,24 +48,24 @@ fn a_killed_leader_is_replaced_and_catches_up_when_it_comes_back() {
         let start = Instant::now();
         nodes[(old + 1) % 3].secret(&format!("after-{round}"), b"value");
         let gap = start.elapsed();
-        assert!(gap < ELECTION, "{gap:?} until a write was taken");
-        println!("round {round}: a write was taken {gap:?} after the leader was killed");
+        assert!(gap < ELECTION, "the first write took {gap:?}");
+        println!("round {round}: a write succeeded {gap:?} after the leader was killed");
         daemons[old] = Some(nodes[old].start());
         let expected = names(&nodes[(old + 1) % 3]);
-        assert_eq!(names(&nodes[old]), expected, "who came back reads what it missed");
+        assert_eq!(names(&nodes[old]), expected, "the restarted manager should see the writes it missed");
     }
 }
 
 #[test]
-fn every_manager_goes_on_naming_the_leader_while_nothing_is_written() {
+fn idle_managers_keep_reporting_the_leader() {
     let Some(nodes) = nodes::<3>() else { return };
     let _daemons = form(&nodes);
     let quiet_since = Instant::now();
-    // Reading asks nothing of a follower's log: only the leader's heartbeats are heard.
+    // Reads append nothing to the log, so followers receive only heartbeats.
     while quiet_since.elapsed() < SILENCE + SILENCE / 2 {
         leader_of(&[&nodes[0]]);
     }
-    wait_until("every manager names the same leader", || {
+    wait_until("every manager reports the same leader", || {
         let named = |node: &Node| status(node).map(|status| text(&status, "LeaderID"));
         let first = named(&nodes[0]).filter(|leader| !leader.is_empty());
         first.is_some() && nodes.iter().all(|node| named(node) == first)
@@ -73,31 +73,32 @@ fn every_manager_goes_on_naming_the_leader_while_nothing_is_written() {
 }
 
 #[test]
-fn a_manager_that_is_gone_is_asked_again_after_a_moment_only() {
+fn redials_to_a_dead_manager_are_rate_limited() {
     let Some(nodes) = nodes::<3>() else { return };
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
     let leader = leader(&nodes.each_ref());
     let gone = (leader + 1) % 3;
     daemons[gone].take().unwrap().kill();
-    // Somebody else is there now, who hangs up on everybody.
+    // Take over the address, and close every incoming connection.
     let listener = TcpListener::bind(nodes[gone].address().unwrap()).unwrap();
     listener.set_nonblocking(true).unwrap();
     nodes[leader].secret("there-is-something-to-send", b"value");
     let (start, mut calls) = (Instant::now(), 0);
     while start.elapsed() < Duration::from_secs(2) || calls <= 5 {
-        assert!(start.elapsed() < PATIENCE, "{calls} calls: nobody asks");
+        assert!(start.elapsed() < PATIENCE, "only {calls} connection attempts arrived");
         match listener.accept() {
             Ok(_) => calls += 1,
             Err(_) => std::thread::sleep(Duration::from_millis(1)),
         }
     }
-    // Ten heartbeats a second, and some for the log; from two managers, should the leader change.
+    // Allow ten heartbeats a second plus log replication, from two managers in case the leader
+    // changes.
     let took = start.elapsed();
     assert!(f64::from(calls) < 60.0 * took.as_secs_f64(), "{calls} calls in {took:?}");
 }
 
 #[test]
-fn a_leader_that_is_told_to_end_hands_over_first() {
+fn leader_transfers_leadership_before_shutdown() {
     let Some(nodes) = nodes::<3>() else { return };
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
     for round in 0..3 {
@@ -117,19 +118,19 @@ fn a_leader_that_is_told_to_end_hands_over_first() {
             }
             ended.join().unwrap();
         });
-        println!("round {round}: the longest write while the leader ended took {longest:?}");
+        println!("round {round}: the slowest write during the leader's shutdown took {longest:?}");
         assert!(longest < ELECTION, "{longest:?}");
         let after = term(&nodes[(old + 1) % 3]);
-        // On a busy machine one more may be needed.
-        assert!(after <= before + 4, "one election, not a row of them: {before} then {after}");
+        // A busy machine may need an extra election.
+        assert!(after <= before + 4, "too many elections: the term went from {before} to {after}");
         daemons[old] = Some(nodes[old].start());
     }
 }
 
-/// A paused leader comes back, knows nothing of the new one, and must serve nothing old.
+/// A paused leader resumes without knowing about its successor, and must not serve stale data.
 // Case 46.
 #[test]
-fn a_leader_that_was_frozen_reads_nothing_old() {
+fn frozen_leader_serves_no_stale_reads() {
     let Some(nodes) = nodes::<3>() else { return };
     let daemons = form(&nodes);
     for round in 0..3 {
@@ -143,7 +144,7 @@ fn a_leader_that_was_frozen_reads_nothing_old() {
 }
 
 #[test]
-fn without_a_majority_calls_end_in_bounded_time_and_nothing_is_done_twice() {
+fn calls_without_quorum_time_out_and_are_not_replayed() {
     let Some(nodes) = nodes::<3>() else { return };
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
     let first = leader(&nodes.each_ref());
@@ -157,12 +158,12 @@ fn without_a_majority_calls_end_in_bounded_time_and_nothing_is_done_twice() {
         assert!(start.elapsed() < BOUND, "{:?} for {args:?}", start.elapsed());
         run
     };
-    // Each waits for long, so all at one time.
+    // Each call waits a long time, so run them concurrently.
     std::thread::scope(|scope| {
-        // Asked at once: it may stand in the log.
+        // This write is sent before the loss is detected, so it may reach the log.
         let lost = scope.spawn(|| timed(&["secret", "create", "lost", "-"], b"value"));
         let read = scope.spawn(|| timed(&["secret", "ls"], b""));
-        wait_until("it knows that there is no leader", || {
+        wait_until("status reports no leader", || {
             let run = nodes[first].coffer(&["status"]);
             run.code == Some(2) && run.stdout.contains("there is no leader")
         });
@@ -173,7 +174,7 @@ fn without_a_majority_calls_end_in_bounded_time_and_nothing_is_done_twice() {
         assert_eq!(lost.code, Some(1), "{lost:?}");
         assert!(read.stderr.contains(NO_LEADER), "{read:?}");
         let aloud = aloud.join().unwrap();
-        assert!(aloud.contains("waiting for the managers: they have no leader"), "{aloud}");
+        assert!(aloud.contains("waiting for the managers to elect a leader"), "{aloud}");
     });
     daemons[others[0]] = Some(nodes[others[0]].start());
     nodes[others[0]].secret("again", b"value");
@@ -181,9 +182,9 @@ fn without_a_majority_calls_end_in_bounded_time_and_nothing_is_done_twice() {
     assert!(names.contains("again\n") && !names.contains("refused"), "{names}");
 }
 
-/// All at once, as when the power of a rack goes.
+/// Simulates a rack losing power.
 #[test]
-fn three_managers_that_are_killed_together_come_back_with_everything() {
+fn killing_all_managers_loses_no_data() {
     let Some(nodes) = nodes::<3>() else { return };
     let mut daemons = form(&nodes);
     for round in 0..3 {

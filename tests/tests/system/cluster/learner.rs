@@ -1,4 +1,4 @@
-//! A manager that joins a cluster with much to catch up, while others write.
+//! Tests a manager that joins a cluster with a large state while clients are writing.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -12,25 +12,25 @@ use coffer_tests::{Wire, wait_until};
 /// About 40 MB of values.
 const SECRETS: usize = 80;
 const SECRET_BYTES: usize = 500_000;
-/// The longest that a write may take meanwhile, on a very busy machine.
+/// The longest that a write may take during the join, on a very busy machine.
 const STALL: Duration = Duration::from_secs(15);
-/// Writes before anybody joins, to compare with.
+/// The number of baseline writes before the join.
 const BEFORE: usize = 300;
 
 fn create(wire: &Wire, name: &str, value: &[u8]) -> Duration {
     let value = [field(1, &field(1, name.as_bytes())), field(2, value)].concat();
     let start = Instant::now();
-    wire.call("/coffer.v1.Secrets/Create", field(1, &value)).expect("it is taken");
+    wire.call("/coffer.v1.Secrets/Create", field(1, &value)).expect("the write succeeds");
     start.elapsed()
 }
 
-/// Half of them, one in a hundred, the longest.
+/// Prints the median, p99 and maximum latency, and returns the maximum.
 fn say(what: &str, mut times: Vec<Duration>) -> Duration {
     times.sort_unstable();
     let at = |part: usize| times[(times.len() * part / 100).min(times.len() - 1)];
     let longest = at(100);
     println!(
-        "{what}: {} writes, p50 {:?}, p99 {:?}, {longest:?} at the most",
+        "{what}: {} writes, p50 {:?}, p99 {:?}, max {longest:?}",
         times.len(),
         at(50),
         at(99)
@@ -39,11 +39,11 @@ fn say(what: &str, mut times: Vec<Duration>) -> Duration {
 }
 
 #[test]
-fn a_manager_with_40_mb_to_catch_up_joins_and_no_write_waits_for_it() {
+fn joining_manager_catches_up_without_blocking_writes() {
     let Some(nodes) = nodes::<4>() else { return };
     let _daemons = form(&nodes[..3]);
     for node in &nodes[..3] {
-        wait_until("all vote", || voters(node) == 3);
+        wait_until("all managers are voters", || voters(node) == 3);
     }
     let lead = &nodes[leader(&[&nodes[0], &nodes[1], &nodes[2]])];
     let wire = Wire::of(lead);
@@ -62,16 +62,16 @@ fn a_manager_with_40_mb_to_catch_up_joins_and_no_write_waits_for_it() {
         });
         let (over, start) = (Over(&votes), Instant::now());
         join(&nodes[3], lead, &token).said();
-        wait_until("it votes", || voters(lead) == 4);
+        wait_until("the new manager is a voter", || voters(lead) == 4);
         let took = start.elapsed();
         drop(over);
-        (writing.join().expect("each write is taken"), took)
+        (writing.join().expect("every write succeeds"), took)
     });
     let all = SECRETS + BEFORE + meanwhile.len();
-    println!("it joined and had its vote after {took:?}");
+    println!("the new manager became a voter after {took:?}");
     let longest = say("meanwhile", meanwhile);
     assert!(longest < STALL, "{longest:?}");
-    wait_until("it has all of them", || {
+    wait_until("the new manager has all secrets", || {
         nodes[3].coffer(&["secret", "ls", "-q"]).stdout.lines().count() == all
     });
 }

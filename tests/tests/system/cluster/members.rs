@@ -1,4 +1,4 @@
-//! Managers that go: demoted, removed, leaving by themselves.
+//! Tests managers that are demoted, are removed or leave.
 
 use std::time::{Duration, Instant};
 
@@ -17,37 +17,37 @@ fn demoting(is_leader: bool, is_by_itself: bool) {
     let gone = if is_leader { first } else { (first + 1) % 3 };
     let stays = [(gone + 1) % 3, (gone + 2) % 3].map(|one| &nodes[one]);
     for node in &nodes {
-        wait_until("all vote", || voters(node) == 3);
+        wait_until("all managers are voters", || voters(node) == 3);
     }
     let gone = &nodes[gone];
     let gone_id = id(gone);
     for node in stays {
         let own = id(node);
-        wait_until("all are ready", || listed(stays[0], &own).starts_with("Ready"));
+        wait_until("all nodes are ready", || listed(stays[0], &own).starts_with("Ready"));
     }
-    wait_until("all are ready", || listed(stays[0], &gone_id).starts_with("Ready"));
+    wait_until("all nodes are ready", || listed(stays[0], &gone_id).starts_with("Ready"));
     let by = if is_by_itself { gone } else { stays[0] };
     let start = Instant::now();
     let said = by.coffer(&["node", "demote", &gone_id]).word();
     assert_eq!(said, format!("Manager {gone_id} demoted in the swarm."));
     stays[1].secret("right-after", b"value");
-    println!("demoted, and the next write taken, after {:?}", start.elapsed());
+    println!("the demotion and the next write took {:?}", start.elapsed());
     for node in stays {
-        wait_until("two vote", || voters(node) == 2);
+        wait_until("two voters remain", || voters(node) == 2);
     }
-    // What it knew is worth nothing: the tokens are others, the data key is changed.
-    wait_until("the tokens are others", || {
+    // The tokens and the data key are rotated, so the demoted manager's copies are useless.
+    wait_until("the tokens are rotated", || {
         let new = ["worker", "manager"].map(|role| token(stays[0], role));
         new.iter().zip(&old_tokens).all(|(new, old)| new != old)
     });
     wait_for_newer_key(&stays, 1);
-    // It cannot read or write any more, and asks nobody for the new key.
+    // The demoted manager can no longer read or write, and does not request the new key.
     let refused = gone.coffer_reading(&["secret", "create", "by-the-demoted", "-"], b"value");
     assert_eq!(refused.code, Some(1), "{refused:?}");
     let names = stays[0].coffer(&["secret", "ls", "--format", "{{.Name}}"]).said();
     assert_eq!(names, "right-after\n");
 
-    // It goes on as a worker.
+    // The node continues as a worker.
     wait_listed(stays[0], &gone_id, "Ready");
     assert_eq!(stays[0].coffer(&["node", "rm", "--force", &gone_id]).word(), gone_id);
     assert!(!stays[0].coffer(&["node", "ls", "-q"]).said().contains(&gone_id));
@@ -73,7 +73,7 @@ fn a_leader_demotes_itself() {
 
 // Case 47.
 #[test]
-fn a_manager_leaves_and_joins_again_as_somebody_new() {
+fn manager_leaves_and_rejoins_with_a_new_id() {
     let Some(nodes) = nodes::<3>() else { return };
     let daemons = form(&nodes);
     nodes[0].secret("kept", b"value");
@@ -82,11 +82,11 @@ fn a_manager_leaves_and_joins_again_as_somebody_new() {
     let leaving = &nodes[leaving];
     let old = id(leaving);
     for node in stays {
-        wait_until("all vote", || voters(node) == 3);
+        wait_until("all managers are voters", || voters(node) == 3);
     }
     for node in &nodes {
         let own = id(node);
-        wait_until("all are ready", || listed(stays[0], &own).starts_with("Ready"));
+        wait_until("all nodes are ready", || listed(stays[0], &own).starts_with("Ready"));
     }
     let refused = leaving.coffer(&["swarm", "leave"]);
     assert!(refused.stderr.contains("participating as a manager"), "{refused:?}");
@@ -96,7 +96,7 @@ fn a_manager_leaves_and_joins_again_as_somebody_new() {
     assert!(!leaving.state_dir().join("cluster").exists());
     assert!(leaving.coffer(&["secret", "ls"]).stderr.contains("not a swarm manager"));
     for node in stays {
-        wait_until("two vote", || voters(node) == 2);
+        wait_until("two voters remain", || voters(node) == 2);
     }
     wait_listed(stays[0], &old, "Down");
     let said = join(leaving, stays[1], &token(stays[1], "manager")).word();
@@ -110,7 +110,7 @@ fn a_manager_leaves_and_joins_again_as_somebody_new() {
 
 // Case 47.
 #[test]
-fn what_would_lose_the_majority_is_refused() {
+fn changes_that_would_lose_quorum_are_rejected() {
     let Some(nodes) = nodes::<3>() else { return };
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
     let ids: Vec<_> = nodes.iter().map(id).collect();
@@ -118,7 +118,7 @@ fn what_would_lose_the_majority_is_refused() {
     let (down, other) = ((first + 1) % 3, (first + 2) % 3);
     daemons[down].take().unwrap().kill();
     let by: &Node = &nodes[first];
-    wait_until("it is seen to be down", || listed(by, &ids[down]) == "Down Unreachable");
+    wait_until("the manager is listed as down", || listed(by, &ids[down]) == "Down Unreachable");
     assert_eq!(by.coffer(&["status"]).code, Some(2), "a manager is missing");
     let refused = by.coffer(&["node", "demote", &ids[other]]);
     assert!(refused.stderr.contains("this would result in a loss of quorum"), "{refused:?}");
@@ -127,11 +127,11 @@ fn what_would_lose_the_majority_is_refused() {
     assert!(refused.stderr.contains(text), "{refused:?}");
     let refused = by.coffer(&["node", "rm", &ids[down]]);
     assert!(refused.stderr.contains("must be demoted to worker before removal"), "{refused:?}");
-    // The one that is down may go: the others are the majority of what is left.
+    // The dead manager can be removed, because the others form a majority without it.
     by.coffer(&["node", "demote", &ids[down]]).said();
     by.coffer(&["node", "rm", &ids[down]]).said();
-    wait_until("two vote", || voters(by) == 2);
-    // Its disk comes back: it is nobody any more.
+    wait_until("two voters remain", || voters(by) == 2);
+    // The removed manager restarts, but is no longer a member.
     daemons[down] = Some(nodes[down].start());
     let start = Instant::now();
     let refused = nodes[down].coffer_reading(&["secret", "create", "no", "-"], b"value");
@@ -140,31 +140,32 @@ fn what_would_lose_the_majority_is_refused() {
     by.secret("yes", b"value");
     let alone = by.coffer(&["node", "demote", &ids[other]]).word();
     assert_eq!(alone, format!("Manager {} demoted in the swarm.", ids[other]));
-    wait_until("one votes", || voters(by) == 1);
+    wait_until("one voter remains", || voters(by) == 1);
     by.secret("alone", b"value");
     by.coffer(&["node", "demote", &ids[first]])
         .refused_by_daemon("attempting to demote the last manager of the swarm");
 }
 
-/// The leader dies at once: what a demoted manager knew is exchanged by whoever leads next.
+/// The leader dies right after the demotion, so its successor must rotate the tokens and the data
+/// key.
 #[test]
-fn what_a_demoted_manager_knew_is_exchanged_though_the_leader_dies() {
+fn rotation_after_demotion_survives_leader_death() {
     let Some(nodes) = nodes::<4>() else { return };
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
     nodes[0].coffer_reading(&["config", "create", "c", "-"], b"shown").said();
     for node in &nodes {
-        wait_until("all vote", || voters(node) == 4);
+        wait_until("all managers are voters", || voters(node) == 4);
     }
     let first = leader(&nodes.each_ref());
     let own_ids: Vec<_> = nodes.iter().map(id).collect();
     for own in &own_ids {
-        wait_until("all are ready", || listed(&nodes[first], own).starts_with("Ready"));
+        wait_until("all nodes are ready", || listed(&nodes[first], own).starts_with("Ready"));
     }
     let gone = (first + 1) % 4;
     let stays = [(first + 2) % 4, (first + 3) % 4];
     let old_token = token(&nodes[0], "manager");
     nodes[first].coffer(&["node", "demote", &own_ids[gone]]).said();
-    assert_eq!(voters(&nodes[first]), 3, "it is out of Raft by then");
+    assert_eq!(voters(&nodes[first]), 3, "the demoted manager should already have left Raft");
     daemons[first].take().unwrap().kill();
     let left = stays.map(|one| &nodes[one]);
     wait_for_newer_key(&left, 1);
@@ -175,7 +176,7 @@ fn what_a_demoted_manager_knew_is_exchanged_though_the_leader_dies() {
 }
 
 #[test]
-fn both_of_two_managers_can_leave_at_once() {
+fn last_two_managers_can_leave_concurrently() {
     let Some(nodes) = nodes::<2>() else { return };
     let _daemons = form(&nodes);
     std::thread::scope(|scope| {
@@ -189,7 +190,7 @@ fn both_of_two_managers_can_leave_at_once() {
 }
 
 #[test]
-fn a_forced_leave_that_would_cost_the_majority_changes_nothing() {
+fn forced_leave_that_would_lose_quorum_changes_nothing() {
     let Some(nodes) = nodes::<3>() else { return };
     let mut daemons = form(&nodes);
     daemons.remove(2).kill();
@@ -202,7 +203,7 @@ fn a_forced_leave_that_would_cost_the_majority_changes_nothing() {
 }
 
 #[test]
-fn status_names_a_dead_leader_as_soon_as_there_is_a_new_one() {
+fn status_reports_dead_leader_right_after_failover() {
     let Some(nodes) = nodes::<3>() else { return };
     let mut daemons = form(&nodes);
     let lead = leader(&nodes.each_ref());
@@ -210,5 +211,5 @@ fn status_names_a_dead_leader_as_soon_as_there_is_a_new_one() {
     daemons.remove(lead).kill();
     wait_for_write(survivor);
     let status = survivor.coffer(&["status"]);
-    assert!(status.code == Some(2) && status.stdout.contains("does not answer"), "{status:?}");
+    assert!(status.code == Some(2) && status.stdout.contains("is unreachable"), "{status:?}");
 }

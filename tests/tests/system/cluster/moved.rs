@@ -1,4 +1,4 @@
-//! Managers that come back at another address.
+//! Tests managers that restart at a different address.
 
 use std::io::Write;
 use std::net::TcpStream;
@@ -14,21 +14,21 @@ use coffer_tests::peers::AdmitRequest;
 use coffer_tests::{Daemon, Impostor, Node, wait_until};
 use tonic::Code;
 
-/// Three managers that vote.
+/// Forms a cluster of three voting managers.
 fn cluster(nodes: &[Node; 3]) -> [Option<Daemon<'_>>; 3] {
     let daemons: Vec<_> = form(nodes).into_iter().map(Some).collect();
     for node in nodes {
-        wait_until("all vote", || voters(node) == 3);
+        wait_until("all managers are voters", || voters(node) == 3);
     }
     daemons.try_into().unwrap_or_else(|_| unreachable!("there are three"))
 }
 
-/// Where a node's record says that it is.
+/// Returns the address in a node's record.
 fn recorded(by: &Node, id: &str) -> String {
     by.coffer(&["node", "inspect", id, "--format", "{{.Status.Addr}}"]).stdout.trim().to_owned()
 }
 
-/// Where Raft calls a node, as `coffer status` shows it.
+/// Returns a node's Raft address, as shown by `coffer status`.
 fn shown(by: &Node, id: &str) -> String {
     let status = status(by).unwrap_or_default();
     let managers = status["Managers"].as_array().cloned().unwrap_or_default();
@@ -36,14 +36,14 @@ fn shown(by: &Node, id: &str) -> String {
     one.map(|one| text(one, "Addr")).unwrap_or_default()
 }
 
-/// Everybody knows a node to be there, and it is reached.
+/// Waits until every manager in `by` has the node's new address and the node is ready.
 #[track_caller]
 fn wait_known(by: &[&Node], id: &str, addr: &str) {
     for node in by {
-        wait_until("its record says where it is", || recorded(node, id) == addr);
-        wait_until("it is called there", || shown(node, id) == addr);
+        wait_until("the node record has the new address", || recorded(node, id) == addr);
+        wait_until("Raft uses the new address", || shown(node, id) == addr);
     }
-    wait_until("it is heard", || listed(by[0], id).starts_with("Ready"));
+    wait_until("the node is ready", || listed(by[0], id).starts_with("Ready"));
 }
 
 fn names(node: &Node) -> String {
@@ -51,7 +51,7 @@ fn names(node: &Node) -> String {
 }
 
 #[test]
-fn a_follower_that_comes_back_elsewhere_is_reached_there_and_counts() {
+fn moved_follower_is_reachable_and_counts_toward_quorum() {
     let Some(nodes) = nodes::<3>() else { return };
     let mut daemons = cluster(&nodes);
     let lead = leader(&nodes.each_ref());
@@ -61,17 +61,17 @@ fn a_follower_that_comes_back_elsewhere_is_reached_there_and_counts() {
     nodes[lead].secret("meanwhile", b"value");
     let there = own_address();
     daemons[moved] = Some(Daemon::start(node, node.cofferd_moved_to(&there)));
-    wait_until("it reads what it missed", || names(node) == "meanwhile\n");
+    wait_until("the moved manager has caught up", || names(node) == "meanwhile\n");
     wait_known(&[&nodes[lead], &nodes[third], node], &own, &there);
     node.secret("from-there", b"value");
-    // With the third one gone, the two are a majority.
+    // With the third manager down, the majority depends on the moved one.
     daemons[third].take().unwrap().kill();
     nodes[lead].secret("two-of-three", b"value");
-    wait_until("it follows", || names(node) == "from-there\nmeanwhile\ntwo-of-three\n");
+    wait_until("the moved manager has every secret", || names(node) == "from-there\nmeanwhile\ntwo-of-three\n");
 }
 
 #[test]
-fn a_manager_that_only_listens_elsewhere_is_still_part_of_the_majority() {
+fn manager_with_new_listen_address_counts_toward_quorum() {
     let Some([first, second]) = nodes::<2>() else { return };
     let _first = first.start_cluster();
     let daemon = second.start();
@@ -81,12 +81,12 @@ fn a_manager_that_only_listens_elsewhere_is_still_part_of_the_majority() {
     let _second = second.start();
     for (node, name) in [(&first, "one"), (&second, "two")] {
         let create = || node.coffer_reading(&["secret", "create", name, "-"], b"value");
-        wait_until("it accepts a write", || create().code == Some(0) || names(node).contains(name));
+        wait_until("the manager accepts a write", || create().code == Some(0) || names(node).contains(name));
     }
 }
 
 #[test]
-fn the_leader_comes_back_elsewhere_after_a_restart_of_all_and_then_another_one() {
+fn two_managers_move_in_turn_after_a_full_restart() {
     let Some(nodes) = nodes::<3>() else { return };
     let mut daemons = cluster(&nodes);
     let first = leader(&nodes.each_ref());
@@ -101,7 +101,7 @@ fn the_leader_comes_back_elsewhere_after_a_restart_of_all_and_then_another_one()
         daemons[place] = Some(Daemon::start(node, command));
     }
     wait_known(&nodes.each_ref(), &ids[first], &theirs[0]);
-    // The next one knows the first by its new address alone, or not at all.
+    // The second manager can now reach the first only at its new address.
     daemons[second].take().unwrap().kill();
     nodes[first].secret("between", b"value");
     let node = &nodes[second];
@@ -109,11 +109,11 @@ fn the_leader_comes_back_elsewhere_after_a_restart_of_all_and_then_another_one()
     wait_known(&nodes.each_ref(), &ids[second], &theirs[1]);
     daemons[third].take().unwrap().kill();
     nodes[first].secret("two-that-moved", b"value");
-    wait_until("it follows", || names(node) == "before\nbetween\ntwo-that-moved\n");
+    wait_until("the moved manager has every secret", || names(node) == "before\nbetween\ntwo-that-moved\n");
 }
 
 #[test]
-fn all_managers_at_other_addresses_find_each_other_by_one_that_is_given() {
+fn moved_managers_find_each_other_through_one_address() {
     let Some(nodes) = nodes::<3>() else { return };
     let mut daemons = cluster(&nodes);
     let ids = nodes.each_ref().map(id);
@@ -123,9 +123,9 @@ fn all_managers_at_other_addresses_find_each_other_by_one_that_is_given() {
     for (place, node) in nodes.iter().enumerate() {
         let mut command = node.cofferd_moved_to(&theirs[place]);
         if place == 1 {
-            // Alone it finds nobody, and says what to do.
+            // On its own, the first manager finds no peers and logs a hint.
             let first = daemons[0].as_ref().unwrap();
-            wait_until("it says so", || first.log().contains("--manager-addr IP:PORT"));
+            wait_until("the hint is logged", || first.log().contains("--manager-addr IP:PORT"));
             assert!(
                 !first.log().contains("swarm leave"),
                 "the log must not advise a voter to leave"
@@ -139,12 +139,12 @@ fn all_managers_at_other_addresses_find_each_other_by_one_that_is_given() {
     for (id, addr) in ids.iter().zip(&theirs) {
         wait_known(&nodes.each_ref(), id, addr);
     }
-    wait_until("they go on", || names(&nodes[1]) == "before\n");
+    wait_until("the cluster serves reads again", || names(&nodes[1]) == "before\n");
     nodes[2].secret("after", b"value");
 }
 
 #[test]
-fn a_worker_finds_a_moved_manager_at_the_address_that_it_is_given() {
+fn worker_finds_moved_manager_through_manager_addr() {
     let Some([manager, worker]) = nodes::<2>() else { return };
     let daemons = [manager.start_cluster(), worker.start()];
     add_worker(&worker, &manager);
@@ -156,20 +156,20 @@ fn a_worker_finds_a_moved_manager_at_the_address_that_it_is_given() {
     let mut command = worker.cofferd();
     command.args(["--manager-addr", &there]);
     let daemon = Daemon::start(&worker, command);
-    wait_until("it has a session", is_connected);
+    wait_until("the worker has a session", is_connected);
     daemon.end();
     let _daemon = worker.start();
-    wait_until("it remembers the address", is_connected);
+    wait_until("the worker reconnects to the remembered address", is_connected);
 }
 
 #[test]
-fn a_listen_address_that_a_client_chose_holds_until_the_node_leaves() {
+fn client_chosen_listen_address_persists_until_leave() {
     let Some(hosts) = Hosts::for_test(1) else { return };
     let Some(node) = Node::for_test() else { return };
     let node = node.on_host(&hosts, 0).listening_at("0.0.0.0:2377");
     let is_open = |port: u16| TcpStream::connect((hosts.address(0), port)).is_ok();
     let daemon = node.start();
-    // Only Docker's clients name one.
+    // Only Docker clients send a listen address.
     let body = r#"{"ListenAddr":"0.0.0.0:2400"}"#;
     let mut socket = UnixStream::connect(node.socket()).unwrap();
     write!(socket, "POST /swarm/init HTTP/1.0\r\nContent-Length: {}\r\n\r\n{body}", body.len())
@@ -188,7 +188,7 @@ fn a_listen_address_that_a_client_chose_holds_until_the_node_leaves() {
 }
 
 #[test]
-fn a_lone_manager_that_moved_says_so_in_its_own_record() {
+fn single_manager_records_its_new_address() {
     let Some([node]) = nodes::<1>() else { return };
     let daemon = node.start_cluster();
     daemon.kill();
@@ -200,13 +200,14 @@ fn a_lone_manager_that_moved_says_so_in_its_own_record() {
 }
 
 #[test]
-fn a_managers_address_is_its_own_word_about_itself_and_nobody_elses_address() {
+fn manager_cannot_claim_another_managers_address() {
     let Some(nodes) = nodes::<3>() else { return };
     let mut daemons = cluster(&nodes);
     let ids = nodes.each_ref().map(id);
     let addresses = nodes.each_ref().map(|node| node.address().unwrap().to_owned());
     daemons[2].take().unwrap().kill();
-    // Whoever has its files speaks for it alone, and cannot say that it is where another one answers, or nobody.
+    // An attacker with a manager's files can act only as that manager, and cannot claim an address
+    // that is unreachable or belongs to another one.
     let impostor = Impostor::of(&nodes[2]);
     for addr in [&addresses[1], &own_address()] {
         let place = AdmitRequest {
@@ -217,12 +218,12 @@ fn a_managers_address_is_its_own_word_about_itself_and_nobody_elses_address() {
         let refused = impostor.call(&nodes[0], "/coffer.v1.Managers/Admit", &place).unwrap_err();
         assert_eq!(refused.code(), Code::FailedPrecondition, "{addr}: {refused:?}");
     }
-    // The same from a real one: it says what is wrong, and is still heard at the old address.
+    // A real manager that tries the same logs the error, and remains reachable at its old address.
     let mut command = nodes[2].cofferd();
     command.args(["--advertise-addr", &addresses[1]]);
     let wrong = Daemon::start(&nodes[2], command);
     let text = format!("{} is the address of manager {}", addresses[1], ids[1]);
-    wait_until("it is told so", || wrong.log().contains(&text));
+    wait_until("the conflict is logged", || wrong.log().contains(&text));
     for node in &nodes {
         for (id, addr) in ids.iter().zip(&addresses) {
             assert_eq!((&recorded(node, id), &shown(node, id)), (addr, addr));
@@ -236,7 +237,7 @@ fn a_managers_address_is_its_own_word_about_itself_and_nobody_elses_address() {
 }
 
 #[test]
-fn a_new_manager_without_a_log_follows_a_leader_that_moved_and_changed_its_key() {
+fn new_manager_follows_a_moved_and_rekeyed_leader() {
     let Some([first, second]) = nodes::<2>() else { return };
     let daemons = [first.start_cluster(), second.start()];
     // Nothing listens at the advertised address yet, so the new manager receives no entries.
@@ -244,12 +245,12 @@ fn a_new_manager_without_a_log_follows_a_leader_that_moved_and_changed_its_key()
     let remote = first.address().unwrap();
     let args = ["swarm", "join", "--advertise-addr", &advertised, "--token", &token, remote];
     let mut joining = second.coffer_command(&args).stderr(Stdio::null()).spawn().unwrap();
-    wait_until("it is admitted", || daemons[1].log().contains("joined as a manager"));
+    wait_until("the new manager is admitted", || daemons[1].log().contains("joined as a manager"));
     daemons.into_iter().for_each(Daemon::kill);
     joining.wait().unwrap();
     let leader = Daemon::start(&first, first.cofferd_moved_to(&own_address()));
     first.coffer(&["node", "renew", &id(&first)]).said();
     wait_until("the key changes", || leader.log().contains("this manager has a new peer key"));
     let _second = Daemon::start(&second, second.cofferd_moved_to(&advertised));
-    wait_until("both vote", || voters(&first) == 2);
+    wait_until("both managers are voters", || voters(&first) == 2);
 }

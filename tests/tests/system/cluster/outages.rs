@@ -36,9 +36,9 @@ fn leave_one_behind(nodes: &[Node; 3], seconds: i64) -> [Daemon<'_>; 2] {
 }
 
 #[test]
-fn a_manager_that_missed_renewals_may_start_first() {
+fn manager_that_missed_renewals_can_start_first() {
     let Some(nodes) = nodes_with_clocks() else { return };
-    // Every certificate is due after four fifths of its 90 days.
+    // A certificate is due for renewal after four fifths of its 90 days.
     let daemons = leave_one_behind(&nodes, 75 * DAY_SECS);
     wait_until("both have renewed", || {
         daemons.iter().all(|daemon| daemon.log().contains("this manager has a new certificate"))
@@ -50,9 +50,9 @@ fn a_manager_that_missed_renewals_may_start_first() {
 }
 
 #[test]
-fn a_manager_that_missed_a_root_rotation_completes_a_majority() {
+fn manager_that_missed_root_rotation_counts_toward_quorum() {
     let Some(nodes) = nodes_with_clocks() else { return };
-    // A rotation does not wait for a manager that has been down for so long.
+    // A rotation does not wait for a manager that has been down this long.
     let daemons = leave_one_behind(&nodes, DAY_SECS);
     wait_for_write(&nodes[0]);
     nodes[0].coffer(&["swarm", "ca", "--rotate"]).succeeded();
@@ -62,7 +62,7 @@ fn a_manager_that_missed_a_root_rotation_completes_a_majority() {
 }
 
 #[test]
-fn a_manager_that_missed_a_data_key_completes_a_majority() {
+fn manager_that_missed_a_data_key_counts_toward_quorum() {
     let Some(nodes) = nodes::<3>() else { return };
     let nodes = nodes.map(|node| node.with_log_segments_of(65_536));
     let mut daemons = form(&nodes);

@@ -1,19 +1,20 @@
-//! Nodes that were away while certificates ended and the root was changed.
+//! Tests nodes that were offline while certificates expired and the root CA was rotated.
 
 use coffer_tests::cluster::{form, id, join, leader, listed, nodes, status, text, token, voters};
 use coffer_tests::{Daemon, Node, faketime, wait_until};
 
 const DAY: i64 = 86_400;
 
-/// Nodes whose clocks the test sets. `None`, said aloud, where that cannot be.
+/// Returns nodes whose clocks the test can set. Reports a skip and returns `None` if that is not
+/// possible.
 fn timed<const COUNT: usize>() -> Option<[Node; COUNT]> {
     let nodes = nodes::<COUNT>()?;
     if faketime::library().is_none() {
-        coffer_tests::skipped("needs libfaketime: another time of day");
+        coffer_tests::skipped("needs libfaketime to shift the clock");
         return None;
     }
     Some(nodes.map(|node| {
-        let environment = faketime::environment(&node).expect("it is there");
+        let environment = faketime::environment(&node).expect("libfaketime is installed");
         node.with_environment(environment)
     }))
 }
@@ -30,70 +31,72 @@ fn works(worker: &Node) -> bool {
     status(worker).is_some_and(|status| !text(&status, "SessionThrough").is_empty())
 }
 
-/// It hears nothing of the new root, and is not heard: it asks the others. Then nobody is there for more than a year.
+/// One manager misses a root rotation and has to catch up by asking the others. Then the whole
+/// cluster is down for more than a year.
 // Cases C54, C67.
 #[test]
-fn managers_come_back_after_a_rotation_and_after_a_year() {
+fn managers_recover_after_missed_rotation_and_a_year_offline() {
     let Some(nodes) = timed::<3>() else { return };
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
     let away = (leader(&nodes.each_ref()) + 1) % 3;
     let [one, other] = [1, 2].map(|step| &nodes[(away + step) % 3]);
-    daemons[away].take().expect("it runs").kill();
+    daemons[away].take().expect("the daemon is running").kill();
     let first = one.coffer(&["swarm", "ca"]).said();
-    // Nobody waits for who was silent for so long.
+    // A rotation does not wait for a node that has been down this long.
     for node in &nodes {
         faketime::step(node, DAY);
     }
-    wait_until("the root is another one", || {
+    wait_until("the root CA is rotated", || {
         let run = one.coffer(&["swarm", "ca", "--rotate"]);
         run.code == Some(0) && one.coffer(&["swarm", "ca"]).said() != first
     });
     daemons[away] = Some(nodes[away].start());
-    wait_until("it comes back by itself", || writes(&nodes[away], "back"));
+    wait_until("the manager recovers automatically", || writes(&nodes[away], "back"));
     let own = id(&nodes[away]);
     one.coffer(&["node", "demote", &own]).said();
-    wait_until("it is a worker", || works(&nodes[away]));
-    wait_until("it is ready", || listed(other, &own) == "Ready");
+    wait_until("the node is a worker", || works(&nodes[away]));
+    wait_until("the node is ready", || listed(other, &own) == "Ready");
     assert_eq!(id(&nodes[away]), own);
     daemons.into_iter().flatten().for_each(Daemon::end);
     nodes.iter().for_each(|node| faketime::step(node, 400 * DAY));
     let started = nodes.each_ref().map(|node| Daemon::spawn(node, node.cofferd()));
     let _daemons = started.map(coffer_tests::daemon::Started::ready);
     wait_until("the managers find each other", || writes(one, "later") && voters(other) == 2);
-    wait_until("the worker finds them", || works(&nodes[away]));
-    wait_until("it has a certificate again", || end(&nodes[away]) > 0);
+    wait_until("the worker finds the managers", || works(&nodes[away]));
+    wait_until("the worker has a certificate again", || end(&nodes[away]) > 0);
 }
 
-/// Its certificate has ended, and the root is another one, too; then its files are gone.
+/// The worker first returns with an expired certificate after a root rotation, and then without its
+/// files.
 // Case C54.
 #[test]
-fn a_worker_comes_back_by_its_key_or_is_let_back_by_a_token() {
+fn worker_reenrolls_with_its_key_or_a_token() {
     let Some(nodes) = timed::<2>() else { return };
     let [first, worker] = &nodes;
     let (manager, daemon) = (first.start_cluster(), worker.start());
     join(worker, first, &token(first, "worker")).said();
-    wait_until("it has a session", || works(worker));
+    wait_until("the worker has a session", || works(worker));
     let (own, before) = (id(worker), end(first));
     daemon.kill();
     wait_until("the worker is down", || listed(first, &own) == "Down");
     manager.end();
     faketime::step(first, 75 * DAY);
     let _manager = first.start();
-    wait_until("the manager renews its own", || end(first) > before + 10 * DAY);
+    wait_until("the manager renews its certificate", || end(first) > before + 10 * DAY);
     let rotated = first.coffer(&["swarm", "ca", "--rotate"]);
     assert_eq!(rotated.code, Some(0), "{rotated:?}");
     faketime::step(worker, 95 * DAY);
     faketime::step(first, 95 * DAY);
     let daemon = worker.start();
-    wait_until("it comes back by itself", || works(worker));
+    wait_until("the worker recovers automatically", || works(worker));
     assert!(daemon.log().contains("this worker has a new certificate"), "{}", daemon.log());
     daemon.end();
-    std::fs::remove_dir_all(worker.state_dir().join("cluster")).expect("it is there");
+    std::fs::remove_dir_all(worker.state_dir().join("cluster")).expect("the cluster directory exists");
     let again = first.coffer(&["node", "reenroll", "-q", &own]).word();
     let _daemon = worker.start();
-    wait_until("it joins", || join(worker, first, &again).code == Some(0));
-    wait_until("it has a session", || works(worker));
-    assert_eq!(id(worker), own, "it is the same node");
+    wait_until("the node joins", || join(worker, first, &again).code == Some(0));
+    wait_until("the worker has a session", || works(worker));
+    assert_eq!(id(worker), own, "the node ID should be unchanged");
     let other = join(worker, first, &again);
     assert_ne!(other.code, Some(0), "{other:?}");
 }

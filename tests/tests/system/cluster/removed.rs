@@ -6,7 +6,7 @@ use coffer_tests::wait_until;
 const FORCE: [&str; 4] = ["swarm", "init", "--force-new-cluster", "--yes"];
 
 #[test]
-fn a_removed_manager_says_so_and_forces_no_cluster() {
+fn removed_manager_reports_removal_and_refuses_forced_recovery() {
     let Some(nodes) = nodes::<3>() else { return };
     let mut daemons = form(&nodes);
     let (by, removed) = (&nodes[0], &nodes[2]);
@@ -16,10 +16,10 @@ fn a_removed_manager_says_so_and_forces_no_cluster() {
     wait_for_write(by);
     by.coffer(&["node", "demote", &removed_id]).succeeded();
     by.coffer(&["node", "rm", "--force", &removed_id]).succeeded();
-    // Its certificate is of no use any more, and it must still find out.
+    // The manager must learn of its removal even though its certificate is no longer trusted.
     by.coffer(&["swarm", "ca", "--rotate"]).succeeded();
     let _daemon = removed.start();
-    wait_until("it says that it was removed", || {
+    wait_until("status reports the removal", || {
         removed.coffer(&["status"]).stdout.contains("was removed")
     });
     let status = removed.coffer(&["status"]);
@@ -31,7 +31,7 @@ fn a_removed_manager_says_so_and_forces_no_cluster() {
 }
 
 #[test]
-fn no_cluster_is_forced_while_a_peer_has_a_leader() {
+fn forced_recovery_is_refused_while_a_leader_exists() {
     let Some(nodes) = nodes::<3>() else { return };
     let _daemons = form(&nodes);
     nodes.iter().for_each(wait_for_write);
@@ -42,14 +42,14 @@ fn no_cluster_is_forced_while_a_peer_has_a_leader() {
 }
 
 #[test]
-fn a_compromised_root_rotation_demotes_managers_that_are_down() {
+fn compromised_root_rotation_demotes_offline_managers() {
     let Some(nodes) = nodes::<3>() else { return };
     let mut daemons = form(&nodes);
     let (by, down) = (&nodes[0], id(&nodes[2]));
     daemons.remove(2).kill();
     wait_for_write(by);
     by.coffer(&["swarm", "ca", "--rotate", "--compromised", "--detach"]).succeeded();
-    wait_until("two managers vote", || voters(by) == 2);
+    wait_until("two voters remain", || voters(by) == 2);
     assert_eq!(by.coffer(&["node", "inspect", "-f", "{{.Spec.Role}}", &down]).word(), "worker");
 }
 

@@ -1,16 +1,17 @@
-//! Certificates end after 90 days; managers renew their own long before.
+//! Tests certificate renewal. Certificates expire after 90 days, and managers renew their own well
+//! before that.
 
 use coffer_tests::cluster::{form, id, join, listed, nodes, status, token};
 use coffer_tests::{Daemon, Node, faketime, wait_until};
 
 const DAY: i64 = 86_400;
 
-/// When the certificate of a manager ends, as it says itself: seconds since 1970.
+/// Returns the expiry of a manager's certificate, in Unix seconds.
 fn end(node: &Node) -> Option<i64> {
     status(node)?["CertificateEnd"].as_i64()
 }
 
-/// The day that a manager's clock shows, as it records what is asked.
+/// Returns the date on a manager's clock, taken from a fresh audit record.
 fn day(node: &Node) -> String {
     node.coffer(&["config", "ls", "--stale"]).said();
     let newest = node.coffer(&["audit", "tail", "-n", "1", "--format", "{{.Time}}"]).said();
@@ -22,67 +23,67 @@ fn writes(node: &Node, name: &str) -> bool {
 }
 
 #[test]
-fn managers_renew_their_certificates_and_outlive_the_first_ones() {
+fn managers_renew_certificates_before_they_expire() {
     let Some(nodes) = nodes::<3>() else { return };
     if faketime::library().is_none() {
-        return coffer_tests::skipped("needs libfaketime: another time of day");
+        return coffer_tests::skipped("needs libfaketime to shift the clock");
     }
     let nodes = nodes.map(|node| {
-        let environment = faketime::environment(&node).expect("it is there");
+        let environment = faketime::environment(&node).expect("libfaketime is installed");
         node.with_environment(environment)
     });
     let daemons = form(&nodes);
-    let first = nodes.each_ref().map(|node| end(node).expect("it has one"));
+    let first = nodes.each_ref().map(|node| end(node).expect("the manager has a certificate"));
     daemons.into_iter().for_each(Daemon::end);
-    // Past four fifths of 90 days everybody is due.
+    // After four fifths of 90 days, every certificate is due for renewal.
     nodes.iter().for_each(|node| faketime::step(node, 75 * DAY));
     let started = nodes.each_ref().map(|node| Daemon::spawn(node, node.cofferd()));
     let daemons = started.map(coffer_tests::daemon::Started::ready);
     for (node, first) in nodes.iter().zip(first) {
-        wait_until("it is renewed", || end(node).is_some_and(|end| end > first + 70 * DAY));
+        wait_until("the certificate is renewed", || end(node).is_some_and(|end| end > first + 70 * DAY));
     }
-    // Past the end of the first ones, and of every connection that was made with them.
+    // Move past the expiry of the original certificates, and of all connections made with them.
     let before = nodes.each_ref().map(day);
     nodes.iter().for_each(|node| faketime::step(node, 100 * DAY));
     for (node, before) in nodes.iter().zip(before) {
-        wait_until("its clock moves", || day(node) != before);
+        wait_until("the manager's clock has advanced", || day(node) != before);
     }
     for (at, node) in nodes.iter().enumerate() {
-        wait_until("it writes", || writes(node, &format!("later{at}")));
-        wait_until("it reads", || node.coffer(&["secret", "ls"]).code == Some(0));
+        wait_until("a write succeeds", || writes(node, &format!("later{at}")));
+        wait_until("a read succeeds", || node.coffer(&["secret", "ls"]).code == Some(0));
     }
     daemons.into_iter().for_each(Daemon::end);
     let started = nodes.each_ref().map(|node| Daemon::spawn(node, node.cofferd()));
     let _daemons = started.map(coffer_tests::daemon::Started::ready);
-    wait_until("they find each other again", || writes(&nodes[0], "again"));
+    wait_until("the managers reconnect", || writes(&nodes[0], "again"));
     for node in &nodes {
-        let log = std::fs::read_to_string(node.scratch().path("cofferd.err")).expect("it is there");
+        let log = std::fs::read_to_string(node.scratch().path("cofferd.err")).expect("the log exists");
         assert!(log.contains("this manager has a new certificate"), "{log}");
     }
 }
 
-/// The record knows two keys of a node: tries that come to nothing must not push out the one that is in use.
+/// A node's record holds two keys, so failed attempts must not evict the one in use.
 #[test]
-fn a_certificate_that_cannot_be_written_is_tried_again_and_locks_nobody_out() {
+fn failed_certificate_write_is_retried_without_lockout() {
     let Some(nodes) = nodes::<3>() else { return };
     if faketime::library().is_none() {
-        return coffer_tests::skipped("needs libfaketime: another time of day");
+        return coffer_tests::skipped("needs libfaketime to shift the clock");
     }
     let nodes = nodes.map(|node| {
-        let environment = faketime::environment(&node).expect("it is there");
+        let environment = faketime::environment(&node).expect("libfaketime is installed");
         node.with_environment(environment)
     });
     form(&nodes).into_iter().for_each(Daemon::end);
     nodes.iter().for_each(|node| faketime::step(node, 75 * DAY));
     let in_the_way = nodes[1].state_dir().join("cluster/identity.new");
-    std::fs::create_dir(&in_the_way).expect("the directory is ours");
+    std::fs::create_dir(&in_the_way).expect("the directory can be created");
     let started = nodes.each_ref().map(|node| Daemon::spawn(node, node.cofferd()));
     let daemons = started.map(coffer_tests::daemon::Started::ready);
     let failed = || daemons[1].log().matches("certificate could not be renewed").count();
-    wait_until("it fails three times", || failed() >= 3);
+    wait_until("the renewal has failed three times", || failed() >= 3);
     assert!(writes(&nodes[1], "meanwhile"), "{}", daemons[1].log());
-    std::fs::remove_dir(&in_the_way).expect("it is empty");
-    wait_until("it is renewed", || daemons[1].log().contains("this manager has a new certificate"));
+    std::fs::remove_dir(&in_the_way).expect("the directory is empty");
+    wait_until("the certificate is renewed", || daemons[1].log().contains("this manager has a new certificate"));
     assert!(writes(&nodes[1], "afterwards"), "{}", daemons[1].log());
 }
 
@@ -110,12 +111,12 @@ fn node_renew_rotates_one_certificate_on_demand() {
     by.coffer(&["node", "promote", &ids[2]]).said();
     wait_until("three managers vote", || coffer_tests::cluster::voters(by) == 3);
     daemons.remove(0).end();
-    wait_until("it is down", || listed(by, &ids[0]).starts_with("Down"));
+    wait_until("the manager is down", || listed(by, &ids[0]).starts_with("Down"));
     by.coffer(&["node", "renew", "-d", &ids[0]]).said();
     let down = by.coffer(&["node", "renew", &ids[0]]);
     assert!(down.code == Some(1) && down.stderr.contains("when it returns"), "{down:?}");
     let _again = nodes[0].start();
-    wait_until("it has renewed", || {
+    wait_until("the manager has renewed its certificate", || {
         let pending = ["node", "inspect", "-f", "{{.RenewalPending}}", &ids[0]];
         by.coffer(&pending).stdout == "false\n"
     });

@@ -15,7 +15,7 @@ use rustix::process::Signal;
 /// Slows the two steps of a membership change enough for a fault to land between them.
 const DELAY_MS: u64 = 40;
 
-/// Returns the role in a node's record, as far as a manager has applied the log.
+/// Returns the role in a node's record, according to one manager's possibly stale state.
 fn recorded_role(by: &Node, id: &str) -> String {
     let run = by.coffer(&["node", "inspect", "--stale", "--format", "{{.Spec.Role}}", id]);
     run.stdout.trim().to_owned()
@@ -61,7 +61,7 @@ impl<'a> Pair<'a> {
         pair.restart();
         nodes[0].coffer(&["swarm", "init"]).said();
         join(&nodes[1], &nodes[0], &token(&nodes[0], "manager")).succeeded();
-        wait_until("both vote", || nodes.iter().all(|node| voters(node) == 2));
+        wait_until("both managers are voters", || nodes.iter().all(|node| voters(node) == 2));
         wait_until("both are ready", || {
             nodes.iter().all(|node| listed(&nodes[0], &id(node)).starts_with("Ready"))
         });
@@ -114,7 +114,7 @@ fn restart_during_a_demotion(is_leader_demoted: bool) {
     let remaining = pair.begin_demotion(is_leader_demoted);
     pair.restart();
     pair.proxies.heal();
-    wait_until("one manager votes", || voters(remaining) == 1);
+    wait_until("one voter remains", || voters(remaining) == 1);
     wait_for_write(remaining);
 }
 
@@ -142,7 +142,7 @@ fn a_replaced_lone_manager_can_be_wiped_at_once() {
 }
 
 #[test]
-fn a_dead_worker_that_is_promoted_is_no_voter() {
+fn promoted_dead_worker_does_not_become_a_voter() {
     let Some([manager, worker]) = nodes::<2>() else { return };
     let (_manager, daemon) = (manager.start_cluster(), worker.start());
     let worker_id = add_worker(&worker, &manager);
@@ -156,13 +156,13 @@ fn a_dead_worker_that_is_promoted_is_no_voter() {
 }
 
 #[test]
-fn a_demotion_right_after_another_managers_death_is_refused() {
+fn demotion_right_after_a_manager_dies_is_refused() {
     let Some(nodes) = nodes::<3>() else { return };
     let mut daemons = form(&nodes);
     let lead = leader(&nodes.each_ref());
     let (dead, alive) = ((lead + 1) % 3, (lead + 2) % 3);
     let ids = nodes.each_ref().map(id);
-    wait_until("all are ready", || {
+    wait_until("all nodes are ready", || {
         ids.iter().all(|id| listed(&nodes[lead], id).starts_with("Ready"))
     });
     daemons.remove(dead).kill();
@@ -227,12 +227,12 @@ fn a_worker_with_a_new_address_can_be_promoted() {
     daemon.end();
     let _daemon = Daemon::start(&worker, worker.cofferd_moved_to(&own_address()));
     manager.coffer(&["node", "promote", &worker_id]).succeeded();
-    wait_until("both vote", || voters(&worker) == 2);
+    wait_until("both managers are voters", || voters(&worker) == 2);
     wait_for_write(&worker);
 }
 
 #[test]
-fn a_worker_that_was_off_recognizes_a_manager_that_was_demoted_and_promoted_again() {
+fn offline_worker_recognizes_a_demoted_and_repromoted_manager() {
     let Some([first, second, worker]) = nodes::<3>() else { return };
     let _managers = [first.start_cluster(), second.start()];
     let daemon = worker.start();

@@ -1,4 +1,4 @@
-//! The root is changed while the cluster works.
+//! Tests root CA rotation on a running cluster.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
@@ -11,22 +11,22 @@ fn root(node: &Node) -> String {
     node.coffer(&["swarm", "ca"]).said()
 }
 
-/// Whether a rotation goes on, as a node knows it.
+/// Returns whether a node reports a rotation in progress.
 fn rotates(node: &Node) -> bool {
     node.coffer(&["swarm", "ca", "--status"]).code == Some(0)
 }
 
-/// Rotates, and gives what was said.
+/// Rotates the root CA and returns the command's output.
 #[track_caller]
 fn rotate(node: &Node) -> String {
     let run = node.coffer(&["swarm", "ca", "--rotate"]);
-    // Where the old key may still be.
-    assert!(run.code == Some(0) && run.stderr.contains("Backups"), "{run:?}");
+    // The command warns that backups may still hold the old key.
+    assert!(run.code == Some(0) && run.stderr.contains("also contain the old root key"), "{run:?}");
     run.stdout
 }
 
-/// Works on a cluster until it is stopped, over connections that are there and new ones. Gives the calls that failed,
-/// and how many did not.
+/// Writes and reads over existing and new connections until stopped. Returns the failed calls and
+/// the number of successful ones.
 fn work(nodes: &[&Node], is_over: &AtomicBool) -> (Vec<Run>, usize) {
     let (mut failed, mut done) = (Vec::new(), 0);
     for round in 0.. {
@@ -48,7 +48,7 @@ fn work(nodes: &[&Node], is_over: &AtomicBool) -> (Vec<Run>, usize) {
     (failed, done)
 }
 
-/// Does something while the cluster works, and gives what came of the work.
+/// Runs `action` while the cluster is under load, and returns the results of that load.
 #[track_caller]
 fn while_working(nodes: &[&Node], action: impl FnOnce()) -> (Vec<Run>, usize) {
     let is_over = AtomicBool::new(false);
@@ -57,14 +57,14 @@ fn while_working(nodes: &[&Node], action: impl FnOnce()) -> (Vec<Run>, usize) {
         let over = Over(&is_over);
         action();
         drop(over);
-        working.join().expect("it works")
+        working.join().expect("the load thread does not panic")
     })
 }
 
-/// Two in a row, under load.
+/// Runs two consecutive rotations under load.
 // Case C59.
 #[test]
-fn the_root_is_changed_twice_and_no_call_fails() {
+fn no_call_fails_during_two_root_rotations() {
     let Some(nodes) = nodes::<3>() else { return };
     let daemons = form(&nodes);
     let all = nodes.each_ref();
@@ -83,7 +83,7 @@ fn the_root_is_changed_twice_and_no_call_fails() {
     let logs = || daemons.iter().map(Daemon::log).collect::<Vec<_>>().join("\n");
     assert!(failed.is_empty(), "{failed:?} of {done}\n{}", logs());
     assert!(done > 10, "{done}");
-    // Tokens changed with the root.
+    // The join tokens are rotated along with the root CA.
     let after = token(&nodes[0], "manager");
     let halves =
         |token: &str| token.rsplit_once('-').map(|(root, own)| (root.to_owned(), own.to_owned()));
@@ -91,70 +91,70 @@ fn the_root_is_changed_twice_and_no_call_fails() {
     assert!(old.0 != new.0 && old.1 != new.1, "{before} {after}");
 }
 
-/// In whichever step it is by then: the root that was there stays, and another rotation goes through.
+/// An abort in any phase keeps the original root CA, and a later rotation succeeds.
 // Case C56.
 #[test]
-fn a_rotation_is_taken_back_and_the_next_one_goes_through() {
+fn root_rotation_can_be_aborted_and_retried() {
     let Some(nodes) = nodes::<3>() else { return };
     let daemons = form(&nodes);
     let (first, before) = (root(&nodes[0]), token(&nodes[0], "worker"));
     let nothing = nodes[0].coffer(&["swarm", "ca", "--abort"]);
-    assert!(nothing.stderr.contains("no rotation of the root goes on"), "{nothing:?}");
+    assert!(nothing.stderr.contains("no root CA rotation is in progress"), "{nothing:?}");
     nodes[0].coffer(&["swarm", "ca", "--rotate", "-d"]).said();
     let second = nodes[1].coffer(&["swarm", "ca", "--rotate", "-d"]);
-    assert!(second.stderr.contains("a rotation of the root goes on"), "{second:?}");
+    assert!(second.stderr.contains("a root CA rotation is in progress"), "{second:?}");
     let aborted = nodes[1].coffer(&["swarm", "ca", "--abort"]);
     assert_eq!(aborted.code, Some(0), "{aborted:?}");
-    assert!(!rotates(&nodes[1]), "it waits for the end");
+    assert!(!rotates(&nodes[1]), "--abort should wait until the rotation has stopped");
     assert_eq!((root(&nodes[2]), token(&nodes[2], "worker")), (first.clone(), before));
     assert_ne!(rotate(&nodes[2]), first);
     assert_ne!(root(&nodes[2]), first);
-    // What is on the disks by now is enough to find each other again.
+    // The state on disk is enough for the managers to reconnect.
     daemons.into_iter().for_each(Daemon::end);
     let started = nodes.each_ref().map(|node| Daemon::spawn(node, node.cofferd()));
     let _daemons = started.map(coffer_tests::daemon::Started::ready);
-    wait_until("they find each other again", || {
+    wait_until("the managers reconnect", || {
         nodes[1].coffer_reading(&["secret", "create", "again", "-"], b"value").code == Some(0)
     });
 }
 
-/// Whoever leads is killed again and again: each leader goes on from the records.
+/// Kills the leader repeatedly. Each new leader resumes the rotation from the replicated state.
 // Case C53.
 #[test]
-fn leaders_are_killed_while_the_root_is_changed() {
+fn root_rotation_survives_killed_leaders() {
     let Some(nodes) = nodes::<3>() else { return };
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
     let first = root(&nodes[0]);
     nodes[0].coffer(&["swarm", "ca", "--rotate", "-d"]).said();
     for _ in 0..4 {
         let lead = leader(&nodes.each_ref());
-        daemons[lead].take().expect("it runs").kill();
+        daemons[lead].take().expect("the daemon is running").kill();
         daemons[lead] = Some(nodes[lead].start());
     }
     for node in &nodes {
-        wait_until("the root is another one", || {
+        wait_until("the root CA is rotated", || {
             let run = node.coffer(&["swarm", "ca"]);
             run.code == Some(0) && run.stdout != first
         });
     }
-    wait_until("it is over", || nodes.iter().all(|node| !rotates(node)));
+    wait_until("the rotation finishes", || nodes.iter().all(|node| !rotates(node)));
     for (at, node) in nodes.iter().enumerate() {
         let name = format!("after{at}");
-        wait_until("it writes", || {
+        wait_until("a write succeeds", || {
             node.coffer_reading(&["secret", "create", &name, "-"], b"value").code == Some(0)
         });
     }
 }
 
 #[test]
-fn a_manager_that_died_before_saving_its_new_certificate_gets_another() {
+fn certificate_lost_in_a_crash_is_reissued() {
     let Some([manager, worker, late]) = nodes::<3>() else { return };
     let (daemon, working) = (manager.start_cluster(), worker.start());
     add_worker(&worker, &manager);
     // The rotation waits for the worker before it issues any certificate.
     working.kill();
     manager.coffer(&["swarm", "ca", "--rotate", "--wait-for-all", "-d"]).succeeded();
-    wait_until("it trusts both roots", || daemon.log().contains("trusted roots changed"));
+    wait_until("the manager trusts both roots", || daemon.log().contains("trusted roots changed"));
     // A directory in place of the temporary file makes every write of the identity fail.
     let obstacle = manager.state_dir().join("cluster/identity.new");
     std::fs::create_dir(&obstacle).unwrap();

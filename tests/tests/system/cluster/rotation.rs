@@ -1,4 +1,4 @@
-//! Rotations on three hosts, under readers that never stop.
+//! Tests secret rotation on three hosts while tasks read continuously.
 
 use std::fs;
 use std::time::Duration;
@@ -7,8 +7,9 @@ use coffer_tests::hosts::Hosts;
 use coffer_tests::reader::{self, heard};
 use coffer_tests::{Node, cluster, wait_until};
 
-/// From the answer to the last open that gives the one before. In a release build it is some milliseconds (docs/notes/performance.md);
-/// this one runs beside other tests.
+/// How long after a rotation's response an open may still return the old value. A release build
+/// needs a few milliseconds (docs/notes/performance.md), but this test shares the machine with
+/// others.
 const LATE: Duration = Duration::from_secs(10);
 
 fn rotate(by: &Node, value: &str) -> f64 {
@@ -20,7 +21,7 @@ fn rotate(by: &Node, value: &str) -> f64 {
 }
 
 #[test]
-fn a_rotation_reaches_tasks_on_three_hosts_whole_and_at_once() {
+fn rotation_reaches_three_hosts_atomically_and_promptly() {
     let Some(hosts) = Hosts::for_test(3) else { return };
     let Some(reader) = reader::command(None) else { return };
     let nodes: Option<Vec<_>> =
@@ -35,7 +36,7 @@ fn a_rotation_reaches_tasks_on_three_hosts_whole_and_at_once() {
     let grants = ["TASK={{.Node.ID}}", "--secret", "a", "--secret", "b", "--"];
     let reader: Vec<_> = reader.iter().map(String::as_str).collect();
     let all = [&create[..], &grants, &reader].concat();
-    wait_until("the cluster knows templates", || first.coffer(&all).code == Some(0));
+    wait_until("the cluster supports templates", || first.coffer(&all).code == Some(0));
     let said = || {
         let said = first.coffer(&["service", "logs", "--no-task-ids", "web"]).stdout;
         said.lines()
@@ -46,21 +47,21 @@ fn a_rotation_reaches_tasks_on_three_hosts_whole_and_at_once() {
         let (seen, _) = heard(&said());
         seen.iter().filter(|seen| seen.value == value).count()
     };
-    wait_until("all three read", || reached("v0") == 3);
+    wait_until("all three tasks read the first value", || reached("v0") == 3);
     let mut answered = vec![0.0];
     for round in 1..=8 {
         let value = format!("v{round}");
         answered.push(rotate(&nodes[round % 3], &value));
-        wait_until("all three read it", || reached(&value) == 3);
+        wait_until("all three tasks read the new value", || reached(&value) == 3);
     }
     let (seen, faults) = heard(&said());
     assert_eq!(faults, Vec::<String>::new());
     for seen in &seen {
         let round: usize = seen.value.trim_start_matches('v').parse().unwrap();
         let late = seen.last_before - answered[round];
-        assert!(round == 0 || late < LATE.as_secs_f64(), "{late} s after the answer: {seen:?}");
+        assert!(round == 0 || late < LATE.as_secs_f64(), "stale read {late} s after the response: {seen:?}");
     }
     first.coffer(&["secret", "rollback", "a", "b"]).said();
-    wait_until("all three read the one before", || reached("v7") == 6);
+    wait_until("all three tasks read the previous value", || reached("v7") == 6);
     daemons.into_iter().rev().for_each(coffer_tests::Daemon::end);
 }

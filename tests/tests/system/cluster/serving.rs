@@ -1,10 +1,10 @@
-//! Any manager takes any request, and reads what any other has acknowledged.
+//! Checks that any manager accepts any request, and sees every write that another has acknowledged.
 
 use coffer_tests::Node;
 use coffer_tests::cluster::{form, nodes};
 
 #[test]
-fn any_manager_takes_any_request_and_reads_what_another_acknowledged() {
+fn any_manager_accepts_writes_and_serves_fresh_reads() {
     let Some(nodes) = nodes::<3>() else { return };
     let _daemons = form(&nodes);
     let names = |node: &Node| node.coffer(&["secret", "ls", "--format", "{{.Name}}"]).said();
@@ -24,21 +24,21 @@ fn any_manager_takes_any_request_and_reads_what_another_acknowledged() {
         let newest = (round + 2).to_string();
         assert!(versions.said().lines().any(|line| line.contains(&newest)), "{newest}");
     }
-    nodes[1].coffer(&["secret", "create", "s1", "/dev/null"]).code.expect("it ended");
+    nodes[1].coffer(&["secret", "create", "s1", "/dev/null"]).code.expect("the command exits normally");
     let taken = nodes[1].coffer_reading(&["secret", "create", "s1", "-"], b"value");
-    assert!(taken.stderr.contains("already exists"), "a follower passes refusals on: {taken:?}");
+    assert!(taken.stderr.contains("already exists"), "a follower should forward the error: {taken:?}");
     let removed = nodes[2].coffer(&["secret", "rm", "s1"]).word();
     assert_eq!(removed, "s1");
     assert!(!names(&nodes[0]).contains("s1\n"));
-    // Configs show their value: sealed by one manager, opened by another.
+    // Inspecting a config shows that one manager can open a value sealed by another.
     nodes[1].coffer_reading(&["config", "create", "c", "-"], b"shown").said();
     let data = nodes[2].coffer(&["config", "inspect", "--format", "{{.Spec.Data}}", "c"]).word();
     assert_eq!(data, "c2hvd24=");
 }
 
-/// A call that came by a follower is in the audit of every manager.
+/// A call made through a follower appears in every manager's audit log.
 #[test]
-fn what_a_follower_passed_on_is_recorded_everywhere() {
+fn forwarded_call_is_audited_on_every_manager() {
     let Some(nodes) = nodes::<3>() else { return };
     let _daemons = form(&nodes);
     for (name, by) in [("a", &nodes[1]), ("b", &nodes[2])] {
@@ -48,15 +48,15 @@ fn what_a_follower_passed_on_is_recorded_everywhere() {
             tail.lines().any(|line| line.contains("Secrets/Create") && line.contains(&id))
         };
         for node in &nodes {
-            coffer_tests::wait_until("it is recorded", || is_recorded(node));
+            coffer_tests::wait_until("the call is recorded", || is_recorded(node));
         }
     }
 }
 
-/// Without a majority nothing new can be known, but what is known can be looked at; and what was seen on one manager
-/// is never missing on another, for whoever says what he saw.
+/// Without a majority, a manager can still serve its local state. A client that passes the index it
+/// saw on one manager never gets older data from another.
 #[test]
-fn a_manager_shows_what_it_knows_to_whoever_asks_for_no_more() {
+fn stale_and_at_least_reads_work_without_quorum() {
     let Some(nodes) = nodes::<3>() else { return };
     let mut daemons = form(&nodes);
     nodes[0].secret("first", b"value");
@@ -87,7 +87,7 @@ fn a_manager_shows_what_it_knows_to_whoever_asks_for_no_more() {
         assert_eq!(alone.coffer(args).code, Some(0), "{args:?}");
     }
     let early = alone.coffer(&["secret", "ls", "--at-least", "1000000"]);
-    let text = "this manager has followed the log to index";
+    let text = "this manager is at log index";
     assert!(early.code == Some(1) && early.stderr.contains(text), "{early:?}");
     let both = alone.coffer(&["secret", "ls", "--stale", "--at-least", "1"]);
     assert_eq!(both.code, Some(125), "{both:?}");

@@ -23,7 +23,7 @@ fn daemons_in_tests_have_several_worker_threads() {
     daemon.end();
 }
 
-/// Such a connection is served by the low-priority runtime, and has a timer of the main one.
+/// An anonymous connection runs on the low-priority runtime, but uses a timer from the main one.
 #[test]
 fn sigterm_with_open_anonymous_connections_does_not_panic() {
     let Some([node]) = nodes::<1>() else { return };

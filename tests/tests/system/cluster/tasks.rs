@@ -1,12 +1,12 @@
-//! Tasks on workers: what they were granted comes to them, changes under them, and stays while no manager is there; what
-//! they write is read at any manager.
+//! Tests tasks on workers. They receive their secrets, follow rotations and keep running without a
+//! manager, and any manager can serve their logs.
 
 use coffer_tests::cluster::{form, id, join, leader_of, nodes, status, token, wait_listed};
 use coffer_tests::processes::first_with_argument;
 use coffer_tests::{Node, wait_until};
 use serde_json::Value;
 
-/// Says what it reads each time that it changes.
+/// A script that prints the secret whenever it changes.
 const READER: &str = "while :; do now=$(cat /run/secrets/pw); [ \"$now\" = \"$old\" ] || echo \"reads $now\"; old=$now; sleep 0.02; done";
 
 fn work(worker: &Node, first: &Node) -> String {
@@ -22,7 +22,7 @@ fn lines(by: &Node, text: &str) -> usize {
 
 // Cases 61, D8.
 #[test]
-fn a_task_on_a_worker_reads_its_secret_and_follows_it() {
+fn worker_task_reads_its_secret_and_follows_rotations() {
     let Some(nodes) = nodes::<2>() else { return };
     let [first, worker] = &nodes;
     let (manager, daemon) = (first.start_cluster(), worker.start());
@@ -37,23 +37,23 @@ fn a_task_on_a_worker_reads_its_secret_and_follows_it() {
     first.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").said();
     first.logs_with("web", "reads two");
     first.coffer(&["secret", "rollback", "pw"]).said();
-    wait_until("it reads the first again", || lines(first, "reads one") == 2);
+    wait_until("the task reads the first value again", || lines(first, "reads one") == 2);
     let runs = || first_with_argument(&marker);
     let before = runs();
-    // No manager is there, and nothing changes for the task.
+    // The task is unaffected while the manager is down.
     manager.end();
     assert_eq!(runs(), before);
     let _manager = first.start();
-    wait_until("somebody leads", || leader_of(&[first]).is_some());
+    wait_until("a leader is elected", || leader_of(&[first]).is_some());
     first.coffer_reading(&["secret", "rotate", "pw", "-"], b"three").said();
     first.logs_with("web", "reads three");
-    assert_eq!((lines(first, "reads"), lines(first, "reads one")), (4, 2), "it was one task");
-    wait_until("it is known who holds the version", || {
+    assert_eq!((lines(first, "reads"), lines(first, "reads one")), (4, 2), "the task should not have restarted");
+    wait_until("the service is listed as holding the version", || {
         let versions = first.coffer(&["secret", "versions", "pw"]).said();
         versions.lines().any(|line| line.contains("web") && line.contains('3'))
     });
     first.coffer(&["service", "rm", "web"]).said();
-    wait_until("the task has ended", || runs().is_none());
+    wait_until("the task has exited", || runs().is_none());
     daemon.end();
     worker.assert_nothing_runs();
 }
@@ -81,13 +81,13 @@ fn assert_task_survives(change: &str, joins_as: &str, listed: &str) {
     wait_listed(&first, &own, listed);
     first.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").said();
     let (output, _) = first.logs_with("web", "reads two");
-    assert_eq!(output.matches("reads one").count(), 1, "its log is kept: {output}");
+    assert_eq!(output.matches("reads one").count(), 1, "the task's log should be kept: {output}");
     wait_until("the task reports the new version", || {
         let versions = ["secret", "versions", "--format", "{{.Version}} {{.HeldBy}}", "pw"];
         first.coffer(&versions).said().lines().any(|line| line == "2 web")
     });
     assert_eq!(tasks(), before);
-    assert!(!daemon.log().contains("still reads from this manager"), "{}", daemon.log());
+    assert!(!daemon.log().contains("still reading from this manager"), "{}", daemon.log());
     daemon.end();
     assert_eq!(first_with_argument(&marker), None);
 }
@@ -103,7 +103,7 @@ fn a_task_survives_the_demotion_of_its_node() {
 }
 
 #[test]
-fn what_tasks_write_on_any_node_is_read_at_any_manager() {
+fn any_manager_serves_logs_from_all_nodes() {
     let Some(nodes) = nodes::<4>() else { return };
     let mut daemons: Vec<_> = form(&nodes[..3]).into_iter().map(Some).collect();
     let worker = nodes[3].start();
@@ -112,18 +112,18 @@ fn what_tasks_write_on_any_node_is_read_at_any_manager() {
     let command = ["--", "sh", "-c", "echo from $$; exec sleep 1000"];
     nodes[0].coffer(&[&create[..], &command].concat()).said();
     for node in &nodes[..3] {
-        wait_until("all four are heard", || lines(node, "from ") == 4);
+        wait_until("logs from all four tasks arrive", || lines(node, "from ") == 4);
     }
-    // Half of the answer does not look like all of it.
+    // Incomplete logs must be reported as incomplete.
     worker.kill();
     let half = nodes[0].coffer(&["service", "logs", "web"]);
     assert_eq!(half.code, Some(1), "{half:?}");
-    assert!(half.stderr.contains("missing, for they do not answer"), "{half:?}");
+    assert!(half.stderr.contains("missing because they are unreachable"), "{half:?}");
     drop(daemons.drain(..));
 }
 
 #[test]
-fn a_template_is_filled_in_where_its_task_runs() {
+fn template_is_rendered_on_the_tasks_node() {
     let Some(nodes) = nodes::<2>() else { return };
     let [first, worker] = &nodes;
     let (manager, daemon) = (first.start_cluster(), worker.start());

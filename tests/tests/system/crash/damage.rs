@@ -1,5 +1,5 @@
-//! Bytes that are not what was written: refused with file and offset, or, where nothing covers them, cut.
-//! Never a panic, never half an answer, never something that was not written.
+//! Tests log corruption. Damage is reported with its file and offset, or truncated if no later
+//! record covers it. Recovery must never panic, return partial data or invent data.
 
 use std::time::Instant;
 
@@ -10,15 +10,15 @@ use coffer_tests::disk::{FaultyDisk, Image};
 use crate::crash::model::{Known, Story, at, entry, open, open_as, vote, write};
 
 const BLOCK: usize = 4096;
-/// An entry that fills most of a block.
+/// The size of an entry that fills most of a block.
 const WIDE: usize = 3600;
 
-/// What came of opening a log.
+/// The result of opening a log.
 #[derive(Debug)]
 enum Verdict {
-    /// With file and offset.
+    /// The log is damaged at this file and offset.
     Refused(String, usize),
-    /// Something else stands in the way: another version, a segment that is missing.
+    /// Any other error, such as an unsupported version or a missing segment.
     Missing(LogError),
     Opened {
         known: Known,
@@ -45,7 +45,7 @@ fn is_refused_at(image: &Image, file: &str, place: &str, offsets: std::ops::Rang
     }
 }
 
-/// Says which segment is the newest.
+/// The file that records the newest segment's number.
 const MARK: &str = "mark";
 
 fn segment(number: u64) -> String {
@@ -61,7 +61,8 @@ fn altered(image: &Image, file: &str, change: impl FnOnce(&mut Vec<u8>)) -> Imag
     copy
 }
 
-/// Two segments: a header, an opening, four batches; a header, an opening, three batches and a seal.
+/// Writes two segments. The first has a header, an opening and four batches. The second has a
+/// header, an opening, three batches and a seal.
 fn two_segments(size: usize) -> Story {
     let mut chance = Chance::new(Chance::seed());
     let mut story = Story::begin(&mut chance);
@@ -75,20 +76,20 @@ fn two_segments(size: usize) -> Story {
     story
 }
 
-/// Where the seal of the second segment stands, and so where its last batch ends.
+/// The offsets at which each segment's last batch ends. The second segment's seal starts there.
 const END_OF_FIRST: usize = 6 * BLOCK;
 const END_OF_SECOND: usize = 5 * BLOCK;
 
 // Case 27.
 #[test]
-fn a_flipped_byte_is_refused_with_its_file_and_block_wherever_bytes_are_used() {
+fn flipped_byte_is_reported_with_file_and_block() {
     let (story, started, mut tried) = (two_segments(150), Instant::now(), 0);
     let (image, mut chance) = (story.disk.image(), Chance::new(Chance::seed()));
     for (number, end) in [(1, END_OF_FIRST), (2, END_OF_SECOND)] {
         let file = segment(number);
         let length = image.get(&file).unwrap().len();
         for offset in 0..length {
-            // Every byte up to the end, and behind it enough of them.
+            // Test every used byte, and a sample of the unused ones.
             if offset > end + 128 && offset % 61 != 0 {
                 continue;
             }
@@ -116,7 +117,7 @@ fn a_flipped_byte_is_refused_with_its_file_and_block_wherever_bytes_are_used() {
 
 // Case 30.
 #[test]
-fn a_file_cut_at_any_byte_is_refused_where_it_ends() {
+fn truncated_segment_is_reported_at_its_end() {
     let image = two_segments(WIDE).disk.image();
     for file in [segment(1), segment(2)] {
         let length = image.get(&file).unwrap().len();
@@ -133,7 +134,7 @@ fn a_file_cut_at_any_byte_is_refused_where_it_ends() {
 
 // Case 30.
 #[test]
-fn zeros_in_place_of_the_end_cut_a_last_batch_at_most_and_never_invent_anything() {
+fn zeroed_tail_is_rejected_or_yields_an_earlier_state() {
     let story = two_segments(WIDE);
     let image = story.disk.image();
     for start in (0..8 * BLOCK).step_by(512) {
@@ -141,7 +142,7 @@ fn zeros_in_place_of_the_end_cut_a_last_batch_at_most_and_never_invent_anything(
         let start = start.min(image.get(&file).unwrap().len());
         let zeroed = altered(&image, &file, |bytes| bytes[start..].fill(0));
         if start < END_OF_FIRST - 64 {
-            // Behind a batch stand zeros anyway.
+            // A batch is followed by zero padding anyway.
             let block = start / BLOCK * BLOCK;
             is_refused_at(&zeroed, &file, &format!("zeros from {start}"), block..=block + BLOCK);
         }
@@ -163,7 +164,7 @@ fn zeros_in_place_of_the_end_cut_a_last_batch_at_most_and_never_invent_anything(
     }
 }
 
-/// A segment's blocks that hold batches which something later covers.
+/// Returns the blocks whose batches are covered by a later record.
 fn covered_blocks() -> impl Iterator<Item = (String, usize)> {
     let of = |number: u64, end: usize| {
         (2..end / BLOCK).map(move |block| (segment(number), block * BLOCK))
@@ -173,7 +174,7 @@ fn covered_blocks() -> impl Iterator<Item = (String, usize)> {
 
 // Cases 30, 31.
 #[test]
-fn a_hole_or_a_wrong_length_is_refused_where_something_later_stands() {
+fn hole_or_wrong_length_in_mid_log_is_rejected() {
     let image = two_segments(WIDE).disk.image();
     for (file, start) in covered_blocks() {
         let hole = altered(&image, &file, |bytes| bytes[start..start + BLOCK].fill(0));
@@ -189,7 +190,7 @@ fn a_hole_or_a_wrong_length_is_refused_where_something_later_stands() {
 
 // Case 28.
 #[test]
-fn two_batches_that_change_places_are_refused_at_the_first() {
+fn swapped_batches_are_rejected_at_the_first() {
     let image = two_segments(WIDE).disk.image();
     for (file, first) in covered_blocks() {
         let later = covered_blocks().filter(|(other, start)| *other == file && *start > first);
@@ -205,7 +206,7 @@ fn two_batches_that_change_places_are_refused_at_the_first() {
 
 // Cases 29, 30.
 #[test]
-fn an_older_batch_behind_the_end_changes_nothing() {
+fn old_batch_replayed_after_the_end_is_ignored() {
     let story = two_segments(WIDE);
     let image = story.disk.image();
     let (file, from_other) = (segment(2), image.get(&segment(1)).unwrap().to_vec());
@@ -228,7 +229,7 @@ fn an_older_batch_behind_the_end_changes_nothing() {
 
 // Case 31.
 #[test]
-fn a_length_in_the_last_batch_that_nothing_covers_cuts_that_batch_alone() {
+fn bad_length_in_unsealed_last_batch_drops_only_that_batch() {
     let story = two_segments(WIDE);
     let (image, file) = (story.disk.image(), segment(2));
     let last = END_OF_SECOND - BLOCK;
@@ -248,7 +249,7 @@ fn a_length_in_the_last_batch_that_nothing_covers_cuts_that_batch_alone() {
 
 // Case 28.
 #[test]
-fn a_segment_of_another_node_is_refused() {
+fn segment_from_another_node_is_rejected() {
     let image = two_segments(WIDE).disk.image();
     let disk = FaultyDisk::default();
     let mut chance = Chance::new(5);
@@ -263,20 +264,20 @@ fn a_segment_of_another_node_is_refused() {
             *bytes = other.get(&file).unwrap().to_vec();
         });
         is_refused_at(&spliced, &file, "another node's segment", 0..=0);
-        // The node's own segment under another number is another segment.
+        // The node's own segment is also rejected under a different number.
         let number = if file == segment(1) { segment(2) } else { segment(1) };
         let renamed = altered(&image, &file, |bytes| {
             *bytes = image.get(&number).unwrap().to_vec();
         });
-        is_refused_at(&renamed, &file, "another number's segment", 16..=16);
+        is_refused_at(&renamed, &file, "renumbered segment", 16..=16);
     }
 }
 
-/// The newest segment put back to an earlier moment is an older disk: the cluster remembers, the disk
-/// alone cannot. Any other segment is pinned by the one behind it.
+/// Rolling back the newest segment looks like an older disk, which only the cluster can detect.
+/// Every other segment is pinned by its successor.
 // Case 29.
 #[test]
-fn an_older_copy_of_a_segment_is_refused_unless_it_is_the_newest() {
+fn rolled_back_segment_is_rejected_unless_newest() {
     let mut chance = Chance::new(Chance::seed());
     let mut story = Story::begin(&mut chance);
     story.write(vec![vote(1), entry(0, 100)]);
@@ -300,7 +301,7 @@ fn an_older_copy_of_a_segment_is_refused_unless_it_is_the_newest() {
 
 // Case 30.
 #[test]
-fn a_segment_that_is_gone_is_missed_unless_all_in_it_and_before_was_purged() {
+fn missing_unpurged_segment_is_detected() {
     let mut chance = Chance::new(Chance::seed());
     let mut story = Story::begin(&mut chance);
     for index in 0..20 {
@@ -322,10 +323,10 @@ fn a_segment_that_is_gone_is_missed_unless_all_in_it_and_before_was_purged() {
     }
 }
 
-/// The slot of the newest segment may be one that was being written: the segment is there, nothing is
-/// lost. Any other damage to a mark is refused.
+/// Damage to the newest segment's slot may be a torn write, and loses nothing because the segment
+/// exists. Any other damage to the mark is rejected.
 #[test]
-fn a_mark_that_is_damaged_cut_or_gone_is_refused() {
+fn damaged_truncated_or_missing_mark_is_rejected() {
     let story = two_segments(WIDE);
     let image = story.disk.image();
     let length = image.get(MARK).unwrap().len();
@@ -361,7 +362,7 @@ fn a_mark_that_is_damaged_cut_or_gone_is_refused() {
 }
 
 #[test]
-fn a_log_without_its_newest_segments_is_refused_by_name() {
+fn missing_newest_segment_is_reported_by_name() {
     let image = two_segments(WIDE).disk.image();
     let mut without = image.clone();
     for number in [2, 1] {
@@ -373,9 +374,10 @@ fn a_log_without_its_newest_segments_is_refused_by_name() {
     }
 }
 
-/// The mark lies outside the folder of the segments, so that an older copy of that folder is found out.
+/// The mark is stored outside the segment directory, so that a rollback of that directory is
+/// detected.
 #[test]
-fn an_older_copy_of_all_segments_is_refused_if_the_mark_is_newer() {
+fn mark_detects_rollback_of_all_segments() {
     let mut chance = Chance::new(Chance::seed());
     let mut story = Story::begin(&mut chance);
     story.write(vec![vote(1), entry(0, 100)]);

@@ -1,5 +1,5 @@
-//! Calls that fail or hang: nothing is acknowledged that is not stored, everybody who waits is told, and
-//! the next start finds a log.
+//! Tests disk calls that fail or hang. Nothing unstored is acknowledged, every waiter is notified,
+//! and the log opens on the next start.
 
 use std::sync::mpsc::TryRecvError;
 use std::time::Instant;
@@ -17,7 +17,7 @@ fn failure(call: Call, after: usize, errno: Errno) -> Failure {
 }
 
 #[test]
-fn a_flush_that_fails_once_ends_the_log_for_all_who_wait_and_all_who_come() {
+fn failed_flush_fails_all_pending_and_later_writes() {
     let mut chance = Chance::new(Chance::seed());
     let disk = FaultyDisk::default();
     let log = open(&disk, &mut chance).unwrap();
@@ -37,12 +37,13 @@ fn a_flush_that_fails_once_ends_the_log_for_all_who_wait_and_all_who_come() {
     let after = submit(&log.writer, vec![entry(6, 10)]);
     assert!(after.recv().expect("every submission is answered").is_err());
     drop(log.writer);
-    assert!(log.faults.recv().is_err(), "the fault was told twice");
+    assert!(log.faults.recv().is_err(), "the fault was reported twice");
 }
 
-/// The cache still shows what the disk never got: the next start must not count it as stored.
+/// The page cache still holds data that never reached the disk. The next start must not assume that
+/// it is durable.
 #[test]
-fn what_a_failed_flush_left_readable_is_stored_before_it_counts() {
+fn recovery_persists_data_left_by_a_failed_flush() {
     let mut chance = Chance::new(Chance::seed());
     let disk = FaultyDisk::default();
     let log = open(&disk, &mut chance).unwrap();
@@ -80,7 +81,7 @@ fn nothing_is_acknowledged_while_a_flush_hangs() {
     }
 }
 
-/// A life in which segments are filled, released and used again; every submission with what holds then.
+/// Returns a workload that fills, releases and reuses segments.
 fn submissions() -> Vec<Vec<Record>> {
     let mut all = vec![vec![vote(1)]];
     for index in 0..24 {
@@ -92,13 +93,13 @@ fn submissions() -> Vec<Vec<Record>> {
     all
 }
 
-/// How a life went with a failure in it.
+/// The result of running the workload with an injected failure.
 struct Outcome {
     acknowledged: usize,
     handed_over: usize,
 }
 
-/// Lives until a submission fails. Nothing may be acknowledged after that.
+/// Runs the workload, and checks that nothing is acknowledged after the first failure.
 fn live(disk: &FaultyDisk, chance: &mut Chance, place: &str) -> Outcome {
     let mut outcome = Outcome { acknowledged: 0, handed_over: 0 };
     let log = match open(disk, chance) {
@@ -118,12 +119,12 @@ fn live(disk: &FaultyDisk, chance: &mut Chance, place: &str) -> Outcome {
     }
     drop(log.writer);
     let told = log.faults.try_iter().count();
-    assert!(told <= 1 && (told == 1 || !has_failed), "{place}: told of {told} faults");
+    assert!(told <= 1 && (told == 1 || !has_failed), "{place}: {told} faults were reported");
     outcome
 }
 
 #[test]
-fn every_call_may_fail_once_or_for_ever_and_the_next_start_finds_all_that_was_acknowledged() {
+fn acknowledged_writes_survive_any_failing_disk_call() {
     let (mut chance, started) = (Chance::new(Chance::seed()), Instant::now());
     let mut states = vec![Known::default()];
     for records in submissions() {
@@ -140,10 +141,10 @@ fn every_call_may_fail_once_or_for_ever_and_the_next_start_finds_all_that_was_ac
         })
     });
     let lives: usize = kinds.map(|kind| lives_with(kind, &states, &mut chance)).sum();
-    println!("{lives} lives with a failure in {:?}", started.elapsed());
+    println!("{lives} runs with a failure in {:?}", started.elapsed());
 }
 
-/// Lets every call of a kind fail, one in each life, until a life has no more of them.
+/// Fails each call of one kind in turn, one per run. Returns the number of runs.
 fn lives_with(kind: Failure, states: &[Known], chance: &mut Chance) -> usize {
     for after in 0.. {
         let disk = FaultyDisk::default();
@@ -156,10 +157,11 @@ fn lives_with(kind: Failure, states: &[Known], chance: &mut Chance) -> usize {
             return after + 1;
         }
     }
-    unreachable!("a life has an end")
+    unreachable!("the workload makes a finite number of calls")
 }
 
-/// Both a new process and one after an outage find one of these states, and go on with it.
+/// Asserts that both a plain restart and a restart after power loss recover one of `states` and
+/// accept a write.
 fn comes_back(disk: &FaultyDisk, states: &[Known], chance: &mut Chance, place: &str) {
     let mut outage = Outage::of(disk);
     while outage.step().is_some() {}
@@ -173,7 +175,7 @@ fn comes_back(disk: &FaultyDisk, states: &[Known], chance: &mut Chance, place: &
 }
 
 #[test]
-fn a_log_that_is_purged_at_any_time_never_lacks_a_file_for_its_next_segment() {
+fn random_purges_never_leave_the_log_without_a_spare_file() {
     let mut chance = Chance::new(Chance::seed());
     for life in 0..20 {
         let disk = FaultyDisk::default();
@@ -181,7 +183,7 @@ fn a_log_that_is_purged_at_any_time_never_lacks_a_file_for_its_next_segment() {
         for index in 0..100 {
             let answer = submit(&log.writer, vec![entry(index, chance.below(6000))]);
             let answer = answer.recv().expect("every submission is answered");
-            assert!(answer.is_ok(), "life {life}: {}", log.faults.recv().unwrap());
+            assert!(answer.is_ok(), "run {life}: {}", log.faults.recv().unwrap());
             if chance.below(6) == 0 {
                 let upto = index.saturating_sub(chance.number() % 12);
                 write(&log.writer, vec![Record::Purge(at(upto))]);

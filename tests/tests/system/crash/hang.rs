@@ -1,5 +1,5 @@
-//! A flush that does not return: noticed, told, new writes refused at once, reads go on; and in the end the
-//! daemon is told that the disk is lost.
+//! Tests a hung flush. It is detected and reported, new writes fail immediately, reads continue,
+//! and the daemon is eventually notified that the disk is lost.
 
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver};
@@ -24,7 +24,8 @@ const PATIENCE: Duration = Duration::from_secs(20);
 const HANGS_AFTER: Duration = Duration::from_millis(200);
 const LOST_AFTER: Duration = Duration::from_millis(600);
 
-/// A lone manager whose log lies on this disk, and what it says of a lost disk.
+/// Starts a single manager with its log on `disk`. Also returns a channel of lost-disk
+/// notifications.
 async fn manager(disk: &FaultyDisk) -> (Arc<Consensus>, Receiver<(&'static str, Duration)>) {
     let disk_key = Arc::new(DiskKey::filled(|bytes| bytes.fill(1)).unwrap());
     let ring = Keyring::first(|key| key.fill(3)).unwrap();
@@ -53,14 +54,14 @@ async fn manager(disk: &FaultyDisk) -> (Arc<Consensus>, Receiver<(&'static str, 
     (Arc::new(consensus), lost)
 }
 
-/// Something that goes through the log.
+/// Returns an arbitrary command to append to the log.
 fn command() -> Command {
     let action = Action::Keys(KeysAction::UseEpoch(Epoch(1).into()));
     Command { at: Timestamp::from_nanos(1), request: None, actor: None, action }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn while_a_flush_hangs_new_writes_are_refused_at_once_and_reads_go_on() {
+async fn hung_flush_rejects_writes_but_allows_reads() {
     let disk = FaultyDisk::default();
     let (manager, lost) = manager(&disk).await;
     manager.propose(command()).await.unwrap();
@@ -83,6 +84,6 @@ async fn while_a_flush_hangs_new_writes_are_refused_at_once_and_reads_go_on() {
     let answers = |state: &DiskState| *state == DiskState::Answers;
     tokio::time::timeout(PATIENCE, states.wait_for(answers)).await.unwrap().unwrap();
     manager.propose(command()).await.unwrap();
-    assert!(lost.try_recv().is_err(), "told twice");
+    assert!(lost.try_recv().is_err(), "the loss was reported twice");
     manager.stop().await;
 }

@@ -1,4 +1,4 @@
-//! What a log should hold: the state after each submission, beside the log itself.
+//! A reference model of the log, which tracks the expected state after each submission.
 
 use std::sync::Arc;
 use std::sync::mpsc::{self, Receiver};
@@ -11,11 +11,11 @@ use coffer_storage::log::{
 use coffer_tests::disk::chance::Chance;
 use coffer_tests::disk::{FaultyDisk, Operation};
 
-/// A header, an opening, four batches of one block and a seal.
+/// Each segment fits a header, an opening, four one-block batches and a seal.
 pub const OPTIONS: Options =
     Options { segment_bytes: 28 << 10, batch_bytes: 4 << 10, keep_bytes: usize::MAX };
 
-/// What a log says, but for what it cut.
+/// The contents of a log, excluding any torn tail.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Known {
     pub vote: Option<Vote>,
@@ -33,7 +33,7 @@ impl From<Recovered> for Known {
 }
 
 impl Known {
-    /// What holds after one more submission.
+    /// Returns the contents after one more submission.
     pub fn after(&self, records: &[Record]) -> Self {
         let mut next = self.clone();
         for record in records {
@@ -50,24 +50,24 @@ impl Known {
                     next.entries.retain(|(at, _)| at.index > upto.index);
                 }
                 Record::Committed(upto) => next.committed = Some(*upto),
-                Record::Open(_) | Record::Seal => unreachable!("the log writes these by itself"),
+                Record::Open(_) | Record::Seal => unreachable!("only the log itself writes these records"),
             }
         }
         next
     }
 
-    /// Index of the next entry.
+    /// Returns the index of the next entry.
     pub fn next(&self) -> u64 {
         let last = self.entries.last().map(|(at, _)| at.index);
         last.or(self.purged.map(|at| at.index)).map_or(0, |last| last + 1)
     }
 
-    /// The indexes of all entries.
+    /// Returns the indexes of all entries.
     pub fn indexes(&self) -> Vec<u64> {
         self.entries.iter().map(|(at, _)| at.index).collect()
     }
 
-    /// Says little about much.
+    /// Returns a one-line summary.
     pub fn brief(&self) -> String {
         let vote = self.vote.map(|vote| vote.term);
         let purged = self.purged.map(|at| at.index);
@@ -83,7 +83,7 @@ pub fn vote(term: u64) -> Record {
     Record::Vote(Vote { term, node: 1, committed: term.is_multiple_of(2) })
 }
 
-/// An entry whose bytes tell its index and its size.
+/// Builds an entry whose payload is derived from its index and size.
 pub fn entry(index: u64, size: usize) -> Record {
     let seed = (index << 20) + u64::try_from(size).unwrap() + 1;
     let mut chance = Chance::new(seed);
@@ -97,7 +97,7 @@ pub fn key_of(node: &str) -> LogKey {
     LogKey { context: node.as_bytes().to_vec(), disk_key }
 }
 
-/// An open log, and the faults that it told of.
+/// An open log, and the faults that it has reported.
 pub struct Log {
     pub known: Known,
     pub is_torn: bool,
@@ -105,7 +105,7 @@ pub struct Log {
     pub faults: Receiver<Fault>,
 }
 
-/// Opens a log with salts from a seed of its own.
+/// Opens a log, drawing salts from a separately seeded generator.
 pub fn open(disk: &FaultyDisk, chance: &mut Chance) -> Result<Log, LogError> {
     open_as(disk, "node", chance)
 }
@@ -121,7 +121,7 @@ pub fn open_as(disk: &FaultyDisk, node: &str, chance: &mut Chance) -> Result<Log
     Ok(Log { known: recovered.into(), is_torn, writer, faults })
 }
 
-/// Submits records; the answer comes later.
+/// Submits records without waiting for the result.
 pub fn submit(writer: &LogWriter, records: Vec<Record>) -> Receiver<std::io::Result<()>> {
     let (sender, answer) = mpsc::channel();
     let done = Box::new(move |result| sender.send(result).unwrap_or_default());
@@ -134,15 +134,16 @@ pub fn write(writer: &LogWriter, records: Vec<Record>) {
     submit(writer, records).recv().expect("every submission is answered").unwrap();
 }
 
-/// A log on a disk, and what it held after each submission.
+/// A log on a disk, with its expected contents after each submission.
 pub struct Story {
     pub disk: FaultyDisk,
-    /// The state after so many submissions.
+    /// The state after `n` submissions, at index `n`.
     pub states: Vec<Known>,
     log: Option<Log>,
 }
 
-/// Marks in the recording: submission `n` was handed over, was acknowledged.
+/// Decodes a mark in the disk recording. Mark `2n` means that submission `n` was submitted, and
+/// `2n + 1` that it was acknowledged.
 pub fn handed_over(mark: u64) -> Option<usize> {
     mark.is_multiple_of(2).then(|| usize::try_from(mark / 2).unwrap())
 }
@@ -159,10 +160,10 @@ impl Story {
     }
 
     pub fn last(&self) -> &Known {
-        self.states.last().expect("there is a state before all submissions")
+        self.states.last().expect("the initial state always exists")
     }
 
-    /// Hands records over, and marks when, and when they were acknowledged.
+    /// Submits records, and marks both the submission and its acknowledgment in the disk recording.
     pub fn submit(&mut self, records: Vec<Record>) -> Receiver<std::io::Result<()>> {
         let next = self.last().after(&records);
         self.states.push(next);
@@ -185,10 +186,10 @@ impl Story {
         self.submit(records).recv().expect("every submission is answered").unwrap();
     }
 
-    /// Waits until the log has covered its last batch.
+    /// Waits until the idle log has sealed its last batch.
     pub fn rest(&self) {
         self.disk.wait_for("the seal of an idle log", |operations| {
-            // A thread of its own zeroes spare files meanwhile, and flushes them.
+            // A background thread zeroes and flushes spare files at the same time.
             let batch = |(at, operation): (usize, &Operation)| match operation {
                 Operation::Write { file, bytes, .. } if bytes.starts_with(b"CBT1") => {
                     Some((at, *file, bytes.len()))
@@ -204,12 +205,12 @@ impl Story {
         });
     }
 
-    /// Ends the log and starts it again.
+    /// Closes and reopens the log.
     pub fn restart(&mut self, chance: &mut Chance) {
         drop(self.log.take());
         let log = open(&self.disk, chance).unwrap();
         assert_eq!(&log.known, self.last(), "after an orderly restart");
-        assert!(!log.is_torn, "an orderly end was told as a torn one");
+        assert!(!log.is_torn, "a clean shutdown was reported as a torn write");
         self.log = Some(log);
     }
 
@@ -218,7 +219,7 @@ impl Story {
     }
 }
 
-/// A life of a log with everything in it, in small.
+/// Runs a small workload that exercises every kind of log operation.
 pub fn life(chance: &mut Chance, steps: usize) -> Story {
     let mut story = Story::begin(chance);
     for step in 0..steps {
@@ -243,7 +244,7 @@ pub fn life(chance: &mut Chance, steps: usize) -> Story {
             }
             10 => story.restart(chance),
             11 if step % 28 == 11 => {
-                // Two starts that wrote nothing.
+                // Restart twice without writing anything.
                 story.restart(chance);
                 story.restart(chance);
             }

@@ -1,5 +1,5 @@
-//! No nonce ever meets two texts: not over restarts, kills, outages, nor copies of a disk that live on
-//! beside each other.
+//! Checks that no nonce is reused across restarts, kills, power losses, or disk copies that run
+//! side by side.
 
 use std::collections::BTreeMap;
 
@@ -11,12 +11,12 @@ use crate::crash::model::{entry, life, open, write};
 
 const SEGMENT_HEAD: usize = 4096;
 
-/// What was sealed under which salt and counter.
+/// The sealed bytes seen for each salt and counter.
 #[derive(Default)]
 struct Sealed(BTreeMap<(Vec<u8>, u64), Vec<u8>>);
 
 impl Sealed {
-    /// Looks at everything that was written to a disk.
+    /// Records everything that was written to a disk.
     fn look_at(&mut self, disk: &FaultyDisk) {
         let (base, operations) = disk.recording();
         let mut salts = BTreeMap::new();
@@ -47,13 +47,13 @@ impl Sealed {
 
     fn note(&mut self, salt: &[u8], counter: u64, bytes: &[u8]) {
         let before = self.0.entry((salt.to_vec(), counter)).or_insert_with(|| bytes.to_vec());
-        assert!(before == bytes, "counter {counter} of one segment sealed two texts");
+        assert!(before == bytes, "counter {counter} was reused within a segment");
     }
 }
 
 // Case 32.
 #[test]
-fn no_nonce_seals_two_batches_over_kills_and_copies_of_the_disk() {
+fn batch_nonces_are_unique_across_kills_and_disk_copies() {
     let mut chance = Chance::new(Chance::seed());
     let story = life(&mut chance, 45);
     let mut sealed = Sealed::default();
@@ -63,7 +63,7 @@ fn no_nonce_seals_two_batches_over_kills_and_copies_of_the_disk() {
     while outage.step().is_some() {
         let images = outage.images(&mut chance, 1);
         let image = images[chance.below(images.len())].clone();
-        // The same disk goes on in two places, and each of them is killed once more.
+        // Copies of the same disk continue independently, and each is restarted once more.
         for disk in [outage.killed(), FaultyDisk::from(image.clone()), FaultyDisk::from(image)] {
             for _ in 0..2 {
                 let log = open(&disk, &mut chance).unwrap();
@@ -78,7 +78,7 @@ fn no_nonce_seals_two_batches_over_kills_and_copies_of_the_disk() {
 
 // Case 32.
 #[test]
-fn a_nonce_that_seals_two_batches_would_be_seen() {
+fn nonce_check_detects_reuse() {
     let twice = std::panic::catch_unwind(|| {
         let mut sealed = Sealed::default();
         sealed.note(&[1], 2, b"one");

@@ -1,5 +1,5 @@
-//! A whole manager on a disk in memory, while its data key is rotated: killed at every flush, or without
-//! power there. Every value opens at any time, and the rotation goes on to its end.
+//! Runs a whole manager on an in-memory disk, and kills it or cuts power at every flush of a data
+//! key rotation. Every value must stay readable, and the rotation must finish.
 
 use std::fs;
 use std::path::Path;
@@ -26,10 +26,10 @@ use coffer_tests::disk::{FaultyDisk, Image, Operation};
 use coffer_tests::wait::PATIENCE;
 use tokio::task::JoinHandle;
 
-/// More than one command of `Reseal` holds.
+/// The value sizes, which total more than one `Reseal` command can hold.
 const SIZES: [usize; 7] = [1, 16, 5_000, 400_000, 400_000, 400_000, 100];
 
-/// A manager at work, and its rotation beside it.
+/// A running manager and its key rotation task.
 pub(crate) struct Running {
     pub(crate) manager: Arc<Manager>,
     rotation: JoinHandle<()>,
@@ -55,7 +55,7 @@ impl Running {
         Self { rotation, manager }
     }
 
-    /// Opens every value; what it should be is told by its name.
+    /// Opens every value, and compares it with the one that its name implies.
     fn read_all(&self) {
         self.read_all_of(&self.manager.consensus().view());
     }
@@ -64,16 +64,16 @@ impl Running {
         let mut count = 0;
         let own = |name: &SecretName| name.to_string().starts_with('s');
         for object in view.state.of_class(Class::Secret).iter().filter(|one| own(&one.name)) {
-            let version = object.current_version().expect("it has one");
+            let version = object.current_version().expect("the secret has a current version");
             let opened = self.manager.open_version(Class::Secret, object.id, version);
             let at: usize = object.name.to_string().trim_start_matches('s').parse().unwrap();
-            assert!(opened.expect("it opens").expose() == value(at), "value {at}");
+            assert!(opened.expect("the value opens").expose() == value(at), "value {at}");
             count += 1;
         }
         assert_eq!(count, SIZES.len());
     }
 
-    /// Reads all the time until one key is left, and nothing needs another.
+    /// Reads continuously until only one key is left and no value needs an older one.
     pub(crate) async fn until_rotated(&self) {
         let done = async {
             while self.is_rotating() {
@@ -81,13 +81,13 @@ impl Running {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         };
-        tokio::time::timeout(PATIENCE, done).await.expect("the rotation comes to its end");
+        tokio::time::timeout(PATIENCE, done).await.expect("the rotation finishes");
         let newest = self.manager.keys().ring().newest().epoch;
         assert_eq!(self.manager.consensus().view().state.sealed_before(newest), 0);
         self.read_all();
     }
 
-    /// Whether a newer key is wanted, or an older one is still needed somewhere.
+    /// Returns whether a new key has been requested or an old one is still in use.
     pub(crate) fn is_rotating(&self) -> bool {
         let view = self.manager.consensus().view();
         let is_settled = view.state.wanted_epoch() == view.state.oldest_epoch();
@@ -118,7 +118,7 @@ fn limits(scratch: &Scratch) -> Limits {
     }
 }
 
-/// A cluster with secrets, as it lies on the disk.
+/// Returns the disk image of a cluster with secrets.
 pub(crate) async fn cluster(scratch: &Scratch) -> Image {
     let founding =
         Founding { hostname: "here".into(), addr: "127.0.0.1:1".into(), ..Founding::default() };
@@ -157,7 +157,7 @@ fn is_flush(operation: &Operation) -> bool {
 
 // Case 33.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_rotation_that_is_killed_at_any_flush_loses_nothing_and_goes_on() {
+async fn key_rotation_survives_a_crash_at_any_flush() {
     let scratch = Scratch::new();
     let disk = FaultyDisk::from(cluster(&scratch).await);
     let running = Running::on(&disk, &scratch).await;
@@ -166,7 +166,7 @@ async fn a_rotation_that_is_killed_at_any_flush_loses_nothing_and_goes_on() {
     running.manager.rotate_keys(Default::default()).await.unwrap();
     running.until_rotated().await;
     disk.mark(1);
-    // Who took a view before the old key was destroyed may read by it later.
+    // A view taken before the old key was destroyed must remain readable.
     running.read_all_of(&before);
     running.stop().await;
 
@@ -182,7 +182,7 @@ async fn a_rotation_that_is_killed_at_any_flush_loses_nothing_and_goes_on() {
         if !is_rotating || !is_flush(&operation) {
             continue;
         }
-        // Killed; and without power, when nothing was kept that had not to be.
+        // Try both a kill and a power loss that drops all unflushed data.
         let lost = outage.image(&vec![Fate::Lost; outage.pending().len()]);
         for (again, was_rotated) in
             [outage.killed(), FaultyDisk::from(lost)].iter().zip(&mut rotated)
@@ -191,7 +191,8 @@ async fn a_rotation_that_is_killed_at_any_flush_loses_nothing_and_goes_on() {
             unfinished += usize::from(running.is_rotating());
             running.read_all();
             running.until_rotated().await;
-            // Before the wish is in the log, nobody has asked for anything; from then on for ever.
+            // No rotation happens until the request is in the log. From then on, it must always
+            // finish.
             let is_rotated = running.manager.keys().ring().key(Epoch(1)).is_none();
             assert!(is_rotated || !*was_rotated, "after {operation:?}");
             *was_rotated = is_rotated;
@@ -200,6 +201,6 @@ async fn a_rotation_that_is_killed_at_any_flush_loses_nothing_and_goes_on() {
         }
     }
     assert_eq!(rotated, [true; 2]);
-    println!("{states} states, {unfinished} of them in the middle");
+    println!("{states} states, {unfinished} of them mid-rotation");
     assert!(unfinished > 5 && states > unfinished, "{states}, {unfinished}");
 }

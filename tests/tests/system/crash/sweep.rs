@@ -1,4 +1,5 @@
-//! The power goes, or the process dies, at every operation of a log's life, also twice in a row.
+//! Cuts power or kills the process at every disk operation of a log workload, including twice in a
+//! row.
 
 use std::ops::RangeInclusive;
 use std::time::Instant;
@@ -12,17 +13,17 @@ use crate::crash::model::{
     Known, Log, Story, acknowledged, at, entry, handed_over, life, open, write,
 };
 
-/// Steps of a log's life, if nobody says more: each kind comes twice.
+/// The default workload length, which includes each kind of step twice.
 const STEPS: usize = 28;
 const STEPS_VARIABLE: &str = "COFFER_CRASH_STEPS";
-/// Failures that are told in full.
+/// The number of failures to print in full.
 const TOLD: usize = 5;
 
 fn steps() -> usize {
     std::env::var(STEPS_VARIABLE).map_or(STEPS, |steps| steps.parse().expect("a number of steps"))
 }
 
-/// What was tried, and what went wrong.
+/// The number of states that a sweep has tried, and its failures.
 struct Sweep {
     name: &'static str,
     seed: u64,
@@ -52,7 +53,7 @@ impl Sweep {
     }
 }
 
-/// Opens a log after an outage: it must hold what it held after one of these submissions.
+/// Opens a log after a power loss, and checks that it matches one of the `allowed` states.
 fn reopen(
     disk: &FaultyDisk,
     states: &[Known],
@@ -68,7 +69,8 @@ fn reopen(
     Ok((log, found))
 }
 
-/// The log opens and holds what it should; one in three takes more, and keeps that too.
+/// Checks that the log recovers an allowed state. One time in three, also checks that a further
+/// write survives reopening.
 fn survives(
     disk: &FaultyDisk,
     states: &[Known],
@@ -83,13 +85,13 @@ fn survives(
     let expected = states[found].after(&more);
     write(&log.writer, more);
     drop(log);
-    let again = open(disk, chance).map_err(|error| format!("refused after more: {error}"))?;
+    let again = open(disk, chance).map_err(|error| format!("cannot reopen after another write: {error}"))?;
     let is_same = again.known == expected;
-    is_same.then_some(()).ok_or_else(|| format!("after more: {}", again.known.brief()))
+    is_same.then_some(()).ok_or_else(|| format!("after another write: {}", again.known.brief()))
 }
 
-/// Walks through a story; calls back where an outage makes a difference, with the states that may come
-/// back.
+/// Replays a history, and calls `here` with the allowed states at each point where a power loss
+/// matters.
 fn walk(story: &Story, mut here: impl FnMut(&Outage, RangeInclusive<usize>)) {
     let mut outage = Outage::of(&story.disk);
     let (mut handed, mut acked) = (0, 0);
@@ -104,7 +106,7 @@ fn walk(story: &Story, mut here: impl FnMut(&Outage, RangeInclusive<usize>)) {
 }
 
 #[test]
-fn an_outage_anywhere_loses_nothing_that_was_acknowledged() {
+fn power_loss_at_any_point_keeps_acknowledged_writes() {
     let (mut sweep, mut chance) = Sweep::start("outage");
     let story = life(&mut chance, steps());
     walk(&story, |outage, allowed| {
@@ -116,7 +118,7 @@ fn an_outage_anywhere_loses_nothing_that_was_acknowledged() {
     sweep.end();
 }
 
-/// The start after a first crash is cut short by a second one.
+/// Interrupts the recovery from one crash with a second crash.
 fn second_outage(
     sweep: &mut Sweep,
     disk: &FaultyDisk,
@@ -130,7 +132,7 @@ fn second_outage(
         Ok(opened) => opened,
         Err(failure) => return sweep.tried(place, Err(failure)),
     };
-    // From here on, what was found may have been told to others.
+    // From here on, other nodes may have seen the recovered state.
     disk.mark(0);
     let more = vec![entry(log.known.next(), 5_000)];
     let with_more = [states[found].clone(), states[found].after(&more)];
@@ -157,7 +159,7 @@ fn second_outage(
 }
 
 #[test]
-fn a_killed_process_and_then_an_outage_lose_nothing_either() {
+fn kill_then_power_loss_keeps_acknowledged_writes() {
     let (mut sweep, mut chance) = Sweep::start("kill, outage");
     let story = life(&mut chance, steps());
     walk(&story, |outage, allowed| {
@@ -169,7 +171,7 @@ fn a_killed_process_and_then_an_outage_lose_nothing_either() {
 }
 
 #[test]
-fn two_outages_in_a_row_lose_nothing_either() {
+fn two_power_losses_keep_acknowledged_writes() {
     let (mut sweep, mut chance) = Sweep::start("outage, outage");
     let story = life(&mut chance, steps());
     walk(&story, |outage, allowed| {
@@ -182,7 +184,7 @@ fn two_outages_in_a_row_lose_nothing_either() {
 }
 
 #[test]
-fn an_orderly_end_is_never_told_as_a_torn_one() {
+fn clean_shutdown_is_never_reported_as_torn() {
     let mut chance = Chance::new(Chance::seed());
     let mut story = Story::begin(&mut chance);
     for index in 0..60 {
@@ -195,5 +197,5 @@ fn an_orderly_end_is_never_told_as_a_torn_one() {
         }
     }
     let names = story.disk.image().names();
-    assert!(names.len() < 8, "segments are used again: {names:?}");
+    assert!(names.len() < 8, "segments should be reused: {names:?}");
 }

@@ -1,5 +1,5 @@
-//! No nonce of a value, no salt of a snapshot and no nonce of a small file comes twice, in lives that start
-//! from copies of one disk.
+//! Checks that value nonces, snapshot salts and small-file nonces never repeat across runs that
+//! start from copies of one disk.
 
 use std::collections::BTreeSet;
 
@@ -16,17 +16,17 @@ use crate::crash::rotation::{Running, cluster};
 const LIVES: usize = 6;
 const VALUES: usize = 40;
 
-/// What was drawn for sealing, and what it sealed.
+/// The nonces and salts seen so far.
 #[derive(Default)]
 struct Drawn(BTreeSet<Vec<u8>>);
 
 impl Drawn {
-    /// Takes note of one more. The same text under the same nonce is the same sealed thing, seen again.
+    /// Records a nonce, and panics if it was seen before.
     fn note(&mut self, nonce: &[u8]) {
         assert!(self.0.insert(nonce.to_vec()), "{nonce:02x?} was drawn twice");
     }
 
-    /// What stands in the heads of the files that were written in a life.
+    /// Records the nonces in the headers of the files written during a run.
     fn look_at(&mut self, disk: &FaultyDisk) {
         let (_, operations) = disk.recording();
         for operation in operations {
@@ -38,7 +38,8 @@ impl Drawn {
     }
 }
 
-/// One life: new secrets, new versions, a rotation of the data key with its snapshot; then a kill.
+/// Creates secrets and versions, rotates the data key (which writes a snapshot), and stops the
+/// manager.
 async fn live(disk: &FaultyDisk, scratch: &Scratch, drawn: &mut Drawn) {
     let running = Running::on(disk, scratch).await;
     let manager = &running.manager;
@@ -77,7 +78,7 @@ async fn live(disk: &FaultyDisk, scratch: &Scratch, drawn: &mut Drawn) {
 fn note_values(running: &Running, drawn: &mut Drawn) {
     let view = running.manager.consensus().view();
     for object in view.state.of_class(Class::Secret).iter() {
-        // Those of before the copies were made are the same in all of them.
+        // Skip the secrets that predate the copies, because they are identical in all of them.
         for version in object.versions.iter().filter(|_| object.name.to_string().starts_with('n')) {
             drawn.note(&version.sealed.nonce);
         }
@@ -86,7 +87,7 @@ fn note_values(running: &Running, drawn: &mut Drawn) {
 
 // Case 32.
 #[tokio::test(flavor = "multi_thread")]
-async fn no_nonce_of_a_value_or_a_file_comes_twice_over_copies_of_the_disk() {
+async fn value_and_file_nonces_are_unique_across_disk_copies() {
     let scratch = Scratch::new();
     let image = cluster(&scratch).await;
     let mut drawn = Drawn::default();
@@ -96,7 +97,7 @@ async fn no_nonce_of_a_value_or_a_file_comes_twice_over_copies_of_the_disk() {
     for _ in 0..LIVES {
         live(&FaultyDisk::from(image.clone()), &scratch, &mut drawn).await;
     }
-    // Beside the values: the root's key, two tokens, and three files.
+    // Besides the values, each run seals the root CA key, two tokens and three files.
     let least = LIVES * (VALUES * 4 + 6);
     println!("{} nonces and salts", drawn.0.len());
     assert!(drawn.0.len() > least, "{} of {least}", drawn.0.len());

@@ -1,4 +1,5 @@
-//! Files that are put in place as a whole, keys and snapshots: the old one or the new one, never neither.
+//! Tests atomic replacement of key files and snapshots. After a crash, either the old or the new
+//! file must exist.
 
 use std::sync::Arc;
 
@@ -12,8 +13,8 @@ use coffer_tests::disk::{FaultyDisk, Image, Operation};
 
 const NAME: &str = "file";
 
-/// Tries every outage while something is put in place of `old`, and twice in a row. `read` tells what a
-/// file holds.
+/// Cuts power at every point while `new` replaces `old`, and again after a retry. `read` returns
+/// the file's contents.
 fn try_all<T: PartialEq + std::fmt::Debug>(
     old: T,
     new: T,
@@ -54,7 +55,7 @@ fn try_all<T: PartialEq + std::fmt::Debug>(
 
 // Case 33.
 #[test]
-fn a_replaced_file_is_the_old_one_or_the_new_one_after_any_outage() {
+fn file_replacement_is_atomic_under_power_loss() {
     let put = |disk: &FaultyDisk, bytes: &Vec<u8>| replace(disk, NAME, bytes).unwrap();
     let read = |image: &Image| image.get(NAME).unwrap_or_default().to_vec();
     try_all(vec![1; 3000], vec![2; 9000], put, read);
@@ -81,15 +82,15 @@ fn records_of(image: &Image) -> Vec<Vec<u8>> {
         records.push(record.to_vec());
         Some(())
     };
-    let bytes = image.get(NAME).expect("one of both is there");
+    let bytes = image.get(NAME).expect("the old or the new snapshot exists");
     read_records(NAME, bytes, &ring, cluster, keep).unwrap();
     records
 }
 
 #[test]
-fn a_snapshot_over_an_older_one_is_either_after_any_outage() {
+fn snapshot_replacement_is_atomic_under_power_loss() {
     let old = vec![b"one".to_vec(), vec![7; 2000]];
-    // Two pieces: it is on the disk whole, or not at all.
+    // The new snapshot spans two chunks, and must be stored completely or not at all.
     let new = vec![vec![8; 140_000], b"two".to_vec(), vec![9; 3000]];
     try_all(old, new, snapshot, records_of);
 }

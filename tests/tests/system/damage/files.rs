@@ -1,4 +1,4 @@
-//! Single files: damaged, torn, or gone.
+//! Tests individual files that are damaged, torn or missing.
 
 use std::fs;
 use std::os::unix::fs::FileExt;
@@ -11,7 +11,7 @@ use coffer_tests::{Daemon, Node};
 use crate::damage::{assert_names, cluster, ended_cluster};
 
 #[test]
-fn the_daemon_does_not_start_from_damaged_files_and_says_where_they_are_damaged() {
+fn damaged_file_prevents_startup_and_is_reported() {
     let Some(node) = ended_cluster() else { return };
     let first = "log/0000000000000001.seg";
     for (name, at) in [
@@ -31,19 +31,19 @@ fn the_daemon_does_not_start_from_damaged_files_and_says_where_they_are_damaged(
         refused(&node, name, at);
         flip_in_file(&path, at);
     }
-    // It was the damage that kept it from starting, and it has touched nothing.
+    // With the damage undone the daemon starts, so the failed starts changed nothing.
     let daemon = node.start();
     assert_eq!(node.coffer(&["secret", "ls", "-q"]).said().lines().count(), 8);
     daemon.end();
 }
 
 #[test]
-fn a_torn_last_batch_is_cut_and_reported_by_the_daemon() {
+fn torn_last_batch_is_truncated_and_reported() {
     let Some(node) = ended_cluster() else { return };
     let name = "0000000000000003.seg";
     let path = cluster(&node).join("log").join(name);
     let bytes = fs::read(&path).unwrap();
-    // Each batch has blocks of its own, and begins with the same bytes.
+    // Each batch starts on a block boundary with the same magic bytes.
     let mut blocks = (0..bytes.len()).step_by(BATCH_ALIGN);
     let last = blocks.rfind(|block| bytes[*block..].starts_with(b"CBT1")).unwrap();
     flip_in_file(&path, last + 66);
@@ -51,14 +51,14 @@ fn a_torn_last_batch_is_cut_and_reported_by_the_daemon() {
     assert_eq!(node.coffer(&["secret", "ls", "-q"]).said().lines().count(), 8);
     let log = daemon.log();
     let warning =
-        log.lines().find(|line| line.contains("it was discarded")).expect("it is reported");
+        log.lines().find(|line| line.contains("it was discarded")).expect("the torn batch is reported");
     assert!(warning.contains("WARN"), "{warning}");
     assert_names(&warning.replace("offset=", "offset "), name, "the warning");
     daemon.end();
 }
 
 #[test]
-fn the_daemon_does_not_start_without_one_of_its_files() {
+fn missing_file_prevents_startup() {
     let Some(node) = ended_cluster() else { return };
     for (name, text) in [
         (diskkey::NAME, "cannot open disk.key"),
@@ -85,11 +85,11 @@ fn the_daemon_does_not_start_without_one_of_its_files() {
 fn refused(node: &Node, name: &str, at: usize) {
     let case = format!("{name}, byte {at}");
     let ended = Daemon::try_start(node, node.cofferd()).err();
-    let ended = ended.unwrap_or_else(|| panic!("{case}: it started"));
+    let ended = ended.unwrap_or_else(|| panic!("{case}: the daemon started unexpectedly"));
     assert_eq!(ended.status.code(), Some(1), "{case}: {}", ended.log);
     let said = ended.log.lines().rfind(|line| line.contains("ERROR")).unwrap_or_default();
     assert_names(said, name, &case);
-    assert!(!node.socket().exists(), "{case}: nothing is served");
+    assert!(!node.socket().exists(), "{case}: the socket should not exist");
 }
 
 fn flip_in_file(path: &Path, at: usize) {

@@ -1,4 +1,5 @@
-//! Lengths that are not true: of nothing, of gigabytes, beyond the end. They are refused, in little memory.
+//! Checks that corrupt length fields (zero, gigabytes, past the end of the file) are rejected
+//! without large allocations.
 
 use std::fs;
 use std::os::unix::fs::FileExt;
@@ -10,8 +11,8 @@ use coffer_tests::{Daemon, Node, wait_until};
 
 use crate::damage::{assert_names, cluster, ended_cluster, read};
 
-/// What the daemon may have of address space, in KiB: several times what it takes. A length of gigabytes
-/// that were believed would not fit.
+/// The daemon's address space limit, in KiB. It is several times what the daemon needs, but too
+/// small to allocate a corrupt length of gigabytes.
 const MEMORY_KIB: u32 = 3 << 20;
 
 const LENGTHS: [u32; 5] = [0, 1, 0x7fff_ffff, 0x8000_0000, u32::MAX];
@@ -24,23 +25,23 @@ fn with_little_memory(node: &Node) -> Command {
     shell
 }
 
-/// The newest file of a folder with this end.
+/// Returns the newest file in a directory that has the given suffix.
 fn newest(node: &Node, folder: &str, end: &str) -> String {
     let names = fs::read_dir(cluster(node).join(folder)).unwrap().flatten();
     let names = names.filter_map(|entry| entry.file_name().into_string().ok());
     let newest = names.filter(|name| name.ends_with(end)).max();
-    format!("{folder}/{}", newest.expect("there is one"))
+    format!("{folder}/{}", newest.expect("a matching file exists"))
 }
 
 // Case 31.
 #[test]
-fn lengths_of_gigabytes_are_refused_in_little_memory() {
+fn huge_lengths_are_rejected_without_large_allocations() {
     let Some(node) = ended_cluster() else { return };
     let daemon = Daemon::start(&node, with_little_memory(&node));
     // A rotation of the data key ends with a snapshot.
     let before = read(&node, "keyring");
     node.coffer(&["swarm", "rotate-keys", "-d"]).said();
-    wait_until("the data key is another one", || {
+    wait_until("the data key is rotated", || {
         let now = read(&node, "keyring");
         now != before && now.len() == before.len()
     });
@@ -61,7 +62,7 @@ fn lengths_of_gigabytes_are_refused_in_little_memory() {
             }
             file.write_all_at(&length.to_le_bytes(), at).unwrap();
             let ended = Daemon::try_start(&node, with_little_memory(&node)).err();
-            let ended = ended.unwrap_or_else(|| panic!("{case}: it started"));
+            let ended = ended.unwrap_or_else(|| panic!("{case}: the daemon started unexpectedly"));
             assert_eq!(ended.status.code(), Some(1), "{case}: {}", ended.log);
             let said = ended.log.lines().rfind(|line| line.contains("ERROR")).unwrap_or_default();
             assert_names(said, name.rsplit('/').next().unwrap(), &case);

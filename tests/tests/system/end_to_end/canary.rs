@@ -1,9 +1,9 @@
-//! New versions that some tasks read first.
+//! Tests canary rotations, in which a few tasks get a new version first.
 
 use coffer_tests::{Node, wait_until};
 
 #[test]
-fn a_version_that_a_canary_lives_with_comes_to_all_and_one_that_kills_it_goes() {
+fn passing_canary_is_promoted_and_failing_canary_rolled_back() {
     let Some(node) = Node::for_test() else { return };
     if !coffer_tests::node::is_root() || !std::path::Path::new("/dev/fuse").exists() {
         return coffer_tests::skipped("needs root and /dev/fuse");
@@ -19,16 +19,16 @@ fn a_version_that_a_canary_lives_with_comes_to_all_and_one_that_kills_it_goes() 
         let logs = node.coffer(&["service", "logs", "web"]).said();
         logs.matches(&format!("reads {what}")).count()
     };
-    wait_until("all read the first", || reading("one") == 3);
+    wait_until("all tasks read the first version", || reading("one") == 3);
     let labels = || {
         node.coffer(&["secret", "versions", "--format", "{{.Version}} {{.Labels}}", "pw"]).said()
     };
 
     node.coffer_reading(&["secret", "rotate", "--canary", "1", "--detach", "pw", "-"], b"two")
         .said();
-    wait_until("one of them tries it", || reading("two") == 1);
+    wait_until("the canary reads the new version", || reading("two") == 1);
     assert_eq!(labels(), "2 pending,canary=1\n1 current\n");
-    wait_until("all have it", || reading("two") == 3);
+    wait_until("all tasks read the new version", || reading("two") == 3);
     assert_eq!(labels(), "2 current\n1 previous\n");
 
     let run = node.coffer_reading(&["secret", "rotate", "--canary", "1", "pw", "-"], b"bad");
@@ -37,12 +37,12 @@ fn a_version_that_a_canary_lives_with_comes_to_all_and_one_that_kills_it_goes() 
     for report in [&run.stderr, &node.coffer(&["secret", "inspect", "pw"]).said()] {
         assert!(report.contains("non-zero exit (3)"), "{report}");
     }
-    // The reason is left out of these two, since it is only for those who may read the service.
+    // Events and the audit log omit the reason, which is only for callers who may read the service.
     let events = node.coffer(&["events", "--since", "0", "--no-follow"]).said();
     assert!(events.contains("canary.new=v3 failed"), "{events}");
-    wait_until("it is audited", || node.coffer(&["audit"]).said().contains("canary v3 failed"));
+    wait_until("the failure is audited", || node.coffer(&["audit"]).said().contains("canary v3 failed"));
     assert!(node.coffer(&["status"]).said().contains("the last canary failed: secret pw"));
-    wait_until("another task is there in its place", || reading("two") == 4);
+    wait_until("the failed task is replaced", || reading("two") == 4);
     let failed = node.coffer(&["service", "ps", "web"]).said();
     assert_eq!(failed.matches("non-zero exit (3)").count(), 1, "{failed}");
 

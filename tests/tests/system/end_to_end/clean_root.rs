@@ -1,4 +1,5 @@
-//! The package of Debian in a clean root, under a systemd of its own: from its installation to its purge.
+//! Tests the Debian package from install to purge, in a clean root file system with its own
+//! systemd.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -13,12 +14,13 @@ use coffer_tests::packages::debian_root;
 use coffer_tests::processes::{first_with_argument, with_argument};
 use coffer_tests::{Run, Scratch, skipped, wait_until};
 
-/// What it may take from a clean machine to a secret in a running service.
+/// The time allowed to get from a clean machine to a secret in a running service.
 const FIRST_SECRET: Duration = Duration::from_secs(60);
-/// Seconds that a command inside may take. A reload ends within 120.
+/// The timeout for a command inside the machine, in seconds. A reload takes at most 120.
 const COMMAND_SECS: &str = "150";
 
-/// Makes two versions of the package, of the programs in `$1` by the source tree `$2`. Nothing is compressed: that takes long.
+/// A script that builds two versions of the package from the binaries in `$1` and the source tree
+/// `$2`. It skips compression to save time.
 const PACK: &str = r#"
 mkdir programs packages
 for name in coffer cofferd; do strip -o programs/$name "$1/$name"; done
@@ -30,8 +32,9 @@ dpkg-deb -Znone --build later packages/later.deb
 rm -r programs later
 "#;
 
-/// Boots the root `$1` in a control group `$2`, until standard input ends: so the machine ends with this test, however that
-/// ends. What it writes stays in memory, and nobody else sees its mounts.
+/// A script that boots the root file system `$1` in the cgroup `$2`. The machine runs until stdin
+/// closes, so it stops however the test exits. Its writes stay in memory and its mounts are
+/// private.
 const MACHINE: &str = r#"
 mkdir machine
 mount -t tmpfs none machine
@@ -63,7 +66,7 @@ done
 rm -r ../packages
 "#;
 
-/// The first process of the machine becomes systemd. The number that it has outside is written down.
+/// The machine's init script, which records its host PID and then executes systemd.
 const BOOT: &str = r#"
 read -r pid rest </proc/self/stat
 ip link add eth0 type veth peer name eth1
@@ -82,21 +85,21 @@ mount --make-rshared /
 exec env -i container=test /lib/systemd/systemd
 "#;
 
-/// A clean Debian with the packages in `/media`.
+/// A clean Debian system with the packages in `/media`.
 pub(super) struct Machine {
     scratch: Scratch,
     keeper: Child,
 }
 
 impl Machine {
-    /// Boots one. `None`, said aloud, where none can run.
+    /// Boots a machine. Reports a skip and returns `None` if that is not possible.
     pub(super) fn for_test() -> Option<Self> {
         if !is_root() {
-            skipped("a systemd of its own needs root");
+            skipped("needs root to boot a separate systemd");
             return None;
         }
         let Some(root) = debian_root() else {
-            skipped("needs a clean root: debootstrap is not there or cannot download one");
+            skipped("needs a clean root file system, but debootstrap is missing or cannot download one");
             return None;
         };
         let scratch = Scratch::new();
@@ -110,7 +113,7 @@ impl Machine {
         let mut keeper = clean(Path::new("unshare"));
         keeper.args(["--mount", "sh", "-ec", MACHINE, "sh"]).arg(root).args([scratch.name(), BOOT]);
         keeper.stdin(Stdio::piped()).stdout(log.try_clone().unwrap()).stderr(log);
-        // Whoever ends the group of this test leaves it time to clean up.
+        // A separate process group lets the script clean up if the test's group is killed.
         let keeper = keeper.process_group(0).current_dir(scratch.folder()).spawn().unwrap();
         let mut machine = Self { scratch, keeper };
         let mut is_refused = false;
@@ -121,7 +124,7 @@ impl Machine {
         if is_refused {
             let log = fs::read_to_string(machine.scratch.path("log")).unwrap();
             let reason = log.lines().next_back().unwrap_or_default();
-            skipped(&format!("a systemd of its own is refused: {reason}"));
+            skipped(&format!("cannot boot a separate systemd: {reason}"));
             return None;
         }
         Some(machine)
@@ -132,7 +135,7 @@ impl Machine {
         ["running\n", "degraded\n"].contains(&state.as_str())
     }
 
-    /// Runs a line of a shell inside.
+    /// Runs a shell command inside the machine.
     pub(super) fn try_run(&self, line: &str) -> Run {
         let pid = fs::read_to_string(self.scratch.path("pid")).unwrap_or_default();
         let mut enter = clean(Path::new("nsenter"));
@@ -140,7 +143,7 @@ impl Machine {
         Run::of(enter.args(["timeout", COMMAND_SECS, "sh", "-c", line]), b"")
     }
 
-    /// The same for one that has to go well. Gives what it printed.
+    /// Runs a shell command that must succeed, and returns its output.
     #[track_caller]
     pub(super) fn run(&self, line: &str) -> String {
         let run = self.try_run(line);
@@ -153,7 +156,8 @@ impl Machine {
         wait_until(text, || self.try_run("coffer service logs web").stdout.contains(text));
     }
 
-    /// All files but those that the package says it leaves, and those that change by themselves.
+    /// Lists all files, except those that the package is documented to leave and those that change
+    /// on their own.
     fn files(&self) -> BTreeSet<String> {
         let others =
             "-path /var/lib/coffer -o -path /var/cache -o -path /var/lib/apt -o -path /var/log";
@@ -168,13 +172,13 @@ impl Drop for Machine {
             eprintln!("{}", fs::read_to_string(self.scratch.path("log")).unwrap_or_default());
             eprintln!("{}", self.try_run("journalctl --no-pager -u coffer").stdout);
         }
-        // This closes its standard input first.
+        // `wait` closes the script's stdin first, which stops the machine.
         self.keeper.wait().ok();
     }
 }
 
 #[test]
-fn a_package_goes_its_whole_way_on_a_clean_machine_with_systemd() {
+fn debian_package_installs_upgrades_and_purges_under_systemd() {
     let Some(machine) = Machine::for_test() else { return };
     let before = machine.files();
     let marker = format!("reader-of-{}", machine.scratch.name());
@@ -182,7 +186,7 @@ fn a_package_goes_its_whole_way_on_a_clean_machine_with_systemd() {
         "while :; do now=$(cat /run/secrets/pw) || echo failed; [ \"$now\" = \"$old\" ] || echo \"reads $now\"; \
          old=$now; sleep 0.05; done # {marker}"
     );
-    // Five commands, with the one that shows what the service reads.
+    // It takes five commands, including the one that shows what the service reads.
     let begun = Instant::now();
     machine.run("apt-get install -y /media/coffer.deb");
     machine.run("coffer swarm init");
@@ -195,15 +199,15 @@ fn a_package_goes_its_whole_way_on_a_clean_machine_with_systemd() {
 
     let task = first_with_argument(&marker);
     machine.run("apt-get install -y /media/later.deb");
-    // The supervisor and the task still run the former program, which is deleted.
+    // The supervisor and the task still run the old, deleted binary.
     machine.run("readlink /proc/[0-9]*/exe | grep -x /usr/bin/cofferd");
     machine.run("printf two | coffer secret rotate pw -");
     machine.wait_for_log("reads two");
-    assert_eq!(first_with_argument(&marker), task, "it is the same task");
+    assert_eq!(first_with_argument(&marker), task, "the task should survive the upgrade");
     assert!(!machine.run("coffer service logs web").contains("failed"));
 
     machine.run("apt-get remove -y coffer");
-    assert!(with_argument(&marker).is_empty(), "tasks end with the package");
+    assert!(with_argument(&marker).is_empty(), "removing the package should stop its tasks");
     machine.run("apt-get install -y /media/later.deb");
     machine.wait_for_log("reads two");
 

@@ -1,4 +1,4 @@
-//! What was acknowledged survives `kill -9` at any moment, with the ID that was answered.
+//! Checks that an acknowledged secret keeps its ID and value after `kill -9` at any moment.
 
 use std::collections::BTreeMap;
 use std::thread;
@@ -9,12 +9,13 @@ use coffer_tests::{Daemon, Node, wait_until};
 
 const ROUNDS: usize = 20;
 const CLIENTS: usize = 3;
-/// The kill comes at a random moment within so many microseconds after the first acknowledgement.
+/// The daemon is killed at a random time up to this many microseconds after the first
+/// acknowledgment.
 const WITHIN_MICROS: u64 = 60_000;
-/// Secrets that the last task reads back.
+/// The number of secrets that the final task reads back.
 const READ_BACK: usize = 40;
 
-/// Names and the IDs that were answered.
+/// The ID returned for each secret name.
 type Acknowledged = BTreeMap<String, String>;
 
 #[test]
@@ -29,25 +30,25 @@ fn acknowledged_secrets_survive_a_kill_at_any_moment() {
         for (name, id) in &all {
             assert_eq!(stored.get(name), Some(id), "round {round}: {name} was acknowledged");
         }
-        // Beyond what was acknowledged there may be what was on its way when the kill came.
+        // Writes that were in flight during the kill may also have been stored.
         let unheard = stored.len() - all.len();
-        assert!(unheard <= CLIENTS, "round {round}: {unheard} secrets that nobody was told of");
+        assert!(unheard <= CLIENTS, "round {round}: {unheard} unacknowledged secrets");
         all.extend(stored);
     }
     reading_some_back(&node, &all);
     daemon.end();
 }
 
-/// Several clients create secrets, one after the other, until the daemon is dead.
+/// Runs several clients that create secrets in a loop until the daemon is killed.
 fn creating_until_killed(node: &Node, daemon: Daemon<'_>, round: usize) -> Acknowledged {
     thread::scope(|scope| {
         let clients = (0..CLIENTS).map(|client| scope.spawn(move || creating(node, round, client)));
         let clients: Vec<_> = clients.collect();
         let before = format!("r{round}-");
-        wait_until("the first acknowledgement", || {
+        wait_until("the first acknowledgment", || {
             stored_secrets(node).keys().any(|name| name.starts_with(&before))
         });
-        // Not a wait for something: the moment is the test.
+        // This sleep randomizes the time of the kill. It does not wait for a condition.
         thread::sleep(Duration::from_micros(random_number() % WITHIN_MICROS));
         daemon.kill();
         clients.into_iter().flat_map(|client| client.join().unwrap()).collect()
@@ -78,7 +79,7 @@ fn stored_secrets(node: &Node) -> Acknowledged {
     pairs.map(|(name, id)| (name.to_owned(), id.to_owned())).collect()
 }
 
-/// One task reads secrets of all rounds: their values are there too, and are their own.
+/// Checks from a task that a sample of secrets from all rounds have the right values.
 fn reading_some_back(node: &Node, all: &Acknowledged) {
     let step = all.len() / READ_BACK + 1;
     let some: Vec<&String> = all.keys().step_by(step).collect();

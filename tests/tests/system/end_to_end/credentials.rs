@@ -1,5 +1,5 @@
-//! Units of systemd read secrets by `LoadCredential=`. The client here does what systemd 247 to 257 does: it tells unit and
-//! credential by the name of its end, says nothing, and reads to the end.
+//! Tests systemd's `LoadCredential=`. The test client behaves like systemd 247 to 257: it encodes
+//! the unit and credential in its socket name, sends nothing, and reads until EOF.
 
 use std::fs;
 use std::io::{self, Read};
@@ -16,15 +16,16 @@ use rustix::net::{
     AddressFamily, SocketAddrUnix, SocketFlags, SocketType, bind, connect, socket_with,
 };
 
-/// What systemd takes for all credentials of a unit. With more, the unit does not start.
+/// systemd's limit on the total size of a unit's credentials. A unit that exceeds it fails to
+/// start.
 const UNIT_BYTES_MAX: usize = 1 << 20;
-/// More than wait for an answer at one time.
+/// More connections than the daemon lets wait for a response at once.
 const SILENT: usize = 70;
 
 fn node() -> Option<Node> {
     let node = Node::for_test()?;
     if !coffer_tests::node::is_root() {
-        coffer_tests::skipped("needs root, as whom systemd reads credentials");
+        coffer_tests::skipped("needs root, because systemd reads credentials as root");
         return None;
     }
     Some(node)
@@ -34,7 +35,7 @@ fn credentials(node: &Node) -> PathBuf {
     node.run_dir().join("credentials.sock")
 }
 
-/// A unit begins to start.
+/// Requests a credential, as systemd does when it starts a unit.
 fn ask(node: &Node, unit: &str, id: &str) -> UnixStream {
     let own = format!("{}/unit/{unit}/{id}", random_name());
     let (kind, flags) = (SocketType::STREAM, SocketFlags::CLOEXEC);
@@ -47,30 +48,30 @@ fn ask(node: &Node, unit: &str, id: &str) -> UnixStream {
     stream
 }
 
-/// What the unit finds in its credential. Nothing if it does not start.
+/// Returns the credential's contents, or `None` if the unit would fail to start.
 fn found(mut unit: UnixStream) -> Option<String> {
     let mut read = Vec::new();
     if let Err(error) = unit.read_to_end(&mut read) {
-        assert_ne!(error.kind(), io::ErrorKind::WouldBlock, "no answer in time");
+        assert_ne!(error.kind(), io::ErrorKind::WouldBlock, "timed out waiting for the credential");
         return None;
     }
     (read.len() <= UNIT_BYTES_MAX).then(|| String::from_utf8(read).unwrap())
 }
 
-/// A service whose task on this node reads a secret. Gives the secret's ID.
+/// Creates a service whose task on this node is granted a secret. Returns the secret's ID.
 fn shop(node: &Node) -> String {
     let secret = node.secret("db-password", b"one");
     let create = ["service", "create", "-d", "--name", "shop", "--mode", "global"];
     let command = ["--secret", "db-password", "--", "sleep", "1000"];
     node.coffer(&[&create[..], &command].concat()).said();
-    wait_until("its units read the secret", || {
+    wait_until("the service's unit can read the secret", || {
         found(ask(node, "shop.service", "db-password")).as_deref() == Some("one")
     });
     secret
 }
 
 #[test]
-fn a_unit_reads_what_the_service_of_its_name_was_granted_and_fails_without() {
+fn unit_reads_only_secrets_granted_to_its_service() {
     let Some(node) = node() else { return };
     let daemon = node.start_cluster();
     node.secret("other", b"of nobody");
@@ -86,7 +87,7 @@ fn a_unit_reads_what_the_service_of_its_name_was_granted_and_fails_without() {
     });
     let own = format!("{secret} {} 0", std::process::id());
     let format = ["--format", "{{.Object}} {{.PID}} {{.UID}}"];
-    wait_until("it is written down who read it", || {
+    wait_until("the read is audited", || {
         let opens = node.coffer(&[&["audit", "opens", "-n", "1000"][..], &format].concat());
         opens.stdout.lines().any(|line| line == own)
     });
@@ -94,7 +95,7 @@ fn a_unit_reads_what_the_service_of_its_name_was_granted_and_fails_without() {
 }
 
 #[test]
-fn a_unit_reads_its_secret_after_its_node_was_promoted_and_demoted() {
+fn unit_reads_its_secret_after_promotion_and_demotion() {
     let Some([manager, node]) = node().and_then(|_| cluster::nodes::<2>()) else { return };
     let _daemons = [manager.start_cluster(), node.start()];
     let id = cluster::add_worker(&node, &manager);
@@ -106,27 +107,27 @@ fn a_unit_reads_its_secret_after_its_node_was_promoted_and_demoted() {
         manager.coffer(&["node", change, &id]).said();
         manager.coffer_reading(&["secret", "rotate", "db-password", "-"], change.as_bytes()).said();
         wait_until("the unit reads the new version", || {
-            reads().expect("no start fails meanwhile") == change
+            reads().expect("no start fails during the role change") == change
         });
     }
 }
 
 #[test]
-fn a_node_that_serves_no_volumes_to_docker_is_named_with_the_cure() {
+fn node_without_volume_plugin_is_reported_with_a_hint() {
     let Some(node) = node() else { return };
     let daemon = node.start_cluster();
     node.secret("db-password", b"one");
     let is_told = |args: &[&str]| {
         let run = node.coffer(args);
         assert_eq!(run.code, Some(0), "{run:?}");
-        run.stderr.contains("put COFFERD_VOLUMES=1 into /etc/default/coffer")
+        run.stderr.contains("add COFFERD_VOLUMES=1 to /etc/default/coffer")
     };
-    // Nodes that are slow to answer are not waited for.
-    wait_until("create says it", || {
+    // Retry, because the commands do not wait for slow nodes.
+    wait_until("`volume create` shows the hint", || {
         is_told(&["volume", "create", &random_name(), "--secret", "db-password"])
     });
-    wait_until("ls says it", || is_told(&["volume", "ls"]));
-    wait_until("ps says it", || is_told(&["volume", "ps"]));
+    wait_until("`volume ls` shows the hint", || is_told(&["volume", "ls"]));
+    wait_until("`volume ps` shows the hint", || is_told(&["volume", "ps"]));
     for volume in node.coffer(&["volume", "ls", "-q"]).said().lines() {
         node.coffer(&["volume", "rm", volume]).said();
     }
@@ -134,7 +135,7 @@ fn a_node_that_serves_no_volumes_to_docker_is_named_with_the_cure() {
 }
 
 #[test]
-fn nobody_but_root_reads_credentials_whatever_he_calls_himself() {
+fn only_root_can_read_credentials() {
     let Some(node) = node() else { return };
     let daemon = node.start_cluster();
     shop(&node);
@@ -148,7 +149,7 @@ fn nobody_but_root_reads_credentials_whatever_he_calls_himself() {
 }
 
 #[test]
-fn units_that_wait_and_read_nothing_keep_no_other_out() {
+fn idle_units_do_not_block_others() {
     let Some(node) = node() else { return };
     let daemon = node.start_cluster();
     shop(&node);
@@ -158,13 +159,13 @@ fn units_that_wait_and_read_nothing_keep_no_other_out() {
     daemon.end();
 }
 
-/// Whether a process has the daemon's end of a connection to this socket.
+/// Returns whether a process holds the server side of a connection to this socket.
 fn has_connection(pid: u32, socket: &Path) -> bool {
     let table = fs::read("/proc/net/unix").unwrap();
     let (table, socket) = (String::from_utf8_lossy(&table), socket.to_str().unwrap());
     let accepted = table.lines().filter(|line| line.ends_with(socket)).filter_map(|line| {
         let fields: Vec<&str> = line.split_whitespace().collect();
-        // One that waits to be accepted has another state.
+        // A connection that has not been accepted yet has a different state.
         (fields[5] == "03").then(|| format!("socket:[{}]", fields[6]))
     });
     let accepted: Vec<String> = accepted.collect();
@@ -173,16 +174,17 @@ fn has_connection(pid: u32, socket: &Path) -> bool {
     links.any(|link| accepted.iter().any(|one| link.to_str() == Some(one.as_str())))
 }
 
-/// As by each upgrade. If the connection just ended, the unit would start with an empty secret.
+/// The daemon also exits on every upgrade. If the connection were simply closed, the unit would
+/// start with an empty secret.
 #[test]
-fn a_unit_whose_daemon_is_killed_does_not_start_with_an_empty_secret() {
+fn daemon_kill_never_yields_an_empty_credential() {
     let Some(node) = node() else { return };
     let supervisor = Daemon::start(&node, node.supervisor());
     node.coffer(&["swarm", "init"]).said();
-    // Its tasks fail, and the next one is waited for.
+    // The service's tasks fail, so the request waits for the next one.
     let create = ["service", "create", "-d", "--name", "shop", "--", "no-such-command"];
     node.coffer(&create).said();
-    wait_until("it has tasks here", || {
+    wait_until("the service has a task on this node", || {
         node.coffer(&["service", "ps", "shop"]).stdout.contains("Rejected")
     });
     let unit = ask(&node, "shop.service", "db-password");

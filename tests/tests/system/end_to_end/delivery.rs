@@ -1,4 +1,4 @@
-//! How secrets reach a task: alone, in memory, seen by others or not; and whether a task is well.
+//! Tests secret delivery in each isolation mode, and task health checks.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -8,7 +8,7 @@ use coffer_tests::{Node, wait_for, wait_until};
 use rustix::process::{Pid, Resource, Rlimit, getrlimit, prlimit};
 use serde_json::Value;
 
-/// Tasks get their secrets by FUSE, and this process may look at them.
+/// Returns a node that delivers secrets through FUSE and whose tasks this process can inspect.
 fn node() -> Option<Node> {
     let node = Node::for_test()?;
     if !coffer_tests::node::is_root() || !std::path::Path::new("/dev/fuse").exists() {
@@ -21,7 +21,7 @@ fn node() -> Option<Node> {
 const READER: &str = "while :; do now=$(cat /run/secrets/pw) || echo failed; \
      [ \"$now\" = \"$old\" ] || echo \"reads $now\"; old=$now; sleep 0.05; done";
 
-/// Starts a service that says what it reads, and gives a process of it.
+/// Starts a service that prints what it reads, and returns the PID of one of its processes.
 fn reading(node: &Node, name: &str, isolation: &str) -> u32 {
     let marker = format!("{name}-of-{}", node.scratch().name());
     let script = format!("{READER} # {marker}");
@@ -33,7 +33,7 @@ fn reading(node: &Node, name: &str, isolation: &str) -> u32 {
 
 // Cases 62, D45.
 #[test]
-fn a_strict_task_reads_what_not_even_root_can_and_one_in_memory_sees_changes_too() {
+fn fuse_hides_secrets_from_root_and_all_modes_rotate() {
     let Some(node) = node() else { return };
     let daemon = node.start_cluster();
     node.secret("pw", b"one");
@@ -53,7 +53,7 @@ fn a_strict_task_reads_what_not_even_root_can_and_one_in_memory_sees_changes_too
         assert!(!said.contains("failed"), "{isolation}: {said}");
     }
     let versions = || node.coffer(&["secret", "versions", "pw"]).said();
-    wait_until("it is known that all of them have it", || {
+    wait_until("all services are listed as holding version 2", || {
         let shown = versions();
         ["strict", "shared", "memory"]
             .iter()
@@ -64,11 +64,11 @@ fn a_strict_task_reads_what_not_even_root_can_and_one_in_memory_sees_changes_too
 }
 
 #[test]
-fn every_open_of_a_secret_is_written_down_and_whoever_is_refused_is_too() {
+fn allowed_and_denied_opens_are_audited() {
     let Some(node) = node() else { return };
     let daemon = node.start_cluster();
     let verify = || node.coffer(&["audit", "verify", "--opens"]).said();
-    assert!(verify().ends_with(" opens: 0 records, chain whole\n"));
+    assert!(verify().ends_with(" opens: 0 records, chain intact\n"));
     let secret = node.secret("pw", b"one");
     let pid = reading(&node, "web", "shared");
     node.logs_with("web", "reads one");
@@ -87,14 +87,14 @@ fn every_open_of_a_secret_is_written_down_and_whoever_is_refused_is_too() {
     assert_eq!(opened["Service"].as_str(), Some(&*service));
     assert_eq!(with("PermissionDenied")["UID"], 0);
     let verdict = verify();
-    assert!(verdict.contains("chain whole"), "{verdict}");
+    assert!(verdict.contains("chain intact"), "{verdict}");
     let file = fs::read_to_string(node.state_dir().join("opens/opens.jsonl")).unwrap();
-    assert!(!file.contains("\"pw") && file.contains(&*secret), "IDs and no names: {file}");
+    assert!(!file.contains("\"pw") && file.contains(&*secret), "expected IDs and no names: {file}");
     daemon.end();
 }
 
 #[test]
-fn a_task_runs_once_it_is_well_and_is_replaced_once_it_is_not() {
+fn task_runs_when_healthy_and_is_replaced_when_unhealthy() {
     let Some(node) = node() else { return };
     let daemon = node.start_cluster();
     let states = |name: &str| {
@@ -110,25 +110,25 @@ fn a_task_runs_once_it_is_well_and_is_replaced_once_it_is_not() {
     create("late", "test -e /tmp/up", "sleep 0.1; echo soon; touch /tmp/up; sleep 1000");
     create("never", "false", "sleep 1000");
     create("once", "test ! -e /tmp/ill", "sleep 1; touch /tmp/ill; sleep 1000");
-    wait_until("it is well", || states("late").contains("Running"));
+    wait_until("the task is healthy", || states("late").contains("Running"));
     node.logs_with("late", "soon");
     for name in ["never", "once"] {
-        wait_until("it failed, and another one comes", || {
+        wait_until("the unhealthy task is replaced", || {
             let told = states(name);
-            told.contains("unhealthy: 2 checks in a row, the last ended with 1")
+            told.contains("unhealthy: 2 health checks in a row failed; the last exited with code 1")
                 && told.lines().count() > 1
         });
     }
     assert!(!states("never").contains("Running"), "{}", states("never"));
     node.coffer(&["service", "update", "-d", "--no-healthcheck", "never"]).said();
-    wait_until("nobody asks any more", || states("never").contains("Running"));
+    wait_until("the task runs without a health check", || states("never").contains("Running"));
     daemon.end();
     node.assert_nothing_runs();
 }
 
 // Case D11.
 #[test]
-fn a_task_that_finds_no_room_is_refused_in_words_and_leaves_nothing_behind() {
+fn task_without_free_descriptors_is_rejected_cleanly() {
     let Some(node) = node() else { return };
     let daemon = node.start_cluster();
     node.secret("pw", b"one");
@@ -150,25 +150,26 @@ fn a_task_that_finds_no_room_is_refused_in_words_and_leaves_nothing_behind() {
         let shown = ["--no-trunc", "--format", "{{.CurrentState}} {{.Error}}", "web"];
         node.coffer(&[&["service", "ps"], &shown[..]].concat()).stdout
     };
-    // Enough to hear of it, and not enough to start it: how much that is depends on what else the daemon does.
+    // Find a limit that lets the daemon accept the request but not start the task. It depends on
+    // what else the daemon is doing.
     let is_refused = (2..20).rev().any(|spare| {
         let taken = descriptors();
         allow((0..).filter(|number| !taken.contains(number)).nth(spare));
         let is_heard = node.coffer(&create).code == Some(0);
         let has_begun = || ["Rejected", "Running"].iter().any(|state| tasks().contains(state));
         if is_heard {
-            wait_until("it runs or is refused", has_begun);
+            wait_until("the task is running or rejected", has_begun);
         }
         let told = tasks();
         allow(all);
         let is_refused = told.contains("Rejected") && told.contains("open files");
         if !is_refused {
             node.coffer(&["service", "rm", "web"]);
-            wait_until("the last one is gone", || descriptors().len() <= before.len() + 2);
+            wait_until("the previous task is gone", || descriptors().len() <= before.len() + 2);
         }
         is_refused
     });
-    assert!(is_refused, "with no number of descriptors");
+    assert!(is_refused, "no descriptor limit caused a rejection");
     node.logs_with("web", "reads one");
     node.coffer(&["service", "rm", "web"]).said();
     wait_until("nothing is left open", || descriptors().len() <= before.len() + 2);
@@ -177,7 +178,7 @@ fn a_task_that_finds_no_room_is_refused_in_words_and_leaves_nothing_behind() {
 }
 
 #[test]
-fn secrets_in_directories_are_read_and_change_together_however_they_are_delivered() {
+fn nested_secrets_rotate_atomically_in_every_mode() {
     let Some(node) = node() else { return };
     let daemon = node.start_cluster();
     node.secret("pw", b"one");

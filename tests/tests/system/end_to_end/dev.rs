@@ -1,4 +1,4 @@
-//! `coffer dev`: the whole show in one command, as root and as anybody, and nothing left of it.
+//! Checks that `coffer dev` runs its whole demo, with or without root, and leaves nothing behind.
 
 use std::os::unix::fs::{PermissionsExt, chown};
 use std::os::unix::process::CommandExt;
@@ -7,11 +7,11 @@ use std::process::Command;
 use coffer_tests::node::{clean, has_user_namespaces, is_root};
 use coffer_tests::{Run, Scratch, binaries, processes, skipped};
 
-/// A user without rights, who need not have a name.
+/// The ID of an unprivileged user, which does not need an account.
 const SOMEBODY: u32 = 61_237;
 
 #[test]
-fn dev_shows_the_way_of_a_secret_and_leaves_nothing() {
+fn dev_runs_the_demo_and_cleans_up() {
     if !is_root() && !has_user_namespaces(|_| {}) {
         return skipped("needs root or user namespaces");
     }
@@ -19,16 +19,16 @@ fn dev_shows_the_way_of_a_secret_and_leaves_nothing() {
 }
 
 #[test]
-fn dev_works_for_a_user_without_rights() {
+fn dev_works_for_an_unprivileged_user() {
     if !is_root() {
-        // Then the other test is this one.
+        // The test above already covers this case.
         return;
     }
     let as_somebody = |command: &mut Command| {
         command.uid(SOMEBODY).gid(SOMEBODY);
     };
     if !has_user_namespaces(as_somebody) {
-        return skipped("user namespaces are not allowed for users");
+        return skipped("unprivileged user namespaces are disabled");
     }
     let scratch = Scratch::new();
     let (coffer, _) = binaries::installed(&scratch);
@@ -37,7 +37,7 @@ fn dev_works_for_a_user_without_rights() {
     shows_and_leaves_nothing(&scratch, &mut command);
 }
 
-/// Runs it with a directory for its temporary files that can be looked at afterwards.
+/// Runs `coffer dev` with a runtime directory that is checked for leftovers afterward.
 fn shows_and_leaves_nothing(scratch: &Scratch, coffer: &mut Command) {
     let runtime = scratch.path("runtime");
     std::fs::create_dir(&runtime).unwrap();
@@ -47,9 +47,9 @@ fn shows_and_leaves_nothing(scratch: &Scratch, coffer: &mut Command) {
     }
     let before = processes::mounts();
     let said = Run::of(coffer.args(["dev", "--exit"]).env("XDG_RUNTIME_DIR", &runtime), b"").said();
-    let step = said.split_once("4. ").expect("the show has four steps").1;
+    let step = said.split_once("4. ").expect("the demo has four steps").1;
     assert!(step.contains("    | hello from coffer "), "{said}");
-    assert!(said.ends_with("Stopped. Nothing of it is left.\n"), "{said}");
+    assert!(said.ends_with("Stopped. The temporary cluster has been removed.\n"), "{said}");
     let left: Vec<_> = std::fs::read_dir(&runtime).unwrap().collect();
     assert!(left.is_empty(), "{left:?}");
     let running = processes::with_argument(scratch.name());

@@ -1,4 +1,4 @@
-//! Secrets whose values a plugin gives, over its socket.
+//! Tests secrets whose values come from a driver plugin's socket.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::os::unix::net::{UnixListener, UnixStream};
@@ -8,7 +8,7 @@ use std::{fs, thread};
 use coffer_tests::{Node, wait_until};
 use serde_json::{Value, json};
 
-/// What a plugin answers, and what it was asked.
+/// A fake plugin that returns a configurable response and records its requests.
 #[derive(Clone, Default)]
 struct Plugin {
     answer: Arc<Mutex<Value>>,
@@ -16,7 +16,7 @@ struct Plugin {
 }
 
 impl Plugin {
-    /// Serves until the test's process ends.
+    /// Starts a plugin that serves until the test process exits.
     fn start(node: &Node, name: &str) -> Self {
         let folder = node.scratch().path("plugins");
         fs::create_dir_all(&folder).unwrap();
@@ -62,7 +62,7 @@ impl Plugin {
 }
 
 #[test]
-fn a_plugin_gives_a_secret_its_values_and_the_next_ones() {
+fn plugin_provides_and_refreshes_secret_values() {
     let Some(node) = Node::for_test() else { return };
     let folder = node.scratch().path("plugins").display().to_string();
     let node = node.with_environment(vec![("COFFERD_PLUGIN_DIR".to_owned(), folder)]);
@@ -73,7 +73,7 @@ fn a_plugin_gives_a_secret_its_values_and_the_next_ones() {
     };
     // Base64 of "one" and "two".
     plugin.gives(json!({"Value": "b25l"}));
-    wait_until("the cluster knows drivers", || create("safe", "pw").code == Some(0));
+    wait_until("the cluster supports drivers", || create("safe", "pw").code == Some(0));
     let asked = json!({"SecretName": "pw", "SecretLabels": {"a": "b"}});
     assert_eq!(plugin.asked.lock().unwrap().last(), Some(&asked));
     let listed = node.coffer(&["secret", "ls", "--format", "{{.Name}} {{.Driver}}"]).said();
@@ -81,15 +81,15 @@ fn a_plugin_gives_a_secret_its_values_and_the_next_ones() {
     let script = "while :; do now=$(cat /run/secrets/pw); [ \"$now\" = \"$old\" ] || echo \"reads $now\"; old=$now; sleep 0.02; done";
     node.service("web", &["pw"], script);
     node.logs_with("web", "reads one");
-    // It comes by itself, and only once.
+    // The new value is fetched automatically, and creates only one version.
     plugin.gives(json!({"Value": "dHdv"}));
     node.logs_with("web", "reads two");
     let versions = || node.coffer(&["secret", "versions", "-q", "pw"]).said();
     let asked = || plugin.asked.lock().unwrap().len();
     let before = asked();
-    wait_until("it is asked twice more", || asked() >= before + 2);
+    wait_until("the plugin is called twice more", || asked() >= before + 2);
     assert_eq!(versions(), "2\n1\n");
-    // A plugin that fails takes nothing away.
+    // A failing plugin leaves the current value in place.
     plugin.gives(json!({"Err": "it is sealed"}));
     let refused = node.coffer(&["secret", "rotate", "--fetch", "pw"]);
     assert!(refused.stderr.contains("plugin \"safe\": it is sealed"), "{refused:?}");
@@ -99,7 +99,8 @@ fn a_plugin_gives_a_secret_its_values_and_the_next_ones() {
     plugin.gives(json!({"Value": "dGhyZWU="}));
     node.coffer(&["secret", "rotate", "--fetch", "pw"]).said();
     node.logs_with("web", "reads three");
-    // What it gives is checked as what people give: with a broken template no task could start.
+    // Plugin values are validated like user input, because a broken template would keep every task
+    // from starting.
     plugin.gives(json!({"Value": "b25l"}));
     let template =
         ["secret", "create", "--driver", "safe", "--template-driver", "golang", "filled"];
@@ -114,7 +115,7 @@ fn a_plugin_gives_a_secret_its_values_and_the_next_ones() {
     node.coffer(&[&refreshed[..], &["by-itself"]].concat()).said();
     plugin.gives(json!({"Value": "e3sgbm9zdWNoIH19"}));
     let before = asked();
-    wait_until("it is asked twice more", || asked() >= before + 2);
+    wait_until("the plugin is called twice more", || asked() >= before + 2);
     assert_eq!(node.coffer(&["secret", "versions", "-q", "by-itself"]).said(), "1\n");
     daemon.end();
 }

@@ -1,4 +1,4 @@
-//! Nodes that run containers, and whose Docker Engine is not there.
+//! Tests container nodes whose Docker Engine is unavailable.
 
 use std::io::{Read, Write};
 use std::os::unix::net::UnixListener;
@@ -8,14 +8,15 @@ use std::thread;
 use coffer_tests::node::is_root;
 use coffer_tests::{Node, cluster, skipped, wait_until};
 
-const SILENT: &str = "(Docker does not answer)";
+const SILENT: &str = "(Docker not responding)";
 
-/// Answers that it is there, and refuses all else, until the test's process ends.
+/// Starts a fake engine that answers pings and fails all other requests, until the test process
+/// exits.
 fn serve(socket: &Path) {
     let listener = UnixListener::bind(socket).unwrap();
     thread::spawn(move || {
         for mut stream in listener.incoming().flatten() {
-            // The first line is short, and comes whole.
+            // The request line is short enough to arrive in one read.
             let mut question = [0; 4096];
             let Ok(length @ 1..) = stream.read(&mut question) else { continue };
             let is_ping = question[..length].starts_with(b"GET /_ping ");
@@ -34,7 +35,7 @@ fn with_engine(node: Node) -> Node {
 }
 
 #[test]
-fn a_node_whose_docker_engine_does_not_answer_says_so_and_gets_no_containers() {
+fn node_with_unreachable_engine_is_reported_and_not_scheduled() {
     if !is_root() {
         return skipped("needs root, as --runner docker does");
     }
@@ -47,17 +48,17 @@ fn a_node_whose_docker_engine_does_not_answer_says_so_and_gets_no_containers() {
         let versions = manager.coffer(&["node", "ls", "--format", "{{.EngineVersion}}"]).stdout;
         versions.matches(SILENT).count()
     };
-    wait_until("both say so", || silent() == 2);
+    wait_until("both nodes report the unreachable engine", || silent() == 2);
     let status = manager.coffer(&["status"]);
     assert_eq!(status.code, Some(2), "{status:?}");
-    assert!(status.stdout.contains("the Docker Engine does not answer on "), "{status:?}");
-    // Their host names are the same, so the IDs tell which.
+    assert!(status.stdout.contains("the Docker Engine is not responding on "), "{status:?}");
+    // The nodes share a hostname, so they are identified by ID.
     let named = [&manager, &worker].map(|node| format!("{} (", cluster::id(node)));
     assert!(named.iter().all(|name| status.stdout.contains(name)), "{status:?}");
     let shown = manager.coffer(&["node", "inspect", "self"]).said();
-    assert!(shown.contains("the Docker Engine has not answered since 20"), "{shown}");
+    assert!(shown.contains("the Docker Engine has not responded since 20"), "{shown}");
     manager.coffer(&["service", "create", "-d", "--mode", "global", "--name", "web", "x/y"]).said();
-    // Commands run there as ever.
+    // Plain commands still run on these nodes.
     let command = ["service", "create", "-d", "--mode", "global", "--name", "command", "--"];
     manager.coffer(&[&command[..], &["sleep", "1000"]].concat()).said();
     let listed =
@@ -65,10 +66,10 @@ fn a_node_whose_docker_engine_does_not_answer_says_so_and_gets_no_containers() {
     wait_until("the command runs on both", || listed().contains("command 2/2"));
     assert!(listed().contains("web 0/2"), "{}", listed());
     let tasks = || manager.coffer(&["service", "ps", "-q", "web"]).stdout;
-    assert_eq!(tasks(), "", "none was made to be rejected");
-    // It answers again, and all goes on by itself.
+    assert_eq!(tasks(), "", "no task should be created only to be rejected");
+    // Scheduling resumes automatically once the engine responds.
     serve(&worker.scratch().path("docker.sock"));
-    wait_until("it gets one", || !tasks().is_empty());
+    wait_until("the worker gets a task", || !tasks().is_empty());
     assert_eq!(silent(), 1);
     working.end();
     daemon.end();

@@ -1,4 +1,5 @@
-//! Secrets in the environment of a command: there alone, and new after a rotation.
+//! Tests secrets in a command's environment. They must appear only there, and be updated by a
+//! rotation.
 
 use std::fs;
 use std::process::Command;
@@ -7,38 +8,38 @@ use coffer_tests::trace::may_read_memory_of;
 use coffer_tests::{Daemon, Node, Run};
 use serde_json::Value;
 
-/// Says which value it has, and not the value.
+/// A script that prints the value's digest instead of the value.
 const SAY: &str = "printf %s \"$DB\" | sha256sum";
 
-/// What that says of a value.
+/// Returns the digest that the script prints for a value.
 fn digest(value: &str) -> String {
     Run::of(&mut Command::new("sha256sum"), value.as_bytes()).word()
 }
 
-/// Looks for a value in the environment and the arguments of the daemon and all that it started.
+/// Searches for a value in the environment and arguments of the daemon and all its descendants.
 fn assert_in_the_environment_of_the_command_alone(daemon: &Daemon<'_>, value: &str) {
     let program = |pid: u32| fs::read_link(format!("/proc/{pid}/exe")).ok();
     let holds = |pid: u32, what: &str| {
         let text = fs::read(format!("/proc/{pid}/{what}")).unwrap_or_default();
         String::from_utf8_lossy(&text).contains(value)
     };
-    let own = program(daemon.pid()).expect("it runs");
+    let own = program(daemon.pid()).expect("the daemon is running");
     let pids: Vec<u32> = daemon.family().iter().map(|one| one.pid).collect();
     let named: Vec<_> = pids.iter().filter(|pid| holds(**pid, "cmdline")).collect();
-    assert!(named.is_empty(), "it is an argument of {named:?}");
+    assert!(named.is_empty(), "the value is in the arguments of {named:?}");
     let (ours, commands): (Vec<u32>, Vec<u32>) =
         pids.into_iter().partition(|pid| program(*pid).as_ref() == Some(&own));
-    assert!(ours.len() > 2, "the daemon, and two helpers of the task: {ours:?}");
+    assert!(ours.len() > 2, "expected the daemon and the task's two helpers: {ours:?}");
     let ours: Vec<_> = ours.into_iter().filter(|pid| holds(*pid, "environ")).collect();
-    assert!(ours.is_empty(), "it is in the environment of {ours:?}");
-    assert!(commands.into_iter().any(|pid| holds(pid, "environ")), "it is there to be found");
+    assert!(ours.is_empty(), "the value is in the environment of {ours:?}");
+    assert!(commands.into_iter().any(|pid| holds(pid, "environ")), "the command's environment should contain the value");
 }
 
 #[test]
-fn a_command_finds_a_secret_in_its_environment_and_a_new_one_after_a_rotation() {
+fn environment_secret_is_delivered_and_rotated() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
-    // As `echo` writes it. The newline is no part of the password.
+    // The value ends in a newline, as from `echo`. The newline is not part of the password.
     let made = node.coffer_reading(&["secret", "create", "pw", "-"], b"correct horse\n");
     assert_eq!(made.code, Some(0), "{made:?}");
     let create = ["service", "create", "-d", "--name", "web", "--secret", "source=pw,env=DB"];
@@ -60,7 +61,7 @@ fn a_command_finds_a_secret_in_its_environment_and_a_new_one_after_a_rotation() 
 }
 
 #[test]
-fn a_secret_that_cannot_be_in_an_environment_is_refused_with_the_reason() {
+fn unusable_environment_secret_is_rejected_with_a_reason() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     node.secret("pw", b"correct horse");
@@ -68,15 +69,15 @@ fn a_secret_that_cannot_be_in_an_environment_is_refused_with_the_reason() {
     for (more, expected) in [
         (
             &["nginx:1.27"][..],
-            "only commands can have a secret in their environment, containers read /run/secrets/pw: leave out env=DB",
+            "only commands can receive a secret in their environment: remove env=DB and have the container read /run/secrets/pw",
         ),
         (
             &["--secret-update", "live", "--", "true"],
-            "the environment variable DB has a secret, and cannot change while the command runs: take --secret-update restart",
+            "the environment variable DB holds a secret and cannot change while the command runs: use --secret-update restart",
         ),
         (
             &["--env", "DB=x", "--", "true"],
-            "the environment variable DB is given twice, and once by a secret: leave one of them out",
+            "the environment variable DB is set twice, at least once from a secret: remove one of them",
         ),
     ] {
         let create = ["service", "create", "-d", "--name", "web", "--secret", "source=pw,env=DB"];
@@ -85,7 +86,7 @@ fn a_secret_that_cannot_be_in_an_environment_is_refused_with_the_reason() {
     let run = |secret: &str| node.coffer(&["run", "--secret", secret, "--", "sh", "-c", SAY]);
     assert_eq!(run("source=pw,env=DB").word(), digest("correct horse"));
     let refused = run("source=key,env=DB");
-    let why = "secret key cannot be an environment variable: it has a NUL byte";
+    let why = "secret key cannot be an environment variable: it contains a NUL byte";
     assert!(refused.code == Some(125) && refused.stderr.contains(why), "{refused:?}");
     daemon.end();
 }

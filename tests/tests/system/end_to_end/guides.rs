@@ -1,5 +1,5 @@
-//! The README and the guides, typed as they stand there by somebody who has hosts of his own and nothing else. What is there in
-//! the place of systemd, `guides/host` says.
+//! Runs the README and the guides exactly as written, on otherwise empty hosts. `guides/host`
+//! provides the stand-in for systemd.
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -18,16 +18,16 @@ mod steps;
 
 use steps::{Step, Typed, read};
 
-/// Blocks that are not run, in all guides. Another one needs a good reason.
+/// The maximum number of skipped blocks across all guides. Raise it only for a good reason.
 const NOT_RUN_MAX: usize = 10;
-/// What a guide to containers has in its first comment.
+/// The text in a guide's first comment that marks it as a container guide.
 const CONTAINERS: &str = "\necho COFFERD_RUNNER=docker ";
-/// What all hosts of a guide print.
+/// The file that collects the output of all of a guide's hosts.
 const SCREEN: &str = "screen";
-/// A container that ends when it is told to, in the place of all images that guides name.
+/// A container command that exits on SIGTERM. It stands in for every image that the guides name.
 const CONTAINER: &str = "trap 'exit 0' TERM; sleep 1000 & wait";
 
-/// The names and texts of all.
+/// Returns the name and text of every guide.
 fn guides() -> Vec<(String, String)> {
     let root = binaries::source_tree();
     let folders = ["", "tutorials", "how-to", "reference", "explanation"];
@@ -41,7 +41,7 @@ fn guides() -> Vec<(String, String)> {
     guides.chain([root.join("README.md")]).map(named).collect()
 }
 
-/// The hosts that one guide is typed on.
+/// The hosts that one guide runs on.
 struct Desk {
     name: String,
     scratch: Scratch,
@@ -66,7 +66,8 @@ fn shell(scratch: &Scratch, host: &str, number: usize, engine: Option<&Engine>) 
     shell.spawn().unwrap()
 }
 
-/// A word that ends in `...` stands for the last one on the screen that begins so: tokens and keys are copied from there.
+/// Replaces each word that ends in `...` with the last output word that has the same prefix. This
+/// is how a reader copies tokens and keys.
 fn pasted(text: &str, screen: &str) -> String {
     let paste = |word: &str| {
         let start = word.trim_end().strip_suffix("...").filter(|start| start.len() > 3)?;
@@ -80,7 +81,7 @@ fn pasted(text: &str, screen: &str) -> String {
 }
 
 impl Desk {
-    /// `None`, said aloud, where there can be no hosts.
+    /// Creates the hosts. Reports a skip and returns `None` if that is not possible.
     fn new(name: String, count: usize, engine: Option<&Engine>) -> Option<Self> {
         let (scratch, hosts) = (Scratch::new(), Hosts::for_test(count)?);
         let start = |at: usize| shell(&scratch, &hosts.host(at), at + 1, engine);
@@ -92,7 +93,7 @@ impl Desk {
         String::from_utf8_lossy(&fs::read(self.scratch.path(SCREEN)).unwrap()).into_owned()
     }
 
-    /// Types lines, and waits until all is done that they say.
+    /// Runs a script in a host's shell and waits for it to finish.
     fn types(&mut self, Typed { host, line, text }: &Typed) {
         let place = format!("{}:{line}", self.name);
         let file =
@@ -103,13 +104,13 @@ impl Desk {
         wait_until(&format!("{place} is done"), || {
             assert!(
                 shell.try_wait().unwrap().is_none(),
-                "{place} fails: see the end of the screen"
+                "{place} failed; see the end of the output"
             );
             done.exists()
         });
     }
 
-    /// Whether `coffer status` says that all is well, on each host that is in a cluster.
+    /// Returns whether `coffer status` reports healthy, for each host that is in a cluster.
     fn healths(&self) -> Vec<bool> {
         let look = |shell: &Child| {
             let socket = format!("unix:///proc/{}/root/run/coffer/coffer.sock", shell.id());
@@ -120,7 +121,7 @@ impl Desk {
         self.shells.iter().filter_map(look).collect()
     }
 
-    /// Waits until all hosts are healthy, or none is.
+    /// Waits until all hosts are healthy or, if `is_healthy` is false, until at least one is not.
     fn wait_for_health(&self, line: usize, is_healthy: bool) {
         wait_until(&format!("{}:{line}: healthy: {is_healthy}", self.name), || {
             let all = self.healths();
@@ -128,7 +129,7 @@ impl Desk {
         });
     }
 
-    /// Types the whole guide.
+    /// Runs the whole guide.
     fn play(mut self, steps: &[Step]) {
         for step in steps {
             match step {
@@ -154,7 +155,7 @@ impl Drop for Desk {
         if thread::panicking() {
             eprintln!("{}:\n{}", self.name, self.screen());
         }
-        // Whatever was started, and by whom: it is on these hosts.
+        // Kill every process on these hosts, no matter what started it.
         for at in 0..self.shells.len() {
             let pids = format!("ip netns pids {}", self.hosts.host(at));
             let kill = format!("{pids} | xargs -r kill -9; {pids}");
@@ -171,7 +172,8 @@ impl Drop for Desk {
     }
 }
 
-/// Types the guides to containers, or all others, at one time: whoever types waits most of it.
+/// Runs either the container guides or all the others. They run in parallel because they mostly
+/// wait.
 fn type_guides(engine: Option<&Engine>) {
     let wanted = |(_, text): &(String, String)| text.contains(CONTAINERS) == engine.is_some();
     let mut desks = Vec::new();
@@ -183,7 +185,7 @@ fn type_guides(engine: Option<&Engine>) {
         let Some(desk) = Desk::new(name, count, engine) else { return };
         desks.push((desk, steps));
     }
-    assert!(desks.len() > 2, "they are found");
+    assert!(desks.len() > 2, "too few guides were found");
     thread::scope(|scope| {
         for (desk, steps) in desks {
             scope.spawn(move || desk.play(&steps));
@@ -192,11 +194,11 @@ fn type_guides(engine: Option<&Engine>) {
 }
 
 #[test]
-fn the_guides_hold_as_they_are_typed() {
+fn guides_work_as_written() {
     type_guides(None);
 }
 
-/// Words like `nginx:1.27`.
+/// Returns the words that look like image names, such as `nginx:1.27`.
 fn images(text: &str) -> BTreeSet<&str> {
     let is_part = |letter: char| letter.is_ascii_alphanumeric() || "./:_-".contains(letter);
     let is_image = |word: &&str| {
@@ -211,7 +213,7 @@ fn images(text: &str) -> BTreeSet<&str> {
 }
 
 #[test]
-fn the_guides_to_containers_hold_as_they_are_typed() {
+fn container_guides_work_as_written() {
     let Some(engine) = Engine::for_test() else { return };
     let Some(image) = engine.image() else { return };
     let docker = |args: &[&str]| {
@@ -229,9 +231,9 @@ fn the_guides_to_containers_hold_as_they_are_typed() {
     type_guides(Some(&engine));
 }
 
-/// Each says why, and tests that are named there are there.
+/// Each skipped block gives a reason, and any test named in the reason must exist.
 #[test]
-fn few_blocks_of_the_guides_are_not_run() {
+fn few_guide_blocks_are_skipped() {
     let mut all = Vec::new();
     for (name, text) in guides() {
         for step in read(&text) {
@@ -240,7 +242,7 @@ fn few_blocks_of_the_guides_are_not_run() {
                 let mut grep = clean(Path::new("grep"));
                 grep.args(["-rqF", "--include=*.rs", &format!("fn {test}()"), "tests/tests"]);
                 let found = Run::of(grep.current_dir(binaries::source_tree()), b"");
-                assert_eq!(found.code, Some(0), "{name}:{line} names {test}, which is not there");
+                assert_eq!(found.code, Some(0), "{name}:{line} names {test}, which does not exist");
             }
             all.push(format!("{name}:{line}: {why}"));
         }
@@ -249,15 +251,15 @@ fn few_blocks_of_the_guides_are_not_run() {
     assert!(all.len() <= NOT_RUN_MAX, "{} blocks are not run:\n{}", all.len(), all.join("\n"));
 }
 
-/// Those between the lines, with their flags.
+/// Checks the inline commands in the prose, including their flags.
 #[test]
-fn commands_that_the_guides_name_are_there() {
+fn commands_named_in_guides_exist() {
     let mut wrong = Vec::new();
     for (name, text) in guides() {
         let prose: String = text.split("```").step_by(2).collect();
         let named =
             prose.split('`').skip(1).step_by(2).filter(|named| named.starts_with("coffer "));
-        // There the words are those that keys are derived from.
+        // In formats.md, such strings are key-derivation labels.
         for named in named.filter(|_| name != "formats.md") {
             let words = named.split_whitespace().skip(1).take_while(|word| *word != "--");
             let words = words.map(|word| word.trim_matches('\''));

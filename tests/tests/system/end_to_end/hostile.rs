@@ -1,5 +1,5 @@
-//! A task that takes all that it can: processes, memory, CPU, the kernel's wide doors, the node port. Its neighbour and the daemon go
-//! on.
+//! Tests hostile tasks that go after processes, memory, CPU, dangerous system calls and the node
+//! port. Other tasks and the daemon must keep running.
 
 use std::fs;
 use std::net::TcpListener;
@@ -7,7 +7,7 @@ use std::process::Command;
 
 use coffer_tests::{Daemon, Node, skipped, wait_for, wait_until};
 
-/// Prints how each of its arguments ends: `ok`, or the name of an error.
+/// A script that evaluates each argument and prints `ok` or the errno name.
 const TRYING: &str = r#"
 import ctypes, errno, os, socket, sys, threading, time
 from socket import *
@@ -29,10 +29,10 @@ except RuntimeError: pass
 print("threads:", count, flush=True)
 "#;
 
-/// A node of root's with Python for its tasks, whose daemon has control groups.
+/// Returns a node that runs as root, so that it has cgroups, and that has Python for its tasks.
 fn node_with(environment: &[(&str, &str)]) -> Option<Node> {
     if !coffer_tests::node::is_root() {
-        skipped("needs root, who has control groups");
+        skipped("needs root for cgroups");
         return None;
     }
     if Command::new("/usr/bin/python3").arg("--version").output().is_err() {
@@ -43,11 +43,11 @@ fn node_with(environment: &[(&str, &str)]) -> Option<Node> {
     Some(Node::for_test()?.with_address().with_environment(own.collect()))
 }
 
-/// Unless it says at its start that it lacks something.
+/// Starts the daemon, or skips the test if its startup log contains `lack`.
 fn started<'a>(node: &'a Node, lack: &str) -> Option<Daemon<'a>> {
     let daemon = node.start_cluster();
     if daemon.log().contains(lack) {
-        skipped(&format!("cofferd says \"{lack}\" here"));
+        skipped(&format!("cofferd reports \"{lack}\" on this machine"));
         return None;
     }
     Some(daemon)
@@ -76,7 +76,7 @@ fn assert_ends(node: &Node, attempts: &[(String, &str)]) {
 }
 
 #[test]
-fn a_task_gets_no_namespace_no_raw_socket_and_none_of_the_kernels_wide_doors() {
+fn task_cannot_use_namespaces_raw_sockets_or_dangerous_syscalls() {
     let Some(node) = node_with(&[]) else { return };
     let Some(_daemon) = started(&node, "no seccomp filter") else { return };
     let syscall = |number, first: i32| format!("call(libc.syscall({number}, {first}, 0, 0, 0, 0))");
@@ -103,7 +103,7 @@ fn a_task_gets_no_namespace_no_raw_socket_and_none_of_the_kernels_wide_doors() {
 }
 
 #[test]
-fn the_node_port_is_closed_to_a_task_and_other_ports_are_not() {
+fn task_is_blocked_from_the_node_port_only() {
     let api = coffer_tests::node::own_address();
     let api = api.rsplit_once(':').unwrap().0;
     let Some(node) = node_with(&[("COFFERD_API_ADDR", &format!("{api}:2376"))]) else { return };
@@ -117,7 +117,7 @@ fn the_node_port_is_closed_to_a_task_and_other_ports_are_not() {
             (format!("socket().connect(('{host}', {port}))"), "EPERM"),
             (format!("socket(AF_INET6).connect(('::ffff:{host}', {port}))"), "EPERM"),
             (format!("socket().sendto(b'x', MSG_FASTOPEN, ('{host}', {port}))"), "EPERM"),
-            // While no daemon has it, a task could take its place.
+            // Otherwise a task could take over the port while the daemon is down.
             (format!("socket().bind(('127.0.0.77', {port}))"), "EPERM"),
             ("socket().bind(('127.0.0.77', 2376))".into(), "EPERM"),
             (format!("socket().connect(('{api}', 2376))"), "ok"),
@@ -128,7 +128,7 @@ fn the_node_port_is_closed_to_a_task_and_other_ports_are_not() {
 }
 
 #[test]
-fn a_fork_bomb_and_a_task_that_takes_all_memory_harm_neither_a_neighbour_nor_the_daemon() {
+fn fork_bomb_and_memory_hog_are_contained() {
     let Some(node) = node_with(&[("COFFERD_TASKS_MEMORY", "268435456")]) else { return };
     let Some(daemon) = started(&node, "tasks are not limited") else { return };
     node.secret("pw", b"before");
@@ -156,7 +156,7 @@ fn a_fork_bomb_and_a_task_that_takes_all_memory_harm_neither_a_neighbour_nor_the
 }
 
 #[test]
-fn a_task_has_the_processes_and_the_cpu_that_its_service_says_and_leaves_no_group() {
+fn process_and_cpu_limits_apply_and_cgroups_are_removed() {
     let Some(node) = node_with(&[]) else { return };
     let Some(_daemon) = started(&node, "tasks are not limited") else { return };
     for (name, flags, expected) in
@@ -177,14 +177,14 @@ fn a_task_has_the_processes_and_the_cpu_that_its_service_says_and_leaves_no_grou
 
     let own = node.coffer(&["run", "--", "cat", "/proc/self/cgroup"]).said();
     let all = own.split('/').find(|part| part.starts_with("coffer-tasks-")).unwrap();
-    wait_until("no group is left", || {
+    wait_until("no cgroup is left", || {
         let mut find = Command::new("find");
         find.args(["/sys/fs/cgroup", "-name", all]).output().unwrap().stdout.is_empty()
     });
 }
 
 #[test]
-fn the_daemon_is_killed_last_and_its_tasks_are_not_protected() {
+fn oom_protection_covers_the_daemon_but_not_tasks() {
     let Some(node) = node_with(&[]) else { return };
     let Some(daemon) = started(&node, "may kill cofferd") else { return };
     let score = fs::read_to_string(format!("/proc/{}/oom_score_adj", daemon.pid())).unwrap();
@@ -193,10 +193,10 @@ fn the_daemon_is_killed_last_and_its_tasks_are_not_protected() {
 }
 
 #[test]
-fn a_task_that_holds_the_lock_of_its_output_does_not_stop_the_daemon() {
+fn task_holding_its_pipe_lock_does_not_block_daemon() {
     let Some(node) = node_with(&[]) else { return };
     let daemon = node.start_cluster();
-    // Each line wakes the reader, who then finds the pipe's lock taken by the next `splice`.
+    // Each line wakes the daemon's reader, which then finds the pipe locked by the next `splice`.
     let holds = "import os, socket, threading\n\
                  def hold(out):\n\
                  \x20a, b = socket.socketpair(); b.send(b'x\\n')\n\
@@ -204,7 +204,7 @@ fn a_task_that_holds_the_lock_of_its_output_does_not_stop_the_daemon() {
                  for out in 1, 2: threading.Thread(target=hold, args=[out]).start()";
     start_once(&node, "holder", "--replicas 4", &["python3", "-c", holds]);
     let threads = |pid: u32| fs::read_dir(format!("/proc/{pid}/task")).map_or(0, Iterator::count);
-    wait_until("all of them hold their locks", || {
+    wait_until("all tasks hold their locks", || {
         daemon.family().iter().filter(|one| is_python(one.pid) && threads(one.pid) == 3).count()
             == 4
     });

@@ -1,4 +1,4 @@
-//! What `make install` and the package of Debian bring, what they take away again, and what they leave.
+//! Tests which files `make install` and the Debian package install, remove and keep.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -9,7 +9,7 @@ use coffer_tests::binaries::{folder, source_tree};
 use coffer_tests::node::{clean, is_root};
 use coffer_tests::{Daemon, Node, Run, Scratch, skipped};
 
-/// Runs a target of the `Makefile` for the programs that are tested, and gives what it says.
+/// Runs a `Makefile` target with the binaries under test, and returns its output.
 #[track_caller]
 fn make(target: &str, root: &Path) -> String {
     let mut make = clean(Path::new("make"));
@@ -18,7 +18,7 @@ fn make(target: &str, root: &Path) -> String {
     Run::of(make.current_dir(source_tree()), b"").said()
 }
 
-/// The paths of all below a directory that is no directory.
+/// Returns the relative paths of all files under a directory.
 fn files(root: &Path) -> BTreeSet<PathBuf> {
     let (mut files, mut open) = (BTreeSet::new(), vec![root.to_owned()]);
     while let Some(directory) = open.pop() {
@@ -35,7 +35,7 @@ fn files(root: &Path) -> BTreeSet<PathBuf> {
 }
 
 #[test]
-fn what_is_installed_is_removed_again_and_nothing_else_is() {
+fn uninstall_removes_exactly_what_was_installed() {
     let scratch = Scratch::new();
     let root = scratch.folder();
     make("install", root);
@@ -64,7 +64,7 @@ fn what_is_installed_is_removed_again_and_nothing_else_is() {
 }
 
 #[test]
-fn settings_and_state_outlive_the_programs() {
+fn uninstall_keeps_settings_and_state() {
     let scratch = Scratch::new();
     let root = scratch.folder();
     make("install", root);
@@ -80,9 +80,9 @@ fn settings_and_state_outlive_the_programs() {
     }
 }
 
-/// What the unit takes from the daemon, it takes from tasks, too.
+/// Capabilities that the systemd unit drops for the daemon are also unavailable to tasks.
 #[test]
-fn a_task_reads_its_secret_with_what_the_unit_leaves_it() {
+fn tasks_work_with_the_units_capability_set() {
     let Some(node) = Node::for_test() else { return };
     if !is_root() {
         return skipped("a supervisor needs root");
@@ -105,7 +105,7 @@ fn a_task_reads_its_secret_with_what_the_unit_leaves_it() {
     node.assert_nothing_runs();
 }
 
-/// A program that another process has written: see `binaries::installed`.
+/// Installs a script through a separate process. See `binaries::installed` for the reason.
 #[track_caller]
 fn program(scratch: &Scratch, path: &str, script: &str) {
     let draft = scratch.file("draft", format!("#!/bin/sh\n{script}\n").as_bytes());
@@ -114,7 +114,7 @@ fn program(scratch: &Scratch, path: &str, script: &str) {
     Run::of(&mut install, b"").said();
 }
 
-/// Makes a package, of small programs that start ours: those take long to pack.
+/// Builds a package of small wrapper scripts, because the real binaries are slow to pack.
 #[track_caller]
 fn package(scratch: &Scratch) -> String {
     for name in ["coffer", "cofferd"] {
@@ -130,7 +130,7 @@ fn package(scratch: &Scratch) -> String {
     scratch.path(&name).display().to_string()
 }
 
-/// A directory that dpkg takes for the root of a host with systemd.
+/// Creates a directory that dpkg accepts as the root of a systemd host.
 fn host(scratch: &Scratch) -> PathBuf {
     let root = scratch.path("root");
     for directory in ["etc", "run/systemd/system", "var/lib/dpkg/info", "var/lib/dpkg/updates"] {
@@ -145,7 +145,8 @@ fn host(scratch: &Scratch) -> PathBuf {
     root
 }
 
-/// Runs dpkg there. Gives what it said, and what was done to the daemon.
+/// Runs dpkg in the fake root. Returns its stderr and the `systemctl` actions applied to the
+/// daemon.
 #[track_caller]
 fn dpkg(scratch: &Scratch, args: &[&str], environment: &[(&str, &str)]) -> (String, Vec<String>) {
     fs::write(scratch.path("calls"), "").unwrap();
@@ -168,7 +169,7 @@ fn dpkg(scratch: &Scratch, args: &[&str], environment: &[(&str, &str)]) -> (Stri
 }
 
 #[test]
-fn a_package_starts_the_daemon_reloads_it_at_an_upgrade_and_keeps_its_state() {
+fn package_starts_daemon_reloads_on_upgrade_and_keeps_state() {
     let has = |program| Command::new(program).arg("--version").output().is_ok();
     if !is_root() || !has("dpkg-deb") || !has("deb-systemd-helper") {
         return skipped("needs root, dpkg and init-system-helpers");
@@ -180,7 +181,7 @@ fn a_package_starts_the_daemon_reloads_it_at_an_upgrade_and_keeps_its_state() {
     assert_eq!(install(), ["start"]);
     assert!(root.join("usr/bin/cofferd").exists() && has_group());
     assert!(root.join("etc/systemd/system/multi-user.target.wants/coffer.service").is_symlink());
-    assert_eq!(install(), ["reload"], "tasks go on");
+    assert_eq!(install(), ["reload"], "an upgrade should keep tasks running");
 
     let (state, settings) = (root.join("var/lib/coffer"), root.join("etc/default/coffer"));
     fs::create_dir_all(&state).unwrap();
@@ -194,5 +195,5 @@ fn a_package_starts_the_daemon_reloads_it_at_an_upgrade_and_keeps_its_state() {
 
     install();
     dpkg(&scratch, &["--purge", "coffer"], &[("COFFER_PURGE_STATE", "yes")]);
-    assert!(!state.exists(), "it was asked for");
+    assert!(!state.exists(), "COFFER_PURGE_STATE should remove the state");
 }

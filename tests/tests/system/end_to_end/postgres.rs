@@ -7,8 +7,8 @@ use coffer_tests::node::{clean, is_root, own_address};
 use coffer_tests::packages::debian_image;
 use coffer_tests::{Node, skipped, wait_until};
 
-/// Runs the server from the root `$1` at the address `$2`, until standard input ends. The user
-/// "app" has the password "two".
+/// A script that runs the server from the root file system `$1` at the address `$2` until stdin
+/// closes. The user "app" has the password "two".
 const SERVER: &str = r#"
 cd "$1"
 mkdir -p dev
@@ -25,7 +25,7 @@ $inside $bin/postgres -D /tmp/data -h "${2%:*}" -p "${2#*:}" -k "" -c dynamic_sh
 cat
 "#;
 
-/// Logs in again and again, and prints each change of the password or the result.
+/// A script that logs in repeatedly, and prints each change in the password or the result.
 const CLIENT: &str = r#"
 libraries=$(echo "$0"/lib/*-linux-gnu):$(echo "$0"/usr/lib/*-linux-gnu)
 while :; do
@@ -42,7 +42,7 @@ struct Server(Child);
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // This closes its standard input first.
+        // `wait` closes the script's stdin first, which stops the server.
         self.0.wait().ok();
     }
 }

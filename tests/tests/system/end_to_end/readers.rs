@@ -1,4 +1,4 @@
-//! `audit reads` gives a complete answer, or says what is missing.
+//! Checks that `audit reads` is complete, or reports what is missing.
 
 use coffer_tests::{Node, Run, wait_until};
 
@@ -7,7 +7,7 @@ fn readers(node: &Node, format: &str) -> Run {
 }
 
 #[test]
-fn reads_are_summarized_by_reader_and_version_with_their_login_user() {
+fn reads_are_summarized_by_reader_and_version() {
     let Some(node) = Node::for_test() else { return };
     if !coffer_tests::node::is_root() {
         return coffer_tests::skipped("needs root");
@@ -41,6 +41,6 @@ fn reads_are_summarized_by_reader_and_version_with_their_login_user() {
     wait_until("the blind spot is named", || {
         readers(&node, "table").stderr.contains("opens by service blind are not recorded")
     });
-    assert!(readers(&node, "table").stderr.contains("blind has it in a variable"));
+    assert!(readers(&node, "table").stderr.contains("blind has it in an environment variable"));
     daemon.end();
 }

@@ -1,4 +1,4 @@
-//! Stacks: what a compose file describes is made, changed in place, and removed.
+//! Tests creating, updating and removing a stack from a Compose file.
 
 use std::fs;
 
@@ -48,9 +48,9 @@ fn a_stack_is_deployed_changed_in_place_and_removed() {
         "shop 2\n"
     );
     let tasks = || node.coffer(&["stack", "ps", "-q", "shop"]).said();
-    wait_until("both run", || tasks().lines().count() == 2);
+    wait_until("both tasks exist", || tasks().lines().count() == 2);
     let before = tasks();
-    // Both change at once, and the tasks stay.
+    // Both secrets change atomically, and the tasks keep running.
     write("pw.txt", "two");
     let changed = deploy("there", &["--detach=false", "-q"]);
     assert!(
@@ -63,7 +63,7 @@ fn a_stack_is_deployed_changed_in_place_and_removed() {
     assert!(!said.contains("twohere") && !said.contains("onethere"), "{said}");
     assert_eq!(tasks(), before);
     assert!(!deploy("there", &[]).contains("Rotating"), "nothing changed");
-    // What the file names no more goes if it is asked for, and if nobody needs it.
+    // With `--prune`, unused objects that are no longer in the file are removed.
     write("stack.yml", FILE.split("  idle:").next().unwrap());
     let text = fs::read_to_string(&file).unwrap()
         + "secrets: { pw: { file: pw.txt }, word: { content: x } }";
@@ -76,7 +76,7 @@ fn a_stack_is_deployed_changed_in_place_and_removed() {
     );
     let services = node.coffer(&["stack", "services", "--format", "{{.Name}}", "shop"]).said();
     assert_eq!(services, "shop_web\n");
-    // What a rollback would need stays.
+    // A secret that a rollback would need is kept.
     let text = fs::read_to_string(&file).unwrap().replace("[pw, word]", "[pw]");
     write("stack.yml", &text.replace("word: { content: x }", ""));
     let typed = ["stack", "deploy", "--prune=secrets", "-c", file.to_str().unwrap(), "shop"];
@@ -94,7 +94,7 @@ fn a_stack_is_deployed_changed_in_place_and_removed() {
 }
 
 #[test]
-fn a_stack_that_cannot_be_changes_nothing() {
+fn invalid_stack_changes_nothing() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     node.secret("own", b"one");
@@ -116,22 +116,22 @@ fn a_stack_that_cannot_be_changes_nothing() {
         (
             services("{ a: { content: x }, b: { content: two, name: own } }"),
             "",
-            "secret own is there, and is not this stack's",
+            "secret own already exists and does not belong to this stack",
         ),
         (
             "services: { web: { command: x } }\nsecrets: { a: { content: x } }".to_owned(),
             "",
-            "service shop_web is there, and is not this stack's",
+            "service shop_web already exists and does not belong to this stack",
         ),
         (
             "services: { a: { command: x, secrets: [{ source: a, target: /etc/a }] } }\n\
              secrets: { a: { content: x } }"
                 .to_owned(),
             "",
-            "service shop_a: a command has its secrets below",
+            "service shop_a: a command's secrets must be under",
         ),
         (String::new(), "--prune", "top-level object must be a mapping"),
-        ("services: {}".to_owned(), "--prune", "for that there is coffer stack rm shop"),
+        ("services: {}".to_owned(), "--prune", "to do that, run: coffer stack rm shop"),
     ] {
         let typed = ["stack", "deploy", "-c", "-", "shop", more];
         let typed = if more.is_empty() { &typed[..5] } else { &typed };
@@ -146,7 +146,7 @@ fn a_stack_that_cannot_be_changes_nothing() {
 }
 
 #[test]
-fn a_deploy_that_is_refused_halfway_is_taken_back() {
+fn deploy_rejected_halfway_is_rolled_back() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     let coffer = |line: &str| node.coffer(&line.split(' ').collect::<Vec<_>>()).said();
@@ -159,7 +159,7 @@ fn a_deploy_that_is_refused_halfway_is_taken_back() {
           old: { command: sleep 1000, deploy: { replicas: 0 } }
         configs: { site: { content: one } }";
     deploy(first).said();
-    // Only the cluster knows that this takes the name of the last service.
+    // This name conflicts with the stack's last service, which only the cluster can detect.
     coffer("service create -d --replicas 0 --name shop_Z -- sleep 1000");
     let shown = || {
         [
@@ -180,7 +180,7 @@ fn a_deploy_that_is_refused_halfway_is_taken_back() {
         secrets: { pw: { content: x } }
         configs: { site: { content: two, labels: { team: x } } }";
     let refused = deploy(second);
-    // The job has not begun.
+    // The job has not started.
     let expected = [
         "the new service shop_b",
         "the update of service shop_a",
@@ -188,7 +188,7 @@ fn a_deploy_that_is_refused_halfway_is_taken_back() {
         "the new labels of config shop_site",
         "the new secret shop_pw",
     ];
-    let expected = expected.map(|what| format!("Taken back: {what}\n")).concat();
+    let expected = expected.map(|what| format!("Rolled back: {what}\n")).concat();
     assert!(!refused.stdout.contains("shop_migrate"), "{refused:?}");
     assert!(refused.code == Some(1) && refused.stderr.ends_with(&expected), "{refused:?}");
     assert_eq!(shown(), before);
@@ -198,7 +198,7 @@ fn a_deploy_that_is_refused_halfway_is_taken_back() {
 }
 
 #[test]
-fn a_job_does_not_become_an_endless_service() {
+fn job_cannot_become_a_long_running_service() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     let deploy = |mode: &str| {
@@ -207,6 +207,6 @@ fn a_job_does_not_become_an_endless_service() {
     };
     deploy("replicated-job").said();
     let refused = deploy("replicated");
-    assert!(refused.stderr.contains("a job cannot become an endless service"), "{refused:?}");
+    assert!(refused.stderr.contains("a job cannot become a long-running service"), "{refused:?}");
     daemon.end();
 }

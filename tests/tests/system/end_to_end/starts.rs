@@ -1,4 +1,4 @@
-//! A daemon that dies again and again: its state directory does not grow by that.
+//! Checks that a crash loop does not grow the state directory.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -8,22 +8,22 @@ use coffer_tests::Node;
 use rustix::fs::{FallocateFlags, fallocate};
 
 const STARTS: u64 = 30;
-/// What one start may leave for good: what it wrote, in blocks.
+/// The disk space that one start may use permanently: its writes, rounded up to whole blocks.
 const LEFT_BYTES_MAX: u64 = 256 << 10;
 
-/// What a directory takes of the disk: by blocks, for files may have holes.
+/// Returns a directory's disk usage. It counts blocks because files may be sparse.
 fn taken(directory: &Path) -> u64 {
     let entries = fs::read_dir(directory).unwrap().flatten();
     let of_entry = |entry: fs::DirEntry| match entry.metadata() {
         Ok(known) if known.is_dir() => taken(&entry.path()),
         Ok(known) => known.blocks() * 512,
-        // It was a draft.
+        // A temporary file was removed in the meantime.
         Err(_) => 0,
     };
     entries.map(of_entry).sum()
 }
 
-/// Gives each segment in a directory its full size on the disk, as a copy that does not keep holes would.
+/// Fully allocates each segment in a directory, as a non-sparse copy would.
 fn fill(directory: &Path) {
     for file in fs::read_dir(directory).unwrap().flatten().map(|entry| entry.path()) {
         if file.is_dir() {
@@ -37,7 +37,7 @@ fn fill(directory: &Path) {
 }
 
 #[test]
-fn a_daemon_that_is_killed_after_each_start_fills_no_disk() {
+fn crash_loop_does_not_fill_the_disk() {
     let Some(node) = Node::for_test() else { return };
     let start = |round: u64| {
         let daemon = node.start();
@@ -46,7 +46,7 @@ fn a_daemon_that_is_killed_after_each_start_fills_no_disk() {
         taken(&node.state_dir())
     };
     node.start_cluster().kill();
-    // Log and audit have a file each that is written to, and the log may have spare ones.
+    // The log and the audit log each have one active file, and the log may have spares.
     let first = (0..5).map(start).max().unwrap();
     let mut last = first;
     for round in 5..STARTS {
@@ -56,7 +56,7 @@ fn a_daemon_that_is_killed_after_each_start_fills_no_disk() {
     for _ in 0..3 {
         let daemon = node.start();
         node.coffer(&["secret", "ls"]).said();
-        // What a clean end leaves holds a record.
+        // A clean shutdown leaves a segment that contains a record.
         daemon.end();
     }
     fill(&node.state_dir().join("cluster/audit"));
@@ -65,6 +65,6 @@ fn a_daemon_that_is_killed_after_each_start_fills_no_disk() {
     assert!(after + (16 << 20) <= before, "{before} bytes became {after}");
     let daemon = node.start();
     let said = node.coffer(&["audit", "verify"]).said();
-    assert!(said.contains("chain whole"), "{said}");
+    assert!(said.contains("chain intact"), "{said}");
     daemon.end();
 }

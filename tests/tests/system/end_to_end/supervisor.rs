@@ -1,4 +1,4 @@
-//! Tasks under a supervisor: a daemon that dies, or is replaced, is not felt by them.
+//! Checks that supervised tasks are unaffected when the daemon dies or is replaced.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -9,7 +9,8 @@ use coffer_tests::supervisor::{assert_reads_survived, daemon, kill_daemon, wait_
 use coffer_tests::{Daemon, Node, binaries, wait_for, wait_until};
 use rustix::process::Signal;
 
-/// The node's daemon below a supervisor. `None`, said aloud, where tasks cannot be kept.
+/// Returns a node that can run a supervisor. Reports a skip and returns `None` if that is not
+/// possible.
 fn node() -> Option<Node> {
     let node = Node::for_test()?;
     if !coffer_tests::node::is_root() {
@@ -19,7 +20,7 @@ fn node() -> Option<Node> {
     Some(node)
 }
 
-/// Starts it, with a cluster that has the secret `pw`.
+/// Starts a supervised daemon with a cluster that has the secret `pw`.
 fn supervised(node: &Node) -> Daemon<'_> {
     let supervisor = Daemon::start(node, node.supervisor());
     node.coffer(&["swarm", "init"]).said();
@@ -29,7 +30,7 @@ fn supervised(node: &Node) -> Daemon<'_> {
 
 // Cases 60, D1, D2, D6.
 #[test]
-fn a_task_does_not_feel_that_its_daemon_is_killed() {
+fn supervised_task_survives_a_daemon_kill() {
     let Some(node) = node() else { return };
     let supervisor = supervised(&node);
     let marker = format!("reader-of-{}", node.scratch().name());
@@ -46,7 +47,7 @@ fn a_task_does_not_feel_that_its_daemon_is_killed() {
         node.coffer_reading(&["secret", "rotate", "pw", "-"], value.as_bytes()).said();
         let logs = node.logs_with("web", &format!("reads {value}"));
         assert_reads_survived(&supervisor, logs, round + 1);
-        assert_eq!(runs(), before, "it is the same task");
+        assert_eq!(runs(), before, "the task should not restart");
     }
     let tasks = node.coffer(&["service", "ps", "--format", "{{.DesiredState}}", "web"]).said();
     assert_eq!(tasks, "Running\n");
@@ -54,9 +55,9 @@ fn a_task_does_not_feel_that_its_daemon_is_killed() {
     node.assert_nothing_runs();
 }
 
-/// As that of Debian 12.
+/// Debian 12 ships such a kernel.
 #[test]
-fn a_task_outlives_its_daemon_on_a_kernel_without_secret_memory() {
+fn task_survives_daemon_kill_without_memfd_secret() {
     let Some(node) = node() else { return };
     let step =
         |code: u32, jf, k| libc::sock_filter { code: code.try_into().unwrap(), jt: 0, jf, k };
@@ -66,7 +67,7 @@ fn a_task_outlives_its_daemon_on_a_kernel_without_secret_memory() {
         step(libc::BPF_RET, 0, libc::SECCOMP_RET_ERRNO | libc::ENOSYS.cast_unsigned()),
         step(libc::BPF_RET, 0, libc::SECCOMP_RET_ALLOW),
     ];
-    // For this thread and what it starts.
+    // The filter applies only to this thread and the processes that it starts.
     std::thread::scope(|scope| {
         scope.spawn(|| {
             coffer_memory::filters::install_seccomp(&without).unwrap();
@@ -83,9 +84,10 @@ fn a_task_outlives_its_daemon_on_a_kernel_without_secret_memory() {
     });
 }
 
-/// A later version says more to the other processes of its node than this one knows, and may have another supervisor above it.
+/// A newer daemon sends fields that the node's other processes do not know, and may run under a
+/// supervisor of a different version.
 #[test]
-fn a_task_feels_neither_an_upgrade_nor_the_way_back() {
+fn task_survives_upgrade_and_downgrade() {
     const LATER: &str = "COFFER_PLANTED_FIELD";
     for supervisor in [&[][..], &[(LATER, "1")]] {
         let Some(node) = node() else { return };
@@ -114,17 +116,17 @@ fn a_task_feels_neither_an_upgrade_nor_the_way_back() {
             wait_for_another(&node, running);
             node.coffer_reading(&["secret", "rotate", "pw", "-"], version.as_bytes()).said();
             node.logs_with("web", &format!("reads {version}"));
-            assert_eq!(first_with_argument(&marker), before, "{version}: it is the same task");
+            assert_eq!(first_with_argument(&marker), before, "{version}: the task should not restart");
         }
         let log = supervisor.log();
-        assert!(!log.contains("the daemon died"), "it was replaced: {log}");
+        assert!(!log.contains("the daemon died"), "the daemon should be replaced without dying: {log}");
         supervisor.end();
         node.assert_nothing_runs();
     }
 }
 
 #[test]
-fn what_a_task_exits_with_is_known_though_nobody_was_there() {
+fn exit_status_is_kept_while_the_daemon_is_down() {
     let Some(node) = node() else { return };
     let supervisor = Daemon::start(&node, node.supervisor());
     node.coffer(&["swarm", "init"]).said();
@@ -138,10 +140,10 @@ fn what_a_task_exits_with_is_known_though_nobody_was_there() {
     daemon(&node).signal(Signal::STOP).unwrap();
     let task = first_with_argument(&marker).unwrap().pid;
     fs::write(format!("/proc/{task}/root/tmp/go"), "").unwrap();
-    wait_until("the command has ended", || with_argument(&marker).is_empty());
+    wait_until("the command has exited", || with_argument(&marker).is_empty());
     kill_daemon(&node);
     node.logs_with("web", "late");
-    wait_until("its end is known", || {
+    wait_until("the exit status is reported", || {
         let told = node.coffer(&["service", "ps", "--no-trunc", "--format", "{{.Error}}", "web"]);
         told.stdout.contains("non-zero exit (7)")
     });
@@ -149,15 +151,15 @@ fn what_a_task_exits_with_is_known_though_nobody_was_there() {
     node.assert_nothing_runs();
 }
 
-/// Nobody can take it up without the unlock key, and it needs nobody.
+/// A locked daemon cannot adopt the task, but the task runs without it.
 #[test]
-fn a_task_goes_on_under_a_locked_manager_and_ends_when_that_leaves() {
+fn task_runs_under_a_locked_manager_until_it_leaves() {
     let Some(node) = node() else { return };
     let supervisor = Daemon::start(&node, node.supervisor());
     node.coffer(&["swarm", "init", "--autolock"]).said();
     node.secret("pw", b"one");
     let marker = format!("reader-of-{}", node.scratch().name());
-    // It ends with the first read that fails.
+    // The script exits on the first failed read.
     let script =
         format!("echo begun; while cat /run/secrets/pw > /dev/null; do :; done # {marker}");
     node.service("web", &["pw"], &script);
@@ -173,17 +175,17 @@ fn a_task_goes_on_under_a_locked_manager_and_ends_when_that_leaves() {
         let tasks = node.coffer(&["service", "ps", "--no-trunc", "web"]).stdout;
         format!("{tasks}{:?}", node.coffer(&["service", "logs", "web"]))
     };
-    assert!(before.is_some() && now == before, "{before:?} is {now:?} now: {}", told());
+    assert!(before.is_some() && now == before, "the task changed from {before:?} to {now:?}: {}", told());
     let left = node.coffer(&["swarm", "leave", "--force"]);
     assert!(left.code == Some(0) && left.stderr.contains("No other manager was"), "{left:?}");
-    wait_until("the task has ended", || runs().is_none());
+    wait_until("the task has exited", || runs().is_none());
     supervisor.end();
     node.assert_nothing_runs();
 }
 
 // Case D41.
 #[test]
-fn whoever_waits_for_a_change_is_woken_under_another_daemon() {
+fn pollers_are_woken_after_a_daemon_restart() {
     let Some(node) = node() else { return };
     if Command::new("python3").arg("--version").output().is_err() {
         return coffer_tests::skipped("python3 is needed to wait for a file");
@@ -200,7 +202,7 @@ fn whoever_waits_for_a_change_is_woken_under_another_daemon() {
     node.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").said();
     node.logs_with("web", "now pw 2");
     kill_daemon(&node);
-    // The new daemon wakes everybody once: something may have been missed.
+    // The new daemon wakes all pollers once, in case they missed a change.
     node.logs_with("web", "now pw 2");
     node.coffer_reading(&["secret", "rotate", "pw", "-"], b"three").said();
     node.logs_with("web", "now pw 3");
@@ -209,7 +211,7 @@ fn whoever_waits_for_a_change_is_woken_under_another_daemon() {
 
 // Case D41.
 #[test]
-fn who_has_a_version_open_reads_it_to_its_end_under_another_daemon() {
+fn open_version_stays_readable_across_daemon_restarts() {
     let Some(node) = node() else { return };
     let supervisor = supervised(&node);
     node.secret("beside", b"1");
@@ -222,12 +224,12 @@ fn who_has_a_version_open_reads_it_to_its_end_under_another_daemon() {
     node.logs_with("web", "begun");
     for (name, value) in [("pw", "two"), ("beside", "2")] {
         node.coffer_reading(&["secret", "rotate", name, "-"], value.as_bytes()).said();
-        wait_until("the task has it", || {
+        wait_until("the task has the new version", || {
             let versions = node.coffer(&["secret", "versions", name]).said();
             versions.lines().any(|line| line.contains("web") && line.contains("current"))
         });
     }
-    // What the second one shows again is handed on to the third.
+    // The second daemon must pass the versions that it restored on to the third.
     kill_daemon(&node);
     kill_daemon(&node);
     let task = first_with_argument(&marker).unwrap().pid;
@@ -240,7 +242,7 @@ fn who_has_a_version_open_reads_it_to_its_end_under_another_daemon() {
 
 // Cases D7, D40.
 #[test]
-fn a_daemon_that_hangs_is_replaced_and_its_tasks_go_on() {
+fn hung_daemon_is_replaced_and_tasks_keep_running() {
     let Some(node) = node() else { return };
     let supervisor = supervised(&node);
     let marker = format!("reader-of-{}", node.scratch().name());
@@ -248,7 +250,7 @@ fn a_daemon_that_hangs_is_replaced_and_its_tasks_go_on() {
         format!("echo begun; while cat /run/secrets/pw > /dev/null; do :; done # {marker}");
     node.service("web", &["pw"], &script);
     node.logs_with("web", "begun");
-    // It has a secret open, and starts and ends processes that inherit that.
+    // This task keeps a secret open, and spawns short-lived processes that inherit the descriptor.
     let forks = format!(
         "exec 3< /run/secrets/pw; while :; do touch /tmp/now; sleep 0.01; done # forks-{marker}"
     );
@@ -259,23 +261,23 @@ fn a_daemon_that_hangs_is_replaced_and_its_tasks_go_on() {
         let file = fs::metadata(format!("/proc/{forking}/root/tmp/now"));
         file.and_then(|file| file.modified()).ok()
     };
-    wait_until("it works", || touched().is_some());
+    wait_until("the second task is running", || touched().is_some());
     let runs = || first_with_argument(&marker);
     let before = runs();
     let hung = daemon(&node);
     hung.signal(Signal::STOP).unwrap();
     let then = touched();
-    wait_until("whoever reads nothing goes on", || touched() > then);
+    wait_until("the task that is not reading makes progress", || touched() > then);
     wait_for_another(&node, hung);
     let now = runs();
-    assert!(before.is_some() && now == before, "it is the same task: {before:?}, {now:?}");
+    assert!(before.is_some() && now == before, "the task should not restart: {before:?}, {now:?}");
     supervisor.end();
     node.assert_nothing_runs();
 }
 
 // Case D4.
 #[test]
-fn a_supervisor_that_dies_leaves_a_daemon_that_serves_and_nothing_stays_after_both() {
+fn daemon_survives_its_supervisor_and_leaves_nothing_behind() {
     let Some(node) = node() else { return };
     let mut supervisor = supervised(&node);
     let marker = format!("reader-of-{}", node.scratch().name());
@@ -290,9 +292,9 @@ fn a_supervisor_that_dies_leaves_a_daemon_that_serves_and_nothing_stays_after_bo
     node.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").said();
     node.logs_with("web", "reads two");
     alone.signal(Signal::KILL).unwrap();
-    wait_until("nothing of the task is left", || with_argument(&marker).is_empty());
+    wait_until("all of the task's processes have exited", || with_argument(&marker).is_empty());
     node.assert_no_mount();
-    // Its tasks can end before its last thread has.
+    // The daemon's tasks can exit before its last thread does.
     let lock = fs::File::open(node.state_dir().join("lock")).unwrap();
     wait_until("the killed daemon has released its directory", || lock.try_lock().is_ok());
     lock.unlock().unwrap();
@@ -304,7 +306,7 @@ fn a_supervisor_that_dies_leaves_a_daemon_that_serves_and_nothing_stays_after_bo
 
 // Case D15.
 #[test]
-fn tasks_whose_files_somebody_ended_are_replaced() {
+fn task_is_replaced_when_its_fuse_connection_is_aborted() {
     let Some(node) = node() else { return };
     let supervisor = supervised(&node);
     let marker = format!("reader-of-{}", node.scratch().name());
@@ -324,10 +326,10 @@ fn tasks_whose_files_somebody_ended_are_replaced() {
         place.display(),
         own.expect("the task has its secrets mounted")
     );
-    // In a mount namespace of its own, so that nothing of it stays.
+    // Use a separate mount namespace, so that the mount does not outlive the command.
     let done = Command::new("unshare").args(["--mount", "sh", "-c", &abort]).status().unwrap();
     assert!(done.success());
-    wait_until("another task reads", || {
+    wait_until("a replacement task is running", || {
         let tasks = node.coffer(&["service", "ps", "--format", "{{.CurrentState}}", "web"]);
         tasks.stdout.lines().count() > 1 && tasks.stdout.contains("Running")
     });

@@ -21,7 +21,7 @@ fn two_replicas_run_and_each_reads_the_secret() {
     });
     let tasks = node.coffer(&["service", "ps", "--format", "{{.Name}} {{.DesiredState}}", "web"]);
     assert_eq!(tasks.said(), "web.1 Running\nweb.2 Running\n");
-    wait_until("both have read it", || {
+    wait_until("both replicas have read the secret", || {
         let out = node.coffer(&["service", "logs", "web"]).said();
         out.contains("web.1.") && out.contains("web.2.") && out.matches("| forty-two").count() == 2
     });
@@ -29,7 +29,7 @@ fn two_replicas_run_and_each_reads_the_secret() {
 }
 
 #[test]
-fn what_a_task_writes_to_standard_error_comes_out_at_standard_error() {
+fn service_logs_keep_stdout_and_stderr_separate() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     let script = "echo to out; echo to err >&2; exec sleep 1000";
@@ -42,7 +42,7 @@ fn what_a_task_writes_to_standard_error_comes_out_at_standard_error() {
 }
 
 #[test]
-fn a_task_is_what_its_service_says() {
+fn task_runs_with_its_service_settings() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     node.secret("pw", b"forty-two");
@@ -55,12 +55,12 @@ fn a_task_is_what_its_service_says() {
     create.extend(["--config", "source=app,target=app.conf"]);
     create.extend(settings.split_whitespace());
     let user = ["--user", "61234:61235"];
-    // Without root there is one user for all.
+    // In rootless mode, all tasks run as the same user.
     let (ids, user) =
         if coffer_tests::node::is_root() { ("61234:61235", &user[..]) } else { ("0:0", &[][..]) };
     create.extend(user);
     let command = [&create[..], &["--", "sh", "-c", say]].concat();
-    wait_until("the cluster's level has risen", || node.coffer(&command).code == Some(0));
+    wait_until("the cluster's feature level is raised", || node.coffer(&command).code == Some(0));
     let (out, _) = node.logs_with("web", &format!("| {ids} /usr box {ids}"));
     assert!(
         ["| level=info", "| configs", "| secrets"].iter().all(|line| out.contains(line)),
@@ -73,12 +73,12 @@ fn a_task_is_what_its_service_says() {
     let create = [&["service", "create", "-d"][..], &tries, &["--", "false"]].concat();
     node.coffer(&create).said();
     let tasks = || node.coffer(&["service", "ps", "--format", "{{.CurrentState}}", "tries"]).said();
-    wait_until("its one successor failed", || tasks().matches("Failed").count() == 2);
+    wait_until("the only allowed restart has failed", || tasks().matches("Failed").count() == 2);
     daemon.end();
 }
 
 #[test]
-fn a_service_is_updated_scaled_rolled_back_and_signalled() {
+fn service_is_updated_scaled_rolled_back_and_signaled() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     node.secret("pw", b"one");
@@ -89,7 +89,7 @@ fn a_service_is_updated_scaled_rolled_back_and_signalled() {
     let create = [&["service", "create", "--name", "web"][..], &monitor, &flags].concat();
     let create = [&create[..], &["--", "sh", "-c", say]].concat();
     let mut said = String::new();
-    wait_until("the cluster's level has risen", || {
+    wait_until("the cluster's feature level is raised", || {
         let run = node.coffer(&create);
         said = run.stdout;
         run.code == Some(0)
@@ -101,7 +101,7 @@ fn a_service_is_updated_scaled_rolled_back_and_signalled() {
         tasks.matches("Running").count()
     };
     node.coffer(&["service", "update", "--env-add", "V=second", "web"]).said();
-    wait_until("two others say it", || {
+    wait_until("two new tasks print the new variable", || {
         let out = node.coffer(&["service", "logs", "web"]).stdout;
         (out.matches("second: one").count(), running()) == (2, 2)
     });
@@ -112,7 +112,7 @@ fn a_service_is_updated_scaled_rolled_back_and_signalled() {
     let said = node.coffer(&["service", "rollback", "web"]).said();
     assert!(said.contains("rollback: manually requested rollback"), "{said}");
     node.coffer(&["service", "scale", "web=1"]).said();
-    wait_until("one is left", || running() == 1);
+    wait_until("one task is left", || running() == 1);
     assert_eq!(node.coffer(&["node", "ps", "-q"]).code, Some(0));
     if Path::new("/dev/fuse").exists() && coffer_tests::node::is_root() {
         node.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").said();
@@ -128,14 +128,14 @@ fn a_service_is_updated_scaled_rolled_back_and_signalled() {
 }
 
 #[test]
-fn a_rollback_that_worked_does_not_look_like_a_failure() {
+fn successful_rollback_is_not_shown_as_a_failure() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     let rules = ["--update-failure-action", "rollback", "--rollback-monitor", "300ms"];
     let create = ["service", "create", "-d", "--name", "web", "--update-monitor", "30s"];
     node.coffer(&[&create[..], &rules, &["--", "sleep", "1000"]].concat()).said();
     let replicas = || node.coffer(&["service", "ls", "--format", "{{.Replicas}}"]).said();
-    wait_until("it runs", || replicas() == "1/1\n");
+    wait_until("the task is running", || replicas() == "1/1\n");
     node.coffer(&["service", "update", "web", "--", "false"]).said();
     let shown = || node.coffer(&["service", "inspect", "--pretty", "web"]).said();
     wait_until("the rollback is over", || shown().contains("Last update   rolled back "));
@@ -151,9 +151,9 @@ fn a_rollback_that_worked_does_not_look_like_a_failure() {
     daemon.end();
 }
 
-/// The trap starts a process that can be seen from here, so that it is known that the task was told.
+/// The trap starts a process that the test can see, which proves that the task received the signal.
 #[test]
-fn a_task_that_is_stopped_is_told_first() {
+fn stopped_task_receives_sigterm_first() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     let name = node.scratch().name();
@@ -173,7 +173,7 @@ fn a_task_that_is_stopped_is_told_first() {
 }
 
 #[test]
-fn a_task_that_fails_is_kept_to_be_looked_at_and_has_a_successor() {
+fn failed_task_stays_listed_and_is_replaced() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     let script = "echo once; exit 3";
@@ -184,15 +184,15 @@ fn a_task_that_fails_is_kept_to_be_looked_at_and_has_a_successor() {
         line.starts_with("web.1 Shutdown Failed ") && line.ends_with("\"task: non-zero exit (3)\"")
     };
     wait_until("the task has failed", || tasks().lines().any(is_failed));
-    // Its successor comes after the delay that Swarm has, too.
-    wait_until("there is a successor", || tasks().lines().count() >= 2);
+    // The replacement starts after the same default delay as in Swarm.
+    wait_until("a replacement task exists", || tasks().lines().count() >= 2);
     assert!(tasks().lines().any(is_failed), "{}", tasks());
     node.logs_with("web", "once");
     daemon.end();
 }
 
 #[test]
-fn a_task_that_no_node_takes_is_listed_with_the_reason() {
+fn unschedulable_task_is_listed_with_the_reason() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     let create = ["service", "create", "-d", "--name", "web", "--constraint"];
@@ -201,17 +201,17 @@ fn a_task_that_no_node_takes_is_listed_with_the_reason() {
     let tasks = || node.coffer(&["service", "ps", "--format", format, "web"]).said();
     let why = "no suitable node (scheduling constraints not satisfied on 1 node)";
     let expected = format!("web.1 \"sleep 1000\" Pending \"{why}\"\n");
-    wait_until("it waits for a node", || tasks() == expected);
-    assert_eq!(node.coffer(&["service", "ps", "-q", "web"]).said(), "", "it has no ID yet");
+    wait_until("the task is pending", || tasks() == expected);
+    assert_eq!(node.coffer(&["service", "ps", "-q", "web"]).said(), "", "a pending task has no ID yet");
     let own = coffer_tests::cluster::id(&node);
     node.coffer(&["node", "update", "--label-add", "disk=ssd", &own]).said();
-    wait_until("the node takes it", || tasks().contains(" Running "));
+    wait_until("the task is running", || tasks().contains(" Running "));
     assert_eq!(tasks().lines().count(), 1);
     daemon.end();
 }
 
 #[test]
-fn a_command_that_is_not_there_is_told_in_the_list_of_tasks() {
+fn missing_command_is_reported_in_the_task_list() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     node.coffer(&["service", "create", "-d", "--name", "web", "--", "no-such-command"]).said();
@@ -222,19 +222,20 @@ fn a_command_that_is_not_there_is_told_in_the_list_of_tasks() {
     daemon.end();
 }
 
-/// What `docs/how-to/tasks.md` says to do for a command at port 80.
+/// Follows the instructions in `docs/how-to/tasks.md` for listening on port 80.
 #[test]
-fn a_command_listens_on_the_low_ports_that_its_node_opens_and_on_no_others() {
+fn task_binds_only_low_ports_that_the_node_allows() {
     let Some(node) = Node::for_test() else { return };
     if !coffer_tests::node::is_root() {
-        return coffer_tests::skipped("needs root, who alone opens low ports");
+        return coffer_tests::skipped("needs root to allow low ports");
     }
     let lacks = |program: &str, flag: &str| Command::new(program).arg(flag).output().is_err();
     if lacks("python3", "--version") || lacks("ip", "-V") {
         return coffer_tests::skipped("needs python3 and ip");
     }
     let daemon = node.cofferd();
-    // On a network of its own: the setting is that of a network, and this host's ports may be taken.
+    // Use a separate network namespace, because the sysctl is per namespace and the host's ports
+    // may be in use.
     let mut shell = coffer_tests::node::clean(Path::new("unshare"));
     let lines = "echo 80 > /proc/sys/net/ipv4/ip_unprivileged_port_start && ip link set lo up && \
                  exec \"$0\" \"$@\"";
@@ -253,7 +254,7 @@ fn a_command_listens_on_the_low_ports_that_its_node_opens_and_on_no_others() {
 }
 
 #[test]
-fn a_task_sees_the_secrets_that_it_was_granted_and_no_others() {
+fn task_sees_only_its_granted_secrets() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     node.secret("mine", b"1");
@@ -263,7 +264,7 @@ fn a_task_sees_the_secrets_that_it_was_granted_and_no_others() {
     let (out, _) = node.logs_with("web", "kept");
     let texts: Vec<&str> =
         out.lines().filter_map(|line| Some(line.split_once("    | ")?.1)).collect();
-    // Without FUSE, files are links into a directory that is switched as a whole.
+    // Without FUSE, the files are symlinks into a directory that is swapped atomically.
     let hidden: &[&str] = if crate::has_fuse() { &[] } else { &["..1", "..data"] };
     let expected = [&["/run:", "secrets", "", "/run/secrets:"], hidden, &["mine", "kept"]].concat();
     assert_eq!(texts[..expected.len().min(texts.len())], expected);
@@ -272,7 +273,7 @@ fn a_task_sees_the_secrets_that_it_was_granted_and_no_others() {
 
 // Cases D3, D5.
 #[test]
-fn a_task_that_is_running_ends_with_a_killed_daemon_and_starts_again_with_the_next() {
+fn unsupervised_task_dies_and_restarts_with_the_daemon() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     node.secret("pw", b"forty-two");
@@ -286,7 +287,7 @@ fn a_task_that_is_running_ends_with_a_killed_daemon_and_starts_again_with_the_ne
 }
 
 #[test]
-fn a_command_in_the_foreground_says_what_it_says_and_ends_as_it_ends() {
+fn run_forwards_output_and_exit_code() {
     let Some(node) = Node::for_test() else { return };
     let _daemon = node.start_cluster();
     node.secret("pw", b"value");
@@ -299,7 +300,7 @@ fn a_command_in_the_foreground_says_what_it_says_and_ends_as_it_ends() {
     let missing = node.coffer(&["run", "--", "/no/such/program"]);
     assert_eq!(missing.code, Some(127), "{missing:?}");
     assert!(missing.stderr.contains("not started"), "{missing:?}");
-    // Whoever is told to end tells the command.
+    // Interrupting `coffer run` stops the command.
     let script = "trap 'echo ends; exit 7' TERM; echo begun; while :; do sleep 0.05; done";
     let mut command = node.coffer_command(&["run", "--name", "long", "--", "sh", "-c", script]);
     let mut child = command.stdout(Stdio::piped()).spawn().unwrap();
@@ -309,11 +310,11 @@ fn a_command_in_the_foreground_says_what_it_says_and_ends_as_it_ends() {
     assert_eq!(said.next().unwrap().unwrap(), "ends");
     let code = child.wait().unwrap().code();
     assert!([Some(7), Some(130)].contains(&code), "{code:?}");
-    assert_eq!(node.coffer(&["service", "ls", "-q"]).stdout, "", "nothing of it stays");
+    assert_eq!(node.coffer(&["service", "ls", "-q"]).stdout, "", "the temporary service should be removed");
 }
 
 #[test]
-fn a_new_cluster_does_at_once_all_that_it_can() {
+fn new_cluster_starts_at_the_highest_feature_level() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start();
     node.coffer(&["swarm", "init"]).said();
@@ -324,7 +325,7 @@ fn a_new_cluster_does_at_once_all_that_it_can() {
 }
 
 #[test]
-fn a_job_is_waited_for_and_its_failure_is_the_exit_code() {
+fn job_create_waits_and_fails_if_the_job_fails() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     let job = |name: &str, command: &str| {
@@ -335,7 +336,7 @@ fn a_job_is_waited_for_and_its_failure_is_the_exit_code() {
     };
     let done = job("good", "true").said();
     assert!(done.ends_with("2 out of 2 tasks completed\njob complete\n"), "{done}");
-    assert!(!done.contains("exit code"), "{done}");
+    assert!(!done.contains("exited with code"), "{done}");
     let failed = job("bad", "false");
     assert_eq!(failed.code, Some(1), "{failed:?}");
     assert!(failed.stderr.contains("job bad failed: 2 of 2 tasks did not complete"), "{failed:?}");

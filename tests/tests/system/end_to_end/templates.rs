@@ -1,10 +1,10 @@
-//! Values that are filled in for each task.
+//! Tests templated values, which are rendered for each task.
 
 use coffer_tests::Node;
 use serde_json::Value;
 
 #[test]
-fn a_config_that_names_a_secret_changes_with_it_and_each_task_has_its_own() {
+fn templated_config_is_rendered_per_task_and_follows_rotations() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     node.secret("pw", b"one");
@@ -30,7 +30,7 @@ fn a_config_that_names_a_secret_changes_with_it_and_each_task_has_its_own() {
     let host = rustix::system::uname();
     let host = host.nodename().to_str().unwrap();
     for slot in ["1", "2"] {
-        // What another variable gives is taken as it stands there, as in Swarm.
+        // As in Swarm, `env` returns a variable's value without expanding it.
         let line = format!("url=db://{{{{.Service.Name}}}}:one@{host}/{slot}");
         node.logs_with("web", &line);
         node.logs_with("web", &format!("web-{slot}\n"));
@@ -45,17 +45,17 @@ fn a_config_that_names_a_secret_changes_with_it_and_each_task_has_its_own() {
     node.coffer_reading(&create, b"{{hunter2}}").refused_by_daemon(broken);
     let create = ["secret", "create", "--template-driver", "bogus", "other", "-"];
     let refused = node.coffer_reading(&create, b"x");
-    refused.refused_by_daemon("there is one template driver: golang");
+    refused.refused_by_daemon("unknown template driver: only golang is supported");
 
-    // Nothing of a template that cannot be filled in is told, but where it is wrong.
+    // A rendering error reveals its location, but none of the template's contents.
     let create = ["secret", "create", "--template-driver", "golang", "lost", "-"];
     node.coffer_reading(&create, b"hunter2\n{{secret \"hunter3\"}}").said();
     node.coffer(&["service", "create", "-d", "--name", "no", "--secret", "lost", "--", "true"])
         .said();
-    coffer_tests::wait_until("the task says why it does not start", || {
+    coffer_tests::wait_until("the task reports why it cannot start", || {
         let said = node.coffer(&["service", "ps", "--no-trunc", "no"]).said();
         assert!(!said.contains("hunter"), "{said}");
-        said.contains("secret lost: line 2 of a template: no secret of the task has this target")
+        said.contains("secret lost: line 2 of a template: the task has no secret with this target")
     });
     daemon.end();
     node.assert_nothing_runs();

@@ -1,4 +1,4 @@
-//! Units of a real systemd as holders of secrets, on a host whose port 2377 is taken.
+//! Tests real systemd units as secret holders, on a host where port 2377 is already in use.
 
 use coffer_tests::wait_until;
 
@@ -14,7 +14,7 @@ fn start(machine: &Machine, name: &str, settings: &str, then: &str) {
     );
     machine.run(&format!("cat >/etc/systemd/system/shop@{name}.service <<'END'\n{unit}\nEND"));
     machine.run(&format!("systemctl daemon-reload && systemctl start shop@{name}"));
-    wait_until("it has read the password", || reads(machine, name) == "1");
+    wait_until("the unit has read the password", || reads(machine, name) == "1");
 }
 
 fn reads(machine: &Machine, name: &str) -> String {
@@ -22,7 +22,7 @@ fn reads(machine: &Machine, name: &str) -> String {
 }
 
 #[test]
-fn units_hold_a_version_until_they_restart_and_only_those_that_opt_in_are_restarted() {
+fn units_keep_their_version_unless_they_opt_into_restarts() {
     let Some(machine) = Machine::for_test() else { return };
     machine.run("systemd-run --unit=swarm --socket-property=ListenStream=0.0.0.0:2377 true");
     machine.run("apt-get install -y /media/coffer.deb");
@@ -34,7 +34,7 @@ fn units_hold_a_version_until_they_restart_and_only_those_that_opt_in_are_restar
     start(&machine, "plain", "", "exec sleep infinity");
     start(&machine, "job", &format!("{OPT_IN}\nType=oneshot\nRemainAfterExit=yes"), "true");
 
-    // The port, the driver and the holders all outlive the daemon.
+    // The port, the driver and the holder list all survive a daemon restart.
     machine.run("systemctl restart coffer");
     machine.run("test -S /run/docker/plugins/coffer.sock");
     machine.run("printf 2 | coffer secret rotate pw -");

@@ -1,4 +1,5 @@
-//! Docker's own command line, unmodified: what it says of a Coffer manager and what it says of a real swarm.
+//! Compares the output of the unmodified Docker CLI against a Coffer manager and against a real
+//! swarm.
 
 use std::path::Path;
 use std::process::Command;
@@ -6,21 +7,21 @@ use std::process::Command;
 use coffer_tests::engine::{Engine, docker};
 use coffer_tests::{Node, Run, packages, skipped, wait_until};
 
-/// A compose file of one service that reads two secrets.
+/// A Compose file with one service that reads two secrets.
 const STACK: &str = "version: '3.7'\nservices:\n  web:\n    image: box:1\n    command: sleep 1000\n    \
     secrets: [one, {source: two, target: other, mode: 0400}]\n    deploy: {replicas: 1, labels: {team: x}}\n\
     secrets:\n  one: {file: ./one.txt}\n  two: {file: ./two.txt, labels: {a: b}}\n";
 
-/// Both daemons, and the client.
+/// The two daemons under comparison, and the client.
 struct Both<'a> {
     engine: &'a Engine,
     sockets: [String; 2],
     folder: &'a Path,
-    /// As both call this machine.
+    /// This machine's hostname, which both daemons use.
     host: String,
 }
 
-/// IDs, tokens, times and addresses are each one's own.
+/// Masks IDs, tokens, times and addresses, which differ between the daemons.
 fn masked(text: &str) -> String {
     let is_part = |letter: char| letter.is_ascii_alphanumeric() || "-:.+/=".contains(letter);
     let mask = |word: &str| {
@@ -63,14 +64,14 @@ impl Both<'_> {
         Run { code, stdout: masked(&stdout), stderr: masked(&stderr) }
     }
 
-    /// Runs it against both, and writes down where they differ.
+    /// Runs a command against both daemons and records any difference.
     fn ask(&self, command: &str, input: &str, differences: &mut Vec<String>) {
         let own = |word: &str| word.replace('~', " ").replace("HOST", &self.host);
         let args: Vec<String> = command.split(' ').map(own).collect();
         let args: Vec<&str> = args.iter().map(String::as_str).collect();
         let [mut own, mut swarm] =
             self.sockets.each_ref().map(|socket| self.run(socket, &args, input));
-        // In what order a stack's parts are taken is by chance.
+        // A stack's objects are processed in random order.
         for run in [&mut own, &mut swarm] {
             if args[0] == "stack" {
                 let mut lines: Vec<&str> = run.stdout.lines().collect();
@@ -78,7 +79,7 @@ impl Both<'_> {
                 run.stdout = lines.join("\n");
             }
         }
-        // What was not said is shown with its default, or not at all.
+        // An unset field may either be shown with its default or be omitted.
         for run in [&mut own, &mut swarm] {
             run.stdout =
                 DEFAULTS.iter().fold(run.stdout.clone(), |text, one| text.replace(one, ""));
@@ -95,7 +96,7 @@ impl Both<'_> {
 }
 
 #[test]
-fn docker_says_the_same_of_a_coffer_manager_and_of_a_swarm() {
+fn docker_cli_output_matches_a_real_swarm() {
     let Some((engine, node)) = node() else { return };
     let daemon = node.start();
     let folder = node.scratch().path("client");
@@ -109,7 +110,7 @@ fn docker_says_the_same_of_a_coffer_manager_and_of_a_swarm() {
     let mut differences = Vec::new();
     let none = "";
     both.ask("secret ls", none, &mut differences);
-    let own = node.address().and_then(|own| own.rsplit_once(':')).expect("it has one").0;
+    let own = node.address().and_then(|own| own.rsplit_once(':')).expect("the node has an address").0;
     for (socket, address) in both.sockets.iter().zip([own.to_owned(), engine.address()]) {
         let founded = both.run(socket, &["swarm", "init", "--advertise-addr", &address], none);
         assert!(founded.stdout.contains("docker swarm join --token TOKEN ADDRESS"), "{founded:?}");
@@ -118,7 +119,7 @@ fn docker_says_the_same_of_a_coffer_manager_and_of_a_swarm() {
         both.ask(command, input, &mut differences);
     }
     let replicas = "service ls --format {{.Name}}:{{.Replicas}}:{{.Image}}:{{.Mode}}";
-    wait_until("both run it", || {
+    wait_until("both clusters run the service", || {
         let args: Vec<&str> = replicas.split(' ').collect();
         both.sockets.iter().all(|socket| both.run(socket, &args, none).stdout.contains("2/2"))
     });
@@ -136,7 +137,7 @@ const DEFAULTS: &[&str] = &[
     r#""StopGracePeriod":10000000000,"#,
 ];
 
-/// What is run, and what it reads. A wave is a blank within a word.
+/// Each command with its standard input. A `~` stands for a space inside an argument.
 const COMMANDS: &[(&str, &str)] = &[
     ("swarm init", ""),
     ("node ls --format {{.Status}}:{{.Availability}}:{{.ManagerStatus}}:{{.Self}}", ""),
@@ -231,14 +232,14 @@ const LATER: &[(&str, &str)] = &[
     ("service ps --no-trunc --format {{.Name}}:{{.DesiredState}}:{{.Node}}:{{.Error}} stuck", ""),
     ("service ps -q -f name=web.1. -f desired-state=running web", ""),
     ("node ps --format {{.Name}}:{{.DesiredState}} self", ""),
-    // These wait until it is as they say.
+    // These commands wait for the service to converge.
     ("service update -q --env-add C=d web", ""),
     ("service update -q --replicas 3 web", ""),
     ("service ls --format {{.Name}}:{{.Replicas}}", ""),
     ("inspect --format {{.Spec.Name}} web", ""),
     ("inspect --format {{.Spec.Name}} nothere", ""),
     ("service rm stuck", ""),
-    // A terminal's connection, through the manager to its engine.
+    // An interactive connection, proxied through the manager to its engine.
     ("run -i --rm box:1 sh -c read~line;~echo~\"$line\";~cat", "typed\nand more"),
     ("secret rm two", ""),
     ("config rm conf", ""),
@@ -262,7 +263,7 @@ const LATER: &[(&str, &str)] = &[
     ("swarm leave", ""),
 ];
 
-/// What programs do with Docker's library: a whole round, and what it raises.
+/// A Python script that exercises the full lifecycle with Docker's SDK, including error cases.
 const ROUND: &str = r#"
 import base64, sys, time, docker
 from docker.types import ConfigReference, SecretReference, ServiceMode
@@ -350,13 +351,13 @@ print("done")
 "#;
 
 #[test]
-fn dockers_library_for_python_does_a_whole_round() {
+fn docker_python_sdk_completes_a_full_lifecycle() {
     let Some(library) = packages::python("docker-sdk", &["docker"]) else {
-        return skipped("needs docker of PyPI: it is not there and cannot be downloaded");
+        return skipped("needs docker from PyPI, which is not installed and cannot be downloaded");
     };
     let Some((engine, node)) = node() else { return };
     let daemon = node.start();
-    let address = node.address().expect("it has one").to_owned();
+    let address = node.address().expect("the node has an address").to_owned();
     let socket = format!("unix://{}", node.socket().display());
     let mut python = Command::new("python3");
     let behind = format!("unix://{}", engine.socket().display());
@@ -367,7 +368,7 @@ fn dockers_library_for_python_does_a_whole_round() {
     drop(engine);
 }
 
-/// A node that runs images, and the engine that it does so with.
+/// Returns an engine, and a node that uses it to run containers.
 fn node() -> Option<(Engine, Node)> {
     let engine = Engine::for_test()?;
     engine.image()?;
@@ -378,31 +379,31 @@ fn node() -> Option<(Engine, Node)> {
 }
 
 #[test]
-fn bollard_does_a_whole_round() {
+fn bollard_completes_a_full_lifecycle() {
     let Some(client) = packages::crates("clients") else {
-        return skipped("needs bollard of crates.io: it cannot be downloaded");
+        return skipped("needs bollard from crates.io, which cannot be downloaded");
     };
     let Some((engine, node)) = node() else { return };
     let daemon = node.start();
-    let address = node.address().expect("it has one").to_owned();
+    let address = node.address().expect("the node has an address").to_owned();
     let run = Run::of(Command::new(client).arg(node.socket()).arg(address), b"");
     assert_eq!(run.stdout, "done\n", "{}", run.stderr);
     daemon.end();
     drop(engine);
 }
 
-/// Docker's client at a node that has no engine.
+/// Runs Docker's client against a node that has no engine.
 fn client_of(node: &Node, line: &str) -> Run {
-    let mut docker = docker().expect("it was found before");
+    let mut docker = docker().expect("Docker's client is installed");
     docker.env("DOCKER_CONFIG", node.scratch().path("client"));
     docker.env("DOCKER_HOST", format!("unix://{}", node.socket().display()));
     Run::of(docker.args(line.split(' ')), b"")
 }
 
 #[test]
-fn settings_are_taken_or_refused_by_name_and_the_root_rotates_again_and_again() {
+fn docker_cli_updates_swarm_settings_and_rotates_the_root() {
     if docker().is_none() {
-        return skipped("needs Debian's docker.io: it is not there and cannot be downloaded");
+        return skipped("needs Debian's docker.io, which is not installed and cannot be downloaded");
     }
     let Some(node) = Node::for_test().map(Node::with_address) else { return };
     let daemon = node.start();
@@ -423,7 +424,7 @@ fn settings_are_taken_or_refused_by_name_and_the_root_rotates_again_and_again() 
     let screen = settings("certificate expiry 60 minutes, task history limit 0");
     assert!(
         screen.contains(" minutes, root CA expires in"),
-        "the first certificate has it, too: {screen}"
+        "the expiry should also apply to the first certificate: {screen}"
     );
     let refused = run("swarm update --task-history-limit 9 --dispatcher-heartbeat 9s");
     assert!(refused.stderr.contains("--dispatcher-heartbeat"), "{refused:?}");
@@ -434,7 +435,7 @@ fn settings_are_taken_or_refused_by_name_and_the_root_rotates_again_and_again() 
     settings("certificate expiry 90 days, task history limit 7");
     assert_eq!(run("swarm ca").said(), first);
     run("swarm ca --rotate --detach").said();
-    // The first one may end between the client's look and its change, as in Swarm.
+    // As in Swarm, the first rotation may finish between the client's read and its update.
     let mut second = run("swarm ca --rotate");
     if second.stderr.contains("update out of sequence") {
         second = run("swarm ca --rotate");
@@ -446,20 +447,20 @@ fn settings_are_taken_or_refused_by_name_and_the_root_rotates_again_and_again() 
     daemon.end();
 }
 
-/// The first lines for a shell that the documentation has after these words.
+/// Returns the first shell block that follows `part` in the documentation.
 fn lines_of_docs(part: &str) -> String {
     let text = std::fs::read_to_string(
         coffer_tests::binaries::source_tree().join("docs/how-to/docker.md"),
     );
-    let text = text.expect("it is there");
-    let (_, part) = text.split_once(part).expect("it has this part");
+    let text = text.expect("the guide exists");
+    let (_, part) = text.split_once(part).expect("the guide has this section");
     part.split("```").nth(1).and_then(|block| block.strip_prefix("sh\n")).expect("lines").to_owned()
 }
 
 #[test]
-fn dockers_client_works_from_another_machine_with_a_certificate() {
+fn docker_cli_connects_remotely_with_a_client_certificate() {
     let Some(docker) = docker() else {
-        return skipped("needs Debian's docker.io: it is not there and cannot be downloaded");
+        return skipped("needs Debian's docker.io, which is not installed and cannot be downloaded");
     };
     let Some(node) = Node::for_test().map(Node::with_address) else { return };
     let folder = node.scratch().path("laptop");
@@ -471,7 +472,7 @@ fn dockers_client_works_from_another_machine_with_a_certificate() {
         shell.env("PATH", format!("{own}:/usr/bin:/bin"));
         Run::of(&mut shell, b"")
     };
-    let (own, _) = node.address().and_then(|own| own.rsplit_once(':')).expect("it has one");
+    let (own, _) = node.address().and_then(|own| own.rsplit_once(':')).expect("the node has an address");
     let own = own.to_owned();
     let here = |lines: String| lines.replace("10.0.0.1", &own);
     shell(&here(lines_of_docs("## From another machine"))).said();
@@ -486,15 +487,15 @@ fn dockers_client_works_from_another_machine_with_a_certificate() {
     let node = node.with_environment(environment);
     let daemon = node.start_cluster();
     node.coffer(&["access", "grant", "tls-ca", "developer", "*", "--yes"]).word();
-    // It says on its error output that it made the context.
+    // Docker reports the new context on stderr.
     let run = shell(&here(lines_of_docs("On the laptop")));
     assert!(run.code == Some(0) && run.stdout.contains("db-password"), "{run:?}");
     let root = shell("docker --context coffer ps");
-    assert!(root.stderr.contains("none is open to you here"), "{root:?}");
-    // It asks for a container of that name first.
+    assert!(root.stderr.contains("none is available to you on this node"), "{root:?}");
+    // `docker inspect` looks for a container with that name first.
     let found = shell("docker --context coffer inspect --format '{{.Spec.Name}}' db-password");
     assert_eq!(found.said(), "db-password\n");
-    // Without a certificate, or with one of somebody else, nobody is heard.
+    // Clients with no certificate, or with one from another CA, are rejected.
     let other = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=x \
                  -keyout other-key.pem -out other.pem 2>/dev/null";
     shell(other).said();

@@ -1,4 +1,5 @@
-//! Containers that use a volume: how they are told of rotations, audited, and started after a reboot.
+//! Tests how containers that use a volume are notified of rotations, audited, and started after a
+//! reboot.
 
 use std::fs;
 use std::io::Read as _;
@@ -14,7 +15,7 @@ use rustix::process::Signal;
 
 use super::volumes::{link_driver, node_beside};
 
-/// Prints the password at its start and at each SIGHUP, and fails if it is "bad".
+/// A script that prints the password at startup and on each SIGHUP, and fails if it is "bad".
 const PROGRAM: &str = r#"show() { echo "read $(cat /run/secrets/pw)"; }
 trap show HUP; trap exit TERM; show
 test "$(cat /run/secrets/pw)" != bad || exit 3
@@ -30,7 +31,7 @@ fn start(engine: &Engine, name: &str, flags: &[&str]) {
     let mount = "type=volume,volume-driver=coffer,source=shop,target=/run/secrets";
     let run = ["run", "-d", "--network=none", "--name", name, "--mount", mount];
     docker(engine, &[&run, flags, &["box:1", "sh", "-c", PROGRAM]].concat()).said();
-    wait_until("it has started", || !reads(engine, name).is_empty());
+    wait_until("the container has started", || !reads(engine, name).is_empty());
 }
 
 /// Removes containers, and then the engine's volume.
@@ -83,7 +84,7 @@ fn only_containers_that_opt_in_are_restarted_or_signaled() {
     let run = rotate(&node, "two");
     assert_eq!(run.code, Some(0), "{run:?}\n{}", daemon.log());
     assert_eq!(reads(&engine, "restarted"), "one two", "--wait returns after the restart");
-    wait_until("it has handled the signal", || reads(&engine, "signaled") == "one two");
+    wait_until("the container has handled the signal", || reads(&engine, "signaled") == "one two");
     assert_eq!(reads(&engine, "plain"), "one");
     let after = starts();
     assert_eq!([0, 1, 2].map(|at| after[at] == before[at]), [true, false, true]);
@@ -104,12 +105,12 @@ fn only_containers_that_opt_in_are_restarted_or_signaled() {
         assert!(node.coffer(args).stderr.contains("is reserved for volumes"), "{args:?}");
     }
     remove(&engine, &names);
-    wait_until("it can be removed", || node.coffer(&["volume", "rm", "shop"]).code == Some(0));
+    wait_until("the volume can be removed", || node.coffer(&["volume", "rm", "shop"]).code == Some(0));
     daemon.end();
 }
 
-/// Takes a lease on a file while its opens still wait to be observed. Then it prints a line, and
-/// keeps the lease until its input ends.
+/// A script that takes a lease on a file while its opens are still queued for the observer. It then
+/// prints a line and holds the lease until stdin closes.
 const LEASE: &str = "import fcntl, signal, sys
 signal.signal(signal.SIGIO, signal.SIG_IGN)
 while True:
@@ -122,7 +123,7 @@ sys.stdin.read()";
 const LEASE_BREAK: Duration = Duration::from_secs(45);
 
 #[test]
-fn a_hostile_reader_of_a_volume_stalls_nothing_and_leaves_a_gap() {
+fn hostile_volume_reader_blocks_nothing_and_gap_is_reported() {
     let Some(engine) = Engine::for_test() else { return };
     let Some(node) = node_beside(&engine) else { return };
     if Command::new("python3").arg("--version").output().is_err() {
@@ -139,7 +140,7 @@ fn a_hostile_reader_of_a_volume_stalls_nothing_and_leaves_a_gap() {
     }
     fs::read(format!("/proc/self/fd/{}", pinned.as_raw_fd())).unwrap();
     drop(pinned);
-    wait_until("an open of a forgotten revision is a gap", || {
+    wait_until("the open of a forgotten revision is reported as a gap", || {
         node.coffer(&["audit", "reads", "pw"]).stderr.contains("a file of an earlier revision")
     });
 
@@ -170,7 +171,7 @@ fn a_hostile_reader_of_a_volume_stalls_nothing_and_leaves_a_gap() {
 }
 
 #[test]
-fn restarts_roll_one_node_at_a_time_and_stop_at_a_failure() {
+fn restarts_roll_node_by_node_and_stop_on_failure() {
     let Some(engines) = Engine::together(2) else { return };
     let Some(manager) = node_beside(&engines[0]).map(Node::with_address) else { return };
     let Some(worker) = node_beside(&engines[1]).map(Node::with_address) else { return };
@@ -188,7 +189,7 @@ fn restarts_roll_one_node_at_a_time_and_stop_at_a_failure() {
         date.args(["+%s", "-d", &state(&engines[at], "web", "StartedAt")]);
         Run::of(&mut date, b"").word().parse::<u64>().unwrap()
     });
-    assert!(first.abs_diff(second) >= 5, "the second waits until the first has stayed up");
+    assert!(first.abs_diff(second) >= 5, "the second restart should wait until the first container has stayed up");
 
     let run = rotate(&manager, "bad");
     assert_eq!(run.code, Some(1), "{run:?}");
@@ -218,23 +219,23 @@ fn restarts_roll_one_node_at_a_time_and_stop_at_a_failure() {
 }
 
 #[test]
-fn containers_come_back_after_a_reboot_once_their_volume_is_served() {
+fn containers_restart_after_reboot_once_their_volume_is_ready() {
     let Some(mut engine) = Engine::for_test() else { return };
     let Some(node) = node_beside(&engine) else { return };
     let mut daemon = node.start_cluster();
     create_volume(&node);
     node.coffer(&["swarm", "update", "--autolock=true"]).succeeded();
     let key = node.coffer(&["swarm", "unlock-key", "-q"]).said();
-    // A signal through the engine would count as a stop by hand.
+    // A signal sent through the engine would count as a manual stop.
     start(&engine, "web", &["--restart=unless-stopped", "--label=coffer.on-rotation=SIGHUP"]);
     wait_for_consumers(&node, "web pw@1 signal\n");
     assert_eq!(rotate(&node, "two").code, Some(0));
-    wait_until("it has handled the signal", || reads(&engine, "web") == "one two");
+    wait_until("the container has handled the signal", || reads(&engine, "web") == "one two");
     start(&engine, "stopped", &["--restart=unless-stopped"]);
     start(&engine, "once", &[]);
     docker(&engine, &["stop", "stopped"]).said();
 
-    // Docker comes up after a locked daemon, and then before the daemon.
+    // Docker starts after a locked daemon in the first round, and before the daemon in the second.
     for (is_daemon_first, expected) in [(true, "one two two"), (false, "one two two two")] {
         engine.shut_down();
         daemon.end_by(Signal::TERM);
@@ -246,7 +247,7 @@ fn containers_come_back_after_a_reboot_once_their_volume_is_served() {
         assert_eq!(error.contains("the node is locked"), is_daemon_first, "{error}");
         daemon = early.unwrap_or_else(|| node.start());
         node.coffer_reading(&["swarm", "unlock"], key.as_bytes()).said();
-        wait_until(&format!("it is started after: {error}"), || reads(&engine, "web") == expected);
+        wait_until(&format!("the container is started after: {error}"), || reads(&engine, "web") == expected);
         let others = ["stopped", "once"].map(|name| state(&engine, name, "Status"));
         assert_eq!(others, ["exited", "exited"]);
     }

@@ -1,4 +1,5 @@
-//! Tasks that are containers of a node's Docker Engine: they read their secrets as any other task does.
+//! Tests tasks that run as containers on a node's Docker Engine. They read their secrets like any
+//! other task.
 
 use std::fs;
 
@@ -9,11 +10,11 @@ use coffer_tests::{Daemon, Node, Run, wait_for, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-/// Says what it reads whenever that changes.
+/// A script that prints the secret whenever it changes.
 const READER: &str = "echo conf $(cat /etc/app/conf) $(cat /plain) $A $(id -u); while :; do \
     now=$(cat /run/secrets/pw) || echo failed; [ \"$now\" = \"$old\" ] || echo \"reads $now\"; old=$now; done";
 
-/// An engine with an image, and a node that runs images with it.
+/// Returns an engine with an image, and a node that uses it to run containers.
 fn node() -> Option<(Engine, &'static str, Node)> {
     let engine = Engine::for_test()?;
     let image = engine.image()?;
@@ -22,8 +23,8 @@ fn node() -> Option<(Engine, &'static str, Node)> {
 }
 
 pub(super) fn containers(engine: &Engine) -> Vec<Value> {
-    let answer = engine.call("GET", "/containers/json?all=1", "").expect("it answers");
-    let all: Value = serde_json::from_str(&answer.body).expect("it is JSON");
+    let answer = engine.call("GET", "/containers/json?all=1", "").expect("the engine responds");
+    let all: Value = serde_json::from_str(&answer.body).expect("the output is valid JSON");
     all.as_array().cloned().unwrap_or_default()
 }
 
@@ -34,7 +35,7 @@ pub(super) fn states(node: &Node, service: &str) -> String {
 
 // Case D47.
 #[test]
-fn a_container_reads_its_secrets_through_rotations_and_deaths_of_its_daemon() {
+fn container_reads_secrets_across_rotations_and_daemon_kills() {
     let Some((engine, image, node)) = node() else { return };
     let daemon = Daemon::start(&node, node.supervisor());
     node.coffer(&["swarm", "init"]).said();
@@ -46,12 +47,12 @@ fn a_container_reads_its_secrets_through_rotations_and_deaths_of_its_daemon() {
     let create = ["service", "create", "-d", "--name", "web", "-e", "A={{.Service.Name}}"];
     let health = ["--health-cmd", "test -e /run/secrets/pw", "--health-interval", "100ms"];
     let all = [&create[..], &grants, &health, &[image, "sh", "-c", READER]].concat();
-    wait_until("the cluster knows images", || node.coffer(&all).code == Some(0));
+    wait_until("the cluster supports images", || node.coffer(&all).code == Some(0));
     let (said, _) = node.logs_with("web", "reads one");
     assert!(said.contains("conf port=1 plain web 0"), "{said}");
     node.assert_no_mount();
-    wait_until("it is well", || states(&node, "web").starts_with("Running"));
-    let [container] = &containers(&engine)[..] else { panic!("there is one container") };
+    wait_until("the task is healthy", || states(&node, "web").starts_with("Running"));
+    let [container] = &containers(&engine)[..] else { panic!("expected exactly one container") };
     let task = node.coffer(&["service", "ps", "-q", "--no-trunc", "web"]).word();
     assert_eq!(container["Names"][0].as_str(), Some(&*format!("/web.1.{task}")));
     assert_eq!(container["Labels"]["com.docker.swarm.service.name"], "web");
@@ -62,12 +63,12 @@ fn a_container_reads_its_secrets_through_rotations_and_deaths_of_its_daemon() {
         let logs = node.logs_with("web", &format!("reads {value}"));
         assert_reads_survived(&daemon, logs, round + 1);
     }
-    let [now] = &containers(&engine)[..] else { panic!("there is one container") };
-    assert_eq!(now["Id"], container["Id"], "it is the same one");
+    let [now] = &containers(&engine)[..] else { panic!("expected exactly one container") };
+    assert_eq!(now["Id"], container["Id"], "the container should not be replaced");
     assert!(states(&node, "web").starts_with("Running"), "{}", states(&node, "web"));
     node.coffer(&["service", "rm", "web"]).said();
-    wait_until("it is gone", || containers(&engine).is_empty());
-    // One that new values replace is left alone until there are some.
+    wait_until("the container is gone", || containers(&engine).is_empty());
+    // With `--secret-update restart`, the container is replaced only when a value changes.
     let restart = ["--secret", "pw", "--secret-update", "restart", image, "sh", "-c", READER];
     node.coffer(&[&create[..], &restart].concat()).said();
     node.logs_with("web", "reads value-1");
@@ -79,13 +80,13 @@ fn a_container_reads_its_secrets_through_rotations_and_deaths_of_its_daemon() {
 }
 
 #[test]
-fn a_container_ends_as_it_ends_and_none_is_left() {
+fn container_exit_is_reported_and_cleaned_up() {
     let Some((engine, image, node)) = node() else { return };
     let daemon = node.start_cluster();
     let create = |name: &str, flags: &[&str], command: &[&str]| {
         let create = ["service", "create", "-d", "--restart-condition", "none", "--name", name];
         let all = [&create[..], flags, command].concat();
-        wait_until("the cluster knows images", || node.coffer(&all).code == Some(0));
+        wait_until("the cluster supports images", || node.coffer(&all).code == Some(0));
     };
     create("code", &[], &[image, "sh", "-c", "echo out; echo err >&2; exit 3"]);
     create("entry", &["--entrypoint", "echo 'from here'"], &[image, "to", "there"]);
@@ -93,18 +94,18 @@ fn a_container_ends_as_it_ends_and_none_is_left() {
     create("missing", &[], &["localhost/no/such/image"]);
     node.coffer_reading(&["config", "create", "conf", "-"], b"x").said();
     create("over", &["--config", "source=conf,target=/bin"], &[image, "true"]);
-    wait_until("it failed", || states(&node, "code").contains("Failed"));
+    wait_until("the task has failed", || states(&node, "code").contains("Failed"));
     assert!(states(&node, "code").contains("task: non-zero exit (3)"), "{}", states(&node, "code"));
     let (out, err) = node.logs_with("code", "err");
     assert!(out.contains("out") && err.contains("err"), "{out}{err}");
     node.logs_with("entry", "from here to there");
-    wait_until("it is complete", || states(&node, "entry").contains("Complete"));
+    wait_until("the task is complete", || states(&node, "entry").contains("Complete"));
     for (name, why) in [
         ("nothing", "/no/such/program"),
         ("missing", "no/such/image"),
         ("over", "cannot overwrite directory"),
     ] {
-        wait_until("it is refused", || states(&node, name).contains("Rejected"));
+        wait_until("the task is rejected", || states(&node, name).contains("Rejected"));
         assert!(states(&node, name).contains(why), "{}", states(&node, name));
     }
     create(
@@ -113,20 +114,21 @@ fn a_container_ends_as_it_ends_and_none_is_left() {
         &[image, "sh", "-c", "trap '' TERM; echo ready; while :; do sleep 1; done"],
     );
     node.logs_with("deaf", "ready");
-    // Whoever stood between it and the daemon is killed: it is found.
-    let helper = wait_for("its helper", || {
+    // If the container's helper process is killed, the daemon still finds and removes the
+    // container.
+    let helper = wait_for("the container's helper", || {
         let name = |pid| fs::read_to_string(format!("/proc/{pid}/comm")).unwrap_or_default();
         daemon.family().into_iter().find(|process| name(process.pid) == "cofferd-docker\n")
     });
     let helper = Pid::from_raw(helper.pid.try_into().unwrap()).unwrap();
     kill_process(helper, Signal::KILL).unwrap();
-    wait_until("none is left", || containers(&engine).is_empty());
+    wait_until("no container is left", || containers(&engine).is_empty());
     assert!(states(&node, "deaf").contains("helper process"), "{}", states(&node, "deaf"));
     daemon.end();
 }
 
 #[test]
-fn a_container_is_well_as_its_image_says_unless_its_service_says_otherwise() {
+fn image_health_check_applies_unless_the_service_overrides_it() {
     let Some((engine, image, node)) = node() else { return };
     let daemon = node.start_cluster();
     let docker = |args: &[&str]| {
@@ -142,11 +144,11 @@ fn a_container_is_well_as_its_image_says_unless_its_service_says_otherwise() {
         let script = "echo up; sleep 1; touch /sick; sleep 1000";
         let create = ["service", "create", "-d", "--restart-condition", "none", "--name", name];
         let all = [&create[..], flags, &["box:2", "sh", "-c", script]].concat();
-        wait_until("the cluster knows images", || node.coffer(&all).code == Some(0));
+        wait_until("the cluster supports images", || node.coffer(&all).code == Some(0));
     };
     create("left-alone", &["--no-healthcheck"]);
     create("watched", &[]);
-    wait_until("it ends", || states(&node, "watched").contains("Failed"));
+    wait_until("the unhealthy task fails", || states(&node, "watched").contains("Failed"));
     assert!(states(&node, "watched").contains("unhealthy"), "{}", states(&node, "watched"));
     assert!(states(&node, "left-alone").contains("Running"), "{}", states(&node, "left-alone"));
     let shown = node.coffer(&["service", "inspect", "left-alone"]).said();
@@ -155,7 +157,7 @@ fn a_container_is_well_as_its_image_says_unless_its_service_says_otherwise() {
 }
 
 #[test]
-fn a_container_is_started_as_its_service_says() {
+fn container_starts_with_its_service_settings() {
     let Some((engine, image, node)) = node() else { return };
     let daemon = node.start_cluster();
     let folder = node.scratch().path("shared");
@@ -170,7 +172,7 @@ fn a_container_is_started_as_its_service_says() {
         "source=data-{{.Task.Slot}},target=/data",
         "--mount",
         "type=tmpfs,target=/t,tmpfs-size=1m",
-        // Its secrets stand above it.
+        // The secrets are mounted on top of this tmpfs.
         "--mount",
         "type=tmpfs,target=/run",
         "--container-label",
@@ -195,11 +197,11 @@ fn a_container_is_started_as_its_service_says() {
                   touch /data/x /t/x /run/x && echo writes; touch /x || echo closed; sleep 1000";
     let create = ["service", "create", "-d", "--name", "web"];
     let all = [&create[..], &flags, &[image, "sh", "-c", script]].concat();
-    wait_until("the cluster knows images", || node.coffer(&all).code == Some(0));
+    wait_until("the cluster supports images", || node.coffer(&all).code == Some(0));
     let (said, _) = node.logs_with("web", "closed");
     assert!(said.contains("reads one from the node") && said.contains("writes"), "{said}");
     assert!(said.contains("10.0.0.1 db"), "{said}");
-    let [container] = &containers(&engine)[..] else { panic!("there is one container") };
+    let [container] = &containers(&engine)[..] else { panic!("expected exactly one container") };
     assert_eq!(container["Labels"]["a"], "b");
     let path = format!("/containers/{}/json", container["Id"].as_str().unwrap());
     let known: Value = serde_json::from_str(&engine.call("GET", &path, "").unwrap().body).unwrap();
@@ -208,15 +210,15 @@ fn a_container_is_started_as_its_service_says() {
     let port = &host["PortBindings"]["80/tcp"][0]["HostPort"];
     assert_eq!((port, &host["ReadonlyRootfs"]), (&"8080".into(), &true.into()), "{host}");
     assert!(host["Mounts"].to_string().contains("data-1"), "{host}");
-    // A limit that this machine's kernel does not know is not dropped in silence.
-    let is_told = || daemon.log().contains("ignored some options");
+    // A limit that this kernel does not support must not be dropped silently.
+    let is_told = || daemon.log().contains("ignored some task options");
     assert!(host["PidsLimit"] == 50 || is_told(), "{host}");
     let shown = node.coffer(&["service", "inspect", "-f", "{{json .Spec}}", "web"]).said();
     for part in ["\"Target\":\"/shared\"", "\"PublishedPort\":8080", "\"CapabilityDrop\":[\"ALL\"]"]
     {
         assert!(shown.contains(part), "{part}: {shown}");
     }
-    // One port of a node has one task.
+    // Only one task per node can publish a given port.
     node.coffer(&["service", "scale", "-d", "web=2"]).said();
     let more = ["service", "update", "-q", "--publish-rm", "80", "--network", "host", "web"];
     node.coffer(&more).said();
@@ -226,7 +228,7 @@ fn a_container_is_started_as_its_service_says() {
 }
 
 #[test]
-fn an_image_of_a_private_registry_is_fetched_with_a_secret() {
+fn private_image_is_pulled_with_a_registry_secret() {
     let Some((engine, image, node)) = node() else { return };
     let registry = Registry::with(&engine, image);
     let daemon = node.start_cluster();
@@ -237,10 +239,10 @@ fn an_image_of_a_private_registry_is_fetched_with_a_secret() {
     let once = ["service", "create", "-d", "--restart-condition", "none", "--name"];
     let create = |name: &str, flags: &[&str]| {
         let all = [&once[..], &[name], flags, &[&image, "echo", "it", "runs"]].concat();
-        wait_until("the cluster knows images", || node.coffer(&all).code == Some(0));
+        wait_until("the cluster supports images", || node.coffer(&all).code == Some(0));
     };
     create("stranger", &[]);
-    wait_until("it is refused", || states(&node, "stranger").contains("Rejected"));
+    wait_until("the task is rejected", || states(&node, "stranger").contains("Rejected"));
     let why = states(&node, "stranger");
     assert!(why.contains("cannot fetch image") && !why.contains("password"), "{why}");
     create("friend", &["--registry-secret", "ghcr"]);
@@ -249,10 +251,10 @@ fn an_image_of_a_private_registry_is_fetched_with_a_secret() {
     wait_until("the cached image is refused", || {
         states(&node, "thief").contains("a private image needs")
     });
-    // No task reads it, and it stays as long as a service names it.
+    // No task holds the registry secret, and it cannot be removed while a service refers to it.
     assert!(!node.coffer(&["secret", "versions", "ghcr"]).said().contains("friend"));
     assert_ne!(node.coffer(&["secret", "rm", "ghcr"]).code, Some(0));
-    // Docker's client brings its own.
+    // Docker's client sends its own registry credentials.
     assert_eq!(engine.call("DELETE", &format!("/images/{image}?force=1"), "").unwrap().status, 200);
     let folder = node.scratch().path("client");
     fs::create_dir(&folder).unwrap();

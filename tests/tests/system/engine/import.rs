@@ -1,4 +1,4 @@
-//! `coffer import docker`: what a real swarm has is read out of a service that is gone afterwards.
+//! Tests `coffer import docker`, which reads a real swarm's secrets through a temporary service.
 
 use coffer_tests::engine::Engine;
 use coffer_tests::{Node, wait_until};
@@ -6,16 +6,16 @@ use serde_json::{Value, json};
 
 use crate::engine::images::containers;
 
-/// `correct horse`
+/// Base64 of `correct horse`.
 const VALUE: &str = "Y29ycmVjdCBob3JzZQ==";
 
 fn make(engine: &Engine, path: &str, body: &Value) {
-    let made = engine.call("POST", path, &body.to_string()).expect("it answers");
+    let made = engine.call("POST", path, &body.to_string()).expect("the engine responds");
     assert!([200, 201].contains(&made.status), "{path}: {made:?}");
 }
 
 #[test]
-fn secrets_of_an_old_swarm_are_imported_and_no_service_stays() {
+fn swarm_secrets_are_imported_without_leaving_a_service() {
     let Some(engine) = Engine::for_test() else { return };
     let Some(image) = engine.image() else { return };
     let Some(node) = Node::for_test() else { return };
@@ -35,11 +35,11 @@ fn secrets_of_an_old_swarm_are_imported_and_no_service_stays() {
         node.coffer(&[&own[..], args].concat())
     };
     let assert_nothing_is_left = || {
-        let services = engine.call("GET", "/services", "").expect("it answers");
+        let services = engine.call("GET", "/services", "").expect("the engine responds");
         assert_eq!(services.body.trim(), "[]");
-        wait_until("its container is gone", || containers(&engine).is_empty());
+        wait_until("the temporary container is gone", || containers(&engine).is_empty());
     };
-    // Nobody has such an image.
+    // This image does not exist.
     let failed = import(&["--image", "box:none", "db-password"]);
     assert_eq!((failed.code, failed.stdout.as_str()), (Some(1), "secret db-password: failed\n"));
     assert_nothing_is_left();
@@ -52,10 +52,10 @@ fn secrets_of_an_old_swarm_are_imported_and_no_service_stays() {
     for class in ["secret db-password", "config web"] {
         let (class, name) = class.split_once(' ').expect("two words");
         let again = node.coffer_reading(&[class, "rotate", name, "-"], b"correct horse");
-        assert_eq!(again.said(), format!("{name} has this value already: nothing was changed\n"));
+        assert_eq!(again.said(), format!("{name} already has this value: nothing was changed\n"));
     }
-    // Neither a log nor anything else of the engine has it in the clear.
-    let folder = engine.socket().parent().expect("it is in one").display().to_string();
+    // The plaintext must not be in the engine's logs or any of its other files.
+    let folder = engine.socket().parent().expect("the socket has a parent directory").display().to_string();
     engine.inside(&format!("! grep -rqs 'correct horse' {folder}/data"));
     daemon.end();
 }

@@ -1,5 +1,5 @@
-//! A cluster of three managers, a worker of ours that runs containers, and a stock Docker Engine: its services go on while
-//! managers are killed.
+//! Tests a cluster of three managers, a Coffer worker that runs containers, and a stock Docker
+//! Engine. Services must keep running while managers are killed.
 
 use coffer_tests::engine::Engine;
 use coffer_tests::{Daemon, Node, Run, cluster, wait_until};
@@ -8,7 +8,7 @@ use serde_json::Value;
 use super::PORT;
 use super::images::containers;
 
-/// Ends when it is told to.
+/// A script that sleeps until SIGTERM.
 const SLEEPER: &str = "trap 'exit 0' TERM; while :; do sleep 0.1; done";
 
 pub(super) fn running(engine: &Engine) -> Vec<String> {
@@ -16,7 +16,7 @@ pub(super) fn running(engine: &Engine) -> Vec<String> {
     running.filter_map(|one| one["Id"].as_str().map(str::to_owned)).collect()
 }
 
-/// What a container reads: one secret by its name and in a directory, and a config in a directory of its root.
+/// Reads three files in a container: a secret, the same secret in a subdirectory, and a config.
 fn read(engine: &Engine, container: &str) -> String {
     let mut docker = engine.client();
     docker.env("DOCKER_HOST", format!("unix://{}", engine.socket().display()));
@@ -25,13 +25,13 @@ fn read(engine: &Engine, container: &str) -> String {
 }
 
 #[test]
-fn a_mixed_cluster_goes_on_while_its_managers_are_killed() {
+fn mixed_cluster_keeps_running_while_managers_are_killed() {
     let Some(stock) = Engine::for_test() else { return };
     let Some(own) = Engine::for_test() else { return };
     let Some(image) = stock.image().and_then(|_| own.image()) else { return };
     let host = |port: u16| Some(Node::for_test()?.listening_at(&stock.host(port)));
     let Some(managers) = (PORT..PORT + 3).map(host).collect::<Option<Vec<Node>>>() else { return };
-    let worker = Node::for_test().expect("the others were made").with_address();
+    let worker = Node::for_test().expect("the other nodes could be created").with_address();
     let worker = worker.with_environment(own.environment());
     let mut daemons: Vec<Option<Daemon<'_>>> =
         cluster::form(&managers).into_iter().map(Some).collect();
@@ -48,31 +48,31 @@ fn a_mixed_cluster_goes_on_while_its_managers_are_killed() {
     let create = [&create[..], &below].concat();
     let update = ["--update-parallelism", "0", "--update-monitor", "100ms"];
     let all = [&create[..], &update, &["--replicas-max-per-node", "2", image, "sh", "-c", SLEEPER]];
-    wait_until("the cluster knows images", || managers[0].coffer(&all.concat()).code == Some(0));
-    wait_until("two run on each", || [&stock, &own].map(|one| running(one).len()) == [2, 2]);
+    wait_until("the cluster supports images", || managers[0].coffer(&all.concat()).code == Some(0));
+    wait_until("each engine runs two containers", || [&stock, &own].map(|one| running(one).len()) == [2, 2]);
     let first = running(&own);
     for round in 0..3 {
         let leader = cluster::leader(&managers.iter().collect::<Vec<_>>());
-        daemons[leader].take().expect("it runs").kill();
+        daemons[leader].take().expect("the daemon is running").kill();
         let (by, value) = (&managers[(leader + 1) % 3], format!("value-{round}"));
         wait_until("there is another leader", || {
             by.coffer_reading(&["secret", "rotate", "pw", "-"], value.as_bytes()).code == Some(0)
         });
         let value = format!("{value}{value}!");
-        wait_until("all of them read the new value", || {
+        wait_until("all containers read the new value", || {
             let both = [&stock, &own].map(|engine| (engine, running(engine)));
             both.iter().all(|(engine, all)| {
                 all.len() == 2 && all.iter().all(|container| read(engine, container) == value)
             })
         });
         daemons[leader] = Some(managers[leader].start());
-        wait_until("it votes again", || cluster::voters(by) == 3);
+        wait_until("the restarted manager is a voter again", || cluster::voters(by) == 3);
     }
-    assert_eq!(running(&own), first, "ours were never replaced");
+    assert_eq!(running(&own), first, "the Coffer worker's containers should not be replaced");
     let ended = containers(&stock).into_iter().filter(|one: &Value| one["State"] != "running");
-    assert!(ended.count() <= 8, "of four slots a few are kept");
+    assert!(ended.count() <= 8, "only a few stopped containers should be kept for four slots");
     managers[0].coffer(&["service", "rm", "web"]).said();
-    wait_until("none is left", || [&stock, &own].iter().all(|one| containers(one).is_empty()));
+    wait_until("no container is left", || [&stock, &own].iter().all(|one| containers(one).is_empty()));
     working.end();
     daemons.into_iter().flatten().for_each(Daemon::end);
 }

@@ -1,5 +1,5 @@
-//! Compose files as people have them (`tests/stacks`), with Debian's WordPress, MariaDB, PostgreSQL, Apache and nginx in
-//! their images.
+//! Deploys realistic Compose files (`tests/stacks`) with images built from Debian's WordPress,
+//! MariaDB, PostgreSQL, Apache and nginx.
 //!
 //! `COFFER_STACKS=1 cargo test -p coffer-tests --test system three_stacks -- --nocapture`
 
@@ -12,7 +12,7 @@ use coffer_tests::engine::Engine;
 use coffer_tests::packages::debian_image;
 use coffer_tests::{Node, Run, binaries, http, skipped, wait_until_none};
 
-/// What the entry points need.
+/// The packages that the entry point scripts need.
 const TOOLS: [&str; 6] = ["dash", "coreutils", "sed", "grep", "util-linux", "hostname"];
 const BASES: [(&str, &[&str]); 4] = [
     ("mariadb", &["mariadb-server"]),
@@ -29,15 +29,16 @@ const IMAGES: [(&str, &str, &str); 5] = [
     ("nginx", "nginx", "SIGQUIT"),
 ];
 const PASSWORD: &str = "correct-horse";
-/// WordPress's first form.
+/// The form data for WordPress's installer.
 const INSTALL: &str = "weblog_title=Shop&user_name=admin&admin_email=admin@example.com\
     &admin_password=a-b-c-d-e&admin_password2=a-b-c-d-e";
 
-/// A folder of `tests/stacks`. Its change is that each `alpha` in its files becomes `beta`.
+/// A directory in `tests/stacks`. The test updates the stack by replacing `alpha` with `beta` in
+/// its files.
 struct Stack {
     name: &'static str,
     page: &'static str,
-    /// What the page has before the change, and after it.
+    /// The text that the page must contain before and after the update.
     answers: [&'static [&'static str]; 2],
 }
 
@@ -77,7 +78,7 @@ fn succeeded(command: &mut Command) -> String {
     run.stdout
 }
 
-/// Docker's client, at the engine itself.
+/// Runs Docker's client directly against the engine.
 fn docker(engine: &Engine, line: &str) -> String {
     let host = format!("unix://{}", engine.socket().display());
     succeeded(engine.client().env("DOCKER_HOST", host).current_dir(files()).args(line.split(' ')))
@@ -102,7 +103,7 @@ fn build_images(engine: &Engine) {
 }
 
 impl Stack {
-    /// Writes its files, with this word for each `alpha`, and those of its secrets.
+    /// Writes the stack's files with `alpha` replaced by `release`, along with its secret files.
     fn write(&self, folder: &Path, release: &str) {
         fs::create_dir_all(folder).unwrap();
         for file in fs::read_dir(files().join(self.name)).unwrap().flatten() {
@@ -116,7 +117,7 @@ impl Stack {
 }
 
 impl Machine<'_> {
-    /// The client, at Coffer's socket.
+    /// Runs the client against Coffer's socket.
     fn run(&self, folder: &Path, line: &str) -> String {
         let host = format!("unix://{}", self.node.socket().display());
         let mut client = match self.client {
@@ -126,7 +127,7 @@ impl Machine<'_> {
         succeeded(client.env("DOCKER_HOST", host).current_dir(folder).args(line.split(' ')))
     }
 
-    /// Waits until the published port answers this request with all these texts.
+    /// Waits until the published port's response to this request contains all of `texts`.
     fn wait_answered(&self, request: &str, body: &str, texts: &[&str]) {
         let address = format!("{}:8080", self.engine.address());
         let request = format!(
@@ -134,7 +135,7 @@ impl Machine<'_> {
              Content-Length: {}\r\n\r\n{body}",
             body.len()
         );
-        wait_until_none(&format!("answers without {texts:?}"), || {
+        wait_until_none(&format!("responses without {texts:?}"), || {
             let answer = http::exchange(&address, request.as_bytes());
             let answer = answer.unwrap_or_else(|error| error.to_string());
             if texts.iter().all(|text| answer.contains(text)) {
@@ -173,29 +174,29 @@ impl Machine<'_> {
         docker(self.engine, "volume prune --force");
     }
 
-    /// The engine was told of `logging:`, and the swarm has the output all the same.
+    /// Asserts that the `logging:` options reached the engine and that `service logs` still works.
     fn assert_logging(&self, folder: &Path) {
         let config = |service: &str| {
             let found = docker(self.engine, &format!("ps -q -f name=shop_{service}"));
-            let container = found.lines().next().expect("it runs").to_owned();
+            let container = found.lines().next().expect("the container is running").to_owned();
             docker(self.engine, &format!("inspect -f {{{{.HostConfig.LogConfig}}}} {container}"))
         };
         assert_eq!(config("proxy"), "{json-file map[max-file:3 max-size:10m]}\n");
         assert!(config("app").starts_with("{local "), "{}", config("app"));
-        coffer_tests::wait_until("nginx's access log is there", || {
+        coffer_tests::wait_until("nginx's access log appears", || {
             self.run(folder, "service logs shop_proxy").contains("\"GET / HTTP/1.0\" 200")
         });
     }
 }
 
 #[test]
-fn three_stacks_of_real_programs_deploy_answer_change_and_go_away() {
+fn three_stacks_are_deployed_updated_and_removed() {
     if std::env::var_os("COFFER_STACKS").is_none() {
         return skipped("a long run: set COFFER_STACKS=1");
     }
     let engine = Engine::with_networks().expect("an engine runs here");
     build_images(&engine);
-    let node = Node::for_test().expect("this is root").with_address();
+    let node = Node::for_test().expect("the test runs as root").with_address();
     let node = node.with_environment(engine.environment());
     let daemon = node.start_cluster();
     for client in ["coffer", "docker"] {
@@ -203,7 +204,7 @@ fn three_stacks_of_real_programs_deploy_answer_change_and_go_away() {
             let start = Instant::now();
             println!("{client} stack deploy: {}", stack.name);
             Machine { engine: &engine, node: &node, client }.life_of(stack);
-            println!("  answered, changed and gone in {} s", start.elapsed().as_secs());
+            println!("  deployed, updated and removed in {} s", start.elapsed().as_secs());
         }
     }
     daemon.end();

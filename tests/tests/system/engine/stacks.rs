@@ -1,4 +1,5 @@
-//! What people's stacks and scripts count on, by Docker's own client: names in networks, jobs, containers of tasks, logs.
+//! Uses Docker's client to test features that stacks and scripts rely on: service discovery, jobs,
+//! task containers and logs.
 
 use std::fs;
 
@@ -31,7 +32,7 @@ struct Machine {
 }
 
 impl Machine {
-    /// Docker's client, with Coffer's socket. A wave is a blank within a word.
+    /// Runs Docker's client against Coffer's socket. A `~` stands for a space inside an argument.
     fn docker(&self, line: &str) -> Run {
         let mut docker = self.engine.client();
         docker.env("DOCKER_HOST", format!("unix://{}", self.node.socket().display()));
@@ -40,7 +41,7 @@ impl Machine {
     }
 
     fn bridges(&self) -> String {
-        self.engine.call("GET", "/networks", "").expect("it answers").body
+        self.engine.call("GET", "/networks", "").expect("the engine responds").body
     }
 
     fn run_job(&self, flags: &str) {
@@ -55,7 +56,7 @@ impl Machine {
 }
 
 #[test]
-fn a_stack_finds_itself_and_a_job_finds_it_and_nothing_is_left() {
+fn stack_networks_connect_services_and_jobs_then_clean_up() {
     let Some(engine) = Engine::with_networks() else { return };
     let Some(_) = engine.image() else { return };
     let Some(node) = Node::for_test() else { return };
@@ -69,14 +70,14 @@ fn a_stack_finds_itself_and_a_job_finds_it_and_nothing_is_left() {
     assert!(internal.stderr.contains("Internal is not supported"), "{internal:?}");
     assert_eq!(on.docker("network create -d overlay --attachable proxy").word(), "proxy");
     assert_eq!(on.docker("network inspect -f {{.Attachable}} proxy").word(), "true");
-    wait_until("the cluster knows networks", || on.docker(&deploy).code == Some(0));
-    wait_until("web has reached db, from a terminal", || {
+    wait_until("the cluster supports networks", || on.docker(&deploy).code == Some(0));
+    wait_until("web has a terminal and has reached db", || {
         on.docker("service logs --raw shop_web").stdout.starts_with("terminal\r\n")
             && on.node.coffer(&["service", "logs", "shop_web"]).stdout.contains("from-db")
     });
     assert!(on.bridges().contains("10.213.1.0/24"), "{}", on.bridges());
     let ports = || on.docker("service ps --format {{.Ports}} shop_db").said();
-    wait_until("its port is known", || ports().contains("->80/tcp"));
+    wait_until("the published port is reported", || ports().contains("->80/tcp"));
     let task = on.docker("service ps -q shop_db").word();
     let container =
         on.docker(&format!("inspect -f {{{{.Status.ContainerStatus.ContainerID}}}} {task}")).word();
@@ -98,11 +99,11 @@ fn a_stack_finds_itself_and_a_job_finds_it_and_nothing_is_left() {
     assert!(on.docker("network rm proxy").stderr.contains("is in use by service shop_db"));
     assert!(on.docker("stack rm shop").said().contains("Removing network shop_default"));
     wait_until("the stack has no tasks", || on.docker("stack ps -q shop").stdout.is_empty());
-    let running = on.engine.call("GET", "/containers/json", "").expect("it answers").body;
+    let running = on.engine.call("GET", "/containers/json", "").expect("the engine responds").body;
     assert!(!running.contains("shop_web"), "{running}");
     on.docker("network rm proxy").said();
     wait_until("the bridges are gone", || !on.bridges().contains("coffer.network"));
-    // Nobody said that tasks may reach the containers of this one.
+    // Tasks must not reach containers on a network that was not created for them.
     on.docker("network create private").said();
     on.node
         .coffer(&[
@@ -117,6 +118,6 @@ fn a_stack_finds_itself_and_a_job_finds_it_and_nothing_is_left() {
             "true",
         ])
         .said();
-    wait_until("it is refused", || super::states(&on.node, "spy").contains("Coffer did not make"));
+    wait_until("the task is rejected", || super::states(&on.node, "spy").contains("Coffer did not create"));
     daemon.end();
 }

@@ -11,9 +11,9 @@ use coffer_tests::engine::Engine;
 use coffer_tests::packages::{python, python_source};
 use coffer_tests::{Node, Run, binaries, skipped};
 
-/// The last one whose source on PyPI has its tests.
+/// The last version whose source distribution on PyPI includes the tests.
 const VERSION: &str = "7.0.0";
-/// What they need. This docker-py does not work with later versions of requests.
+/// The suites' dependencies. This docker-py version does not work with newer versions of requests.
 const PACKAGES: [&str; 5] =
     ["pytest==7.4.2", "pytest-timeout==2.1.0", "requests==2.31.0", "paramiko", "packaging"];
 const SUITES: [&str; 7] = [
@@ -25,12 +25,12 @@ const SUITES: [&str; 7] = [
     "models_services",
     "models_swarm",
 ];
-/// What they would pull. They ask nothing of these that busybox cannot do.
+/// The images that the suites would pull. BusyBox can stand in for all of them.
 const IMAGES: [&str; 3] = ["alpine&tag=3.10", "alpine&tag=latest", "busybox&tag=latest"];
 
-/// One run of all suites.
+/// The result of running all suites once.
 struct Outcome {
-    /// Whether each test passed. Those that the suites skip or expect to fail are not here.
+    /// Whether each test passed, excluding skipped tests and expected failures.
     tests: BTreeMap<String, bool>,
     output: String,
 }
@@ -49,7 +49,7 @@ impl Outcome {
             if let (Some(word @ ("PASSED" | "FAILED" | "ERROR")), Some(test)) =
                 (words.next(), words.next())
             {
-                // One that passed may fail when it cleans up.
+                // A test that passed may still fail during teardown.
                 *tests.entry(test.to_owned()).or_insert(true) &= word == "PASSED";
             }
         }
@@ -62,7 +62,7 @@ impl Outcome {
     }
 }
 
-/// An engine that has the images.
+/// Returns an engine that has the required images.
 fn engine() -> Option<Engine> {
     let engine = Engine::with_networks()?;
     let image = engine.image()?;
@@ -73,14 +73,15 @@ fn engine() -> Option<Engine> {
     Some(engine)
 }
 
-/// The part of the documentation about these suites.
+/// Returns the documentation section about these suites.
 fn documented() -> String {
     let text = fs::read_to_string(binaries::source_tree().join("docs/how-to/docker.md")).unwrap();
-    let (_, part) = text.split_once("## docker-py's own tests").expect("it is told");
+    let (_, part) = text.split_once("## docker-py's own tests").expect("the guide has this section");
     part.split("\n## ").next().unwrap().to_owned()
 }
 
-/// The tests in the first column of its table. Each row has a reason in the second.
+/// Returns the tests in the first column of the section's table. Each row must give a reason in the
+/// second.
 fn listed(part: &str) -> BTreeSet<&str> {
     let rows = part.lines().filter_map(|line| line.strip_prefix("| `")?.split_once(" | "));
     let rows = rows.inspect(|(tests, why)| assert!(why.len() > 2, "{tests} has no reason"));
@@ -88,15 +89,15 @@ fn listed(part: &str) -> BTreeSet<&str> {
 }
 
 #[test]
-fn docker_pys_own_suites_fail_only_where_the_documentation_says() {
+fn docker_py_failures_match_the_documentation() {
     if std::env::var_os("COFFER_SUITES").is_none() {
         return skipped("a long run: set COFFER_SUITES=1");
     }
     let source = python_source("docker", VERSION).expect("PyPI has docker-py");
-    let libraries = python("docker-suites", &PACKAGES).expect("PyPI has what it needs");
+    let libraries = python("docker-suites", &PACKAGES).expect("PyPI has docker-py's dependencies");
     let (swarm, behind) = engine().zip(engine()).expect("engines run here");
-    // Like the engine, on a host of its own and at the default address.
-    let node = Node::for_test().expect("this is root").on_host(behind.hosts(), 0);
+    // Like the engine, the node runs on its own host at the default address.
+    let node = Node::for_test().expect("the test runs as root").on_host(behind.hosts(), 0);
     let node = node.listening_at("0.0.0.0:2377").with_environment(behind.environment());
     let daemon = node.start();
     let [own, other] = [node.socket(), swarm.socket()];
@@ -112,14 +113,15 @@ fn docker_pys_own_suites_fail_only_where_the_documentation_says() {
     let failed: BTreeSet<&str> = failed.filter_map(|test| test.rsplit("::").next()).collect();
     let part = documented();
     let listed = listed(&part);
-    // Some tests race, and fail against the engine now and then: that takes none off the list.
+    // Some tests are racy and occasionally fail against Docker too. That must not remove them from
+    // the list.
     let failing = own.tests.iter().filter(|(_, has_passed)| !**has_passed);
     let failing: BTreeSet<&str> =
         failing.filter_map(|(test, _)| test.rsplit("::").next()).collect();
     let (unlisted, mended) = (&failed - &listed, &listed - &failing);
     assert!(
         unlisted.is_empty() && mended.is_empty(),
-        "fail here alone, and are not in docs/how-to/docker.md: {unlisted:#?}\nare listed, and do not: {mended:#?}"
+        "tests that fail only with Coffer and are not in docs/how-to/docker.md: {unlisted:#?}\nlisted tests that now pass: {mended:#?}"
     );
     assert!(part.contains(&own.score()), "docs/how-to/docker.md does not say {}", own.score());
     daemon.end();

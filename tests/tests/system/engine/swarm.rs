@@ -1,4 +1,5 @@
-//! A Docker Swarm of three engines with a `cofferd` beside each: every line of its guide, typed as it stands there.
+//! Runs every line of the Docker Swarm guide as written, on a swarm of three engines with a
+//! `cofferd` next to each.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -9,9 +10,9 @@ use coffer_tests::{Daemon, Node, Run, binaries, wait_until};
 
 use super::tutorial::{Typed, is_said, read};
 
-/// The swarm has the port that both would take.
+/// Docker Swarm already uses the default port.
 const PORT: u16 = 2378;
-/// What only looks is asked again until it says what it should.
+/// Read-only commands, which are retried until their output matches.
 const LOOKS: [&str; 2] = ["volume ps", "docker exec"];
 
 /// Three machines, and a directory that they share.
@@ -29,7 +30,8 @@ impl Machines {
             let plugins = node.scratch().path("plugins");
             fs::create_dir(&plugins).unwrap();
             let plugins = plugins.display().to_string();
-            // An engine lists plugins whose sockets are there, and no links to them.
+            // The engine lists only plugins whose sockets are in this directory. It ignores
+            // symlinks.
             let there = "/run/docker/plugins";
             engine.inside(&format!("mkdir -p {there} && mount --bind {plugins} {there}"));
             let environment = [
@@ -45,7 +47,7 @@ impl Machines {
         Some(Self { all, folder })
     }
 
-    /// Runs a line of a shell on one of them.
+    /// Runs a shell command on one machine.
     fn run(&self, at: usize, line: &str) -> Run {
         let (engine, node) = &self.all[at];
         let (docker, coffer) = (engine.client(), binaries::coffer());
@@ -61,7 +63,7 @@ impl Machines {
         Run::of(&mut shell, b"")
     }
 
-    /// The same, which has to go well.
+    /// Runs a shell command that must succeed, and returns its trimmed output.
     fn word(&self, at: usize, line: &str) -> String {
         let run = self.run(at, line);
         assert_eq!(run.code, Some(0), "{line}: {run:?}");
@@ -80,14 +82,14 @@ impl Machines {
         }
     }
 
-    /// A line of the guide, with the addresses of this test and an image that is here.
+    /// Runs a line of the guide, substituting this test's addresses and a local image.
     fn type_line(&self, Typed { host, line, expected }: &Typed) {
         let own = fs::read_to_string("/proc/sys/kernel/hostname").unwrap();
         let line = line
             .replace("10.0.0.1", &self.all[0].0.address())
             .replace("service create", "service create --detach --no-resolve-image")
             .replace("nginx:1.27", "box:1 sleep 1000");
-        // All machines have the name of this one.
+        // All test machines share this host's name.
         let named = |line: &String| {
             let line = ["host-1", "host-2", "host-3"]
                 .into_iter()
@@ -112,13 +114,13 @@ impl Machines {
     }
 }
 
-/// Columns are as wide as what stands in them.
+/// Collapses whitespace, because column widths depend on their contents.
 fn squeezed(line: &str) -> String {
     line.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
 #[test]
-fn an_existing_docker_swarm_reads_secrets_as_its_guide_says() {
+fn docker_swarm_guide_works_as_written() {
     let Some(machines) = Machines::for_test() else { return };
     machines.found_swarm();
     let daemons: Vec<Daemon<'_>> = machines.all.iter().map(|(_, node)| node.start()).collect();
@@ -132,17 +134,17 @@ fn an_existing_docker_swarm_reads_secrets_as_its_guide_says() {
     machines.word(0, "printf third | coffer secret rotate db-password -");
     let look = "docker exec $(docker ps -q -f volume=shop) cat /run/secrets/db-password";
     for at in 0..3 {
-        wait_until("all three read it", || machines.run(at, look).stdout == "third");
+        wait_until("the container reads the new value", || machines.run(at, look).stdout == "third");
     }
-    assert_eq!(machines.containers(), before, "none was started again");
+    assert_eq!(machines.containers(), before, "no container should restart");
     let readers = || machines.run(0, "coffer volume ps --format '{{.Name}} {{.Secrets}}'");
-    wait_until("it is known who reads it", || {
+    wait_until("all three containers are listed as consumers", || {
         let said = readers().stdout;
         said.lines().filter(|line| line.ends_with("db-password@3")).count() == 3
     });
     let used = machines.run(0, "coffer volume rm shop");
     assert!(used.stderr.contains("volume shop is in use by container web."), "{used:?}");
     machines.word(0, "docker service rm web");
-    wait_until("nobody reads it", || machines.run(0, "coffer volume rm shop").code == Some(0));
+    wait_until("the volume is no longer in use", || machines.run(0, "coffer volume rm shop").code == Some(0));
     daemons.into_iter().for_each(Daemon::kill);
 }

@@ -1,4 +1,4 @@
-//! Engines that reject containers, and engines that hang.
+//! Tests Docker Engines that reject containers or hang.
 
 use coffer_tests::engine::Engine;
 use coffer_tests::{cluster, wait_until};
@@ -8,13 +8,13 @@ use super::images::states;
 use super::mixed::running;
 
 #[test]
-fn a_rejected_container_comes_up_elsewhere_and_a_hanging_engine_loses_none() {
+fn rejected_container_is_rescheduled_and_survives_an_engine_hang() {
     let Some(without) = Engine::for_test() else { return };
     let Some(with) = Engine::for_test() else { return };
     if with.image().is_none() {
         return;
     }
-    // Nobody else has it.
+    // Only this engine has the image.
     let tagged = with.call("POST", "/images/box:1/tag?repo=localhost/box&tag=1", "");
     assert_eq!(tagged.unwrap().status, 201);
     let Some([manager, worker]) = cluster::nodes::<2>() else { return };
@@ -26,21 +26,21 @@ fn a_rejected_container_comes_up_elsewhere_and_a_hanging_engine_loses_none() {
     let create = ["service", "create", "-d", "--name", "web", "--replicas", "2"];
     let health = ["--health-cmd", "true", "--health-interval", "200ms", "--health-timeout", "1s"];
     let all = [&create[..], &health, &["localhost/box:1", "sleep", "1000"]].concat();
-    wait_until("the cluster knows images", || manager.coffer(&all).code == Some(0));
-    wait_until("both run where the image is", || running(&with).len() == 2);
+    wait_until("the cluster supports images", || manager.coffer(&all).code == Some(0));
+    wait_until("both containers run on the engine with the image", || running(&with).len() == 2);
     assert!(states(&manager, "web").contains("Rejected"), "{}", states(&manager, "web"));
     let before = running(&with);
     let are_well = || states(&manager, "web").matches("Running").count() == 2;
-    wait_until("both are well", are_well);
+    wait_until("both tasks are healthy", are_well);
     with.signal(Signal::STOP);
     let silent = || {
         let versions = manager.coffer(&["node", "ls", "--format", "{{.EngineVersion}}"]).stdout;
-        versions.matches("does not answer").count()
+        versions.matches("Docker not responding").count()
     };
-    wait_until("its node says so", || silent() == 1);
+    wait_until("the node reports the hung engine", || silent() == 1);
     assert!(are_well(), "{}", states(&manager, "web"));
     with.signal(Signal::CONT);
-    wait_until("it answers again", || silent() == 0);
+    wait_until("the engine responds again", || silent() == 0);
     assert_eq!(running(&with), before, "{}", states(&manager, "web"));
     working.end();
     daemon.end();

@@ -1,4 +1,4 @@
-//! Every line of the tutorial, typed as it stands there: with `coffer`, and with Docker's own client.
+//! Runs every line of the tutorial as written, once with `coffer` and once with Docker's client.
 
 use std::cell::RefCell;
 use std::fs;
@@ -10,11 +10,11 @@ use coffer_tests::engine::Engine;
 use coffer_tests::hosts::Hosts;
 use coffer_tests::{Daemon, Node, Run, binaries, wait_until};
 
-/// What Docker has no words for, and what stands behind `coffer` where it has.
+/// Subcommands that Docker lacks, and the comment that marks other lines as Coffer-only.
 const COFFER_ALONE: &[&str] = &["secret rotate", "secret rollback"];
-const ALONE: &str = " # with coffer alone";
+const ALONE: &str = " # coffer only";
 
-/// One line that is typed, and what it prints.
+/// One command and its expected output.
 #[derive(Debug, Default)]
 pub(super) struct Typed {
     pub(super) host: usize,
@@ -22,7 +22,7 @@ pub(super) struct Typed {
     pub(super) expected: Vec<String>,
 }
 
-/// The lines between the fences that begin with a host, and the file that is shown.
+/// Parses the fenced lines that start with a host prompt. Also returns the YAML file listing.
 pub(super) fn read(text: &str) -> (Vec<Typed>, String) {
     let (mut typed, mut stack) = (Vec::<Typed>::new(), String::new());
     for (at, block) in text.split("```").enumerate().filter(|(at, _)| at % 2 == 1) {
@@ -39,14 +39,14 @@ pub(super) fn read(text: &str) -> (Vec<Typed>, String) {
                     expected: Vec::new(),
                 }),
                 (None, Some(last)) => last.expected.push(line.to_owned()),
-                (None, None) => panic!("block {at} begins with an answer"),
+                (None, None) => panic!("block {at} starts with output instead of a command"),
             }
         }
     }
     (typed, stack)
 }
 
-/// Whether a line of the output is the expected one; `...` stands for anything.
+/// Returns whether an output line matches the expected one, in which `...` is a wildcard.
 fn fits(said: &str, expected: &str) -> bool {
     let parts: Vec<&str> = expected.split("...").collect();
     let [first, middle @ .., last] = &parts[..] else { return said.trim_end() == expected };
@@ -60,7 +60,7 @@ fn fits(said: &str, expected: &str) -> bool {
 
 pub(super) fn is_said(run: &Run, expected: &[String]) -> bool {
     let said = format!("{}{}", run.stdout, run.stderr);
-    // In any order: hosts have one name here, and lists are ordered by it.
+    // Accept any order, because lists are sorted by hostname and all test hosts have the same one.
     let mut lines: Vec<&str> = said.lines().collect();
     expected.iter().all(|expected| {
         let found = lines.iter().position(|line| fits(line, expected));
@@ -68,7 +68,7 @@ pub(super) fn is_said(run: &Run, expected: &[String]) -> bool {
     })
 }
 
-/// What was said last, for whoever looks at a test that failed.
+/// The most recent output, which is printed if the test fails.
 #[derive(Default)]
 struct Last(RefCell<String>);
 
@@ -89,7 +89,8 @@ struct Shell<'a> {
 }
 
 impl Shell<'_> {
-    /// As it is typed here: with the addresses of this test, and IDs for hosts that all have one name.
+    /// Adapts a command to this test. It substitutes the addresses, and uses node IDs because all
+    /// hosts share one name.
     fn line(&self, typed: &Typed) -> String {
         let mut line = typed.line.trim_end_matches(ALONE).to_owned();
         for at in 0..self.nodes.len() {
@@ -117,7 +118,7 @@ impl Shell<'_> {
         Run::of(&mut shell, self.answer(typed).as_bytes())
     }
 
-    /// What the reader pastes when the command asks.
+    /// Returns the input that the reader would paste at the command's prompt.
     fn answer(&self, typed: &Typed) -> String {
         if !typed.line.ends_with("swarm unlock") {
             return String::new();
@@ -125,7 +126,7 @@ impl Shell<'_> {
         self.nodes[0].coffer(&["swarm", "unlock-key", "-q"]).stdout
     }
 
-    /// How all tasks are.
+    /// Lists the state of all tasks.
     fn tasks(&self) -> String {
         let ids = self.nodes[0].coffer(&["node", "ls", "-q"]).stdout;
         let ids: Vec<&str> = ids.lines().collect();
@@ -141,7 +142,8 @@ impl Shell<'_> {
         });
     }
 
-    /// What only looks is asked again until it says what it should.
+    /// Runs a command and checks its output. Read-only commands are retried until the output
+    /// matches.
     fn check(&self, typed: &Typed) {
         let looks = [" ls", " logs", " inspect"];
         if looks.iter().any(|look| typed.line.contains(look)) {
@@ -175,9 +177,7 @@ fn go_through(is_docker: bool) {
     let Some(nodes) = (0..3).map(node).collect::<Option<Vec<Node>>>() else { return };
     let mut daemons: Vec<Option<Daemon<'_>>> =
         nodes.iter().map(|node| Some(node.start())).collect();
-    let text =
-        fs::read_to_string(binaries::source_tree().join("docs/tutorials/production-cluster.md"))
-            .unwrap();
+    let text = fs::read_to_string(binaries::source_tree().join("docs/how-to/services.md")).unwrap();
     let (lines, stack) = read(&text);
     assert!(lines.len() > 30 && stack.contains("services:"), "{lines:?}");
     let folder = nodes[0].scratch().path("tutorial");
@@ -198,7 +198,8 @@ fn go_through(is_docker: bool) {
             None => shell.check(typed),
         }
         if typed.line.ends_with("--autolock=true") {
-            // Managers that were not asked follow within seconds, which whoever types does not notice.
+            // The other managers lock their disks within seconds, which a person typing would not
+            // notice.
             wait_until("every disk is locked", || nodes.iter().all(is_locked));
         }
     }
@@ -210,11 +211,11 @@ fn go_through(is_docker: bool) {
 }
 
 #[test]
-fn the_tutorial_holds_with_coffer() {
+fn tutorial_works_with_coffer() {
     go_through(false);
 }
 
 #[test]
-fn the_tutorial_holds_with_dockers_own_client() {
+fn tutorial_works_with_the_docker_cli() {
     go_through(true);
 }

@@ -1,4 +1,5 @@
-//! Containers that are nobody's tasks read secrets: what the documentation says of Compose, typed as it stands there.
+//! Tests volumes for containers that are not tasks, by running the Compose documentation as
+//! written.
 
 use std::fs;
 use std::path::Path;
@@ -10,7 +11,7 @@ use coffer_tests::wait::PATIENCE;
 use coffer_tests::{Node, Run, binaries, cluster, skipped, wait_until};
 use rustix::process::Signal;
 
-/// Compose, and what of Python it needs.
+/// Compose and its Python dependencies.
 const PACKAGES: [&str; 20] = [
     "docker-compose",
     "python3-attr",
@@ -34,10 +35,11 @@ const PACKAGES: [&str; 20] = [
     "python3-yaml",
 ];
 
-/// The file and the lines of the part about Compose. The image is one that is here, and needs no network.
+/// Returns the Compose file and the commands from the documentation, with a local image that needs
+/// no network.
 fn documented() -> (String, String) {
     let text = fs::read_to_string(binaries::source_tree().join("docs/how-to/docker.md")).unwrap();
-    let (_, part) = text.split_once("## Plain Compose").expect("it is told");
+    let (_, part) = text.split_once("## Plain Compose").expect("the guide has this section");
     let mut blocks = part.split("```").skip(1).step_by(2);
     let file = blocks.next().and_then(|block| block.strip_prefix("yaml\n")).expect("a file");
     let lines = blocks.next().and_then(|block| block.strip_prefix("sh\n")).expect("lines");
@@ -45,10 +47,11 @@ fn documented() -> (String, String) {
     (file.replace("image: nginx:1.27", image), lines.to_owned())
 }
 
-/// Debian's Compose 1.29, as words of a shell. `None`, said aloud, where it cannot be had.
+/// Returns the shell command for Debian's Compose 1.29. Reports a skip and returns `None` if it is
+/// unavailable.
 fn old_compose() -> Option<String> {
     let Some(root) = debian("compose", &PACKAGES) else {
-        skipped("needs Debian's docker-compose: it is not there and cannot be downloaded");
+        skipped("needs Debian's docker-compose, which is not installed and cannot be downloaded");
         return None;
     };
     let root = root.display();
@@ -63,7 +66,7 @@ pub(super) fn link_driver(node: &Node) -> String {
     format!("mkdir -p /run/docker/plugins && ln -s {socket} /run/docker/plugins/coffer.sock")
 }
 
-/// A node that serves volumes to this engine.
+/// Returns a node that serves volumes to this engine.
 pub(super) fn node_beside(engine: &Engine) -> Option<Node> {
     let node = engine.image().and_then(|_| Node::for_test())?;
     let plugins = node.scratch().path("plugins");
@@ -77,9 +80,9 @@ pub(super) fn node_beside(engine: &Engine) -> Option<Node> {
     Some(node.with_environment(environment))
 }
 
-/// Runs lines in the node's folder `shop`, with this Compose and with Docker's clients at this socket.
+/// Runs a script in the node's `shop` directory, using the given Compose and Docker socket.
 fn typed(node: &Node, compose: &str, socket: &Path, lines: &str) -> Run {
-    // Compose is a program of its own there.
+    // Compose is a standalone program here, so redirect `docker compose` to it.
     let own = format!(
         "docker() {{ if [ \"$1\" = compose ]; then shift; {compose} \"$@\"; \
          else command docker \"$@\"; fi; }}\n"
@@ -99,7 +102,7 @@ fn typed(node: &Node, compose: &str, socket: &Path, lines: &str) -> Run {
 }
 
 #[test]
-fn compose_gives_its_containers_secrets_that_change_and_outlive_the_daemon() {
+fn compose_volume_secrets_rotate_and_survive_daemon_restarts() {
     let Some(compose) = old_compose() else { return };
     let Some(engine) = Engine::for_test() else { return };
     let Some(node) = node_beside(&engine) else { return };
@@ -111,36 +114,37 @@ fn compose_gives_its_containers_secrets_that_change_and_outlive_the_daemon() {
     let shell = |lines: &str| typed(&node, &compose, &engine.socket(), lines);
     let run = shell(&lines);
     assert!(run.code == Some(0) && run.stdout.ends_with("one"), "{run:?}");
-    // Compose itself asks for volumes each time, and the daemon is away for a while.
+    // Use plain `docker exec`, because Compose queries the volumes each time and the daemon will be
+    // down for a while.
     let reads = || shell("docker exec $(docker ps -q) cat /run/secrets/db-password");
     let rotate = |value: &[u8]| {
         node.coffer_reading(&["secret", "rotate", "db-password", "-"], value).said();
     };
     rotate(b"two");
-    wait_until("it reads the next version", || reads().stdout == "two");
-    wait_until("it is known who reads it", || {
+    wait_until("the container reads the next version", || reads().stdout == "two");
+    wait_until("the container is listed as a consumer", || {
         node.coffer(&["volume", "ps", "shop"]).stdout.contains("db-password@2")
     });
     let below = "source=db-password,target=sub/dir/pw";
     node.coffer(&["volume", "update", "shop", "--secret-add", below]).said();
-    wait_until("it has a directory, too", || {
+    wait_until("the nested secret appears", || {
         shell("docker exec $(docker ps -q) cat /run/secrets/sub/dir/pw").stdout == "two"
     });
     let used = node.coffer(&["volume", "rm", "shop"]);
     assert!(used.stderr.contains("volume shop is in use by"), "{used:?}");
-    // Memory and mount are the kernel's.
+    // The kernel owns the memory and the mount, so both outlive the daemon.
     daemon.end_by(Signal::KILL);
     let run = reads();
     assert_eq!(run.stdout, "two", "{run:?}");
     let daemon = node.start();
     rotate(b"three");
-    wait_until("the next daemon goes on with it", || reads().stdout == "three");
+    wait_until("the restarted daemon updates the volume", || reads().stdout == "three");
     let write = shell("docker compose exec -T web sh -c 'echo x > /run/secrets/db-password'");
     assert!(write.stderr.contains("Read-only file system"), "{write:?}");
     let refused = shell("docker volume create -d coffer -o a=b x");
     assert!(refused.stderr.contains("a volume takes no options"), "{refused:?}");
     node.coffer(&["volume", "rm", "--force", "shop"]).said();
-    wait_until("it is taken away with its service", || {
+    wait_until("the secret disappears with the volume", || {
         reads().stderr.contains("No such file or directory")
     });
     let down = shell("docker compose down -v -t 0");
@@ -150,7 +154,7 @@ fn compose_gives_its_containers_secrets_that_change_and_outlive_the_daemon() {
 }
 
 #[test]
-fn a_container_keeps_its_volume_while_the_node_is_promoted_and_demoted() {
+fn container_keeps_its_volume_across_promotion_and_demotion() {
     let Some(engine) = Engine::for_test() else { return };
     let (Some(node), Some([manager])) = (node_beside(&engine), cluster::nodes()) else { return };
     let node = node.with_address();
@@ -168,14 +172,14 @@ fn a_container_keeps_its_volume_while_the_node_is_promoted_and_demoted() {
         manager.coffer_reading(&["secret", "rotate", "db-password", "-"], change.as_bytes()).said();
         wait_until("the container reads the new version", || {
             let read = shell("docker exec web cat /run/secrets/db-password");
-            assert_eq!(read.code, Some(0), "no read fails meanwhile: {read:?}");
+            assert_eq!(read.code, Some(0), "no read should fail during the role change: {read:?}");
             read.stdout == change
         });
     }
     shell("docker rm -f web").succeeded();
 }
 
-/// A service that stays, and one that asks it by its name and ends.
+/// A Compose project with a long-running service, and a job that calls it by name and exits.
 const PROJECT: &str = r#"
 services:
   web:
@@ -191,7 +195,7 @@ volumes:
 "#;
 
 #[test]
-fn both_kinds_of_compose_work_through_coffers_socket() {
+fn compose_v1_and_v2_work_through_coffers_socket() {
     let Some(old) = old_compose() else { return };
     let Some(engine) = Engine::with_networks() else { return };
     let Some(node) = node_beside(&engine) else { return };
@@ -218,9 +222,9 @@ fn round(node: &Node, compose: &str) {
     said("docker compose up -d");
     let listed = said("docker compose ps");
     assert!(listed.lines().any(|line| line.contains("web") && line.contains("Up")), "{listed}");
-    wait_until("its output is there", || said("docker compose logs web").contains("read one"));
+    wait_until("the container's output appears", || said("docker compose logs web").contains("read one"));
     assert_eq!(said("docker compose exec -T web cat /run/secrets/db-password"), "one");
-    // In the foreground it follows the container to its end.
+    // In the foreground, Compose follows the container until it exits.
     let job = run("docker compose --profile once up --exit-code-from job job");
     assert!(job.code == Some(3) && job.stdout.contains(" one\n"), "{compose}: {job:?}");
     said("docker compose --profile once down -v -t 0");

@@ -1,4 +1,5 @@
-//! Clients that write and read a few configs through any manager, and note what they did and were told.
+//! Clients that write and read a few configs through any manager, and record each request and
+//! response.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -14,19 +15,21 @@ use coffer_tests::wait::Over;
 use coffer_tests::{Node, Wire};
 use prost::Message;
 
-use super::history::{Answer, Call, What};
+use super::history::{CallResult, Call, CallKind};
 
-/// Configs that are written and read.
+/// The number of configs that clients read and write.
 pub const KEYS: usize = 6;
 const CLIENTS: usize = 6;
-/// What a client waits for an answer before it goes on.
+/// How long a client waits for a response.
 const PATIENCE: Duration = Duration::from_secs(3);
-/// Between two calls of a client: the search for an order takes short histories.
+/// The pause between a client's calls. It keeps histories short enough for the linearizability
+/// search.
 const PAUSE: Duration = Duration::from_millis(15);
-/// How long the first write may take once nothing is in the way any more.
+/// How long the first write may take after all faults are healed.
 const PROGRESS: Duration = Duration::from_secs(30);
 
-/// Lets clients go on while something happens. Gives what they did, and who did not go on afterwards.
+/// Runs the clients while `happens` executes. Returns their calls, and any failures to make
+/// progress afterward.
 pub fn during(nodes: &[Node], happens: impl FnOnce()) -> (Vec<Call>, Vec<String>) {
     let first = Client::new(nodes, 0, Instant::now());
     let (is_over, values, start) = (AtomicBool::new(false), AtomicU64::new(1), first.start);
@@ -53,7 +56,7 @@ pub fn during(nodes: &[Node], happens: impl FnOnce()) -> (Vec<Call>, Vec<String>
         for manager in 0..nodes.len() {
             match last.patiently(|| last.read(key, manager)) {
                 Some(read) => calls.push(read),
-                None => stuck.push(format!("manager {manager} reads nothing without faults")),
+                None => stuck.push(format!("manager {manager} serves no reads after the faults were healed")),
             }
         }
     }
@@ -72,7 +75,7 @@ fn name(key: usize) -> String {
 }
 
 fn micros(start: Instant) -> u64 {
-    u64::try_from(start.elapsed().as_micros()).expect("no run takes so long")
+    u64::try_from(start.elapsed().as_micros()).expect("the elapsed time fits in u64")
 }
 
 impl Client {
@@ -80,7 +83,7 @@ impl Client {
         Self { number, wires: nodes.iter().map(Wire::lazy).collect(), start }
     }
 
-    /// The first version of each has the value zero, which no client writes.
+    /// Creates a register with the value zero, which no client writes.
     fn create(&self, key: usize) -> Call {
         let spec = Some(ValueSpec { name: name(key) });
         let value = NewValue { spec, value: b"0".to_vec(), version_limit: 100 };
@@ -88,10 +91,10 @@ impl Client {
         let path = "/coffer.v1.Configs/Create";
         let start = micros(self.start);
         let made = self.wires[0].call_within(PROGRESS, path, request.encode_to_vec());
-        let made = made.expect("it answers in time").expect("it is made");
-        let made = CreateValuesResponse::decode(&made[..]).expect("it reads");
-        let answer = Some(Answer { version: 1, index: made.index });
-        let (what, end) = (What::Write { value: 0, answer }, micros(self.start));
+        let made = made.expect("the manager responds in time").expect("the config is created");
+        let made = CreateValuesResponse::decode(&made[..]).expect("the response decodes");
+        let answer = Some(CallResult { version: 1, index: made.index });
+        let (what, end) = (CallKind::Write { value: 0, answer }, micros(self.start));
         Call { client: self.number, manager: 0, key, start, end, what }
     }
 
@@ -111,7 +114,8 @@ impl Client {
         calls
     }
 
-    /// Writes; without an answer, perhaps sends the very same request to the next manager.
+    /// Writes a value. If that fails and `is_sent_again` is set, sends the same request to the next
+    /// manager.
     fn write(
         &self,
         key: usize,
@@ -133,12 +137,12 @@ impl Client {
             let (path, bytes) = ("/coffer.v1.Configs/Rotate", request.encode_to_vec());
             let answer = self.wires[manager].call_within(PATIENCE, path, bytes)?.ok()?;
             let answer = RotateValuesResponse::decode(&answer[..]).ok()?;
-            Some(Answer { version: *answer.numbers.first()?, index: answer.index })
+            Some(CallResult { version: *answer.numbers.first()?, index: answer.index })
         };
         let again = || if is_sent_again { send((manager + 1) % self.wires.len()) } else { None };
         let answer = send(manager).or_else(again);
         let end = if answer.is_some() { micros(self.start) } else { u64::MAX };
-        let what = What::Write { value, answer };
+        let what = CallKind::Write { value, answer };
         Call { client: self.number, manager, key, start, end, what }
     }
 
@@ -151,12 +155,12 @@ impl Client {
         let answer = InspectValueResponse::decode(&answer[..]).ok()?;
         let config = answer.value?;
         let value = std::str::from_utf8(&config.data).ok()?.parse().ok()?;
-        let answer = Answer { version: config.current, index: answer.index };
-        let what = What::Read { value, answer };
+        let answer = CallResult { version: config.current, index: answer.index };
+        let what = CallKind::Read { value, answer };
         Some(Call { client: self.number, manager, key, start, end, what })
     }
 
-    /// Whether managers hold different things now that nobody writes.
+    /// Reports any disagreement between the managers about a key, once writes have stopped.
     fn differs(&self, key: usize) -> Option<String> {
         let request = InspectValueRequest { reference: name(key) };
         let path = "/coffer.v1.Configs/Inspect";
@@ -168,16 +172,17 @@ impl Client {
         });
         let held: Vec<_> = held.collect();
         let is_same = held.iter().all(|one| *one == held[0]);
-        (!is_same).then(|| format!("managers hold different things as key {key}: {held:?}"))
+        (!is_same).then(|| format!("managers disagree about key {key}: {held:?}"))
     }
 
-    /// Writes until it is taken. What had no answer before counts, too.
+    /// Writes until one attempt is acknowledged. Returns all attempts, including the unanswered
+    /// ones.
     fn at_last(&self, key: usize, manager: usize, values: &AtomicU64) -> Option<Vec<Call>> {
         let mut calls = Vec::new();
         self.patiently(|| {
             let value = values.fetch_add(1, Ordering::Relaxed);
             let id = coffer_tests::scratch::random_number().to_le_bytes().repeat(2);
-            let id = id.try_into().expect("twice eight");
+            let id = id.try_into().expect("two u64 values are 16 bytes");
             calls.push(self.write(key, manager, value, id, false));
             calls.last().and_then(Call::answer)
         })?;

@@ -1,31 +1,31 @@
-//! What clients did and were told, to be checked afterwards.
+//! The history of client requests and responses, recorded for the checkers.
 
 use std::fmt::Write;
 
-/// One call of a client, in microseconds since the run began.
+/// One client call. Times are in microseconds since the start of the run.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Call {
     pub client: usize,
-    /// The manager that was asked first.
+    /// The manager that received the first attempt.
     pub manager: usize,
     pub key: usize,
     pub start: u64,
-    /// `u64::MAX` where no answer says what became of it.
+    /// `u64::MAX` if the outcome is unknown.
     pub end: u64,
-    pub what: What,
+    pub what: CallKind,
 }
 
-/// Every value is written once: it names its write.
+/// A read or a write. Each value is written only once, so it identifies its write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum What {
-    /// The value, and what the answer said: the version's number and the log's index.
-    Write { value: u64, answer: Option<Answer> },
-    /// What was read. Reads without an answer are not kept.
-    Read { value: u64, answer: Answer },
+pub enum CallKind {
+    /// The written value, and the version number and log index from the response.
+    Write { value: u64, answer: Option<CallResult> },
+    /// The value that was read. Reads without a response are not recorded.
+    Read { value: u64, answer: CallResult },
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Answer {
+pub struct CallResult {
     pub version: u32,
     pub index: u64,
 }
@@ -33,29 +33,29 @@ pub struct Answer {
 impl Call {
     pub fn value(&self) -> u64 {
         match self.what {
-            What::Write { value, .. } | What::Read { value, .. } => value,
+            CallKind::Write { value, .. } | CallKind::Read { value, .. } => value,
         }
     }
 
-    pub fn answer(&self) -> Option<Answer> {
+    pub fn answer(&self) -> Option<CallResult> {
         match self.what {
-            What::Write { answer, .. } => answer,
-            What::Read { answer, .. } => Some(answer),
+            CallKind::Write { answer, .. } => answer,
+            CallKind::Read { answer, .. } => Some(answer),
         }
     }
 
     pub fn is_write(&self) -> bool {
-        matches!(self.what, What::Write { .. })
+        matches!(self.what, CallKind::Write { .. })
     }
 }
 
-/// A history as text, one call a line, by when it began.
+/// Formats a history with one call per line, ordered by start time.
 pub fn text(calls: &[Call]) -> String {
     let mut sorted: Vec<&Call> = calls.iter().collect();
     sorted.sort_by_key(|call| call.start);
     let mut text = String::new();
     for call in sorted {
-        writeln!(text, "{call:?}").expect("text takes more text");
+        writeln!(text, "{call:?}").expect("writing to a String cannot fail");
     }
     text
 }

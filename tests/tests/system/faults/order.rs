@@ -1,11 +1,11 @@
-//! Checks a history by what answers say of themselves: each names the log's index and the version, so that the
-//! order is known, and only has to be one that the clients' clocks allow.
+//! Checks a history using the log index and version in each response. These determine the order of
+//! the calls, which then only has to be consistent with the clients' clocks.
 
 use std::collections::BTreeMap;
 
-use super::history::{Answer, Call};
+use super::history::{CallResult, Call};
 
-/// What is wrong with a history, each in one line. Empty if nothing is.
+/// Returns one line for each violation in a history.
 pub fn violations(calls: &[Call]) -> Vec<String> {
     let mut found = Vec::new();
     indexes(calls, &mut found);
@@ -22,13 +22,14 @@ pub fn violations(calls: &[Call]) -> Vec<String> {
 
 type Wrong = Vec<String>;
 
-/// Calls in the order of their ends and of their starts: whatever was answered before a call began.
+/// Visits calls in start order, each with the highest response that had completed before it
+/// started.
 fn after(
     calls: &[&Call],
     mut look: impl FnMut(&Call, Option<(&Call, u64)>),
-    of: impl Fn(Answer) -> u64,
+    of: impl Fn(CallResult) -> u64,
 ) {
-    let mut ends: Vec<(&Call, Answer)> =
+    let mut ends: Vec<(&Call, CallResult)> =
         calls.iter().filter_map(|call| Some((*call, call.answer()?))).collect();
     ends.sort_by_key(|(call, _)| call.end);
     let mut starts = calls.to_vec();
@@ -46,7 +47,8 @@ fn after(
     }
 }
 
-/// No answer is of before one that was given before the call began, whatever the key.
+/// Checks that no response has a lower index than one that completed before the call started, on
+/// any key.
 fn indexes(calls: &[Call], found: &mut Wrong) {
     let calls: Vec<&Call> = calls.iter().collect();
     let look = |call: &Call, highest: Option<(&Call, u64)>| {
@@ -58,7 +60,8 @@ fn indexes(calls: &[Call], found: &mut Wrong) {
     after(&calls, look, |answer| answer.index);
 }
 
-/// The same for the versions of one key; and a write makes a newer version than all that were known.
+/// Checks that a key's version never goes backward, and that each write creates a version newer
+/// than all known ones.
 fn versions(key: usize, calls: &[&Call], found: &mut Wrong) {
     let look = |call: &Call, highest: Option<(&Call, u64)>| {
         let (Some(answer), Some((before, high))) = (call.answer(), highest) else { return };
@@ -70,8 +73,8 @@ fn versions(key: usize, calls: &[&Call], found: &mut Wrong) {
     after(calls, look, |answer| u64::from(answer.version));
 }
 
-/// Each version has one value and each value one version; none that was acknowledged is gone, and none is
-/// there that nobody wrote.
+/// Checks that versions and values map one to one, that no acknowledged version is lost, and that
+/// every value was written by a client.
 fn values(key: usize, calls: &[&Call], found: &mut Wrong) {
     let mut of_version: BTreeMap<u32, u64> = BTreeMap::new();
     let mut of_value: BTreeMap<u64, u32> = BTreeMap::new();
@@ -87,7 +90,7 @@ fn values(key: usize, calls: &[&Call], found: &mut Wrong) {
         }
         let other = *of_value.entry(value).or_insert(answer.version);
         if other != answer.version {
-            found.push(format!("doubled: {value} of key {key} is version {other}, too: {call:?}"));
+            found.push(format!("doubled: value {value} of key {key} is also version {other}: {call:?}"));
         }
     }
     let writes: BTreeMap<u64, &Call> =
@@ -103,7 +106,7 @@ fn values(key: usize, calls: &[&Call], found: &mut Wrong) {
             }
         }
     }
-    // What no answer tells of can only be a write whose outcome nobody knows.
+    // A version that appears in no response must come from a write with an unknown outcome.
     let newest = of_version.keys().last().copied().unwrap_or(0);
     let missing = (1..=newest).filter(|version| !of_version.contains_key(version)).count();
     let open = writes.values().filter(|write| !of_value.contains_key(&write.value())).count();

@@ -1,5 +1,5 @@
-//! The managers under test: each behind its proxy, each replaceable by a new process at any time, some of them
-//! on disks that go bad; and a guest, who comes and goes.
+//! The cluster under test. Each manager is behind a proxy and can be restarted at any time, and one
+//! has a faulty disk. An extra guest manager repeatedly joins and leaves.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
@@ -9,22 +9,22 @@ use coffer_tests::proxy::{Proxies, Rule};
 use coffer_tests::{BadDisk, Daemon, Node, faketime, wait_until};
 use rustix::process::Signal;
 
-/// Managers and what stands between them.
+/// The managers and the proxies between them.
 pub struct Ring<'a> {
-    /// Those who stay.
+    /// The permanent managers.
     pub nodes: &'a [Node],
     pub guest: &'a Node,
     daemons: Vec<Mutex<Option<Daemon<'a>>>>,
     proxies: Proxies,
-    /// By the manager's number.
+    /// The faulty disk, with the index of its manager.
     disk: Option<(usize, BadDisk)>,
-    /// What the disk keeps when the power goes.
+    /// Decides what the disk keeps after a power loss.
     chance: Mutex<Chance>,
     /// Whether clocks can be set.
     pub has_clocks: bool,
 }
 
-/// So many nodes and a guest, each of which tells others of its proxy instead of itself.
+/// Returns `COUNT` nodes plus a guest. Each advertises its proxy's address instead of its own.
 pub fn nodes<const COUNT: usize>() -> Option<Vec<Node>> {
     let nodes: Option<Vec<Node>> = (0..=COUNT).map(|_| Node::for_test()).collect();
     let prepared = |node: Node| {
@@ -38,11 +38,11 @@ pub fn nodes<const COUNT: usize>() -> Option<Vec<Node>> {
 }
 
 impl<'a> Ring<'a> {
-    /// Starts the nodes and makes them one cluster, but for the last one, the guest. One has a disk that can
-    /// go bad.
+    /// Starts the nodes, and forms a cluster from all but the last, which is the guest. One manager
+    /// gets a faulty disk.
     pub fn form(nodes: &'a [Node], seed: u64) -> Self {
         let doors = nodes.iter().map(|node| {
-            let address = |address: Option<&str>| address.expect("it has one").to_owned();
+            let address = |address: Option<&str>| address.expect("the node has an address").to_owned();
             (address(node.advertised()), address(node.address()))
         });
         let proxies = Proxies::start(&doors.collect::<Vec<_>>());
@@ -65,10 +65,10 @@ impl<'a> Ring<'a> {
         ring
     }
 
-    /// Has a node join by the first one. Whether it did.
+    /// Joins a node through the first manager. Returns whether that succeeded.
     pub fn join(&self, node: &Node) -> bool {
         let said = self.nodes[0].coffer(&["swarm", "join-token", "-q", "manager"]);
-        let door = self.nodes[0].advertised().expect("it has one");
+        let door = self.nodes[0].advertised().expect("the node has an address");
         let join = ["swarm", "join", "--token", said.stdout.trim(), door];
         said.code == Some(0) && node.coffer(&join).code == Some(0)
     }
@@ -77,7 +77,7 @@ impl<'a> Ring<'a> {
         self.daemons[at].lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The number of the manager whose disk can go bad, and the disk.
+    /// Returns the faulty disk and the index of its manager.
     pub fn disk(&self) -> Option<(usize, &BadDisk)> {
         self.disk.as_ref().map(|(at, disk)| (*at, disk))
     }
@@ -90,7 +90,7 @@ impl<'a> Ring<'a> {
         self.nodes.get(at).unwrap_or(self.guest)
     }
 
-    /// Starts a manager, if it does not run, on a disk that is good again.
+    /// Heals a manager's disk, and starts the manager unless it is running.
     pub fn start(&self, at: usize) {
         let mut daemon = self.daemon(at);
         if let Some(disk) = self.disk_of(at) {
@@ -113,7 +113,7 @@ impl<'a> Ring<'a> {
         }
     }
 
-    /// `kill -9`; on a disk that can go bad, the power goes, too.
+    /// Kills a manager with SIGKILL. If it has the faulty disk, that also loses power.
     pub fn kill(&self, at: usize) {
         self.proxies.runs(at, None);
         let Some(daemon) = self.daemon(at).take() else { return };
@@ -125,7 +125,7 @@ impl<'a> Ring<'a> {
         self.forget_unflushed(at);
     }
 
-    /// Asks it to end, and waits.
+    /// Stops a manager with SIGTERM and waits for it to exit.
     pub fn end(&self, at: usize) {
         let mut daemon = self.daemon(at);
         if let Some(disk) = self.disk_of(at) {
@@ -142,19 +142,19 @@ impl<'a> Ring<'a> {
         self.proxies.runs(at, None);
     }
 
-    /// Sends a signal to a manager that runs.
+    /// Sends a signal to a manager if it is running.
     pub fn signal(&self, at: usize, signal: Signal) {
         if let Some(daemon) = self.daemon(at).as_ref() {
             daemon.signal(signal);
         }
     }
 
-    /// Changes the rule for bytes from one manager to another.
+    /// Changes the proxy rule for traffic from one manager to another.
     pub fn rule(&self, from: usize, to: usize, change: impl Fn(&mut Rule)) {
         self.proxies.change(|rules| change(&mut rules[from][to]));
     }
 
-    /// Everybody runs, and nothing is in the way.
+    /// Clears all faults and starts every manager.
     pub fn heal(&self) {
         self.proxies.heal();
         for at in 0..self.nodes.len() {
@@ -164,16 +164,16 @@ impl<'a> Ring<'a> {
         }
     }
 
-    /// Who leads, as far as one that runs knows.
+    /// Returns the leader, as reported by the running managers.
     pub fn leader(&self) -> Option<usize> {
         let nodes: Vec<&Node> = self.nodes.iter().collect();
         coffer_tests::cluster::leader_of(&nodes)
     }
 
-    /// Waits until every manager answers a read that must be new.
+    /// Waits until every manager serves a linearizable read.
     pub fn wait_until_whole(&self) {
         for node in self.nodes {
-            wait_until("every manager reads", || node.coffer(&["config", "ls"]).code == Some(0));
+            wait_until("every manager serves reads", || node.coffer(&["config", "ls"]).code == Some(0));
         }
     }
 }

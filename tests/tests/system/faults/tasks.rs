@@ -1,5 +1,6 @@
-//! Tasks that read while daemons, supervisors and whole nodes die and hosts are cut off, and secrets rotate all the time: no task
-//! sees what it was not granted, half of a rotation, or an older version after a newer one.
+//! Rotates secrets continuously while daemons, supervisors and whole nodes die and hosts are
+//! partitioned. No task may see a secret that it was not granted, a partial rotation, or an older
+//! version after a newer one.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -17,10 +18,10 @@ use rustix::process::Signal;
 
 const SHORT: Duration = Duration::from_secs(20);
 const KINDS: usize = 5;
-/// How long a fault lasts at most, and the pause behind it.
+/// The maximum duration of a fault, and of the pause after it.
 const LASTS_MS: usize = 2_500;
 
-/// Three hosts with a daemon below a supervisor on each.
+/// Three hosts, each with a supervised daemon.
 struct Ground<'a> {
     hosts: &'a Hosts,
     nodes: &'a [Node],
@@ -34,14 +35,14 @@ impl Ground<'_> {
         self.daemons[at] = Some(Daemon::start(node, node.supervisor()));
     }
 
-    /// One fault, and its mend.
+    /// Injects one fault, heals it, and returns a description.
     fn suffer(&mut self, chance: &mut Chance) -> String {
         let (kind, at) = (chance.below(KINDS), chance.below(self.nodes.len()));
         let lasts = Duration::from_millis(u64::try_from(300 + chance.below(LASTS_MS)).unwrap());
         match kind {
             0 => {
                 let daemon = supervisor::daemon(&self.nodes[at]);
-                // It may have been replaced in this very moment.
+                // The daemon may have just been replaced.
                 daemon.signal(Signal::KILL).ok();
                 format!("the daemon of {at} is killed")
             }
@@ -63,10 +64,10 @@ impl Ground<'_> {
                 supervisor::kill_orphan(&self.nodes[at]);
                 sleep(lasts);
                 self.start(at);
-                format!("{at} loses its power for {lasts:?}")
+                format!("{at} loses power for {lasts:?}")
             }
             _ => {
-                // The daemon goes on without it, for a while.
+                // The daemon runs without its supervisor for a while.
                 self.kill_holder(at);
                 sleep(lasts);
                 supervisor::kill_orphan(&self.nodes[at]);
@@ -83,7 +84,7 @@ impl Ground<'_> {
 }
 
 impl Drop for Ground<'_> {
-    /// A daemon whose supervisor is gone would go on for ever.
+    /// Kills orphaned daemons, which would otherwise run forever.
     fn drop(&mut self) {
         for (node, daemon) in self.nodes.iter().zip(&mut self.daemons) {
             if let Some(daemon) = daemon.take() {
@@ -94,10 +95,11 @@ impl Drop for Ground<'_> {
     }
 }
 
-/// A folder that every task can write into, and sees.
+/// Creates a directory that every task can see and write to.
 fn open_folder() -> PathBuf {
     let built = coffer_tests::binaries::folder();
-    // A task has scratch folders of its own: what is built in the host's is hidden from it.
+    // Tasks have private temporary directories, so they cannot see a build directory under the
+    // host's.
     let is_hidden = ["/tmp", "/var/tmp", "/dev/shm"].iter().any(|own| built.starts_with(own));
     let parent = if is_hidden { Path::new("/var/cache") } else { built };
     let folder = parent.join(coffer_tests::scratch::random_name());
@@ -106,7 +108,7 @@ fn open_folder() -> PathBuf {
     folder
 }
 
-/// Gives both secrets one new value after the other.
+/// Rotates both secrets together until `is_over` is set.
 fn rotate(nodes: &[Node], folder: &Path, is_over: &AtomicBool, done: &AtomicUsize) {
     for round in 1.. {
         if is_over.load(Ordering::Relaxed) {
@@ -132,12 +134,12 @@ fn form<'a>(hosts: &'a Hosts, nodes: &'a [Node]) -> Ground<'a> {
     first.coffer(&["swarm", "init"]).said();
     let token = cluster::token(first, "manager");
     others.iter().for_each(|node| drop(cluster::join(node, first, &token).word()));
-    wait_until("all of them vote", || cluster::voters(first) == nodes.len());
+    wait_until("all managers are voters", || cluster::voters(first) == nodes.len());
     ground
 }
 
 #[test]
-fn tasks_read_nothing_older_torn_or_of_others_whatever_happens() {
+fn tasks_never_read_stale_torn_or_foreign_secrets() {
     let Some(hosts) = Hosts::for_test(3) else { return };
     let folder = open_folder();
     let log = folder.join("log");
@@ -147,7 +149,7 @@ fn tasks_read_nothing_older_torn_or_of_others_whatever_happens() {
     let Some(nodes) = nodes else { return };
     let (length, seed) = (super::length(SHORT), Chance::seed());
     println!(
-        "again with: COFFER_SEED={seed} cargo test -p coffer-tests --test system faults::tasks -- --nocapture"
+        "reproduce with: COFFER_SEED={seed} cargo test -p coffer-tests --test system faults::tasks -- --nocapture"
     );
     let (mut ground, mut chance) = (form(&hosts, &nodes), Chance::new(seed));
     let first = &nodes[0];
@@ -160,12 +162,12 @@ fn tasks_read_nothing_older_torn_or_of_others_whatever_happens() {
     let web = ["--name", "web", "--secret", "a", "--secret", "b", "--env"];
     let reader: Vec<_> = reader.iter().map(String::as_str).collect();
     let all = [&create[..], &web, &["TASK={{.Task.ID}}", "--"], &reader].concat();
-    wait_until("the cluster knows templates", || first.coffer(&all).code == Some(0));
+    wait_until("the cluster supports templates", || first.coffer(&all).code == Some(0));
     let other = ["--name", "other", "--secret", "c", "--", "sleep", "1000000"];
     first.coffer(&[&create[..], &other].concat()).said();
     let said = || heard(&fs::read_to_string(&log).unwrap());
     let reached = |value: &str| said().0.iter().filter(|seen| seen.value == value).count();
-    wait_until("all read", || reached("v0") >= 3);
+    wait_until("all tasks read the first value", || reached("v0") >= 3);
     let (is_over, done, start) = (AtomicBool::new(false), AtomicUsize::new(0), Instant::now());
     thread::scope(|scope| {
         let _over = Over(&is_over);
@@ -179,16 +181,16 @@ fn tasks_read_nothing_older_torn_or_of_others_whatever_happens() {
     let last = folder.join("last");
     fs::write(&last, "last").unwrap();
     let both = ["a", "b"].map(|name| format!("{name}={}", last.display()));
-    wait_until("it can be rotated", || {
+    wait_until("the final rotation succeeds", || {
         first.coffer(&["secret", "rotate", &both[0], &both[1]]).code == Some(0)
     });
-    wait_until("all read the last one", || reached("last") >= 3);
+    wait_until("all tasks read the final value", || reached("last") >= 3);
     let (seen, faults) = said();
-    // Readers whose supervisor died get errors until they are ended.
+    // Readers whose supervisor died get errors until they are stopped.
     let (failed, wrong): (Vec<_>, Vec<_>) =
         faults.into_iter().partition(|line| line.split(' ').nth(1) == Some("failed"));
     println!(
-        "seed {seed}: {} rotations, {} changes seen, {} reads that failed with their supervisor",
+        "seed {seed}: {} rotations, {} changes seen, {} reads failed after a supervisor died",
         done.into_inner(),
         seen.len(),
         failed.len()

@@ -1,4 +1,4 @@
-//! Faults by chance, one after the other, and some of them at one time.
+//! Injects random faults, one after another and sometimes overlapping.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread::{self, sleep};
@@ -12,13 +12,13 @@ use rustix::process::Signal;
 
 use super::ring::Ring;
 
-/// How long one fault lasts: some elections.
+/// The duration of a fault, which spans several elections.
 const LASTS_MS: usize = 2_500;
 const KINDS: usize = 19;
-/// How far clocks are set: an hour and a year, both ways.
+/// The clock steps: an hour and a year, in both directions.
 const STEPS_SECS: [i64; 4] = [3_600, -3_600, 31_536_000, -31_536_000];
 
-/// Makes trouble for so long, then puts everything right again.
+/// Injects faults for `length`, and then heals everything.
 pub fn make(ring: &Ring, chance: &mut Chance, length: Duration) {
     let (start, is_over) = (Instant::now(), AtomicBool::new(false));
     thread::scope(|scope| {
@@ -26,14 +26,14 @@ pub fn make(ring: &Ring, chance: &mut Chance, length: Duration) {
         let over = Over(&is_over);
         one_after_the_other(ring, chance, start, length);
         drop(over);
-        println!("a guest came {} times", guest.join().expect("the guest goes"));
+        println!("the guest joined {} times", guest.join().expect("the guest thread does not panic"));
     });
     ring.wait_until_whole();
 }
 
 fn one_after_the_other(ring: &Ring, chance: &mut Chance, start: Instant, length: Duration) {
     let mut round = 0;
-    // Every kind comes once in so many rounds, in an order by chance.
+    // Each kind of fault occurs once every `KINDS` rounds, in random order.
     let mut kinds: Vec<usize> = Vec::new();
     while start.elapsed() < length {
         if kinds.is_empty() {
@@ -45,7 +45,7 @@ fn one_after_the_other(ring: &Ring, chance: &mut Chance, start: Instant, length:
         println!("{:>6} ms: {word}", start.elapsed().as_millis());
         sleep(Duration::from_millis(u64::try_from(500 + chance.below(LASTS_MS)).expect("short")));
         round += 1;
-        // Now and then the next fault comes on top.
+        // Sometimes skip healing, so that the next fault overlaps this one.
         if round % 3 != 0 {
             ring.heal();
             sleep(Duration::from_millis(300));
@@ -54,7 +54,7 @@ fn one_after_the_other(ring: &Ring, chance: &mut Chance, start: Instant, length:
     ring.heal();
 }
 
-/// The leader, half of the time.
+/// Picks the leader half of the time, and a random manager otherwise.
 fn victim(ring: &Ring, chance: &mut Chance) -> usize {
     let any = chance.below(ring.nodes.len());
     if chance.toss() { ring.leader().unwrap_or(any) } else { any }
@@ -89,11 +89,11 @@ fn one(ring: &Ring, chance: &mut Chance, kind: usize, victim: usize) -> String {
         }
         5 => {
             others().for_each(|other| ring.rule(victim, other, |rule| rule.is_held = true));
-            format!("nobody hears {victim}")
+            format!("traffic from {victim} is blocked")
         }
         6 => {
             others().for_each(|other| ring.rule(other, victim, |rule| rule.is_held = true));
-            format!("{victim} hears nobody")
+            format!("traffic to {victim} is blocked")
         }
         7 => {
             let other = (victim + 1) % count;
@@ -106,7 +106,7 @@ fn one(ring: &Ring, chance: &mut Chance, kind: usize, victim: usize) -> String {
             for (from, to) in pairs(count) {
                 ring.rule(from, to, |rule| rule.delay_ms = delay);
             }
-            format!("everything is {delay} ms late and out of order")
+            format!("all traffic is delayed by {delay} ms and reordered")
         }
         9 => {
             for (from, to) in pairs(count) {
@@ -117,13 +117,13 @@ fn one(ring: &Ring, chance: &mut Chance, kind: usize, victim: usize) -> String {
         10 => {
             (0..count).for_each(|at| ring.kill(at));
             (0..count).for_each(|at| ring.start(at));
-            "all are killed and started".to_owned()
+            "all managers are killed and restarted".to_owned()
         }
         11 => {
             for (from, to) in pairs(count) {
                 ring.rule(from, to, |rule| rule.lost_percent = 5);
             }
-            "one piece in twenty is lost and sent again".to_owned()
+            "5% of packets are lost and retransmitted".to_owned()
         }
         12 | 13 if ring.has_clocks => {
             let seconds = STEPS_SECS[chance.below(STEPS_SECS.len())];
@@ -134,7 +134,7 @@ fn one(ring: &Ring, chance: &mut Chance, kind: usize, victim: usize) -> String {
     }
 }
 
-/// What can happen to the one disk that can go bad.
+/// Injects a fault into the faulty disk.
 fn disk(ring: &Ring, chance: &mut Chance, kind: usize) -> String {
     let Some((at, disk)) = ring.disk() else { return "nothing".to_owned() };
     let what = match kind {
@@ -144,11 +144,11 @@ fn disk(ring: &Ring, chance: &mut Chance, kind: usize) -> String {
         }
         13 | 15 => {
             disk.set(|trouble| trouble.fails_writes = true);
-            "fails at writes"
+            "fails all writes"
         }
         16 => {
             disk.set(|trouble| trouble.fails_flushes = 1);
-            "fails at a flush"
+            "fails one flush"
         }
         17 => {
             disk.set(|trouble| trouble.hangs = true);
@@ -158,14 +158,15 @@ fn disk(ring: &Ring, chance: &mut Chance, kind: usize) -> String {
             disk.set(|trouble| trouble.flush_ms = 50);
             sleep(Duration::from_millis(u64::try_from(200 + chance.below(500)).expect("short")));
             ring.kill(at);
-            "loses its power while it is slow"
+            "loses power while it is slow"
         }
     };
     format!("the disk of {at} {what}")
 }
 
-/// Comes, gets a vote, and goes again, until it is all over. Whatever fails for the trouble that others are in
-/// is tried again; it never comes a second time while it is still counted.
+/// Makes the guest join as a voter and leave again until `is_over` is set. Steps that fail because
+/// of other faults are retried. The guest never rejoins while its previous identity is still a
+/// member.
 pub fn come_and_go(ring: &Ring, is_over: &AtomicBool, start: Instant) -> usize {
     let goes_on = || !is_over.load(Ordering::Relaxed);
     let mut visits = 0;
@@ -175,16 +176,16 @@ pub fn come_and_go(ring: &Ring, is_over: &AtomicBool, start: Instant) -> usize {
             continue;
         }
         visits += 1;
-        let id = wait_for("the guest knows who it is", || status(ring.guest));
+        let id = wait_for("the guest reports its node ID", || status(ring.guest));
         let id = text(&id, "NodeID");
-        println!("{:>6} ms: a guest has come: {id}", start.elapsed().as_millis());
+        println!("{:>6} ms: the guest joined as {id}", start.elapsed().as_millis());
         sleep(Duration::from_millis(1_500));
         let by = &ring.nodes[visits % ring.nodes.len()];
         if visits % 2 == 0 {
             by.coffer(&["node", "demote", &id]);
         }
         ring.guest.coffer(&["swarm", "leave", "--force"]);
-        // Without a majority it leaves all the same, and is counted until somebody says otherwise.
+        // The guest leaves even without a majority, and then remains a member until it is removed.
         while goes_on() && by.coffer(&["node", "rm", "--force", &id]).code != Some(0) {
             by.coffer(&["node", "demote", &id]);
             sleep(Duration::from_millis(100));

@@ -1,25 +1,26 @@
-//! A second opinion that believes no index and no version: is there an order of one key's calls, within their
-//! starts and ends, in which every read gives the last write? The search of Wing and Gong with Lowe's memory.
+//! An independent linearizability checker that ignores indexes and versions. It searches for an
+//! order of one key's calls, consistent with their start and end times, in which every read returns
+//! the latest write. This is Wing and Gong's algorithm with Lowe's memoization.
 
 use std::collections::HashSet;
 
 use super::history::Call;
 
-/// Steps after which the search gives up. Far above what a history of a sound register takes.
+/// The number of steps after which the search gives up. A valid history needs far fewer.
 const STEPS_MAX: usize = 3_000_000;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     Linearizable,
     NotLinearizable,
-    /// The search was given up.
+    /// The search reached its step limit.
     Unknown,
 }
 
-/// Judges the calls of one key.
+/// Checks the calls on one key.
 pub fn judge(calls: &[Call]) -> Verdict {
     let mut calls = calls.to_vec();
-    // A write of unknown outcome that nobody read may as well not have been.
+    // A write with an unknown outcome can be dropped if it was never read.
     let read: HashSet<u64> =
         calls.iter().filter(|call| !call.is_write()).map(Call::value).collect();
     calls.retain(|call| call.end != u64::MAX || read.contains(&call.value()));
@@ -29,12 +30,12 @@ pub fn judge(calls: &[Call]) -> Verdict {
 
 struct Search<'a> {
     calls: &'a [Call],
-    /// Which calls were placed, and the value after them.
+    /// The visited states, each a set of placed calls and the resulting value.
     seen: HashSet<(Vec<u64>, u64)>,
     steps: usize,
 }
 
-/// One decision: what was placed, and where the search goes on if that leads nowhere.
+/// One placed call, with the state needed to backtrack.
 struct Placed {
     call: usize,
     value_before: u64,
@@ -67,12 +68,13 @@ impl Search<'_> {
         }
     }
 
-    /// What must have happened has been placed.
+    /// Returns whether every completed call has been placed.
     fn is_over(&self, done: &[u64]) -> bool {
         (0..self.calls.len()).all(|at| is_set(done, at) || self.calls[at].end == u64::MAX)
     }
 
-    /// The next call that may come now, from one on, in a state that was not tried yet.
+    /// Returns the first call at or after `from` that can come next and leads to an unvisited
+    /// state.
     fn next(&mut self, done: &[u64], value: u64, from: usize) -> Option<usize> {
         let open = |at: &usize| !is_set(done, *at);
         let first_end = (0..self.calls.len()).filter(open).map(|at| self.calls[at].end).min()?;

@@ -1,4 +1,4 @@
-//! Connections: silent ones, ones that speak something else, ones that never finish.
+//! Tests connections that stay silent, speak another protocol, or never finish a request.
 
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
@@ -12,15 +12,16 @@ use coffer_tests::{Node, Operator, skipped, wait_for, wait_until};
 
 use super::{goes_on, kib};
 
-/// More than the daemon takes at one time (`CONNECTIONS`).
+/// More than the daemon's connection limit (`CONNECTIONS`).
 const TOO_MANY: usize = 1_100;
-/// Says how many come one after the other instead: each waits until there is a place for it.
+/// The environment variable that overrides the connection count. Each connection then waits for a
+/// free slot.
 const STORM_VARIABLE: &str = "COFFER_TEST_CONNECTIONS";
 
-/// The frames that a flood goes on with, by how many came before.
+/// A generator for a flood's next frames, given the number already sent.
 type Frames = Box<dyn Fn(u32) -> Vec<u8>>;
 
-/// What a connection hears, until the daemon hangs up.
+/// Reads from a connection until the daemon closes it.
 fn hears(mut connection: UnixStream) -> Vec<u8> {
     connection.set_read_timeout(Some(coffer_tests::wait::PATIENCE)).unwrap();
     let mut heard = Vec::new();
@@ -30,7 +31,7 @@ fn hears(mut connection: UnixStream) -> Vec<u8> {
             Ok(0) => return heard,
             Ok(count) => heard.extend_from_slice(&part[..count]),
             Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {
-                panic!("the daemon does not hang up")
+                panic!("the daemon did not close the connection")
             }
             Err(_) => return heard,
         }
@@ -39,7 +40,7 @@ fn hears(mut connection: UnixStream) -> Vec<u8> {
 
 // Case 52.
 #[test]
-fn what_is_no_http_2_is_hung_up_on() {
+fn invalid_http2_closes_the_connection() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     let mut chance = Chance::new(Chance::seed());
@@ -49,7 +50,7 @@ fn what_is_no_http_2_is_hung_up_on() {
     for (what, bytes) in [
         ("HTTP/1", b"GET / HTTP/1.1\r\nHost: x\r\n\r\n".to_vec()),
         ("noise", noise.clone()),
-        ("noise behind the preface", [PREFACE, &noise].concat()),
+        ("noise after the preface", [PREFACE, &noise].concat()),
         ("a frame of 16 MiB", huge),
         ("data without a call", [PREFACE, &settings, &frame(0, 0, 1, b"data")].concat()),
         ("settings of odd length", [PREFACE, &frame(4, 0, 0, b"odd")].concat()),
@@ -57,10 +58,10 @@ fn what_is_no_http_2_is_hung_up_on() {
             let window = frame(8, 0, 0, &0x7fff_ffff_u32.to_be_bytes());
             [PREFACE, &settings, &window, &window].concat()
         }),
-        ("headers that do not unpack", [PREFACE, &settings, &frame(1, 5, 1, &[0xff; 64])].concat()),
+        ("headers that cannot be decompressed", [PREFACE, &settings, &frame(1, 5, 1, &[0xff; 64])].concat()),
     ] {
         let mut connection = UnixStream::connect(node.socket()).unwrap();
-        // It may have hung up before all was said.
+        // The daemon may hang up before everything is sent.
         connection.write_all(&bytes).ok();
         connection.shutdown(std::net::Shutdown::Write).ok();
         let heard = hears(connection);
@@ -70,15 +71,15 @@ fn what_is_no_http_2_is_hung_up_on() {
     daemon.end();
 }
 
-/// Headers that never end, and calls that are given up as soon as they are made.
+/// Sends endless headers, and calls that are reset as soon as they are opened.
 // Cases 51, 52.
 #[test]
-fn floods_of_frames_end_the_connection_and_take_little_memory() {
+fn frame_floods_on_the_socket_use_little_memory() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     let before = kib(&daemon, "VmHWM");
     let settings = frame(4, 0, 0, &[]);
-    // ":method: POST" by its number, and a header of 100 letters that is not to be remembered.
+    // The indexed header ":method: POST", and a never-indexed header with a 100-byte value.
     let header = [&[0x10, 1, b'x', 100][..], &[b'y'; 100]].concat();
     let start = frame(1, 0, 1, &[0x83]);
     let more = frame(9, 0, 1, &header.repeat(100));
@@ -100,7 +101,7 @@ fn floods_of_frames_end_the_connection_and_take_little_memory() {
         connection.set_write_timeout(Some(Duration::from_secs(2))).unwrap();
         connection.write_all(&[PREFACE, &settings, &first].concat()).unwrap();
         let said = (0..100_000).take_while(|count| connection.write_all(&next(*count)).is_ok());
-        println!("{what}: {} were taken", said.count());
+        println!("{what}: {} accepted", said.count());
     }
     let taken = kib(&daemon, "VmHWM") - before;
     assert!(taken < 64 << 10, "{taken} KiB");
@@ -110,7 +111,7 @@ fn floods_of_frames_end_the_connection_and_take_little_memory() {
 
 // Cases 22, 50, 52.
 #[test]
-fn silent_connections_lose_their_places_to_those_who_speak() {
+fn idle_connections_are_evicted_for_active_clients() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     let before = kib(&daemon, "VmRSS");
@@ -120,8 +121,9 @@ fn silent_connections_lose_their_places_to_those_who_speak() {
     for count in 0..storm.unwrap_or(TOO_MANY) {
         let connection = match connect_at_once(&node) {
             Ok(connection) => connection,
-            Err(_) if storm.is_some() => wait_for("a place", || connect_at_once(&node).ok()),
-            // Where the queue of the socket is full, or our own descriptors are, there are enough of them.
+            Err(_) if storm.is_some() => wait_for("a free connection slot", || connect_at_once(&node).ok()),
+            // There are enough connections once the backlog is full or the test runs out of
+            // descriptors.
             Err(_) => break,
         };
         match count % 3 {
@@ -139,10 +141,10 @@ fn silent_connections_lose_their_places_to_those_who_speak() {
         silent.push(connection);
     }
     println!("{} silent connections", silent.len());
-    let mut slow = slow.expect("there is one at least");
+    let mut slow = slow.expect("at least one connection was opened");
     let mut letters = PREFACE.iter();
-    // One that says a letter now and then gets no more time than the others.
-    wait_until("the first of them is closed", || {
+    // A connection that trickles single bytes gets no more time than the others.
+    wait_until("the first connection is closed", || {
         let gone = letters.next().is_some_and(|letter| slow.write_all(&[*letter]).is_err());
         std::thread::sleep(Duration::from_millis(400));
         gone
@@ -154,12 +156,13 @@ fn silent_connections_lose_their_places_to_those_who_speak() {
     daemon.end();
 }
 
-/// Says what HTTP/2 begins with, or a whole request, and then nothing; or says very much, and never all.
+/// The user sends the HTTP/2 preface or one complete request and then goes idle, or sends huge
+/// messages that never finish.
 // Cases 50, 52.
 #[test]
-fn a_user_who_may_call_takes_neither_memory_nor_the_places_of_others() {
+fn authorized_user_cannot_exhaust_memory_or_connection_slots() {
     if !is_root() {
-        return skipped("needs root, to be another user");
+        return skipped("needs root to act as another user");
     }
     let Some(node) = Node::for_test() else { return };
     want_descriptors(4_096);
@@ -174,7 +177,7 @@ fn a_user_who_may_call_takes_neither_memory_nor_the_places_of_others() {
         let silent = operator.does(|node| {
             let connect = |_| {
                 let mut connection = UnixStream::connect(node.socket()).unwrap();
-                // Whoever has the most loses the oldest, perhaps this one.
+                // The user with the most connections loses the oldest, which may be this one.
                 connection.write_all(greeting).ok();
                 connection
             };
@@ -195,13 +198,13 @@ fn a_user_who_may_call_takes_neither_memory_nor_the_places_of_others() {
         })
     });
     let taken = kib(&daemon, "VmHWM").saturating_sub(before);
-    println!("{poured:?} bytes were taken, and {taken} KiB");
+    println!("{poured:?} bytes accepted, memory grew by {taken} KiB");
     assert!(taken < 128 << 10, "{taken} KiB");
     goes_on(&node, &daemon, "after");
     daemon.end();
 }
 
-/// Without waiting for a place in the socket's queue.
+/// Connects without waiting for room in the socket's backlog.
 fn connect_at_once(node: &Node) -> std::io::Result<UnixStream> {
     use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;

@@ -1,4 +1,4 @@
-//! Requests of HTTP/1 that no Docker client makes.
+//! HTTP/1 requests that no Docker client makes.
 
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
@@ -8,11 +8,11 @@ use coffer_tests::{Node, wait_until};
 
 use super::{goes_on, kib};
 
-/// What comes back before the daemon hangs up, or is silent because it waits for more.
+/// Sends a request, and returns all that the daemon sends before it hangs up or the read times out.
 fn told(node: &Node, request: &[u8]) -> String {
     let mut connection = UnixStream::connect(node.socket()).unwrap();
     connection.set_read_timeout(Some(PATIENCE)).unwrap();
-    // It may have hung up before all was said.
+    // The daemon may hang up before everything is sent.
     connection.write_all(request).ok();
     connection.shutdown(std::net::Shutdown::Write).ok();
     let mut answer = Vec::new();
@@ -29,7 +29,7 @@ fn post(path: &str, headers: &str, body: &[u8]) -> Vec<u8> {
 }
 
 #[test]
-fn a_client_that_is_gone_leaves_its_place() {
+fn disconnected_client_frees_its_connection_slot() {
     if !crate::can_inspect_daemons() {
         return;
     }
@@ -37,25 +37,26 @@ fn a_client_that_is_gone_leaves_its_place() {
     let daemon = node.start_cluster();
     let open = || std::fs::read_dir(format!("/proc/{}/fd", daemon.pid())).unwrap().count();
     let before = open();
-    // Nothing is ever written of these: there are no such events. One byte more is never read.
+    // No event matches this filter, so the daemon never writes. It also never reads the extra
+    // trailing byte.
     let follow =
         b"GET /events?filters=%7B%22type%22%3A%5B%22image%22%5D%7D HTTP/1.1\r\nHost: x\r\n\r\n!";
     let mut connections = Vec::new();
     for _ in 0..20 {
         let mut connection = UnixStream::connect(node.socket()).unwrap();
         connection.write_all(follow).unwrap();
-        assert_eq!(connection.read(&mut [0; 12]).unwrap(), 12, "it is answered");
+        assert_eq!(connection.read(&mut [0; 12]).unwrap(), 12, "the daemon should respond");
         connections.push(connection);
     }
     assert!(open() >= before + 20);
     drop(connections);
-    wait_until("their places are free", || open() <= before + 2);
+    wait_until("the connections are released", || open() <= before + 2);
     daemon.end();
 }
 
 // Case 52.
 #[test]
-fn requests_of_http_1_are_refused_clearly_whatever_they_are() {
+fn malformed_http1_requests_get_clear_errors() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     let before = kib(&daemon, "VmHWM");
@@ -65,34 +66,34 @@ fn requests_of_http_1_are_refused_clearly_whatever_they_are() {
         Transfer-Encoding: chunked\r\n\r\n0\r\n\r\nGET /secrets HTTP/1.1\r\nHost: x\r\n\r\n";
     for (what, request, status) in [
         ("no such path", get("/v1.51/nothing"), "404"),
-        ("a climbing path", get("/v1.51/secrets/../nodes"), "404"),
-        ("a version from the future", get("/v1.999/secrets"), "400"),
-        ("a version of old", get("/v1.12/secrets"), "400"),
-        ("a path that is no text", get("/secrets/%ff%fe"), "400"),
-        ("filters that are none", get("/secrets?filters=%5B1"), "400"),
-        ("a method of its own", b"BREW /secrets HTTP/1.1\r\nHost: x\r\n\r\n".to_vec(), "404"),
-        ("headers without end", [&b"GET / HTTP/1.1\r\nX: "[..], &[b'a'; 200_000]].concat(), "431"),
-        ("no JSON", post(create, "", b"{\"Name\":"), "400"),
+        ("path traversal", get("/v1.51/secrets/../nodes"), "404"),
+        ("API version too new", get("/v1.999/secrets"), "400"),
+        ("API version too old", get("/v1.12/secrets"), "400"),
+        ("invalid UTF-8 in the path", get("/secrets/%ff%fe"), "400"),
+        ("invalid filters", get("/secrets?filters=%5B1"), "400"),
+        ("unknown method", b"BREW /secrets HTTP/1.1\r\nHost: x\r\n\r\n".to_vec(), "404"),
+        ("endless headers", [&b"GET / HTTP/1.1\r\nX: "[..], &[b'a'; 200_000]].concat(), "431"),
+        ("invalid JSON", post(create, "", b"{\"Name\":"), "400"),
         ("two values", post(create, "", b"{} {}"), "400"),
-        ("another type", post(create, "Content-Type: text/plain\r\n", b"{}"), "400"),
+        ("wrong content type", post(create, "Content-Type: text/plain\r\n", b"{}"), "400"),
         ("wrong types", post(create, "", br#"{"Name":{"x":1},"Labels":[]}"#), "400"),
         ("a list", post(create, "", b"[]"), "400"),
         ("deep nesting", post(create, "", &b"[".repeat(1 << 20)), "400"),
-        ("no text", post(create, "", b"{\"Name\":\"\xff\xfe\"}"), "400"),
-        ("a value that is no base64", post(create, "", br#"{"Name":"x","Data":"%%"}"#), "400"),
+        ("invalid UTF-8", post(create, "", b"{\"Name\":\"\xff\xfe\"}"), "400"),
+        ("invalid base64", post(create, "", br#"{"Name":"x","Data":"%%"}"#), "400"),
         (
             "a million values",
             post(create, "", &[&b"["[..], &b"0,".repeat(1 << 20)].concat()),
             "400",
         ),
         ("5 MiB", post(create, "", &vec![b' '; 5 << 20]), "413"),
-        ("an engine's business", get("/containers/json"), "501"),
+        ("a Docker Engine endpoint", get("/containers/json"), "501"),
     ] {
         let answer = told(&node, &request);
         let line = answer.lines().next().unwrap_or_default().to_owned();
         assert_eq!(line.split(' ').nth(1), Some(status), "{what}: {answer:.300}");
     }
-    // One length or the other: never a second request within the first.
+    // The daemon may honor either length header, but must never serve a smuggled request.
     let answer = told(&node, smuggled);
     assert!(answer.matches("HTTP/1.1").count() <= 2 && !answer.contains("200 OK"), "{answer}");
     let taken = kib(&daemon, "VmHWM") - before;

@@ -1,5 +1,6 @@
-//! Many watchers, many versions, many secrets: bounded time and memory. The sizes are small here; larger
-//! ones by `COFFER_TEST_WATCHERS`, `COFFER_TEST_VERSIONS` and `COFFER_TEST_SECRETS`.
+//! Checks that time and memory stay bounded with many watchers, versions and secrets. The default
+//! sizes are small; raise them with `COFFER_TEST_WATCHERS`, `COFFER_TEST_VERSIONS` and
+//! `COFFER_TEST_SECRETS`.
 
 use std::time::{Duration, Instant};
 
@@ -9,9 +10,9 @@ use coffer_tests::{Node, Wire};
 
 use super::{goes_on, kib};
 
-/// Calls that may be open on one connection (`STREAMS_PER_CONNECTION_MAX`).
+/// The limit on open calls per connection (`STREAMS_PER_CONNECTION_MAX`).
 const STREAMS_MAX: usize = 1_000;
-/// Memory for one watcher: its queue, its task, its place in the transport.
+/// The memory allowed per watcher, for its queue, task and transport state.
 const WATCHER_KIB_MAX: u64 = 64;
 
 fn size(name: &str, small: usize) -> usize {
@@ -20,7 +21,7 @@ fn size(name: &str, small: usize) -> usize {
 
 // Case 54.
 #[test]
-fn many_watchers_are_all_told_in_bounded_time_and_memory() {
+fn many_watchers_are_notified_in_bounded_time_and_memory() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     let count = size("COFFER_TEST_WATCHERS", 1_500);
@@ -31,14 +32,14 @@ fn many_watchers_are_all_told_in_bounded_time_and_memory() {
     let mut watchers: Vec<Stream<'_>> = places.take(count).map(watch).collect();
     let start = Instant::now();
     let id = node.secret("seen-by-all", b"value");
-    assert!(start.elapsed() < Duration::from_secs(10), "a write waits for no watcher");
+    assert!(start.elapsed() < Duration::from_secs(10), "a write should not wait for watchers");
     for watcher in &mut watchers {
-        // The manager may have said only now what machine it is.
-        let mut next = || watcher.message().unwrap().expect("it goes on");
+        // Skip other events. The manager may have only just published its node description.
+        let mut next = || watcher.message().unwrap().expect("the stream stays open");
         while !String::from_utf8_lossy(&next()).contains(&id) {}
     }
     let (taken, told) = (kib(&daemon, "VmRSS").saturating_sub(before), start.elapsed());
-    println!("{count} watchers: {taken} KiB, told in {told:?}");
+    println!("{count} watchers: {taken} KiB, notified in {told:?}");
     let allowed = WATCHER_KIB_MAX * u64::try_from(count).unwrap();
     assert!(taken < allowed, "{taken} KiB for {count} watchers");
     drop(watchers);
@@ -49,7 +50,7 @@ fn many_watchers_are_all_told_in_bounded_time_and_memory() {
 
 // Case 54.
 #[test]
-fn thousands_of_versions_leave_no_more_than_are_kept() {
+fn thousands_of_rotations_keep_versions_and_memory_bounded() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     node.secret("db", b"value");
@@ -72,20 +73,21 @@ fn thousands_of_versions_leave_no_more_than_are_kept() {
     let kept = node.coffer(&["secret", "versions", "-q", "db"]).said();
     let expected = usize::try_from(VERSIONS_KEPT_DEFAULT).unwrap();
     assert_eq!(kept.lines().count(), expected, "{kept}");
-    // The log's entries are kept in memory up to the next snapshot, their values with them; beyond that
-    // and what is kept there is nothing that grows.
+    // Log entries and their values stay in memory until the next snapshot. Apart from those and the
+    // retained versions, nothing may grow.
     assert!(grown < 64 << 10, "{grown} KiB");
     daemon.end();
 }
 
-/// Secrets of one request.
+/// The number of secrets per request.
 const BATCH: usize = 1_000;
-/// Memory for one secret of a few bytes: the object, its place in the maps, its event, the newest log.
+/// The memory allowed per tiny secret, for the object, its map entries, its event and the recent
+/// log.
 const SECRET_KIB_MAX: u64 = 2;
 
 // Case 54.
 #[test]
-fn each_of_very_many_secrets_takes_as_much_time_and_memory_as_each_of_few() {
+fn cost_per_secret_does_not_grow_with_their_number() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     let wire = Wire::of(&node);
@@ -111,7 +113,7 @@ fn each_of_very_many_secrets_takes_as_much_time_and_memory_as_each_of_few() {
         times[times.len() / 2]
     };
     println!("{secrets} secrets: {taken} KiB; batches: {:?}, then {:?}", usual(few), usual(many));
-    // Work that grows with all that is there would not fit.
+    // Work proportional to the total number of secrets would exceed this bound.
     assert!(usual(many) < usual(few) * 5 + Duration::from_millis(200));
     let allowed = (16 << 10) + SECRET_KIB_MAX * u64::try_from(secrets).unwrap();
     assert!(taken < allowed, "{taken} KiB");
@@ -123,11 +125,11 @@ fn each_of_very_many_secrets_takes_as_much_time_and_memory_as_each_of_few() {
         start.elapsed()
     };
     let took = usual(&[(); 9].map(|()| look()));
-    assert!(took < Duration::from_secs(1), "a page and a look: {took:?}");
+    assert!(took < Duration::from_secs(1), "one list page and one inspect took {took:?}");
     drop(wire);
     daemon.end();
     let daemon = node.start();
     let last = node.coffer(&["secret", "versions", "-q", &name(secrets - 1)]).said();
-    assert_eq!(last.lines().count(), 1, "all are there again: {last}");
+    assert_eq!(last.lines().count(), 1, "the secrets should survive a restart: {last}");
     daemon.end();
 }

@@ -1,4 +1,5 @@
-//! Messages: nested deeply, of very many fields, with text that is no UTF-8, too long, or not what they say.
+//! Tests messages that are deeply nested, have very many fields, contain invalid UTF-8, are too
+//! long, or are otherwise malformed.
 
 use coffer_core::access::{CALLS, Who};
 use coffer_core::limits::REQUEST_BYTES_MAX;
@@ -16,7 +17,7 @@ fn new_value(spec: &[u8]) -> Vec<u8> {
 
 // Case 52.
 #[test]
-fn text_that_is_no_utf_8_is_refused_wherever_it_stands() {
+fn invalid_utf8_is_rejected_in_every_field() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     let wire = Wire::of(&node);
@@ -53,10 +54,10 @@ fn text_that_is_no_utf_8_is_refused_wherever_it_stands() {
     daemon.end();
 }
 
-/// Groups inside groups, as many as fit one request, in a field that nobody knows.
+/// Nests as many groups as fit in one request, inside an unknown field.
 // Case 52.
 #[test]
-fn messages_that_nest_deeply_are_refused_by_every_call() {
+fn deeply_nested_messages_are_rejected_by_every_call() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     let wire = Wire::of(&node);
@@ -66,13 +67,13 @@ fn messages_that_nest_deeply_are_refused_by_every_call() {
         let message = [start.repeat(depth), end.repeat(depth)].concat();
         for (_, _, path, who) in CALLS {
             let code = wire.code(path, message.clone());
-            // The calls of nodes are not for whoever comes by the socket.
+            // Node-to-node calls are not available on the socket.
             let is_open = matches!(
                 who,
                 Who::Root(_) | Who::Admin(_) | Who::Socket | Who::Right(..) | Who::Known
             );
             let expected = match *path {
-                // Refused before anything of it is read: this node is in a cluster.
+                // Rejected before the message is read, because this node is already in a cluster.
                 "/coffer.v1.Backup/Restore" => Code::FailedPrecondition,
                 _ if is_open => Code::Internal,
                 _ => Code::PermissionDenied,
@@ -86,12 +87,12 @@ fn messages_that_nest_deeply_are_refused_by_every_call() {
 
 // Case 52.
 #[test]
-fn a_million_tiny_fields_take_a_bounded_amount_of_memory() {
+fn million_tiny_fields_use_bounded_memory() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     let wire = Wire::of(&node);
     let before = kib(&daemon, "VmHWM");
-    // Lists of a call, and of the message inside it.
+    // Repeated fields of the request itself, and of a nested message.
     for (path, number, is_inside) in [
         ("Secrets/Create", 1, false),
         ("Secrets/Rotate", 1, false),
@@ -101,7 +102,8 @@ fn a_million_tiny_fields_take_a_bounded_amount_of_memory() {
         ("Services/CreateService", 3, true),
         ("Services/CreateService", 5, true),
     ] {
-        // Refused before they are read; and as many as are read, then refused for what they are.
+        // The large message is rejected before decoding. The small one is decoded and then fails
+        // validation.
         for (bytes, expected) in
             [(REQUEST_BYTES_MAX - 16, Code::OutOfRange), (40 << 10, Code::InvalidArgument)]
         {
@@ -112,18 +114,18 @@ fn a_million_tiny_fields_take_a_bounded_amount_of_memory() {
         }
     }
     let unknown = number(99, 1).repeat(REQUEST_BYTES_MAX / 3 - 1);
-    // What nobody knows is passed over.
+    // Unknown fields are ignored.
     assert_eq!(wire.code("/coffer.v1.Secrets/List", unknown), Code::Ok);
     let taken = kib(&daemon, "VmHWM") - before;
     assert!(taken < 64 << 10, "{taken} KiB for messages of {REQUEST_BYTES_MAX} bytes");
-    println!("{taken} KiB at the most");
+    println!("peak memory growth: {taken} KiB");
     goes_on(&node, &daemon, "after");
     daemon.end();
 }
 
 // Case 52.
 #[test]
-fn a_message_past_the_limit_is_refused_before_it_is_taken() {
+fn oversized_message_is_rejected_without_buffering() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     let wire = Wire::of(&node);
@@ -131,7 +133,7 @@ fn a_message_past_the_limit_is_refused_before_it_is_taken() {
     for length in [REQUEST_BYTES_MAX + 1, 64 << 20] {
         for path in ["/coffer.v1.Secrets/Create", "/coffer.v1.Secrets/List"] {
             let code = wire.code(path, vec![0x78; length]);
-            // The daemon may hang up before it has heard all.
+            // The daemon may hang up before it has received the whole message.
             let is_refused = matches!(
                 code,
                 Code::OutOfRange

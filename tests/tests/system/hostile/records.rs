@@ -1,4 +1,4 @@
-//! Calls that are refused, or do not read, leave their record, too.
+//! Checks that rejected and undecodable calls are audited too.
 
 use std::process::Command;
 
@@ -7,7 +7,7 @@ use coffer_tests::{Node, Wire, wait_until};
 use serde_json::Value;
 use tonic::Code;
 
-/// Call and outcome of each record, oldest first, of those that are not about the audit itself.
+/// Returns each record's call and outcome, oldest first, excluding audit queries.
 fn records(node: &Node) -> Vec<(String, String)> {
     let said = node.coffer(&["audit", "tail", "-n", "1000", "--format", "json"]).said();
     let records = said.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
@@ -16,10 +16,11 @@ fn records(node: &Node) -> Vec<(String, String)> {
     pairs.filter(|(call, _)| !call.contains("Audit/")).collect()
 }
 
-/// The same, once the founding is told: records are written a moment after the answer.
+/// Returns the records once `swarm init` is among them. Records are written shortly after the
+/// response.
 fn told(node: &Node) -> Vec<(String, String)> {
     let mut all = Vec::new();
-    wait_until("the founding is recorded", || {
+    wait_until("swarm init is recorded", || {
         all = records(node);
         !all.is_empty()
     });
@@ -28,7 +29,7 @@ fn told(node: &Node) -> Vec<(String, String)> {
 
 // Case 58.
 #[test]
-fn calls_that_are_refused_or_do_not_read_are_recorded() {
+fn rejected_and_undecodable_calls_are_audited() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     let before = told(&node).len();
@@ -64,10 +65,10 @@ fn calls_that_are_refused_or_do_not_read_are_recorded() {
 
 // Case 8.
 #[test]
-fn whoever_is_not_let_in_by_the_socket_makes_no_call() {
+fn user_without_socket_access_leaves_no_audit_record() {
     let Some(node) = Node::for_test() else { return };
     if !coffer_tests::node::is_root() {
-        return coffer_tests::skipped("needs root, to be another user");
+        return coffer_tests::skipped("needs root to act as another user");
     }
     let daemon = node.start_cluster();
     let before = told(&node);

@@ -1,4 +1,5 @@
-//! Docker's API over TLS: who is let in, for how long, and by which name the audit has them.
+//! Tests the Docker API over TLS: which clients are accepted, for how long, and how the audit log
+//! names them.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -29,7 +30,7 @@ struct Pair {
     key: KeyPair,
 }
 
-/// A CA of the operator's own.
+/// An operator-provided CA.
 struct Ca {
     issuer: Issuer<'static, KeyPair>,
     root: rcgen::Certificate,
@@ -66,7 +67,7 @@ impl Ca {
     }
 }
 
-/// A manager's API, as clients of one CA reach it.
+/// A client for a manager's API that trusts one CA.
 struct Api<'a> {
     ip: IpAddr,
     ca: &'a Ca,
@@ -74,7 +75,7 @@ struct Api<'a> {
 }
 
 impl Api<'_> {
-    /// Connects and sends a request: `GET /events`, say.
+    /// Connects and sends a request, such as `GET /events`.
     async fn send(
         &self,
         own: &Pair,
@@ -103,7 +104,8 @@ impl Api<'_> {
         Ok(stream)
     }
 
-    /// What a client hears until its connection ends. Nothing if it is not let in.
+    /// Returns everything received until the connection closes, or an empty string if the client is
+    /// rejected.
     fn ask(&self, own: &Pair, request: &str, body: &str) -> String {
         let asking = async {
             let mut said = Vec::new();
@@ -117,7 +119,8 @@ impl Api<'_> {
         self.ask(own, "GET /_ping", "").contains("200 OK")
     }
 
-    /// A client that follows events and has heard that it may. Nothing if it is not let in.
+    /// Opens an event stream and waits for its status line. Returns `None` if the client is
+    /// rejected.
     fn follow(&self, own: &Pair) -> Option<TlsStream<TcpStream>> {
         let following = async {
             let mut stream = self.send(own, "GET /events", "").await?;
@@ -134,12 +137,12 @@ impl Api<'_> {
         let mut said = Vec::new();
         let ended =
             async { timeout(coffer_tests::wait::PATIENCE, stream.read_to_end(&mut said)).await };
-        // By an end or by an error: both are one.
-        assert!(self.runtime.block_on(ended).is_ok(), "the connection stays open");
+        // EOF and an error both count as closed.
+        assert!(self.runtime.block_on(ended).is_ok(), "the connection stayed open");
     }
 }
 
-/// A manager that serves the API with this pair.
+/// Issues a server certificate, and configures the node to serve the API with it.
 fn serving(node: Node, ca: &Ca, own: impl FnOnce(&mut CertificateParams, IpAddr)) -> (Node, Pair) {
     let ip: IpAddr = node.address().unwrap().rsplit_once(':').unwrap().0.parse().unwrap();
     let pair = ca.issue("manager", |params| own(params, ip));
@@ -158,20 +161,20 @@ fn serving(node: Node, ca: &Ca, own: impl FnOnce(&mut CertificateParams, IpAddr)
     (node.with_environment(environment), pair)
 }
 
-/// Puts another CA in place, as editors do it.
+/// Replaces the CA file by renaming over it, as editors do.
 fn replace_ca(node: &Node, ca: &Ca) {
     fs::write(node.scratch().path("draft"), ca.root.pem()).unwrap();
     fs::rename(node.scratch().path("draft"), node.scratch().path("ca.pem")).unwrap();
 }
 
 #[test]
-fn clients_are_let_in_by_the_files_that_are_there_now_and_by_no_servers_certificate() {
+fn tls_api_reloads_its_ca_and_rejects_server_certificates() {
     let Some([first, second]) = cluster::nodes() else { return };
     let (ca, runtime) = (Ca::new(), Runtime::new().unwrap());
     let own_ip = |params: &mut CertificateParams, ip| {
         params.subject_alt_names = vec![SanType::IpAddress(ip)];
     };
-    // Neither says what it is for, as many do not.
+    // Like many real certificates, these have no extended key usage.
     let (first, first_pair) = serving(first, &ca, own_ip);
     let (second, second_pair) = serving(second, &ca, own_ip);
     let nodes = [first, second];
@@ -185,17 +188,17 @@ fn clients_are_let_in_by_the_files_that_are_there_now_and_by_no_servers_certific
     let silent = ca.issue("silent", |_| {});
     assert!(api.lets_in(&laptop));
     assert!(!api.lets_in(&web) && !api.lets_in(&second_pair));
-    wait_until("it knows what the other manager serves with", || !api.lets_in(&first_pair));
+    wait_until("the other manager's server certificate is rejected", || !api.lets_in(&first_pair));
     assert!(api.lets_in(&silent));
     let status = follower.coffer(&["status"]).stdout;
     assert!(status.contains("silent (serial number 4A3F)"), "{status}");
     assert!(!status.contains("laptop"), "{status}");
 
     let create = || api.ask(&laptop, "POST /secrets/create", r#"{"Name":"remote","Data":"eA=="}"#);
-    assert!(create().contains("403 Forbidden"), "a new cluster gives the CA's clients nothing");
+    assert!(create().contains("403 Forbidden"), "a new cluster should grant the CA's clients no permissions");
     leader.coffer(&["access", "grant", "tls-ca", "developer", "*", "--yes"]).word();
 
-    // A change that goes on to the leader has its caller's name there, too.
+    // A change that is forwarded to the leader keeps its caller's name.
     let created = create();
     assert!(created.contains("201 Created"), "{created}");
     let format = "{{.Call}} {{.Client}} {{.ClientSerial}}";
@@ -204,7 +207,8 @@ fn clients_are_let_in_by_the_files_that_are_there_now_and_by_no_servers_certific
         assert!(calls.contains("/coffer.v1.Secrets/Create laptop 4A3F\n"), "{calls}");
     }
 
-    // One that ends while it is here. A slow machine needs more time to get there.
+    // Use a certificate that expires while connected. A slow machine needs a longer lifetime to
+    // connect at all.
     let short = [2, 8, 32, 64].into_iter().find_map(|secs| {
         let mut params = params("short", Duration::from_secs(secs));
         params.extended_key_usages = vec![ExtendedKeyUsagePurpose::ClientAuth];
@@ -212,15 +216,15 @@ fn clients_are_let_in_by_the_files_that_are_there_now_and_by_no_servers_certific
         let certificate = params.signed_by(&key, &ca.issuer).unwrap();
         api.follow(&Pair { certificate, key })
     });
-    api.wait_for_end(short.expect("it was let in"));
+    api.wait_for_end(short.expect("the short-lived certificate is accepted"));
 
-    let following = api.follow(&laptop).expect("it is let in");
+    let following = api.follow(&laptop).expect("the client is accepted");
     replace_ca(follower, &Ca::new());
     api.wait_for_end(following);
     assert!(!api.lets_in(&laptop));
     replace_ca(follower, &ca);
-    wait_until("it is let in again", || api.lets_in(&laptop));
-    let following = api.follow(&laptop).expect("it is let in");
+    wait_until("the client is accepted again", || api.lets_in(&laptop));
+    let following = api.follow(&laptop).expect("the client is accepted");
     fs::remove_file(follower.scratch().path("ca.pem")).unwrap();
     api.wait_for_end(following);
     assert!(!api.lets_in(&laptop));

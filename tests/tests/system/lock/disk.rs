@@ -1,4 +1,5 @@
-//! A locked manager's disk: no key on it in the clear, and no crash while it is being locked that loses it.
+//! Checks that a locked manager's disk holds no plaintext key, and that a crash during locking
+//! loses no data.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -14,7 +15,7 @@ use coffer_tests::{KeyFiles, Node, wait_until};
 
 use super::{disk_key_file, is_locked, key_in, lock, lock_version, parsed, unlock};
 
-/// All files below a directory.
+/// Reads all files under a directory.
 fn files(path: &Path) -> Vec<(String, Vec<u8>)> {
     let mut found = Vec::new();
     for entry in fs::read_dir(path).unwrap() {
@@ -35,14 +36,14 @@ fn assert_nowhere(node: &Node, what: &str, needle: &[u8]) {
     }
 }
 
-/// A key of its own from one generation's bytes.
+/// Builds a standalone disk key from one generation's bytes.
 fn alone(bytes: &[u8; 32]) -> DiskKey {
     DiskKey::filled(|key| key.copy_from_slice(bytes)).unwrap()
 }
 
 // Case 35.
 #[test]
-fn a_locked_disk_holds_no_key_in_the_clear() {
+fn locked_disk_holds_no_plaintext_key() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     node.secret("s", b"value");
@@ -52,7 +53,7 @@ fn a_locked_disk_holds_no_key_in_the_clear() {
     daemon.kill();
     let file = disk_key_file(&node);
     let Ok(disk_key) = DiskKey::parse_locked(&file, &parsed(&key)) else {
-        panic!("it opens with the key that was shown");
+        panic!("the printed key does not unlock the disk");
     };
     assert_ne!(disk_key.expose(), before.disk_key.expose(), "the disk key is new");
     assert_nowhere(&node, "the old disk key", before.disk_key.expose());
@@ -63,13 +64,13 @@ fn a_locked_disk_holds_no_key_in_the_clear() {
     let cluster = node.state_dir().join("cluster");
     let read = |name| fs::read(cluster.join(name)).unwrap();
     assert_ne!(read("identity"), identity, "the node's key is new");
-    let own = Membership::parse(disk_key.expose(), &read("node")).expect("under the new key");
+    let own = Membership::parse(disk_key.expose(), &read("node")).expect("the node file is sealed under the new key");
     let ring = Keyring::parse(disk_key.expose(), &own.context(), &read("keyring"));
-    assert!(ring.is_ok(), "under the new key");
-    // The whole log is under the new key, and nothing of it is left under the old one.
+    assert!(ring.is_ok(), "the keyring should be sealed under the new key");
+    // The whole log is re-encrypted, and nothing remains under the old key.
     let folder = RealFolder::open(&cluster.join("log")).unwrap();
     let log_key = |bytes| LogKey { context: own.context(), disk_key: Arc::new(alone(bytes)) };
-    verify(&folder, &log_key(disk_key.expose()), &|| true).expect("it opens");
+    verify(&folder, &log_key(disk_key.expose()), &|| true).expect("the log opens with the new key");
     assert!(verify(&folder, &log_key(before.disk_key.expose()), &|| true).is_err());
     let spares = fs::read_dir(cluster.join("log")).unwrap().map(|entry| entry.unwrap());
     let spares = spares.filter(|one| one.file_name().to_string_lossy().starts_with("spare"));
@@ -82,16 +83,17 @@ fn a_locked_disk_holds_no_key_in_the_clear() {
     daemon.end();
 }
 
-/// Wherever it is killed: either it is not locked, or whoever locked it has seen the key.
+/// No matter when the daemon is killed, either the disk is unlocked or the operator has seen the
+/// key.
 // Case 35.
 #[test]
-fn a_crash_while_the_disk_is_being_locked_loses_nothing() {
+fn crash_while_locking_the_disk_loses_nothing() {
     let Some(node) = Node::for_test() else { return };
     let mut daemon = node.start_cluster();
     node.secret("s", b"value");
     let (mut was_locked, mut key) = (0, None);
     let delays = [0, 5, 10, 15, 20, 25, 30, 40, 50, 60, 80, 100, 130, 160, 200];
-    // Until one came after the lock, however slow the machine is.
+    // Keep doubling the delay until a kill lands after the lock, even on a slow machine.
     let later = std::iter::successors(Some(400), |delay| Some(delay * 2)).take(7);
     for delay in delays.into_iter().chain(later) {
         if delay > 200 && was_locked > 0 {
@@ -100,7 +102,7 @@ fn a_crash_while_the_disk_is_being_locked_loses_nothing() {
         let mut command = node.coffer_command(&["swarm", "update", "--autolock=true"]);
         let shown = thread::scope(|scope| {
             let run = scope.spawn(|| coffer_tests::Run::of(&mut command, b""));
-            // Not a wait for something: a point in time, whatever goes on there.
+            // This sleep chooses the time of the kill. It does not wait for a condition.
             thread::sleep(Duration::from_millis(delay));
             daemon.kill();
             run.join().unwrap().stdout
@@ -117,7 +119,7 @@ fn a_crash_while_the_disk_is_being_locked_loses_nothing() {
         if let Some(shown) = &key {
             // This also activates the key if the crash came between printing and activating it.
             assert_eq!(node.coffer(&["swarm", "unlock-key", "-q"]).stdout.trim(), shown);
-            wait_until("what was begun is brought to its end", || lock_version(&node).is_some());
+            wait_until("the interrupted locking finishes", || lock_version(&node).is_some());
             let off = node.coffer(&["swarm", "update", "--autolock=false"]);
             assert_eq!(off.said(), "Swarm updated.\n");
             assert_eq!(lock_version(&node), None);
@@ -130,6 +132,6 @@ fn a_crash_while_the_disk_is_being_locked_loses_nothing() {
             }
         }
     }
-    assert!(was_locked > 0, "some crashes came after the lock");
+    assert!(was_locked > 0, "at least one crash should come after the lock");
     daemon.end();
 }

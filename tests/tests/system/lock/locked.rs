@@ -1,4 +1,4 @@
-//! A locked manager: what it answers, and with what it opens.
+//! Tests which calls a locked manager serves, and which keys unlock it.
 
 use std::thread;
 
@@ -7,12 +7,12 @@ use coffer_tests::{Node, Operator, skipped, wait_until};
 
 use super::{LOCKED, docker, docker_update, is_locked, key_in, lock, try_unlock, unlock};
 
-/// Other well-formed keys.
+/// A well-formed but wrong key.
 const OTHER: &str = "SWMKEY-1-AAECAwQFBgcICQoLDA0ODxAREhMUFRYXGBkaGxwdHh8";
 
 // Case 35.
 #[test]
-fn a_restarted_manager_serves_nothing_but_its_unlocking() {
+fn restarted_manager_serves_nothing_until_unlocked() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     node.secret("kept-before", b"value");
@@ -56,18 +56,18 @@ fn a_restarted_manager_serves_nothing_but_its_unlocking() {
     if is_root() {
         let operator = Operator::of(&node);
         let tries = || operator.coffer_reading(&["swarm", "unlock"], OTHER.as_bytes()).stderr;
-        wait_until("of several keys of another user at one time not all are looked at", || {
+        wait_until("concurrent attempts by a non-root user are throttled", || {
             let all = thread::scope(|scope| {
                 let trying = [(); 3].map(|()| scope.spawn(tries));
-                trying.map(|one| one.join().expect("it does not panic")).concat()
+                trying.map(|one| one.join().expect("the thread does not panic")).concat()
             });
             assert!(all.contains(wrong), "{all}");
             all.contains("was tried a moment ago")
         });
     } else {
-        skipped("the pause of others needs root, to be another user");
+        skipped("needs root to test throttling as another user");
     }
-    // Root waits for nobody.
+    // Root is never throttled.
     assert_eq!(node.coffer_reading(&["swarm", "unlock"], key.as_bytes()).said(), "");
     let names = node.coffer(&["secret", "ls", "--format", "{{.Name}}"]).said();
     assert_eq!(names, "kept-after\nkept-before\n");
@@ -76,16 +76,16 @@ fn a_restarted_manager_serves_nothing_but_its_unlocking() {
     let tried = audit.lines().filter(|line| line.contains("Swarm/Unlock") && !line.contains("Key"));
     // Three wrong keys, the right one, and at least one try as another user.
     let least = 4 + usize::from(is_root());
-    assert!(tried.count() >= least, "those from before it was open are there, too: {audit}");
+    assert!(tried.count() >= least, "attempts made while locked should be audited too: {audit}");
     assert!(!daemon.log().contains("SWMKEY"), "no key in the log");
     daemon.end();
 }
 
 #[test]
-fn the_right_key_is_taken_right_after_a_wrong_one() {
+fn correct_key_is_accepted_right_after_a_wrong_one() {
     let Some(node) = Node::for_test() else { return };
     if !is_root() {
-        return skipped("needs root, to be another user: who runs the daemon never waits");
+        return skipped("needs root to act as another user: the daemon's own user is never throttled");
     }
     let daemon = node.start_cluster();
     let key = lock(&node);
@@ -119,7 +119,7 @@ fn a_locked_manager_can_leave_by_force() {
 }
 
 #[test]
-fn a_cluster_that_is_founded_locked_opens_after_a_crash() {
+fn cluster_created_with_autolock_unlocks_after_a_crash() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start();
     let key = key_in(&node.coffer(&["swarm", "init", "--autolock"]).said());
@@ -134,7 +134,7 @@ fn a_cluster_that_is_founded_locked_opens_after_a_crash() {
 
 // Case 34.
 #[test]
-fn a_rotated_key_opens_and_the_old_one_does_not() {
+fn rotated_unlock_key_replaces_the_old_one() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     node.coffer(&["swarm", "unlock-key"]).refused("no unlock key is set");
@@ -153,19 +153,19 @@ fn a_rotated_key_opens_and_the_old_one_does_not() {
     assert_eq!(node.coffer(&["swarm", "update", "--autolock=false"]).said(), "Swarm updated.\n");
     daemon.kill();
     let daemon = node.start();
-    assert!(!is_locked(&node), "off is off");
+    assert!(!is_locked(&node), "the node should not be locked with autolock off");
     let newest = lock(&node);
     assert!(newest != new && newest != old);
     daemon.end();
 }
 
 #[test]
-fn an_update_that_is_refused_changes_nothing() {
+fn rejected_swarm_update_changes_nothing() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     let key = lock(&node);
     let unlock_key = || node.coffer(&["swarm", "unlock-key", "-q"]).word();
-    // Once autolock was off by then.
+    // Regression: this rejected update used to turn autolock off.
     let update = docker_update(&node, "&rotateManagerUnlockKey=true");
     let off = r#"{"EncryptionConfig":{"AutoLockManagers":false}}"#;
     let refused = docker(&node, &update, off);
@@ -174,7 +174,7 @@ fn an_update_that_is_refused_changes_nothing() {
         "{refused}"
     );
     assert_eq!(unlock_key(), key);
-    // The external CA was changed by then.
+    // Regression: these rejected updates used to change the external CA.
     let external = "protocol=cfssl,url=https://192.0.2.1/sign";
     for other in
         [&["--backup-every", "6h", "--backup-dir", "not/absolute"][..], &["--backup-keep", "1"]]
@@ -186,7 +186,7 @@ fn an_update_that_is_refused_changes_nothing() {
         assert!(!docker(&node, "GET /swarm", "").contains("192.0.2.1"));
         assert_eq!(unlock_key(), key);
     }
-    // Some clients send what is to change, and nothing else.
+    // Some clients send only the fields that they want to change.
     let rotated = docker(&node, &update, "{}");
     assert!(rotated.contains(" 200 "), "{rotated}");
     assert!(!docker(&node, "GET /swarm/unlockkey", "").contains(&key));

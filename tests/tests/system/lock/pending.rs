@@ -25,7 +25,7 @@ fn settled_version(node: &Node) -> Option<u32> {
 }
 
 #[test]
-fn an_unlock_key_that_was_not_printed_locks_no_disk() {
+fn unprinted_unlock_key_locks_no_disk() {
     let Some(nodes) = cluster::nodes::<2>() else { return };
     let _daemons = cluster::form(&nodes);
     let [one, two] = &nodes;

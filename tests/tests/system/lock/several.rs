@@ -12,7 +12,7 @@ use coffer_tests::{Daemon, Node, Run, cluster, wait_until};
 
 use super::{disk_key_file, is_locked, key_in, lock, lock_version, parsed, unlock};
 
-/// `cofferd` at an address that it keeps over a restart: others know it by that.
+/// Builds a `cofferd` command with a fixed address, so that its peers can find it after a restart.
 fn cofferd_at(node: &Node, addr: &str) -> Command {
     let usual = node.cofferd();
     let mut command = Command::new(usual.get_program());
@@ -29,10 +29,10 @@ fn cofferd_at(node: &Node, addr: &str) -> Command {
 
 fn free_address() -> String {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a port is free");
-    listener.local_addr().expect("it listens").to_string()
+    listener.local_addr().expect("the listener has an address").to_string()
 }
 
-/// Has a node join as a manager.
+/// Joins a node as a manager.
 #[track_caller]
 fn join<'a>(first: &Node, node: &'a Node) -> Daemon<'a> {
     join_at(first, node, "127.0.0.1:0")
@@ -42,7 +42,7 @@ fn join<'a>(first: &Node, node: &'a Node) -> Daemon<'a> {
 fn join_at<'a>(first: &Node, node: &'a Node, addr: &str) -> Daemon<'a> {
     let daemon = Daemon::start(node, cofferd_at(node, addr));
     let said = first.coffer(&["swarm", "join-token", "manager"]).said();
-    let command = said.lines().find(|line| line.contains("--token")).expect("it is shown");
+    let command = said.lines().find(|line| line.contains("--token")).expect("the join command is printed");
     let mut words = command.split_whitespace().skip(4);
     let (token, addr) = (words.next().unwrap(), words.next().unwrap());
     node.coffer(&["swarm", "join", "--token", token, addr]).said();
@@ -56,18 +56,18 @@ fn nodes(count: usize) -> Option<Vec<Node>> {
 #[test]
 fn autolock_and_a_new_key_reach_every_manager() {
     let Some(nodes) = nodes(4) else { return };
-    let [one, two, three, late] = nodes.as_slice() else { unreachable!("four were made") };
+    let [one, two, three, late] = nodes.as_slice() else { unreachable!("there are four nodes") };
     let first = one.start_cluster();
     let second = join(one, two);
     let address = free_address();
     let third = join_at(one, three, &address);
     one.secret("s", b"value");
     let key = lock(two);
-    assert_eq!([one, two, three].map(lock_version), [Some(1); 3], "the command waits for all");
+    assert_eq!([one, two, three].map(lock_version), [Some(1); 3], "the command should wait for all managers");
     let fourth = join(one, late);
-    assert_eq!(lock_version(late), Some(1), "its keys were never on its disk in the clear");
+    assert_eq!(lock_version(late), Some(1), "a new manager should never store its keys in plaintext");
     DiskKey::parse_locked(&disk_key_file(late), &parsed(&key)).map(drop).expect("the same key");
-    // One is away while the key is rotated.
+    // One manager is offline during the rotation.
     third.kill();
     let rotated = one.coffer(&["swarm", "unlock-key", "--rotate"]);
     let newer = key_in(&rotated.stdout);
@@ -81,8 +81,8 @@ fn autolock_and_a_new_key_reach_every_manager() {
         one.coffer(&["status"]).stdout.contains("may be locked")
     });
     unlock(three, &key);
-    wait_until("who was away follows", || lock_version(three) == Some(2));
-    wait_until("it is told so", || third.log().contains("the unlock key was rotated"));
+    wait_until("the returning manager switches to the new key", || lock_version(three) == Some(2));
+    wait_until("the manager logs the rotation", || third.log().contains("the unlock key was rotated"));
     DiskKey::parse_locked(&disk_key_file(three), &parsed(&newer)).map(drop).expect("the new key");
     for daemon in [fourth, third, second, first] {
         daemon.kill();
@@ -90,11 +90,11 @@ fn autolock_and_a_new_key_reach_every_manager() {
 }
 
 #[test]
-fn the_unlock_key_is_shown_while_the_other_of_two_managers_is_locked() {
+fn unlock_key_is_shown_without_quorum() {
     let Some([one, two]) = cluster::nodes::<2>() else { return };
     let (_first, address) = (one.start_cluster(), free_address());
     let second = join_at(&one, &two, &address);
-    wait_until("both vote", || cluster::voters(&one) == 2);
+    wait_until("both managers are voters", || cluster::voters(&one) == 2);
     let key = lock(&two);
     let show = ["swarm", "unlock-key", "-q"];
     assert_eq!(one.coffer(&show).word(), key);
@@ -104,27 +104,28 @@ fn the_unlock_key_is_shown_while_the_other_of_two_managers_is_locked() {
     wait_until("the majority is gone", || one.coffer(&["status"]).stdout.contains("no leader"));
     let run = one.coffer(&show);
     assert_eq!((run.code, run.stdout.trim_end()), (Some(0), key.as_str()), "{run:?}");
-    assert!(run.stderr.contains("It may be old") && !run.stderr.contains(&key), "{run:?}");
+    assert!(run.stderr.contains("It may be stale") && !run.stderr.contains(&key), "{run:?}");
     unlock(&two, &key);
     wait_until("the majority is back", || one.coffer(&show).stderr.is_empty());
 }
 
-/// A manager whose disk is locked for the first time takes another key for its connections.
+/// A manager rotates its TLS key when its disk is first locked.
 #[test]
-fn a_node_joins_while_the_manager_there_takes_another_key() {
+fn join_survives_the_managers_tls_key_rotation() {
     let Some([one, two]) = cluster::nodes::<2>() else { return };
     let _daemons = [one.start_cluster(), two.start()];
-    let address = one.address().expect("it has one").to_owned();
+    let address = one.address().expect("the node has an address").to_owned();
     let mut update = one.coffer_command(&["swarm", "update", "--autolock=true"]);
     let followed = one.state_dir().join("cluster").join(rollovers::NAME);
     let count = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&count);
     let door = door(move |number| {
         counted.fetch_add(1, Ordering::SeqCst);
-        // By the first connection it asks for a certificate, by the second for the manager's key as it is now.
+        // The node uses its first connection to request a certificate, and its second to fetch the
+        // manager's current key.
         if number == 2 {
             assert!(Run::of(&mut update, b"").code == Some(0), "autolock is on");
-            wait_until("the manager has another key", || followed.exists());
+            wait_until("the manager has a new key", || followed.exists());
         }
         address.clone()
     });
@@ -137,11 +138,11 @@ fn a_node_joins_while_the_manager_there_takes_another_key() {
 #[test]
 fn a_manager_is_unlocked_without_waiting_for_the_others() {
     let Some(nodes) = nodes(3) else { return };
-    let [one, two, three] = nodes.as_slice() else { unreachable!("three were made") };
+    let [one, two, three] = nodes.as_slice() else { unreachable!("there are three nodes") };
     let daemons = [one.start_cluster(), join(one, two), join(one, three)];
     one.secret("s", b"value");
     let key = lock(one);
-    wait_until("all managers have followed", || {
+    wait_until("all managers have locked their disks", || {
         [one, two, three].iter().all(|node| lock_version(node).is_some())
     });
     for daemon in daemons {
@@ -149,23 +150,23 @@ fn a_manager_is_unlocked_without_waiting_for_the_others() {
     }
     let alone = one.start();
     unlock(one, &key);
-    assert!(!is_locked(one), "it is open, and answers for itself");
-    wait_until("it says that there is no majority", || one.coffer(&["status"]).code == Some(2));
+    assert!(!is_locked(one), "the manager should unlock without its peers");
+    wait_until("status reports the missing majority", || one.coffer(&["status"]).code == Some(2));
     let left = one.coffer(&["swarm", "leave", "--force"]);
     assert_eq!((left.code, left.stdout.as_str()), (Some(0), "Node left the swarm.\n"));
     assert!(left.stderr.starts_with("No other manager was notified."), "{left:?}");
     alone.kill();
 }
 
-/// The others are lost for good, and this one's disk is locked.
+/// The other managers are permanently lost, and the survivor's disk is locked.
 #[test]
-fn a_locked_manager_is_forced_into_a_new_cluster_by_its_unlock_key() {
+fn locked_manager_forces_new_cluster_with_its_unlock_key() {
     let Some(nodes) = nodes(2) else { return };
-    let [one, two] = nodes.as_slice() else { unreachable!("two were made") };
+    let [one, two] = nodes.as_slice() else { unreachable!("there are two nodes") };
     let daemons = [one.start_cluster(), join(one, two)];
     one.secret("s", b"value");
     let key = lock(one);
-    wait_until("both have followed", || [one, two].iter().all(|node| lock_version(node).is_some()));
+    wait_until("both managers have locked their disks", || [one, two].iter().all(|node| lock_version(node).is_some()));
     for daemon in daemons {
         daemon.kill();
     }
@@ -182,7 +183,7 @@ fn a_locked_manager_is_forced_into_a_new_cluster_by_its_unlock_key() {
     one.secret("new", b"value");
     alone.kill();
     let again = one.start();
-    assert!(is_locked(one), "the new cluster's disk is under the same key");
+    assert!(is_locked(one), "the new cluster should be locked with the same key");
     unlock(one, &key);
     assert_eq!(one.coffer(&["secret", "ls", "--format", "{{.Name}}"]).said(), "new\ns\n");
     again.end();

@@ -1,5 +1,5 @@
-//! `docs/alerts.yml` against the pages that a daemon serves: as much of Prometheus' language as stands there. How long a state
-//! has to last before somebody is paged (`for:`) is not waited for.
+//! Evaluates `docs/alerts.yml` against a daemon's metrics, with just enough PromQL for those rules.
+//! The `for:` durations are ignored.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -13,47 +13,47 @@ type Comparison = fn(f64, f64) -> bool;
 const COMPARISONS: [(&str, Comparison); 3] =
     [("==", |a, b| a == b), ("<", |a, b| a < b), (">", |a, b| a > b)];
 
-/// What an expression gives: a number, or one for each set of labels.
+/// The result of an expression: a scalar, or one sample per label set.
 #[derive(Clone, Debug)]
 enum Value {
     Number(f64),
     Samples(BTreeMap<Labels, f64>),
 }
 
-/// What one daemon served, oldest first, each with its time in seconds. A page that it did not serve is none.
+/// One daemon's scrapes, oldest first, each with its time in seconds. A failed scrape is `None`.
 #[derive(Default)]
 pub(crate) struct Pages(Vec<(f64, Option<String>)>);
 
-/// An alert of the document.
+/// An alerting rule.
 pub(crate) struct Alert {
     name: String,
     expression: String,
 }
 
-/// All that stand there.
+/// Returns all alerts in `docs/alerts.yml`.
 pub(crate) fn all() -> Vec<Alert> {
     let path = binaries::source_tree().join("docs/alerts.yml");
-    let text = fs::read_to_string(path).expect("it is there");
+    let text = fs::read_to_string(path).expect("docs/alerts.yml exists");
     let blocks = text.split("- alert: ").skip(1).map(|block| {
         let expression = block.lines().find_map(|line| line.trim().strip_prefix("expr: "));
-        let expression = expression.expect("each has one").to_owned();
+        let expression = expression.expect("every alert has an expression").to_owned();
         Alert { name: block.lines().next().unwrap_or_default().to_owned(), expression }
     });
     blocks.collect()
 }
 
 impl Pages {
-    /// One more.
+    /// Adds a scrape.
     pub(crate) fn add(&mut self, at_secs: f64, page: Option<String>) {
         self.0.push((at_secs, page));
     }
 
-    /// The names of the alerts that these pages give.
+    /// Returns the names of the alerts that are firing.
     #[track_caller]
     pub(crate) fn firing(&self) -> Vec<String> {
         let fires = |alert: &Alert| match self.value(&alert.expression) {
             Value::Samples(samples) => !samples.is_empty(),
-            Value::Number(number) => panic!("{}: {number} is no condition", alert.name),
+            Value::Number(number) => panic!("{}: {number} is not a condition", alert.name),
         };
         all().into_iter().filter(fires).map(|alert| alert.name).collect()
     }
@@ -62,11 +62,11 @@ impl Pages {
     fn value(&self, expression: &str) -> Value {
         let mut reader = Reader { pages: self, words: words(expression) };
         let value = reader.both();
-        assert!(reader.words.is_empty(), "{expression}: not read: {:?}", reader.words);
+        assert!(reader.words.is_empty(), "{expression}: unparsed tokens: {:?}", reader.words);
         value
     }
 
-    /// The samples of a name in one page.
+    /// Returns a metric's samples in one scrape.
     fn samples(&self, at: usize, name: &str, wanted: &Labels) -> BTreeMap<Labels, f64> {
         let (_, page) = &self.0[at];
         if name == "up" {
@@ -92,19 +92,20 @@ impl Pages {
     }
 }
 
-/// `a="b",c="d"`.
+/// Parses labels of the form `a="b",c="d"`.
 fn labels(text: &str) -> Labels {
     let pairs = text.split("\",").filter_map(|pair| pair.split_once("=\""));
     pairs.map(|(key, value)| (key.to_owned(), value.trim_end_matches('"').to_owned())).collect()
 }
 
-/// Names, numbers, and what stands between braces or brackets as one word each.
+/// Splits an expression into tokens, in reverse order. Text in braces or brackets is a single
+/// token.
 fn words(text: &str) -> Vec<String> {
     let mut words: Vec<String> = Vec::new();
     let mut rest = text.trim();
     while let Some(first) = rest.chars().next() {
         let length = match first {
-            '{' | '[' => rest.find(['}', ']']).expect("it ends") + 1,
+            '{' | '[' => rest.find(['}', ']']).expect("the bracket is closed") + 1,
             '=' => 2,
             one if one.is_ascii_alphanumeric() => {
                 let is_over = |c: char| !c.is_ascii_alphanumeric() && c != '_' && c != '.';
@@ -119,7 +120,7 @@ fn words(text: &str) -> Vec<String> {
     words
 }
 
-/// Reads an expression from its end: the next word is the last one.
+/// An expression evaluator. The tokens are reversed, so the next one is last.
 struct Reader<'a> {
     pages: &'a Pages,
     words: Vec<String>,
@@ -137,8 +138,8 @@ impl Reader<'_> {
     fn both(&mut self) -> Value {
         let mut left = self.comparison();
         while self.takes("and") {
-            let Value::Samples(right) = self.comparison() else { panic!("and needs samples") };
-            let Value::Samples(samples) = &mut left else { panic!("and needs samples") };
+            let Value::Samples(right) = self.comparison() else { panic!("`and` needs samples") };
+            let Value::Samples(samples) = &mut left else { panic!("`and` needs samples") };
             samples.retain(|labels, _| right.contains_key(labels));
         }
         left
@@ -149,7 +150,7 @@ impl Reader<'_> {
         for (word, holds) in COMPARISONS {
             if self.takes(word) {
                 let right = self.sum();
-                // What holds keeps its value.
+                // Samples that satisfy the comparison keep their value.
                 return paired(left, right, |a, b| holds(a, b).then_some(a));
             }
         }
@@ -178,7 +179,7 @@ impl Reader<'_> {
     }
 
     fn one(&mut self) -> Value {
-        let word = self.words.pop().expect("something follows");
+        let word = self.words.pop().expect("an operand follows");
         if let Ok(number) = word.parse() {
             return Value::Number(number);
         }
@@ -192,7 +193,8 @@ impl Reader<'_> {
                 assert!(self.takes("(") && self.takes(")"));
                 Value::Number(self.pages.now())
             }
-            // One instance is looked at, so only what is summed away by the bucket's other labels would count.
+            // Treat `sum` as a no-op. With a single instance, it would only merge a bucket's other
+            // labels.
             "sum" => {
                 assert!(self.takes("by") && self.takes("("));
                 while !self.takes(")") {
@@ -209,7 +211,7 @@ impl Reader<'_> {
             "changes" | "increase" | "rate" => self.over_time(&word),
             "histogram_quantile" => {
                 assert!(self.takes("("));
-                let Value::Number(part) = self.sum() else { panic!("a part of all") };
+                let Value::Number(part) = self.sum() else { panic!("expected a quantile") };
                 assert!(self.takes(","));
                 let Value::Samples(buckets) = self.sum() else { panic!("buckets") };
                 assert!(self.takes(")"));
@@ -225,14 +227,14 @@ impl Reader<'_> {
     fn wanted(&mut self) -> Labels {
         match self.words.last() {
             Some(word) if word.starts_with('{') => {
-                let word = self.words.pop().expect("it is there");
+                let word = self.words.pop().expect("the token was just peeked");
                 labels(word.trim_matches(['{', '}']))
             }
             _ => Labels::new(),
         }
     }
 
-    /// All pages count as within the range.
+    /// Evaluates a range function. All scrapes count as within the range.
     fn over_time(&mut self, function: &str) -> Value {
         assert!(self.takes("("));
         let name = self.words.pop().expect("a name");
@@ -258,7 +260,8 @@ impl Reader<'_> {
     }
 }
 
-/// Numbers with each other, with each sample, and samples with those of the same labels.
+/// Applies a binary operator to two scalars, to a scalar and each sample, or to samples with
+/// matching labels.
 fn paired(left: Value, right: Value, with: impl Fn(f64, f64) -> Option<f64>) -> Value {
     let samples = match (left, right) {
         (Value::Number(a), Value::Number(b)) => {
@@ -278,7 +281,7 @@ fn paired(left: Value, right: Value, with: impl Fn(f64, f64) -> Option<f64>) -> 
     Value::Samples(samples)
 }
 
-/// The upper bound of the bucket that so many of all are in or below.
+/// Returns the upper bound of the bucket that contains the given quantile.
 fn quantile(part: f64, buckets: &BTreeMap<Labels, f64>) -> Value {
     let bound = |labels: &Labels| match labels["le"].as_str() {
         "+Inf" => f64::INFINITY,
@@ -300,7 +303,7 @@ fn pages(all: &[&str]) -> Pages {
 }
 
 #[test]
-fn each_form_that_the_alerts_have_is_understood() {
+fn evaluator_supports_all_syntax_used_by_alerts() {
     let two = pages(&["a 1\nb{x=\"1\"} 5\n", "a 3\nb{x=\"1\"} -7\nb{x=\"2\"} 2\nc 4\n"]);
     for (expression, fires) in [
         ("a == 3", true),

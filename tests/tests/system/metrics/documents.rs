@@ -1,4 +1,4 @@
-//! `docs/how-to/monitoring.md`, the dashboard and the alerts name what is served, all of it, and nothing else.
+//! Checks that `docs/how-to/monitoring.md`, the dashboard and the alerts match the served metrics.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -13,7 +13,7 @@ fn read(name: &str) -> String {
     fs::read_to_string(binaries::source_tree().join("docs").join(name)).unwrap()
 }
 
-/// Words of a text that are names of metrics; of a histogram, the name of its family.
+/// Returns the metric names in a text. A histogram's series are reduced to the family name.
 fn names_in(text: &str) -> BTreeSet<String> {
     let words = text.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
     let named = words.filter(|word| word.starts_with("coffer_") || word.starts_with("process_"));
@@ -24,13 +24,13 @@ fn names_in(text: &str) -> BTreeSet<String> {
     named.map(family).collect()
 }
 
-/// Names of the families that a daemon serves.
+/// Returns the names of the metric families that a daemon serves.
 fn served(page: &str) -> BTreeSet<String> {
     let types = page.lines().filter_map(|line| line.strip_prefix("# TYPE "));
     types.map(|line| line.split(' ').next().unwrap().to_owned()).collect()
 }
 
-/// Every text in a document that is a query of Prometheus.
+/// Collects every Prometheus query in a JSON document.
 fn queries(value: &Value, found: &mut Vec<String>) {
     match value {
         Value::Array(all) => all.iter().for_each(|one| queries(one, found)),
@@ -46,7 +46,7 @@ fn queries(value: &Value, found: &mut Vec<String>) {
 }
 
 #[test]
-fn what_is_written_down_is_served_and_what_is_served_is_written_down() {
+fn documented_metrics_match_served_metrics() {
     let Some(node) = Node::for_test() else { return };
     let (daemon, addr) = start(&node);
     node.coffer(&["swarm", "init"]).said();
@@ -61,13 +61,13 @@ fn what_is_written_down_is_served_and_what_is_served_is_written_down() {
     queries(&dashboard, &mut asked);
     assert!(asked.len() > 10, "{asked:?}");
     for (document, text, all) in [
-        ("monitoring.md", read("monitoring.md"), true),
+        ("monitoring.md", read("how-to/monitoring.md"), true),
         ("alerts.yml", read("alerts.yml"), false),
         ("grafana-dashboard.json", asked.join("\n"), false),
     ] {
         let named = names_in(&text);
         let unknown: Vec<_> = named.difference(&served).collect();
-        assert!(unknown.is_empty(), "{document} names what is not served: {unknown:?}");
+        assert!(unknown.is_empty(), "{document} names metrics that are not served: {unknown:?}");
         let missing: Vec<_> = served.difference(&named).collect();
         assert!(!all || missing.is_empty(), "{document} does not name {missing:?}");
         assert!(named.len() > 10, "{document}: {named:?}");

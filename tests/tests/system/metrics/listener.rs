@@ -1,4 +1,4 @@
-//! The listener: where it may listen, and what it takes of those who mean no good.
+//! Tests where the metrics listener may bind, and how it handles hostile clients.
 
 use std::io::Write;
 use std::net::TcpStream;
@@ -10,19 +10,19 @@ use coffer_tests::{Daemon, Node, Run};
 use crate::metrics::start;
 
 #[test]
-fn an_address_that_others_reach_is_refused() {
+fn non_loopback_metrics_address_is_rejected() {
     let Some(node) = Node::for_test() else { return };
     for addr in ["0.0.0.0:0", "[::]:0", "192.0.2.1:9238"] {
         let mut command = node.cofferd();
         command.args(["--metrics-addr", addr]);
         let run = Run::of(&mut command, b"");
         assert_eq!(run.code, Some(125), "{run:?}");
-        assert!(run.stderr.contains("no loopback address"), "{run:?}");
+        assert!(run.stderr.contains("not a loopback address"), "{run:?}");
     }
 }
 
 #[test]
-fn an_address_that_is_taken_is_named() {
+fn metrics_address_in_use_is_reported() {
     let Some(node) = Node::for_test() else { return };
     let taken = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let addr = taken.local_addr().unwrap().to_string();
@@ -34,7 +34,7 @@ fn an_address_that_is_taken_is_named() {
 }
 
 #[test]
-fn whoever_sends_nonsense_or_nothing_does_not_keep_others_out() {
+fn malformed_or_idle_clients_do_not_block_others() {
     let Some(node) = Node::for_test() else { return };
     let (daemon, addr) = start(&node);
     for (request, expected) in [
@@ -45,19 +45,19 @@ fn whoever_sends_nonsense_or_nothing_does_not_keep_others_out() {
             "HTTP/1.1 431 ",
         ),
     ] {
-        // A connection that is ended with bytes unread may lose its answer on the way.
+        // The response may be lost if the connection is closed with unread bytes.
         let said = exchange(&addr, &request).unwrap_or_default();
         assert!(said.is_empty() || said.starts_with(expected), "{expected}: {said}");
     }
-    // More than may be open at one time: whoever asks at once is answered all the same.
+    // Exceed the connection limit. A client that sends its request promptly must still be served.
     let mut silent: Vec<_> = (0..400).map(|_| TcpStream::connect(&addr).unwrap()).collect();
     for stream in &mut silent {
-        // It may have been closed for a later one.
+        // This connection may have been evicted for a newer one.
         stream.write_all(b"GET /metrics HTTP/1.1\r\n").ok();
     }
     let start = Instant::now();
     assert_eq!(ask(&addr, "/healthz").status, 200);
-    assert!(start.elapsed() < Duration::from_secs(9), "before the silent ones are given up");
+    assert!(start.elapsed() < Duration::from_secs(9), "the response should not wait for idle connections to time out");
     drop(silent);
     assert_eq!(ask(&addr, "/healthz").status, 200);
     daemon.end();

@@ -1,4 +1,4 @@
-//! What stands on the page of metrics, and what never does.
+//! Tests what the metrics page includes, and what it must never include.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use coffer_tests::{Node, wait_until};
 
 use crate::metrics::start;
 
-/// Samples by name and labels, as they are written.
+/// Parses samples, keyed by their name and labels as written.
 #[track_caller]
 pub(crate) fn samples(page: &str) -> BTreeMap<String, f64> {
     let lines = page.lines().filter(|line| !line.starts_with('#'));
@@ -21,7 +21,7 @@ pub(crate) fn samples(page: &str) -> BTreeMap<String, f64> {
 }
 
 #[test]
-fn the_leader_tells_how_far_each_manager_is() {
+fn leader_reports_each_managers_progress() {
     let Some([first, second]) = nodes::<2>() else { return };
     let (one, addr) = start(&first);
     first.coffer(&["swarm", "init"]).said();
@@ -34,13 +34,13 @@ fn the_leader_tells_how_far_each_manager_is() {
     first.coffer_reading(&["secret", "create", "s1", "-"], b"value");
     let of = |name: &str, node: &str| format!("{name}{{node_id=\"{node}\"}}");
     let clock = of("coffer_clock_difference_seconds", &second_id);
-    wait_until("the other one's clock is known", || {
+    wait_until("the other manager's clock offset is reported", || {
         samples(&ask(&addr, "/metrics").body).contains_key(&clock)
     });
     let page = ask(&addr, "/metrics").body;
     let all = samples(&page);
     let value = |name: &str| *all.get(name).unwrap_or_else(|| panic!("{name}: {page}"));
-    assert!(value(&clock).abs() < 1.0, "the same clock");
+    assert!(value(&clock).abs() < 1.0, "both managers share one clock");
     for (name, expected) in [
         ("coffer_raft_leader", 1.0),
         ("coffer_raft_leader_known", 1.0),
@@ -72,7 +72,7 @@ fn the_leader_tells_how_far_each_manager_is() {
     }
     assert_eq!(value(&of("coffer_raft_member_voter", &second_id)), 1.0);
     assert!(value(&of("coffer_raft_member_silent_seconds", &second_id)) < 5.0);
-    // Every bucket holds those below it.
+    // Buckets are cumulative.
     let buckets = page.lines().filter(|line| line.contains("_bucket{files=\"log\""));
     let counts: Vec<f64> =
         buckets.map(|line| line.rsplit_once(' ').unwrap().1.parse().unwrap()).collect();
@@ -81,9 +81,9 @@ fn the_leader_tells_how_far_each_manager_is() {
     drop(one);
 }
 
-/// Names of objects, their labels and their values come nowhere near a metric.
+/// Object names, labels and values must never appear in metrics.
 #[test]
-fn no_name_and_no_value_is_on_the_page() {
+fn metrics_contain_no_object_names_or_values() {
     let Some(node) = Node::for_test() else { return };
     let (daemon, addr) = start(&node);
     node.coffer(&["swarm", "init"]).said();

@@ -14,13 +14,13 @@ fn answer(status: u16, body: &str) -> Answer {
 }
 
 #[test]
-fn a_node_is_alive_at_once_and_ready_once_it_serves() {
+fn node_is_live_immediately_and_ready_once_serving() {
     let Some(node) = Node::for_test() else { return };
     let (daemon, addr) = start(&node);
     assert_eq!(ask(&addr, "/healthz"), answer(200, "alive\n"));
     let unready = ask(&addr, "/readyz");
     assert_eq!(unready.status, 503);
-    assert!(unready.body.contains("in no cluster: coffer swarm init"), "{unready:?}");
+    assert!(unready.body.contains("not in a cluster: run coffer swarm init"), "{unready:?}");
     node.coffer(&["swarm", "init", "--autolock"]).said();
     assert_eq!(ask(&addr, "/readyz"), answer(200, "ready\n"));
     assert_eq!(ask(&addr, "/nothing").status, 404);
@@ -34,18 +34,18 @@ fn a_node_is_alive_at_once_and_ready_once_it_serves() {
     let page = ask(&addr, "/metrics").body;
     assert!(page.contains("\ncoffer_locked 1\n") && !page.contains("coffer_raft"), "{page}");
     node.coffer_reading(&["swarm", "unlock"], key.as_bytes()).said();
-    wait_until("it is ready", || ask(&addr, "/readyz").status == 200);
+    wait_until("the node is ready", || ask(&addr, "/readyz").status == 200);
     assert!(ask(&addr, "/metrics").body.contains("\ncoffer_locked 0\n"));
     daemon.end();
 }
 
-/// Nobody else is there who could confirm that it leads.
+/// A single manager has no peer to confirm its leadership.
 #[test]
-fn a_lone_manager_goes_on_saying_that_it_leads_and_is_healthy() {
+fn single_manager_stays_healthy_and_reports_a_leader() {
     let Some(node) = Node::for_test() else { return };
     let (daemon, addr) = start(&node);
     node.coffer(&["swarm", "init"]).said();
-    holds_for("it is healthy", Duration::from_secs(4), || {
+    holds_for("the manager is healthy", Duration::from_secs(4), || {
         let status = node.coffer(&["status"]);
         let page = ask(&addr, "/metrics").body;
         let is_known = page.contains("\ncoffer_raft_leader_known 1\n");
@@ -56,24 +56,24 @@ fn a_lone_manager_goes_on_saying_that_it_leads_and_is_healthy() {
 }
 
 #[test]
-fn without_a_majority_a_manager_is_alive_and_not_ready() {
+fn manager_without_quorum_is_live_but_not_ready() {
     let Some([first, second]) = nodes::<2>() else { return };
     let (_one, addr) = start(&first);
     first.coffer(&["swarm", "init"]).said();
     let other = second.start();
     join(&second, &first, &token(&first, "manager")).said();
-    wait_until("both are there", || ask(&addr, "/readyz").status == 200);
+    wait_until("the cluster is ready", || ask(&addr, "/readyz").status == 200);
     other.kill();
-    wait_until("it is not ready", || {
+    wait_until("the manager is not ready", || {
         let unready = ask(&addr, "/readyz");
         unready.status == 503 && unready.body.contains("no leader is known")
     });
     assert_eq!(ask(&addr, "/healthz"), answer(200, "alive\n"));
-    wait_until("the metric says so", || {
+    wait_until("the metric reports no leader", || {
         ask(&addr, "/metrics").body.contains("\ncoffer_raft_leader_known 0\n")
     });
     let again = second.start();
-    wait_until("it is ready again", || ask(&addr, "/readyz").status == 200);
+    wait_until("the manager is ready again", || ask(&addr, "/readyz").status == 200);
     drop(again);
 }
 
@@ -93,7 +93,7 @@ fn no_node_is_healthy_without_a_majority() {
     let (follower, lost) = ((leads + 1) % 4, [(leads + 2) % 4, (leads + 3) % 4]);
     for at in lost {
         daemons[at].signal(Signal::KILL);
-        wait_until("it has exited", || status(&nodes[at]).is_none());
+        wait_until("the manager has exited", || status(&nodes[at]).is_none());
     }
     std::thread::scope(|scope| {
         for at in [leads, follower, 4] {
@@ -103,14 +103,14 @@ fn no_node_is_healthy_without_a_majority() {
         let page = ask(&addrs[follower], "/metrics").body;
         assert!(!page.contains("\ncoffer_warnings{urgent=\"true\"} 0\n"), "{page}");
     });
-    wait_until("the follower names no leader", || {
+    wait_until("the follower reports no leader", || {
         status(&nodes[follower]).is_some_and(|status| status["LeaderID"] == "")
     });
     assert!(ask(&addrs[follower], "/metrics").body.contains("\ncoffer_raft_leader_known 0\n"));
 }
 
 #[test]
-fn a_daemon_that_is_asked_while_it_ends_leaves_nothing() {
+fn daemon_shuts_down_cleanly_while_being_probed() {
     let Some([node]) = nodes::<1>() else { return };
     let (daemon, addr) = start(&node);
     node.coffer(&["swarm", "init"]).said();

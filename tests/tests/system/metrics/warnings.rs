@@ -1,5 +1,5 @@
-//! The rows of `tests/src/warnings.rs`: each state is made for real, and every kind of node is asked, for a while. Afterwards
-//! nobody tells of it any more.
+//! Tests each row of `tests/src/warnings.rs`. A test creates the real condition, checks that every
+//! kind of node keeps reporting it, and then checks that the warning clears.
 
 mod alone;
 mod audit;
@@ -27,10 +27,10 @@ use serde_json::Value;
 
 use crate::metrics::alerts::Pages;
 
-/// How long a warning has to stay.
+/// How long a warning must persist.
 const LASTS: Duration = Duration::from_secs(1);
 
-/// A node that is asked for its screen and its page.
+/// A node whose status and metrics the test polls.
 struct Watched<'a> {
     node: &'a Node,
     metrics: String,
@@ -40,7 +40,7 @@ struct Watched<'a> {
 }
 
 impl<'a> Watched<'a> {
-    /// Starts the daemon of a node, with more arguments.
+    /// Starts a node's daemon with extra arguments.
     #[track_caller]
     fn start(node: &'a Node, args: &[&str]) -> Self {
         let one = Self {
@@ -54,7 +54,7 @@ impl<'a> Watched<'a> {
         one
     }
 
-    /// Starts it once more.
+    /// Starts the daemon again.
     #[track_caller]
     fn again(&self, args: &[&str]) {
         let mut command = self.node.cofferd();
@@ -63,18 +63,19 @@ impl<'a> Watched<'a> {
     }
 
     fn kill(&self) {
-        self.daemon.take().expect("it runs").kill();
+        self.daemon.take().expect("the daemon is running").kill();
     }
 
     fn signal(&self, signal: Signal) {
-        self.daemon.borrow().as_ref().expect("it runs").signal(signal);
+        self.daemon.borrow().as_ref().expect("the daemon is running").signal(signal);
     }
 
     fn end(&self) {
-        self.daemon.take().expect("it runs").end();
+        self.daemon.take().expect("the daemon is running").end();
     }
 
-    /// What it warns of, with the cure and whether it is urgent. Its exit code says whether it is healthy.
+    /// Returns each warning's text and whether it is urgent. Also checks that each has a hint and
+    /// that the exit code matches.
     #[track_caller]
     fn warnings(&self) -> Vec<(String, bool)> {
         let run = self.node.coffer(&["status", "--format", "json"]);
@@ -94,10 +95,10 @@ impl<'a> Watched<'a> {
         self.warnings().iter().any(|(text, urgent)| row.is(text) && *urgent == row.is_urgent)
     }
 
-    /// Whether `coffer doctor` says the same there.
+    /// Returns whether `coffer doctor` reports the same warning on this node.
     fn finds(&self, row: &Warning) -> bool {
         let state_dir = self.node.state_dir();
-        let state_dir = state_dir.to_str().expect("paths of tests are text");
+        let state_dir = state_dir.to_str().expect("test paths are UTF-8");
         let run = self.node.coffer(&["doctor", "--format", "json", "--state-dir", state_dir]);
         let found: Value = serde_json::from_str(&run.stdout).unwrap_or_default();
         let grade = if row.is_urgent { "bad" } else { "poor" };
@@ -108,17 +109,17 @@ impl<'a> Watched<'a> {
         })
     }
 
-    /// The alerts that its page gives now.
+    /// Scrapes the node and returns the alerts that are firing.
     fn alerts(&self) -> Vec<String> {
         let page = try_ask(&self.metrics, "/metrics").map(|answer| answer.body);
-        // By the node's own clock, which a test may have moved.
+        // Use the node's own clock, which a test may have shifted.
         let now = faketime::now(self.node);
         let mut pages = self.pages.borrow_mut();
         pages.add(now, page);
         pages.firing()
     }
 
-    /// The same, but for what this machine's own disk may be to blame for.
+    /// Returns the firing alerts, except the one that a slow test machine's disk can trigger.
     fn alerts_of_ours(&self) -> Vec<String> {
         let mut alerts = self.alerts();
         alerts.retain(|alert| alert != "CofferDiskSlow");
@@ -126,7 +127,8 @@ impl<'a> Watched<'a> {
     }
 }
 
-/// Returns once all of these tell of it, with its alerts, and went on doing so for a while.
+/// Waits until all nodes in `by` report the warning, its alerts fire, and it has persisted for a
+/// while.
 #[track_caller]
 fn told(text: &str, by: &[&Watched<'_>]) {
     let row = Warning::of(text);
@@ -140,13 +142,13 @@ fn told(text: &str, by: &[&Watched<'_>]) {
     });
     wait_until_lasting(row.text, LASTS, is_told);
     wait_until(&format!("the doctor: {}", row.text), || by.iter().all(|one| one.finds(row)));
-    wait_until("all give the same warnings", || {
+    wait_until("all nodes report the same warnings", || {
         let all: BTreeSet<_> = by.iter().map(|one| kinds(one)).collect();
         all.len() == 1
     });
 }
 
-/// The rows of what it warns of.
+/// Returns the table rows that match a node's current warnings.
 #[track_caller]
 fn kinds(one: &Watched<'_>) -> BTreeSet<&'static str> {
     let row = |text: &str| {
@@ -158,14 +160,14 @@ fn kinds(one: &Watched<'_>) -> BTreeSet<&'static str> {
     one.warnings().iter().map(|(text, _)| row(text)).filter(is_shared).collect()
 }
 
-/// Returns once none of these tells of it any more.
+/// Waits until no node in `by` reports the warning.
 #[track_caller]
 fn cured(text: &str, by: &[&Watched<'_>]) {
     let row = Warning::of(text);
-    wait_until(&format!("no more: {}", row.text), || !by.iter().any(|one| one.gives(row)));
+    wait_until(&format!("the warning clears: {}", row.text), || !by.iter().any(|one| one.gives(row)));
 }
 
-/// A cluster of these, the first of which founds it.
+/// Starts the nodes and forms a cluster, initialized by the first.
 #[track_caller]
 fn form<'a>(nodes: &'a [Node], args: &[&str]) -> Vec<Watched<'a>> {
     let all: Vec<_> = nodes.iter().map(|node| Watched::start(node, args)).collect();
@@ -173,7 +175,7 @@ fn form<'a>(nodes: &'a [Node], args: &[&str]) -> Vec<Watched<'a>> {
     all
 }
 
-/// Makes nodes that run one cluster.
+/// Forms a cluster from nodes that are already running.
 #[track_caller]
 fn unite(nodes: &[Node]) {
     nodes[0].coffer(&["swarm", "init"]).said();
@@ -181,5 +183,5 @@ fn unite(nodes: &[Node]) {
     for node in &nodes[1..] {
         join(node, &nodes[0], &token).said();
     }
-    wait_until("all vote", || coffer_tests::cluster::voters(&nodes[0]) == nodes.len());
+    wait_until("all managers are voters", || coffer_tests::cluster::voters(&nodes[0]) == nodes.len());
 }

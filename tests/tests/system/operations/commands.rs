@@ -56,7 +56,7 @@ impl Operation {
         (Self::Move, 4),
     ];
 
-    /// The changes that a manager is kept off for.
+    /// The changes that run while a manager is kept offline.
     pub const CHANGES: [Self; 10] = [
         Self::Promote,
         Self::Demote,
@@ -74,9 +74,9 @@ impl Operation {
 /// A command that is about to run.
 struct Plan {
     operation: Operation,
-    /// The machine on which it is typed.
+    /// The machine that runs the command.
     on: usize,
-    /// The machine that it is about.
+    /// The machine that the command affects.
     target: usize,
     line: String,
 }
@@ -113,7 +113,7 @@ impl Cluster<'_> {
 
     /// Runs an operation without faults, if it applies to any machine.
     pub(super) fn run_to_completion(&mut self, operation: Operation) {
-        // The gate has no time to wait for a root rotation.
+        // The short CI run has no time to wait for a root rotation.
         let is_slow = operation == Operation::RotateRoot && self.journal.total("command") > 50;
         if let Some(plan) = self.plan(operation) {
             self.execute(&plan, |_| if is_slow { ROOT_ROTATION_TIMEOUT } else { TIMEOUT });
@@ -182,7 +182,8 @@ impl Cluster<'_> {
         Some(format!("swarm join --token {token} {}", manager.address))
     }
 
-    /// Runs a command. `meanwhile` runs beside it, and returns how much longer to wait for it.
+    /// Runs a command. `meanwhile` runs concurrently, and returns how much longer to wait for the
+    /// command.
     fn execute(&mut self, plan: &Plan, meanwhile: impl FnOnce(&mut Self) -> Duration) {
         let Plan { operation, on, target, .. } = *plan;
         if operation == Operation::ForceLeave {
@@ -225,7 +226,7 @@ impl Cluster<'_> {
                 (machine.id, machine.vote) = (None, Vote::Unknown);
                 self.episode.is_leaving = true;
             }
-            // It demotes the managers that are down.
+            // This rotation demotes any manager that is down.
             Operation::RotateCompromisedRoot => {
                 self.episode.has_compromised_root = true;
                 let voters = self.machines.iter_mut().filter(|one| one.vote == Vote::Yes);

@@ -49,7 +49,7 @@ impl Cluster<'_> {
         self.machines[victim].reset_connections();
     }
 
-    /// Keeps a manager off through a change and an outage, and then starts it first.
+    /// Keeps a manager offline through a change and a full outage, and then starts it first.
     pub(super) fn keep_one_off_through_a_change(&mut self) {
         if self.count(|one| one.vote == Vote::Yes) < 3 {
             return;

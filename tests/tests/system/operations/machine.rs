@@ -16,7 +16,7 @@ use serde_json::Value;
 
 const WORKER_THREADS: &str = "8";
 
-/// Whether a node is a voter, judging by the results of commands alone.
+/// Whether a node is a voter, judging only by command results.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Vote {
     Yes,
@@ -66,7 +66,7 @@ impl<'a> Machine<'a> {
         self.node.coffer_reading(&["swarm", "unlock"], format!("{key}\n").as_bytes()).succeeded();
     }
 
-    /// Returns the file of the disk key, if autolock protects it.
+    /// Returns the contents of the disk key file if autolock protects it.
     pub fn locked_disk_key(&self) -> Option<Vec<u8>> {
         let file = fs::read(self.node.state_dir().join("cluster").join(diskkey::NAME)).ok()?;
         DiskKey::lock_version(&file).unwrap().map(|_| file)
@@ -179,7 +179,7 @@ impl Call {
         let has_exited = self.exits_within(timeout);
         if !has_exited {
             kill_process(Pid::from_child(&self.0), Signal::INT).unwrap();
-            // The children of a background job inherit that SIGINT is ignored.
+            // Children of a background job inherit an ignored SIGINT.
             if !self.exits_within(Duration::from_millis(300)) {
                 self.0.kill().unwrap();
             }

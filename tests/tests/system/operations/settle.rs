@@ -14,7 +14,7 @@ use super::machine::{Machine, Vote};
 use super::{Cluster, Episode, NODES};
 
 const PAUSE: Duration = Duration::from_millis(200);
-/// How long a node must be unhealthy without a break before the operator may reset it.
+/// How long a node must be continuously unhealthy before the operator may reset it.
 const RESET_AFTER: Duration = Duration::from_secs(15);
 /// Warnings that last until an operator acts. Any other warning must go away by itself.
 const LASTING_WARNINGS: [&str; 4] = [
@@ -76,7 +76,7 @@ impl Cluster<'_> {
             let voter = machine.id.as_ref().filter(|id| survey.voter(id).is_some());
             let vote = if voter.is_some() { Vote::Yes } else { Vote::No };
             let promised = std::mem::replace(&mut machine.vote, vote);
-            assert!([vote, Vote::Unknown].contains(&promised), "{at} must vote: {promised:?}");
+            assert!([vote, Vote::Unknown].contains(&promised), "node {at} has the wrong voter status; expected {promised:?}");
             self.episode.managers.extend(voter.map(|id| (id.clone(), machine.address.clone())));
         }
         let roles: Vec<_> = self.machines.iter().map(|one| (&one.id, one.vote)).collect();
@@ -102,7 +102,7 @@ impl Cluster<'_> {
         let is_voter = |member: &Value| member["Voter"] == true;
         require(survey.members().iter().all(is_voter), "a learner is left")?;
         let rotation = self.machines[survey.leader].node.coffer(&["swarm", "ca", "--status"]);
-        require(rotation.stderr.contains("no rotation"), &format!("{rotation:?}"))?;
+        require(rotation.stderr.contains("no root CA rotation"), &format!("{rotation:?}"))?;
         Ok(survey)
     }
 
@@ -190,26 +190,26 @@ impl Cluster<'_> {
     fn check_node(&self, survey: &Survey, at: usize) -> Result<(), String> {
         let machine = &self.machines[at];
         let Some(status) = &survey.statuses[at] else {
-            return require(machine.id.is_none(), "it is in no cluster, but never left");
+            return require(machine.id.is_none(), "not in a cluster, but never left");
         };
         let id = text(status, "NodeID");
-        let record = survey.record(&id).ok_or("it has no record")?;
-        require(status["Healthy"] == true, "it is not healthy")?;
-        require(record["Status"]["State"] == "ready", "it is not listed as ready")?;
-        require(record["RenewalPending"] != true, "it has not renewed its certificate")?;
+        let record = survey.record(&id).ok_or("has no record")?;
+        require(status["Healthy"] == true, "not healthy")?;
+        require(record["Status"]["State"] == "ready", "not listed as ready")?;
+        require(record["RenewalPending"] != true, "has not renewed its certificate")?;
         for warning in list(status, "Warnings").iter().map(|warning| text(warning, "Text")) {
             require(LASTING_WARNINGS.iter().any(|part| warning.contains(part)), &warning)?;
         }
         let is_worker = status["SessionThrough"].is_string();
         if record["Spec"]["Role"] == "worker" {
-            require(survey.voter(&id).is_none(), "it is demoted, but votes")?;
-            return require(is_worker, "it is demoted, but runs as a manager");
+            require(survey.voter(&id).is_none(), "demoted, but still a voter")?;
+            return require(is_worker, "demoted, but running as a manager");
         }
-        require(!is_worker, "it is promoted, but runs as a worker")?;
-        let voter = survey.voter(&id).ok_or("it is promoted, but does not vote")?;
+        require(!is_worker, "promoted, but running as a worker")?;
+        let voter = survey.voter(&id).ok_or("promoted, but not a voter")?;
         require(voter["Addr"] == machine.address, "the leader has its old address")?;
         let is_locked = machine.locked_disk_key().is_some();
-        require(status["Autolock"] == is_locked, "its disk does not follow autolock")
+        require(status["Autolock"] == is_locked, "its disk does not match the autolock setting")
     }
 }
 

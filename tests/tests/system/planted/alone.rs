@@ -1,4 +1,4 @@
-//! Checks of one manager.
+//! Checks that need only one manager.
 
 use std::fs;
 
@@ -33,7 +33,7 @@ fn current(node: &Node, name: &str) -> Result<u32, String> {
 }
 
 #[test]
-fn a_request_that_is_sent_again_acts_once() {
+fn retried_request_is_applied_once() {
     proves("a_request_that_is_sent_again_acts_once", &["retry-applied-twice"], |planted| {
         let node = planted.node();
         let _daemon = node.start_cluster();
@@ -43,7 +43,7 @@ fn a_request_that_is_sent_again_acts_once() {
         let wire = Wire::of(&node);
         let send = || wire.call("/coffer.v1.Configs/Create", request.encode_to_vec());
         let first = send().map_err(|status| status.to_string())?;
-        // Done once more, it would find that its own name is taken.
+        // If the request were applied again, it would fail with a name conflict.
         let again = send().map_err(|status| status.message().to_owned())?;
         let id = |answer: Vec<u8>| CreateValuesResponse::decode(&answer[..]).map(|made| made.ids);
         if id(first) == id(again) { Ok(()) } else { Err("two configs".to_owned()) }
@@ -67,26 +67,26 @@ fn no_version_number_is_used_twice() {
 }
 
 #[test]
-fn a_name_is_taken_once() {
+fn duplicate_config_name_is_rejected() {
     proves("a_name_is_taken_once", &["name-not-looked-at"], |planted| {
         let node = planted.node();
         let _daemon = node.start_cluster();
         create(&node, "c", b"one");
         match create(&node, "c", b"two") {
             false => Ok(()),
-            true => Err("two configs have one name".to_owned()),
+            true => Err("two configs have the same name".to_owned()),
         }
     });
 }
 
 #[test]
-fn everything_is_there_after_a_snapshot() {
+fn snapshot_preserves_all_objects() {
     proves("everything_is_there_after_a_snapshot", &["snapshot-without-newest"], |planted| {
         let node = planted.node().with_log_segments_of(64 << 10);
         let daemon = node.start_cluster();
         create(&node, "before", b"one");
         create(&node, "newest", b"two");
-        // Writes a snapshot of all that there is, and leaves nothing in the log that is older.
+        // This writes a full snapshot and purges all older log entries.
         node.coffer(&["swarm", "rotate-keys"]).said();
         daemon.kill();
         let _daemon = restarted(&node)?;
@@ -96,7 +96,7 @@ fn everything_is_there_after_a_snapshot() {
 }
 
 #[test]
-fn every_value_opens_after_a_rotation_and_a_restart() {
+fn values_open_after_key_rotation_and_restart() {
     let check = "every_value_opens_after_a_rotation_and_a_restart";
     proves(check, &["epoch-lost-at-restart"], |planted| {
         let node = planted.node();
@@ -109,9 +109,10 @@ fn every_value_opens_after_a_rotation_and_a_restart() {
     });
 }
 
-/// A byte in the middle of what was acknowledged is changed: the manager must not go on without it.
+/// Corrupts a byte in the middle of the acknowledged entries. The manager must not start without
+/// them.
 #[test]
-fn damage_in_the_log_is_refused() {
+fn damaged_log_prevents_startup() {
     proves("damage_in_the_log_is_refused", &["damage-taken-for-torn-tail"], |planted| {
         let node = planted.node();
         let daemon = node.start_cluster();
@@ -120,31 +121,31 @@ fn damage_in_the_log_is_refused() {
         }
         daemon.kill();
         let log = node.state_dir().join("cluster/log");
-        let names = fs::read_dir(&log).expect("it is there").flatten().map(|entry| entry.path());
+        let names = fs::read_dir(&log).expect("the log directory exists").flatten().map(|entry| entry.path());
         let newest = names.filter(|path| path.extension().is_some_and(|end| end == "seg")).max();
         let newest = newest.expect("there is a segment");
-        let mut bytes = fs::read(&newest).expect("it is there");
-        let used = bytes.iter().rposition(|byte| *byte != 0).expect("it holds something");
+        let mut bytes = fs::read(&newest).expect("the segment is readable");
+        let used = bytes.iter().rposition(|byte| *byte != 0).expect("the segment is not empty");
         bytes[used / 2 / 4096 * 4096 + 100] ^= 1;
-        fs::write(&newest, bytes).expect("it is ours");
+        fs::write(&newest, bytes).expect("the segment is writable");
         match Daemon::try_start(&node, node.cofferd()) {
             Err(ended) if ended.log.contains("damaged") => Ok(()),
-            Err(ended) => Err(format!("it ended for another reason: {}", ended.log)),
-            Ok(_) => Err("it goes on without what was acknowledged".to_owned()),
+            Err(ended) => Err(format!("the daemon exited for another reason: {}", ended.log)),
+            Ok(_) => Err("the daemon started despite losing acknowledged writes".to_owned()),
         }
     });
 }
 
-/// The directory is that of `golden.rs`.
+/// Uses the state directory from `golden.rs`.
 #[test]
-fn what_an_older_version_sealed_opens() {
+fn values_sealed_by_an_older_version_still_open() {
     proves("what_an_older_version_sealed_opens", &["sealed-without-its-place"], |planted| {
         let node = planted.node().with_log_segments_of(64 << 10);
         coffer_tests::golden::copy("format-1", &node.state_dir());
         let _daemon = restarted(&node)?;
         match inspect(&node, "motd")?.data.as_slice() {
             b"hello" => Ok(()),
-            other => Err(format!("it opens as {other:?}")),
+            other => Err(format!("the value decrypts to {other:?}")),
         }
     });
 }

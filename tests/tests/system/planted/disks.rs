@@ -1,4 +1,4 @@
-//! Checks on disks that go bad.
+//! Checks that use faulty disks.
 
 use std::time::{Duration, Instant};
 
@@ -9,9 +9,9 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::{Verdict, proves};
 
-/// How long a flush takes on a slow disk: time enough to cut the power before it is done.
+/// The duration of a flush on a slow disk. It leaves enough time to cut power mid-flush.
 const FLUSH_MS: u64 = 300;
-/// Some elections: in this time somebody would be elected if anybody could.
+/// Several election timeouts, which is enough to elect a leader if that is possible.
 const ELECTIONS: Duration = Duration::from_secs(4);
 
 fn create(node: &Node, name: &str) -> bool {
@@ -31,12 +31,12 @@ fn lost(node: &Node, acknowledged: &[String]) -> Verdict {
 
 fn signal(daemon: &Daemon, signal: Signal) {
     let pid = i32::try_from(daemon.pid()).ok().and_then(Pid::from_raw);
-    kill_process(pid.expect("it has a number"), signal).expect("it is our child");
+    kill_process(pid.expect("the PID is valid"), signal).expect("the daemon is our child process");
 }
 
 // Case 44.
 #[test]
-fn nothing_acknowledged_is_lost_when_the_power_goes() {
+fn acknowledged_writes_survive_power_loss() {
     let check = "nothing_acknowledged_is_lost_when_the_power_goes";
     proves(check, &["acknowledged-before-flush"], |planted| {
         let mut chance = Chance::new(Chance::seed());
@@ -63,7 +63,7 @@ fn nothing_acknowledged_is_lost_when_the_power_goes() {
 
 // Case 45.
 #[test]
-fn nothing_is_acknowledged_after_a_flush_that_failed() {
+fn nothing_is_acknowledged_after_a_failed_flush() {
     let check = "nothing_is_acknowledged_after_a_flush_that_failed";
     proves(check, &["flush-error-forgiven"], |planted| {
         let mut chance = Chance::new(Chance::seed());
@@ -74,7 +74,7 @@ fn nothing_is_acknowledged_after_a_flush_that_failed() {
         create(&node, "before");
         disk.set(|trouble| trouble.fails_flushes = 1);
         acknowledged.extend(create(&node, "during").then(|| "during".to_owned()));
-        // The sound program has ended by now.
+        // Without the bug, the daemon has exited by now.
         disk.power_off();
         daemon.kill();
         disk.power_on(&mut chance);
@@ -83,22 +83,22 @@ fn nothing_is_acknowledged_after_a_flush_that_failed() {
     });
 }
 
-/// Of three managers the leader dies, and one of the two others has a disk that hangs: its vote cannot be on
-/// the disk, so there cannot be a majority.
+/// The leader of three managers dies, and one survivor's disk hangs. That manager cannot persist
+/// its vote, so no candidate may win a majority.
 #[test]
-fn nobody_is_elected_by_a_vote_that_is_not_on_a_disk() {
+fn unpersisted_vote_elects_no_leader() {
     let check = "nobody_is_elected_by_a_vote_that_is_not_on_a_disk";
     proves(check, &["vote-answered-before-stored"], |planted| {
         let nodes = planted.nodes::<3>();
         let disks = nodes.each_ref().map(|node| planted.disk(node));
         let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
         for node in &nodes {
-            wait_until("all vote", || voters(node) == 3);
+            wait_until("all managers are voters", || voters(node) == 3);
         }
         let first = leader(&nodes.each_ref());
         let (other, bad) = ((first + 1) % 3, (first + 2) % 3);
         disks[bad].set(|trouble| trouble.hangs = true);
-        daemons[first].take().expect("it runs").kill();
+        daemons[first].take().expect("the daemon is running").kill();
         let left = [&nodes[other], &nodes[bad]];
         let start = Instant::now();
         let mut elected = None;
@@ -106,7 +106,7 @@ fn nobody_is_elected_by_a_vote_that_is_not_on_a_disk() {
             elected = leader_of(&left);
         }
         disks[bad].set(|trouble| trouble.hangs = false);
-        wait_until("somebody is elected once the disk answers", || leader_of(&left).is_some());
+        wait_until("a leader is elected once the disk recovers", || leader_of(&left).is_some());
         match elected {
             None => Ok(()),
             Some(_) => Err(format!("elected {:.1?} after the leader died", start.elapsed())),

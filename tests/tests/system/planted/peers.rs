@@ -1,4 +1,4 @@
-//! Checks by somebody who calls managers in another's name.
+//! Checks in which the test impersonates a manager.
 
 use std::time::{Duration, Instant};
 
@@ -12,18 +12,18 @@ use tonic::Status;
 
 use super::{Verdict, proves};
 
-/// For managers alone. Who does not lead says so.
+/// A manager-only call. A follower responds that it is not the leader.
 const READ_INDEX: &str = "/coffer.v1.Raft/ReadIndex";
-/// A term that no election of a test comes near.
+/// A term far higher than any election in a test reaches.
 const FAR_TERM: u64 = 1_000_000;
 
-/// Nothing is asked for.
+/// An empty request message.
 #[derive(Clone, PartialEq, Message)]
 struct Empty {}
 
 // Case 12.
 #[test]
-fn who_hands_a_call_on_is_named_in_the_audit() {
+fn audit_names_the_manager_that_forwarded_a_call() {
     let check = "who_hands_a_call_on_is_named_in_the_audit";
     proves(check, &["forwarded-caller-believed"], |planted| {
         let nodes = planted.nodes::<3>();
@@ -31,7 +31,7 @@ fn who_hands_a_call_on_is_named_in_the_audit() {
         let first = leader(&nodes.each_ref());
         let (liar, blamed) = ((first + 1) % 3, (first + 2) % 3);
         let impostor = Impostor::of(&nodes[liar]);
-        // A config that is not there: the refusal is a record, too.
+        // The config does not exist, but the rejected call is still audited.
         let remove = Some(OneValue { class: 1, id: "a".repeat(25) });
         let actor = Actor { uid: 4_321, pid: 1, call: 33, node: id(&nodes[blamed]) };
         let request =
@@ -40,7 +40,7 @@ fn who_hands_a_call_on_is_named_in_the_audit() {
         answer.map_err(|status| status.to_string())?;
         let shown = nodes[first].coffer(&["audit", "tail", "-n", "50", "--format", "json"]).said();
         let record = shown.lines().find(|line| line.contains("4321"));
-        let record = record.ok_or_else(|| format!("it is not in the audit: {shown}"))?;
+        let record = record.ok_or_else(|| format!("the call is not in the audit log: {shown}"))?;
         let named = format!("\"Node\":\"{}\"", impostor.id());
         if record.contains(&named) { Ok(()) } else { Err(record.to_owned()) }
     });
@@ -49,19 +49,19 @@ fn who_hands_a_call_on_is_named_in_the_audit() {
 fn three_ready(nodes: &[Node; 3]) {
     for node in nodes {
         let own = id(node);
-        wait_until("all vote", || voters(node) == 3);
-        wait_until("all are ready", || listed(&nodes[0], &own).starts_with("Ready"));
+        wait_until("all managers are voters", || voters(node) == 3);
+        wait_until("all nodes are ready", || listed(&nodes[0], &own).starts_with("Ready"));
     }
 }
 
 fn ask(impostor: &Impostor, by: &Node) -> Result<Vec<u8>, Status> {
-    // Connections of a node that lost its place are closed, and the first one may be among them.
+    // Retry, because a node's connections are closed when it loses its membership.
     let is_cut = |answer: &Result<_, Status>| {
         answer.as_ref().is_err_and(|status| status.code() == tonic::Code::Unknown)
     };
     let mut answers = (0..5).map(|_| impostor.call(by, READ_INDEX, &Empty {}));
     let first = answers.find(|answer| !is_cut(answer));
-    first.unwrap_or_else(|| Err(Status::unknown("it is cut again and again")))
+    first.unwrap_or_else(|| Err(Status::unknown("the connection was closed on every attempt")))
 }
 
 fn is_heard(impostor: &Impostor, by: &Node) -> bool {
@@ -74,19 +74,19 @@ fn is_heard(impostor: &Impostor, by: &Node) -> bool {
 fn is_not_heard(impostor: &Impostor, by: &Node) -> Verdict {
     match ask(impostor, by) {
         Err(status) if status.code() == tonic::Code::PermissionDenied => Ok(()),
-        Err(status) => Err(format!("heard, or refused for another reason: {status}")),
-        Ok(_) => Err("it is answered".to_owned()),
+        Err(status) => Err(format!("accepted, or rejected for another reason: {status}")),
+        Ok(_) => Err("the call succeeded".to_owned()),
     }
 }
 
 fn demoted<'a>(nodes: &'a [Node; 3], daemons: Vec<Daemon<'a>>) -> (Impostor, Vec<Daemon<'a>>) {
     three_ready(nodes);
     let impostor = Impostor::of(&nodes[2]);
-    assert!(is_heard(&impostor, &nodes[0]), "a manager is heard");
+    assert!(is_heard(&impostor, &nodes[0]), "a manager's call should be accepted");
     nodes[0].coffer(&["node", "demote", &impostor.id()]).said();
     for node in &nodes[..2] {
-        wait_until("two vote", || voters(node) == 2);
-        // Read so that it is new: the change of the record came before that of the voters.
+        wait_until("two voters remain", || voters(node) == 2);
+        // A read brings this manager up to date. The record changed before the voter set did.
         listed(node, &impostor.id());
     }
     (impostor, daemons)
@@ -94,7 +94,7 @@ fn demoted<'a>(nodes: &'a [Node; 3], daemons: Vec<Daemon<'a>>) -> (Impostor, Vec
 
 // Cases 11, 13, 14.
 #[test]
-fn who_was_demoted_is_not_heard() {
+fn raft_calls_from_a_demoted_manager_are_rejected() {
     proves("who_was_demoted_is_not_heard", &["demoted-member-believed"], |planted| {
         let nodes = planted.nodes::<3>();
         let daemons = form(&nodes);
@@ -106,44 +106,45 @@ fn who_was_demoted_is_not_heard() {
 
 // Cases 11, 13, 14.
 #[test]
-fn who_was_removed_is_not_heard() {
+fn raft_calls_from_a_removed_manager_are_rejected() {
     proves("who_was_removed_is_not_heard", &["removed-member-believed"], |planted| {
         let nodes = planted.nodes::<3>();
         let daemons = form(&nodes);
         let (impostor, mut daemons) = demoted(&nodes, daemons);
-        daemons.pop().expect("three were started").kill();
+        daemons.pop().expect("three daemons were started").kill();
         wait_listed(&nodes[0], &impostor.id(), "Down");
         nodes[0].coffer(&["node", "rm", &impostor.id()]).said();
         for node in &nodes[..2] {
-            // A linearizable read: its record is gone here, too.
-            wait_until("it is gone", || listed(node, &impostor.id()).is_empty());
+            // A linearizable read ensures that this manager has applied the removal.
+            wait_until("the node is no longer listed", || listed(node, &impostor.id()).is_empty());
             is_not_heard(&impostor, node)?;
         }
         Ok(())
     });
 }
 
-/// Of three managers two are gone, and somebody asks the third one for its vote in their names: first for the one
-/// whose vote outranks the other.
+/// Kills two of three managers, and requests the survivor's vote in their names, starting with the
+/// higher-ranked candidate.
 #[test]
-fn a_vote_outlives_a_restart() {
+fn raft_vote_survives_a_restart() {
     proves("a_vote_outlives_a_restart", &["vote-forgotten-at-restart"], |planted| {
         let nodes = planted.nodes::<3>();
         let mut daemons = form(&nodes);
         three_ready(&nodes);
         let mut candidates = [1, 2].map(|at| Impostor::of(&nodes[at]));
-        // In one term a vote of a higher number outranks a lower one, and not the other way round.
+        // Within a term, a vote for a higher Raft ID can replace one for a lower ID, but not the
+        // reverse.
         candidates.sort_by_key(|one| std::cmp::Reverse(one.raft_id()));
         daemons.drain(1..).for_each(Daemon::kill);
-        wait_until("it votes for the first", || is_granted(&candidates[0], &nodes[0]));
-        daemons.pop().expect("one is left").kill();
+        wait_until("the manager votes for the first candidate", || is_granted(&candidates[0], &nodes[0]));
+        daemons.pop().expect("one daemon is left").kill();
         let _daemon = Daemon::try_start(&nodes[0], nodes[0].cofferd()).map_err(|e| e.log)?;
-        wait_until("it accepts Raft calls", || is_heard(&candidates[1], &nodes[0]));
+        wait_until("the manager accepts Raft calls", || is_heard(&candidates[1], &nodes[0]));
         let start = Instant::now();
-        // It might refuse at first for another reason.
+        // Keep trying, because the first requests may be rejected for another reason.
         while start.elapsed() < planted.look_for(Duration::from_secs(3)) {
             if is_granted(&candidates[1], &nodes[0]) {
-                return Err("it voted for one that its vote outranked".to_owned());
+                return Err("the manager voted for a lower-ranked candidate after its restart".to_owned());
             }
         }
         Ok(())

@@ -1,4 +1,4 @@
-//! Checks of several managers.
+//! Checks that need several managers.
 
 use std::time::Duration;
 
@@ -12,7 +12,7 @@ use prost::Message;
 
 use super::{Planted, Verdict, proves};
 
-/// How long one that is cut off may take to say that it knows nothing.
+/// How long a partitioned manager may take to reject a read.
 const ANSWER: Duration = Duration::from_secs(4);
 
 fn config(node: &Node, patience: Duration) -> Option<InspectValueResponse> {
@@ -26,7 +26,7 @@ fn version(node: &Node, patience: Duration) -> Option<u32> {
     Some(config(node, patience)?.value?.current)
 }
 
-/// Managers behind doors of their own.
+/// Returns three managers, each behind its own proxy.
 fn behind(planted: &Planted) -> [Node; 3] {
     planted.nodes::<3>().map(|node| node.behind(&coffer_tests::node::own_address()))
 }
@@ -39,16 +39,16 @@ fn rotate(node: &Node) {
         label: String::new(),
         request_id: vec![9; 16],
     };
-    wait_until("the others write", || {
+    wait_until("the other managers accept a write", || {
         let path = "/coffer.v1.Configs/Rotate";
         let answer = Wire::lazy(node).call_within(ANSWER, path, request.encode_to_vec());
         answer.is_some_and(|answer| answer.is_ok())
     });
 }
 
-/// First the leader, then a follower: nobody hears it and it hears nobody, while the others write.
+/// Fully partitions first the leader and then a follower, while the other managers accept a write.
 #[test]
-fn a_manager_that_is_cut_off_reads_nothing_old() {
+fn partitioned_manager_serves_no_stale_reads() {
     let check = "a_manager_that_is_cut_off_reads_nothing_old";
     let bugs = ["stale-read-by-old-leader", "stale-read-by-follower"];
     proves(check, &bugs, |planted| {
@@ -62,7 +62,7 @@ fn a_manager_that_is_cut_off_reads_nothing_old() {
 fn cut_off(planted: &Planted, is_leader: bool) -> Verdict {
     let nodes = behind(planted);
     let doors = nodes.each_ref().map(|node| {
-        let own = |address: Option<&str>| address.expect("it has one").to_owned();
+        let own = |address: Option<&str>| address.expect("the node has an address").to_owned();
         (own(node.advertised()), own(node.address()))
     });
     let proxies = Proxies::start(&doors);
@@ -76,13 +76,13 @@ fn cut_off(planted: &Planted, is_leader: bool) -> Verdict {
             continue;
         }
         let token = coffer_tests::cluster::token(&nodes[0], "manager");
-        let door = nodes[0].advertised().expect("it has one");
+        let door = nodes[0].advertised().expect("the node has an address");
         node.coffer(&["swarm", "join", "--token", &token, door]).said();
     }
     nodes[0].coffer_reading(&["config", "create", "c", "-"], b"one").said();
     for node in &nodes {
-        wait_until("everybody has it", || version(node, ANSWER) == Some(1));
-        wait_until("all vote", || coffer_tests::cluster::voters(node) == 3);
+        wait_until("every manager has the config", || version(node, ANSWER) == Some(1));
+        wait_until("all managers are voters", || coffer_tests::cluster::voters(node) == 3);
     }
     let first = leader(&nodes.each_ref());
     let (cut, rest) = if is_leader { (first, (first + 1) % 3) } else { ((first + 1) % 3, first) };
@@ -97,7 +97,7 @@ fn cut_off(planted: &Planted, is_leader: bool) -> Verdict {
     proxies.heal();
     match read {
         Some(1) => Err(format!(
-            "it reads what was replaced (it {} lead)",
+            "stale read from the partitioned manager (which {} lead)",
             if is_leader { "did" } else { "did not" }
         )),
         _ => Ok(()),
@@ -105,14 +105,14 @@ fn cut_off(planted: &Planted, is_leader: bool) -> Verdict {
 }
 
 #[test]
-fn all_managers_hold_the_same() {
+fn all_managers_have_identical_state() {
     proves("all_managers_hold_the_same", &["apply-differs-by-node"], |planted| {
         let nodes = planted.nodes::<3>();
         let _daemons = form(&nodes);
         nodes[0].coffer_reading(&["config", "create", "c", "-"], b"one").said();
         let shown = nodes.each_ref().map(|node| {
             let mut shown = String::new();
-            wait_until("everybody reads", || {
+            wait_until("the manager serves the config", || {
                 let run = node.coffer(&["config", "inspect", "c"]);
                 shown = run.stdout;
                 run.code == Some(0)

@@ -1,4 +1,4 @@
-//! Two versions of the program in one cluster: the one that is given away, and one that knows the next feature level.
+//! Runs two versions in one cluster: the current one, and one that supports the next feature level.
 
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -13,10 +13,11 @@ use coffer_tests::wait::Over;
 use coffer_tests::{Daemon, Node, Wire, wait_until};
 use prost::Message;
 
-/// No write waits longer, whatever is restarted meanwhile.
+/// The longest that a write may take, even during restarts.
 const PATIENCE: Duration = Duration::from_secs(20);
 
-/// A manager and its program. Whoever writes by it holds it for reading, so that nobody writes by one that is stopped.
+/// A manager and its daemon. Writers hold `open` for reading, so that no write goes to a stopped
+/// manager.
 struct Place<'a> {
     node: &'a Node,
     daemon: Mutex<Option<Daemon<'a>>>,
@@ -27,7 +28,7 @@ fn older(node: &Node) -> Command {
     node.cofferd()
 }
 
-/// What the newer program knows.
+/// Returns the feature level that the newer version supports.
 fn next_level() -> u32 {
     Level::known().0 + 1
 }
@@ -39,18 +40,18 @@ fn newer(node: &Node) -> Command {
 }
 
 impl Place<'_> {
-    /// Ends the program and starts another one in its place.
+    /// Stops the daemon and starts `program` in its place.
     fn runs(&self, program: fn(&Node) -> Command) {
         let _alone = self.open.write().unwrap();
         let mut daemon = self.daemon.lock().unwrap();
-        daemon.take().expect("one runs").end();
+        daemon.take().expect("the daemon is running").end();
         *daemon = Some(Daemon::start(self.node, program(self.node)));
         drop(daemon);
-        wait_until("it follows", || self.node.coffer(&["config", "ls"]).code == Some(0));
+        wait_until("the manager serves reads", || self.node.coffer(&["config", "ls"]).code == Some(0));
     }
 }
 
-/// What those who write were told.
+/// The results that one writer saw.
 #[derive(Default)]
 struct Told {
     done: u64,
@@ -85,15 +86,15 @@ fn level(node: &Node) -> Option<u64> {
     status(node)?["FeatureLevel"].as_u64()
 }
 
-/// Changes a label: what the newer program has learned. The older one is never asked to, since its entries say that
-/// everybody knows them.
+/// Changes a label, which the newer version treats as its new feature. This is never sent to the
+/// older version, which would mark the entry as supported by all.
 fn change_label(node: &Node) -> coffer_tests::Run {
     node.coffer(&["config", "update", "--label-add", "by=hand", "quiet"])
 }
 
-/// Has this one lead, by restarting whoever does.
+/// Restarts the current leader until manager `wanted` is elected.
 fn has_lead(places: &[Place<'_>; 3], wanted: usize, program: [fn(&Node) -> Command; 3]) {
-    wait_until("it leads", || {
+    wait_until("the chosen manager is the leader", || {
         let leads = leader(&places.each_ref().map(|place| place.node));
         if leads != wanted {
             places[leads].runs(program[leads]);
@@ -104,7 +105,7 @@ fn has_lead(places: &[Place<'_>; 3], wanted: usize, program: [fn(&Node) -> Comma
 
 // Case 49.
 #[test]
-fn managers_of_two_versions_work_together_and_none_goes_back_too_far() {
+fn mixed_versions_interoperate_and_late_downgrade_is_refused() {
     if !super::has_bugs() {
         return;
     }
@@ -138,7 +139,8 @@ fn managers_of_two_versions_work_together_and_none_goes_back_too_far() {
 
 fn upgrade(places: &[Place<'_>; 3]) {
     let nodes = places.each_ref().map(|place| place.node);
-    // An older one leads, then the newer one; what is new waits, and everything else goes on.
+    // An older manager leads first, and then the newer one. The new feature is rejected, while
+    // everything else works.
     let first = (leader(&nodes) + 1) % 3;
     places[first].runs(newer);
     let (known, next) = (Level::known().0, next_level());
@@ -150,23 +152,23 @@ fn upgrade(places: &[Place<'_>; 3]) {
     has_lead(places, first, programs);
     assert!(refused(nodes[first]));
 
-    // Back, and there again.
+    // Downgrade, and then upgrade all managers.
     places[first].runs(older);
     for place in places {
         assert_eq!(level(place.node), Some(known.into()));
         place.runs(newer);
     }
     for node in nodes {
-        wait_until("the level rose", || level(node) == Some(next.into()));
+        wait_until("the feature level is raised", || level(node) == Some(next.into()));
         change_label(node).said();
     }
 
-    // From here nobody goes back, and whoever tries changes nothing.
+    // From here on, a downgrade fails and changes nothing.
     let place = &places[first];
     let _alone = place.open.write().unwrap();
-    place.daemon.lock().unwrap().take().expect("it runs").end();
+    place.daemon.lock().unwrap().take().expect("the daemon is running").end();
     let Err(ended) = Daemon::try_start(place.node, older(place.node)) else {
-        panic!("an older version started on a state that it does not know")
+        panic!("an older version started on a state that it does not support")
     };
     assert_eq!(ended.status.code(), Some(1), "{}", ended.log);
     let last = ended.log.lines().last().unwrap_or_default();

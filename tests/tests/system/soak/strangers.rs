@@ -1,5 +1,6 @@
-//! Managers that rotate secrets and elect leaders, by turns in peace and while strangers do to all of them what they can with
-//! half a core. `COFFER_SOAK_MINUTES` says how long.
+//! Measures secret rotations and leader elections in alternating rounds, with and without
+//! unauthenticated attackers that use half a core against all managers. `COFFER_SOAK_MINUTES` sets
+//! the duration.
 
 use std::net::SocketAddr;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -13,25 +14,26 @@ use rustix::process::Signal;
 use rustix::time::{ClockId, clock_gettime};
 use tokio::task::{JoinSet, LocalSet};
 
-/// Each turn, in the gate.
+/// The duration of one round.
 const TURN: Duration = Duration::from_secs(1);
-/// As many of peace as of attacks; more, where others who use this machine make the difference.
+/// The number of rounds, half of them under attack. More are run if other load on the machine skews
+/// the result.
 const TURNS_MIN: u32 = 6;
 const TURNS_MAX: u32 = 24;
 const WRITERS: usize = 6;
-/// What strangers may cost at the most.
+/// The limits on extra memory and on election time under attack.
 const MORE_KIB: u64 = 64 << 10;
 const ELECTION: Duration = Duration::from_secs(2);
-/// Between two looks at the time that was used.
+/// The interval between checks of the CPU time used.
 const LOOK_EVERY: Duration = Duration::from_millis(5);
 
-/// What turns of one kind came to.
+/// The totals for one kind of round.
 #[derive(Debug, Default)]
 struct Come {
     rotations: u64,
-    /// One for each turn.
+    /// One election time per round.
     elections: Vec<Duration>,
-    /// The most that one manager had.
+    /// The peak memory of any one manager.
     memory_kib: u64,
 }
 
@@ -40,7 +42,7 @@ fn used() -> Duration {
     Duration::new(used.tv_sec.try_into().unwrap(), used.tv_nsec.try_into().unwrap())
 }
 
-/// Has this thread, and with it all that it does, use half a core at the most.
+/// Throttles this thread, including all its tasks, to half a core.
 async fn held_to_half_a_core() {
     let (start, first) = (Instant::now(), used());
     loop {
@@ -49,7 +51,7 @@ async fn held_to_half_a_core() {
     }
 }
 
-/// Ends what others do beside this, also where a test fails.
+/// A guard that stops the background threads even if the test fails.
 struct Ends<'a>([&'a AtomicBool; 2]);
 
 impl Drop for Ends<'_> {
@@ -60,7 +62,7 @@ impl Drop for Ends<'_> {
     }
 }
 
-/// Attacks these managers while it is wanted, until it is over.
+/// Attacks the managers whenever `is_wanted` is set, until `is_over` is set.
 fn attack_all(ports: [SocketAddr; 3], is_wanted: &AtomicBool, is_over: &AtomicBool) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     while !is_over.load(Ordering::Relaxed) {
@@ -84,7 +86,7 @@ fn memory_kib(daemon: &Daemon) -> u64 {
     line.trim().trim_end_matches(" kB").parse().unwrap()
 }
 
-/// Freezes the leader, and says after what time another one leads.
+/// Freezes the leader, and returns how long it takes to elect another.
 fn elect(nodes: &[Node; 3], daemons: &[Daemon]) -> Duration {
     let first = leader(&nodes.each_ref());
     let (others, own) =
@@ -101,7 +103,7 @@ fn elect(nodes: &[Node; 3], daemons: &[Daemon]) -> Duration {
 }
 
 impl Come {
-    /// Half of the elections took no longer.
+    /// Returns the median election time.
     fn election(&self) -> Duration {
         let mut sorted = self.elections.clone();
         sorted.sort_unstable();
@@ -109,19 +111,19 @@ impl Come {
     }
 }
 
-/// What strangers cost too much of, if anything.
+/// Returns which measurement the attack degraded too much, if any.
 fn lost([peace, attacked]: &[Come; 2]) -> Option<&'static str> {
-    // A machine that others use, too, is slower in peace as well.
+    // On a busy machine, elections are slow even without an attack.
     let election = ELECTION.max(peace.election() * 2);
     let too_much = [
-        ("half the rotations", attacked.rotations * 2 < peace.rotations),
-        ("quick elections", attacked.election() > election),
+        ("rotation throughput", attacked.rotations * 2 < peace.rotations),
+        ("election time", attacked.election() > election),
         ("memory", attacked.memory_kib > peace.memory_kib + MORE_KIB),
     ];
     too_much.into_iter().find_map(|(what, is_lost)| is_lost.then_some(what))
 }
 
-/// One turn: rotations for a while, then an election.
+/// Runs one round: rotations for a while, and then an election.
 fn turn(come: &mut Come, nodes: &[Node; 3], daemons: &[Daemon], done: &AtomicU64) {
     let (start, before) = (Instant::now(), done.load(Ordering::Relaxed));
     while start.elapsed() < TURN {
@@ -131,13 +133,13 @@ fn turn(come: &mut Come, nodes: &[Node; 3], daemons: &[Daemon], done: &AtomicU64
     }
     come.rotations += done.load(Ordering::Relaxed) - before;
     come.elections.push(elect(nodes, daemons));
-    // It follows again, or the next turn would be about that.
+    // Wait for the old leader to rejoin, or its recovery would skew the next round.
     leader(&nodes.each_ref());
 }
 
 // Cases 50, 51, 52.
 #[test]
-fn managers_rotate_and_elect_while_strangers_do_what_they_can() {
+fn rotations_and_elections_continue_under_attack() {
     let Some(nodes) = nodes::<3>() else { return };
     want_descriptors(8_000);
     let nodes = nodes.map(|node| node.with_log_segments_of(super::SEGMENT_BYTES));
@@ -167,6 +169,6 @@ fn managers_rotate_and_elect_while_strangers_do_what_they_can() {
         }
     });
     let [peace, attacked] = &come;
-    println!("in peace {peace:?}, attacked {attacked:?}");
+    println!("baseline {peace:?}, under attack {attacked:?}");
     assert_eq!(lost(&come), None);
 }

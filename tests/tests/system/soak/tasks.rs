@@ -1,19 +1,20 @@
-//! Tasks that run on and on, while their secret changes and some of them end: the daemon needs no more for it at the end than
-//! at the beginning. `COFFER_SOAK_TASKS` says how many, `COFFER_SOAK_MINUTES` how long.
+//! Checks that the daemon's resource use stays flat while tasks keep running, their secret rotates
+//! and some are replaced. `COFFER_SOAK_TASKS` sets the number of tasks, and `COFFER_SOAK_MINUTES`
+//! the duration.
 
 use std::fs;
 use std::time::Instant;
 
 use coffer_tests::{Daemon, Node, wait_until};
 
-/// In the gate.
+/// The number of tasks in a CI run.
 const SHORT_COUNT: usize = 20;
-/// What the allocator may still come to, beside a tenth.
+/// The allowance for allocator growth, on top of 10%.
 const SLACK_BYTES: u64 = 2 << 20;
-/// What connections that come and go may hold.
+/// The allowance for short-lived connections.
 const SLACK_DESCRIPTORS: u64 = 16;
 
-/// What a process holds of its own.
+/// A process's anonymous memory and open descriptors.
 #[derive(Clone, Copy, Debug)]
 struct Held {
     bytes: u64,
@@ -33,13 +34,13 @@ impl Held {
 
 // Cases D39, D44.
 #[test]
-fn tasks_that_run_for_long_take_no_more_and_more() {
+fn long_running_tasks_leak_no_memory_or_descriptors() {
     if !crate::can_inspect_daemons() {
         return;
     }
     let Some(node) = Node::for_test() else { return };
     let count = std::env::var("COFFER_SOAK_TASKS").ok();
-    let count = count.map_or(SHORT_COUNT, |text| text.parse().expect("this is a number of tasks"));
+    let count = count.map_or(SHORT_COUNT, |text| text.parse().expect("COFFER_SOAK_TASKS is a number"));
     let daemon = node.start_cluster();
     node.secret("pw", b"value-0");
     let script = "while :; do read now < /run/secrets/pw; sleep 10; done";
@@ -49,13 +50,13 @@ fn tasks_that_run_for_long_take_no_more_and_more() {
     let fewer = (count - count.div_ceil(20)).to_string();
     let scale = |replicas: &str| {
         node.coffer(&["service", "scale", "-d", &format!("web={replicas}")]).said();
-        wait_until(&format!("{replicas} run"), || {
+        wait_until(&format!("{replicas} tasks are running"), || {
             runs(&node) == format!("{replicas}/{replicas}\n")
         });
     };
     scale(&replicas);
     let (start, length, mut held) = (Instant::now(), super::length(), Vec::new());
-    // Three at least, or there is nothing to compare.
+    // The comparison needs at least three rounds.
     while start.elapsed() < length || held.len() < 3 {
         let value = format!("value-{}", held.len() + 1);
         node.coffer_reading(&["secret", "rotate", "pw", "-"], value.as_bytes()).said();
@@ -63,7 +64,8 @@ fn tasks_that_run_for_long_take_no_more_and_more() {
         scale(&replicas);
         held.push(Held::by(&daemon));
     }
-    // The first third is for what is made once; then the least of the end is not above the most of the middle.
+    // The first third is warm-up. The minimum of the last third must not exceed the maximum of the
+    // middle third.
     let third = held.len() / 3;
     let (middle, end) = (&held[third..2 * third], &held[2 * third..]);
     let most = |of: fn(&Held) -> u64| middle.iter().map(of).max().expect("there are rounds");

@@ -1,4 +1,4 @@
-//! Calls that are sent again because their answer was lost, and calls that come together.
+//! Tests calls that are retried after a lost response, and concurrent calls.
 
 use std::time::Duration;
 
@@ -10,7 +10,7 @@ use prost::Message;
 
 use super::{pair, versions_of};
 
-/// So many rotate one secret at one time.
+/// The number of clients that rotate one secret at the same time.
 const TOGETHER: usize = 5;
 
 fn rotation(request: u8, value: &[u8]) -> Vec<u8> {
@@ -21,21 +21,21 @@ fn rotation(request: u8, value: &[u8]) -> Vec<u8> {
 
 fn rotate(wire: &Wire, request: u8, value: &[u8]) -> Vec<u32> {
     let answer = wire.call("/coffer.v1.Secrets/Rotate", rotation(request, value));
-    RotateValuesResponse::decode(&answer.expect("it is taken")[..]).unwrap().numbers
+    RotateValuesResponse::decode(&answer.expect("the rotation succeeds")[..]).unwrap().numbers
 }
 
 #[test]
-fn a_rotation_that_is_sent_again_tells_its_own_number() {
+fn retried_rotation_returns_its_original_version() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     node.secret("db", b"one");
     let wire = Wire::of(&node);
     assert_eq!(rotate(&wire, 1, b"two"), [2]);
     assert_eq!(rotate(&wire, 2, b"three"), [3]);
-    assert_eq!(rotate(&wire, 1, b"two"), [2], "the answer that was lost");
+    assert_eq!(rotate(&wire, 1, b"two"), [2], "the retry should get the original response");
     let expected = [pair("3", "current"), pair("2", "previous"), pair("1", "")];
     assert_eq!(versions_of(&node, "db"), expected);
-    // Also once the secret is gone, and after a start.
+    // This still holds after the secret is removed, and after a restart.
     node.coffer(&["secret", "rm", "db"]).said();
     assert_eq!(rotate(&wire, 2, b"three"), [3]);
     daemon.kill();
@@ -45,7 +45,7 @@ fn a_rotation_that_is_sent_again_tells_its_own_number() {
 }
 
 #[test]
-fn rotations_that_come_together_all_succeed() {
+fn concurrent_rotations_all_succeed() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     node.secret("db", b"one");
@@ -68,7 +68,7 @@ fn rotations_that_come_together_all_succeed() {
 }
 
 #[test]
-fn a_manager_with_many_cores_answers_calls_that_come_together() {
+fn concurrent_calls_do_not_hang_a_multithreaded_manager() {
     let Some(node) = Node::for_test() else { return };
     let node = node.with_environment(vec![("TOKIO_WORKER_THREADS".into(), "8".into())]);
     let daemon = node.start_cluster();
@@ -80,7 +80,7 @@ fn a_manager_with_many_cores_answers_calls_that_come_together() {
             let request = CreateValuesRequest { values, request_id: Vec::new() };
             let path = "/coffer.v1.Secrets/Create";
             let answer = wire.call_within(Duration::from_mins(1), path, request.encode_to_vec());
-            answer.expect("the manager does not hang").expect("it is made");
+            answer.expect("the manager does not hang").expect("the secret is created");
         }
     };
     std::thread::scope(|scope| {

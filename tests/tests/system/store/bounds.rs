@@ -1,4 +1,4 @@
-//! Past a bound comes a clear error, and nothing is lost.
+//! Checks that exceeding a limit gives a clear error and loses no data.
 
 use std::fs;
 use std::process::Command;
@@ -10,7 +10,7 @@ use super::lines;
 
 // Case 54.
 #[test]
-fn past_the_memory_budget_writes_are_refused_and_reads_go_on() {
+fn memory_budget_rejects_writes_but_allows_reads() {
     let Some(node) = Node::for_test() else { return };
     let mut command = node.cofferd();
     command.args(["--memory-budget", "100000"]);
@@ -24,7 +24,7 @@ fn past_the_memory_budget_writes_are_refused_and_reads_go_on() {
     let long = format!("A={}", "v".repeat(60_000));
     let refused = node.coffer(&["service", "create", "-d", "-e", &long, "--", "true"]);
     assert!(refused.stderr.contains("100000 are allowed"), "{refused:?}");
-    // So do labels, wherever they are.
+    // So do labels, on any kind of object.
     let label = format!("a={}", "v".repeat(60_000));
     let id = node.coffer(&["node", "ls", "-q"]).word();
     for command in [
@@ -42,10 +42,10 @@ fn past_the_memory_budget_writes_are_refused_and_reads_go_on() {
 
 // Case 55.
 #[test]
-fn near_a_full_disk_writes_are_refused_and_go_on_by_themselves() {
+fn nearly_full_disk_rejects_writes_until_space_is_freed() {
     let Some(node) = Node::for_test() else { return };
     if !coffer_tests::node::is_root() {
-        return coffer_tests::skipped("needs root, to mount a small disk");
+        return coffer_tests::skipped("needs root to mount a small disk");
     }
     let state = node.state_dir();
     fs::create_dir_all(&state).unwrap();
@@ -65,7 +65,7 @@ fn near_a_full_disk_writes_are_refused_and_go_on_by_themselves() {
     });
     assert!(lines(&node, &["secret", "ls"]).iter().any(|line| line.contains("before")));
     fs::remove_file(&ballast).unwrap();
-    wait_until("writes go on", || {
+    wait_until("writes succeed again", || {
         node.coffer_reading(&["secret", "create", "after", "-"], b"v").code == Some(0)
     });
     let ended = daemon.end_by(Signal::TERM);

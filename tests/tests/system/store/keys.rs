@@ -1,4 +1,4 @@
-//! The rotation of the data key, and the audit.
+//! Tests data key rotation and the audit log.
 
 use std::fs;
 
@@ -9,7 +9,7 @@ use super::{audit, versions_of};
 
 // Case 33.
 #[test]
-fn a_rotation_of_the_data_key_loses_nothing_even_if_it_is_killed() {
+fn data_key_rotation_survives_a_kill() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     let folder = node.scratch().path("many");
@@ -25,7 +25,7 @@ fn a_rotation_of_the_data_key_loses_nothing_even_if_it_is_killed() {
     daemon.kill();
 
     let daemon = node.start();
-    wait_until("another epoch is left alone", || {
+    wait_until("only the new key is left", || {
         let now = fs::read(&keyring).unwrap();
         now != before && now.len() == before.len()
     });
@@ -37,7 +37,7 @@ fn a_rotation_of_the_data_key_loses_nothing_even_if_it_is_killed() {
 
 // Cases 55, 57, 58.
 #[test]
-fn every_call_leaves_one_record_and_no_value() {
+fn every_call_is_audited_once_without_its_value() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     let id = node.secret("canary-name", b"canary-value");
@@ -53,7 +53,8 @@ fn every_call_leaves_one_record_and_no_value() {
     assert!(calls.iter().all(|call| !call.contains("canary-value")), "{calls:#?}");
     daemon.kill();
 
-    // The record of a change is as safe as the change; that of a read may be lost within its bound.
+    // A change's record is as durable as the change itself. The most recent read records may be
+    // lost.
     let daemon = node.start();
     let calls: Vec<_> = audit(&node).iter().map(|record| record.to_string()).collect();
     assert_eq!(
@@ -62,16 +63,16 @@ fn every_call_leaves_one_record_and_no_value() {
         "{calls:#?}"
     );
     let verified = node.coffer(&["audit", "verify"]).said();
-    assert!(verified.contains("chain whole"), "{verified}");
+    assert!(verified.contains("chain intact"), "{verified}");
     daemon.end();
 }
 
 #[test]
-fn an_end_is_not_held_up_by_those_who_follow() {
+fn event_watchers_do_not_delay_shutdown() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     let mut follower = node.coffer_command(&["events"]).spawn().unwrap();
-    wait_until("the follower is recorded", || {
+    wait_until("the watch is audited", || {
         audit(&node).iter().any(|record| record.to_string().contains("Events/Watch"))
     });
     let ended = daemon.end_by(Signal::TERM);

@@ -1,11 +1,11 @@
-//! Versions of a secret, also through a `kill -9`, and what running tasks see of them.
+//! Tests secret versions, including across `kill -9`, and how running tasks see them.
 
 use coffer_tests::{Node, wait_until};
 
 use super::{holders_of, lines, pair, versions_of};
 
 #[test]
-fn versions_come_and_go_and_outlive_a_kill() {
+fn version_lifecycle_survives_a_kill() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     node.secret("db", b"one");
@@ -30,7 +30,7 @@ fn versions_come_and_go_and_outlive_a_kill() {
     let back = [pair("3", "blue,previous"), pair("2", "current"), pair("1", "")];
     assert_eq!(versions_of(&node, "db"), back);
     node.coffer(&["secret", "destroy", "-f", "--version", "2", "db"]).refused_by_daemon(
-        "version 2 of secret 'db' is what tasks read: activate another version first",
+        "version 2 of secret 'db' is the current version: activate another version first",
     );
     node.coffer(&["secret", "destroy", "-f", "--version", "1", "db"]).said();
     assert_eq!(versions_of(&node, "db"), back[..2]);
@@ -38,7 +38,7 @@ fn versions_come_and_go_and_outlive_a_kill() {
 }
 
 #[test]
-fn a_value_that_is_current_already_makes_no_version_unless_it_is_forced() {
+fn unchanged_value_creates_no_version_unless_forced() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     node.secret("a", b"one");
@@ -46,7 +46,7 @@ fn a_value_that_is_current_already_makes_no_version_unless_it_is_forced() {
     let rotate = |args: &[&str], value: &[u8]| {
         node.coffer_reading(&[&["secret", "rotate"], args].concat(), value).word()
     };
-    let same = "a has this value already: nothing was changed";
+    let same = "a already has this value: nothing was changed";
     assert_eq!(rotate(&["a", "-"], b"one"), same);
     let other = format!("b={}", node.scratch().file("other", b"two").display());
     assert_eq!(rotate(&["a=-", &other], b"one"), format!("{same}\nb version 2"));
@@ -57,7 +57,7 @@ fn a_value_that_is_current_already_makes_no_version_unless_it_is_forced() {
 }
 
 #[test]
-fn a_rotation_reaches_a_running_task_and_several_change_as_one() {
+fn multi_secret_rotation_reaches_a_task_atomically() {
     let Some(node) = Node::for_test() else { return };
     if !fusefs_works() {
         return coffer_tests::skipped("needs /dev/fuse");
@@ -65,7 +65,7 @@ fn a_rotation_reaches_a_running_task_and_several_change_as_one() {
     let daemon = node.start_cluster();
     node.secret("user", b"u1");
     node.secret("pass", b"p1");
-    // Reads both as one set, for ever; says each new pair.
+    // The script repeatedly reads both secrets from one revision, and prints each new pair.
     let script = "old=; while :; do cd /run/secrets/..data/ 2>/dev/null || continue; \
                   new=$(cat user)/$(cat pass); cd /; \
                   [ \"$new\" = \"$old\" ] || { echo \"$new\"; old=$new; }; done";
@@ -78,15 +78,15 @@ fn a_rotation_reaches_a_running_task_and_several_change_as_one() {
         let both = [format!("user={}", user.display()), format!("pass={}", pass.display())];
         node.coffer(&["secret", "rotate", &both[0], &both[1]]).said();
         node.logs_with("web", &format!("u{round}/p{round}"));
-        // The task has switched: it holds the new versions alone.
+        // The task has switched, and holds only the new versions.
         let newest = format!("{round} web 1");
         for secret in ["user", "pass"] {
-            wait_until("the switch is told", || holders_of(&node, secret)[0] == newest);
+            wait_until("the task reports the new version", || holders_of(&node, secret)[0] == newest);
             let older = &holders_of(&node, secret)[1..];
             assert!(older.iter().all(|line| line.ends_with("  0")), "{older:?}");
         }
     }
-    // Nobody holds what came before, so it may go.
+    // No task holds the older versions, so they can be destroyed.
     node.coffer(&["secret", "destroy", "-y", "--version", "4", "user"]).said();
     let (seen, _) = node.logs_with("web", "u5/p5");
     for line in seen.lines() {
@@ -96,9 +96,9 @@ fn a_rotation_reaches_a_running_task_and_several_change_as_one() {
     daemon.end();
 }
 
-/// Of two services, each with a version of its own and with a task that takes its time to end.
+/// Uses two services, each pinned to its own version and with a task that is slow to stop.
 #[test]
-fn a_version_is_destroyed_once_no_task_holds_it_or_by_force() {
+fn held_version_can_only_be_destroyed_by_force() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     node.secret("db", b"one");
@@ -115,28 +115,28 @@ fn a_version_is_destroyed_once_no_task_holds_it_or_by_force() {
     let listed = node.coffer(&["secret", "ls", "--format", "{{.HeldBy}}"]).said();
     assert_eq!(listed, "2: two (1); 1: one (1)\n");
     node.coffer(&["secret", "destroy", "-f", "--version", "1", "db"]).refused_by_daemon(
-        "version 1 of secret 'db' is what a service was granted by its number or label",
+        "version 1 of secret 'db' is granted to a service by number or label",
     );
-    // Tasks outlive their service, and what they hold stays with them.
+    // Stopping tasks outlive their service, and keep holding their versions.
     node.coffer(&["service", "rm", "one", "two"]).said();
     let destroy = |sure: &str, version: &str| {
         node.coffer(&["secret", "destroy", sure, "--version", version, "db"])
     };
     destroy("-y", "1").refused_by_daemon(&format!(
-        "version 1 of secret 'db' is held by 1 task: {} (1). Wait until they have switched, \
-         or destroy it with --force: they keep what they have",
+        "version 1 of secret 'db' is held by 1 task: {} (1). Wait until they have switched, or destroy it with --force (they keep their copy)",
         ids[0]
     ));
     destroy("-f", "1").said();
-    wait_until("the task has ended", || holders_of(&node, "db") == ["3  0", "2  0"]);
+    wait_until("the tasks have exited", || holders_of(&node, "db") == ["3  0", "2  0"]);
     destroy("-y", "2").said();
     assert_eq!(holders_of(&node, "db"), ["3  0"]);
     daemon.end();
 }
 
-/// With files by FUSE the task switches, with files in memory it keeps what it has: its node says so either way.
+/// Whether the task switches versions (FUSE) or keeps its own (files in memory), its node reports
+/// what it holds.
 #[test]
-fn a_version_that_came_and_went_is_destroyed_once_the_node_has_said_that_nobody_has_it() {
+fn superseded_version_is_destroyable_once_reported_unused() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     node.secret("db", b"one");
@@ -145,14 +145,14 @@ fn a_version_that_came_and_went_is_destroyed_once_the_node_has_said_that_nobody_
     node.logs_with("web", "ready");
     let rotate = |value| drop(node.coffer_reading(&["secret", "rotate", "db", "-"], value).said());
     let destroy = |version| {
-        wait_until("nobody has it", || {
+        wait_until("no task holds the version", || {
             node.coffer(&["secret", "destroy", "-y", "--version", version, "db"]).code == Some(0)
         });
     };
     rotate(b"two");
     rotate(b"three");
     destroy("2");
-    // There and back again: in the end nothing changed for the task.
+    // Rotate and roll back, so that the task ends up with the version it had.
     rotate(b"four");
     node.coffer(&["secret", "rollback", "db"]).said();
     destroy("4");
@@ -165,7 +165,7 @@ fn fusefs_works() -> bool {
 
 // Case 9.
 #[test]
-fn a_batch_is_made_whole_or_not_at_all() {
+fn batch_create_is_atomic() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     let folder = node.scratch().path("many");
@@ -186,7 +186,7 @@ fn a_batch_is_made_whole_or_not_at_all() {
 }
 
 #[test]
-fn a_configs_value_is_shown_and_a_secrets_is_not() {
+fn inspect_shows_config_values_but_not_secret_values() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     node.secret("s", b"hidden");
@@ -199,14 +199,14 @@ fn a_configs_value_is_shown_and_a_secrets_is_not() {
 }
 
 #[test]
-fn events_tell_what_happened_from_an_index_on() {
+fn events_are_replayed_from_an_index() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     node.secret("db", b"one");
     node.coffer_reading(&["secret", "rotate", "db", "-"], b"two").said();
     node.coffer(&["secret", "rm", "db"]).said();
     let mut seen = vec![];
-    wait_until("all three events are told", || {
+    wait_until("all three events are listed", || {
         let said =
             lines(&node, &["events", "--since", "0", "--no-follow", "--filter", "type=secret"]);
         seen = said.iter().map(|line| line.split(' ').nth(2).unwrap_or("").to_owned()).collect();
@@ -218,18 +218,18 @@ fn events_tell_what_happened_from_an_index_on() {
 }
 
 #[test]
-fn events_since_a_time_are_shown_as_far_as_they_are_remembered() {
+fn events_since_a_time_warn_when_history_is_gone() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     node.secret("db", b"value");
     let args = ["events", "--since", "1h", "--no-follow", "--filter", "type=secret"];
-    wait_until("the event is told", || node.coffer(&args).said().contains("secret create"));
-    // With the old key the log before the newest snapshot goes, and a restart begins there.
+    wait_until("the event is listed", || node.coffer(&args).said().contains("secret create"));
+    // A key rotation purges the log up to the newest snapshot, which is where a restart begins.
     node.coffer(&["swarm", "rotate-keys"]).said();
     daemon.end();
     let daemon = node.start();
     let run = node.coffer(&args);
     assert_eq!((run.code, run.stdout.as_str()), (Some(0), ""), "{run:?}");
-    assert!(run.stderr.contains("no longer remembers events up to"), "{run:?}");
+    assert!(run.stderr.contains("has discarded events up to"), "{run:?}");
     daemon.end();
 }

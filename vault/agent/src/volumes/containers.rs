@@ -1,4 +1,4 @@
-//! Reads what the engine says about a volume's containers, and restarts them.
+//! Inspects and restarts the containers that use a volume.
 
 use std::fs;
 use std::os::fd::{AsFd as _, OwnedFd};
@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 use super::{DRIVER, RESTART_CHECK_EVERY, RESTART_SETTLE, RESTART_TIMEOUT};
 
 const CONTAINER_ID_BYTES: usize = 64;
-/// Begins the reason for a failed restart that left the container stopped.
+/// The prefix of the failure reason when a restart leaves the container stopped.
 pub(super) const EXITED: &str = "it exited";
 
 pub(super) fn started_secs(container: &Inspected) -> u64 {
@@ -22,21 +22,21 @@ pub(super) fn started_secs(container: &Inspected) -> u64 {
     Timestamp::parse(whole_seconds).map_or(0, Timestamp::secs)
 }
 
-/// Opens a container's first process, if this daemon can see it.
+/// Opens a pidfd for a container's init process, if this daemon can see it.
 fn process(container: &Inspected) -> Option<OwnedFd> {
     let pid = container.pid()?;
     let process = pidfd_open(Pid::from_raw(pid.try_into().ok()?)?, PidfdFlags::empty()).ok()?;
-    // The number may have been reused, or belong to another PID namespace.
+    // The PID may have been reused, or may belong to another PID namespace.
     let groups = fs::read_to_string(format!("/proc/{pid}/cgroup")).ok()?;
     (container_in(&groups)? == container.id).then_some(process)
 }
 
-/// Returns whether a container should be running by its restart policy, and is not only because a
-/// volume could not be mounted. `was_refused` says that this daemon refused one since boot.
+/// Returns whether a failed volume mount is all that keeps a container from running as its restart
+/// policy requires. `was_refused` is true if this daemon has refused a mount since boot.
 pub(super) fn is_stranded(container: &Inspected, was_refused: bool) -> bool {
     let ContainerState { status, running, error, .. } = &container.state;
-    // The engine keeps errors across reboots. It retries a container that has run at each
-    // boot, so its failure to reach this daemon is recent; our own refusal may not be.
+    // The engine keeps errors across reboots. At each boot it retries containers that have run
+    // before, so a failure to reach this daemon must be recent. A refusal from us may be stale.
     let is_ours = error.contains(super::UNAVAILABLE);
     let was_unreachable = status == "exited"
         && (error.contains(&format!("plugin \"{DRIVER}\""))
@@ -44,8 +44,8 @@ pub(super) fn is_stranded(container: &Inspected, was_refused: bool) -> bool {
     container.always_restarts() && !running && if is_ours { was_refused } else { was_unreachable }
 }
 
-/// Finds a container's ID in a `cgroup` file: `/docker/ID`, or `/system.slice/docker-ID.scope`.
-/// The first one counts, because a container can name the groups below its own.
+/// Finds a container's ID in a `cgroup` file: `/docker/ID` or `/system.slice/docker-ID.scope`. Uses
+/// the first match, because a container can choose the names of its child cgroups.
 pub(super) fn container_in(groups: &str) -> Option<&str> {
     let is_id = |word: &&str| {
         word.len() == CONTAINER_ID_BYTES && word.bytes().all(|byte| byte.is_ascii_hexdigit())
@@ -53,10 +53,10 @@ pub(super) fn container_in(groups: &str) -> Option<&str> {
     groups.split(['/', '-', '.', '\n']).find(is_id)
 }
 
-/// Signals a container's first process.
+/// Signals a container's init process.
 ///
-/// The engine is asked only as a last resort: after any signal it treats the container as stopped
-/// by hand, and no longer starts it after a reboot.
+/// Going through the engine is a last resort: after sending any signal, the engine treats the
+/// container as manually stopped and no longer starts it after a reboot.
 pub(super) async fn signal(engine: &Engine, id: &str, signal: Signal) -> Result<(), String> {
     let details = engine.inspect(id).await.map_err(|error| chain(&error))?;
     let number = signal.number().into();
@@ -68,7 +68,8 @@ pub(super) async fn signal(engine: &Engine, id: &str, signal: Signal) -> Result<
     }
 }
 
-/// Starts a container that exited after a restart, unless its policy shows that it was stopped by hand.
+/// Starts a container that exited after a restart, unless its restart policy implies that it was
+/// stopped manually.
 pub(super) async fn revive(
     engine: Engine,
     user: VolumeUser,
@@ -80,7 +81,7 @@ pub(super) async fn revive(
 }
 
 /// Restarts a container, and waits until it is healthy and has stayed up for a while. Returns the
-/// ID and start time of the container that runs then.
+/// ID and start time of the running container.
 pub(super) async fn restart(engine: Engine, user: VolumeUser) -> Result<(String, String), String> {
     let deadline = Instant::now() + RESTART_TIMEOUT;
     let id = if user.belongs_to_swarm() {
@@ -107,8 +108,8 @@ pub(super) async fn restart(engine: Engine, user: VolumeUser) -> Result<(String,
     Err(format!("it was not healthy within {} s", RESTART_TIMEOUT.as_secs()))
 }
 
-/// Stops a container of Docker Swarm, and returns the ID of its replacement. Restarting it would
-/// leave it running beside that replacement.
+/// Stops a Docker Swarm container, and returns the ID of its replacement. Restarting it would leave
+/// both containers running.
 async fn replace(engine: &Engine, user: &VolumeUser, deadline: Instant) -> Result<String, String> {
     let list = async || engine.users_of(DRIVER, &user.volumes).await.map_err(|error| chain(&error));
     let known: Vec<String> = list().await?.into_iter().map(|one| one.id).collect();
@@ -124,7 +125,7 @@ async fn replace(engine: &Engine, user: &VolumeUser, deadline: Instant) -> Resul
         }
         sleep(RESTART_CHECK_EVERY).await;
     }
-    Err("Docker Swarm started no replacement on this node".to_owned())
+    Err("Docker Swarm did not start a replacement on this node".to_owned())
 }
 
 #[cfg(test)]

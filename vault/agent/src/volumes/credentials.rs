@@ -1,7 +1,9 @@
-//! Secrets for units of systemd, which reads them from a socket before it starts a unit (`LoadCredential=`). A unit gets what the
-//! newest task of the service of its name reads on this node.
+//! Secrets for systemd units. With `LoadCredential=`, systemd reads them from a socket before it
+//! starts a unit. The unit gets the files of the newest local task of the service with the same
+//! name.
 //!
-//! Any process may call its end of a connection like a unit: that root asks, the kernel says.
+//! Any process can give its socket a name that looks like a unit's, so the kernel's peer
+//! credentials are used to check that the client is root.
 
 use std::io::Write as _;
 use std::net::Shutdown;
@@ -24,49 +26,50 @@ use super::ledger::Record;
 use super::plugin::{Serving, accept, listen};
 use super::{Inner, Volumes};
 
-/// More than a unit may have of all its credentials: 1 MiB in systemd 247 to 257.
+/// One byte over the limit on a unit's total credential size, which is 1 MiB in systemd 247 to 257.
 const REFUSAL_BYTES: usize = (1 << 20) + 1;
-/// What they say, to people who look.
+/// The text that fills a refusal, in case a person reads it.
 const REFUSAL: &[u8] = b"refused: journalctl -u coffer says why\n";
-/// Units that wait at one time; more wait in the kernel.
+/// The maximum number of units served concurrently. Further connections wait in the kernel's
+/// backlog.
 const UNITS_MAX: usize = 64;
-/// How long a unit waits for a task that is about to start. Most have 90 s to start themselves.
+/// How long a unit waits for a task that is about to start. Most units have a 90 s start timeout.
 const PATIENCE: Duration = Duration::from_secs(75);
-/// For a reader, where the kernel has no room for the whole answer.
+/// How long to wait for the reader if the response does not fit in the socket buffer.
 const WRITE_DEADLINE: Duration = Duration::from_secs(1);
-/// How the supervisor's names for units that wait begin.
+/// The key prefix for pending connections saved with the supervisor.
 const KEPT: &str = "credential-";
 
-/// Why a unit gets no secret.
+/// An error that prevents a unit from loading a credential.
 #[derive(Debug, thiserror::Error)]
 enum CredentialError {
-    #[error("only root may read credentials, and user {0} asked")]
+    #[error("only root may read credentials, but the client is user {0}")]
     NotRoot(u32),
-    #[error("the client does not say for which unit it asks, as systemd does")]
+    #[error("the client's socket address does not name a systemd unit")]
     NoUnit,
-    #[error("no service can have the name of this unit")]
+    #[error("the unit's name is not a valid service name")]
     Name(#[from] NameError),
-    #[error("this node does not know its tasks yet: see coffer status")]
+    #[error("this node has not received its tasks yet: see coffer status")]
     Unknown,
     #[error(
-        "no task of service {0} runs on this node. If there is no such service: coffer volume create {0} --secret NAME"
+        "no task of service {0} runs on this node. If the service does not exist, run: coffer volume create {0} --secret NAME"
     )]
     NoTask(String),
     #[error(
-        "the tasks of service {service} have no secret {id}: coffer service update --secret-add {id} {service}"
+        "the tasks of service {service} have no secret {id}. To add it, run: coffer service update --secret-add {id} {service}"
     )]
     NoSecret { service: String, id: String },
 }
 
-/// What a unit is to have.
+/// A unit's request for a credential.
 #[derive(Debug, PartialEq, Eq)]
 struct Asked {
     unit: String,
-    /// The name of the credential, and of the file in a task.
+    /// The credential's name, which is also the file name in the task.
     id: String,
 }
 
-/// What systemd calls its end of the connection: `RANDOM/unit/UNIT/ID`.
+/// Parses the address of systemd's end of the connection: `RANDOM/unit/UNIT/ID`.
 fn parse_address(name: &[u8]) -> Option<Asked> {
     let is_plain = |byte: u8| byte == b' ' || byte.is_ascii_graphic();
     let name = str::from_utf8(name).ok().filter(|name| name.bytes().all(is_plain))?;
@@ -76,7 +79,8 @@ fn parse_address(name: &[u8]) -> Option<Asked> {
 }
 
 impl Asked {
-    /// `shop` for `shop.service` and `shop@1.service`. No service has a dot in its name: `php8-2-fpm` for `php8.2-fpm.service`.
+    /// Returns the unit's service name: `shop` for both `shop.service` and `shop@1.service`.
+    /// Service names cannot contain dots, so `php8.2-fpm.service` maps to `php8-2-fpm`.
     fn service(&self) -> Result<ServiceName, NameError> {
         let name = self.unit.rsplit_once('.').map_or(self.unit.as_str(), |(name, _)| name);
         let name = name.split_once('@').map_or(name, |(name, _)| name);
@@ -84,14 +88,15 @@ impl Asked {
     }
 }
 
-/// A unit that waits for its secret.
+/// The connection of a unit that is waiting for its secret.
 ///
-/// There is no word for a refusal. Once a connection was accepted, its end is no error to systemd: it takes nothing for an
-/// empty secret, half of one for a whole one, and starts the unit. What it does refuse is more bytes than a unit may have. So
-/// they are sent whenever this is dropped without an answer, however that comes about.
+/// The protocol has no way to signal a refusal. Once a connection is accepted, systemd treats EOF
+/// as success: it would start the unit with an empty or truncated secret. It does reject oversized
+/// credentials, however, so one is sent whenever this value is dropped without a response.
 struct Waiting {
     stream: net::UnixStream,
-    /// What the supervisor has the connection as. It would end with this process, should that be killed.
+    /// The key under which the supervisor holds a copy of the connection, keeping it open if this
+    /// process is killed.
     key: String,
     supervisor: SupervisorClient,
     is_answered: bool,
@@ -100,10 +105,10 @@ struct Waiting {
 impl Waiting {
     fn new(stream: net::UnixStream, supervisor: SupervisorClient) -> Self {
         let key = format!("{KEPT}{:016x}", u64::from_le_bytes(entropy::random()));
-        // Without a supervisor that answers, the connection ends with this process.
+        // If the supervisor does not respond, the connection closes when this process exits.
         supervisor.keep(&key, &[], &[stream.as_fd()]).ok();
-        // The kernel then takes the whole answer at once, and nobody waits for the reader. Where it refuses that, the reader is
-        // waited for, but not for long.
+        // With a large enough buffer, the kernel accepts the whole response without blocking. If
+        // the buffer cannot be enlarged, the write waits briefly for the reader.
         set_socket_send_buffer_size_force(&stream, 2 * REFUSAL_BYTES).ok();
         stream.set_nonblocking(false).ok();
         stream.set_write_timeout(Some(WRITE_DEADLINE)).ok();
@@ -118,21 +123,22 @@ impl Waiting {
 impl Drop for Waiting {
     fn drop(&mut self) {
         if !self.is_answered {
-            // Who does not read it has no secret either.
+            // Ignore errors: a client that is not reading does not get a secret either.
             self.stream.write_all(&REFUSAL.repeat(REFUSAL_BYTES.div_ceil(REFUSAL.len()))).ok();
         }
-        // Closing it is not enough: the supervisor has it, too.
+        // Closing is not enough, because the supervisor also holds the connection.
         self.stream.shutdown(Shutdown::Write).ok();
         self.supervisor.forget(&self.key);
     }
 }
 
-/// Refuses those who waited when the daemon before this one was killed: it may have written a part of an answer.
+/// Refuses the connections that were pending when the previous daemon was killed, because it may
+/// have written a partial response.
 pub fn refuse_left(kept: &mut Vec<SavedDescriptors>, supervisor: &SupervisorClient) {
     for SavedDescriptors { key, files, .. } in kept.extract_if(.., |one| one.key.starts_with(KEPT))
     {
         tracing::warn!(
-            "a systemd unit waited for a secret when cofferd was killed: start it again"
+            "a systemd unit was waiting for a secret when cofferd was killed: start it again"
         );
         for stream in files.into_iter().map(net::UnixStream::from) {
             let (key, supervisor) = (key.clone(), supervisor.clone());
@@ -141,7 +147,8 @@ pub fn refuse_left(kept: &mut Vec<SavedDescriptors>, supervisor: &SupervisorClie
     }
 }
 
-/// Serves what tasks of this node read, if that is known here. A node that cannot goes on without.
+/// Serves the local tasks' files as credentials, if `volumes` is available. If the socket cannot be
+/// created, the node runs without it.
 pub fn serve(
     run_dir: &RunDir,
     volumes: Option<&Arc<Volumes>>,
@@ -149,14 +156,15 @@ pub fn serve(
 ) -> Option<Serving> {
     let (volumes, path) = (Arc::clone(volumes?), run_dir.credentials_socket());
     let socket = listen(&path).inspect_err(|error| {
-        tracing::warn!(%error, path = %path.display(), "systemd units can read no secrets");
+        tracing::warn!(%error, path = %path.display(), "cannot serve secrets to systemd units");
     });
     let supervisor = supervisor.clone();
     let speak = move |stream: UnixStream| {
         let peer = stream.peer_cred().map_or((u32::MAX, None), |peer| (peer.uid(), peer.pid()));
         let address = stream.peer_addr().ok();
         let asked = address.and_then(|address| parse_address(address.as_abstract_name()?));
-        // At once: from here on it is not just closed.
+        // Wrap the stream right away, so that dropping it sends a refusal instead of just closing
+        // it.
         let waiting = stream.into_std().map(|stream| Waiting::new(stream, supervisor.clone()));
         let volumes = Arc::clone(&volumes);
         async move {
@@ -176,7 +184,8 @@ async fn answer(
     volumes: &Volumes,
 ) {
     let found = match &asked {
-        // As the daemon's own user namespace numbers them: root of another one is somebody else.
+        // The UID is relative to the daemon's user namespace, so root in another namespace does not
+        // qualify.
         _ if uid != 0 => Err(CredentialError::NotRoot(uid)),
         None => Err(CredentialError::NoUnit),
         Some(asked) => volumes.credential(asked).await,
@@ -184,7 +193,8 @@ async fn answer(
     let (unit, id) = asked.map(|asked| (asked.unit, asked.id)).unzip();
     match found {
         Ok((open, file)) => {
-            // First: the process ends with the answer, and has a program until then.
+            // Record the open first. The process exits once it has the response, and its executable
+            // can then no longer be looked up.
             let pid = pid.and_then(|pid| u32::try_from(pid).ok()).unwrap_or(0);
             volumes.opens.record(What { pid, uid, program: program_of(pid), ..open });
             volumes.save_ledger();
@@ -194,20 +204,20 @@ async fn answer(
         }
         Err(error) => {
             let error = chain(&error);
-            tracing::warn!(unit, credential = id, error, "a systemd unit gets no secret and fails");
+            tracing::warn!(unit, credential = id, error, "refused a secret to a systemd unit; the unit will fail");
         }
     }
 }
 
 impl Volumes {
-    /// Returns the file of the newest task of the unit's service, and its audit record. From now on
-    /// the unit counts as a holder of that version.
+    /// Returns the requested file from the service's newest task, along with its audit record. From
+    /// then on, the unit counts as holding that version.
     async fn credential(&self, asked: &Asked) -> Result<(What, File), CredentialError> {
         let service = asked.service()?;
         let name = service.as_str();
         self.comes(name, Inner::is_read, PATIENCE).await;
         let mut inner = self.inner.lock();
-        // None has come, or it ended just now.
+        // No task started in time, or it has just exited.
         let Some(source) = inner.source(name) else {
             return Err(match inner.assigned {
                 Some(_) => CredentialError::NoTask(name.to_owned()),
@@ -242,7 +252,7 @@ mod tests {
     use crate::volumes::tests::{source, volumes_in};
 
     #[test]
-    fn a_unit_is_read_out_of_the_address_and_nothing_else_is() {
+    fn only_unit_addresses_are_parsed() {
         let asked = |unit: &str, id: &str| Some(Asked { unit: unit.to_owned(), id: id.to_owned() });
         for (address, expected) in [
             (&b"7f/unit/shop.service/pw"[..], asked("shop.service", "pw")),
@@ -259,7 +269,7 @@ mod tests {
     }
 
     #[test]
-    fn a_units_service_has_its_name_without_instance_and_kind() {
+    fn service_name_omits_unit_instance_and_suffix() {
         for (unit, expected) in [
             ("shop.service", Some("shop")),
             ("shop@1.service", Some("shop")),
@@ -292,7 +302,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_unit_waits_where_a_task_may_come_and_reads_what_the_newest_one_does() {
+    async fn unit_waits_for_a_task_and_reads_the_newest() {
         let folder = coffer_testkit::folder();
         let volumes = volumes_in(folder.path());
         let asked = |id: &str| Asked { unit: "shop.service".to_owned(), id: id.to_owned() };
@@ -313,7 +323,7 @@ mod tests {
         assert!(matches!(found, Err(CredentialError::NoSecret { .. })));
     }
 
-    /// What systemd reads from a connection that something is done with.
+    /// Runs `what` on a connection, and returns the bytes that systemd would read.
     fn read_of(what: impl FnOnce(Waiting)) -> Vec<u8> {
         let (near, mut far) = net::UnixStream::pair().unwrap();
         let reading = std::thread::spawn(move || {
@@ -326,7 +336,7 @@ mod tests {
     }
 
     #[test]
-    fn a_connection_that_ends_without_an_answer_is_too_long_for_systemd() {
+    fn dropped_connection_sends_an_oversized_credential() {
         assert_eq!(read_of(|waiting| waiting.answer(b"value")), b"value");
         let refused = read_of(drop);
         assert!(refused.len() > 1 << 20 && refused.starts_with(REFUSAL), "{}", refused.len());

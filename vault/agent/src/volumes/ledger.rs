@@ -1,7 +1,7 @@
-//! Remembers which versions the containers and units of this node hold.
+//! Tracks which versions this node's containers and units hold.
 //!
-//! The ledger is a file in the run directory, so it survives a restart of the daemon and not a
-//! reboot. It holds IDs and version numbers, and no values.
+//! The ledger is a file in the run directory, so it survives a daemon restart but not a reboot. It
+//! contains IDs and version numbers, never values.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -13,7 +13,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Ledger {
-    /// What the files of each mounted volume show.
+    /// The versions in each mounted volume.
     pub shown: BTreeMap<String, Shown>,
     /// The last load of each credential, by unit and credential name.
     #[serde(with = "pairs")]
@@ -23,7 +23,7 @@ pub(super) struct Ledger {
     pub containers: BTreeMap<(String, String), Record>,
     /// The restart that failed, by volume.
     pub failures: BTreeMap<String, Record>,
-    /// Volumes that the engine asked for in vain since this host booted.
+    /// Volumes that have failed to mount since this host booted.
     pub failed_mounts: BTreeSet<String>,
 }
 
@@ -37,14 +37,15 @@ pub(super) struct Shown {
     pub changed_secs: u64,
 }
 
-/// One entry about a container or a unit.
+/// A ledger entry for a container or a unit.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Record {
-    /// The name of the container, or of the unit's volume, or of the consumer that failed.
+    /// The name of the container, the unit's volume, or the consumer that failed.
     pub name: String,
     #[serde(with = "versions")]
     pub held: Vec<Held>,
-    /// Tells one run of the consumer from the next; empty until it is known. For a failure, the reason.
+    /// Identifies a particular run of the consumer, and is empty until known. For a failure, this
+    /// holds the reason instead.
     pub note: String,
 }
 
@@ -58,7 +59,8 @@ impl Shown {
 
     /// Returns the versions that a container may have read when it started.
     ///
-    /// The engine notes the time after the process has begun, so a close call counts as before.
+    /// The engine records the start time after the process has started, so a start just after a
+    /// change counts as before it.
     pub(super) fn at(&self, started_secs: u64) -> &[Held] {
         let is_before = started_secs <= self.changed_secs.saturating_add(1);
         if is_before && !self.before.is_empty() { &self.before } else { &self.now }
@@ -66,7 +68,7 @@ impl Shown {
 }
 
 impl Ledger {
-    /// Reads the ledger. A missing file is an empty one.
+    /// Reads the ledger. A missing file is treated as empty.
     pub(super) fn load(path: &Path) -> io::Result<Self> {
         let bytes = match fs::read(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Self::default()),
@@ -75,7 +77,7 @@ impl Ledger {
         Ok(serde_json::from_slice(&bytes)?)
     }
 
-    /// Replaces the file in one step. An empty ledger has no file.
+    /// Atomically replaces the file, or removes it if the ledger is empty.
     pub(super) fn save(&self, path: &Path) -> io::Result<()> {
         if *self == Self::default() {
             return fs::remove_file(path).or_else(|error| match error.kind() {
@@ -131,7 +133,7 @@ mod tests {
     }
 
     #[test]
-    fn a_container_holds_what_was_shown_at_its_start() {
+    fn container_holds_the_versions_current_at_its_start() {
         let mut shown = Shown::default();
         shown.change(version(1), 100);
         assert_eq!(shown.at(100), version(1));

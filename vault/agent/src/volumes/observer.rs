@@ -1,7 +1,8 @@
-//! Sees the opens of volumes' files through fanotify.
+//! Uses fanotify to observe opens of files in volumes.
 //!
-//! It only listens, so a reader never waits for this daemon. The price is that a short-lived
-//! process may be gone before it is looked at. Its container is then found by the mount that it used.
+//! It only receives notifications, so readers never wait for this daemon. The drawback is that a
+//! short-lived process may exit before it can be inspected. Its container is then identified by the
+//! mount it used.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::fd::{AsRawFd as _, BorrowedFd, OwnedFd};
@@ -20,17 +21,19 @@ use tokio::time::{sleep, timeout};
 use super::Volumes;
 use super::containers::container_in;
 
-/// Different opens that wait for their container's name. More are counted without their processes.
+/// The maximum number of distinct opens awaiting a container name lookup. Further opens are counted
+/// without process details.
 const PENDING_MAX: usize = 4_096;
-/// The pause after each batch of events, which bounds the CPU that readers can cost.
+/// The pause after each batch of events, which limits how much CPU time readers can make the daemon
+/// use.
 const PAUSE: Duration = Duration::from_millis(5);
-/// The least time between two lookups of container names.
+/// The minimum interval between container name lookups.
 const RECORD_EVERY: Duration = Duration::from_secs(1);
 
 /// A fanotify group, and a thread that reads it.
 pub(super) struct Observer(Arc<Fanotify>);
 
-/// The evidence of where an open came from.
+/// The source of an open, as far as it could be determined.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Origin {
     Container(String),
@@ -38,19 +41,20 @@ enum Origin {
     Mount(u64),
 }
 
-/// Opens that wait for their container's name.
+/// Opens that are awaiting a container name lookup.
 #[derive(Default)]
 pub(super) struct Pending {
-    /// Each with the time of the first one, and their number.
+    /// The time of the first occurrence and the count, for each distinct open.
     opens: BTreeMap<(Origin, What), (Timestamp, u64)>,
-    /// A file on each mount in `opens`, so that its number is not given to another mount.
+    /// An open file on each mount in `opens`, which keeps the mount ID from being reused.
     pins: BTreeMap<u64, OwnedFd>,
 }
 
 impl Observer {
     pub(super) fn start(volumes: Weak<Volumes>) -> io::Result<Self> {
         let flags = InitFlags::FAN_CLASS_NOTIF | InitFlags::FAN_CLOEXEC;
-        // The kernel opens the file for each event, which would wait for a reader's lease.
+        // The kernel opens the file for each event. Without `O_NONBLOCK`, that would block on a
+        // reader's lease.
         let file_flags = EventFFlags::O_RDONLY | EventFFlags::O_CLOEXEC | EventFFlags::O_NONBLOCK;
         let group = Arc::new(Fanotify::init(flags, file_flags)?);
         let own = Arc::clone(&group);
@@ -60,7 +64,7 @@ impl Observer {
         Ok(Self(group))
     }
 
-    /// Starts to report the opens in a file system, through any mount of it.
+    /// Starts reporting opens on a file system, through any of its mounts.
     pub(super) fn observe(&self, root: BorrowedFd<'_>) -> io::Result<()> {
         let flags = MarkFlags::FAN_MARK_ADD | MarkFlags::FAN_MARK_FILESYSTEM;
         Ok(self.0.mark(flags, MaskFlags::FAN_OPEN, root, Some("."))?)
@@ -82,7 +86,7 @@ fn listen(group: &Fanotify, volumes: &Weak<Volumes>) {
 }
 
 fn take(volumes: &Volumes, event: &FanotifyEvent) {
-    // An event without a file says that the kernel's queue overflowed.
+    // An event without a file means that the kernel's queue overflowed.
     let Some(file) = event.fd() else { return volumes.note_lost_opens() };
     let pid = event.pid().cast_unsigned();
     if pid == std::process::id() {
@@ -90,7 +94,7 @@ fn take(volumes: &Volumes, event: &FanotifyEvent) {
     }
     let uid = fs::metadata(format!("/proc/{pid}")).map(|process| process.uid());
     let groups = fs::read_to_string(format!("/proc/{pid}/cgroup")).unwrap_or_default();
-    // Last, since it shows that the process was alive for the lines above.
+    // Read this last: success proves that the process was still alive during the lookups above.
     let program = program_of(pid);
     let Some(what) = rustix::fs::fstat(file).ok().and_then(|stat| volumes.identify(&stat)) else {
         return;
@@ -110,7 +114,7 @@ fn take(volumes: &Volumes, event: &FanotifyEvent) {
     pending.opens.entry((origin, what)).or_insert_with(|| (clock::now(), 0)).1 += 1;
 }
 
-/// Writes the observed opens to the audit with the names of their containers, and never returns.
+/// Writes the observed opens to the audit log along with their container names. Never returns.
 pub(super) async fn record(volumes: Arc<Volumes>) {
     let mut names = BTreeMap::new();
     loop {
@@ -124,7 +128,7 @@ pub(super) async fn record(volumes: Arc<Volumes>) {
             let pid = details.ok().and_then(|details| details.ok()?.pid());
             mounts.extend(pid.into_iter().flat_map(mounts_of).map(|mount| (mount, &user.name)));
         }
-        // A container that was removed a moment ago is still known from the round before.
+        // Keep the previous round's names, in case a container was just removed.
         let latest = users.iter().map(|user| (user.id.clone(), user.name.clone())).collect();
         let before: BTreeMap<String, String> = std::mem::replace(&mut names, latest);
         for ((origin, what), (at, times)) in opens {
@@ -150,7 +154,7 @@ fn mount_of(file: BorrowedFd<'_>) -> Option<u64> {
     info.lines().find_map(|line| line.strip_prefix("mnt_id:"))?.trim().parse().ok()
 }
 
-/// Returns the numbers of the mounts that a process sees.
+/// Returns the IDs of the mounts visible to a process.
 fn mounts_of(pid: u64) -> BTreeSet<u64> {
     let mounts = fs::read(format!("/proc/{pid}/mountinfo")).unwrap_or_default();
     let mounts = String::from_utf8_lossy(&mounts);

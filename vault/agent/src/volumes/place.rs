@@ -1,5 +1,6 @@
-//! Where volumes are mounted: once for this daemon and the next one, which write there, and once for the engine, whose
-//! containers read. Both below a directory that only root can enter, on a mount of its own that goes nowhere else.
+//! Mount points for volumes. Each volume is mounted twice: once for this daemon and its successors
+//! to write to, and once for the engine's containers to read from. Both are under a root-only
+//! directory, on a private mount that does not propagate.
 
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::fs::DirBuilderExt as _;
@@ -16,7 +17,7 @@ const SHOWN: &str = "shown";
 const INERT: MountFlags = MountFlags::NOSUID.union(MountFlags::NODEV).union(MountFlags::NOEXEC);
 const OPTIONS: &std::ffi::CStr = c"mode=0700,size=1m";
 
-/// The volumes that are there: their names, and the directories that can be written.
+/// Returns the name and writable directory of each existing volume.
 pub(super) fn left(folder: &Path) -> io::Result<Vec<(String, OwnedFd)>> {
     let entries = match fs::read_dir(folder.join(OWN)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
@@ -31,7 +32,7 @@ pub(super) fn left(folder: &Path) -> io::Result<Vec<(String, OwnedFd)>> {
     Ok(left)
 }
 
-/// Keeps a volume where the next daemon finds it.
+/// Mounts a volume where the next daemon will find it.
 pub(super) fn keep(folder: &Path, name: &str, root: BorrowedFd<'_>) -> io::Result<()> {
     attach(folder, &folder.join(OWN).join(name), root)
 }
@@ -40,21 +41,23 @@ pub(super) fn shown_at(folder: &Path, name: &str) -> PathBuf {
     folder.join(SHOWN).join(name)
 }
 
-/// Puts a volume where the engine finds it: in its mount namespace, which may be another one than ours.
+/// Mounts a volume in the engine's mount namespace, which may differ from ours.
 pub(super) fn show(folder: &Path, name: &str, tree: &OwnedFd, engine: i32) -> io::Result<PathBuf> {
     let place = shown_at(folder, name);
     let theirs: OwnedFd = fs::File::open(format!("/proc/{engine}/ns/mnt"))?.into();
     let shown = std::thread::scope(|scope| {
         let showing = scope.spawn(|| {
-            // A thread that is to go elsewhere shares no directory with others.
+            // A thread cannot switch mount namespaces while it shares its root and working
+            // directory with other threads.
             unshare_mounts()?;
             move_into_link_name_space(theirs.as_fd(), Some(LinkNameSpaceType::Mount))?;
             let there = rustix::fs::stat(&place).map(|there| there.st_dev);
             if there == rustix::fs::fstat(tree).map(|wanted| wanted.st_dev) {
-                // Somebody may be about to take it from there.
+                // Leave the existing mount alone, because a container may be about to use it.
                 return Ok(());
             }
-            // One that was removed meanwhile. Containers have their own mounts.
+            // Any other mount here belongs to a removed volume. Containers have their own mounts,
+            // so they are unaffected.
             rustix::mount::unmount(&place, UnmountFlags::DETACH).ok();
             attach(folder, &place, tree.as_fd())
         });
@@ -65,11 +68,12 @@ pub(super) fn show(folder: &Path, name: &str, tree: &OwnedFd, engine: i32) -> io
 
 pub(super) fn forget(folder: &Path, name: &str) {
     for place in [folder.join(OWN).join(name), shown_at(folder, name)] {
-        // Either may not be there, or be in another namespace: empty by now.
+        // Ignore errors. Either mount may be missing or in another namespace, and the volume is
+        // already empty.
         rustix::mount::unmount(&place, UnmountFlags::DETACH).ok();
         fs::remove_dir(&place).ok();
     }
-    // With the last one goes the room for them.
+    // Remove the parent tmpfs along with the last volume.
     if fs::read_dir(folder.join(OWN)).is_ok_and(|mut left| left.next().is_none()) {
         rustix::mount::unmount(folder, UnmountFlags::DETACH).ok();
         fs::remove_dir(folder).ok();
@@ -78,13 +82,14 @@ pub(super) fn forget(folder: &Path, name: &str) {
 
 fn attach(folder: &Path, place: &Path, tree: BorrowedFd<'_>) -> io::Result<()> {
     let room = |path: &Path| fs::DirBuilder::new().recursive(true).mode(0o700).create(path);
-    // There only once it is mounted.
+    // This directory exists only after the tmpfs has been mounted.
     if !folder.join(OWN).exists() {
         room(folder)?;
         rustix::mount::mount("tmpfs", folder, "tmpfs", INERT, OPTIONS)?;
         room(&folder.join(OWN))?;
     }
-    // Or whoever gets what is mounted on this host would get the secrets, too. A copy of another namespace may not be so yet.
+    // Otherwise the secrets would propagate to every namespace that receives this host's mounts. A
+    // copy of the mount in another namespace may not be private yet.
     rustix::mount::mount_change(folder, MountPropagationFlags::PRIVATE)?;
     room(place)?;
     let flags = MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH;

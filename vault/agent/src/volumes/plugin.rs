@@ -1,4 +1,4 @@
-//! The plugin by which a Docker Engine asks for volumes: its protocol, over a socket that root alone can open.
+//! Implements the Docker volume plugin protocol on a root-only socket.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -21,14 +21,14 @@ use tokio::task::AbortHandle;
 
 use super::{VolumeError, Volumes};
 
-/// What engines call it by, as the driver of a volume.
+/// The socket's file name, from which the engine derives the driver name.
 const SOCKET: &str = "coffer.sock";
 const CONNECTIONS_MAX: usize = 64;
-/// Engines connect anew.
+/// Closing idle connections is safe, because the engine reconnects.
 const HEADERS_DEADLINE: Duration = Duration::from_mins(1);
 const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 
-/// Ends with it.
+/// A guard that stops the listener when dropped.
 pub struct Serving {
     pub(super) accepting: AbortHandle,
     pub(super) path: PathBuf,
@@ -37,23 +37,23 @@ pub struct Serving {
 impl Drop for Serving {
     fn drop(&mut self) {
         self.accepting.abort();
-        // Who connects would wait for whoever was there.
+        // Remove the socket so that clients do not wait for a server that is gone.
         std::fs::remove_file(&self.path).ok();
     }
 }
 
-/// Serves volumes in a directory of plugins, where engines look for them.
+/// Serves the driver on a socket in the engine's plugin directory.
 pub(super) fn serve(folder: &Path, volumes: Arc<Volumes>) -> io::Result<Serving> {
     std::fs::create_dir_all(folder)?;
     let path = folder.join(SOCKET);
     let socket = listen(&path)?;
-    tracing::info!(socket = %path.display(), "volumes of secrets are served to the Docker Engine");
+    tracing::info!(socket = %path.display(), "serving secrets volumes to the Docker Engine");
     let speak = move |stream| speak(stream, Arc::clone(&volumes));
     let accepting = tokio::spawn(accept(socket, CONNECTIONS_MAX, speak)).abort_handle();
     Ok(Serving { accepting, path })
 }
 
-/// A socket that root alone can open, in place of one that was left there.
+/// Binds a root-only socket, replacing any stale one.
 pub(super) fn listen(path: &Path) -> io::Result<UnixListener> {
     match std::fs::remove_file(path) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
@@ -64,7 +64,7 @@ pub(super) fn listen(path: &Path) -> io::Result<UnixListener> {
     Ok(socket)
 }
 
-/// Speaks with so many at one time; more wait in the kernel.
+/// Serves up to `connections_max` connections at a time. The rest wait in the kernel's backlog.
 pub(super) async fn accept<Spoken>(
     socket: UnixListener,
     connections_max: usize,
@@ -83,7 +83,7 @@ pub(super) async fn accept<Spoken>(
                 });
             }
             Err(error) => {
-                tracing::warn!(%error, "a connection could not be accepted");
+                tracing::warn!(%error, "cannot accept a connection");
                 tokio::time::sleep(ACCEPT_RETRY).await;
             }
         }
@@ -91,7 +91,7 @@ pub(super) async fn accept<Spoken>(
 }
 
 async fn speak(stream: UnixStream, volumes: Arc<Volumes>) {
-    // Volumes are mounted where it is.
+    // Volumes are mounted in this process's mount namespace.
     let Some(engine) = stream.peer_cred().ok().and_then(|peer| peer.pid()) else { return };
     let service = service_fn(move |request| {
         let volumes = Arc::clone(&volumes);
@@ -103,7 +103,7 @@ async fn speak(stream: UnixStream, volumes: Arc<Volumes>) {
         .serve_connection(TokioIo::new(stream), service)
         .await;
     if let Err(error) = served {
-        tracing::debug!(%error, "a connection of a Docker Engine broke");
+        tracing::debug!(%error, "a connection from the Docker Engine failed");
     }
 }
 

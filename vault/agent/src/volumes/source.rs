@@ -12,10 +12,11 @@ use rustix::fs::{AtFlags, Stat};
 
 use super::observer::Observer;
 
-/// The revisions whose files are still recognized. An open is reported a moment after it happened.
+/// The number of recent revisions whose files can still be identified. This is needed because opens
+/// are reported with a short delay.
 const REVISIONS_KNOWN: usize = 16;
 
-/// The files that one task has.
+/// The files of one task.
 #[derive(Clone)]
 pub struct Source {
     pub task: TaskId,
@@ -23,11 +24,11 @@ pub struct Source {
     pub files: Vec<File>,
 }
 
-/// The files in memory that containers mount.
+/// The in-memory files that containers mount.
 pub(super) struct Volume {
     pub files: RamFiles,
     pub is_empty: bool,
-    /// Whether opens are recorded. Not known until this daemon has filled it.
+    /// Whether opens are recorded. `None` until this daemon has filled the volume.
     pub is_observed: Option<bool>,
     device: u64,
     /// For each revision, the audit record of each file by its device and inode. Newest first.
@@ -42,30 +43,31 @@ fn version_of(file: &File) -> Option<Held> {
 }
 
 impl Source {
-    /// Returns the versions in the files, in order.
+    /// Returns the files' versions, sorted.
     pub(super) fn held(&self) -> Vec<Held> {
         self.files.iter().filter_map(version_of).collect::<BTreeSet<_>>().into_iter().collect()
     }
 
-    /// Returns a file, and the versions that went into it. A template may contain any of them.
+    /// Returns a file and the versions it was built from. A template may include any of the task's
+    /// versions.
     pub(super) fn credential(&self, name: &str) -> Option<(&File, Vec<Held>)> {
         let file = self.files.iter().find(|file| file.name.as_str() == name)?;
         Some((file, if file.blend == 0 { vec![version_of(file)?] } else { self.held() }))
     }
 
-    /// Returns the audit record of an open of one of the files.
+    /// Returns the audit record for opening one of the files.
     pub(super) fn open_of(&self, file: &File) -> Option<What> {
         Some(What::new((self.task, self.service), version_of(file)?))
     }
 
-    /// Records that opens through the volume may be missing.
+    /// Records that the audit log may be missing opens through the volume.
     pub(super) fn note_gap(&self, opens: &OpenLog, reason: &str) {
         opens.gaps((self.task, self.service), &self.held(), reason);
     }
 }
 
 impl Volume {
-    /// Takes over the files that an earlier daemon left, or ones that were just created.
+    /// Wraps files that were either inherited from the previous daemon or newly created.
     pub(super) fn of(files: RamFiles) -> io::Result<Self> {
         Ok(Self {
             is_empty: files.is_empty()?,
@@ -76,7 +78,7 @@ impl Volume {
         })
     }
 
-    /// Replaces all files in one step.
+    /// Atomically replaces all files.
     pub(super) fn fill(
         &mut self,
         source: &Source,

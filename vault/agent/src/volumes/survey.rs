@@ -1,4 +1,4 @@
-//! Asks the engine and systemd which consumers run, and keeps the ledger up to date.
+//! Asks the engine and systemd which consumers are running, and keeps the ledger up to date.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,24 +18,24 @@ use super::{Inner, Volumes};
 pub(super) struct Survey {
     /// The containers with volumes, running or not, by ID.
     pub containers: BTreeMap<String, VolumeUser>,
-    /// The details of running containers that opted in to something.
+    /// Details of the running containers that opted in to an action on rotation.
     pub inspected: BTreeMap<String, Inspected>,
     pub units: BTreeMap<String, Unit>,
-    /// Why the engine or systemd could not be asked the last time.
+    /// The error from the latest query to the engine or to systemd, if it failed.
     pub engine_error: Option<String>,
     pub systemd_error: Option<String>,
 }
 
-/// A consumer of one volume, with what is needed to act on it.
+/// A volume's consumer, with the details needed to signal or restart it.
 #[derive(Clone)]
 pub(super) struct Found {
     pub volume: String,
     /// The ID of the container, or the name of the unit.
     pub id: String,
     pub consumer: Consumer,
-    /// Set if it runs, and would get other versions if it started now.
+    /// Whether the consumer is running and would get different versions if it started now.
     pub is_outdated: bool,
-    /// Tells one run from the next. Empty unless it is up and healthy.
+    /// Identifies the current run. Empty unless the consumer is up and healthy.
     pub healthy_run: String,
 }
 
@@ -43,8 +43,8 @@ impl Survey {
     pub(super) async fn refresh(&mut self, volumes: &Arc<Volumes>) {
         if volumes.serves_docker() {
             let asked = timeout(ENGINE_ANSWER_MAX, self.refresh_containers(volumes)).await;
-            let error = asked.unwrap_or_else(|_| Err("no answer in time".to_owned())).err();
-            self.engine_error = error.map(|error| format!("cannot ask Docker: {error}"));
+            let error = asked.unwrap_or_else(|_| Err("timed out".to_owned())).err();
+            self.engine_error = error.map(|error| format!("cannot query Docker: {error}"));
         }
         self.systemd_error = self.refresh_units(volumes).await.err();
     }
@@ -58,7 +58,7 @@ impl Survey {
             {
                 tracing::warn!(
                     container = user.name,
-                    "the label coffer.on-rotation is ignored: expected 'restart' or a signal"
+                    "ignoring the label coffer.on-rotation: expected 'restart' or a signal"
                 );
             }
             if user.on_rotation() != OnRotation::Nothing {
@@ -80,7 +80,8 @@ impl Survey {
         Ok(())
     }
 
-    /// A container that opted in keeps the versions of its start until it is told of others.
+    /// Builds a container's ledger entry. A container that opted in counts as holding the versions
+    /// it started with until it is notified of new ones.
     fn record_of(&self, user: &VolumeUser, key: &(String, String), ledger: &Ledger) -> Record {
         let (name, known) = (user.name.clone(), ledger.containers.get(key));
         let Some(details) = self.inspected.get(&user.id) else {
@@ -115,7 +116,7 @@ impl Survey {
         self.units = units::show(names.into_iter().collect()).await?;
         let inner = &mut *volumes.inner.lock();
         inner.ledger.loads.retain(|(name, _), load| {
-            // The answer may be older than a load that came meanwhile.
+            // The response from systemd may predate a load that happened in the meantime.
             let is_unchanged = inner.loads_counted.get(name) == loads_before.get(name);
             let Some(unit) = self.units.get(name).filter(|_| is_unchanged) else { return true };
             if load.note.is_empty() {
@@ -128,7 +129,7 @@ impl Survey {
         Ok(())
     }
 
-    /// Returns all consumers, by the ledger.
+    /// Returns all consumers listed in the ledger.
     pub(super) fn consumers(&self, inner: &Inner) -> Vec<Found> {
         let containers = inner.ledger.containers.iter();
         let mut found: Vec<_> =

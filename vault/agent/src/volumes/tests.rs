@@ -1,4 +1,4 @@
-//! Tests of what feeds a volume, and of how long a mount waits for it.
+//! Tests for which tasks feed a volume and how long a mount waits for them.
 
 use super::*;
 
@@ -15,7 +15,7 @@ pub(super) fn source(task: u8, files: Vec<coffer_fusefs::File>) -> Source {
 }
 
 #[test]
-fn a_task_from_before_its_service_became_strict_fills_no_volume_again() {
+fn old_tasks_cannot_refill_a_strict_services_volume() {
     let folder = coffer_testkit::folder();
     let volumes = volumes_in(folder.path());
     volumes.tell("web", source(1, Vec::new()));
@@ -25,11 +25,11 @@ fn a_task_from_before_its_service_became_strict_fills_no_volume_again() {
     volumes.tell("web", source(1, Vec::new()));
     assert!(!volumes.inner.lock().has("web"), "a rotation reached the old task");
     volumes.tell("web", source(2, Vec::new()));
-    assert!(volumes.inner.lock().has("web"), "the service is not strict any more");
+    assert!(volumes.inner.lock().has("web"), "the service is no longer strict");
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_task_is_waited_for_only_where_one_may_come() {
+async fn mount_waits_only_if_a_task_may_start() {
     let folder = coffer_testkit::folder();
     let volumes = volumes_in(folder.path());
     volumes.create("web").unwrap();

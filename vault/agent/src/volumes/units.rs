@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 
 use super::{RESTART_CHECK_EVERY, RESTART_SETTLE, RESTART_TIMEOUT};
 
-/// The entry in a unit's `Environment=` by which it asks for restarts.
+/// The `Environment=` entry with which a unit opts in to restarts.
 const OPT_IN: &str = "COFFER_ON_ROTATION=restart";
 const PROPERTIES: &str = "--property=Id,ActiveState,SubState,InvocationID,Type,Job,Environment";
 
@@ -17,10 +17,10 @@ const PROPERTIES: &str = "--property=Id,ActiveState,SubState,InvocationID,Type,J
 #[expect(clippy::struct_excessive_bools, reason = "independent properties of a unit")]
 pub(super) struct Unit {
     pub is_active: bool,
-    /// Set if it has no process that could hold a credential.
+    /// Whether the unit has no process that could hold a credential.
     pub is_stopped: bool,
     pub has_failed: bool,
-    /// Changes with each start.
+    /// The invocation ID, which changes with each start.
     pub invocation: String,
     pub has_job: bool,
     pub wants_restart: bool,
@@ -54,20 +54,20 @@ fn parse(output: &str) -> BTreeMap<String, Unit> {
 
 async fn state(name: &str) -> Result<Unit, String> {
     let unit = show(vec![name.to_owned()]).await?.remove(name);
-    unit.ok_or_else(|| "systemd does not know it".to_owned())
+    unit.ok_or_else(|| "systemd has no such unit".to_owned())
 }
 
-/// Restarts a unit if it runs, and waits until it has stayed up for a while.
+/// Restarts a unit if it is running, and waits until it has stayed up for a while.
 pub(super) async fn restart(name: String) -> Result<(), String> {
     order("try-restart", name).await
 }
 
-/// Starts a unit if it is still in the failed state in which a restart left it.
+/// Starts a unit that is still in the failed state after a restart.
 pub(super) async fn revive(name: String) -> Result<(), String> {
     if !state(&name).await.is_ok_and(|unit| unit.has_failed && unit.wants_restart) {
         return Ok(());
     }
-    // It may have reached its start limit.
+    // The unit may have hit its start rate limit.
     systemctl(&["reset-failed"], vec![name.clone()]).await?;
     order("start", name).await
 }
@@ -101,7 +101,7 @@ async fn order(verb: &str, name: String) -> Result<(), String> {
     Err(format!("it did not start within {} s", RESTART_TIMEOUT.as_secs()))
 }
 
-/// Runs `systemctl`, whose calls to systemd have a timeout of their own.
+/// Runs `systemctl`, which applies its own timeout to calls to systemd.
 async fn systemctl(args: &[&str], units: Vec<String>) -> Result<String, String> {
     let mut command = Command::new("systemctl");
     command.args(args).arg("--").args(units).env_remove("NOTIFY_SOCKET").stdin(Stdio::null());
@@ -120,7 +120,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_long_running_units_that_opt_in_want_restarts() {
+    fn only_opted_in_long_running_units_are_restarted() {
         for (properties, expected) in [
             ("Type=exec\nEnvironment=A=1 COFFER_ON_ROTATION=restart", true),
             ("Type=oneshot\nEnvironment=COFFER_ON_ROTATION=restart", false),

@@ -1,5 +1,5 @@
-//! Follows this node's containers and units: reports them to the managers,
-//! tells the ones that opted in about rotations, and starts the ones that missed their volume.
+//! Monitors this node's containers and units. It reports them to the managers, notifies those that
+//! opted in about rotations, and starts those whose volume was not ready in time.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -22,18 +22,20 @@ use super::survey::{Found, Survey};
 use super::{RESTART_SETTLE, Volumes, containers, units};
 use crate::reports::Seats;
 
-/// Changes that come within this time are handled together.
+/// Changes within this window are handled as one batch.
 const GATHER: Duration = Duration::from_millis(100);
-/// The first pause after a change, since a container runs a moment after its volume was mounted.
-/// The pause doubles while nothing happens.
+/// The initial delay after a change. It is short because a container starts soon after its volume
+/// is mounted, and it doubles while nothing happens.
 const PAUSE_FIRST: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(30);
-/// Nothing tells this daemon when a unit stops.
+/// Units are polled more often, because this daemon is not notified when one stops.
 const PAUSE_MAX_WITH_UNITS: Duration = Duration::from_secs(4);
-/// How long stopped containers are examined after a sign that one may have missed its volume.
+/// How long to keep checking stopped containers after a sign that one of them could not mount its
+/// volume.
 const RECOVERY_WINDOW: Duration = Duration::from_mins(2);
 
-/// The outcome of a restart: the ID and start time of the container that runs now, if it is one.
+/// The result of a restart. For a container, it includes the ID and start time of the running
+/// instance.
 type Restarted = Result<Option<(String, String)>, String>;
 
 struct Watcher {
@@ -44,7 +46,8 @@ struct Watcher {
     /// For each volume, the consumer that is being restarted, and the versions that it will get.
     restarting: BTreeMap<String, (Found, Vec<Held>)>,
     restarts: JoinSet<(String, Restarted)>,
-    /// For each volume with a failure, the healthy run of that consumer, and when it was first seen.
+    /// For each volume with a failed restart, the consumer's current healthy run and when that run
+    /// was first seen.
     recovered: BTreeMap<String, (String, Instant)>,
     recover_until: Instant,
     /// The last report that the managers accepted.
@@ -80,7 +83,7 @@ pub(crate) async fn watch(volumes: Option<Arc<Volumes>>, seats: Seats, tasks_una
 }
 
 impl Watcher {
-    /// Does all that is due, and returns the longest acceptable pause.
+    /// Performs all pending work, and returns the maximum delay before the next round.
     async fn round(&mut self) -> Duration {
         self.survey.refresh(&self.volumes).await;
         self.start_stranded().await;
@@ -93,7 +96,7 @@ impl Watcher {
         let report = self.report(&found);
         let is_busy = report.volumes.iter().any(|one| one.restart != Restart::Idle);
         let Some(turns) = self.send(report, is_busy).await else { return PAUSE_FIRST };
-        // The files may have changed while the report was on its way.
+        // The files may have changed while the report was in flight.
         if self.sent.as_ref().is_some_and(|(sent, _)| *sent == self.report(&found)) {
             for volume in turns {
                 self.restart_next(volume, &found);
@@ -108,7 +111,7 @@ impl Watcher {
 
     fn report(&self, found: &[Found]) -> VolumeReport {
         let inner = self.volumes.inner.lock();
-        // A consumer counts with its old versions until its restart has proven good.
+        // A consumer is reported with its old versions until its restart has succeeded.
         let restarting = self.restarting.values().map(|(one, _)| one);
         let is_settled =
             |one: &&Found| self.restarting.get(&one.volume).is_none_or(|(it, _)| it.id != one.id);
@@ -131,7 +134,8 @@ impl Watcher {
             shown: inner.shown(volume),
             ..one
         };
-        // No container can have a volume that was never mounted.
+        // An engine error is irrelevant if no volume was ever mounted, since no container can be
+        // using one.
         let engine_error = self.survey.engine_error.as_ref().filter(|_| !inner.volumes.is_empty());
         let report = VolumeReport {
             serves_docker: self.volumes.serves_docker(),
@@ -149,9 +153,11 @@ impl Watcher {
         report.bounded()
     }
 
-    /// Sends the report if that is due. Returns the turns, or nothing if it has to be sent again.
+    /// Sends the report if it is due. Returns the volumes for which this node may now restart a
+    /// consumer, or `None` if the report must be retried.
     async fn send(&mut self, report: VolumeReport, is_busy: bool) -> Option<Vec<String>> {
-        // The managers drop what they cannot relate to this node's tasks yet, so it is repeated.
+        // Resend periodically, because the managers discard entries that they cannot yet match to
+        // this node's tasks.
         let is_known = |(sent, at): &(VolumeReport, Instant)| {
             *sent == report && (report.volumes.is_empty() || at.elapsed() < PAUSE_MAX)
         };
@@ -162,7 +168,7 @@ impl Watcher {
         let seat = self.seats.borrow_and_update().clone()?;
         let answer = tokio::select! {
             answer = timeout(WORKER_CALL_MAX, seat.report_volumes(&report)) => answer.ok()?,
-            // A manager that stops has to be released.
+            // Release the reference to a manager that is shutting down.
             _ = self.seats.changed() => return None,
         };
         let turns =
@@ -185,8 +191,8 @@ impl Watcher {
         });
     }
 
-    /// Gives other versions to a consumer that a restart left stopped. That needs no turn, because
-    /// it is down already.
+    /// Starts a consumer with new versions after a failed restart left it stopped. It is already
+    /// down, so there is no need to wait for a turn.
     fn revive(&mut self, volume: String, failure: Record) {
         let Some((kind, name)) = failure.name.split_once(' ') else { return };
         let found = |kind, id: &str| {
@@ -230,14 +236,14 @@ impl Watcher {
             Ok(None) => {}
             Err(reason) => {
                 let name = describe(&one);
-                tracing::error!(volume, name, reason, "a restart failed: no others follow");
+                tracing::error!(volume, name, reason, "a restart failed; pausing further restarts");
                 ledger.failures.insert(one.volume, Record { name, held, note: reason });
             }
         }
     }
 
-    /// A failure ends with the next rotation or rollback, or when its consumer stays up. Returns
-    /// the failures that other versions have ended, and whose consumers are still stopped.
+    /// Clears failures after the next rotation or rollback, or once the consumer stays up. Returns
+    /// the failures that were superseded by new versions and whose consumers are still stopped.
     fn clear_failures(&mut self, found: &[Found]) -> Vec<(String, Record)> {
         let mut stopped = Vec::new();
         let inner = &mut *self.volumes.inner.lock();
@@ -289,7 +295,8 @@ impl Watcher {
         }
     }
 
-    /// Docker does not retry a container whose volume could not be mounted, so this does.
+    /// Starts containers whose volume could not be mounted earlier, because Docker does not retry
+    /// them.
     async fn start_stranded(&mut self) {
         let was_refused = std::mem::take(&mut self.volumes.inner.lock().has_refused_mount);
         if was_refused || self.survey.engine_error.is_some() {
@@ -322,7 +329,7 @@ impl Watcher {
             if let Err(error) = self.volumes.engine.order(&user.id, "start").await {
                 tracing::warn!(container, error = chain(&error), "cannot start a container");
             } else {
-                tracing::info!(container, "started a container that had missed its volume");
+                tracing::info!(container, "started a container now that its volume is available");
             }
         }
     }
@@ -336,7 +343,7 @@ fn describe(one: &Found) -> String {
     format!("{} {}", one.consumer.kind, one.consumer.name)
 }
 
-/// Returns a name without the task ID that Docker Swarm appends, which each replacement changes.
+/// Strips the task ID that Docker Swarm appends to a name, since it changes with each replacement.
 fn slot(name: &str) -> &str {
     let parts = name.rsplit_once('.').filter(|(_, task)| TaskId::parse(task).is_ok());
     parts.map_or(name, |(slot, _)| slot)

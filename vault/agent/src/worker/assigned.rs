@@ -1,5 +1,6 @@
-//! What the managers gave this worker to do, with the values for it in guarded memory, and the way to say how it
-//! goes. Both outlive sessions: tasks go on with what they have while no manager is reached.
+//! A worker's assignments, their values in guarded memory, and the channel for reporting task
+//! status. They outlive any one session, so tasks keep running with their current values while no
+//! manager is reachable.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Weak};
@@ -18,7 +19,7 @@ use crate::{Values, Work};
 
 pub struct Assigned {
     works: watch::Sender<Arc<Work>>,
-    /// None while there is no session.
+    /// `None` while there is no session.
     reporter: watch::Sender<Option<Reporter>>,
 }
 
@@ -37,30 +38,31 @@ impl Assigned {
         self.works.borrow().assignments.contains_key(&task)
     }
 
-    /// Says how tasks do, once there is a session.
+    /// Waits for a session, then reports the status of tasks.
     pub async fn report(&self, reports: &[TaskReport]) -> Result<(), String> {
         let telling = async {
             let mut reporters = self.reporter.subscribe();
-            // The sender is this very struct's.
+            // This cannot fail, because `self` owns the sender.
             let reporter =
                 reporters.wait_for(Option::is_some).await.ok().and_then(|one| one.clone());
-            let mut reporter = reporter.ok_or("the worker ended")?;
+            let mut reporter = reporter.ok_or("the worker has stopped")?;
             reporter.report(reports).await.map_err(|status| status.message().to_owned())
         };
-        timeout(WORKER_CALL_MAX, telling).await.map_err(|_| "no answer in time".to_owned())?
+        timeout(WORKER_CALL_MAX, telling).await.map_err(|_| "timed out".to_owned())?
     }
 
-    /// Returns the way to report, while there is a session.
+    /// Returns the current session's reporter, if there is a session.
     pub(crate) fn reporter(&self) -> Option<Reporter> {
         self.reporter.borrow().clone()
     }
 
-    /// Sessions come and go.
+    /// Sets or clears the reporter when a session opens or closes.
     pub(super) fn through(&self, reporter: Option<Reporter>) {
         self.reporter.send_replace(reporter);
     }
 
-    /// Takes part of what a manager says; all of it counts with the last part.
+    /// Applies one part of an assignment update. The update takes effect when its last part
+    /// arrives.
     pub(super) fn take(&self, sheet: &mut Sheet, given: AssignmentUpdate) {
         if given.is_whole {
             *sheet = Sheet::default();
@@ -89,7 +91,7 @@ impl Assigned {
     }
 }
 
-/// What was said in one session so far.
+/// The assignments and values received so far in one session.
 #[derive(Default)]
 pub(super) struct Sheet {
     assignments: Assignments,
@@ -99,7 +101,8 @@ pub(super) struct Sheet {
 }
 
 impl Sheet {
-    /// Replaces the large parts of an assignment with equal ones that are here already.
+    /// Deduplicates the large parts of an assignment by reusing equal ones that are already in
+    /// memory.
     fn share(&mut self, mut assignment: Assignment) -> Assignment {
         let Some(facts) = assignment.facts.as_mut().map(Arc::make_mut) else { return assignment };
         let (labels, specs) = self.shared.entry(facts.service).or_default();
@@ -132,7 +135,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_tasks_of_a_service_share_its_specification() {
+    fn tasks_of_a_service_share_one_spec() {
         let mut sheet = Sheet::default();
         let [one, other] = [1, 2].map(|slot| {
             let (service, labels) = (ServiceId::from_entropy([1; 17]), Labels::default());

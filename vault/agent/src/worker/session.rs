@@ -1,4 +1,4 @@
-//! A worker's session with whoever leads: held while it lasts, and begun anew through any manager.
+//! Maintains a worker's session with the leader, reconnecting through any manager when it is lost.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -22,36 +22,37 @@ use crate::Logs;
 use crate::assignments::Reporter;
 use crate::session::{self, News};
 
-/// Whoever leads answers by this name, or is handed the connection.
+/// The TLS server name of the leader. Other managers forward such connections to the leader.
 pub(super) const LEADER: &str = "swarm-manager";
-/// No manager is asked more often, whatever it says.
+/// The minimum heartbeat interval, regardless of what the manager requests.
 const BEAT_LEAST: Duration = Duration::from_millis(100);
-/// Nor more rarely.
+/// The maximum heartbeat interval.
 const BEAT_MOST: Duration = Duration::from_mins(1);
-/// Failures that are remembered, so that those of several managers are not told by turns.
+/// The number of recent errors to remember, so that alternating errors from several managers are
+/// not logged repeatedly.
 const SAID_MAX: usize = 16;
 
-/// What a worker is told by its own daemon.
+/// An instruction from the daemon to its worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Word {
     GoOn,
-    /// The daemon ends.
+    /// The daemon is shutting down.
     End,
-    /// The node leaves the cluster, and says so.
+    /// The node is leaving the cluster and should notify the leader.
     Leave,
 }
 
-/// Why there is no session any more.
+/// The reason that the session loop exited.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Ended {
     Stopped,
-    /// The record says manager, and so does the certificate.
+    /// Both the node's record and its certificate now have the manager role.
     Promoted,
 }
 
-/// One session's end.
+/// The outcome of a single session.
 enum Over {
-    /// With another certificate it begins anew at once.
+    /// The certificate was renewed, so a new session starts immediately.
     Renewed,
     Ended(Ended),
 }
@@ -60,25 +61,25 @@ enum Over {
 enum LostError {
     #[error("cannot reach {addr}: {text}")]
     Dial { addr: String, text: String },
-    #[error("no answer in time")]
+    #[error("timed out")]
     Late,
     #[error("{}", .0.message())]
     Refused(#[from] Status),
     #[error(transparent)]
     Own(#[from] WorkerError),
-    #[error("cannot write what was told of the managers")]
+    #[error("cannot save the manager list")]
     Io(#[from] std::io::Error),
 }
 
-/// What a worker says of itself.
+/// The information that a worker reports about itself.
 #[derive(Clone)]
 pub struct Said {
     pub described: Described,
-    /// Where its records of opens are.
+    /// The location of this node's log of secret opens.
     pub opens: PathBuf,
     /// The output of this node's tasks.
     pub logs: Logs,
-    /// Since when its Docker Engine does not answer.
+    /// The time at which the Docker Engine stopped responding.
     pub engine_silent_since: watch::Receiver<Option<Timestamp>>,
 }
 
@@ -89,7 +90,7 @@ impl Said {
         now
     }
 
-    /// Returns when something of it is otherwise.
+    /// Waits until the node's description changes.
     async fn changed(&mut self) {
         if self.engine_silent_since.changed().await.is_err() {
             // There is no engine.
@@ -99,27 +100,29 @@ impl Said {
 }
 
 impl LostError {
-    /// Whether a manager answered that took another key, or is new.
+    /// Returns whether the manager presented an unknown key, because it is new or has rotated its
+    /// key.
     fn is_unknown_key(&self) -> bool {
         matches!(self, Self::Dial { text, .. } if text.ends_with(UNKNOWN_KEY))
     }
 }
 
-/// Holds sessions until the daemon says otherwise, or the node is made a manager. `said` is what it says of itself.
+/// Maintains a session until the daemon stops it or the node is promoted. `said` is what the worker
+/// reports about itself.
 pub async fn keep_session(
     worker: &Arc<Worker>,
     said: &mut Said,
     words: &mut watch::Receiver<Word>,
 ) -> Ended {
     let mut tries = Tries { pause: SESSION_RETRY_FIRST, said: Vec::new() };
-    // One of them may have been removed while this node was away.
+    // Refresh the list first, because a manager may have been removed while this node was offline.
     let mut asks = true;
     loop {
         if std::mem::take(&mut asks) {
             tokio::select! {
                 asked = worker.ask_managers() => {
                     if let Err(error) = asked {
-                        tries.tell(&error.to_string(), "cannot write down who the managers are");
+                        tries.tell(&error.to_string(), "cannot save the manager list");
                     }
                 }
                 _ = told(words) => return Ended::Stopped,
@@ -152,7 +155,7 @@ pub async fn keep_session(
                 tries.tell(&error, "the managers reject this worker's certificate");
             }
         }
-        // Nodes that lost one leader at one time do not come back at one time.
+        // Add jitter, so that nodes that lost the leader together do not all reconnect at once.
         let draw = f64::from(u32::from_le_bytes(entropy::random())) / f64::from(u32::MAX);
         tokio::select! {
             () = sleep(tries.pause.mul_f64(0.5 + draw / 2.0)) => {}
@@ -162,16 +165,16 @@ pub async fn keep_session(
     }
 }
 
-/// What came of the tries so far.
+/// The retry state of the session loop.
 struct Tries {
     pause: Duration,
-    /// The last failures, each told once.
+    /// Recent errors, each of which is logged only once.
     said: Vec<String>,
 }
 
 impl Tries {
     fn failed(&mut self, peer: &Peer, error: &LostError, lasted: Duration) {
-        // One that lasted was a good one.
+        // A long-lived session counts as a success and resets the backoff.
         if lasted > SESSION_RETRY_MOST {
             self.pause = SESSION_RETRY_FIRST;
         }
@@ -189,8 +192,8 @@ impl Tries {
     }
 }
 
-/// Takes another certificate if a manager answers and does not believe the one that there is: it has ended, or its root
-/// is gone. Gives whether it did.
+/// Renews the certificate if a reachable manager rejects it, because it has expired or its root CA
+/// was retired. Returns whether it was renewed.
 async fn come_back(worker: &Worker) -> Result<bool, WorkerError> {
     for peer in worker.managers() {
         let known = is_believed(worker.tls.client(), &peer.addr, ANY_MANAGER).await;
@@ -201,7 +204,7 @@ async fn come_back(worker: &Worker) -> Result<bool, WorkerError> {
     Ok(false)
 }
 
-/// Waits for the daemon's word. Without a daemon it is the end.
+/// Waits for the daemon to request a stop or a leave. A closed channel counts as a stop.
 async fn told(words: &mut watch::Receiver<Word>) -> Word {
     words.wait_for(|word| *word != Word::GoOn).await.map_or(Word::End, |word| *word)
 }
@@ -234,14 +237,14 @@ async fn hold(
         timeout(WORKER_CALL_MAX, session.assignments()).await.map_err(|_| LostError::Late)??;
     let mut sheet = Sheet::default();
     let _speaking = Speaking::begin(worker, session.reporter());
-    // Ends with this.
+    // Dropping the set aborts the task when the session closes.
     let mut output = JoinSet::new();
     output.spawn(tell_output(Arc::clone(worker), peer.addr.clone(), said.clone()));
     let mut beat_at = Instant::now();
     loop {
         let trusted = worker.tls.roots();
         if trusted != roots {
-            // A rotation of the root waits for this.
+            // Root CA rotation waits for this report.
             timeout(WORKER_CALL_MAX, session.trusts(&trusted))
                 .await
                 .map_err(|_| LostError::Late)??;
@@ -267,7 +270,7 @@ async fn hold(
             }
             word = told(words) => {
                 if word == Word::Leave {
-                    // Who does not hear it waits for beats that do not come.
+                    // If this fails, the leader finds out through the missing heartbeats.
                     timeout(WORKER_CALL_MAX, session.leave()).await.ok();
                 }
                 return Ok(Over::Ended(Ended::Stopped));
@@ -276,7 +279,8 @@ async fn hold(
     }
 }
 
-/// What tasks write and open goes over a connection of its own: whoever reads it slowly holds up nothing else.
+/// Serves task output and open records on a separate connection, so that a slow reader does not
+/// block the session.
 async fn tell_output(worker: Arc<Worker>, addr: String, Said { opens, logs, .. }: Said) {
     let Ok(client) = worker.client() else { return };
     match dial_once(client, &addr, LEADER).await {
@@ -286,17 +290,17 @@ async fn tell_output(worker: Arc<Worker>, addr: String, Said { opens, logs, .. }
             if let ((), Err(status)) =
                 tokio::join!(output, coffer_manager::client::audit::serve(channel, opens))
             {
-                tracing::debug!(error = status.message(), "nobody hears who opens secrets here");
+                tracing::debug!(error = status.message(), "cannot send this node's secret opens to the managers");
             }
         }
         Err(error) => {
             let error = coffer_os::error_chain::chain(&error);
-            tracing::debug!(error, "nobody hears what tasks write here");
+            tracing::debug!(error, "cannot send this node's task output to the managers");
         }
     }
 }
 
-/// Tasks are spoken of as long as this is there.
+/// A guard that enables task status reports until it is dropped.
 struct Speaking<'a>(&'a Worker);
 
 impl<'a> Speaking<'a> {
@@ -312,7 +316,7 @@ impl Drop for Speaking<'_> {
     }
 }
 
-/// Takes up what was told. Gives whether this node is a manager from now on.
+/// Applies a session update. Returns whether this node has been promoted to manager.
 async fn take(worker: &Worker, news: News) -> Result<bool, LostError> {
     let News { role, availability, managers, roots, is_renewal_wanted } = news;
     worker.told.send_replace(managers);

@@ -1,5 +1,5 @@
-//! The files of records: lines of JSON, each with a digest of itself and of all before it. The newest is `opens.jsonl`;
-//! `opens.1.jsonl` is the one before.
+//! The files of the log of opens. Each JSON line has a digest of itself and all earlier lines. The
+//! newest file is `opens.jsonl`, and the previous one is `opens.1.jsonl`.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Write};
@@ -14,11 +14,11 @@ use serde_json::{Value, json};
 
 use super::{Opened, What};
 
-/// A file that is longer is followed by another one.
+/// A file is rotated once it exceeds this size.
 const FILE_BYTES: u64 = 8 << 20;
-/// Files that are kept: some half a million records.
+/// The number of files to keep, enough for about half a million records.
 pub(super) const FILES_KEPT: usize = 16;
-/// What the first line builds on.
+/// The initial digest that the first line is chained to.
 const CHAIN_START: &str = "";
 
 pub(super) struct Files {
@@ -27,7 +27,7 @@ pub(super) struct Files {
     bytes: u64,
     number: u64,
     chain: String,
-    /// Lines that the disk did not take: told once it does.
+    /// The number of lines lost to write errors.
     lost: u64,
 }
 
@@ -40,13 +40,14 @@ fn open(directory: &Path) -> io::Result<File> {
 }
 
 impl Files {
-    /// Goes on behind what is there.
+    /// Opens the log for appending after any existing records.
     pub(super) fn open(directory: &Path) -> io::Result<Self> {
         std::fs::create_dir_all(directory)?;
         let (mut number, mut chain) = (0, CHAIN_START.to_owned());
         for age in [1, 0] {
             let Ok(file) = File::open(path(directory, age)) else { continue };
-            // A line that was cut by an outage says nothing; the chain goes on behind the last whole one.
+            // Ignore a line that was truncated by a crash, and continue the chain from the last
+            // complete one.
             let lines = BufReader::new(file).split(b'\n').map_while(Result::ok);
             for (record, digest) in lines.filter_map(|line| read(&line)) {
                 (number, chain) = (record.number, digest);
@@ -54,16 +55,17 @@ impl Files {
         }
         let mut file = open(directory)?;
         let mut bytes = file.metadata()?.len();
-        // Behind half a line there would be no whole one.
+        // Terminate a partial line, or it would corrupt the next one.
         if bytes > 0 && !ends_a_line(&path(directory, 0))? {
-            // On a full disk the next ones are lost, and that is said.
+            // If the disk is full, the next write also fails and reports the loss.
             bytes += u64::from(file.write_all(b"\n").is_ok());
         }
         let directory = directory.to_owned();
         Ok(Self { directory, file, bytes, number, chain, lost: 0 })
     }
 
-    /// Numbers records and writes them. What the disk does not take is counted and said.
+    /// Numbers the records and writes them. Records that cannot be written are counted, and the
+    /// loss is logged.
     pub(super) fn write(
         &mut self,
         records: impl Iterator<Item = (Timestamp, What, u64)>,
@@ -80,9 +82,9 @@ impl Files {
             numbered.push(record);
         }
         if let Err(error) = self.append(lines.as_bytes()) {
-            // Nothing of it may stand there: the next ones have these numbers.
+            // Remove any partial write, because the next records reuse these numbers.
             self.file.set_len(self.bytes).ok();
-            // The chain has to fit what the file holds.
+            // Roll the chain back to match the file.
             (self.number, self.chain) = before;
             self.lost += u64::try_from(numbered.len()).unwrap_or(u64::MAX);
             tracing::error!(%error, lost = self.lost, "accesses to secrets are not being recorded");
@@ -147,7 +149,7 @@ fn chained(before: &str, line: &str) -> String {
     HEXLOWER.encode(digest.as_ref())
 }
 
-/// A record and the digest that it came with.
+/// Parses a line into a record and its digest.
 pub(super) fn read(line: &[u8]) -> Option<(Opened, String)> {
     let line: Value = serde_json::from_slice(line).ok()?;
     let text = |name: &str| line.get(name)?.as_str();
@@ -171,7 +173,7 @@ pub(super) fn read(line: &[u8]) -> Option<(Opened, String)> {
 
 pub(super) fn verify(directory: &Path, is_wanted: &dyn Fn() -> bool) -> Result<(u64, u64), String> {
     let (mut first, mut last) = (0, 0);
-    // What the oldest line builds on is gone.
+    // The oldest line cannot be checked, because its predecessor has been deleted.
     let mut before: Option<String> = None;
     for age in (0..FILES_KEPT).rev() {
         let path = path(directory, age);
@@ -183,12 +185,13 @@ pub(super) fn verify(directory: &Path, is_wanted: &dyn Fn() -> bool) -> Result<(
             let place = || format!("{} at line {at}", path.display());
             let line = line.map_err(|error| format!("{}: {error}", place()))?;
             let Some((record, chain)) = read(&line) else {
-                // Cut by an outage, or made unreadable: if it stood in the chain, the next one does not fit.
+                // The line was truncated by a crash or corrupted. If it was part of the chain, the
+                // next line fails the check.
                 continue;
             };
             let fits = |before: &String| line_of(&record, before).1 == chain;
             if !before.as_ref().is_none_or(fits) || (last > 0 && record.number != last + 1) {
-                return Err(format!("{}: it does not follow the one before", place()));
+                return Err(format!("{}: the record does not follow from the previous one", place()));
             }
             first = if first == 0 { record.number } else { first };
             (last, before) = (record.number, Some(chain));

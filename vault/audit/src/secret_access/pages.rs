@@ -1,4 +1,4 @@
-//! Reading the records of opens by pages. It needs nothing but the files: a page reads one of them.
+//! Paginated reading of the log of opens. It works directly on the files, reading one per page.
 
 use std::fs::File;
 use std::io;
@@ -13,10 +13,11 @@ use super::files::{FILES_KEPT, path, read};
 use crate::filter::{Matcher, Term};
 use crate::{Filter, OPEN_CALL, Page, Span};
 
-/// Bytes at either end of a file that hold a whole line, and what an outage may have left beside it.
+/// How many bytes to read at either end of a file to find a complete line, even next to one that a
+/// crash truncated.
 const END_BYTES: u64 = 8 << 10;
 
-/// A file that holds records.
+/// A non-empty log file.
 struct Part {
     file: File,
     bytes: u64,
@@ -42,9 +43,10 @@ fn text(file: &File, start: u64, end: u64) -> io::Result<String> {
         .unwrap_or_else(|error| String::from_utf8_lossy(error.as_bytes()).into_owned()))
 }
 
-/// The next records that match.
+/// Returns the next page of matching records.
 pub fn page(directory: &Path, filter: &Filter, span: Span) -> io::Result<Page<Opened>> {
-    // The newest first: a file that is renamed meanwhile is seen twice, and none is missed.
+    // Open the newest file first. A concurrent rotation can then make a file appear twice, but
+    // cannot hide one.
     let parts: Vec<Part> =
         (0..FILES_KEPT).filter_map(|age| Part::open(&path(directory, age))).collect();
     let oldest = parts
@@ -57,13 +59,13 @@ pub fn page(directory: &Path, filter: &Filter, span: Span) -> io::Result<Page<Op
         parts.iter().rfind(|part| part.last.number >= page.next)
     };
     let Some(part) = part.filter(|_| !page.is_at_end()) else { return Ok(page) };
-    // A follower needs the last lines alone.
+    // A client that is following the log needs only the last lines.
     let wanted = (part.last.number + 1).saturating_sub(page.next).saturating_mul(END_BYTES);
     let start = if span.is_backwards { 0 } else { part.bytes.saturating_sub(wanted) };
     let (text, matcher, from) =
         (text(&part.file, start, part.bytes)?, Matcher::of(filter), page.next);
     let is_due = |number| if span.is_backwards { number <= from } else { number >= from };
-    // Parsing takes far longer than these looks.
+    // Filter on the raw text first, because parsing is much slower.
     let may_match = |line: &&str| {
         let at = field(line, "\"At\":").map(Timestamp::from_nanos);
         field(line, "\"Number\":").is_some_and(is_due)
@@ -88,7 +90,8 @@ pub fn page(directory: &Path, filter: &Filter, span: Span) -> io::Result<Page<Op
     Ok(page)
 }
 
-/// The number behind a name. Within a text the name's quotes would be escaped.
+/// Returns the number after a field name. The name cannot match inside a string value, because its
+/// quotes would be escaped there.
 fn field(line: &str, name: &str) -> Option<u64> {
     line.split_once(name)?.1.split([',', '}']).next()?.parse().ok()
 }

@@ -1,4 +1,4 @@
-//! Records from the hook to the files and back.
+//! Tests for recording opens and reading them back.
 
 use super::*;
 use crate::Filter;
@@ -28,7 +28,7 @@ fn paged(directory: &Path, filter: &Filter, is_backwards: bool) -> Vec<Opened> {
 }
 
 #[test]
-fn pages_find_opens_in_all_files_either_way() {
+fn paging_covers_all_files_in_both_directions() {
     let (folder, object) = (coffer_testkit::folder(), ObjectId::from_entropy([9; 17]));
     let mut written = Vec::new();
     for age in [2, 1, 0] {
@@ -51,7 +51,7 @@ fn pages_find_opens_in_all_files_either_way() {
 }
 
 #[test]
-fn records_come_back_in_order_and_count_on() {
+fn order_and_numbering_survive_reopening() {
     let folder = coffer_testkit::folder();
     let mut written = Vec::new();
     for round in 0..3 {
@@ -61,12 +61,12 @@ fn records_come_back_in_order_and_count_on() {
     }
     assert_eq!(written.iter().map(|one| one.number).collect::<Vec<_>>(), [1, 2, 3, 4, 5, 6]);
     assert_eq!(verify(folder.path(), &|| true), Ok((1, 6)));
-    assert!(verify(folder.path(), &|| false).is_err(), "nobody waits");
+    assert!(verify(folder.path(), &|| false).is_err(), "verification stops when canceled");
 }
 
 // Case 56.
 #[test]
-fn an_edited_or_missing_record_breaks_the_chain_and_a_cut_line_does_not() {
+fn tampering_breaks_the_chain_but_torn_writes_do_not() {
     let folder = coffer_testkit::folder();
     let path = folder.path().join("opens.jsonl");
     let mut files = Files::open(folder.path()).unwrap();
@@ -83,7 +83,7 @@ fn an_edited_or_missing_record_breaks_the_chain_and_a_cut_line_does_not() {
         std::fs::write(&path, &changed).unwrap();
         assert_eq!(verify(folder.path(), &|| true).is_ok(), is_whole, "{changed}");
     }
-    // Behind a line that an outage cut it goes on.
+    // The log continues after a line that was truncated by a crash.
     let mut files = Files::open(folder.path()).unwrap();
     assert_eq!(files.write([record(9)].into_iter())[0].number, 4);
     assert_eq!(verify(folder.path(), &|| true), Ok((1, 4)));
@@ -91,7 +91,7 @@ fn an_edited_or_missing_record_breaks_the_chain_and_a_cut_line_does_not() {
 
 // Case 55.
 #[test]
-fn whoever_opens_from_very_many_processes_fills_no_memory_and_none_is_missing() {
+fn opens_from_many_processes_use_bounded_memory() {
     let mut waiting = Waiting::default();
     for pid in 1..=40_000 {
         waiting.count(Timestamp::default(), what(pid, "/bin/cat"), 1);
@@ -105,17 +105,17 @@ fn whoever_opens_from_very_many_processes_fills_no_memory_and_none_is_missing() 
     assert!(waiting.counted.len() <= 2 * TASK_LINES + 2, "{}", waiting.counted.len());
     let other = What { task: TaskId::from_entropy([3; 17]), ..what(7, "/bin/cat") };
     waiting.count(Timestamp::default(), other.clone(), 1);
-    assert!(waiting.counted.contains_key(&other), "another task's is as it was");
+    assert!(waiting.counted.contains_key(&other), "another task's open is not aggregated");
     assert_eq!(waiting.counted.values().map(|(_, times)| times).sum::<u64>(), 80_001);
 }
 
 // Case 55.
 #[test]
-fn a_task_that_opens_for_hours_pushes_no_records_of_others_out() {
+fn sustained_opens_do_not_evict_other_records() {
     let (mut waiting, mut lines, mut times, mut told_at) = (Waiting::default(), 0, 0, 0);
     for secs in 0..10_000_u64 {
         let at = Timestamp::from_nanos(secs * 1_000_000_000);
-        // Each of its tasks ends soon, and the next one is another.
+        // The service's tasks are short-lived and keep being replaced.
         let task = TaskId::from_entropy([u8::try_from(secs / 100).unwrap(); 17]);
         for pid in 1..=70 {
             waiting.count(at, What { task, ..what(pid, &format!("/tmp/{pid}")) }, 1);
@@ -123,16 +123,16 @@ fn a_task_that_opens_for_hours_pushes_no_records_of_others_out() {
         waiting.is_ending = secs == 9_999;
         let taken = waiting.take(secs);
         told_at = if taken.is_empty() { told_at } else { secs };
-        assert!(secs < told_at + 20, "nothing waits for long");
+        assert!(secs < told_at + 20, "counts are written promptly");
         lines += taken.len();
         times += taken.iter().map(|(_, (_, times))| times).sum::<u64>();
     }
     assert!(lines < 2_010, "{lines}");
-    assert_eq!(times, 700_000, "none is missing");
+    assert_eq!(times, 700_000, "every open is counted");
 }
 
 #[test]
-fn a_flood_of_opens_does_not_delay_the_first_open_of_another_secret() {
+fn flood_does_not_delay_another_secrets_first_open() {
     let mut waiting = Waiting::default();
     for pid in 1..2_000 {
         waiting.count(Timestamp::default(), what(pid, "/bin/cat"), 1);
@@ -145,7 +145,7 @@ fn a_flood_of_opens_does_not_delay_the_first_open_of_another_secret() {
 
 // Case 55.
 #[test]
-fn a_programs_path_is_short_in_its_line() {
+fn long_program_path_is_truncated() {
     let long = "/\u{1}\u{1f600}".repeat(1_000);
     let short = shortened(&long);
     assert!(short.starts_with("/?\u{1f600}/?") && short.len() <= PROGRAM_BYTES_MAX, "{short}");

@@ -1,4 +1,4 @@
-//! Sinks that work, hang and come back.
+//! Tests of sinks that work, stall and recover.
 
 use std::os::unix::net::UnixDatagram;
 
@@ -22,7 +22,7 @@ fn wait_until(what: &str, condition: impl Fn() -> bool) {
 
 // Case 55.
 #[test]
-fn a_sink_that_hangs_holds_nothing_up_and_says_what_it_missed() {
+fn stalled_sink_blocks_nothing_and_reports_missed_records() {
     let (folder, elsewhere) = (coffer_testkit::folder(), coffer_testkit::folder());
     let path = elsewhere.path().join("journal");
     let journal = UnixDatagram::bind(&path).unwrap();
@@ -36,7 +36,7 @@ fn a_sink_that_hangs_holds_nothing_up_and_says_what_it_missed() {
         serde_json::from_str::<Value>(message.unwrap()).unwrap()
     };
     assert!(next()["Detail"].as_str().unwrap().starts_with("sink changed from none to journal /"));
-    // Nobody reads the socket meanwhile, and it takes few entries.
+    // Nothing reads from the socket during this, and it buffers only a few entries.
     audit.written(large(Call::SecretsRead, 1..=800));
     audit.flush().unwrap();
     assert!(audit.sinks()[0].behind > 0);
@@ -54,14 +54,14 @@ fn a_sink_that_hangs_holds_nothing_up_and_says_what_it_missed() {
 }
 
 #[test]
-fn a_file_gets_each_record_once_over_a_restart_and_that_it_is_turned_off_is_recorded() {
+fn file_sink_resumes_and_its_removal_is_audited() {
     let (folder, elsewhere) = (coffer_testkit::folder(), coffer_testkit::folder());
     let path = elsewhere.path().join("audit.jsonl");
     for index in 1..=2 {
         let audit = with_sink(&folder, Some(Sink::File(path.clone())));
         audit.written(vec![change(index)]);
         let cursor = || std::fs::read_to_string(folder.path().join("file.cursor")).unwrap();
-        wait_until("it has caught up", || cursor().contains(&format!("[{},0,0]", index + 1)));
+        wait_until("the sink has caught up", || cursor().contains(&format!("[{},0,0]", index + 1)));
     }
     let text = std::fs::read_to_string(&path).unwrap();
     let index = |line| serde_json::from_str::<Value>(line).unwrap()["Index"].as_u64().unwrap();

@@ -1,4 +1,4 @@
-//! Answers: JSON, text and streams, with the headers that Docker's clients look for.
+//! Builds JSON, text and streaming responses with the headers that Docker clients expect.
 
 use std::error::Error;
 use std::pin::Pin;
@@ -20,7 +20,7 @@ use crate::Backend;
 use crate::refused::Refused;
 use crate::version::Versions;
 
-/// Tells clients which version to speak.
+/// The header that tells clients which API version to use.
 const API_VERSION: HeaderName = HeaderName::from_static("api-version");
 
 pub(crate) type Body = UnsyncBoxBody<Bytes, Box<dyn Error + Send + Sync>>;
@@ -35,10 +35,11 @@ pub(crate) fn too_many() -> Refused {
     Refused::new(StatusCode::TOO_MANY_REQUESTS, text)
 }
 
-/// What goes to a client at one time.
+/// The size of each chunk sent to a client.
 const PIECE_BYTES: usize = 64 << 10;
 
-/// Takes memory for an answer from the caller's quota, until the client has read nearly all of it. Streams are made as they are read.
+/// Charges a response to the caller's memory quota until the client has read nearly all of it.
+/// Streams are exempt, because they are generated on demand.
 pub(crate) fn reserved(backend: &Backend, response: Response<Body>) -> Answer {
     let Some(bytes) = response.body().size_hint().exact() else { return Ok(response) };
     let kib = u32::try_from(bytes.div_ceil(1 << 10)).unwrap_or(u32::MAX);
@@ -51,18 +52,20 @@ fn holding(response: Response<Body>, reserved: OwnedSemaphorePermit) -> Response
     response.map(|body| Pieces { body, rest: Bytes::new(), _reserved: reserved }.boxed_unsync())
 }
 
-/// The memory of one list in KiB: a page, its JSON, and what is kept of earlier pages.
+/// The memory reserved for one list request, in KiB. It covers a page, its JSON, and data kept from
+/// earlier pages.
 const LIST_KIB: u32 = 16 << 10;
-/// How long a list waits for the caller's other lists.
+/// How long a list request waits for the caller's other list requests.
 const LIST_PATIENCE: Duration = Duration::from_secs(20);
 
-/// Makes a list once the caller has room for another, and keeps that room until it is sent.
+/// Builds a list response once the caller's quota allows it, and holds the reservation until the
+/// response is sent.
 pub(crate) async fn in_turn(backend: &Backend, list: impl Future<Output = Answer>) -> Answer {
     let (response, room) = with_room(backend, list).await?;
     Ok(holding(response, room))
 }
 
-/// Does work that needs the memory of a list, once the caller has room for it.
+/// Runs `work` after reserving one list's worth of the caller's quota.
 pub(crate) async fn with_room<T>(
     backend: &Backend,
     work: impl Future<Output = Result<T, Refused>>,
@@ -73,7 +76,7 @@ pub(crate) async fn with_room<T>(
     Ok((work.await?, room))
 }
 
-/// A body in pieces: the next one is asked for once the last one is nearly sent.
+/// A body that is sent in chunks. The next chunk is polled once the previous one is almost sent.
 struct Pieces {
     body: Body,
     rest: Bytes,
@@ -117,7 +120,7 @@ impl hyper::body::Body for Pieces {
     }
 }
 
-/// With a status and a type of its own.
+/// Builds a response with the given status and content type.
 pub(crate) fn plain(status: StatusCode, kind: &'static str, body: Body) -> Response<Body> {
     let mut response = Response::new(body);
     *response.status_mut() = status;
@@ -125,26 +128,26 @@ pub(crate) fn plain(status: StatusCode, kind: &'static str, body: Body) -> Respo
     response
 }
 
-/// As Go writes it: one value, and the end of a line.
+/// Builds a JSON response with a trailing newline, as Go does.
 pub(crate) fn json_of(status: StatusCode, value: &Value) -> Response<Body> {
     let mut text = value.to_string();
     text.push('\n');
     plain(status, "application/json", whole(text))
 }
 
-#[expect(clippy::unnecessary_wraps, reason = "what answers a request ends with it")]
+#[expect(clippy::unnecessary_wraps, reason = "handlers return this value directly")]
 pub(crate) fn ok(value: &Value) -> Answer {
     Ok(json_of(StatusCode::OK, value))
 }
 
-#[expect(clippy::unnecessary_wraps, reason = "what answers a request ends with it")]
+#[expect(clippy::unnecessary_wraps, reason = "handlers return this value directly")]
 pub(crate) fn created(value: &Value) -> Answer {
     Ok(json_of(StatusCode::CREATED, value))
 }
 
-/// A list that is made while it is sent: all of it at once may be more than there is room for. Each part is the text of
-/// some members.
-#[expect(clippy::unnecessary_wraps, reason = "what answers a request ends with it")]
+/// Streams a JSON array, which may be too large to hold in memory. Each part is the JSON text of
+/// some of its elements.
+#[expect(clippy::unnecessary_wraps, reason = "handlers return this value directly")]
 pub(crate) fn list(parts: impl Stream<Item = Result<Vec<u8>, Refused>> + Send + 'static) -> Answer {
     let mut is_first = true;
     let members = parts.map(move |part| {
@@ -161,8 +164,8 @@ pub(crate) fn list(parts: impl Stream<Item = Result<Vec<u8>, Refused>> + Send + 
     Ok(plain(StatusCode::OK, "application/json", StreamBody::new(all).boxed_unsync()))
 }
 
-/// Done, and nothing to say.
-#[expect(clippy::unnecessary_wraps, reason = "what answers a request ends with it")]
+/// Returns a response with an empty body.
+#[expect(clippy::unnecessary_wraps, reason = "handlers return this value directly")]
 pub(crate) fn done(status: StatusCode) -> Answer {
     let mut response = Response::new(whole(Bytes::new()));
     *response.status_mut() = status;
@@ -173,7 +176,8 @@ pub(crate) fn refused(refused: &Refused) -> Response<Body> {
     json_of(refused.status, &json!({ "message": refused.message }))
 }
 
-/// What every answer says of this server. An engine's own names its version by itself.
+/// Adds the server headers that every response carries. A response from the engine keeps its own
+/// API version.
 pub(crate) fn sign(response: &mut Response<Body>, versions: Versions) {
     if let Ok(newest) = HeaderValue::from_str(&format!("1.{}", versions.newest)) {
         response.headers_mut().entry(API_VERSION).or_insert(newest);

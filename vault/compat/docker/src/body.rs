@@ -1,4 +1,4 @@
-//! The body of a request: read whole within bounds, and as JSON.
+//! Reads request bodies within size and time limits, and parses them as JSON.
 
 use std::time::Duration;
 
@@ -12,18 +12,18 @@ use tokio::time::timeout;
 
 use crate::refused::Refused;
 
-/// As for every call.
+/// The same size limit as for every other call.
 pub(crate) const BYTES_MAX: usize = 4 << 20;
-/// For a body of that size over a socket of this machine.
+/// Enough time to send a maximum-size body over a local socket.
 const DEADLINE: Duration = Duration::from_mins(1);
-/// A service with all that it may have, and room to spare.
+/// Comfortably more JSON values than the largest valid service has.
 const VALUES_MAX: usize = 100_000;
 
-/// All of it, up to a bound.
+/// Reads the whole body, up to the size limit.
 pub(crate) async fn all(body: hyper::body::Incoming) -> Result<Bytes, Refused> {
     let all = timeout(DEADLINE, Limited::new(body, BYTES_MAX).collect()).await;
     let all =
-        all.map_err(|_| Refused::new(StatusCode::REQUEST_TIMEOUT, "the request did not end"))?;
+        all.map_err(|_| Refused::new(StatusCode::REQUEST_TIMEOUT, "timed out reading the request body"))?;
     let bytes = all.map_err(|_| {
         let text = format!("the request was cut off, or is larger than {BYTES_MAX} bytes");
         Refused::new(StatusCode::PAYLOAD_TOO_LARGE, text)
@@ -31,7 +31,8 @@ pub(crate) async fn all(body: hyper::body::Incoming) -> Result<Bytes, Refused> {
     Ok(bytes.to_bytes())
 }
 
-/// How many values a JSON text has at most: each takes some thirty times its bytes, once it is read.
+/// Returns an upper bound on the number of values in a JSON text. A parsed value can take about 30
+/// times as much memory as its text.
 fn values_in(text: &[u8]) -> usize {
     let (mut count, mut is_text, mut is_escaped) = (1_usize, false, false);
     for byte in text {
@@ -46,7 +47,7 @@ fn values_in(text: &[u8]) -> usize {
     count
 }
 
-/// One JSON value, or none.
+/// Parses the body as a single JSON value. An empty body becomes `null`.
 pub(crate) fn json(head: &Parts, bytes: &[u8]) -> Result<Value, Refused> {
     if bytes.is_empty() {
         return Ok(Value::Null);
@@ -64,7 +65,7 @@ pub(crate) fn json(head: &Parts, bytes: &[u8]) -> Result<Value, Refused> {
     if values_in(bytes) > VALUES_MAX {
         return Err(Refused::bad(format!("invalid JSON: more than {VALUES_MAX} values")));
     }
-    // What the parser says of a place never quotes what stands there.
+    // Parser errors give a position but never quote the input, so they are safe to return.
     serde_json::from_slice(bytes).map_err(|error| match error.to_string() {
         text if text.starts_with("trailing characters") => {
             Refused::bad("unexpected content after JSON")
@@ -78,7 +79,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_are_counted_before_they_are_read() {
+    fn values_are_counted_without_parsing() {
         for (text, expected) in
             [("", 1), (r#"{"a":1,"b":[2,3]}"#, 5), (r#"{"a":",,[{\",","b":"\\"}"#, 3)]
         {

@@ -1,4 +1,4 @@
-//! The calls of `coffer.v1`, within this process.
+//! In-process clients for the `coffer.v1` API.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -18,14 +18,15 @@ use tower::util::BoxCloneSyncService;
 
 use crate::refused::Refused;
 
-/// Whatever answers a gRPC request.
+/// A type-erased gRPC service.
 pub type Calls = BoxCloneSyncService<http::Request<Body>, http::Response<Body>, Infallible>;
 
-/// As long as Docker waits for its managers.
+/// The same timeout that Docker uses for calls to its managers.
 const DEADLINE: Duration = Duration::from_secs(20);
-/// A node that leaves waits for its tasks and for other managers; one that joins, until it has caught up.
+/// The timeout for role changes. A leaving node waits for its tasks and the other managers, and a
+/// joining node waits until it has caught up.
 const LONG_DEADLINE: Duration = Duration::from_mins(1);
-/// Our own answers are bounded where they are made.
+/// This can be generous, because our own handlers already limit their response sizes.
 const ANSWER_BYTES_MAX: usize = 64 << 20;
 
 macro_rules! clients {
@@ -46,14 +47,15 @@ clients! {
     swarm: SwarmClient,
 }
 
-/// Waits for an answer, but not for ever.
+/// Awaits a call's response with the default timeout.
 pub(crate) async fn ask<T>(
     call: impl Future<Output = Result<Response<T>, Status>>,
 ) -> Result<T, Refused> {
     ask_within(DEADLINE, call).await
 }
 
-/// Waits longer, for a call that changes this node's role. The call continues after a timeout.
+/// Awaits a call that changes this node's role, with a longer timeout. The call keeps running if it
+/// times out.
 pub(crate) async fn ask_to_its_end<T>(
     call: impl Future<Output = Result<Response<T>, Status>>,
 ) -> Result<T, Refused> {

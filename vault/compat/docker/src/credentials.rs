@@ -1,5 +1,6 @@
-//! What Docker's clients send of a registry (`--with-registry-auth`): kept as a secret beside the service, so that nobody
-//! reads it there, and another one is as good as a rotation.
+//! Registry credentials sent by Docker clients (`--with-registry-auth`). They are stored as a
+//! separate secret, so they cannot be read from the service, and updating them is an ordinary
+//! rotation.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE;
@@ -12,16 +13,17 @@ use crate::Backend;
 use crate::calls::{self, ask};
 use crate::refused::Refused;
 
-/// Secrets that are tried, should others be called so already.
+/// How many secret names to try if the first ones are taken.
 const NAMES: usize = 8;
-/// As long as a secret's name may be.
+/// The maximum length of a secret name.
 const NAME_BYTES_MAX: usize = 64;
 
-/// The words for a registry, as they were sent. Nothing if they are of nobody.
+/// Returns the registry credentials from the request headers, or `None` if they are missing or
+/// anonymous.
 pub(crate) fn sent(headers: &HeaderMap) -> Result<Option<Vec<u8>>, Refused> {
     let wrong = || Refused::bad("invalid X-Registry-Auth header");
     let Some(header) = headers.get("X-Registry-Auth") else { return Ok(None) };
-    // With or without its end, as Go's clients send it.
+    // Go clients send Base64 both with and without padding.
     let text = header.to_str().map_err(|_| wrong())?.trim_end_matches('=');
     let padded = format!("{text:=<width$}", width = text.len().div_ceil(4) * 4);
     let words = URL_SAFE.decode(padded).map_err(|_| wrong())?;
@@ -31,14 +33,16 @@ pub(crate) fn sent(headers: &HeaderMap) -> Result<Option<Vec<u8>>, Refused> {
     Ok(Some(words).filter(|_| is_somebody))
 }
 
-/// `web.registry-auth`. A long name of a service has no place in it whole, and two may begin alike.
+/// Returns a candidate secret name, such as `web.registry-auth`. Long service names are truncated
+/// and may collide, so later candidates get a numeric suffix.
 fn name_for(service: &str, at: usize) -> String {
     let end = if at == 0 { ".registry-auth".to_owned() } else { format!(".registry-auth-{at}") };
     let fits = service.floor_char_boundary(NAME_BYTES_MAX.saturating_sub(end.len()));
     service.get(..fits).unwrap_or_default().to_owned() + &end
 }
 
-/// The first name that is nobody else's, and the secret if it is there.
+/// Returns the first name that is free or already belongs to this service, along with the secret if
+/// it exists.
 async fn place_for(
     backend: &Backend,
     service: &str,
@@ -52,11 +56,11 @@ async fn place_for(
             known => return Ok((name, known)),
         }
     }
-    let text = format!("secret {} is there, and is not this service's", name_for(service, 0));
+    let text = format!("secret {} already exists and does not belong to this service", name_for(service, 0));
     Err(Refused::new(hyper::StatusCode::CONFLICT, text))
 }
 
-/// Keeps them for a service, and says how it names them.
+/// Stores a service's registry credentials, and returns the grant that refers to them.
 pub(crate) async fn keep(
     backend: &Backend,
     service: &str,
@@ -95,13 +99,14 @@ fn is_ours(value: &v1::Value, service: &str) -> bool {
     labels.and_then(|labels| labels.get(REGISTRY_AUTH_OF)).is_some_and(|of| of == service)
 }
 
-/// Removes them if their service never came to name them. What others made stays.
+/// Removes credentials that their service did not end up using. Secrets created by others are left
+/// alone.
 pub(crate) async fn forget(backend: &Backend, service: &str, registry: &Grant) {
     let reference = registry.object.to_string();
     let inspect = v1::InspectValueRequest { reference: reference.clone() };
     let known = ask(calls::secrets(&backend.calls).inspect(inspect)).await;
     if known.is_ok_and(|known| known.value.is_some_and(|value| is_ours(&value, service))) {
-        // Where it cannot go, it stands in the list of secrets.
+        // If removal fails, the secret simply stays in the list of secrets.
         let remove = v1::RemoveValueRequest { reference };
         ask(calls::secrets(&backend.calls).remove(remove)).await.ok();
     }
@@ -112,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_secret_is_called_by_its_service_however_long_that_is() {
+    fn secret_name_truncates_long_service_names() {
         assert_eq!(name_for("web", 0), "web.registry-auth");
         let long = "x".repeat(63);
         assert_eq!(name_for(&long, 0), "x".repeat(50) + ".registry-auth");
@@ -120,7 +125,7 @@ mod tests {
     }
 
     #[test]
-    fn words_for_a_registry_are_taken_as_clients_send_them() {
+    fn registry_auth_header_is_decoded_and_validated() {
         let headers = |text: &str| {
             let value = text.parse().unwrap();
             HeaderMap::from_iter([("x-registry-auth".parse().unwrap(), value)])

@@ -1,5 +1,5 @@
-//! What belongs to the Docker Engine of this machine goes on to it as it came: bodies, streams, and connections that
-//! become a terminal's.
+//! Proxies requests to the local Docker Engine unchanged, including bodies, streams and connections
+//! that are upgraded for a terminal.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -21,21 +21,22 @@ use crate::answer::{Answer, Body, whole};
 use crate::refused::Refused;
 use crate::version::Versions;
 
-/// For a question that the engine knows the answer to.
+/// The timeout for a simple query to the engine.
 const DEADLINE: Duration = Duration::from_secs(20);
 
-/// For what an engine speaks: clients wait for it before their first call.
+/// The timeout for querying the engine's API versions. It is short because clients wait for this
+/// before their first call.
 const VERSION_DEADLINE: Duration = Duration::from_secs(2);
-/// It is asked again after that: it may have been upgraded.
+/// How long to cache the engine's API versions, which an upgrade can change.
 const VERSION_KNOWN_FOR: Duration = Duration::from_secs(2);
 
-/// The Docker Engine of this machine. It may come and go, and be another one then.
+/// The local Docker Engine. It can be stopped, restarted or replaced at any time.
 pub struct Engine {
     socket: PathBuf,
     spoken: Mutex<Spoken>,
 }
 
-/// What it said that it speaks.
+/// The cached API versions of the engine.
 #[derive(Clone, Copy, Default)]
 struct Spoken {
     versions: Option<Versions>,
@@ -47,7 +48,7 @@ impl Engine {
         Self { socket, spoken: Mutex::default() }
     }
 
-    /// One question of our own.
+    /// Sends a GET request to the engine and parses the JSON response.
     pub(crate) async fn ask(&self, path: &str) -> Result<Value, Refused> {
         let (local, body) = (Local::at(self.socket.clone()), (JSON, String::new()));
         let bytes = local.answer(Method::GET, path, body, DEADLINE).await;
@@ -55,7 +56,7 @@ impl Engine {
             .map_err(|error| broken(&error))
     }
 
-    /// Hands a request on.
+    /// Forwards a client's request to the engine.
     pub(crate) async fn pass<B>(&self, mut request: Request<B>) -> Answer
     where
         B: hyper::body::Body<Data = Bytes, Error: std::error::Error + Send + Sync> + Send + 'static,
@@ -71,23 +72,24 @@ impl Engine {
         };
         let engine = hyper::upgrade::on(&mut answer);
         tokio::spawn(async move {
-            // Whoever hung up meanwhile needs no terminal.
+            // There is nothing to relay if either side has disconnected.
             let (Ok(client), Ok(engine)) = tokio::join!(client, engine) else { return };
             let (mut client, mut engine) = (TokioIo::new(client), TokioIo::new(engine));
             if let Err(error) = copy_bidirectional(&mut client, &mut engine).await {
-                tracing::debug!(%error, "a terminal's connection broke");
+                tracing::debug!(%error, "a terminal connection failed");
             }
         });
         let (head, _) = answer.into_parts();
         Ok(Response::<Body>::from_parts(head, whole(Bytes::new())))
     }
 
-    /// The versions that it and this swarm answer to, as it said last.
+    /// Returns the cached range of API versions that both the engine and this server support.
     pub(crate) fn known_versions(&self) -> Versions {
         self.spoken.lock().versions.unwrap_or(Versions::OWN)
     }
 
-    /// The same, asked now unless it was just asked. While it does not answer, what it said last holds.
+    /// Returns the supported API versions, refreshing the cache if it is stale. Keeps the cached
+    /// versions if the engine does not respond.
     pub(crate) async fn versions(&self) -> Versions {
         let is_known = |at: Instant| at.elapsed() < VERSION_KNOWN_FOR;
         if !self.spoken.lock().asked_at.is_some_and(is_known) {
@@ -102,7 +104,7 @@ impl Engine {
 }
 
 fn broken(error: &dyn std::error::Error) -> Refused {
-    let text = format!("the Docker Engine of this machine does not answer: {error}");
+    let text = format!("the Docker Engine on this machine is not responding: {error}");
     Refused::new(StatusCode::BAD_GATEWAY, text)
 }
 
@@ -113,7 +115,7 @@ where
     let stream = UnixStream::connect(engine).await.map_err(|error| broken(&error))?;
     let (sender, connection) =
         http1::handshake(TokioIo::new(stream)).await.map_err(|error| broken(&error))?;
-    // Ends with the sender and the answer.
+    // The task exits once the sender and the response are dropped.
     drop(tokio::spawn(connection.with_upgrades()));
     Ok(sender)
 }

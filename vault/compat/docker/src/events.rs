@@ -1,4 +1,4 @@
-//! `/events`: what happens to objects of the swarm and of the engine behind it, one JSON value after the other.
+//! The `/events` endpoint, which streams events from the swarm and the local engine as JSON values.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -18,17 +18,18 @@ use crate::query::Query;
 use crate::refused::Refused;
 use crate::{Backend, time};
 
-/// Kinds that a swarm has events of. Each is a filter, too.
+/// The object types that the swarm emits events for. Each is also a filter name.
 const KINDS: &[&str] = &["secret", "config", "node", "service"];
-/// The same for an engine.
+/// The object types that the engine emits events for.
 const KINDS_OF_ENGINE: &[&str] = &["container", "image", "volume", "network", "plugin", "daemon"];
-/// One event of an engine, with all labels of its container.
+/// The maximum size of an engine event, including all of its container's labels.
 const LINE_BYTES_MAX: usize = 1 << 20;
 
-/// Whole lines.
+/// A stream of chunks, each made up of complete lines.
 type Lines = BoxStream<'static, Result<Vec<u8>, Box<dyn Error + Send + Sync>>>;
 
-/// Of the swarm and the engine, those that the filters ask for. Where they ask for both, one is enough.
+/// Streams events from the swarm, the engine or both, depending on the filters. If both are
+/// requested, only one needs to be available.
 pub(crate) async fn follow(backend: &Backend, query: &Query, request: Request<Incoming>) -> Answer {
     let known = [&["type", "event", "scope", "label"], KINDS, KINDS_OF_ENGINE].concat();
     let wanted = query.wanted(&known)?;
@@ -48,14 +49,15 @@ pub(crate) async fn follow(backend: &Backend, query: &Query, request: Request<In
     Ok(plain(StatusCode::OK, "application/json", StreamBody::new(frames).boxed_unsync()))
 }
 
-/// Whether an event of this scope and one of these kinds can pass the filters.
+/// Returns whether the filters can match an event with this scope and one of these types.
 fn asks_for(wanted: &Pairs, scope: &str, kinds: &[&str], other_kinds: &[&str]) -> bool {
     wanted.admits("scope", |wanted| wanted == scope)
         && wanted.admits("type", |kind| kinds.contains(&kind))
         && other_kinds.iter().all(|kind| wanted.admits(kind, |_| false))
 }
 
-/// A client connects anew at the end of its stream. It would not notice that half of it is gone.
+/// Merges two streams, and ends as soon as either does. A client reconnects when its stream ends,
+/// but would not notice losing just one source.
 fn until_one_ends(one: Lines, other: Lines) -> Lines {
     let with_end = |lines: Lines| lines.map(Some).chain(stream::iter([None]));
     Box::pin(with_end(one).merge(with_end(other)).map_while(|lines| lines))
@@ -65,7 +67,7 @@ async fn of_engine(backend: &Backend, request: Request<Incoming>) -> Result<Line
     let engine = backend.engine.as_ref().ok_or_else(Refused::no_engine)?;
     let (head, body) = engine.pass(request).await?.into_parts();
     if head.status != StatusCode::OK {
-        let text = "the Docker Engine of this machine refuses to tell of its events: check the API version";
+        let text = "the Docker Engine on this machine rejected the request for events: check the API version";
         return Err(Refused::new(head.status, text));
     }
     let mut rest = Vec::new();
@@ -73,13 +75,14 @@ async fn of_engine(backend: &Backend, request: Request<Incoming>) -> Result<Line
         rest.extend_from_slice(&piece?);
         let lines = take_local(&mut rest);
         if rest.len() > LINE_BYTES_MAX {
-            return Err("an event of the Docker Engine is too long".into());
+            return Err("an event from the Docker Engine is too large".into());
         }
         Ok(lines)
     })))
 }
 
-/// Takes all whole lines. Those of a swarm that the engine is in are left out: it is not this one.
+/// Drains all complete lines from the buffer. Skips the engine's swarm events, which belong to a
+/// different swarm.
 fn take_local(read: &mut Vec<u8>) -> Vec<u8> {
     let end = read.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
     let lines: Vec<u8> = read.drain(..end).collect();
@@ -91,7 +94,7 @@ fn take_local(read: &mut Vec<u8>) -> Vec<u8> {
 
 async fn of_swarm(backend: &Backend, query: &Query, wanted: Pairs) -> Result<Lines, Refused> {
     let (since, until) = (time::parse(query.text("since"))?, time::parse(query.text("until"))?);
-    // Whoever asks for the past gets what is remembered of it.
+    // With `since`, replay the past events that are still retained.
     let after = since.map(|_| 0);
     let request = v1::WatchEventsRequest { after, only_past: false, until };
     let events = ask(calls::events(&backend.calls).watch(request)).await?;
@@ -139,7 +142,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn filters_say_who_is_asked() {
+    fn filters_select_the_event_sources() {
         for (key, value, expected) in [
             ("label", "a=b", (true, true)),
             ("type", "secret", (true, false)),
@@ -157,7 +160,7 @@ mod tests {
     }
 
     #[test]
-    fn an_engines_lines_go_on_whole_and_without_those_of_its_own_swarm() {
+    fn only_complete_local_engine_events_are_forwarded() {
         let mut read = b"{\"scope\":\"local\"}\n{\"scope\":\"swarm\"}\n{\"sco".to_vec();
         assert_eq!(take_local(&mut read), b"{\"scope\":\"local\"}\n");
         assert_eq!(read, b"{\"sco");

@@ -1,4 +1,4 @@
-//! `/_ping`, `/version` and `/info`.
+//! The `/_ping`, `/version` and `/info` endpoints.
 
 use coffer_proto::v1;
 use hyper::Response;
@@ -12,10 +12,10 @@ use crate::{Backend, nodes, swarm};
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 const LOCKED: &str = "Swarm is encrypted and needs to be unlocked before it can be used. Please use \"docker swarm unlock\" to unlock it.";
 
-const TWO_MANAGERS: &str = "WARNING: Running Swarm in a two-manager configuration: if one of them is lost, nothing can be changed any more. \
-                            Add a third one, or demote one.";
+const TWO_MANAGERS: &str = "WARNING: Running Swarm in a two-manager configuration: if either manager is lost, no further changes can be made. Add a third manager, or demote one.";
 
-/// What a node is, in the words of `/info` and of a header.
+/// Returns the node's state, as reported by `/info` and the `Swarm` header, and whether it is a
+/// manager.
 fn standing(status: Option<&v1::StatusResponse>) -> (&'static str, bool) {
     match status {
         None => ("inactive", false),
@@ -24,7 +24,8 @@ fn standing(status: Option<&v1::StatusResponse>) -> (&'static str, bool) {
     }
 }
 
-/// Every run of `docker` begins with it. HTTP leaves the text out where only the head was asked for.
+/// Handles `/_ping`, which every `docker` command calls first. The HTTP server omits the body for
+/// HEAD requests.
 pub(crate) async fn ping(backend: &Backend) -> Response<Body> {
     let swarm = match standing(swarm::status(backend).await.as_ref()) {
         ("active", true) => "active/manager",
@@ -32,7 +33,7 @@ pub(crate) async fn ping(backend: &Backend) -> Response<Body> {
         (state, _) => state,
     };
     let mut response = Response::new(whole("OK"));
-    // Every answer names the version that was heard last.
+    // Refresh the cached API version, which every response reports in a header.
     versions(backend).await;
     let no_cache = HeaderValue::from_static("no-cache, no-store, must-revalidate");
     response.headers_mut().extend([
@@ -44,7 +45,7 @@ pub(crate) async fn ping(backend: &Backend) -> Response<Body> {
     response
 }
 
-/// What clients may speak, so that this swarm and the engine behind it answer.
+/// Returns the API versions that both this server and the local engine support.
 async fn versions(backend: &Backend) -> Versions {
     match &backend.engine {
         Some(engine) => engine.versions().await,
@@ -74,7 +75,7 @@ pub(crate) async fn version(backend: &Backend) -> Answer {
     }))
 }
 
-/// As Go calls it.
+/// Returns Go's name for this CPU architecture.
 fn architecture() -> &'static str {
     match std::env::consts::ARCH {
         "x86_64" => "amd64",
@@ -83,7 +84,7 @@ fn architecture() -> &'static str {
     }
 }
 
-/// With an engine behind it, this is the engine's own, and the swarm is ours.
+/// Handles `/info`. If there is a local engine, returns its response with our own `Swarm` section.
 pub(crate) async fn info(backend: &Backend) -> Answer {
     let own = || {
         json!({
@@ -94,7 +95,7 @@ pub(crate) async fn info(backend: &Backend) -> Answer {
         })
     };
     let mut info = match &backend.engine {
-        // The swarm does not go with its engine.
+        // The swarm keeps working when the engine is down.
         Some(engine) => engine.ask("/info").await.unwrap_or_else(|refused| {
             let mut info = own();
             info["Warnings"] = json!([format!("WARNING: {}", refused.message)]);
@@ -129,7 +130,7 @@ async fn of_swarm(backend: &Backend) -> Value {
     shown["NodeAddr"] = host.into();
     let remote = |one: &v1::ManagerState| json!({ "NodeID": one.node_id, "Addr": one.addr });
     shown["RemoteManagers"] = status.managers.iter().map(remote).collect();
-    // Both need a majority; what this node knows by itself is said without it.
+    // Both calls need a quorum. Without one, still report what this node knows locally.
     match (nodes::all(backend).await, swarm::cluster(backend).await) {
         (Ok(known), Ok(cluster)) => {
             let managers = known.nodes.iter().filter(|node| node.role() == v1::NodeRole::Manager);

@@ -1,7 +1,9 @@
-//! Docker's Engine API: HTTP/1 with JSON, as stock `docker` clients speak it, in front of the calls of `coffer.v1`.
+//! The Docker Engine API, served on top of `coffer.v1` in the HTTP/1 and JSON form that stock
+//! `docker` clients use.
 //!
-//! A translation and nothing else. Each request becomes calls that anybody could make, through the gate that everybody
-//! passes; every rule is behind them. What belongs to an engine goes on to the Docker Engine of this machine.
+//! This crate only translates. Each request becomes ordinary API calls, which go through the usual
+//! authorization and enforce all the rules. Requests that are meant for an engine are forwarded to
+//! the local Docker Engine.
 
 mod answer;
 mod body;
@@ -43,32 +45,33 @@ use tokio::sync::Semaphore;
 pub use calls::Calls;
 pub use engine::Engine;
 
-/// A client that has not sent all headers of its next request by then is let go. Docker's clients connect anew.
+/// A client that has not sent the headers of its next request within this time is disconnected.
+/// Docker clients reconnect.
 const HEADERS_DEADLINE: Duration = Duration::from_mins(1);
-/// Room for the headers of one request.
+/// The maximum size of a request's headers.
 const HEADER_BYTES_MAX: usize = 64 << 10;
 
 /// Wraps a change so that it runs to completion, even if its future is dropped.
 pub type Protect = Arc<dyn Fn(BoxFuture<'static, ()>) -> BoxFuture<'static, ()> + Send + Sync>;
 
-/// What requests are answered with.
+/// The services and quotas used to handle a connection's requests.
 #[derive(Clone)]
 pub struct Backend {
-    /// The calls of `coffer.v1`, made for the peer of one connection.
+    /// The `coffer.v1` service, acting on behalf of this connection's peer.
     pub calls: Calls,
-    /// The Docker Engine that images, containers and networks are left to.
+    /// The Docker Engine that handles images, containers and networks.
     pub engine: Option<Arc<Engine>>,
-    /// For the names of services that nobody gave one.
+    /// A source of randomness for naming services that were created without a name.
     pub chance: fn() -> [u8; 4],
     /// The caller's memory quota for request bodies, in KiB.
     pub quota: Arc<Semaphore>,
-    /// The same for lists, which wait until there is room.
+    /// The caller's memory quota for list requests, which wait until enough is available.
     pub lists: Arc<Semaphore>,
-    /// Keeps a change that needs several calls going when its client disconnects.
+    /// Lets a change that takes several calls finish even if its client disconnects.
     pub protect: Protect,
 }
 
-/// Serves one connection until either side ends it.
+/// Serves one connection until either side closes it.
 pub async fn serve(
     connection: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     backend: Backend,
@@ -76,7 +79,7 @@ pub async fn serve(
     let (connection, flushes) = flush::watch(connection);
     let service = service_fn(move |request: Request<_>| {
         let (backend, flushes) = (backend.clone(), flushes.clone());
-        // The response to HEAD has no body, so it shows no key.
+        // A HEAD response has no body, so it does not deliver the key.
         let is_get = request.method() == Method::GET;
         async move {
             let response = route::answer(&backend, request).await;
@@ -88,7 +91,7 @@ pub async fn serve(
     });
     let served = http1::Builder::new()
         .timer(TokioTimer::new())
-        // A client may have said all and still listen.
+        // A client may close its write side and still wait for the response.
         .half_close(true)
         .header_read_timeout(HEADERS_DEADLINE)
         .max_buf_size(HEADER_BYTES_MAX)
@@ -96,6 +99,6 @@ pub async fn serve(
         .with_upgrades()
         .await;
     if let Err(error) = served {
-        tracing::debug!(%error, "a connection of a Docker client broke");
+        tracing::debug!(%error, "a connection from a Docker client failed");
     }
 }

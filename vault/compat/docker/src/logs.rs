@@ -1,4 +1,5 @@
-//! What tasks wrote: lines of both streams in one, each with a header that says which and how long.
+//! Task logs. Lines from stdout and stderr are multiplexed, each with a header that gives its
+//! stream and length.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -15,21 +16,21 @@ use crate::query::Query;
 use crate::refused::Refused;
 use crate::{Backend, nodes, services, tasks, time};
 
-/// Since which version streams have a type of their own.
+/// The first API version in which multiplexed streams have their own content type.
 const MULTIPLEXED_SINCE: u32 = 42;
 
-/// What a client wants of each line.
+/// The client's options for selecting and formatting log lines.
 struct Wanted {
-    /// Numbers of the streams: 1 for standard output, 2 for standard error.
+    /// The selected streams: 1 for standard output, 2 for standard error.
     streams: Vec<u8>,
     timestamps: bool,
     details: bool,
-    /// Clients read what a terminal wrote without headers.
+    /// Whether to omit the headers, as clients expect for TTY output.
     is_raw: bool,
-    /// One task alone.
+    /// If set, only this task's lines are returned.
     task: Option<String>,
     service: String,
-    /// Nodes' IDs by their names: a line says on which it was written.
+    /// Node IDs by hostname, because log lines identify their node by hostname.
     nodes: BTreeMap<String, String>,
 }
 
@@ -49,7 +50,8 @@ pub(crate) async fn of_task(
     query: &Query,
     version: u32,
 ) -> Answer {
-    // As the task's template is shown, for clients go by that.
+    // Match the TTY setting shown in the task's template, because clients use it to decode the
+    // stream.
     let (task, is_raw) =
         answer::with_room(backend, tasks::find_with_tty(backend, reference)).await?.0;
     follow(backend, task.service_id, is_raw, Some(task.id), query, version).await
@@ -71,7 +73,7 @@ async fn follow(
     }
     let tail = match query.text("tail") {
         "" | "all" => None,
-        lines => Some(lines.parse().map_err(|_| Refused::bad("tail is to be a number, or all"))?),
+        lines => Some(lines.parse().map_err(|_| Refused::bad("invalid tail: expected a number or 'all'"))?),
     };
     let request = v1::LogsRequest {
         reference: service.clone(),
@@ -142,7 +144,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_says_its_stream_its_length_and_whose_it_is() {
+    fn log_frame_has_stream_length_and_details() {
         let wanted = Wanted {
             streams: vec![2],
             timestamps: true,

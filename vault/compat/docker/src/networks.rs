@@ -1,6 +1,7 @@
-//! `/networks`, as far as services need it. A network of the swarm is a name: on each node that runs a task in it, it is a bridge of
-//! the engine. It is known while services name it, or while a config stands for it, which `network create` makes. All others are
-//! the engine's.
+//! The subset of `/networks` that services need. A swarm network is only a name, backed by an
+//! engine bridge on each node that runs one of its tasks. It exists as long as a service refers to
+//! it or it has a placeholder config from `network create`. All other networks belong to the
+//! engine.
 
 use std::collections::BTreeMap;
 
@@ -20,27 +21,28 @@ use crate::query::Query;
 use crate::refused::Refused;
 use crate::{Backend, body, services};
 
-const NO_OVERLAY: &str = "this swarm has no overlay networks: on each node this one is a bridge, and its tasks reach only those on the same node";
-const NO_ENGINE: &str = "this needs a Docker Engine, and none is open to you here. For a network of services, use 'docker network create -d overlay'";
-/// On each part of a stack: the stack's name.
+const NO_OVERLAY: &str = "this swarm has no overlay networks: this network is a separate bridge on each node, so its tasks can only reach tasks on the same node";
+const NO_ENGINE: &str = "this needs a Docker Engine, and none is available to you on this node. To create a network for services, use 'docker network create -d overlay'";
+/// The label that holds the stack's name on each of its objects.
 pub(crate) const STACK: &str = "com.docker.stack.namespace";
 const FILTERS: &[&str] = &["label", "name", "id", "driver", "scope", "type", "dangling"];
-/// Before the IDs in a list of a stack's networks, and no others: clients bring them back when the stack is gone.
+/// A prefix added to IDs only when listing a stack's networks. Clients send these IDs back after
+/// the stack is already gone.
 const OF_STACK: &str = "stack.";
-/// Behind the name of the config that stands for a network.
+/// The name suffix of a network's placeholder config.
 const CONFIG_SUFFIX: &str = ".network";
 
-/// A network of the swarm. Its name is its ID.
+/// A swarm network. Its name is also its ID.
 #[derive(Default)]
 struct Network {
     labels: BTreeMap<String, String>,
-    /// The ID of the config that stands for it.
+    /// The ID of the network's placeholder config.
     config: Option<String>,
-    /// One of the services that name it.
+    /// One of the services that use the network.
     used_by: Option<String>,
 }
 
-/// Answers for the networks of the swarm, and leaves the others to the engine.
+/// Handles requests for swarm networks, and forwards the rest to the engine.
 pub(crate) async fn answer(
     backend: &Backend,
     path: &[&str],
@@ -62,9 +64,9 @@ pub(crate) async fn answer(
             }
             pass(backend, NO_ENGINE, Request::from_parts(head, Full::new(bytes))).await
         }
-        // It goes with its stack.
+        // The network disappears along with its stack.
         ("DELETE", [id]) if id.starts_with(OF_STACK) => done(StatusCode::NO_CONTENT),
-        // Those that every node has: a client asks for what it names.
+        // These networks exist on every node. Clients look up each network that they refer to.
         ("GET", [name @ ("host" | "bridge" | "none")])
             if query.text("scope") == "swarm" || backend.engine.is_none() =>
         {
@@ -82,7 +84,7 @@ pub(crate) async fn answer(
     }
 }
 
-/// `without` is the answer where there is no engine.
+/// Forwards a request to the engine. If there is no engine, fails with the message `without`.
 async fn pass<B>(backend: &Backend, without: &str, request: Request<B>) -> Answer
 where
     B: hyper::body::Body<Data = hyper::body::Bytes, Error: std::error::Error + Send + Sync>
@@ -95,7 +97,8 @@ where
     }
 }
 
-/// The engine's networks do not depend on whether the swarm answers.
+/// Lists the swarm networks. If there is an engine, errors are ignored so that its networks stay
+/// usable while the swarm is unavailable.
 async fn all_beside_engine(backend: &Backend) -> Result<BTreeMap<String, Network>, Refused> {
     match all(backend).await {
         Err(_) if backend.engine.is_some() => Ok(BTreeMap::new()),
@@ -132,7 +135,7 @@ async fn all(backend: &Backend) -> Result<BTreeMap<String, Network>, Refused> {
     Ok(all)
 }
 
-/// Refuses what a bridge would not do.
+/// Returns the network's name, rejecting any options that a bridge cannot honor.
 fn parse_name(given: Given<'_>) -> Result<String, Refused> {
     given.only(&[
         "Name",
@@ -149,18 +152,19 @@ fn parse_name(given: Given<'_>) -> Result<String, Refused> {
     if !["", "overlay", "bridge"].contains(&driver.as_str()) {
         return Err(Refused::unsupported(&format!("network driver {driver}")));
     }
-    // Nothing of it leaves its node.
+    // `encrypted` is safe to accept, because traffic never leaves the node.
     given.object("Options")?.only(&["encrypted"])?;
     let ipam = given.object("IPAM")?;
     if ipam.only(&["Driver"]).is_err() || !["", "default"].contains(&ipam.text("Driver")?.as_str())
     {
-        return Err(Refused::unsupported("IPAM (subnets and addresses of a network)"));
+        return Err(Refused::unsupported("IPAM (network subnets and addresses)"));
     }
     let named = Attachment::parse(given.text("Name")?, Vec::new());
     Ok(named.map_err(|error| Refused::bad(error.to_string()))?.network)
 }
 
-/// That of a stack needs no config: its services follow at once.
+/// Creates a swarm network. A stack's network needs no placeholder config, because its services are
+/// created right afterward.
 async fn create(backend: &Backend, given: Given<'_>, is_of_stack: bool) -> Answer {
     let name = parse_name(given)?;
     if !is_of_stack {
@@ -172,7 +176,7 @@ async fn create(backend: &Backend, given: Given<'_>, is_of_stack: bool) -> Answe
         labels.insert(NETWORK_LABEL.to_owned(), name.clone());
         let spec =
             v1::ValueSpec { name: format!("{name}{CONFIG_SUFFIX}"), labels, ..Default::default() };
-        let value = format!("Stands for network {name}. To remove it: docker network rm {name}\n");
+        let value = format!("Placeholder for network {name}. To remove it, run: docker network rm {name}\n");
         let values = vec![v1::NewValue { spec: Some(spec), value: value.into(), version_limit: 0 }];
         let request = v1::CreateValuesRequest { values, request_id: Vec::new() };
         ask(calls::configs(&backend.calls).create(request)).await?;
@@ -198,7 +202,7 @@ fn fits(wanted: &Pairs, name: &str, network: &Network) -> bool {
     wanted.admits_labels("label", &network.labels)
         && wanted.admits("name", |part| name.contains(part))
         && wanted.admits("id", |start| name.starts_with(start))
-        // Scripts look for it as they made it.
+        // Also match `overlay`, because scripts filter by the driver they created the network with.
         && wanted.admits("driver", |driver| ["bridge", "overlay"].contains(&driver))
         && wanted.admits("scope", |scope| scope == "swarm")
         && wanted.admits("type", |kind| kind == "custom")
@@ -219,7 +223,7 @@ async fn list(backend: &Backend, query: &Query, request: Request<Incoming>) -> A
         }
         let path = request.uri().path_and_query().map_or("/networks", |path| path.as_str());
         let theirs = engine.ask(path).await?;
-        // The bridges that stand for ours are listed already.
+        // Skip the bridges that back swarm networks, which are already listed.
         let is_other = |one: &&Value| !one["Labels"][NETWORK_LABEL].is_string();
         listed.extend(theirs.as_array().into_iter().flatten().filter(is_other).cloned());
     }

@@ -1,4 +1,4 @@
-//! `/nodes`.
+//! The `/nodes` endpoints.
 
 use std::collections::BTreeMap;
 
@@ -65,18 +65,19 @@ fn shown(node: &v1::Node, trust: &Value) -> Value {
     let host = node.addr.rsplit_once(':').map_or(node.addr.as_str(), |(host, _)| host);
     shown["Status"]["Addr"] = host.into();
     if node.engine_silent_since != 0 {
-        // The state stays, as commands still run there. `docker node ls` prints only this field.
-        let version = format!("{} (Docker does not answer)", node.engine_version);
+        // Leave the state unchanged, because the node can still run commands. Put the notice in the
+        // version, which `docker node ls` prints.
+        let version = format!("{} (Docker not responding)", node.engine_version);
         shown["Description"]["Engine"]["EngineVersion"] = version.into();
     }
-    // Docker leaves out what is false.
+    // Docker omits fields that are false.
     if let Some(Value::Object(manager)) = shown.get_mut("ManagerStatus") {
         manager.retain(|_, value| *value != false);
     }
     shown
 }
 
-/// The whole specification comes; what differs is changed.
+/// Updates a node. The client sends the full spec, and only the differences are applied.
 pub(crate) async fn update(
     backend: &Backend,
     reference: &str,
@@ -100,7 +101,7 @@ pub(crate) async fn update(
         label_add: added(&node.labels, labels),
         expected: Some(expected),
     };
-    // A change of role waits for Raft, which may take longer than an ordinary call.
+    // A role change waits for Raft, which may take longer than an ordinary call.
     let mut nodes = calls::nodes(&backend.calls);
     calls::ask_to_its_end(async move { nodes.update(request).await }).await?;
     done(StatusCode::OK)

@@ -1,4 +1,4 @@
-//! What stands behind the question mark.
+//! Query-string parsing.
 
 use coffer_core::state::filter::Pairs;
 use coffer_pki::url::percent_decoded;
@@ -6,10 +6,10 @@ use serde_json::Value;
 
 use crate::refused::Refused;
 
-/// Filters in one request; more are a mistake, or an attack.
+/// The maximum number of filters in one request. More would be either a mistake or an attack.
 const FILTERS_MAX: usize = 1_000;
 
-/// The names and values of a request's query, in their order.
+/// A request's query parameters, in order.
 #[derive(Debug, Default)]
 pub(crate) struct Query(Vec<(String, String)>);
 
@@ -25,28 +25,28 @@ impl Query {
         Ok(Self(pairs.collect::<Result<_, _>>()?))
     }
 
-    /// Empty where it is not there.
+    /// Returns a parameter's value, or an empty string if it is missing.
     pub(crate) fn text(&self, name: &str) -> &str {
         self.0.iter().find(|(known, _)| known == name).map_or("", |(_, value)| value)
     }
 
-    /// As Docker reads it: whatever is not a no.
+    /// Parses a boolean as Docker does: anything that is not empty or explicitly false is true.
     pub(crate) fn flag(&self, name: &str) -> bool {
         let value = self.text(name).trim().to_lowercase();
         !["", "0", "no", "false", "none"].contains(&value.as_str())
     }
 
-    /// The index that a change is to be based on.
+    /// Returns the object version that an update is based on.
     pub(crate) fn version(&self, of: &str) -> Result<u64, Refused> {
         match self.text("version").parse() {
-            // No object has it, and the calls behind take it for any.
+            // No object has version 0, and the underlying API would treat it as "any version".
             Ok(0) => Err(Refused::out_of_sequence()),
             Ok(version) => Ok(version),
             Err(_) => Err(Refused::bad(format!("invalid {of} version"))),
         }
     }
 
-    /// `{"name":{"a":true}}`, or in an old client's form `{"name":["a"]}`.
+    /// Parses filters in the form `{"name":{"a":true}}`, or `{"name":["a"]}` from older clients.
     pub(crate) fn filters(&self) -> Result<Vec<(String, String)>, Refused> {
         let text = self.text("filters");
         if text.is_empty() {
@@ -76,7 +76,8 @@ impl Query {
         Ok(filters)
     }
 
-    /// Refuses a value of this filter that is none of these: an empty list would hide the mistake. The text is Swarm's.
+    /// Rejects filter values that are not in `words`, since returning an empty list would hide the
+    /// mistake. The error text matches Swarm's.
     pub(crate) fn require_one_of(&self, filter: &str, words: &[&str]) -> Result<(), Refused> {
         let mut filters = self.filters()?.into_iter();
         match filters.find(|(name, value)| name == filter && !words.contains(&value.as_str())) {
@@ -85,7 +86,8 @@ impl Query {
         }
     }
 
-    /// The filters of a list that is made here and knows these names.
+    /// Returns the filters for a list that this crate filters itself, rejecting names that are not
+    /// in `known`.
     pub(crate) fn wanted(&self, known: &[&str]) -> Result<Pairs, Refused> {
         let wanted = Pairs::of(self.filters()?, known);
         wanted.map_err(|name| Refused::bad(format!("invalid filter '{name}'")))
@@ -97,7 +99,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_query_is_read_as_browsers_write_it() {
+    fn query_is_form_url_decoded() {
         let query = Query::parse("a=1%202&b=x+y&force&none=0").unwrap();
         assert_eq!((query.text("a"), query.text("b"), query.text("c")), ("1 2", "x y", ""));
         assert!(!query.flag("force") && query.flag("a") && !query.flag("none"));
@@ -107,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn filters_come_in_both_of_dockers_forms() {
+    fn both_docker_filter_formats_are_accepted() {
         for text in [r#"{"name":{"a":true,"b":true}}"#, r#"{"name":["a","b"]}"#] {
             let query = Query(vec![("filters".to_owned(), text.to_owned())]);
             let pair = |value: &str| ("name".to_owned(), value.to_owned());

@@ -1,13 +1,14 @@
-//! Which running tasks cannot reach a service that they share a network with: a network ends at its node. `docker service ps` has
-//! one column for words, that of errors.
+//! Detects running tasks that cannot reach another service on their network, because networks do
+//! not span nodes. The warning goes in the error column, the only free text in `docker service ps`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use coffer_core::service::ACROSS_NODES;
 use coffer_proto::v1;
 
-/// Says so in the error of each such task. `networks` has those of each service, by its ID.
-/// `engines` are the nodes that are stock engines: they have no such networks.
+/// Sets a warning as the error of each affected task. `networks` maps service IDs to their
+/// networks. `engines` lists the nodes that are stock Docker Engines, which have no service
+/// networks.
 pub(crate) fn warn(
     tasks: &mut [v1::Task],
     networks: &BTreeMap<String, Vec<String>>,
@@ -20,7 +21,7 @@ pub(crate) fn warn(
             .into_iter()
             .flatten()
     };
-    // By network and service: the nodes where it is found.
+    // The nodes on which each service is reachable, by network and service.
     let mut found: BTreeMap<&String, BTreeMap<String, BTreeSet<String>>> = BTreeMap::new();
     for task in tasks.iter() {
         for network in networks_of(task) {
@@ -37,7 +38,7 @@ pub(crate) fn warn(
             continue;
         };
         let why = if engines.contains(&task.node_id) {
-            "a Docker Engine that joined as a worker has no networks of services"
+            "a Docker Engine that joined as a worker does not support service networks"
         } else {
             "it has no task on this node, and networks do not span nodes"
         };
@@ -50,7 +51,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_task_is_told_of_a_service_of_its_network_that_runs_on_other_nodes_alone() {
+    fn task_is_warned_about_services_only_on_other_nodes() {
         let services = [("web", "shop"), ("db", "shop"), ("blog", "other")];
         let services =
             services.map(|(id, network)| (id.to_owned(), vec![network.to_owned()])).into();

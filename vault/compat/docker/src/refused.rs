@@ -1,10 +1,10 @@
-//! What a client is told that gets nothing: the one place where gRPC's codes become HTTP's.
+//! Error responses. This is the only place where gRPC status codes are mapped to HTTP.
 
 use coffer_service_spec::given::GivenError;
 use hyper::StatusCode;
 use tonic::{Code, Status};
 
-/// A status and a text, as `docker` shows it.
+/// An HTTP error status, and the message that `docker` displays.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Refused {
     pub status: StatusCode,
@@ -20,26 +20,26 @@ impl Refused {
         Self::new(StatusCode::BAD_REQUEST, message)
     }
 
-    /// Somebody else changed it meanwhile.
+    /// Returns the error for an object that was modified concurrently.
     pub(crate) fn out_of_sequence() -> Self {
         Status::unknown("update out of sequence").into()
     }
 
-    /// What Docker has, and this does not.
+    /// Returns the error for a Docker feature that Coffer does not support.
     pub(crate) fn unsupported(what: &str) -> Self {
         Self::new(StatusCode::NOT_IMPLEMENTED, format!("{what} is not supported by this swarm"))
     }
 
-    /// What only an engine has, where none is open to the caller.
+    /// Returns the error for a request that needs an engine when none is available to the caller.
     pub(crate) fn no_engine() -> Self {
         Self::new(
             StatusCode::NOT_IMPLEMENTED,
-            "images, containers, networks and volumes are not supported without a Docker Engine, and none is open to \
-             you here: start cofferd with --runner docker, and ask as root",
+            "images, containers, networks and volumes are not supported without a Docker Engine, and none is available to you on this node: start cofferd with --runner docker, and run this command as root",
         )
     }
 
-    /// What Docker finds out by itself, before it asks a manager: without the mark of one.
+    /// Strips the gRPC prefix, to match the lookup errors that Docker generates itself before
+    /// calling a manager.
     pub(crate) fn looked_up(self) -> Self {
         let (_, text) = self.message.split_once(DESC).unwrap_or(("", &self.message));
         Self { message: text.to_owned(), ..self }
@@ -48,7 +48,8 @@ impl Refused {
 
 const DESC: &str = " desc = ";
 
-/// Says how this node stands to the cluster, where that is why a call is refused.
+/// The metadata key that carries this node's cluster state when that state is why a call was
+/// rejected.
 const STANDING: &str = "coffer-standing";
 const NO_CLUSTER: &str = "This node is not a swarm manager. Use \"docker swarm init\" or \"docker swarm join\" to connect this node to swarm and try again.";
 const LOCKED: &str = "Swarm is encrypted and needs to be unlocked before it can be used. Please use \"docker swarm unlock\" to unlock it.";
@@ -78,10 +79,10 @@ impl From<Status> for Refused {
 }
 
 impl Refused {
-    /// In the form that scripts look for.
+    /// Formats a manager's error as Docker does, because scripts match on the text.
     fn of_manager(status: &Status) -> Self {
         let (name, code) = match status.code() {
-            // Swarm has no code for it.
+            // Swarm has no specific code for this error.
             Code::Unavailable if status.message().starts_with(NO_LEADER) => {
                 ("Unknown", StatusCode::INTERNAL_SERVER_ERROR)
             }
@@ -112,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_managers_no_keeps_the_form_that_scripts_look_for() {
+    fn grpc_errors_keep_dockers_format() {
         for (status, code, message) in [
             (
                 Status::already_exists("secret N already exists"),
@@ -136,13 +137,13 @@ mod tests {
     }
 
     #[test]
-    fn what_was_looked_up_is_said_without_it() {
+    fn lookup_errors_omit_the_grpc_prefix() {
         let refused = Refused::from(Status::not_found("secret x not found")).looked_up();
         assert_eq!(refused, Refused::new(StatusCode::NOT_FOUND, "secret x not found"));
     }
 
     #[test]
-    fn a_node_that_cannot_answer_names_dockers_own_commands() {
+    fn locked_node_error_suggests_dockers_command() {
         let mut status = Status::failed_precondition("in other words");
         status.metadata_mut().insert(STANDING, "locked".parse().unwrap());
         assert_eq!(Refused::from(status), Refused::new(StatusCode::SERVICE_UNAVAILABLE, LOCKED));

@@ -1,4 +1,4 @@
-//! The root certificate, as Docker's clients know it.
+//! The root CA certificate, in the format that Docker clients expect.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -9,7 +9,7 @@ use crate::Backend;
 use crate::calls::{self, ask};
 use crate::refused::Refused;
 
-/// What there is to say of the root: who issues certificates now, and the rotations.
+/// Returns the root CA's status, including the current issuer and any rotations.
 pub(crate) async fn of(backend: &Backend) -> Result<v1::RootStatusResponse, Refused> {
     ask(calls::roots(&backend.calls).status(v1::RootStatusRequest {})).await
 }
@@ -26,7 +26,8 @@ pub(crate) fn shown(root: &v1::RootStatusResponse) -> Value {
     })
 }
 
-/// What nodes trust. While a rotation goes on they differ, and nothing is said.
+/// Returns the trust information to show for nodes. It is empty during a rotation, when it differs
+/// from node to node.
 pub(crate) async fn trust(backend: &Backend) -> Result<Value, Refused> {
     let root = of(backend).await?;
     Ok(if root.rotation.is_some() { json!({}) } else { shown(&root) })

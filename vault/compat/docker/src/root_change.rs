@@ -1,4 +1,4 @@
-//! What an update of the swarm may change about its root: a rotation, or who signs.
+//! The root CA changes that a swarm update can request: a rotation, or different external CAs.
 
 use std::time::Duration;
 
@@ -11,8 +11,8 @@ use crate::calls::{self, ask};
 use crate::refused::Refused;
 use crate::swarm_settings::refuse;
 
-/// How long a rotation waits for the end of the one before it: longer than that one waits for a node that is silent, and
-/// less than the minute that Docker's library for Python waits for an answer.
+/// How long a rotation waits for the previous one to finish. This is longer than a rotation waits
+/// for an unresponsive node, but shorter than the one-minute timeout of Docker's Python library.
 const PATIENCE: Duration = Duration::from_secs(45);
 
 pub(crate) enum RootChange {
@@ -21,7 +21,8 @@ pub(crate) enum RootChange {
 }
 
 impl RootChange {
-    /// A rotation is asked for where a client changed the count of them, or brought a root of its own.
+    /// Determines the requested change. A client requests a rotation by changing `ForceRotate` or
+    /// by supplying its own root CA.
     pub(crate) fn of(
         given: Given<'_>,
         settings: &v1::SwarmSettings,
@@ -35,7 +36,8 @@ impl RootChange {
             let is_other = external != root.external;
             return Ok(is_other.then_some(Self::SignBy(v1::SignByRequest { external })));
         }
-        // Clients send back who signs by the old root. That says nothing of a new one whose key is here.
+        // Clients echo the old root CA's external CAs. Those do not apply to a new root CA whose
+        // key the cluster holds.
         let is_of_old_root = external == root.external && (!is_brought || !key.is_empty());
         Ok(Some(Self::Rotate(v1::RotateRootRequest {
             certificate,
@@ -56,8 +58,9 @@ impl RootChange {
     }
 }
 
-/// Docker drops a rotation that goes on for the new one. Here nodes may have certificates of its root already, and trust two
-/// roots at most: so it comes to its end first.
+/// Starts a rotation after any running one has finished. Docker would abandon the running rotation
+/// instead. We cannot, because nodes may already have certificates from its root CA and can trust
+/// at most two.
 async fn rotate(backend: &Backend, request: v1::RotateRootRequest) -> Result<(), Refused> {
     let mut roots = calls::roots(&backend.calls);
     let running = coffer_core::cluster::root::RootRefusal::Running.to_string();
@@ -71,23 +74,23 @@ async fn rotate(backend: &Backend, request: v1::RotateRootRequest) -> Result<(),
             changes.message().await
         {}
     };
-    // If it still goes on, the manager's refusal says what to do.
+    // If the rotation is still running, the manager's error explains what to do.
     timeout(PATIENCE, ended).await.ok();
     ask(roots.rotate(request)).await.map(drop)
 }
 
-/// The addresses of external CAs, which have to sign by this root.
+/// Returns the URLs of the external CAs, which must sign with the given root CA.
 fn external_cas(given: Given<'_>, root: &str) -> Result<Vec<String>, Refused> {
     let refused = |field, instead| Err(refuse(Some("--external-ca"), field, instead));
     let url = |one: Given<'_>| {
         if !["", "cfssl"].contains(&one.text("Protocol")?.as_str()) {
-            return refused("ExternalCAs.Protocol", "cfssl is the one protocol");
+            return refused("ExternalCAs.Protocol", "the only supported protocol is cfssl");
         }
         if one.only(&["Protocol", "URL", "CACert"]).is_err() {
-            return refused("ExternalCAs.Options", "name protocol, url and cacert alone");
+            return refused("ExternalCAs.Options", "set only protocol, url and cacert");
         }
         if !["", root.trim()].contains(&one.text("CACert")?.trim()) {
-            let instead = "it names another root; change to that with 'docker swarm ca --rotate --ca-cert FILE'";
+            let instead = "this is a different root CA; switch to it with 'docker swarm ca --rotate --ca-cert FILE'";
             return refused("ExternalCAs.CACert", instead);
         }
         Ok(one.text("URL")?)
@@ -102,7 +105,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_external_ca_of_the_old_root_is_not_one_of_the_new() {
+    fn new_root_does_not_inherit_external_cas() {
         let external = vec!["https://ca/".to_owned()];
         let root = v1::RootStatusResponse { external, ..v1::RootStatusResponse::default() };
         let shown = json!([{ "Protocol": "cfssl", "URL": "https://ca/" }]);
@@ -118,7 +121,7 @@ mod tests {
             let change = RootChange::of(Given::of(&given).unwrap(), &settings, &root).unwrap();
             let asked = change.map(|change| match change {
                 RootChange::Rotate(request) => request.external.len(),
-                RootChange::SignBy(_) => unreachable!("they are the same"),
+                RootChange::SignBy(_) => unreachable!("the external CAs are unchanged"),
             });
             assert_eq!(asked, expected, "{given}");
         }

@@ -1,4 +1,4 @@
-//! From a request to whoever answers it.
+//! Routes requests to their handlers.
 
 use std::sync::Arc;
 
@@ -17,10 +17,9 @@ use crate::{
     Backend, body, credentials, events, info, logs, networks, nodes, services, swarm, tasks,
 };
 
-/// A request as it comes.
 pub(crate) type Incoming = Request<hyper::body::Incoming>;
 
-/// Where the objects of an engine are. Everything else that is not known is nowhere.
+/// The path prefixes that are forwarded to the engine. Any other unknown path returns 404.
 const OF_ENGINE: &[&str] = &[
     "auth",
     "build",
@@ -45,7 +44,7 @@ pub(crate) async fn answer(backend: &Backend, request: Incoming) -> Response<Bod
     response
 }
 
-/// `v1.41` and the rest of a path, or the newest version.
+/// Splits a version prefix such as `v1.41` off a path. Defaults to the newest version.
 fn versioned<'a>(segments: &'a [&'a str]) -> Result<(u32, &'a [&'a str]), Refused> {
     let version = segments.first().and_then(|first| first.strip_prefix("v1.")?.parse().ok());
     let Some(version) = version else { return Ok((Versions::OWN.newest, segments)) };
@@ -75,7 +74,7 @@ async fn take(backend: &Backend, request: Incoming) -> Answer {
     let length = request.body().size_hint().upper().map(usize::try_from);
     let length = length.and_then(Result::ok).unwrap_or(usize::MAX).min(body::BYTES_MAX);
     let length = u32::try_from(length.div_ceil(1 << 10)).unwrap_or(u32::MAX);
-    // Held until the request is answered.
+    // The reservation is held until the request has been handled.
     let reserved = Arc::clone(&backend.quota).try_acquire_many_owned(length);
     let reserved = reserved.map_err(|_| answer::too_many())?;
     if let ["networks", rest @ ..] = names.as_slice() {
@@ -110,14 +109,14 @@ async fn take(backend: &Backend, request: Incoming) -> Answer {
         sender.send(changed.await).ok();
     }))
     .await;
-    answer.await.expect("a change that has finished has sent its answer")
+    answer.await.expect("a completed change always sends its response")
 }
 
 fn nowhere() -> Refused {
     Refused::new(StatusCode::NOT_FOUND, "page not found")
 }
 
-/// Requests that change nothing.
+/// Routes read-only requests.
 async fn look(backend: &Backend, path: &[&str], query: &Query, version: u32) -> Answer {
     match path {
         ["_ping"] => Ok(info::ping(backend).await),
@@ -182,7 +181,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn paths_begin_with_a_version_or_mean_the_newest() {
+    fn path_version_defaults_to_the_newest() {
         let of = |path: &str| {
             let segments: Vec<&str> = path.split('/').collect();
             versioned(&segments).map(|(version, rest)| (version, rest.join("/")))

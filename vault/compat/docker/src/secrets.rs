@@ -1,4 +1,4 @@
-//! `/secrets` and `/configs`.
+//! The `/secrets` and `/configs` endpoints.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -15,9 +15,9 @@ use crate::calls::{self, ask};
 use crate::query::Query;
 use crate::refused::Refused;
 
-/// Objects of one page. Thousands are listed in a few.
+/// The page size, large enough to list thousands of objects in a few calls.
 const PAGE: u32 = 1_000;
-/// Since which version of the interface values may be templates.
+/// The first API version that supports templated values.
 const TEMPLATES_SINCE: u32 = 37;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -35,7 +35,7 @@ impl Class {
     }
 }
 
-/// Both services have the same calls.
+/// Calls the secrets or the configs service, which have identical methods.
 macro_rules! ask {
     ($backend:expr, $class:expr, $call:ident, $request:expr) => {
         match $class {
@@ -45,7 +45,8 @@ macro_rules! ask {
     };
 }
 
-/// The objects behind a name that fit, and the name that the next page begins behind; none after the last.
+/// Fetches a page of matching objects whose names sort after `after`. Returns their JSON and the
+/// next cursor, which is `None` on the last page.
 async fn page(
     backend: &Backend,
     class: Class,
@@ -68,7 +69,7 @@ async fn page(
 pub(crate) async fn list(backend: &Backend, class: Class, query: &Query) -> Answer {
     let filters = query.filters()?.into_iter();
     let filters: Vec<_> = filters.map(|(key, value)| v1::Filter { key, value }).collect();
-    // Filters are checked before a manager is asked.
+    // Docker validates filters before calling a manager, so that error has no gRPC prefix.
     let first = page(backend, class, &filters, String::new()).await;
     let (first, next) = first.map_err(|refused| {
         if refused.message.contains("invalid filter") { refused.looked_up() } else { refused }
@@ -102,7 +103,7 @@ fn write(text: &mut Vec<u8>, class: Class, value: &v1::Value) {
     serde_json::to_writer(text, &objects::value(value, class == Class::Config)).ok();
 }
 
-/// What a specification says of a new object.
+/// Parses the spec and value of a new object.
 fn spec(class: Class, given: Given<'_>, version: u32) -> Result<(v1::ValueSpec, Vec<u8>), Refused> {
     given.only(&["Name", "Labels", "Data", "Driver", "Templating"])?;
     let templating = given.object("Templating")?;
@@ -124,8 +125,8 @@ fn spec(class: Class, given: Given<'_>, version: u32) -> Result<(v1::ValueSpec, 
         driver_refresh: 0,
     };
     let data = STANDARD.decode(given.text("Data")?);
-    // The error of the decoder would quote a byte of it.
-    Ok((spec, data.map_err(|_| Refused::bad("invalid JSON: Data is to be base64"))?))
+    // Discard the decoder's error, which would quote a byte of the value.
+    Ok((spec, data.map_err(|_| Refused::bad("invalid JSON: Data must be base64"))?))
 }
 
 pub(crate) async fn create(backend: &Backend, class: Class, body: &Value, version: u32) -> Answer {
@@ -136,7 +137,7 @@ pub(crate) async fn create(backend: &Backend, class: Class, body: &Value, versio
     created(&json!({ "ID": made.ids.first() }))
 }
 
-/// Labels alone may change. Whether the rest is as it was the manager knows.
+/// Updates an object's labels. The manager verifies that nothing else has changed.
 pub(crate) async fn update(
     backend: &Backend,
     class: Class,
@@ -159,7 +160,7 @@ pub(crate) async fn update(
     done(StatusCode::OK)
 }
 
-/// A client may leave them out, or send back what it was shown.
+/// Checks that the drivers are unchanged. A client may either omit them or echo the current ones.
 fn require_same_drivers(given: &v1::ValueSpec, known: &v1::ValueSpec) -> Result<(), Refused> {
     for (name, given, known) in [
         ("Driver", &given.driver, &known.driver),
@@ -183,7 +184,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_secret_is_shown_in_dockers_order_and_without_a_value() {
+    fn secret_json_matches_docker_and_omits_the_value() {
         let spec = v1::ValueSpec {
             name: "my.sec_1".to_owned(),
             labels: [("a", "b"), ("c", "\"")].map(|(a, b)| (a.to_owned(), b.to_owned())).into(),
@@ -213,14 +214,14 @@ mod tests {
     }
 
     #[test]
-    fn a_value_that_is_no_base64_is_not_quoted() {
+    fn invalid_base64_is_not_quoted_in_the_error() {
         let body = json!({ "Name": "x", "Data": "hunter2!" });
         let refused = spec(Class::Secret, Given::of(&body).unwrap(), 51).unwrap_err();
         assert!(!refused.message.contains("hunter2"), "{}", refused.message);
     }
 
     #[test]
-    fn old_clients_have_no_templates() {
+    fn old_api_versions_reject_templates() {
         let body = json!({ "Name": "x", "Templating": { "Name": "golang" } });
         let refused = spec(Class::Secret, Given::of(&body).unwrap(), 36).unwrap_err();
         assert_eq!(

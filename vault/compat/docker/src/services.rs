@@ -1,4 +1,4 @@
-//! `/services`.
+//! The `/services` endpoints.
 
 use std::future::ready;
 use std::sync::Arc;
@@ -22,8 +22,8 @@ use crate::{Backend, credentials};
 const PAGE: u32 = 1_000;
 const FILTERS: &[&str] = &["id", "name", "label", "mode", "runtime"];
 
-/// Returns all services, with one page in memory at a time. The first page is fetched at once, so
-/// that a refusal can be the status of the answer.
+/// Streams all services, holding one page in memory at a time. The first page is fetched eagerly,
+/// so that an error can still set the response status.
 pub(crate) async fn all(
     backend: &Backend,
 ) -> Result<BoxStream<'static, Result<Service, Refused>>, Refused> {
@@ -46,7 +46,7 @@ async fn page(backend: &Backend, after: String) -> Result<v1::ListServicesRespon
     ask(calls::services(&backend.calls).list_services(request)).await
 }
 
-/// Behind this socket the manager is of this very version.
+/// Converts a service message. The manager is in the same process, so the versions always match.
 fn known(service: v1::Service) -> Result<Service, Refused> {
     service.try_into().map_err(|error: MessageError| Refused::bad(error.to_string()))
 }
@@ -83,13 +83,13 @@ fn told(warnings: Vec<String>) -> Value {
     if warnings.is_empty() { Value::Null } else { warnings.into() }
 }
 
-/// `words` are for the registry of its image.
+/// Creates a service. `words` holds the registry credentials for its image.
 pub(crate) async fn create(backend: &Backend, body: &Value, words: Option<Vec<u8>>) -> Answer {
     let mut named = body.clone();
     let has_name = !Given::of(body)?.text("Name")?.is_empty();
     if !has_name {
         if words.is_some() {
-            let why = "a service that brings credentials for a registry needs a name";
+            let why = "a service with registry credentials needs a name";
             return Err(Refused::bad(why));
         }
         named["Name"] = name_for_unnamed((backend.chance)()).into();
@@ -98,7 +98,8 @@ pub(crate) async fn create(backend: &Backend, body: &Value, words: Option<Vec<u8
     let name = spec.name.clone();
     let mut registry = None;
     if let Some(words) = words {
-        // Those of a service that is there are not to be replaced by one that will be refused.
+        // If the service already exists, this request will fail, so it must not replace that
+        // service's credentials.
         let known = find(backend, name.as_str()).await.ok();
         let is_there =
             |known: Service| known.spec.name.as_str().eq_ignore_ascii_case(name.as_str());
@@ -130,7 +131,7 @@ pub(crate) async fn update(
         other => return Err(Refused::bad(format!("unrecognized rollback option {other}"))),
     };
     if !rolls_back && !["", "spec"].contains(&query.text("registryAuthFrom")) {
-        return Err(Refused::unsupported("another registryAuthFrom than spec"));
+        return Err(Refused::unsupported("a registryAuthFrom other than spec"));
     }
     let Service { id: reference, version_index, spec: before, .. } =
         find(backend, reference).await?;
@@ -142,7 +143,7 @@ pub(crate) async fn update(
     let Read { mut spec, warnings } = docker::read(Given::of(body)?, Some(&before))?;
     let name = spec.name.clone();
     let mut new = None;
-    // An update that will be refused changes no credentials.
+    // An update that is going to be rejected must not change the credentials.
     if let Some(words) = words
         && name == before.name
         && expected == version_index

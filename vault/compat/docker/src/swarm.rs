@@ -1,4 +1,4 @@
-//! `/swarm`: founding, joining, leaving, and what holds for the whole cluster.
+//! The `/swarm` endpoints: init, join, leave and cluster-wide settings.
 
 use coffer_proto::v1;
 use coffer_service_spec::given::Given;
@@ -22,7 +22,7 @@ fn unavailable(message: &str) -> Refused {
     Refused::new(StatusCode::SERVICE_UNAVAILABLE, message)
 }
 
-/// How this node stands. `None` where it is in no cluster.
+/// Returns this node's status, or `None` if it is not in a cluster.
 pub(crate) async fn status(backend: &Backend) -> Option<v1::StatusResponse> {
     ask(calls::swarm(&backend.calls).status(v1::StatusRequest {})).await.ok()
 }
@@ -53,13 +53,13 @@ pub(crate) async fn init(backend: &Backend, body: &Value) -> Answer {
     ])?;
     swarm_settings::refuse_overlay(given)?;
     if nodes::availability_from(&given.text("Availability")?)? != v1::Availability::Active {
-        let instead = "the first node is active; change that with 'docker node update'";
+        let instead = "the first node always starts as active; change it afterward with 'docker node update'";
         return Err(refuse(Some("--availability"), "Availability", instead));
     }
     let spec = given.object("Spec")?;
     let settings = swarm_settings::parse(spec)?;
     if spec.object("CAConfig")?.only(&["NodeCertExpiry", "ForceRotate"]).is_err() {
-        let instead = "a new swarm makes its own root; change that with 'docker swarm ca --rotate'";
+        let instead = "a new swarm generates its own root CA; replace it afterward with 'docker swarm ca --rotate'";
         return Err(refuse(Some("--external-ca"), "ExternalCAs, SigningCACert", instead));
     }
     let encryption = spec.object("EncryptionConfig")?;
@@ -104,7 +104,7 @@ pub(crate) async fn join(backend: &Backend, body: &Value) -> Answer {
     Err(last)
 }
 
-/// What this node found out by itself has no manager's mark, as in Docker.
+/// Strips the gRPC prefix from join errors that this node detected locally, as Docker does.
 fn not_joined(refused: Refused) -> Refused {
     let is_managers = refused.message.ends_with("necessary to join this cluster");
     if refused.status == StatusCode::BAD_REQUEST && !is_managers {
@@ -122,7 +122,7 @@ pub(crate) async fn leave(backend: &Backend, query: &Query) -> Answer {
     done(StatusCode::OK)
 }
 
-/// Marks a response that holds the pending unlock key of this version.
+/// Marks a response as containing the pending unlock key with this version number.
 #[derive(Clone, Copy)]
 pub(crate) struct PendingKey(u32);
 
@@ -172,12 +172,13 @@ async fn own(backend: &Backend) -> Result<v1::InspectSwarmResponse, Refused> {
     ask(calls::swarm(&backend.calls).inspect(v1::InspectSwarmRequest {})).await
 }
 
-/// A pending key counts: clients expect to read back what they have set before they fetch the key.
+/// Returns whether autolock is on. A pending key counts, because clients expect to read the setting
+/// back before they fetch the key.
 async fn is_locking(backend: &Backend) -> bool {
     status(backend).await.is_some_and(|status| status.autolock || status.unlock_key_pending)
 }
 
-/// The cluster, without its tokens.
+/// Returns the cluster's JSON, without the join tokens.
 pub(crate) async fn cluster(backend: &Backend) -> Result<Value, Refused> {
     let swarm = own(backend).await?;
     let root = root_certificate::of(backend).await?;
@@ -204,7 +205,7 @@ pub(crate) async fn cluster(backend: &Backend) -> Result<Value, Refused> {
 
 pub(crate) async fn inspect(backend: &Backend) -> Answer {
     let mut cluster = cluster(backend).await?;
-    // Clients print a refusal where the token would stand.
+    // If access is denied, return the reason in place of the token, so that clients print it.
     let tokens = match ask(calls::swarm(&backend.calls).join_tokens(v1::JoinTokensRequest {})).await
     {
         Err(refused) if refused.status == StatusCode::FORBIDDEN => {
@@ -222,7 +223,7 @@ pub(crate) async fn inspect(backend: &Backend) -> Answer {
     ok(&cluster)
 }
 
-/// Clients send back the whole specification that they were shown.
+/// Updates the swarm. Clients send back the entire spec, including the unchanged parts.
 pub(crate) async fn update(backend: &Backend, query: &Query, body: &Value) -> Answer {
     let expected = query.version("swarm")?;
     let swarm = own(backend).await?;
@@ -236,12 +237,13 @@ pub(crate) async fn update(backend: &Backend, query: &Query, body: &Value) -> An
     let root = RootChange::of(given.object("CAConfig")?, &settings, &now)?;
     let force_rotate = settings.force_rotate.take();
     if matches!(root, Some(RootChange::Rotate(_))) {
-        // The rotation brings it.
+        // The rotation request sets the expiry.
         settings.cert_expiry_secs = None;
     }
     let mut changes = changes(given, is_locking(backend).await, query)?;
     changes.extend((settings != v1::SwarmSettings::default()).then_some(Change::Set(settings)));
-    // The first of all that is asked for changes nothing if it is refused. The others must not be refused after it.
+    // Dry-run all changes but the first, so that a rejection cannot leave the update half applied.
+    // If the first is rejected, nothing has changed yet.
     for change in changes.iter().skip(usize::from(root.is_none())) {
         change.ask(backend, true).await?;
     }
@@ -260,7 +262,7 @@ pub(crate) async fn update(backend: &Backend, query: &Query, body: &Value) -> An
     done(StatusCode::OK)
 }
 
-/// What may change beside the root, in this order.
+/// A change to something other than the root CA. Changes are applied in this order.
 #[derive(Debug, PartialEq)]
 enum Change {
     Autolock(bool),
@@ -270,7 +272,7 @@ enum Change {
 }
 
 impl Change {
-    /// Has it done, or asks whether it would be refused.
+    /// Applies the change. With `dry_run`, only checks whether it would be accepted.
     async fn ask(&self, backend: &Backend, dry_run: bool) -> Result<(), Refused> {
         let mut swarm = calls::swarm(&backend.calls);
         match self {
@@ -299,7 +301,8 @@ impl Change {
 fn changes(given: Given<'_>, is_locking: bool, query: &Query) -> Result<Vec<Change>, Refused> {
     const LOCKS: &str = "AutoLockManagers";
     let wanted = given.object("EncryptionConfig")?;
-    // Some clients send nothing but what is to change. Autolock is turned off by who says so.
+    // Some clients send only the fields that change, so turn autolock off only when explicitly
+    // asked to.
     let locks = if wanted.has(LOCKS) { wanted.flag(LOCKS)? } else { is_locking };
     let rotates_key = query.flag("rotateManagerUnlockKey");
     if rotates_key && !locks {
@@ -319,7 +322,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_update_is_refused_whole_or_names_all_that_changes() {
+    fn update_yields_all_changes_or_is_rejected() {
         let spec = |body: Value| json!({ "EncryptionConfig": body });
         let (on, off) = (json!({ "AutoLockManagers": true }), json!({ "AutoLockManagers": false }));
         let key = "rotateManagerUnlockKey=true";
@@ -328,7 +331,7 @@ mod tests {
             (&off, &on, "", Some(vec![Change::Autolock(false)])),
             (&on, &on, key, Some(vec![Change::UnlockKey])),
             (&on, &off, key, Some(vec![Change::Autolock(true), Change::UnlockKey])),
-            // Autolock off and another unlock key contradict each other: nothing is changed.
+            // Rotating the unlock key with autolock off is contradictory, so nothing is changed.
             (&off, &on, key, None),
             (&off, &off, key, None),
             (&Value::Null, &on, key, Some(vec![Change::UnlockKey])),

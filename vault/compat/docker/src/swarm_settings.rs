@@ -1,4 +1,5 @@
-//! The settings in a swarm's specification: those that are taken, and the others, which are refused by name.
+//! Parses the settings in a swarm spec. Unsupported settings are rejected with an error that names
+//! them.
 
 use coffer_proto::v1;
 use coffer_service_spec::given::Given;
@@ -7,15 +8,16 @@ use serde_json::{Value, json};
 use crate::refused::Refused;
 
 const SECOND_NS: u64 = 1_000_000_000;
-/// What Docker has where nobody names another one.
+/// Docker's network defaults.
 pub(crate) const ADDRESS_POOL: &str = "10.0.0.0/8";
 pub(crate) const SUBNET_SIZE: u64 = 24;
 pub(crate) const DATA_PATH_PORT: u64 = 4_789;
 
-const TUNED: &str = "managers set this by themselves; leave it out";
+const TUNED: &str = "managers set this automatically; leave it out";
 const NO_OVERLAY: &str = "it has no overlay networks; leave it out";
 
-/// Numbers that cannot change: where they stand, Docker's default, and the flag that sets them, if there is one.
+/// The settings that cannot be changed: section, field, Docker's default, and the CLI flag if there
+/// is one.
 const FIXED: &[(&str, &str, u64, Option<&str>)] = &[
     ("Raft", "SnapshotInterval", 10_000, Some("--snapshot-interval")),
     ("Raft", "KeepOldSnapshots", 0, Some("--max-snapshots")),
@@ -25,14 +27,14 @@ const FIXED: &[(&str, &str, u64, Option<&str>)] = &[
     ("Dispatcher", "HeartbeatPeriod", 5 * SECOND_NS, Some("--dispatcher-heartbeat")),
 ];
 
-/// Names the flag that people type, and the field that programs send.
+/// Builds an error for an unsupported setting, naming both the CLI flag and the API field.
 pub(crate) fn refuse(flag: Option<&str>, field: &str, instead: &str) -> Refused {
     let name = flag.map_or_else(|| field.to_owned(), |flag| format!("{flag} ({field})"));
     let refused = Refused::unsupported(&name);
     Refused { message: format!("{}: {instead}", refused.message), ..refused }
 }
 
-/// The specification, as far as it is not about autolock or who signs.
+/// Returns the spec as JSON, without autolock and external CAs.
 pub(crate) fn shown(settings: &v1::SwarmSettings) -> Value {
     let mut spec = json!({
         "Name": "default",
@@ -52,7 +54,7 @@ pub(crate) fn shown(settings: &v1::SwarmSettings) -> Value {
     spec
 }
 
-/// What a specification sets. Refused if it asks for what cannot be set.
+/// Parses the settings in a spec, rejecting unsupported ones.
 pub(crate) fn parse(spec: Given<'_>) -> Result<v1::SwarmSettings, Refused> {
     refuse_fixed(spec)?;
     let (orchestration, authority) = (spec.object("Orchestration")?, spec.object("CAConfig")?);
@@ -66,7 +68,7 @@ pub(crate) fn parse(spec: Given<'_>) -> Result<v1::SwarmSettings, Refused> {
         "SigningCAKey",
     ])?;
     let labels = spec.has("Labels").then(|| spec.labels("Labels")).transpose()?;
-    // Go's clients say 0 where they say nothing.
+    // Go clients send 0 for an unset field.
     let expiry_ns = authority.number("NodeCertExpiry")?.filter(|nanos| *nanos != 0);
     Ok(v1::SwarmSettings {
         task_history_limit: orchestration
@@ -79,7 +81,8 @@ pub(crate) fn parse(spec: Given<'_>) -> Result<v1::SwarmSettings, Refused> {
     })
 }
 
-/// What is wanted and not so already: clients send back all that they were shown.
+/// Returns only the settings that differ from the current ones, since clients send back the entire
+/// spec.
 pub(crate) fn changed(wanted: v1::SwarmSettings, now: &v1::SwarmSettings) -> v1::SwarmSettings {
     fn other<T: PartialEq>(wanted: Option<T>, now: Option<&T>) -> Option<T> {
         wanted.filter(|wanted| Some(wanted) != now)
@@ -92,7 +95,7 @@ pub(crate) fn changed(wanted: v1::SwarmSettings, now: &v1::SwarmSettings) -> v1:
     }
 }
 
-/// Of a swarm that was just founded.
+/// Returns the settings of a new swarm.
 pub(crate) fn defaults() -> v1::SwarmSettings {
     v1::SwarmSettings {
         task_history_limit: i64::try_from(coffer_core::limits::TASK_HISTORY).ok(),
@@ -126,10 +129,10 @@ fn refuse_fixed(spec: Given<'_>) -> Result<(), Refused> {
     spec.object("Dispatcher")?.only(&fixed)?;
     spec.object("EncryptionConfig")?.only(&["AutoLockManagers"])?;
     let defaults = spec.object("TaskDefaults")?.only(&[]);
-    defaults.map_err(|_| refuse(None, "TaskDefaults.LogDriver", "name it in each service"))
+    defaults.map_err(|_| refuse(None, "TaskDefaults.LogDriver", "set it on each service instead"))
 }
 
-/// Refuses what `init` and `join` say of overlay networks.
+/// Rejects overlay network options in `init` and `join` requests.
 pub(crate) fn refuse_overlay(given: Given<'_>) -> Result<(), Refused> {
     let is_usual_pool = given.texts("DefaultAddrPool")?.iter().all(|pool| pool == ADDRESS_POOL);
     let has_usual_size = is_default(given, "SubnetSize", SUBNET_SIZE);
@@ -145,7 +148,7 @@ pub(crate) fn refuse_overlay(given: Given<'_>) -> Result<(), Refused> {
     }
 }
 
-/// Whether a number is not named, or is what it would be anyway.
+/// Returns whether a numeric field is unset or equal to its default.
 fn is_default(given: Given<'_>, field: &str, default: u64) -> bool {
     given.number(field).is_ok_and(|number| [0, default].contains(&number.unwrap_or(0)))
 }
@@ -160,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn what_clients_send_unasked_changes_nothing() {
+    fn client_defaults_change_nothing() {
         let of_go = json!({ "Labels": null, "Orchestration": {}, "CAConfig": {}, "TaskDefaults": {},
             "Raft": { "ElectionTick": 0, "HeartbeatTick": 0 }, "Dispatcher": {} });
         for spec in [json!(null), of_go, shown(&defaults())] {
@@ -169,7 +172,7 @@ mod tests {
     }
 
     #[test]
-    fn settings_are_shown_as_they_were_given() {
+    fn settings_round_trip() {
         let settings = v1::SwarmSettings {
             task_history_limit: Some(0),
             cert_expiry_secs: Some(7_200),
@@ -180,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_set_is_refused_by_name() {
+    fn unsupported_settings_are_named_in_the_error() {
         for (spec, name) in [
             (json!({ "Raft": { "SnapshotInterval": 5 } }), "--snapshot-interval (Raft.Snap"),
             (json!({ "Raft": { "KeepOldSnapshots": 1 } }), "--max-snapshots"),

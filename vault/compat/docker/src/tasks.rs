@@ -1,4 +1,4 @@
-//! `/tasks`.
+//! The `/tasks` endpoints.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +20,7 @@ use crate::{Backend, nodes, reach, services, time};
 const FILTERS: &[&str] =
     &["id", "name", "label", "service", "node", "desired-state", "runtime", "_up-to-date"];
 
-/// Swarm's words for the states of a task.
+/// Swarm's names for task states.
 const STATES: &[&str] = &[
     "new",
     "pending",
@@ -38,11 +38,12 @@ const STATES: &[&str] = &[
     "orphaned",
 ];
 
-/// The templates that one list keeps in memory. Others are fetched again when their tasks are sent.
+/// How many bytes of task templates a list request caches. The rest are fetched again when their
+/// tasks are sent.
 const TEMPLATE_BYTES_KEPT: u64 = 4 << 20;
 
-/// Returns all tasks, including those that no node takes, and what they need of their services.
-/// `wanted` has the filters on labels.
+/// Returns all tasks, including unschedulable ones, and a summary of each service. `wanted`
+/// supplies the label filters.
 async fn all(backend: &Backend, wanted: &Pairs) -> Result<(Vec<v1::Task>, Outlines), Refused> {
     let request = v1::ListTasksRequest::default();
     let mut tasks = ask(calls::services(&backend.calls).tasks(request)).await?.tasks;
@@ -70,11 +71,11 @@ async fn all(backend: &Backend, wanted: &Pairs) -> Result<(Vec<v1::Task>, Outlin
     Ok((tasks, outlines))
 }
 
-/// Digits of a slot in the ID of a task that is not there yet.
+/// The number of digits used for the slot in a placeholder task's ID.
 const SLOT_DIGITS: usize = 7;
 
-/// What a service has too few of because no node takes more: Swarm has tasks without a node for it, and clients read there why
-/// they wait.
+/// Returns placeholder tasks for the replicas that no node can accept. Swarm represents these as
+/// tasks without a node, and clients read the reason from them.
 fn waiting(service: &Service, tasks: &[v1::Task]) -> Vec<v1::Task> {
     let spec = &service.spec;
     if service.obstacle.is_empty() || spec.is_global() {
@@ -87,7 +88,7 @@ fn waiting(service: &Service, tasks: &[v1::Task]) -> Vec<v1::Task> {
             && is_of_this_run
     };
     let mut taken: BTreeSet<u64> = tasks.iter().filter(is_live).map(|task| task.slot).collect();
-    // The last one in its slot may have done all that there was to do.
+    // A slot needs no new task if its latest task has finished and will not be restarted.
     let newest: BTreeMap<u64, &v1::Task> = {
         let mut own: Vec<_> = tasks.iter().filter(|task| task.service_id == service.id).collect();
         own.sort_by_key(|task| task.created_at);
@@ -119,28 +120,28 @@ fn waiting(service: &Service, tasks: &[v1::Task]) -> Vec<v1::Task> {
     missing.map(task).collect()
 }
 
-/// Swarm's names are the enum's, in small letters.
+/// Returns Swarm's name for a state, which is the enum's name in lowercase.
 fn state(state: v1::TaskState) -> String {
     state.as_str_name().trim_start_matches("TASK_STATE_").to_lowercase()
 }
 
-/// What a list of tasks keeps of one service.
+/// The details of a service that are needed to list its tasks.
 struct Outline {
     has_labels: bool,
     has_tty: bool,
-    /// Set for a job.
+    /// The current iteration, if the service is a job.
     iteration: Option<u64>,
     spec: Option<ServiceSpec>,
 }
 
-/// By the IDs of the services.
+/// Service summaries, by service ID.
 type Outlines = BTreeMap<String, Outline>;
 
-/// Turns tasks into JSON, with the template of one service in memory at a time.
+/// A JSON formatter for tasks, which holds one service's template in memory at a time.
 struct Shown {
     backend: Backend,
     services: Outlines,
-    /// The service of the last task, and its template unless it is gone.
+    /// The previous task's service ID, and its template if the service still exists.
     last: (String, Option<Value>),
 }
 
@@ -164,7 +165,7 @@ impl Shown {
         self.task(task)
     }
 
-    /// Of an earlier specification only the beginning is known by now: the image, or the command.
+    /// Returns a task's template. For an outdated task, only the image or command is still known.
     fn template(&self, task: &v1::Task) -> Value {
         self.last.1.as_ref().filter(|_| !task.is_outdated).cloned().unwrap_or_else(|| {
             let image = task.command.split(' ').next();
@@ -200,7 +201,7 @@ impl Shown {
             "ServiceID": task.service_id,
         });
         let job = self.services.get(&task.service_id).and_then(|service| service.iteration);
-        // Swarm counts the slots of a job from 0, and its client waits for each of them.
+        // Swarm numbers a job's slots from 0, and its client waits for each of them.
         let slot = task.slot.saturating_sub(job.is_some().into());
         if slot != 0 {
             shown["Slot"] = slot.into();
@@ -220,8 +221,9 @@ pub(crate) async fn list(backend: &Backend, query: &Query) -> Answer {
     query.require_one_of("desired-state", STATES)?;
     let (mut tasks, services) = all(backend, &wanted).await?;
     let v1::ListNodesResponse { self_id: own, nodes, .. } = nodes::all(backend).await?;
-    // Labels go with their service. A client that waits for the end of a stack that is gone is shown all tasks that are still
-    // ending without a service: it had better wait for too many than start a second database.
+    // Labels are deleted with their service, so a removed stack's tasks cannot be identified. A
+    // client that is waiting for such a stack to stop gets all stopping tasks that have no service.
+    // Waiting for too many is safer than starting a second database.
     let is_stack_gone =
         query.text("filters").contains(STACK) && !services.values().any(|one| one.has_labels);
     let has_labels = |task: &v1::Task| {
@@ -249,7 +251,7 @@ pub(crate) async fn list(backend: &Backend, query: &Query) -> Answer {
             && wanted.admits("service", |one| one == task.service_id || one == task.service_name)
             && wanted.admits("node", is_node)
             && wanted.admits("desired-state", |wanted| match wanted {
-                // To clients a task that has ended is one that is to be shut down.
+                // Clients expect a finished task to have the desired state `shutdown`.
                 "accepted" | "running" => desired == "running",
                 wanted => wanted == desired,
             })
@@ -259,7 +261,7 @@ pub(crate) async fn list(backend: &Backend, query: &Query) -> Answer {
     };
     tasks.retain(is_wanted);
     tasks.sort_by(|one, other| one.service_id.cmp(&other.service_id));
-    // A template can be long, and each task has its own copy.
+    // Stream the tasks, because each includes its own copy of a potentially large template.
     let start = (tasks.into_iter(), Shown::new(backend, services));
     answer::list(stream::unfold(start, async |(mut tasks, mut shown)| {
         let text = shown.show(&tasks.next()?).await.to_string();
@@ -267,7 +269,7 @@ pub(crate) async fn list(backend: &Backend, query: &Query) -> Answer {
     }))
 }
 
-/// Returns a task, and whether it is shown with a terminal.
+/// Returns a task and whether its reported template has a TTY.
 pub(crate) async fn find_with_tty(
     backend: &Backend,
     reference: &str,
@@ -306,7 +308,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_no_node_takes_is_shown_as_tasks_without_one() {
+    fn unschedulable_replicas_appear_as_pending_tasks() {
         let spec = ServiceSpec::of(ServiceName::parse("web").unwrap(), TaskSpec::default());
         let service = Service {
             id: "abcdefghijklmnopqrstuvwxy".to_owned(),

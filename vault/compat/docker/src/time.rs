@@ -1,4 +1,4 @@
-//! Times as Go writes and reads them.
+//! Go-compatible time formatting and parsing.
 
 use coffer_core::time::Timestamp;
 
@@ -8,17 +8,17 @@ fn moment(nanos: i64) -> Timestamp {
     Timestamp::from_nanos(u64::try_from(nanos).unwrap_or(0))
 }
 
-/// Go's `RFC3339Nano`: no more digits than are needed.
+/// Formats a time as Go's `RFC3339Nano`, without trailing zeros.
 pub(crate) fn shown(nanos: i64) -> String {
     moment(nanos).short()
 }
 
-/// With all nine digits: how lines of logs begin.
+/// Formats a time with all nine fractional digits, as used at the start of log lines.
 pub(crate) fn fixed(nanos: i64) -> String {
     moment(nanos).to_string()
 }
 
-/// A moment of a query: seconds since 1970, with a fraction if wanted.
+/// Parses a time in a query: Unix seconds with an optional fraction.
 pub(crate) fn parse(text: &str) -> Result<Option<i64>, Refused> {
     if text.is_empty() {
         return Ok(None);
@@ -27,11 +27,11 @@ pub(crate) fn parse(text: &str) -> Result<Option<i64>, Refused> {
     let digits: String = fraction.chars().chain("000000000".chars()).take(9).collect();
     let nanos = seconds.parse::<i64>().ok().zip(digits.parse::<i64>().ok());
     match nanos {
-        // Clients that want no end name one far away.
+        // Saturate, because clients use a far-future time to mean "no limit".
         Some((seconds, nanos)) => {
             Ok(Some(seconds.saturating_mul(1_000_000_000).saturating_add(nanos)))
         }
-        None => Err(Refused::bad(format!("invalid time '{text}': seconds since 1970 are wanted"))),
+        None => Err(Refused::bad(format!("invalid time '{text}': expected seconds since 1970"))),
     }
 }
 
@@ -40,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_have_no_more_digits_than_they_need() {
+    fn formatted_times_omit_trailing_zeros() {
         for (nanos, text) in [
             (0, "1970-01-01T00:00:00Z"),
             (1_763_670_672_518_797_996, "2025-11-20T20:31:12.518797996Z"),
@@ -52,7 +52,7 @@ mod tests {
     }
 
     #[test]
-    fn moments_are_seconds_with_a_fraction() {
+    fn times_parse_as_fractional_seconds() {
         assert_eq!(parse("12.5"), Ok(Some(12_500_000_000)));
         assert_eq!(parse("12.000000001"), Ok(Some(12_000_000_001)));
         assert_eq!(parse(""), Ok(None));

@@ -1,11 +1,11 @@
-//! Versions of Docker's API: what this swarm answers to, and what it and an engine behind it both do.
+//! The Docker API versions that this server supports, and their overlap with the local engine's.
 
 use hyper::StatusCode;
 use serde_json::Value;
 
 use crate::refused::Refused;
 
-/// From 1.`oldest` to 1.`newest`.
+/// A range of API versions, from 1.`oldest` to 1.`newest`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Versions {
     pub(crate) oldest: u32,
@@ -13,10 +13,11 @@ pub(crate) struct Versions {
 }
 
 impl Versions {
-    /// Those that this swarm answers to. Newer clients speak the newest.
+    /// The versions that this server supports. Newer clients fall back to the newest of them.
     pub(crate) const OWN: Self = Self { oldest: 24, newest: 51 };
 
-    /// Those of them that an engine answers to, too, by its `/version`. Nothing if it does not say.
+    /// Returns the versions that the engine also supports, given its `/version` response. Returns
+    /// `None` if that has no usable version.
     pub(crate) fn shared(engine: &Value) -> Option<Self> {
         let number = |name: &str| engine[name].as_str()?.strip_prefix("1.")?.parse::<u32>().ok();
         let Self { oldest, newest } = Self::OWN;
@@ -25,7 +26,7 @@ impl Versions {
         Some(Self { oldest, newest })
     }
 
-    /// Refuses a version that a path begins with.
+    /// Rejects a requested API version that is outside this range.
     pub(crate) fn require(self, version: u32) -> Result<(), Refused> {
         let Self { oldest, newest } = self;
         let refused = |text: String| Err(Refused::new(StatusCode::BAD_REQUEST, text));
@@ -51,12 +52,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_engine_narrows_what_clients_may_speak_and_never_widens_it() {
+    fn engine_can_only_narrow_the_version_range() {
         for (newest, oldest, expected) in [
             ("1.41", Some("1.12"), Some((24, 41))),
             ("1.52", Some("1.44"), Some((44, 51))),
             ("1.41", None, Some((24, 41))),
-            // Nothing is shared: each half refuses by itself.
+            // With no overlap, each side rejects unsupported versions on its own.
             ("1.18", Some("1.12"), Some((24, 24))),
             ("1.70", Some("1.60"), Some((51, 51))),
             ("2.0", None, None),

@@ -1,5 +1,6 @@
-//! The rules of requests. An approval is somebody else's grant with an end, so it needs what that grant needs; this file adds
-//! that the two are not the same identity, and that what is approved is what was asked for.
+//! The rules for access requests. An approval is a time-limited grant, so the approver needs the
+//! same rights as for that grant. This module adds two checks: the approver must not be the
+//! requester, and the grant must match the request.
 
 use std::ops::Bound::{Excluded, Unbounded};
 
@@ -26,17 +27,18 @@ impl Wanted {
 }
 
 impl Policy {
-    /// All requests that are kept; those that have ended, too.
+    /// Returns all stored requests, including expired ones.
     pub fn requests(&self) -> impl Iterator<Item = &AccessRequest> {
         self.requests.values()
     }
 
-    /// Adds a request, or replaces the one of its ID.
+    /// Adds a request, or replaces the one with the same ID.
     pub fn put_request(&mut self, request: AccessRequest) {
         self.requests.insert(request.id, request);
     }
 
-    /// The requests of the last hour that a caller may see, ordered by ID: its own, and those within names whose access it sees.
+    /// Returns the last hour's requests that a caller may see, ordered by ID. These are the
+    /// caller's own, and those for names whose access policy it may view.
     pub fn requests_for<'a>(
         &'a self,
         rights: &'a Rights,
@@ -51,14 +53,15 @@ impl Policy {
         })
     }
 
-    /// Up to `limit` identities that could approve a request now.
+    /// Returns up to `limit` identities that could approve a request now.
     pub fn approvers(&self, wanted: &Wanted, now: Timestamp, limit: usize) -> Vec<SubjectName> {
         let need = Need::to_grant(&wanted.binding(now));
         let holders = self.holders(&need, now).map(|holder| holder.subject);
         holders.filter(|name| !name.is_built_in() && *name != wanted.subject).take(limit).collect()
     }
 
-    /// The policy after an approval at this moment. A binding that lasts longer already stays as it is.
+    /// Returns the policy that would result from approving a request now. An existing binding that
+    /// lasts longer is left unchanged.
     pub fn with_approved(&self, wanted: &Wanted, now: Timestamp) -> Result<Self, AccessRefusal> {
         let (mut next, binding) = (self.clone(), wanted.binding(now));
         if !self.outlasts(&binding) {
@@ -78,7 +81,8 @@ impl Policy {
         }
     }
 
-    /// Refuses a step that is not its caller's to take, whatever the caller's rights: this holds for root, too.
+    /// Rejects a change that this particular caller must not make, regardless of its rights. This
+    /// also applies to root.
     pub(crate) fn require_author(
         &self,
         step: &RequestStep,
@@ -89,12 +93,12 @@ impl Policy {
         let own = rights.identity().map(|one| &one.name);
         let (id, decision) = match step {
             RequestStep::Open(_, wanted) if own != Some(&wanted.subject) => {
-                return denied("only an identity can ask for a role, and only for itself");
+                return denied("only an identity can request a role, and only for itself");
             }
             RequestStep::Open(_, wanted) if wanted.is_within(rights, now) => {
                 let grant = wanted.as_grant();
                 return denied(&format!(
-                    "you need no approval for this: coffer access grant {grant}"
+                    "you do not need approval for this. Run: coffer access grant {grant}"
                 ));
             }
             RequestStep::Open(..) => return Ok(()),
@@ -104,17 +108,18 @@ impl Policy {
         let wanted = &seen.find(|one| one.id == *id).ok_or_else(|| no_request(*id))?.wanted;
         let (subject, is_requester) = (&wanted.subject, own == Some(&wanted.subject));
         match decision.verdict {
-            _ if decision.by.as_ref() != own => denied("nobody decides in the name of another"),
-            // The requester may be root on a manager, or be in a built-in group, and nothing would tell.
+            _ if decision.by.as_ref() != own => denied("you cannot decide on behalf of another identity"),
+            // The requester could be root on a manager, or a member of a built-in group, and there
+            // would be no way to tell.
             Verdict::Approved if own.is_none() => denied(&format!(
-                "root and the built-in groups cannot approve: {subject} might be behind them. Log in as an admin, or grant it without an approval: coffer access grant {}",
+                "root and the built-in groups cannot approve requests, because {subject} could be acting through them. Log in as an admin, or grant the role directly: coffer access grant {}",
                 wanted.as_grant()
             )),
             Verdict::Approved if is_requester => {
-                denied("you cannot approve your own request: another admin has to")
+                denied("you cannot approve your own request: ask another admin")
             }
             Verdict::Withdrawn if !is_requester => denied(&format!(
-                "only {subject} can withdraw this request. To refuse it: coffer access deny {id}"
+                "only {subject} can withdraw this request. To deny it, run: coffer access deny {id}"
             )),
             Verdict::Approved | Verdict::Denied | Verdict::Withdrawn => Ok(()),
         }
@@ -142,30 +147,31 @@ impl Policy {
         let requester = identity.ok_or_else(|| AccessRefusal::no_subject(subject))?.id;
         if !(1..=REQUESTED_DAYS_MAX * 86_400).contains(lasts_secs) {
             return invalid(format!(
-                "a request is for 1 s to {REQUESTED_DAYS_MAX} days. For longer, ask an admin for a grant"
+                "the requested duration must be from 1 s to {REQUESTED_DAYS_MAX} days. For longer access, ask an admin for a grant"
             ));
         }
         if reason.as_str().trim().is_empty() || reason.as_str().len() > REASON_BYTES_MAX {
             return invalid(format!(
-                "a request needs a reason of at most {REASON_BYTES_MAX} ASCII characters; other characters count as their escapes"
+                "a request needs a reason of at most {REASON_BYTES_MAX} ASCII characters; other characters count at their escaped length"
             ));
         }
         if self.outlasts(&wanted.binding(now)) {
-            return invalid(format!("{subject} is already {role} over '{names}' for that long"));
+            return invalid(format!("{subject} is already {role} over '{names}' for at least that long"));
         }
         let ended = self.requests().filter(|one| one.until <= now).map(|one| one.id);
         for id in ended.collect::<Vec<_>>() {
             self.requests.remove(&id);
         }
-        // Closed ones count, too: asking and withdrawing in a loop would fill the audit.
+        // Closed requests count too. Otherwise, requesting and withdrawing in a loop would fill the
+        // audit log.
         let own = self.requests().filter(|one| one.requester == requester).count();
         if own >= IDENTITY_REQUESTS_MAX || self.requests.len() >= ACCESS_REQUESTS_MAX {
             return Err(RefusalKind::Full.because(format!(
-                "at most {IDENTITY_REQUESTS_MAX} requests an hour of one identity, and {ACCESS_REQUESTS_MAX} of all: wait, or ask an admin for a grant"
+                "too many requests: the limit is {IDENTITY_REQUESTS_MAX} requests an hour per identity and {ACCESS_REQUESTS_MAX} in total. Wait, or ask an admin for a grant"
             )));
         }
         if self.requests.contains_key(&id) {
-            return invalid(format!("request {id} exists, and cannot be changed"));
+            return invalid(format!("request {id} already exists and cannot be changed"));
         }
         let (wanted, until) = (wanted.clone(), now.plus(ACCESS_REQUEST_NS));
         self.put_request(AccessRequest { id, requester, wanted, until, decision: None });
@@ -181,7 +187,7 @@ impl Policy {
         let request = self.requests.get(&id).cloned().ok_or_else(|| no_request(id))?;
         let requester = self.requester(&request, now).ok_or_else(|| no_request(id))?;
         if let Some(earlier) = &request.decision {
-            return invalid(format!("request {id} was {} already", earlier.verdict.as_str()));
+            return invalid(format!("request {id} was already {}", earlier.verdict.as_str()));
         }
         if decision.verdict == Verdict::Approved {
             if !requester.is_active(now) {
@@ -189,7 +195,7 @@ impl Policy {
             }
             if self.could_grant(requester, &request.wanted, now) {
                 return invalid(format!(
-                    "{} can grant this without an approval, and might log in as the approver: it cannot be approved",
+                    "cannot approve this request: {} can grant this without an approval, and could log in as the approver",
                     requester.name
                 ));
             }
@@ -199,19 +205,21 @@ impl Policy {
         Ok(())
     }
 
-    /// By any of its logins. Adding a login to an identity needs all the rights of that identity: so whoever cannot grant a
-    /// binding cannot make a login that approves it.
+    /// Returns whether the identity could make this grant through any of its logins. Adding a login
+    /// to an identity requires all of that identity's rights, so a caller who cannot grant a
+    /// binding cannot create a login to approve it either.
     fn could_grant(&self, identity: &Identity, wanted: &Wanted, now: Timestamp) -> bool {
         let users = identity.logins.iter().filter(|login| matches!(login, Login::User(..)));
         let on_socket = users.map(|user| self.rights_of_user(Some(user.clone()), now));
-        // A session has the groups that its provider told.
+        // A session also has the groups that its identity provider reported.
         let in_session = identity.sessions.iter().map(|one| self.rights_of_key(&one.key, now));
         let mut all =
             on_socket.chain(in_session).chain([self.rights_of_subject(&identity.name, now)]);
         all.any(|rights| wanted.is_within(&rights, now))
     }
 
-    /// Nobody if the request has ended, or its identity was removed.
+    /// Returns the requesting identity, or `None` if the request has expired or the identity was
+    /// removed.
     fn requester(&self, request: &AccessRequest, now: Timestamp) -> Option<&Identity> {
         let identity = self.identity(request.wanted.subject.as_str())?;
         (identity.id == request.requester && now < request.until).then_some(identity)
@@ -222,7 +230,8 @@ impl Policy {
         own.iter().any(|one| one.is(binding) && one.until >= binding.until)
     }
 
-    /// What the audit keeps of a step: all that was asked for, and the reason.
+    /// Returns the audit details for a change to a request: the full requested grant, and the
+    /// reason.
     pub(crate) fn describe_request(&self, step: &RequestStep) -> (String, Note) {
         let wanted = match step {
             RequestStep::Open(_, wanted) => Some(wanted),
@@ -237,7 +246,7 @@ impl Policy {
 
 fn no_request(id: ObjectId) -> AccessRefusal {
     RefusalKind::NotFound.because(format!(
-        "request {id} not found, or not for you. A request ends after an hour. See: coffer access requests"
+        "request {id} not found, or not visible to you. Requests expire after an hour. See: coffer access requests"
     ))
 }
 

@@ -1,5 +1,7 @@
-//! The steps that applying a policy file takes, as one entry of the log. Each needs what it needs alone, and all are judged by the
-//! rights that their author had before the first: nobody is locked out half way, and nobody climbs on an earlier step.
+//! Applies the changes from a policy file as a single Raft entry. Each change requires the same
+//! rights as it would on its own, and all are checked against the rights the caller had before the
+//! batch. A caller therefore cannot be locked out halfway through, or use an earlier change to
+//! escalate.
 
 use std::fmt;
 
@@ -15,34 +17,35 @@ use crate::limits::{GROUPS_MAX, IDENTITIES_MAX};
 use crate::time::Timestamp;
 
 impl Policy {
-    /// The entry of the log that last changed rights or logins; 0 if none did. Sessions and open
-    /// requests do not count.
+    /// Returns the index of the Raft entry that last changed rights or logins, or 0 if there is
+    /// none. Sessions and open requests do not count.
     pub fn index(&self) -> u64 {
         self.index
     }
 
-    /// Says which entry last changed rights or logins.
+    /// Records the index of the entry that last changed rights or logins.
     pub fn set_index(&mut self, index: u64) {
         self.index = index;
     }
 
-    /// Refuses a plan that was made for another policy.
+    /// Rejects a plan that was computed against a different version of the policy.
     pub fn require_index(&self, index: u64) -> Result<(), AccessRefusal> {
         if index == self.index {
             return Ok(());
         }
         Err(RefusalKind::Invalid.because(format!(
-            "access has changed since the plan (index {index}, now {}), and nothing was applied. Run 'coffer access plan' again",
+            "access has changed since the plan was made (index {index}, now {}), so nothing was applied. Run 'coffer access plan' again",
             self.index
         )))
     }
 
-    /// What a step needs depends on those before it: a new member gets what the group has by then.
+    /// Returns the rights that a batch requires. Each change is evaluated after the earlier ones,
+    /// since a new member, for example, gains whatever rights the group has by then.
     pub(super) fn needs_of_batch(&self, batch: &Batch, now: Timestamp) -> Vec<Need> {
         let (mut policy, mut needs) = (self.clone(), Vec::new());
         for step in &batch.steps {
             needs.extend(policy.needs_in_batch(step, now));
-            // The whole batch will be refused for it.
+            // This error will cause the whole batch to be rejected.
             if policy.take_in_batch(step, now).is_err() {
                 break;
             }
@@ -67,14 +70,15 @@ impl Policy {
         batch.steps.iter().try_for_each(|step| self.take_in_batch(step, now))
     }
 
-    /// A file may have an identity without a login and a group without a member, which no single command creates.
+    /// Applies one change in a batch. Unlike individual commands, a file can create an identity
+    /// with no logins or a group with no members.
     pub(crate) fn take_in_batch(
         &mut self,
         step: &Step,
         now: Timestamp,
     ) -> Result<(), AccessRefusal> {
         if !step.is_of_files() {
-            return Err(RefusalKind::Invalid.because("a policy file cannot say this"));
+            return Err(RefusalKind::Invalid.because("this change is not allowed in a policy file"));
         }
         let is_new = |policy: &Self, name: &SubjectName| {
             !policy.has_subject(name) && name.issuer().is_none()
@@ -97,7 +101,8 @@ impl Policy {
 }
 
 impl Step {
-    /// Whether a plan that was made before it may be wrong after it. An invitation that is taken adds a login.
+    /// Returns whether this change invalidates earlier plans. Accepting an invitation does, because
+    /// it adds a login.
     pub(crate) fn outdates_plans(&self) -> bool {
         match self {
             Self::Grant(_)
@@ -129,7 +134,7 @@ impl Step {
     }
 }
 
-/// As the audit keeps it.
+/// Formats the batch for the audit log.
 impl fmt::Display for Batch {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.write_str("apply")?;

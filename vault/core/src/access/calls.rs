@@ -1,97 +1,105 @@
-//! Who may call what: every call and every kind of caller, in one table.
+//! A single table of every API call and the kinds of caller that may make it.
 //!
-//! For people it says the least that a call needs. Which names they may touch is judged on the command, or on what is shown.
+//! For users, the table gives only the minimum right that a call requires. Access to specific names
+//! is checked later, against the command or the results.
 
 use super::role::Kind::{Access, Audit, Cluster, Config, Node, Secret, Service};
 use super::role::Verb::{Read, Remove, See, Write};
 use super::role::{Kind, Verb};
 
-/// Who calls.
+/// The kind of caller.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Caller {
-    /// Root of the host that the daemon runs on.
+    /// The root user on the daemon's host.
     Root,
-    /// The user of a daemon that runs without root: root of that daemon, and of no host.
+    /// The user that runs a rootless daemon. It has root's authority over that daemon, but not over
+    /// any host.
     Owner,
-    /// Somebody else whom the socket's mode let in, or a client with a certificate of `--tls-ca`.
+    /// Any other user with access to the socket, or a client with a certificate signed by
+    /// `--tls-ca`.
     Operator,
-    /// Proved a key at `--api-addr`, and no more. The state says whether it is a session.
+    /// A client on `--api-addr` that has only proved possession of a key. The cluster state
+    /// determines whether that key has a session.
     Remote,
-    /// A member of Raft that proved its peer key on the peer link.
+    /// A Raft member that authenticated with its peer key on the peer link.
     Manager,
-    /// A node of either role that proved a certificate whose key is in its record.
+    /// A node of either role that authenticated with a certificate whose key is in its node record.
     Worker,
-    /// Has a manager's certificate of this cluster, and no record knows its key. Whoever has the
-    /// root's key can make one.
+    /// A caller with a manager certificate for this cluster whose key is not in any node record.
+    /// Anyone with the root CA key can create such a certificate.
     Certified,
-    /// Anybody else.
+    /// Any other caller.
     Stranger,
 }
 
-/// Who may make a call.
+/// The rule that determines which callers may make a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Who {
-    /// Root alone. The text says why.
+    /// Only root. The string explains why.
     Root(&'static str),
-    /// Root, and whoever may write the cluster. The text says why.
+    /// Root, and anyone with write access to the cluster. The string explains why.
     Admin(&'static str),
-    /// Operators, whatever their bindings: it is about this machine, where none can be read then.
+    /// Any operator, regardless of bindings. These calls affect only this machine, at times when it
+    /// cannot read the bindings.
     Socket,
-    /// Whoever has this right, on some name at least.
+    /// Anyone who has this right on at least one name.
     Right(Verb, Kind),
-    /// Whoever is logged in, or an operator.
+    /// Any operator or logged-in user.
     Known,
-    /// Any key on another machine.
+    /// Any remote client with a key.
     Login,
     Managers,
-    /// Every node of the cluster.
+    /// Any node in the cluster.
     Nodes,
-    /// Nodes whose record may not have arrived here yet. The call itself requires a known key.
+    /// Any node, even if its record has not been replicated here yet. The handler itself checks for
+    /// a known key.
     Certified,
-    /// Everybody who reaches the node port: the call itself asks for a token, or tells nothing secret.
+    /// Anyone who can reach the node port. The handler either requires a token or reveals nothing
+    /// secret.
     Anybody,
 }
 
-const ALL_SECRETS: Who = Who::Root("it gives away, or puts in place, every secret of the cluster");
+const ALL_SECRETS: Who = Who::Root("it exposes or replaces every secret in the cluster");
 const ROOT_CERTIFICATE: Who = Who::Admin("the root certificate decides which nodes are managers");
-const SETTINGS: Who = Who::Admin("autolock and the other settings hold for the whole swarm");
-const UNLOCK_KEY: Who = Who::Admin("the unlock key opens the managers' disks");
+const SETTINGS: Who = Who::Admin("autolock and the other settings apply to the whole swarm");
+const UNLOCK_KEY: Who = Who::Admin("the unlock key decrypts the managers' disks");
 const OTHER_CLUSTER: Who =
-    Who::Root("root of the other cluster may run anything on this machine from then on");
+    Who::Root("joining lets the other cluster's root user run anything on this machine");
 
-/// Makes `Call` and `CALLS` of one table. A number or a path that stands twice does not compile.
+/// Generates `Call` and `CALLS` from one table. A duplicate number or path is a compile error.
 macro_rules! calls {
     ($($name:ident = $number:literal, $path:literal, $who:expr;)*) => {
-        /// A call that this daemon answers. The numbers stand in the audit and are never used twice.
+        /// An API call that this daemon serves. Call numbers are stored in the audit log and are
+        /// never reused.
         #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
         pub enum Call { $($name,)* }
 
-        /// All calls: number, path on the wire, and who may make them.
+        /// Every call, with its number, gRPC path and access rule.
         pub const CALLS: &[(Call, u16, &str, Who)] = &[$((Call::$name, $number, $path, $who),)*];
 
         #[deny(unreachable_patterns)]
         impl Call {
-            /// The call with this path on the wire.
+            /// Looks up a call by its gRPC path.
             pub fn from_path(path: &str) -> Option<Self> {
                 match path { $($path => Some(Self::$name),)* _ => None }
             }
 
-            /// The call with this number in the audit.
+            /// Looks up a call by its number in the audit log.
             pub fn from_number(number: u16) -> Option<Self> {
                 match number { $($number => Some(Self::$name),)* _ => None }
             }
 
-            /// The number in the audit.
+            /// Returns the call's number in the audit log.
             pub fn number(self) -> u16 {
                 match self { $(Self::$name => $number,)* }
             }
 
-            /// The path on the wire.
+            /// Returns the call's gRPC path.
             pub fn path(self) -> &'static str {
                 match self { $(Self::$name => $path,)* }
             }
 
-            /// Who may make it.
+            /// Returns the call's access rule.
             pub fn who(self) -> Who {
                 match self { $(Self::$name => $who,)* }
             }
@@ -161,7 +169,7 @@ calls! {
     ServicesLogs = 65, "/coffer.v1.Services/Logs", Who::Right(Read, Service);
     ServicesUpdate = 66, "/coffer.v1.Services/UpdateService", Who::Right(Write, Service);
     ServicesRollback = 67, "/coffer.v1.Services/Rollback", Who::Right(Write, Service);
-    ServicesKill = 68, "/coffer.v1.Services/Kill", Who::Admin("it overrides the stop period that a service asked for");
+    ServicesKill = 68, "/coffer.v1.Services/Kill", Who::Admin("it overrides the service's stop grace period");
     EventsWatch = 80, "/coffer.v1.Events/Watch", Who::Right(See, Secret);
     AuditQuery = 90, "/coffer.v1.Audit/Query", Who::Right(Read, Audit);
     AuditVerify = 91, "/coffer.v1.Audit/Verify", Who::Right(Read, Audit);
@@ -229,7 +237,7 @@ calls! {
 }
 
 impl Who {
-    /// The right that it asks of people, if it is one.
+    /// Returns the right that users need under this rule, if any.
     pub fn right(self) -> Option<(Verb, Kind)> {
         if let Self::Right(verb, kind) = self {
             return Some((verb, kind));
@@ -239,13 +247,15 @@ impl Who {
 }
 
 impl Caller {
-    /// Whether the daemon runs as this user: everything that it has is this user's already.
+    /// Returns whether the daemon runs as this user, who therefore already has access to all its
+    /// data.
     pub fn owns_daemon(self) -> bool {
         matches!(self, Self::Root | Self::Owner)
     }
 }
 
-/// Whether this kind of caller may make this call at all: people need their rights besides.
+/// Returns whether this kind of caller may make the call at all. Users also need the required
+/// rights.
 pub fn may(caller: Caller, call: Call) -> bool {
     let is_operator = caller.owns_daemon() || caller == Caller::Operator;
     match call.who() {
@@ -266,7 +276,7 @@ mod tests {
 
     // Case 8.
     #[test]
-    fn every_entry_has_a_number_and_a_path_of_its_own() {
+    fn call_numbers_and_paths_are_unique() {
         for (call, number, path, _) in CALLS {
             assert_eq!(Call::from_number(*number), Some(*call));
             assert_eq!(Call::from_path(path), Some(*call));
@@ -275,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn callers_may_make_the_calls_of_their_kind_alone() {
+    fn each_rule_admits_only_its_kinds_of_caller() {
         use Caller::{Certified, Manager, Operator, Owner, Remote, Root, Stranger, Worker};
         for (call, _, _, who) in CALLS {
             let expected: &[Caller] = match who {
@@ -296,7 +306,7 @@ mod tests {
 
     // Case 70.
     #[test]
-    fn root_alone_makes_the_calls_that_are_worth_the_whole_cluster() {
+    fn cluster_critical_calls_require_root_or_admin() {
         let of = |is: fn(&Who) -> bool| {
             CALLS.iter().filter(|(.., who)| is(who)).map(|(call, ..)| *call).collect::<Vec<_>>()
         };
@@ -309,7 +319,7 @@ mod tests {
             Call::BackupSchedule,
         ];
         assert_eq!(of(|who| matches!(who, Who::Root(_))), roots);
-        // Unless root makes somebody an admin over everything.
+        // Root can delegate these by granting the admin role over all names.
         let admins = [
             Call::SwarmUpdate,
             Call::SwarmUnlockKey,
@@ -324,7 +334,7 @@ mod tests {
 
     // Case 8.
     #[test]
-    fn a_stranger_may_ask_for_the_root_and_for_a_certificate_and_no_more() {
+    fn unauthenticated_callers_can_only_probe_and_request_certificates() {
         let open = CALLS.iter().filter(|(call, ..)| may(Caller::Stranger, *call));
         let open: Vec<_> = open.map(|(call, ..)| *call).collect();
         assert_eq!(open, [Call::PeersProbe, Call::CaRoot, Call::CaIssue, Call::CaStatus]);

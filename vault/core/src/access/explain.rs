@@ -1,4 +1,5 @@
-//! Questions about rights: who has one, and who could give it. They walk the same bindings as the decision.
+//! Queries for who has a right and who could grant it. They use the same bindings as access
+//! decisions do.
 
 use super::identity::Binding;
 use super::names::SubjectName;
@@ -7,18 +8,19 @@ use super::rights::Need;
 use super::role::{Kind, Verb};
 use crate::time::Timestamp;
 
-/// Somebody who has a right.
+/// A subject that has a particular right.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RightHolder {
-    /// An identity, a built-in group, or a group of a provider of OIDC.
+    /// An identity, a built-in group, or an OIDC provider's group.
     pub subject: SubjectName,
     pub binding: Binding,
-    /// It may not read the value, but may give it to a service whose command it chooses.
+    /// Whether the access is indirect: the subject cannot read the value, but can pass it to a
+    /// service whose command it controls.
     pub is_by_use: bool,
 }
 
 impl Policy {
-    /// Everybody but root who has a right now.
+    /// Returns every subject other than root that currently has a right.
     pub fn holders<'a>(
         &'a self,
         need: &'a Need,
@@ -37,7 +39,7 @@ impl Policy {
         })
     }
 
-    /// Up to `limit` identities that could give a right.
+    /// Returns up to `limit` identities that could grant a right.
     pub fn granters(&self, need: &Need, now: Timestamp, limit: usize) -> Vec<SubjectName> {
         let names = if need.kind.has_names() { &need.name } else { "*" };
         let to_grant = Need::new(Verb::Write, Kind::Access, names);

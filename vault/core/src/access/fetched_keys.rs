@@ -1,4 +1,5 @@
-//! When a manager asks an issuer for its keys, how long it keeps them, and where it may ask. Each manager does so for itself.
+//! Rules for fetching an issuer's keys: when to fetch, how long to cache, and which addresses are
+//! allowed. Each manager fetches keys independently.
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
@@ -7,20 +8,22 @@ use coffer_pki::jwt::KeySet;
 
 use super::token::Network;
 
-/// Keys are asked for again after their `max-age`, held to these.
+/// Keys are refetched after their `max-age`, clamped to this range.
 const FRESH_SECS_MIN: u64 = 300;
 const FRESH_SECS_MAX: u64 = 86_400;
-/// While the issuer is away, its last keys hold so much longer.
+/// How much longer cached keys stay valid while the issuer is unreachable.
 const GRACE_SECS: u64 = 86_400;
-/// Anybody can send a token that names an unknown key.
+/// The minimum interval between fetches. It is needed because anyone can send a token that names an
+/// unknown key.
 const ASK_EVERY_SECS: u64 = 60;
-/// Without any keys nobody can log in, so the issuer is asked sooner.
+/// The shorter interval that applies when there are no usable keys, since no one can log in until
+/// there are.
 const ASK_EVERY_SECS_WITHOUT_KEYS: u64 = 5;
 
-/// This machine, its link (where clouds keep their metadata), and what is no host.
+/// Loopback, link-local (where clouds serve instance metadata) and other non-host addresses.
 const FORBIDDEN: [&str; 7] =
     ["0.0.0.0/8", "127.0.0.0/8", "169.254.0.0/16", "224.0.0.0/3", "::/96", "fe80::/10", "ff00::/8"];
-/// Not of the internet, beside all of IPv6 that is not global.
+/// Private networks. All non-global IPv6 addresses also count as private.
 const PRIVATE: [&str; 7] = [
     "10.0.0.0/8",
     "100.64.0.0/10",
@@ -31,7 +34,7 @@ const PRIVATE: [&str; 7] = [
     "2002::/16",
 ];
 
-/// What one manager has of an issuer's keys.
+/// One manager's cache of an issuer's keys.
 #[derive(Clone, Debug, Default)]
 pub struct FetchedKeys {
     keys: Option<Arc<KeySet>>,
@@ -41,7 +44,8 @@ pub struct FetchedKeys {
 }
 
 impl FetchedKeys {
-    /// Takes what the issuer answered, with its header `Cache-Control`. Keys that it no longer has are gone.
+    /// Stores the issuer's response, honoring its `Cache-Control` header. Keys that it no longer
+    /// lists are dropped.
     pub fn replace(&mut self, keys: KeySet, cache_control: &str, now_secs: u64) {
         let mut parts = cache_control.split(',');
         let said = parts.find_map(|part| part.trim().strip_prefix("max-age=")?.parse().ok());
@@ -49,18 +53,18 @@ impl FetchedKeys {
         (self.keys, self.fetched_at_secs) = (Some(Arc::new(keys)), now_secs);
     }
 
-    /// The keys, if they may still be used.
+    /// Returns the keys if they have not expired.
     pub fn usable(&self, now_secs: u64) -> Option<&Arc<KeySet>> {
         let age_secs = now_secs.abs_diff(self.fetched_at_secs);
         self.keys.as_ref().filter(|_| age_secs < self.fresh_secs.saturating_add(GRACE_SECS))
     }
 
-    /// Whether they need not be asked for, as long as they verify.
+    /// Returns whether the keys are fresh. If so, they are refetched only when verification fails.
     pub fn is_fresh(&self, now_secs: u64) -> bool {
         now_secs.abs_diff(self.fetched_at_secs) < self.fresh_secs
     }
 
-    /// Whether the issuer may be asked now. If so, that is counted.
+    /// Returns whether a fetch is allowed now, and records the attempt if so.
     pub fn take_turn(&mut self, now_secs: u64) -> bool {
         let pause_secs =
             self.usable(now_secs).map_or(ASK_EVERY_SECS_WITHOUT_KEYS, |_| ASK_EVERY_SECS);
@@ -72,22 +76,22 @@ impl FetchedKeys {
     }
 }
 
-/// An address that an issuer is not asked at.
+/// An error for an address that keys must not be fetched from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AddressError {
-    #[error("{0} is a loopback, link-local or reserved address, where keys are never fetched")]
+    #[error("{0} is a loopback, link-local or reserved address; keys are never fetched from such addresses")]
     Forbidden(IpAddr),
-    #[error("{0} is a private address: if that is meant, add the issuer with --private")]
+    #[error("{0} is a private address: to allow it, add the issuer with --private")]
     Private(IpAddr),
 }
 
-/// The same address, if an issuer may be asked there.
+/// Returns the address if keys may be fetched from it.
 pub fn dialable(address: IpAddr, allows_private: bool) -> Result<IpAddr, AddressError> {
     let is_in = |address, all: &[&str]| {
-        all.iter().any(|one| Network::parse(one).expect("it is a network").contains(address))
+        all.iter().any(|one| Network::parse(one).expect("the built-in networks are valid").contains(address))
     };
     let meant = match address.to_canonical() {
-        // NAT64 leads to the address of IPv4 at its end.
+        // A NAT64 address routes to the IPv4 address in its last four bytes.
         IpAddr::V6(outer) if is_in(address, &["64:ff9b::/96"]) => {
             let [.., a, b, c, d] = outer.octets();
             Ipv4Addr::new(a, b, c, d).into()
@@ -120,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_fresh_for_their_age_within_bounds_and_then_hold_for_a_day() {
+    fn keys_expire_a_day_after_their_clamped_max_age() {
         for (said, secs) in [
             ("", 300),
             ("max-age=1", 300),
@@ -134,14 +138,14 @@ mod tests {
     }
 
     #[test]
-    fn an_issuer_is_asked_once_a_minute_at_most_and_sooner_while_there_are_no_keys() {
+    fn fetches_are_rate_limited() {
         for (mut keys, expected) in [(fetched(""), 2), (FetchedKeys::default(), 24)] {
             assert_eq!((NOW..NOW + 120).filter(|now| keys.take_turn(*now)).count(), expected);
         }
     }
 
     #[test]
-    fn an_issuer_is_never_asked_on_this_machine_or_its_link_and_privately_only_if_that_is_said() {
+    fn local_addresses_are_forbidden_and_private_ones_opt_in() {
         for (addresses, expected) in [
             ("140.82.112.21 2606:50c0::1 64:ff9b::8c52:7015", [true, true]),
             (

@@ -1,5 +1,6 @@
-//! Policy files (`docs/how-to/access.md`): one fact a line, and `can` and `cannot` lines that test them. Nothing here knows a cluster;
-//! `state/policy_file` compares a file with one.
+//! Policy files (see `docs/how-to/access.md`). Each line states a fact, or tests the facts with
+//! `can` or `cannot`. This module is independent of any cluster; `state/policy_file` compares a
+//! file with a cluster's policy.
 
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
@@ -17,7 +18,7 @@ use crate::id::ObjectId;
 use crate::limits::{POLICY_FILE_BYTES_MAX, SUBJECT_BINDINGS_MAX};
 use crate::time::Timestamp;
 
-/// What can be true of a policy. Each rests only on those before it in this order.
+/// A statement about a policy. Each variant depends only on the variants before it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Fact {
     Identity(SubjectName),
@@ -27,14 +28,15 @@ pub(crate) enum Fact {
     Grant(SubjectName, Role, Names),
 }
 
-/// Where a file says a fact, and until when it holds.
+/// The line on which a fact is declared, and when it expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Said {
     pub(crate) line: usize,
     pub(crate) until: Timestamp,
 }
 
-/// A login by a manager's user. Only a cluster knows which node the host is.
+/// A login for a local user on a manager. Resolving the hostname to a node requires the cluster
+/// state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct UserLine {
     pub(crate) line: usize,
@@ -54,17 +56,19 @@ struct Claim {
     names: Names,
 }
 
-/// A policy file that was read.
+/// A parsed policy file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PolicyFile {
-    /// With a scope the file is about the bindings within these names alone; without one, about all of access.
+    /// If not empty, the file manages only the bindings within these names. Otherwise it manages
+    /// the whole policy.
     pub(crate) scope: Vec<Names>,
     pub(crate) facts: BTreeMap<Fact, Said>,
     pub(crate) users: Vec<UserLine>,
     claims: Vec<Claim>,
 }
 
-/// What is wrong with a line. It quotes nothing that was not parsed: a file may be the wrong one, and hold secrets.
+/// An error on one line of a policy file. It never quotes unparsed text, in case the user passed
+/// the wrong file and it contains secrets.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("line {line}: {text}")]
 pub struct LineError {
@@ -73,14 +77,15 @@ pub struct LineError {
 }
 
 impl PolicyFile {
-    /// Reads a file. Each identity and group that it names is declared by that; the subject of a grant is not.
+    /// Parses a policy file. Mentioning an identity or group declares it implicitly, except as the
+    /// subject of a grant.
     pub fn parse(text: &str) -> Result<Self, LineError> {
         let (mut file, mut bytes) = (Self::default(), 0_usize);
         for (line, text) in (1..).zip(text.split_inclusive('\n')) {
             bytes = bytes.saturating_add(text.len());
             let read = if bytes > POLICY_FILE_BYTES_MAX {
                 Err(format!(
-                    "a policy file has at most {POLICY_FILE_BYTES_MAX} bytes: split it by scope"
+                    "a policy file can be at most {POLICY_FILE_BYTES_MAX} bytes: split it by scope"
                 ))
             } else {
                 file.read_line(line, text)
@@ -125,7 +130,7 @@ impl PolicyFile {
             }
             ["login", name, "ssh", key] => {
                 let key = Fingerprint::parse(key)
-                    .ok_or("expected SHA256:..., as 'ssh-keygen -lf KEY.pub' prints it")?;
+                    .ok_or("expected SHA256:..., as printed by 'ssh-keygen -lf KEY.pub'")?;
                 self.say(Fact::Login(subject(name)?, Login::SshKey(key)), lasting)
             }
             ["login", name, "jwt", issuer, claims @ ..] => {
@@ -165,7 +170,7 @@ impl PolicyFile {
         self.scope.push(names);
         let is_full = self.scope.len() > SUBJECT_BINDINGS_MAX;
         if is_full {
-            Err(format!("a scope has at most {SUBJECT_BINDINGS_MAX} names"))
+            Err(format!("a scope can have at most {SUBJECT_BINDINGS_MAX} names"))
         } else {
             Ok(())
         }
@@ -174,7 +179,7 @@ impl PolicyFile {
     fn say(&mut self, fact: Fact, said: Said) -> Result<(), String> {
         match self.facts.entry(fact) {
             Entry::Occupied(earlier) if earlier.get().until != said.until => {
-                Err(format!("line {} says the same with another end: keep one", earlier.get().line))
+                Err(format!("this repeats line {} with a different expiry: remove one of them", earlier.get().line))
             }
             entry @ (Entry::Occupied(_) | Entry::Vacant(_)) => {
                 entry.or_insert(said);
@@ -196,7 +201,7 @@ impl PolicyFile {
         }
     }
 
-    /// Why a fact does not go with the rest of the file.
+    /// Returns the reason that a fact conflicts with the rest of the file, if it does.
     fn conflict_of(&self, fact: &Fact) -> Option<String> {
         match fact {
             Fact::Grant(_, _, names) if !self.reaches(names) => {
@@ -204,10 +209,10 @@ impl PolicyFile {
             }
             Fact::Grant(name, ..) => self.unknown(name),
             _ if !self.scope.is_empty() => Some(
-                "a file with a scope holds grants only: identities, groups and logins belong in a file without one".to_owned(),
+                "a file with a scope can contain only grants: put identities, groups and logins in a file without a scope".to_owned(),
             ),
             Fact::Identity(name) | Fact::Group(name) if name.has_members_elsewhere() => {
-                Some(format!("{name} is a built-in group, or one of an OIDC provider: it can only have grants"))
+                Some(format!("{name} is a built-in group or an OIDC provider's group: it can only have grants"))
             }
             Fact::Identity(name) if self.facts.contains_key(&Fact::Group(name.clone())) => {
                 Some(format!("{name} is a group, so it cannot be an identity, be a member or log in"))
@@ -216,32 +221,33 @@ impl PolicyFile {
         }
     }
 
-    /// A slip in a name would otherwise grant to nobody, or pass every `cannot`.
+    /// Returns an error message for an undeclared subject. Without this check, a typo would grant
+    /// nothing and pass every `cannot` test.
     fn unknown(&self, name: &SubjectName) -> Option<String> {
         let has = |fact: fn(SubjectName) -> Fact| self.facts.contains_key(&fact(name.clone()));
         let is_known = !self.scope.is_empty()
             || name.has_members_elsewhere()
             || has(Fact::Identity)
             || has(Fact::Group);
-        (!is_known).then(|| format!("the file has no identity or group {name}: add 'identity {name}', or a scope if the file is about some names only"))
+        (!is_known).then(|| format!("the file has no identity or group {name}: add 'identity {name}', or add a scope if the file covers only some names"))
     }
 
-    /// Whether bindings over these names are this file's business.
+    /// Returns whether bindings over these names are within the file's scope.
     pub(crate) fn reaches(&self, names: &Names) -> bool {
         self.scope.is_empty() || self.scope.iter().any(|scope| scope.covers(names.as_str()))
     }
 
-    /// The first line that says a fact, which a file of tests must not.
+    /// Returns the first line that states a fact. A test file must not have any.
     pub fn first_fact_line(&self) -> Option<usize> {
         self.facts.values().map(|said| said.line).min()
     }
 
-    /// How many `can` and `cannot` lines there are.
+    /// Returns the number of `can` and `cannot` lines.
     pub fn test_count(&self) -> usize {
         self.claims.len()
     }
 
-    /// The `can` and `cannot` lines of `tests` that do not hold under this file's facts.
+    /// Returns the `can` and `cannot` lines in `tests` that fail under this file's policy.
     pub fn failures(&self, tests: &Self, now: Timestamp) -> Vec<LineError> {
         let policy = self.policy();
         let failure = |claim: &Claim| {
@@ -255,7 +261,7 @@ impl PolicyFile {
         tests.claims.iter().filter_map(failure).collect()
     }
 
-    /// As far as rights go: logins are left out.
+    /// Builds the policy that the file describes. Logins are omitted, since only rights are tested.
     fn policy(&self) -> Policy {
         let mut policy = Policy::empty();
         for (fact, Said { until, .. }) in &self.facts {
@@ -281,7 +287,8 @@ impl PolicyFile {
 }
 
 impl Claim {
-    /// `can` is about all of the names, `cannot` about each of them.
+    /// Returns a message if the test fails. `can` requires the right on all of the names, and
+    /// `cannot` requires it on none.
     fn failure(&self, policy: &Policy, now: Timestamp) -> Option<String> {
         let Self { can, subject, verb, kind, names, .. } = self;
         let rights = policy.rights_of_subject(subject, now);
@@ -289,12 +296,12 @@ impl Claim {
         if *can {
             let is_missing = rights.binding_for(&need(names)).is_none();
             return is_missing
-                .then(|| format!("{subject} cannot {}: no grant gives that", need(names)));
+                .then(|| format!("{subject} cannot {}: no grant allows it", need(names)));
         }
         let narrower =
             rights.bindings().map(|one| &one.names).filter(|own| names.covers(own.as_str()));
         [names].into_iter().chain(narrower).map(need).find_map(|need| {
-            Some(format!("{subject} can {need}, by: grant {}", rights.binding_for(&need)?))
+            Some(format!("{subject} can {need}, because of: grant {}", rights.binding_for(&need)?))
         })
     }
 }
@@ -313,7 +320,7 @@ fn parse_end(words: &[&str]) -> Result<Timestamp, String> {
         ["until", moment] => Timestamp::parse(moment),
         _ => None,
     };
-    let text = "expected the end of the line, 'until 2027-06-30' or 'until 2027-06-30T18:00:00Z' (comments go on lines of their own)";
+    let text = "expected the end of the line, 'until 2027-06-30' or 'until 2027-06-30T18:00:00Z' (comments must be on their own lines)";
     until.ok_or_else(|| text.to_owned())
 }
 
@@ -323,18 +330,18 @@ fn parse_object(text: &str) -> Result<(Kind, Names), String> {
     };
     match told(Kind::parse(kind))? {
         kind if kind.has_names() => Ok((kind, told(Names::parse(names))?)),
-        kind => Err(format!("rights to the {kind} have no names: write '{kind}' alone")),
+        kind => Err(format!("{kind} rights do not take names: write just '{kind}'")),
     }
 }
 
 fn form_of(first: &str) -> &'static str {
     match first {
         "scope" => "'scope NAMES'",
-        "identity" => "'identity NAME [until MOMENT]'",
+        "identity" => "'identity NAME [until TIME]'",
         "group" => "'group NAME [MEMBER...]'",
-        "grant" => "'grant SUBJECT ROLE NAMES [until MOMENT]'",
+        "grant" => "'grant SUBJECT ROLE NAMES [until TIME]'",
         "login" => {
-            "'login NAME ssh SHA256:...', 'login NAME user HOST:UID' or 'login NAME jwt ISSUER CLAIM=VALUE...'. Tokens are secrets, and are not in the file"
+            "'login NAME ssh SHA256:...', 'login NAME user HOST:UID' or 'login NAME jwt ISSUER CLAIM=VALUE...'. Tokens are secrets, and do not belong in the file"
         }
         "can" | "cannot" => "'can SUBJECT VERB KIND[/NAMES]', or the same with 'cannot'",
         _ => "a line that begins with identity, group, login, grant, scope, can, cannot or '#'",

@@ -1,4 +1,4 @@
-//! Who somebody is, how they log in, and what they are bound to.
+//! Identities, their login methods, and their role bindings.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -13,10 +13,10 @@ use super::token::{Token, TokenDigest};
 use crate::id::{NodeId, ObjectId};
 use crate::time::Timestamp;
 
-/// The end of what has none.
+/// The expiry time of something that never expires.
 pub const FOREVER: Timestamp = Timestamp::from_nanos(u64::MAX);
 
-/// Who has which role over which names, until when.
+/// A grant of a role to a subject over a set of names, with an expiry time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Binding {
     pub subject: SubjectName,
@@ -26,12 +26,13 @@ pub struct Binding {
 }
 
 impl Binding {
-    /// Whether it is the same binding, whatever its end.
+    /// Returns whether the bindings are equal, ignoring their expiry.
     pub fn is(&self, other: &Self) -> bool {
         (&self.subject, self.role, &self.names) == (&other.subject, other.role, &other.names)
     }
 
-    /// As it is typed behind `coffer access grant`. Every audit record has one, so it is made in one piece.
+    /// Formats the binding as the arguments of `coffer access grant`. Every audit record needs
+    /// this, so it is built in one allocation.
     pub(crate) fn text(&self) -> String {
         let text = [self.subject.as_str(), self.role.as_str(), self.names.as_str()].join(" ");
         if self.until == FOREVER {
@@ -51,13 +52,13 @@ impl fmt::Display for Binding {
 /// A person or a program.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Identity {
-    /// Never used again, though the name may be.
+    /// The ID is never reused, although the name may be.
     pub id: ObjectId,
     pub name: SubjectName,
     pub groups: BTreeSet<SubjectName>,
     pub logins: BTreeSet<Login>,
     pub tokens: Vec<Token>,
-    /// Those of a person; some may have ended.
+    /// A person's sessions, some of which may have expired.
     pub sessions: Vec<Session>,
     pub invitation: Option<Invitation>,
     pub until: Timestamp,
@@ -65,7 +66,7 @@ pub struct Identity {
 }
 
 impl Identity {
-    /// One that cannot log in yet.
+    /// Creates an identity with no logins.
     pub fn new(id: ObjectId, name: SubjectName) -> Self {
         Self {
             id,
@@ -80,17 +81,17 @@ impl Identity {
         }
     }
 
-    /// Whether it may log in, and has its rights.
+    /// Returns whether the identity can log in and use its rights.
     pub fn is_active(&self, now: Timestamp) -> bool {
         !self.is_suspended && now < self.until
     }
 
-    /// The session of a key, also if it has ended.
+    /// Returns the session for a key, even if it has expired.
     pub fn session(&self, key: &KeyDigest) -> Option<&Session> {
         self.sessions.iter().find(|session| session.key == *key)
     }
 
-    /// One of its tokens, also if it has ended.
+    /// Returns the token with this digest, even if it has expired.
     pub fn token(&self, digest: TokenDigest) -> Option<&Token> {
         self.tokens.iter().find(|token| token.digest == digest)
     }
@@ -100,14 +101,14 @@ impl Identity {
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Login {
     SshKey(Fingerprint),
-    /// A user ID, by the kernel's word. It is a person on this one manager.
+    /// A user ID, as reported by the kernel. It identifies a person only on the given manager.
     User(NodeId, u32),
-    /// Of a pipeline; or of a person, if the issuer is a provider of OIDC.
+    /// A pipeline's JWT, or a person's if the issuer is an OIDC provider.
     Jwt(JwtLogin),
 }
 
 impl Login {
-    /// Who signs for it, if it is by JWT.
+    /// Returns the issuer, if this is a JWT login.
     pub fn issuer(&self) -> Option<&IssuerName> {
         if let Self::Jwt(login) = self { Some(login.issuer()) } else { None }
     }
@@ -123,17 +124,17 @@ impl fmt::Display for Login {
     }
 }
 
-/// A key that stands for an identity, for a while.
+/// A key that authenticates as an identity for a limited time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Session {
     pub key: KeyDigest,
     pub by: Voucher,
     pub until: Timestamp,
-    /// Those that a provider of OIDC told at the login.
+    /// The groups that the OIDC provider reported at login.
     pub groups: Vec<SubjectName>,
 }
 
-/// What vouched for a session. When that is removed, the session ends.
+/// The credential that a session was created with. Removing it revokes the session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Voucher {
     SshKey(Fingerprint),
@@ -142,7 +143,7 @@ pub enum Voucher {
 }
 
 impl Session {
-    /// One without groups of its own.
+    /// Creates a session with no provider groups.
     pub fn new(key: KeyDigest, by: Voucher, until: Timestamp) -> Self {
         Self { key, by, until, groups: Vec::new() }
     }
@@ -162,7 +163,7 @@ impl Voucher {
     }
 }
 
-/// Short, but enough to tell the sessions of one identity apart.
+/// Formats a short description that is enough to tell an identity's sessions apart.
 impl fmt::Display for Session {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let [a, b, c, d, ..] = *self.key.bytes();
@@ -175,13 +176,13 @@ impl fmt::Display for Session {
     }
 }
 
-/// The right to register one SSH key, or one subject of a provider of OIDC.
+/// A one-time permission to register an SSH key or an OIDC subject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Invitation {
     pub code: CodeDigest,
     pub until: Timestamp,
 }
 
-/// What is kept of an invitation's code.
+/// The digest that is stored in place of an invitation code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct CodeDigest(pub [u8; 32]);

@@ -1,4 +1,4 @@
-//! Those whose JWTs are believed: CI services, Kubernetes clusters, and providers of OIDC for people.
+//! Trusted JWT issuers: CI services, Kubernetes clusters, and OIDC providers for people.
 
 use std::fmt;
 use std::sync::Arc;
@@ -10,64 +10,64 @@ use super::names::IssuerName;
 use super::refusal::{AccessRefusal, RefusalKind};
 use crate::limits::ISSUER_FIELD_BYTES_MAX;
 
-/// Known without being added, under the names of their kinds.
+/// Issuers that can be used without adding them first. Each is named after its kind.
 const PRESETS: [(IssuerKind, &str); 2] = [
     (IssuerKind::GitHub, "https://token.actions.githubusercontent.com"),
     (IssuerKind::GitLab, "https://gitlab.com"),
 ];
 
-/// Somebody who signs JWTs.
+/// A trusted signer of JWTs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Issuer {
     pub name: IssuerName,
     pub kind: IssuerKind,
-    /// What its tokens have as `iss`, byte by byte.
+    /// The exact value of the `iss` claim in its tokens.
     pub url: HttpsUrl,
-    /// If they are given, it is never asked for them.
+    /// Statically configured keys. If set, keys are never fetched.
     pub keys: Option<Arc<KeySet>>,
-    /// Certificates in PEM that it is known by, in place of the system's.
+    /// CA certificates in PEM to verify the issuer with, instead of the system's.
     pub ca: Option<String>,
-    /// Whether it may be asked at a private address.
+    /// Whether keys may be fetched from a private address.
     pub is_private: bool,
-    /// Invariant: there is one exactly if the kind is `Oidc`.
+    /// Invariant: set if and only if the kind is `Oidc`.
     pub client: Option<OidcClient>,
 }
 
-/// What `coffer login` is to a provider of OIDC: a public client, without a secret.
+/// The OIDC client that `coffer login` acts as. It is a public client, with no secret.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct OidcClient {
     pub id: String,
-    /// Asked for beside `openid`, with blanks between them.
+    /// Space-separated scopes to request in addition to `openid`.
     pub scopes: String,
     pub groups_claim: String,
 }
 
-/// What an issuer is. It decides which claims a login has to name.
+/// The type of an issuer, which determines the claims that a login must specify.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum IssuerKind {
     GitHub,
     GitLab,
     Kubernetes,
-    /// Any other that gives JWTs to programs.
+    /// Any other issuer of JWTs for programs.
     Jwt,
-    /// For people.
+    /// An OIDC provider that people log in with.
     Oidc,
 }
 
-/// A word that is no kind of issuer.
+/// An error for an unknown issuer kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("the kind of an issuer is github, gitlab, kubernetes, jwt or oidc")]
+#[error("the issuer kind must be github, gitlab, kubernetes, jwt or oidc")]
 pub struct IssuerKindError;
 
 impl IssuerKind {
     const ALL: [Self; 5] = [Self::GitHub, Self::GitLab, Self::Kubernetes, Self::Jwt, Self::Oidc];
 
-    /// Takes the word that people type.
+    /// Parses a kind from its name.
     pub fn parse(text: &str) -> Result<Self, IssuerKindError> {
         Self::ALL.into_iter().find(|kind| kind.as_str() == text).ok_or(IssuerKindError)
     }
 
-    /// That word.
+    /// Returns the kind's name.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::GitHub => "github",
@@ -78,41 +78,42 @@ impl IssuerKind {
         }
     }
 
-    /// The URL of its public service, if it has one.
+    /// Returns the URL of the public service of this kind, if there is one.
     pub fn public_url(self) -> Option<&'static str> {
         PRESETS.into_iter().find(|(kind, _)| *kind == self).map(|(_, url)| url)
     }
 }
 
 impl Issuer {
-    /// One whose keys are fetched from a public address.
+    /// Creates an issuer whose keys are fetched from a public address.
     pub fn new(name: IssuerName, kind: IssuerKind, url: HttpsUrl) -> Self {
         Self { name, kind, url, keys: None, ca: None, is_private: false, client: None }
     }
 
-    /// `github` or `gitlab`: the first login that names one adds it.
+    /// Returns the preset for `github` or `gitlab`. The first login that refers to a preset adds it
+    /// to the policy.
     pub fn preset(name: &IssuerName) -> Option<Self> {
         let kind = IssuerKind::parse(name.as_str()).ok()?;
         Some(Self::new(name.clone(), kind, HttpsUrl::parse(kind.public_url()?).ok()?))
     }
 
-    /// Refuses one whose parts do not fit each other.
+    /// Checks that the issuer's fields are valid and consistent.
     pub(super) fn require_whole(&self) -> Result<(), AccessRefusal> {
         let is_plain = |text: &str| {
             text.len() <= ISSUER_FIELD_BYTES_MAX
                 && text.bytes().all(|byte| byte == b' ' || byte.is_ascii_graphic())
         };
         let wrong = match &self.client {
-            _ if self.url.as_str().contains('?') => "the URL of an issuer has no query",
+            _ if self.url.as_str().contains('?') => "an issuer URL must not have a query string",
             None if self.kind != IssuerKind::Oidc => return Ok(()),
-            Some(_) if self.kind != IssuerKind::Oidc => "--client-id is for the kind oidc alone",
+            Some(_) if self.kind != IssuerKind::Oidc => "--client-id applies only to oidc issuers",
             Some(OidcClient { id, scopes, groups_claim }) if !id.is_empty() => {
                 if [id, scopes, groups_claim].into_iter().all(|text| is_plain(text)) {
                     return Ok(());
                 }
-                "the client's ID, the scopes and the claim of groups are ASCII, with 255 bytes at most"
+                "the client ID, scopes and groups claim must each be ASCII and at most 255 bytes"
             }
-            None | Some(_) => "an issuer of the kind oidc needs --client-id",
+            None | Some(_) => "an oidc issuer needs --client-id",
         };
         Err(RefusalKind::Invalid.because(wrong))
     }
@@ -124,7 +125,7 @@ impl fmt::Display for IssuerKind {
     }
 }
 
-/// As the audit keeps it.
+/// Formats the issuer for the audit log.
 impl fmt::Display for Issuer {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { name, kind, url, keys, ca, is_private, client } = self;

@@ -1,6 +1,8 @@
-//! A login by JWT: an issuer, and claims with the exact values that they must have. There are no patterns.
+//! A JWT login, which consists of an issuer and the exact values that certain claims must have.
+//! Wildcards are not supported.
 //!
-//! Its text is `jwt ISSUER CLAIM=VALUE ...`, with `%XX` for a byte that is a blank, `%`, `#`, a quote, or not printable ASCII.
+//! The text form is `jwt ISSUER CLAIM=VALUE ...`. Spaces, `%`, `#`, quotes and bytes outside
+//! printable ASCII are escaped as `%XX`.
 
 use std::fmt::{self, Write as _};
 use std::sync::Arc;
@@ -14,21 +16,22 @@ use super::names::{IssuerName, IssuerNameError};
 use super::refusal::{AccessRefusal, RefusalKind};
 use crate::limits::{CLAIM_BYTES_MAX, LOGIN_CLAIMS_MAX};
 
-/// Claims that name one repository, project or subject for good. Each login has one, and is found by it.
+/// Claims that permanently identify a repository, project or subject. Every login must have one,
+/// and is indexed by it.
 const ID_CLAIMS: [&str; 3] = ["repository_id", "project_id", "sub"];
-/// Checked of every token, or different in each.
+/// Claims that a login cannot specify, because they are always checked or differ in every token.
 const OWN_CLAIMS: [&str; 7] = ["iss", "aud", "exp", "iat", "nbf", "jti", "nonce"];
 const ACCOUNT_UID: &str = "/kubernetes.io/serviceaccount/uid";
 
-/// Whose JWTs log an identity in.
+/// A rule for which JWTs can log in as an identity.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct JwtLogin {
     issuer: IssuerName,
-    /// Invariant: an ID claim first, then by name; no name twice.
+    /// Invariant: an ID claim comes first, the rest are sorted by name, and names are unique.
     claims: Arc<[(String, String)]>,
 }
 
-/// Words that are no login by JWT.
+/// An error from parsing a JWT login.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum JwtLoginError {
     #[error("expected a login such as 'jwt github repository_id=456789 environment=production'")]
@@ -36,14 +39,14 @@ pub enum JwtLoginError {
     #[error(transparent)]
     Issuer(#[from] IssuerNameError),
     #[error(
-        "expected each claim as NAME=VALUE, with at most {CLAIM_BYTES_MAX} bytes for each of the two, and '%25' for a '%'"
+        "expected each claim as NAME=VALUE, with both parts at most {CLAIM_BYTES_MAX} bytes long and '%' written as '%25'"
     )]
     Claim,
-    #[error("a login names at most {LOGIN_CLAIMS_MAX} claims, and each of them once")]
+    #[error("a login can have at most {LOGIN_CLAIMS_MAX} claims, with no duplicates")]
     Count,
-    #[error("claims are compared exactly, so '*' is no pattern: add one login for each value")]
+    #[error("claims are compared exactly, so '*' is not a wildcard: add one login for each value")]
     Pattern,
-    #[error("leave out the claim '{0}': it is checked for every JWT, or differs in each")]
+    #[error("leave out the claim '{0}': it is either always checked or different in every JWT")]
     Own(&'static str),
     #[error(
         "names can be reused, so a login needs an ID: repository_id=NUMBER for GitHub (gh api repos/OWNER/REPO --jq .id), project_id=NUMBER for GitLab, sub for all others"
@@ -52,7 +55,7 @@ pub enum JwtLoginError {
 }
 
 impl JwtLogin {
-    /// Takes `jwt ISSUER CLAIM=VALUE ...`.
+    /// Parses `jwt ISSUER CLAIM=VALUE ...`.
     pub fn parse(text: &str) -> Result<Self, JwtLoginError> {
         let mut words = text.split_ascii_whitespace();
         let (Some("jwt"), Some(issuer)) = (words.next(), words.next()) else {
@@ -61,7 +64,7 @@ impl JwtLogin {
         Self::parse_claims(IssuerName::parse(issuer)?, words)
     }
 
-    /// Takes each `CLAIM=VALUE` by itself.
+    /// Parses a login from separate `CLAIM=VALUE` arguments.
     pub fn parse_claims<'a>(
         issuer: IssuerName,
         words: impl Iterator<Item = &'a str>,
@@ -74,7 +77,7 @@ impl JwtLogin {
         Self::new(issuer, claims.collect::<Option<_>>().ok_or(JwtLoginError::Claim)?)
     }
 
-    /// The login of one subject of an issuer.
+    /// Creates a login that matches one subject of an issuer.
     pub fn of_subject(issuer: IssuerName, subject: &str) -> Result<Self, JwtLoginError> {
         Self::new(issuer, vec![("sub".to_owned(), subject.to_owned())])
     }
@@ -99,24 +102,25 @@ impl JwtLogin {
         }
     }
 
-    /// Who has to sign.
+    /// Returns the issuer that must have signed the token.
     pub fn issuer(&self) -> &IssuerName {
         &self.issuer
     }
 
-    /// The value that a claim must have, if it names that claim.
+    /// Returns the required value of a claim, if the login specifies one.
     pub fn claim(&self, wanted: &str) -> Option<&str> {
         self.claims.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.as_str())
     }
 
-    /// Whether a token has each of these claims with its value.
+    /// Returns whether a token has all the required claim values.
     pub fn is_met_by(&self, claims: &Claims<'_>) -> bool {
         self.claims
             .iter()
             .all(|(name, value)| claims.text(name).is_some_and(|said| said == **value))
     }
 
-    /// For each ID claim of a token, the least login that has it: all others with it follow that one in order.
+    /// Returns a range-scan lower bound for each of a token's ID claims. All logins with that ID
+    /// claim sort directly after the bound.
     pub(super) fn least_for(issuer: &IssuerName, claims: &Claims<'_>) -> Vec<Self> {
         let least = |name: &str| {
             let claim = (name.to_owned(), claims.text(name)?.into_owned());
@@ -129,7 +133,7 @@ impl JwtLogin {
         self.issuer == other.issuer && self.claims.first() == other.claims.first()
     }
 
-    /// Refuses claims that let in more than they seem to, at an issuer of this kind.
+    /// Rejects claims that are more permissive than they look for this kind of issuer.
     pub(super) fn require_safe(&self, kind: IssuerKind) -> Result<(), AccessRefusal> {
         let rules = self.rules(kind).into_iter();
         let broken = rules.filter(|(holds, _)| !holds).map(|(_, why)| why).next();
@@ -145,11 +149,11 @@ impl JwtLogin {
             IssuerKind::GitHub => vec![
                 (
                     is_number("repository_id"),
-                    "a login from GitHub needs repository_id=NUMBER, because a name can pass to somebody else. To find it: gh api repos/OWNER/REPO --jq .id",
+                    "a login from GitHub needs repository_id=NUMBER, because someone else can take over a name. To find it, run: gh api repos/OWNER/REPO --jq .id",
                 ),
                 (
                     !has("sub"),
-                    "leave out 'sub': GitHub has several forms of it, and owners can change it",
+                    "leave out 'sub': GitHub uses several formats for it, and owners can change it",
                 ),
                 (
                     has("environment") || has("ref") && has("event_name"),
@@ -157,23 +161,23 @@ impl JwtLogin {
                 ),
                 (
                     is_whole_ref("ref"),
-                    "GitHub sends the whole ref: write ref=refs/heads/BRANCH or ref=refs/tags/TAG",
+                    "GitHub sends the full ref: write ref=refs/heads/BRANCH or ref=refs/tags/TAG",
                 ),
                 (
                     has("environment")
                         || value("event_name")
                             .is_none_or(|event| !event.starts_with("pull_request")),
-                    "anybody who opens a pull request starts such a job: name an environment with required reviewers, or event_name=push",
+                    "anyone who opens a pull request can start such a job: use an environment with required reviewers, or event_name=push",
                 ),
             ],
             IssuerKind::GitLab => vec![
                 (
                     is_number("project_id"),
-                    "a login from GitLab needs project_id=NUMBER, because a path can pass to somebody else. It is under Settings > General",
+                    "a login from GitLab needs project_id=NUMBER, because someone else can take over a path. Find the ID under Settings > General",
                 ),
                 (
                     is_true("ref_protected"),
-                    "a login from GitLab needs ref_protected=true: otherwise everybody who may push a branch could log in",
+                    "a login from GitLab needs ref_protected=true: otherwise anyone who can push a branch could log in",
                 ),
                 (
                     has("ref_path") || has("environment") && is_true("environment_protected"),
@@ -181,7 +185,7 @@ impl JwtLogin {
                 ),
                 (
                     is_whole_ref("ref_path"),
-                    "GitLab sends the whole path: write ref_path=refs/heads/BRANCH or ref_path=refs/tags/TAG",
+                    "GitLab sends the full path: write ref_path=refs/heads/BRANCH or ref_path=refs/tags/TAG",
                 ),
             ],
             IssuerKind::Kubernetes => vec![
@@ -191,20 +195,20 @@ impl JwtLogin {
                 ),
                 (
                     has(ACCOUNT_UID),
-                    "a login from Kubernetes needs /kubernetes.io/serviceaccount/uid=UID, because a name can be used again. To find it: kubectl get serviceaccount NAME -o jsonpath={.metadata.uid}",
+                    "a login from Kubernetes needs /kubernetes.io/serviceaccount/uid=UID, because names can be reused. To find it, run: kubectl get serviceaccount NAME -o jsonpath={.metadata.uid}",
                 ),
             ],
             IssuerKind::Jwt => vec![(has("sub"), "a login from this issuer needs sub=SUBJECT")],
             IssuerKind::Oidc => vec![(
                 has("sub") && self.claims.len() == 1,
-                "a person is known by sub=SUBJECT alone: names and e-mail addresses can change hands",
+                "an OIDC login must use only sub=SUBJECT, because names and email addresses can be reassigned",
             )],
         }
     }
 }
 
 impl IssuerKind {
-    /// The claims that logins are made of, to be shown when a token fits none.
+    /// Returns the claims that logins typically use, to display when a token matches no login.
     pub(super) fn telling_claims(self) -> &'static [&'static str] {
         match self {
             Self::GitHub => {
@@ -219,7 +223,7 @@ impl IssuerKind {
     }
 }
 
-/// The characters that are escaped in a claim's value, and in its name.
+/// The characters to escape in claim values and claim names, respectively.
 const IN_VALUE: &AsciiSet = &CONTROLS.add(b' ').add(b'%').add(b'#').add(b'\'').add(b'"');
 const IN_NAME: &AsciiSet = &IN_VALUE.add(b'=');
 
@@ -240,7 +244,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_login_has_one_text_and_reads_as_it_is_written() {
+    fn login_text_is_canonical_and_round_trips() {
         for (typed, shown) in [
             ("jwt GitHub  ref=a=b repository_id=1 a=B", "jwt github repository_id=1 a=B ref=a=b"),
             ("jwt k a%3db=%23%20%25 sub=\u{e4}'", "jwt k sub=%C3%A4%27 a%3Db=%23%20%25"),
@@ -251,7 +255,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_exact_claim_of_somebody_is_refused() {
+    fn malformed_or_inexact_logins_are_rejected() {
         let long = format!("jwt a sub={}", "x".repeat(CLAIM_BYTES_MAX + 1));
         for (text, expected) in [
             ("github sub=1", JwtLoginError::Form),
@@ -274,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn claims_that_let_in_more_than_they_seem_to_are_refused() {
+    fn overly_permissive_claims_are_rejected() {
         use IssuerKind::{GitHub, GitLab, Jwt, Kubernetes, Oidc};
         let protected = "project_id=1 ref_protected=true";
         for (kind, claims, is_safe) in [

@@ -1,4 +1,5 @@
-//! Which names a binding reaches, and the names of those who are bound. Both are folded once, here.
+//! Name patterns for bindings, and the names of subjects. Both are case-folded once, in this
+//! module.
 
 use std::fmt;
 use std::sync::Arc;
@@ -7,24 +8,25 @@ use crate::id::ObjectId;
 use crate::limits::{CLAIM_BYTES_MAX, ISSUER_NAME_BYTES_MAX, NAME_BYTES_MAX};
 use crate::name::SecretName;
 
-/// `*`, one name, or a prefix that ends in `-`, `_` or `.` with `*` behind it. In lower case.
+/// A lowercase name pattern: `*`, a single name, or a prefix ending in `-`, `_` or `.` followed by
+/// `*`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Names(Arc<str>);
 
-/// Text that says no names.
+/// An error for an invalid name pattern.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "names are '*', one name, or a prefix that ends in '-', '_' or '.' followed by '*': 'shop-*', not 'shop*', which would reach 'shopping', too"
+    "expected '*', a single name, or a prefix that ends in '-', '_' or '.' followed by '*': use 'shop-*', not 'shop*', which would also match 'shopping'"
 )]
 pub struct NamesError;
 
 impl Names {
-    /// Every name.
+    /// Returns the pattern that matches every name.
     pub fn all() -> Self {
         Self("*".into())
     }
 
-    /// Takes names as they are typed.
+    /// Parses a name pattern.
     pub fn parse(text: &str) -> Result<Self, NamesError> {
         let is_name = |text: &str| SecretName::parse(text).is_ok();
         let fits = match text.strip_suffix('*') {
@@ -35,26 +37,27 @@ impl Names {
         if fits { Ok(Self(text.to_ascii_lowercase().into())) } else { Err(NamesError) }
     }
 
-    /// Those that no other one covers: in order, and none of them twice.
+    /// Returns the patterns that no other pattern covers, sorted and without duplicates.
     pub(crate) fn widest(all: impl Iterator<Item = Self>) -> Vec<Self> {
         let mut all: Vec<_> = all.collect();
-        // What covers others then stands right before them.
+        // After sorting, each pattern directly precedes the ones it covers.
         all.sort_by(|one, other| one.prefix().cmp(other.prefix()));
         all.dedup_by(|next, kept| kept.covers(next.as_str()));
         all
     }
 
-    /// Whether these are all names.
+    /// Returns whether this pattern matches every name.
     pub fn is_all(&self) -> bool {
         &*self.0 == "*"
     }
 
-    /// What all of these names begin with; of one name, that name.
+    /// Returns the pattern without its trailing `*`.
     pub fn prefix(&self) -> &str {
         self.0.strip_suffix('*').unwrap_or(&self.0)
     }
 
-    /// Whether a name is one of these, whatever its case. Given other names as text, whether all of them are.
+    /// Returns whether this pattern matches a name, ignoring case. If `other` is itself a pattern,
+    /// returns whether all of its names match.
     pub fn covers(&self, other: &str) -> bool {
         let (compared, own) = match self.0.strip_suffix('*') {
             Some(prefix) => (other.get(..prefix.len()), prefix),
@@ -64,38 +67,38 @@ impl Names {
         if crate::planted::on(crate::planted::Bug::FoldForgotten) {
             return compared == Some(own);
         }
-        // From the end: one caller's names tend to begin alike.
+        // Compare from the end, because one caller's names tend to share a prefix.
         let is_same = |(one, own): (u8, u8)| one.to_ascii_lowercase() == own;
         compared.is_some_and(|compared| {
             compared.len() == own.len() && compared.bytes().zip(own.bytes()).rev().all(is_same)
         })
     }
 
-    /// As they are shown.
+    /// Returns the pattern as a string.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 }
 
-/// The name of an identity or a group: both share one set of names. In lower case; but a group that a provider of OIDC tells
-/// is `ISSUER:GROUP`, with the group as the provider spells it.
+/// The name of an identity or a group, which share one namespace. Names are lowercase, except that
+/// an OIDC provider's group is `ISSUER:GROUP` and keeps the provider's spelling of `GROUP`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SubjectName(Arc<str>);
 
-/// Text that names no identity or group.
+/// An error for an invalid identity or group name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the name of an identity or a group has at most {NAME_BYTES_MAX} letters, digits, '-', '_' and '.', begins and ends with a letter or digit, and is not 'root'; a group of an OIDC provider is ISSUER:GROUP, without blanks"
+    "an identity or group name must consist of at most {NAME_BYTES_MAX} letters, digits, '-', '_' and '.', must begin and end with a letter or digit, and cannot be 'root'; write an OIDC provider's group as ISSUER:GROUP, without spaces"
 )]
 pub struct SubjectNameError;
 
-/// The built-in group of those whom a manager's socket lets in.
+/// The built-in group of users who have access to a manager's socket.
 pub const SOCKET_GROUP: &str = "local:coffer";
-/// The built-in group of those who have a certificate of `--tls-ca`.
+/// The built-in group of clients with a certificate signed by `--tls-ca`.
 pub const TLS_CA_GROUP: &str = "tls-ca";
 
 impl SubjectName {
-    /// Takes a name as it is typed.
+    /// Parses an identity or group name.
     pub fn parse(text: &str) -> Result<Self, SubjectNameError> {
         let name = text.to_ascii_lowercase();
         if let Some((issuer, group)) = text.split_once(':').filter(|_| name != SOCKET_GROUP) {
@@ -108,7 +111,8 @@ impl SubjectName {
         if fits { Ok(Self(name.into())) } else { Err(SubjectNameError) }
     }
 
-    /// For a person whom a group lets in: `corp.alice.k3x9w2`. People choose the middle part themselves, so it is never all.
+    /// Generates a name such as `corp.alice.k3x9w2` for a person admitted through a provider's
+    /// group. The user controls the middle part, so it is never used on its own.
     pub(super) fn of_newcomer(issuer: &IssuerName, hint: &str, id: ObjectId) -> Self {
         let user = hint.split('@').next().unwrap_or_default().to_ascii_lowercase();
         let user: String = user.chars().filter(char::is_ascii_alphanumeric).take(24).collect();
@@ -117,45 +121,46 @@ impl SubjectName {
         Self(format!("{issuer}.{user}.{end}").into())
     }
 
-    /// Of a group that a provider tells: the provider.
+    /// Returns the provider's name, if this is an OIDC provider's group.
     pub fn issuer(&self) -> Option<&str> {
         self.0.split_once(':').map(|(issuer, _)| issuer).filter(|_| !self.is_built_in())
     }
 
-    /// Whether it is a group whose members the policy does not list: a built-in one, or a provider's.
+    /// Returns whether this is a built-in or provider group, whose members are not listed in the
+    /// policy.
     pub(super) fn has_members_elsewhere(&self) -> bool {
         self.is_built_in() || self.issuer().is_some()
     }
 
-    /// Both built-in groups.
+    /// Returns the two built-in groups.
     pub fn built_in() -> [Self; 2] {
         [SOCKET_GROUP, TLS_CA_GROUP].map(|name| Self(name.into()))
     }
 
-    /// Whether it is a built-in group: who is in it is not kept here.
+    /// Returns whether this is a built-in group, whose members are not stored in the policy.
     pub fn is_built_in(&self) -> bool {
         [SOCKET_GROUP, TLS_CA_GROUP].contains(&self.as_str())
     }
 
-    /// As it is shown.
+    /// Returns the name as a string.
     pub fn as_str(&self) -> &str {
         &self.0
     }
 }
 
-/// What an issuer of JWTs is called here. In lower case.
+/// The lowercase name of a JWT issuer within this cluster.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct IssuerName(Arc<str>);
 
-/// Text that names no issuer.
+/// An error for an invalid issuer name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "the name of an issuer has at most {ISSUER_NAME_BYTES_MAX} letters, digits, '-', '_' and '.', begins and ends with a letter or digit, and is not 'local'"
+    "an issuer name must consist of at most {ISSUER_NAME_BYTES_MAX} letters, digits, '-', '_' and '.', must begin and end with a letter or digit, and cannot be 'local'"
 )]
 pub struct IssuerNameError;
 
 impl IssuerName {
-    /// Takes a name as it is typed.
+    /// Parses an issuer name.
     pub fn parse(text: &str) -> Result<Self, IssuerNameError> {
         let name = text.to_ascii_lowercase();
         let is_short = name.len() <= ISSUER_NAME_BYTES_MAX;
@@ -163,7 +168,7 @@ impl IssuerName {
         if fits { Ok(Self(name.into())) } else { Err(IssuerNameError) }
     }
 
-    /// As it is shown.
+    /// Returns the name as a string.
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -198,7 +203,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_prefix_ends_at_a_separator_and_nothing_else_is_a_pattern() {
+    fn wildcard_must_follow_a_separator() {
         for good in ["*", "shop", "Shop-*", "shop_*", "a.b.*", "a--*"] {
             assert_eq!(Names::parse(good).unwrap().as_str(), good.to_lowercase());
         }
@@ -210,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn a_subject_has_one_spelling_and_is_never_root_or_a_pattern() {
+    fn subject_names_fold_case_and_reject_root_and_patterns() {
         assert_eq!(SubjectName::parse("Alice"), SubjectName::parse("alice"));
         assert!(SubjectName::parse("TLS-CA").unwrap().is_built_in());
         for wrong in ["root", "ROOT", "*", "a-*", "local:other", "root@host", "\u{212a}im", ""] {
@@ -219,7 +224,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_of_a_provider_keeps_its_spelling() {
+    fn provider_group_keeps_its_case() {
         let group = SubjectName::parse("Corp:/Shop/Ops:1").unwrap();
         assert_eq!((group.as_str(), group.issuer()), ("corp:/Shop/Ops:1", Some("corp")));
         assert_eq!(SubjectName::parse(SOCKET_GROUP).unwrap().issuer(), None);
@@ -228,9 +233,9 @@ mod tests {
         }
     }
 
-    /// Over all texts of up to five letters of a small alphabet.
+    /// Checks all strings of up to five characters from a small alphabet.
     #[test]
-    fn names_cover_others_exactly_if_they_reach_all_that_these_reach() {
+    fn pattern_covers_another_only_if_it_matches_a_superset() {
         let mut texts = vec![String::new()];
         for length in 0..5 {
             let longest = texts.iter().filter(|text| text.len() == length);

@@ -1,4 +1,5 @@
-//! All identities, groups and bindings of a cluster. `step` changes them; `rights` decides by them.
+//! A cluster's identities, groups and bindings. The `policy_change` module modifies them, and
+//! `rights` makes access decisions from them.
 
 use std::ops::Bound::{Excluded, Unbounded};
 use std::sync::Arc;
@@ -18,7 +19,7 @@ use super::token::TokenDigest;
 use crate::id::ObjectId;
 use crate::time::Timestamp;
 
-/// What somebody shows to be taken for an identity.
+/// A credential that authenticates a caller as an identity.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Credential {
     Login(Login),
@@ -27,34 +28,34 @@ pub enum Credential {
     Token(TokenDigest),
 }
 
-/// Who there is, and what they are bound to. Copies share their structure.
+/// All subjects and their bindings. Clones use structural sharing.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Policy {
     identities: OrdMap<SubjectName, Arc<Identity>>,
-    /// The built-in ones are not among them.
+    /// Excludes the built-in groups.
     groups: OrdSet<SubjectName>,
-    /// By subject. Invariant: no list is empty, and each subject exists.
+    /// Bindings by subject. Invariant: no list is empty, and each subject exists.
     bindings: OrdMap<SubjectName, Arc<[Binding]>>,
-    /// Invariant: exactly those of `identities`.
+    /// Invariant: contains exactly the credentials in `identities`.
     credentials: OrdMap<Credential, Arc<Identity>>,
-    /// Some may have ended.
+    /// May include expired requests.
     pub(super) requests: OrdMap<ObjectId, AccessRequest>,
     pub(super) index: u64,
     binding_count: usize,
     session_count: usize,
-    /// Invariant: that of each login by JWT is among them.
+    /// Invariant: includes the issuer of every JWT login.
     pub(super) issuers: OrdMap<IssuerName, Arc<Issuer>>,
-    /// Invariant: each is by a login or a token that its identity has.
+    /// Invariant: each session was created with a login or token that its identity still has.
     pub(super) programs: ProgramSessions,
 }
 
-/// The policy of a new cluster: the socket's group may develop and operate. Clients of `--tls-ca`
-/// have no rights until they are granted some.
+/// Returns the policy of a new cluster, in which the socket group has the developer and operator
+/// roles. `--tls-ca` clients start with no rights.
 impl Default for Policy {
     fn default() -> Self {
         let mut policy = Self::empty();
         for role in [Role::Developer, Role::Operator] {
-            let subject = SubjectName::parse(super::SOCKET_GROUP).expect("it is built in");
+            let subject = SubjectName::parse(super::SOCKET_GROUP).expect("the built-in group name is valid");
             policy.put_binding(Binding { subject, role, names: Names::all(), until: FOREVER });
         }
         policy
@@ -62,7 +63,7 @@ impl Default for Policy {
 }
 
 impl Policy {
-    /// Nobody, and no binding.
+    /// Creates a policy with no subjects or bindings.
     pub fn empty() -> Self {
         Self {
             identities: OrdMap::new(),
@@ -78,17 +79,17 @@ impl Policy {
         }
     }
 
-    /// The identity of a name.
+    /// Looks up an identity by name.
     pub fn identity(&self, name: &str) -> Option<&Arc<Identity>> {
         self.identities.get(name)
     }
 
-    /// Whose a credential is, also if it has ended.
+    /// Returns the identity that owns a credential, even if the credential has expired.
     pub fn owner(&self, credential: &Credential) -> Option<&Arc<Identity>> {
         self.credentials.get(credential)
     }
 
-    /// The session of a key and its identity, also if it has ended.
+    /// Returns the identity and session for a key, even if the session has expired.
     pub fn session(&self, key: &KeyDigest) -> Option<(&Arc<Identity>, &Session)> {
         if let Some((name, session)) = self.programs.find(key) {
             return Some((self.identities.get(name)?, session));
@@ -97,28 +98,29 @@ impl Policy {
         Some((identity, identity.session(key)?))
     }
 
-    /// Whether a key is the session of a program.
+    /// Returns whether a key belongs to a program's session.
     pub fn is_program(&self, key: &KeyDigest) -> bool {
         self.programs.find(key).is_some()
     }
 
-    /// How many sessions an identity has now.
+    /// Returns the number of unexpired sessions that an identity has.
     pub fn sessions_of(&self, identity: &Identity, now: Timestamp) -> usize {
         let own = identity.sessions.iter().filter(|session| now < session.until).count();
         own.saturating_add(self.programs.count_of(&identity.name, now))
     }
 
-    /// The sessions of all programs, each with its identity.
+    /// Returns all program sessions, each with its identity.
     pub fn program_sessions(&self) -> impl Iterator<Item = (&Arc<Identity>, &Session)> {
         self.programs.all().filter_map(|(name, one)| Some((self.identities.get(name)?, one)))
     }
 
-    /// Adds one of those.
+    /// Adds a program session.
     pub fn put_program_session(&mut self, identity: SubjectName, session: Session) {
         self.programs.insert(identity, session);
     }
 
-    /// The logins that have the same ID claim as the least of them, each with its identity.
+    /// Returns the logins that have the same ID claim as the lower bound `least`, each with its
+    /// identity.
     pub(super) fn logins_with_id_of<'a>(
         &'a self,
         least: &'a JwtLogin,
@@ -130,42 +132,43 @@ impl Policy {
         })
     }
 
-    /// The issuer of a name.
+    /// Looks up an issuer by name.
     pub fn issuer(&self, name: &IssuerName) -> Option<&Arc<Issuer>> {
         self.issuers.get(name)
     }
 
-    /// All issuers, ordered by name.
+    /// Returns all issuers, ordered by name.
     pub fn issuers(&self) -> impl ExactSizeIterator<Item = &Arc<Issuer>> {
         self.issuers.values()
     }
 
-    /// Adds an issuer, or replaces the one of its name.
+    /// Adds an issuer, or replaces the one with the same name.
     pub fn put_issuer(&mut self, issuer: Arc<Issuer>) {
         self.issuers.insert(issuer.name.clone(), issuer);
     }
 
-    /// The groups of providers of OIDC that are bound, ordered by name. Who is in them is not kept here.
+    /// Returns the OIDC provider groups that have bindings, ordered by name. Their members are not
+    /// stored in the policy.
     pub fn told_groups(&self) -> impl Iterator<Item = &SubjectName> {
         self.bindings.keys().filter(|name| name.issuer().is_some())
     }
 
-    /// All identities, ordered by name.
+    /// Returns all identities, ordered by name.
     pub fn identities(&self) -> impl ExactSizeIterator<Item = &Arc<Identity>> {
         self.identities.values()
     }
 
-    /// The groups that people made, ordered by name.
+    /// Returns the user-created groups, ordered by name.
     pub fn groups(&self) -> impl ExactSizeIterator<Item = &SubjectName> {
         self.groups.iter()
     }
 
-    /// Whether a group of this name was made.
+    /// Returns whether a user-created group has this name.
     pub fn has_group(&self, name: &SubjectName) -> bool {
         self.groups.contains(name)
     }
 
-    /// Whether there is an identity or a group of this name.
+    /// Returns whether an identity or a group has this name.
     pub fn has_subject(&self, name: &SubjectName) -> bool {
         if let Some(issuer) = name.issuer() {
             return IssuerName::parse(issuer).is_ok_and(|issuer| self.is_for_people(&issuer));
@@ -173,12 +176,12 @@ impl Policy {
         name.is_built_in() || self.has_group(name) || self.identities.contains_key(name)
     }
 
-    /// The same name, if there is such a subject.
+    /// Returns `name` if the subject exists, and an error otherwise.
     pub fn subject<'a>(&self, name: &'a SubjectName) -> Result<&'a SubjectName, AccessRefusal> {
         if self.has_subject(name) { Ok(name) } else { Err(AccessRefusal::no_subject(name)) }
     }
 
-    /// The names of identities and groups behind one, in order.
+    /// Returns the identity and group names that sort after `after`, in order.
     pub fn subjects_after(&self, after: &str) -> Vec<SubjectName> {
         let range = (Excluded(after), Unbounded);
         let identities = self.identities.range::<_, str>(range).map(|(name, _)| name);
@@ -190,17 +193,17 @@ impl Policy {
         names
     }
 
-    /// The identities that a binding of this subject is for.
+    /// Returns the identities that this subject's bindings apply to.
     pub fn members<'a>(&'a self, name: &'a SubjectName) -> impl Iterator<Item = &'a Arc<Identity>> {
         self.identities().filter(move |one| one.name == *name || one.groups.contains(name))
     }
 
-    /// All bindings, ordered by subject; those that have ended, too.
+    /// Returns all bindings, including expired ones, ordered by subject.
     pub fn bindings(&self) -> impl Iterator<Item = &Binding> {
         self.bindings.values().flat_map(|own| own.iter())
     }
 
-    /// The bindings of one subject, without those of its groups.
+    /// Returns a subject's direct bindings, excluding those of its groups.
     pub fn bindings_of(&self, subject: &str) -> &[Binding] {
         self.bindings.get(subject).map_or(&[], |own| own)
     }
@@ -217,7 +220,7 @@ impl Policy {
         self.session_count
     }
 
-    /// Adds a binding, or replaces the same one.
+    /// Adds a binding, or replaces one that differs only in its expiry.
     pub fn put_binding(&mut self, binding: Binding) {
         let subject = binding.subject.clone();
         let others = self.bindings_of(subject.as_str()).iter().filter(|other| !other.is(&binding));
@@ -252,7 +255,7 @@ impl Policy {
         self.groups.remove(name);
     }
 
-    /// Adds an identity, or replaces the one of its name.
+    /// Adds an identity, or replaces the one with the same name.
     pub fn put_identity(&mut self, identity: Identity) {
         self.remove_identity(&identity.name);
         let identity = Arc::new(identity);
@@ -269,7 +272,7 @@ impl Policy {
         self.session_count = self.session_count.saturating_sub(identity.sessions.len());
     }
 
-    /// Changes each identity that `is_meant`.
+    /// Applies `change` to each identity that matches the predicate.
     pub(super) fn change_identities(
         &mut self,
         is_meant: impl Fn(&Identity) -> bool,

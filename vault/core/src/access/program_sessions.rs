@@ -1,5 +1,6 @@
-//! The sessions of pipelines and other programs. One identity may have thousands, so they are not kept with it as those of people
-//! are, and they take none of their room. A login is never refused for room: the identity with the most sessions loses its oldest.
+//! The sessions of pipelines and other programs. One identity can have thousands, so they are
+//! stored separately from people's sessions and have their own limit. Reaching the limit never
+//! fails a login. Instead, the identity with the most sessions loses its oldest.
 
 use std::sync::Arc;
 
@@ -10,12 +11,13 @@ use super::identity::Session;
 use super::names::SubjectName;
 use crate::time::Timestamp;
 
-/// More than one, so that those that have ended go faster than new ones come.
+/// How many expired sessions each login removes. It is more than one so that cleanup outpaces new
+/// sessions.
 const DROPPED_WITH_EACH_LOGIN: usize = 4;
 
 type Ends = OrdSet<(Timestamp, KeyDigest)>;
 
-/// Invariant: all four have the same sessions, and no identity has none.
+/// Invariant: all four indexes describe the same sessions, and no identity has an empty entry.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct ProgramSessions {
     by_key: OrdMap<KeyDigest, Arc<(SubjectName, Session)>>,
@@ -25,7 +27,7 @@ pub(super) struct ProgramSessions {
 }
 
 impl ProgramSessions {
-    /// A session, and whose it is. It may have ended.
+    /// Returns a session and its owner, even if it has expired.
     pub(super) fn find(&self, key: &KeyDigest) -> Option<&(SubjectName, Session)> {
         self.by_key.get(key).map(Arc::as_ref)
     }
@@ -39,7 +41,7 @@ impl ProgramSessions {
         own.filter(|(until, _)| now < *until).count()
     }
 
-    /// Leaves fewer than `max`.
+    /// Evicts sessions so that fewer than `max` remain.
     pub(super) fn make_room(&mut self, max: usize, now: Timestamp) {
         let ended = self.by_end.iter().take_while(|(until, _)| *until <= now);
         for (_, key) in ended.take(DROPPED_WITH_EACH_LOGIN).copied().collect::<Vec<_>>() {
@@ -67,7 +69,7 @@ impl ProgramSessions {
         self.change_own(&removed.0, |own| own.remove(&end));
     }
 
-    /// Removes those of an identity that `is_meant`.
+    /// Removes an identity's sessions that match the predicate.
     pub(super) fn remove_of(&mut self, name: &SubjectName, is_meant: impl Fn(&Session) -> bool) {
         for (_, key) in self.by_identity.get(name).cloned().unwrap_or_default() {
             if self.find(&key).is_some_and(|(_, session)| is_meant(session)) {
@@ -93,7 +95,7 @@ mod tests {
     use crate::access::{TokenDigest, Voucher};
 
     #[test]
-    fn when_all_room_is_taken_the_identity_with_the_most_sessions_loses_its_oldest() {
+    fn full_table_evicts_the_busiest_identitys_oldest_session() {
         let [quiet, busy] = ["quiet", "busy"].map(|name| SubjectName::parse(name).unwrap());
         let (mut sessions, key) = (ProgramSessions::default(), |n| KeyDigest::from_bytes([n; 32]));
         let mut log_in = |name: &SubjectName, n: u8, now| {
@@ -106,7 +108,7 @@ mod tests {
         log_in(&quiet, 0, 0);
         assert_eq!((1..20).map(|n| log_in(&busy, n, 0)).last().unwrap(), [0, 17, 18, 19]);
         assert_eq!(log_in(&quiet, 20, 0), [0, 18, 19, 20]);
-        assert_eq!(log_in(&busy, 21, 118), [19, 20, 21], "those that have ended go first");
+        assert_eq!(log_in(&busy, 21, 118), [19, 20, 21], "expired sessions are evicted first");
         for name in [quiet, busy] {
             sessions.remove_of(&name, |_| true);
         }

@@ -1,8 +1,9 @@
-//! A no that is about rights or logins. Its text never tells what its reader may not see.
+//! Authentication and authorization errors. Their messages never reveal anything that the caller
+//! may not see.
 
 use super::names::SubjectName;
 
-/// Why not.
+/// An authentication or authorization error.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{text}")]
 pub struct AccessRefusal {
@@ -10,23 +11,23 @@ pub struct AccessRefusal {
     pub text: String,
 }
 
-/// What the caller can do about it.
+/// The category of an access error, which determines what the caller can do about it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RefusalKind {
-    /// Log in.
+    /// The caller needs to log in.
     Unauthenticated,
-    /// Ask for a right.
+    /// The caller lacks a required right.
     Denied,
-    /// It is not there, or hidden.
+    /// The object does not exist or is hidden from the caller.
     NotFound,
-    /// Ask for something else.
+    /// The request is invalid.
     Invalid,
-    /// Remove something first.
+    /// A limit has been reached, so something must be removed first.
     Full,
 }
 
 impl RefusalKind {
-    /// A refusal of this kind.
+    /// Creates an error of this kind with the given message.
     pub fn because(self, text: impl Into<String>) -> AccessRefusal {
         AccessRefusal { kind: self, text: text.into() }
     }
@@ -36,7 +37,7 @@ impl AccessRefusal {
     pub(super) fn no_subject(name: &SubjectName) -> Self {
         if let Some(issuer) = name.issuer() {
             return RefusalKind::NotFound.because(format!(
-                "{name} would be a group of the OIDC provider {issuer}, and there is none. See: coffer access issuer ls"
+                "{name} refers to the OIDC provider {issuer}, which does not exist. See: coffer access issuer ls"
             ));
         }
         RefusalKind::NotFound.because(format!(
@@ -46,12 +47,12 @@ impl AccessRefusal {
 
     pub(super) fn no_invitation() -> Self {
         RefusalKind::Denied.because(
-            "this invitation was used, has ended, or never existed. Ask for a new one: coffer access invite NAME",
+            "this invitation was already used, has expired, or never existed. Ask for a new one: coffer access invite NAME",
         )
     }
 
     pub(super) fn require_room(count: usize, max: usize, what: &str) -> Result<(), Self> {
-        let full = || RefusalKind::Full.because(format!("at most {max} {what}: remove some first"));
+        let full = || RefusalKind::Full.because(format!("at most {max} {what} are allowed: remove some first"));
         if count < max { Ok(()) } else { Err(full()) }
     }
 }

@@ -1,4 +1,4 @@
-//! Requests for a binding, as the log and the state have them. `approval` has their rules.
+//! Access requests, as stored in the Raft log and the state. Their rules are in `approval`.
 
 use super::identity::Binding;
 use super::names::{Names, SubjectName};
@@ -9,33 +9,34 @@ use crate::time::{Timestamp, lifetime};
 
 const SECOND_NS: u64 = 1_000_000_000;
 
-/// What an identity asks for, for itself.
+/// A grant that an identity requests for itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Wanted {
     pub subject: SubjectName,
     pub role: Role,
     pub names: Names,
-    /// Counted from the approval.
+    /// The grant's duration, starting when it is approved.
     pub lasts_secs: u64,
     pub reason: Note,
 }
 
-/// A request as the cluster keeps it: until its hour is over, also if it was decided.
+/// A stored access request. It is kept for an hour, even if it is decided sooner.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AccessRequest {
     pub id: ObjectId,
-    /// The identity's ID: a later one of the same name has asked for nothing.
+    /// The requester's ID, so that a later identity with the same name does not inherit the
+    /// request.
     pub requester: ObjectId,
     pub wanted: Wanted,
     pub until: Timestamp,
     pub decision: Option<Decision>,
 }
 
-/// How a request was closed.
+/// The decision that closed a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Decision {
     pub verdict: Verdict,
-    /// Nothing for a caller without an identity, such as root.
+    /// `None` for a caller without an identity, such as root.
     pub by: Option<SubjectName>,
 }
 
@@ -47,7 +48,7 @@ pub enum Verdict {
     Withdrawn,
 }
 
-/// One change of a request. There is none that edits it.
+/// A change to a request. Requests can be opened and closed, but never edited.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum RequestStep {
     Open(ObjectId, Wanted),
@@ -55,13 +56,13 @@ pub enum RequestStep {
 }
 
 impl Wanted {
-    /// The binding that an approval at this moment makes.
+    /// Returns the binding that approving the request now would create.
     pub fn binding(&self, now: Timestamp) -> Binding {
         let until = now.plus(self.lasts_secs.saturating_mul(SECOND_NS));
         Binding { subject: self.subject.clone(), role: self.role, names: self.names.clone(), until }
     }
 
-    /// As it is typed behind `coffer access grant`.
+    /// Formats the request as the arguments of `coffer access grant`.
     pub(super) fn as_grant(&self) -> String {
         let Self { subject, role, names, lasts_secs, .. } = self;
         format!("{subject} {role} '{names}' --for {}", lifetime(*lasts_secs))
@@ -69,7 +70,7 @@ impl Wanted {
 }
 
 impl Verdict {
-    /// The word.
+    /// Returns the verdict's name.
     pub fn as_str(self) -> &'static str {
         match self {
             Self::Approved => "approved",

@@ -1,4 +1,5 @@
-//! The one decision: may this caller do this verb on this name, now? Rights only add up, so order means nothing.
+//! Decides whether a caller may currently perform a verb on a name. Every access check goes through
+//! here. Rights are purely additive, so the order of bindings does not matter.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -16,23 +17,25 @@ use crate::id::ObjectId;
 use crate::planted::{self, Bug};
 use crate::time::Timestamp;
 
-/// One right that something needs.
+/// A right that an operation requires.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Need {
     pub verb: Verb,
     pub kind: Kind,
-    /// One name, or names as a binding has them: then the right is needed for all of these.
+    /// A name or a name pattern. For a pattern, the right is required on every matching name.
     pub name: Arc<str>,
-    /// The right has to last so long: nobody gives anything for longer than they have it.
+    /// The right must last until this time, because callers cannot grant access for longer than
+    /// they hold it.
     pub until: Timestamp,
-    /// Set if the caller said an ID, and may not know the name.
+    /// Set if the caller referred to the object by ID, and so might not know its name.
     pub id: Option<ObjectId>,
-    /// What the caller is told that it may not do, where the right itself would puzzle, or would name something hidden.
+    /// A description of the action for the error message, used where naming the right would be
+    /// confusing or reveal a hidden object.
     pub why: Option<&'static str>,
 }
 
 impl Need {
-    /// A right that is needed now.
+    /// Creates a requirement that only has to hold now.
     pub fn new(verb: Verb, kind: impl Into<Kind>, name: impl Into<Arc<str>>) -> Self {
         Self {
             verb,
@@ -44,18 +47,19 @@ impl Need {
         }
     }
 
-    /// A right over all names, or on a kind that has none.
+    /// Creates a requirement over all names, or on a kind that has no names.
     pub fn of_all(verb: Verb, kind: Kind) -> Self {
         Self::new(verb, kind, "*")
     }
 
-    /// The same, with other words for its refusal.
+    /// Sets the description of the action to use in the error message.
     #[must_use]
     pub fn to(self, why: &'static str) -> Self {
         Self { why: Some(why), ..self }
     }
 
-    /// What it takes to give a binding. Only an admin has it, and an admin has all that any role has over the same names.
+    /// Returns the right required to grant a binding. Only admins have it, and an admin already has
+    /// every other role's rights over the same names.
     pub fn to_grant(binding: &Binding) -> Self {
         #[cfg(debug_assertions)]
         if planted::on(Bug::GrantOutlivesGranter) {
@@ -68,7 +72,7 @@ impl Need {
     }
 }
 
-/// As it is typed behind `coffer can-i`.
+/// Formats the right as the arguments of `coffer can-i`.
 impl fmt::Display for Need {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { verb, kind, name, .. } = self;
@@ -81,7 +85,7 @@ impl fmt::Display for Need {
 }
 
 impl Binding {
-    /// Whether it gives a verb on a name, while it lasts.
+    /// Returns whether the binding allows a verb on a name, ignoring its expiry.
     pub fn allows(&self, verb: Verb, kind: Kind, name: &str) -> bool {
         let fits = || {
             if kind.has_names() {
@@ -94,20 +98,22 @@ impl Binding {
     }
 }
 
-/// What one caller may do at one moment.
+/// A caller's rights at a point in time.
 #[derive(Clone, Debug, Default)]
 pub struct Rights {
     is_root: bool,
     built_in: Option<&'static str>,
     identity: Option<Arc<Identity>>,
     session: Option<Session>,
-    /// Its own and its groups'. None if it is suspended or its login has ended.
+    /// The bindings of the caller and its groups. Empty if the caller is suspended or its login has
+    /// expired.
     bindings: Vec<Arc<[Binding]>>,
     now: Timestamp,
 }
 
 impl Policy {
-    /// Of a user whom a manager's socket let in. A suspended identity loses the rights of the socket's group, too.
+    /// Returns the rights of a user on a manager's socket. A suspended identity also loses the
+    /// socket group's rights.
     pub fn rights_of_user(&self, user: Option<Login>, now: Timestamp) -> Rights {
         let identity = user.and_then(|user| self.owner(&Credential::Login(user)));
         self.gathered(Rights {
@@ -117,19 +123,20 @@ impl Policy {
         })
     }
 
-    /// Of a client with a certificate of `--tls-ca`.
+    /// Returns the rights of a client with a certificate signed by `--tls-ca`.
     pub fn rights_of_tls_ca(&self, now: Timestamp) -> Rights {
         self.gathered(Rights { built_in: Some(TLS_CA_GROUP), ..Rights::at(now) })
     }
 
-    /// Of whoever proved a key on another machine.
+    /// Returns the rights of a remote caller that authenticated with this key.
     pub fn rights_of_key(&self, key: &KeyDigest, now: Timestamp) -> Rights {
         let found = self.session(key).map(|(identity, one)| (Arc::clone(identity), one.clone()));
         let (identity, session) = found.unzip();
         self.gathered(Rights { identity, session, ..Rights::at(now) })
     }
 
-    /// Of an identity however it logs in, or of a member of a group.
+    /// Returns the rights that an identity has regardless of login method, or that a group gives
+    /// its members.
     pub fn rights_of_subject(&self, name: &SubjectName, now: Timestamp) -> Rights {
         let Some(identity) = self.identity(name.as_str()) else {
             return Rights {
@@ -150,7 +157,8 @@ impl Policy {
 }
 
 impl Rights {
-    /// Everything, by no binding. The default is nothing.
+    /// Returns root's rights, which allow everything without a binding. The default value allows
+    /// nothing.
     pub fn root() -> Self {
         Self { is_root: true, ..Self::default() }
     }
@@ -159,52 +167,52 @@ impl Rights {
         Self { now, ..Self::default() }
     }
 
-    /// Whether these are root's.
+    /// Returns whether the caller is root.
     pub fn is_root(&self) -> bool {
         self.is_root
     }
 
-    /// Who the caller is, if that is known.
+    /// Returns the caller's identity, if it has one.
     pub fn identity(&self) -> Option<&Identity> {
         self.identity.as_deref()
     }
 
-    /// The session that the caller came by.
+    /// Returns the session that the caller authenticated with.
     pub fn session(&self) -> Option<&Session> {
         self.session.as_ref()
     }
 
-    /// The caller's own name first, then those of its groups.
+    /// Returns the caller's own name, followed by the names of its groups.
     pub fn subjects(&self) -> impl Iterator<Item = &str> {
         let own = self.identity.iter().flat_map(|one| [&one.name].into_iter().chain(&one.groups));
         let told = self.session.iter().flat_map(|session| &session.groups);
         own.chain(told).map(SubjectName::as_str).chain(self.built_in)
     }
 
-    /// The bindings that hold now.
+    /// Returns the unexpired bindings.
     pub fn bindings(&self) -> impl Iterator<Item = &Binding> {
         self.bindings.iter().flat_map(|some| some.iter()).filter(|one| self.now < one.until)
     }
 
-    /// A binding that meets a need. Root needs none.
+    /// Returns a binding that satisfies a requirement. Root does not need one.
     pub fn binding_for(&self, need: &Need) -> Option<&Binding> {
         let own_end = self.identity.as_ref().map_or(FOREVER, |identity| identity.until);
         let mut lasting = self.bindings().filter(|one| one.until.min(own_end) >= need.until);
         lasting.find(|one| one.allows(need.verb, need.kind, &need.name))
     }
 
-    /// Whether the caller may do a verb on a name.
+    /// Returns whether the caller may perform a verb on a name.
     pub fn may(&self, verb: Verb, kind: impl Into<Kind>, name: &str) -> bool {
         let kind = kind.into();
         self.is_root || self.bindings().any(|one| one.allows(verb, kind, name))
     }
 
-    /// A binding by which the caller may do a verb on any name at all.
+    /// Returns a binding that allows a verb on at least one name.
     pub fn binding_for_some(&self, verb: Verb, kind: Kind) -> Option<&Binding> {
         self.bindings().find(|one| one.allows(verb, kind, one.names.as_str()))
     }
 
-    /// The names of a kind that the caller may see: in order, and none of them twice.
+    /// Returns the name patterns of this kind that the caller may see, sorted and without overlaps.
     pub fn visible(&self, kind: Kind) -> Vec<Names> {
         if self.is_root {
             return vec![Names::all()];
@@ -213,24 +221,25 @@ impl Rights {
         Names::widest(seeing.map(|one| one.names.clone()))
     }
 
-    /// Refuses a key that is no session, and an identity that is suspended or has ended.
+    /// Rejects a key without a valid session, and a suspended or expired identity.
     pub fn require_login(&self) -> Result<(), AccessRefusal> {
         let again =
             |text: &str| RefusalKind::Unauthenticated.because(format!("{text}: coffer login"));
         match (&self.identity, &self.session) {
             _ if self.is_root => Ok(()),
             (None, _) if self.built_in.is_none() => {
-                Err(again("you are not logged in, or your login was ended"))
+                Err(again("you are not logged in, or your login was revoked"))
             }
             (Some(identity), _) if !identity.is_active(self.now) => Err(identity.inactive()),
             (_, Some(session)) if session.until <= self.now => {
-                Err(again(&format!("your login ended at {}", session.until.to_second())))
+                Err(again(&format!("your login expired at {}", session.until.to_second())))
             }
             _ => Ok(()),
         }
     }
 
-    /// The same, and a session whose token may not be used from this address.
+    /// Checks the login like `require_login`, and also rejects a session whose token is not allowed
+    /// from this address.
     pub fn require_login_from(&self, address: IpAddr) -> Result<(), AccessRefusal> {
         self.require_login()?;
         let Some(Voucher::Token(digest)) = self.session().map(|one| &one.by) else { return Ok(()) };
@@ -240,7 +249,8 @@ impl Rights {
         Err(RefusalKind::Denied.because(format!("this login may not be used from {address}")))
     }
 
-    /// Refuses unless a need is met. It says which right is missing, and nothing of what exists.
+    /// Checks that the caller has a right. The error names the missing right without revealing
+    /// which objects exist.
     pub fn require(&self, need: &Need) -> Result<(), AccessRefusal> {
         if self.is_root || self.binding_for(need).is_some() {
             return Ok(());
@@ -256,11 +266,11 @@ impl Rights {
         Err(RefusalKind::Denied.because(if self.may(*verb, *kind, name) {
             let end = self.end_of(need).to_second();
             format!(
-                "{caller} may {need} only until {end}, and cannot give anything that lasts longer"
+                "{caller} may {need} only until {end}, and cannot grant anything that lasts longer"
             )
         } else if (*kind, &**name) == (Kind::Access, "*") && self.binding_for_some(*verb, *kind).is_some() {
             format!(
-                "{caller} may {verb} access within some names only. People, groups and bindings over '*' are for root and for admins over '*': ask one of them"
+                "{caller} may {verb} access only for some names. People, groups and bindings over '*' require root or an admin over '*': ask one of them"
             )
         } else {
             let names = if kind.has_names() { name } else { "*" };
@@ -269,7 +279,7 @@ impl Rights {
         }))
     }
 
-    /// Refuses a caller who has a verb on no name at all.
+    /// Checks that the caller may perform a verb on at least one name.
     pub fn require_some(&self, verb: Verb, kind: Kind) -> Result<(), AccessRefusal> {
         if self.is_root || self.binding_for_some(verb, kind).is_some() {
             return Ok(());
@@ -280,22 +290,24 @@ impl Rights {
         self.require_login()?;
         let caller = self.caller();
         Err(RefusalKind::Denied.because(match (verb, kind) {
-            (Verb::See, Kind::Access) => format!("{caller} may not see people and their rights. For your own: coffer whoami"),
-            (_, Kind::Access) => format!("{caller} may not change rights. Ask root, or an admin"),
+            (Verb::See, Kind::Access) => format!("{caller} may not see people and their rights. To see your own, run: coffer whoami"),
+            (_, Kind::Access) => format!("{caller} may not change rights. Ask root or an admin"),
             _ => format!(
-                "{caller} may not {verb} any {kind}. To see who can help, put its name into: coffer can-i {verb} {kind}/NAME --explain{}",
+                "{caller} may not {verb} any {kind}. To see who can help, fill in the name and run: coffer can-i {verb} {kind}/NAME --explain{}",
                 self.how_to_ask(verb, kind, "NAME")
             ),
         }))
     }
 
-    /// The one answer for what is not there and what is hidden.
+    /// Returns the error for a missing or hidden object. The two cases are deliberately
+    /// indistinguishable.
     pub fn not_found(&self, kind: Kind, reference: &str) -> AccessRefusal {
         let caller = self.caller();
-        RefusalKind::NotFound.because(format!("{kind} {reference} not found, or not for {caller}"))
+        RefusalKind::NotFound.because(format!("{kind} {reference} not found, or not visible to {caller}"))
     }
 
-    /// Only an identity can ask.
+    /// Returns a hint on how to request access. It is empty for callers without an identity, who
+    /// cannot make requests.
     fn how_to_ask(&self, verb: Verb, kind: Kind, names: &str) -> String {
         let role = Role::with(verb, kind).next().filter(|_| self.identity.is_some());
         role.map_or_else(String::new, |role| {
@@ -321,13 +333,13 @@ impl Rights {
 }
 
 impl Identity {
-    /// What it is told while it is not active.
+    /// Returns the error for an identity that is suspended or has expired.
     pub(super) fn inactive(&self) -> AccessRefusal {
         let name = &self.name;
         RefusalKind::Denied.because(if self.is_suspended {
             format!("{name} is suspended. An admin can undo that: coffer access resume {name}")
         } else {
-            format!("the access of {name} ended at {}", self.until.to_second())
+            format!("access for {name} expired at {}", self.until.to_second())
         })
     }
 }

@@ -1,10 +1,11 @@
-//! Kinds of objects, verbs, and the six roles that say which verbs hold on which kinds. No verb implies another.
+//! Object kinds, verbs, and the six roles that define which verbs are allowed on each kind. No verb
+//! implies another.
 
 use std::fmt;
 
 use crate::secret::class::Class;
 
-/// A word that is none of those that are known.
+/// An error for an unknown verb, kind or role.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("unknown {what}: expected one of {}", .known.join(", "))]
 pub struct WordError {
@@ -12,7 +13,7 @@ pub struct WordError {
     known: Vec<&'static str>,
 }
 
-/// An enum whose variants are typed and shown as words.
+/// Defines an enum whose variants are parsed from and displayed as keywords.
 macro_rules! words {
     ($(#[$doc:meta])* $name:ident, $what:literal: $($variant:ident $word:literal),*) => {
         $(#[$doc])*
@@ -22,17 +23,17 @@ macro_rules! words {
         }
 
         impl $name {
-            /// All of them.
+            /// All variants.
             pub const ALL: &[Self] = &[$(Self::$variant),*];
 
-            /// The word.
+            /// Returns the variant's keyword.
             pub fn as_str(self) -> &'static str {
                 match self {
                     $(Self::$variant => $word),*
                 }
             }
 
-            /// Takes the word, in lower case.
+            /// Parses a lowercase keyword.
             pub fn parse(text: &str) -> Result<Self, WordError> {
                 let found = Self::ALL.iter().copied().find(|one| one.as_str() == text);
                 found.ok_or_else(|| WordError { what: $what, known: vec![$($word),*] })
@@ -48,25 +49,25 @@ macro_rules! words {
 }
 
 words!(
-    /// What is done to an object. `see` is its name and state; `read` its value, or a service's command and logs; `use` is
-    /// granting it to a service.
+    /// An action on an object. `see` covers its name and state, `read` covers its value or a
+    /// service's command and logs, and `use` means granting it to a service.
     Verb, "verb": See "see", Read "read", Use "use", Write "write", Remove "remove"
 );
 
 words!(
-    /// What a right is about.
+    /// The kind of object that a right applies to.
     Kind, "kind": Secret "secret", Config "config", Service "service", Node "node", Cluster "cluster",
     Access "access", Audit "audit"
 );
 
 words!(
-    /// A fixed set of rights. The smallest come first.
+    /// A fixed set of rights. Roles are ordered from least to most privileged.
     Role, "role": Auditor "auditor", Reader "reader", Deployer "deployer", Operator "operator",
     Developer "developer", Admin "admin"
 );
 
 impl Kind {
-    /// Whether a binding can reach some of them and not others.
+    /// Returns whether rights on this kind can be limited to specific names.
     pub fn has_names(self) -> bool {
         match self {
             Self::Secret | Self::Config | Self::Service | Self::Access => true,
@@ -85,7 +86,7 @@ impl From<Class> for Kind {
 }
 
 impl Role {
-    /// Whether the role has a verb on a kind.
+    /// Returns whether the role allows a verb on a kind.
     pub fn has(self, verb: Verb, kind: Kind) -> bool {
         let [secret, config, service, node, cluster, access, audit] = match self {
             Self::Reader => ["sr", "sr", "", "", "", "", ""],
@@ -113,7 +114,7 @@ impl Role {
         })
     }
 
-    /// The roles that have a verb on a kind, the smallest first.
+    /// Returns the roles that allow a verb on a kind, least privileged first.
     pub fn with(verb: Verb, kind: Kind) -> impl Iterator<Item = Self> {
         Self::ALL.iter().copied().filter(move |role| role.has(verb, kind))
     }
@@ -129,17 +130,17 @@ mod tests {
         pairs.flat_map(|(verb, kind)| Role::with(*verb, *kind).map(|role| (role, *verb, *kind)))
     }
 
-    /// `Rights::may_grant` relies on it.
+    /// `RequiredRight::to_grant` relies on this.
     #[test]
-    fn an_admin_has_every_right_of_every_role_and_nobody_else_grants() {
+    fn admin_has_all_rights_and_only_admin_grants() {
         assert!(all_rights().all(|(_, verb, kind)| Role::Admin.has(verb, kind)));
         assert!(Role::with(Verb::Write, Kind::Access).eq([Role::Admin]));
     }
 
-    /// So a specification with parts left out is never sent back, no guess at a value tells anything new, and no refusal
-    /// tells of a hidden object.
+    /// This ensures that a client never writes back a redacted spec, guessing a value reveals
+    /// nothing new, and errors never reveal a hidden object.
     #[test]
-    fn whoever_writes_an_object_reads_it_and_whoever_has_any_right_sees_it() {
+    fn writers_can_read_and_every_right_includes_see() {
         for (role, verb, kind) in all_rights().filter(|(.., kind)| *kind != Kind::Audit) {
             assert!(role.has(Verb::See, kind), "{role} {kind}");
             let has_content = matches!(kind, Kind::Secret | Kind::Config | Kind::Service);
@@ -148,7 +149,7 @@ mod tests {
     }
 
     #[test]
-    fn a_role_in_other_letters_is_no_role() {
+    fn role_names_must_match_exactly() {
         assert_eq!(Role::parse("admin"), Ok(Role::Admin));
         for wrong in ["Admin", "admin ", "root", ""] {
             assert!(Role::parse(wrong).is_err(), "{wrong:?}");

@@ -1,4 +1,4 @@
-//! Changes of who there is and what they may do: what each needs, and what it does.
+//! Changes to the access policy: the rights that each requires, and its effect.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -28,38 +28,39 @@ use crate::limits::{
 };
 use crate::time::Timestamp;
 
-/// One change. All of it happens, or nothing.
+/// An atomic change to the access policy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     Grant(Binding),
     Revoke(Binding),
     Identity(Box<IdentityChange>),
-    /// Creates the group if it is new and somebody is added.
+    /// Changes a group's members. Adding a member creates the group if necessary.
     Group {
         name: SubjectName,
         add: Vec<SubjectName>,
         remove: Vec<SubjectName>,
     },
-    /// An identity or a group, with its bindings.
+    /// Removes an identity or a group, along with its bindings.
     Remove(SubjectName),
     Request(RequestStep),
     Apply(Batch),
-    /// The manager has verified that the SSH key signed for the session's key.
+    /// Logs in with an SSH key. The manager has already verified its signature over the session
+    /// key.
     Login {
         session: KeyDigest,
         by: Fingerprint,
         code: Option<CodeDigest>,
     },
     Logout(KeyDigest),
-    /// Adds an issuer, or replaces the one of its name.
+    /// Adds an issuer, or replaces the one with the same name.
     SetIssuer(Arc<Issuer>),
-    /// With `force`, also one that is in use.
+    /// Removes an issuer. If it is in use, `force` is required.
     RemoveIssuer {
         name: IssuerName,
         force: bool,
     },
     JwtLogin(Box<JwtEntry>),
-    /// The manager was shown the token, from this address.
+    /// Logs in with a token that was presented to the manager from this address.
     TokenLogin {
         session: KeyDigest,
         token: TokenDigest,
@@ -67,22 +68,22 @@ pub enum Step {
     },
 }
 
-/// Steps that happen together, or not at all.
+/// A list of changes that are applied atomically.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Batch {
-    /// The policy's index that they were planned for.
+    /// The policy index that the changes were planned against.
     pub index: u64,
     pub steps: Vec<Step>,
 }
 
-/// What changes about an identity. A new one is created by an invitation, or by its first login or token.
+/// A change to an identity. An identity is created by its first invitation, login or token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IdentityChange {
     pub name: SubjectName,
-    /// Its ID, if it is new.
+    /// The ID to assign if the identity is new.
     pub id: ObjectId,
     pub invite: Option<CodeDigest>,
-    /// Given along with an invitation.
+    /// A binding to grant along with an invitation.
     pub grant: Option<Binding>,
     pub is_suspended: Option<bool>,
     pub until: Option<Timestamp>,
@@ -93,7 +94,7 @@ pub struct IdentityChange {
 }
 
 impl IdentityChange {
-    /// One that changes nothing.
+    /// Creates an empty change.
     pub fn of(name: SubjectName, id: ObjectId) -> Self {
         let (invite, grant, is_suspended, until) = (None, None, None, None);
         let (add_login, remove_login, add_token, remove_token) = (None, None, None, None);
@@ -113,8 +114,9 @@ impl IdentityChange {
 }
 
 impl Policy {
-    /// The rights that a step needs. Who somebody is takes names `*`; what somebody may do is for whoever is admin over those names.
-    /// Whatever lets somebody act as a subject is as good as giving all of its bindings.
+    /// Returns the rights that a change requires. Managing identities and groups requires admin
+    /// over `*`, while managing a binding requires admin over its names. Any change that lets
+    /// someone act as a subject counts as granting all of that subject's bindings.
     pub fn needs(&self, step: &Step, now: Timestamp) -> Vec<Need> {
         let everybody = Need::of_all(Verb::Write, Kind::Access);
         let lasting = |until| Need { until, ..Need::of_all(Verb::Write, Kind::Access) };
@@ -124,10 +126,10 @@ impl Policy {
         };
         match step {
             Step::Grant(binding) => {
-                let room = everybody.to("add a binding here: there are very many, and the rest of the room is for admins over '*'");
+                let room = everybody.to("add a binding here: the limit is almost reached, and the remainder is reserved for admins over '*'");
                 let is_full = self.is_nearly_full(binding, now);
-                // A role is what lets the members of a provider's group log in.
-                let admits = binding.subject.issuer().map(|_| lasting(binding.until).to("grant to a provider's group: that admits all its members, and needs an admin over '*'"));
+                // Granting a role to a provider's group also lets its members log in.
+                let admits = binding.subject.issuer().map(|_| lasting(binding.until).to("grant to a provider's group: that lets all its members log in, so it needs an admin over '*'"));
                 [Need::to_grant(binding)]
                     .into_iter()
                     .chain(is_full.then_some(room))
@@ -149,7 +151,8 @@ impl Policy {
                 let subjects =
                     known.iter().flat_map(|one| [&one.name].into_iter().chain(&one.groups));
                 let given = subjects.filter(|_| opens).flat_map(all_of);
-                // No file shows a token, and it has whatever its identity is granted later.
+                // Tokens do not appear in policy files, and they gain any rights that their
+                // identity is granted later.
                 let token = change.add_token.iter().map(|token| lasting(token.until));
                 let given = given.chain(change.grant.iter().map(Need::to_grant)).chain(token);
                 [everybody].into_iter().chain(given).collect()
@@ -158,19 +161,21 @@ impl Policy {
                 [everybody].into_iter().chain(all_of(name).filter(|_| !add.is_empty())).collect()
             }
             Step::Remove(_) => vec![everybody],
-            // Whoever chooses an issuer's keys can log in as all who will ever come by it.
+            // Anyone who controls an issuer's keys can log in as any of its current or future
+            // users.
             Step::SetIssuer(_) => vec![Need::of_all(Verb::Write, Kind::Cluster), lasting(FOREVER)],
             Step::RemoveIssuer { .. } => vec![Need::of_all(Verb::Write, Kind::Cluster), everybody],
             Step::Request(step) => self.needs_of_request(step, now),
             Step::Apply(batch) => self.needs_of_batch(batch, now),
-            // The key is the right.
+            // Holding the credential is all the authorization that these need.
             Step::Login { .. } | Step::Logout(_) | Step::JwtLogin(_) | Step::TokenLogin { .. } => {
                 Vec::new()
             }
         }
     }
 
-    /// So that a team's lead cannot keep root from granting.
+    /// Returns whether a binding limit is almost reached. The remainder is reserved, so that a team
+    /// lead cannot block root from granting.
     fn is_nearly_full(&self, binding: &Binding, now: Timestamp) -> bool {
         let is_near = |count: usize, max: usize| count >= max.saturating_sub(max / 10);
         let is_other = |one: &&Binding| now < one.until && !one.is(binding);
@@ -180,7 +185,8 @@ impl Policy {
                 && is_near(self.bindings().filter(is_other).count(), BINDINGS_MAX)
     }
 
-    /// The policy after a step. Whether its author may take it is judged before.
+    /// Returns the policy that results from a change. The caller's rights must already have been
+    /// checked.
     pub fn after(&self, step: &Step, now: Timestamp) -> Result<Self, AccessRefusal> {
         let mut next = self.clone();
         match step {
@@ -207,7 +213,7 @@ impl Policy {
         let subject = self.subject(&binding.subject)?;
         if binding.until <= now {
             return Err(
-                RefusalKind::Invalid.because("the end of a binding has to lie in the future")
+                RefusalKind::Invalid.because("a binding's expiry must be in the future")
             );
         }
         self.retain_bindings(subject, |other| now < other.until && !other.is(binding));
@@ -222,7 +228,7 @@ impl Policy {
         AccessRefusal::require_room(
             own,
             SUBJECT_BINDINGS_MAX,
-            "bindings of one identity or group",
+            "bindings per identity or group",
         )?;
         AccessRefusal::require_room(self.binding_count(), BINDINGS_MAX, "bindings")?;
         self.put_binding(binding.clone());
@@ -241,7 +247,7 @@ impl Policy {
             };
             let cure = groups.find(is_bound).map_or_else(
                 || ". See: coffer access ls".to_owned(),
-                |group| format!(", but the group {group} has. To take {subject} out of it: coffer access group rm {group} {subject}"),
+                |group| format!(", but the group {group} does. To remove {subject} from it, run: coffer access group rm {group} {subject}"),
             );
             return Err(RefusalKind::NotFound
                 .because(format!("{subject} has no binding as {role} over '{names}'{cure}")));
@@ -323,11 +329,11 @@ impl Policy {
         match self.owner(&Credential::Login(login.clone())) {
             Some(owner) if owner.name == identity.name => Ok(()),
             Some(_) => Err(RefusalKind::Invalid.because(format!(
-                "{login} is the login of another identity already: use another key, user or claim"
+                "{login} already belongs to another identity: use a different key, user or claim"
             ))),
             None => {
                 let count = identity.logins.len();
-                AccessRefusal::require_room(count, IDENTITY_LOGINS_MAX, "logins of one identity")?;
+                AccessRefusal::require_room(count, IDENTITY_LOGINS_MAX, "logins per identity")?;
                 identity.logins.insert(login.clone());
                 Ok(())
             }
@@ -357,14 +363,14 @@ impl Policy {
         for member in add {
             let mut identity = self.member(member)?;
             let others = identity.groups.iter().filter(|group| *group != name).count();
-            AccessRefusal::require_room(others, IDENTITY_GROUPS_MAX, "groups of one identity")?;
+            AccessRefusal::require_room(others, IDENTITY_GROUPS_MAX, "groups per identity")?;
             identity.groups.insert(name.clone());
             self.put_identity(identity);
         }
         Ok(())
     }
 
-    /// Groups hold identities, and no groups.
+    /// Looks up a group member. Only identities can be members, because groups do not nest.
     fn member(&self, name: &SubjectName) -> Result<Identity, AccessRefusal> {
         match self.identity(name.as_str()) {
             Some(identity) => Ok(Identity::clone(identity)),
@@ -376,7 +382,7 @@ impl Policy {
     fn remove(&mut self, name: &SubjectName) -> Result<(), AccessRefusal> {
         if name.is_built_in() {
             return Err(RefusalKind::Invalid.because(format!(
-                "{name} is built in. Take its rights away instead: coffer access revoke {name} ROLE NAMES"
+                "{name} is built in. Revoke its rights instead: coffer access revoke {name} ROLE NAMES"
             )));
         }
         if !self.has_subject(name) {
@@ -397,7 +403,8 @@ impl Policy {
         Ok(())
     }
 
-    /// Whom an SSH key logs in as: the one who was invited with the code, or else the one whose key it is.
+    /// Returns the identity that an SSH key logs in as: the one invited with `code`, or else the
+    /// key's owner.
     pub fn who_logs_in(
         &self,
         by: Fingerprint,
@@ -410,7 +417,7 @@ impl Policy {
             (Some(identity), _) => Err(identity.inactive()),
             (None, Some(_)) => Err(AccessRefusal::no_invitation()),
             (None, None) => Err(RefusalKind::Denied.because(format!(
-                "the SSH key {by} is not known here. Choose another with --key, or ask for an invitation: coffer access invite NAME"
+                "the SSH key {by} is not registered. Choose another with --key, or ask for an invitation: coffer access invite NAME"
             ))),
         }
     }
@@ -438,7 +445,7 @@ impl Policy {
         self.open_session(identity, session, code, now)
     }
 
-    /// Once they take all room.
+    /// Removes expired sessions once the session limit is reached.
     pub(super) fn drop_ended_sessions(&mut self, now: Timestamp) {
         if self.session_count() >= SESSIONS_MAX {
             self.change_identities(
@@ -448,7 +455,8 @@ impl Policy {
         }
     }
 
-    /// Gives a person a session, for a working day at most. The invitation that it came by is used up.
+    /// Opens a person's session, which lasts at most one working day. Consumes the invitation if
+    /// one was used.
     pub(super) fn open_session(
         &mut self,
         mut identity: Identity,
@@ -474,7 +482,7 @@ impl Policy {
 
     pub(super) fn require_new_key(&self, key: &KeyDigest) -> Result<(), AccessRefusal> {
         let used =
-            || RefusalKind::Invalid.because("this key was a session already: make a new one");
+            || RefusalKind::Invalid.because("this key was already used for a session: generate a new one");
         self.session(key).map_or(Ok(()), |_| Err(used()))
     }
 
@@ -488,14 +496,15 @@ impl Policy {
         self.put_identity(identity);
     }
 
-    /// Ends every session and every invitation.
+    /// Revokes all sessions and invitations.
     pub(crate) fn log_all_out(&mut self) {
         self.programs = ProgramSessions::default();
         self.change_identities(|_| true, |one| (one.sessions, one.invitation) = (Vec::new(), None));
     }
 }
 
-/// The key of a session that has ended is known for as long as its login could be sent again.
+/// Returns whether to keep a session. An expired one is kept for as long as its login request could
+/// be replayed.
 fn is_kept(session: &Session, now: Timestamp) -> bool {
     now < session.until.plus(CHALLENGE_SECS * 1_000_000_000)
 }
@@ -504,7 +513,7 @@ fn is_not(name: &SubjectName, what: &str) -> AccessRefusal {
     RefusalKind::Invalid.because(format!("{name} is not {what}"))
 }
 
-/// As the audit keeps it.
+/// Formats the change for the audit log.
 impl fmt::Display for Step {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
@@ -552,13 +561,13 @@ impl fmt::Display for IdentityChange {
             grant.as_ref().map(|binding| format!("grant {binding}")),
             is_suspended.map(|is| format!("{} {name}", if is { "suspend" } else { "resume" })),
             until.map(|until| match until {
-                FOREVER => format!("{name} has no end"),
-                until => format!("{name} ends at {}", until.to_second()),
+                FOREVER => format!("{name} never expires"),
+                until => format!("{name} expires at {}", until.to_second()),
             }),
-            add_login.as_ref().map(|login| format!("{name} logs in by {login}")),
-            remove_login.as_ref().map(|login| format!("{name} no longer logs in by {login}")),
-            add_token.as_ref().map(|token| format!("{name} logs in by {token}")),
-            remove_token.map(|token| format!("{name} no longer logs in by token {token}")),
+            add_login.as_ref().map(|login| format!("{name} logs in with {login}")),
+            remove_login.as_ref().map(|login| format!("{name} no longer logs in with {login}")),
+            add_token.as_ref().map(|token| format!("{name} logs in with {token}")),
+            remove_token.map(|token| format!("{name} no longer logs in with token {token}")),
         ];
         out.write_str(&parts.into_iter().flatten().collect::<Vec<_>>().join(", "))
     }

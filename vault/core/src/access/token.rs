@@ -1,4 +1,4 @@
-//! What a cluster keeps of the tokens of programs, and the networks that they may come from.
+//! The stored form of programs' access tokens, and the networks that they may be used from.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -7,42 +7,42 @@ use data_encoding::HEXLOWER;
 
 use crate::time::Timestamp;
 
-/// A program's way to log in, if it has no other.
+/// An access token, for programs that have no other way to log in.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Token {
     pub digest: TokenDigest,
     pub until: Timestamp,
-    /// For the login and its sessions. None means anywhere.
+    /// The networks allowed for the login and its sessions. An empty list allows any address.
     pub from: Vec<Network>,
-    /// The first login on the last day that had one.
+    /// The time of the first login on the most recent day that the token was used.
     pub used_at: Option<Timestamp>,
 }
 
-/// SHA-256 of a token. It is shown as its ID: the first 12 hexadecimal digits.
+/// A token's SHA-256 digest. Its first 12 hex digits are displayed as the token's ID.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct TokenDigest(pub [u8; 32]);
 
-/// Addresses with a common prefix.
+/// An IP network, defined by an address prefix.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Network {
     first: IpAddr,
     prefix_bits: u32,
 }
 
-/// Text that names no network.
+/// An error for an invalid network.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("expected an address, or a network by its first address, such as 10.0.0.0/8")]
+#[error("expected an IP address, or a CIDR network with no host bits set, such as 10.0.0.0/8")]
 pub struct NetworkError;
 
 impl Token {
-    /// Whether it may be used from an address.
+    /// Returns whether the token may be used from an address.
     pub fn allows(&self, address: IpAddr) -> bool {
         self.from.is_empty() || self.from.iter().any(|network| network.contains(address))
     }
 }
 
 impl Network {
-    /// Takes `10.0.0.0/8`, `fd00::/8`, or one address.
+    /// Parses `10.0.0.0/8`, `fd00::/8`, or a single address.
     pub fn parse(text: &str) -> Result<Self, NetworkError> {
         let (first, bits) = text.split_once('/').map_or((text, None), |(a, b)| (a, Some(b)));
         let first = first.parse::<IpAddr>().map_err(|_| NetworkError)?.to_canonical();
@@ -54,7 +54,7 @@ impl Network {
             .ok_or(NetworkError)
     }
 
-    /// Whether an address is in it.
+    /// Returns whether the network contains an address.
     pub fn contains(self, address: IpAddr) -> bool {
         let address = address.to_canonical();
         let same_bits = (left_aligned(address) ^ left_aligned(self.first)).leading_zeros();
@@ -81,7 +81,7 @@ impl fmt::Display for TokenDigest {
     }
 }
 
-/// As the audit keeps it.
+/// Formats the token for the audit log.
 impl fmt::Display for Token {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(out, "token {} until {}", self.digest, self.until.to_second())?;
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_network_has_the_addresses_with_its_prefix() {
+    fn network_contains_addresses_with_its_prefix() {
         for (network, address, expected) in [
             ("10.0.0.0/8", "10.255.0.1", true),
             ("10.0.0.0/8", "::ffff:10.0.0.1", true),

@@ -1,5 +1,5 @@
-//! Issuers, JWTs and tokens in the policy: what changes them, and whom a JWT or a token logs in as. A manager has verified the JWT
-//! before; whose it is, is decided again where the login is applied.
+//! Manages the policy's issuers and tokens, and maps JWTs and tokens to identities. A manager
+//! verifies each JWT beforehand, but the identity is resolved again when the login is applied.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -23,31 +23,31 @@ use crate::limits::{
 };
 use crate::time::Timestamp;
 
-/// Of identities, groups or claims, a refusal names so many.
+/// The maximum number of identities, groups or claims listed in an error.
 const NAMED_MAX: usize = 10;
 const DAY_SECS: u64 = 86_400;
 
-/// A JWT that a manager has verified, and the key that it is to make a session.
+/// A JWT login that a manager has verified, with the key for the new session.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct JwtEntry {
     pub session: KeyDigest,
-    /// The one that it meets.
+    /// The login that the JWT matches.
     pub login: JwtLogin,
-    /// For a person: the groups that it tells, as far as they are bound.
+    /// For a person, the groups in the JWT that have bindings.
     pub groups: Vec<SubjectName>,
-    /// For a person: the invitation that ties the subject to an identity.
+    /// For a person, the invitation that links the subject to an identity.
     pub code: Option<CodeDigest>,
-    /// For a person who is let in by a group: the identity that is created, if there is none.
+    /// For a person admitted through a group, the identity to create if none exists.
     pub newcomer: Option<(SubjectName, ObjectId)>,
 }
 
-/// What comes with a JWT.
+/// The parameters that accompany a JWT in a login request.
 pub struct JwtRequest<'a> {
     pub session: KeyDigest,
-    /// The identity that is meant, if the JWT fits several.
+    /// The identity to log in as, if the JWT matches several.
     pub wanted: Option<&'a SubjectName>,
     pub code: Option<CodeDigest>,
-    /// For an identity that is new.
+    /// The ID to assign if a new identity is created.
     pub id: ObjectId,
 }
 
@@ -58,7 +58,8 @@ impl Policy {
         match self.issuer(name) {
             None => AccessRefusal::require_room(self.issuers().len(), ISSUERS_MAX, "issuers")?,
             Some(known) if (known.kind, &known.url) == (issuer.kind, &issuer.url) => {}
-            // Claims mean something at one issuer alone.
+            // Claims are only meaningful for one issuer, so only an unused issuer can change its
+            // kind or URL.
             Some(_) if self.subjects_of_issuer(name).is_empty() => {}
             Some(_) => {
                 return Err(RefusalKind::Invalid.because(format!(
@@ -70,7 +71,8 @@ impl Policy {
         Ok(())
     }
 
-    /// With `force` its logins go with it, their sessions, and the bindings of its groups.
+    /// Removes an issuer. With `force`, also removes its logins, their sessions, and its groups'
+    /// bindings.
     pub(super) fn remove_issuer(
         &mut self,
         name: &IssuerName,
@@ -80,7 +82,7 @@ impl Policy {
         let subjects = self.subjects_of_issuer(name);
         if !force && !subjects.is_empty() {
             return Err(RefusalKind::Invalid.because(format!(
-                "the issuer {name} is used by {}. With --force their logins by it end for good",
+                "the issuer {name} is used by {}. Pass --force to permanently remove their logins from this issuer",
                 listed(subjects.iter())
             )));
         }
@@ -100,7 +102,8 @@ impl Policy {
         Ok(())
     }
 
-    /// Whom an issuer can act as: the identities with a login by it, and its groups that are bound.
+    /// Returns the subjects that an issuer can act as: identities with a login from it, and its
+    /// groups that have bindings.
     pub fn subjects_of_issuer(&self, name: &IssuerName) -> Vec<SubjectName> {
         let has_login =
             |one: &&Arc<Identity>| one.logins.iter().any(|it| it.issuer() == Some(name));
@@ -109,7 +112,7 @@ impl Policy {
         identities.chain(groups).cloned().collect()
     }
 
-    /// Refuses a login that its issuer's kind makes unsafe. A preset is added by its first login.
+    /// Rejects a login that is unsafe for its kind of issuer. Adds a preset issuer on first use.
     pub(super) fn admit_login(&mut self, login: &JwtLogin) -> Result<(), AccessRefusal> {
         let name = login.issuer();
         if let Some(preset) = Issuer::preset(name).filter(|_| self.issuer(name).is_none()) {
@@ -118,7 +121,8 @@ impl Policy {
         login.require_safe(self.issuer(name).ok_or_else(|| no_issuer(name))?.kind)
     }
 
-    /// A token is never a person's: it would outlive the person's key or account.
+    /// Rejects an identity with both a token and a personal login, because the token would outlive
+    /// the person's key or account.
     pub(super) fn require_no_person_with_token(&self, one: &Identity) -> Result<(), AccessRefusal> {
         let is_personal = |login: &Login| login.issuer().is_none_or(|it| self.is_for_people(it));
         if one.tokens.is_empty() || one.invitation.is_none() && !one.logins.iter().any(is_personal)
@@ -131,12 +135,13 @@ impl Policy {
         )))
     }
 
-    /// Whether an issuer is a provider of OIDC.
+    /// Returns whether an issuer is an OIDC provider.
     pub fn is_for_people(&self, issuer: &IssuerName) -> bool {
         self.issuer(issuer).is_some_and(|issuer| issuer.client.is_some())
     }
 
-    /// What a JWT of this issuer is to log in as. A refusal tells its sender what the token says, and nothing of the policy.
+    /// Matches a JWT from this issuer to a login. Errors repeat the token's own claims, but reveal
+    /// nothing about the policy.
     pub fn entry_for(
         &self,
         issuer: &Issuer,
@@ -159,7 +164,7 @@ impl Policy {
         let is_known = self.owner(&Credential::Login(Login::Jwt(login.clone()))).is_some();
         if !is_known && request.code.is_none() && groups.is_empty() {
             return Err(RefusalKind::Denied.because(format!(
-                "you are not known here, and none of your groups has a role. Ask for an invitation, or for a role for a group. The provider says: {}, groups: {}",
+                "you are not registered, and none of your groups has a role. Ask for an invitation, or for one of your groups to be granted a role. The provider reported {}, groups: {}",
                 told(claims, &["sub"]),
                 listed(groups_of(issuer, client, claims))
             )));
@@ -189,11 +194,11 @@ impl Policy {
         match met.first() {
             Some((login, _)) if names.len() == 1 => Ok((*login).clone()),
             Some(_) => Err(RefusalKind::Denied.because(format!(
-                "this JWT fits several identities: {}. Choose one with --as",
+                "this JWT matches several identities: {}. Choose one with --as",
                 listed(names.into_iter())
             ))),
             None => Err(RefusalKind::Denied.because(format!(
-                "this JWT of {} fits no login{}: it has {}. Compare that with: coffer access inspect {}",
+                "this JWT from {} matches no login{}: it has {}. Compare that with: coffer access inspect {}",
                 issuer.name,
                 wanted.map(|name| format!(" of {name}")).unwrap_or_default(),
                 told(claims, issuer.kind.telling_claims()),
@@ -202,7 +207,8 @@ impl Policy {
         }
     }
 
-    /// Whom a JWT logs in as: who was invited with its code, or else whose login it meets, or else a newcomer.
+    /// Returns the identity that a JWT logs in as. It tries the invitation code first, then the
+    /// matching login, and finally creates a new identity.
     pub fn who_enters(
         &self,
         entry: &JwtEntry,
@@ -216,13 +222,13 @@ impl Policy {
                 if !self.has_subject(name)
                     && entry.groups.iter().any(|it| self.is_bound(it, now)) =>
             {
-                // The rest of the room is for those who are invited.
+                // The last tenth of the limit is reserved for invited identities.
                 let room = IDENTITIES_MAX.saturating_sub(IDENTITIES_MAX / 10);
                 AccessRefusal::require_room(self.identities().len(), room, "identities")?;
                 Ok(Arc::new(Identity::new(*id, name.clone())))
             }
             (None, _) if entry.code.is_some() => Err(AccessRefusal::no_invitation()),
-            (None, _) => Err(RefusalKind::Denied.because("this login was removed just now")),
+            (None, _) => Err(RefusalKind::Denied.because("this login has just been removed")),
         }
     }
 
@@ -245,7 +251,7 @@ impl Policy {
         self.open_session(identity, session, *code, now)
     }
 
-    /// Whose a token is, if it may be used from there now.
+    /// Returns a token and its owner, if the token may currently be used from this address.
     pub fn who_has_token(
         &self,
         digest: TokenDigest,
@@ -256,12 +262,12 @@ impl Policy {
         let denied =
             |why: String| Err(RefusalKind::Denied.because(format!("the token {digest} {why}")));
         match owner.and_then(|one| Some((one, one.token(digest)?))) {
-            None => denied("is not known here: it was removed, or is for another cluster".into()),
+            None => denied("is not registered: it was removed, or belongs to another cluster".into()),
             Some((_, token)) if !token.allows(from) => {
                 denied(format!("may not be used from {from}"))
             }
             Some((one, token)) if token.until <= now => denied(format!(
-                "expired at {}. An admin can make a new one: coffer access token create {}",
+                "expired at {}. An admin can create a new one: coffer access token create {}",
                 token.until.to_second(),
                 one.name
             )),
@@ -292,7 +298,8 @@ impl Policy {
         Ok(())
     }
 
-    /// It ends by its own time, not by the JWT's: a job lasts longer than its token.
+    /// Opens a program's session. Its lifetime is independent of the JWT's, because jobs outlast
+    /// their tokens.
     fn open_program_session(
         &mut self,
         identity: &Identity,
@@ -306,7 +313,7 @@ impl Policy {
         Ok(())
     }
 
-    /// Those that have ended make room.
+    /// Adds a token, first removing expired ones to make room.
     pub(super) fn add_token(
         &mut self,
         identity: &mut Identity,
@@ -315,20 +322,20 @@ impl Policy {
     ) -> Result<(), AccessRefusal> {
         let invalid = |why: &str| Err(RefusalKind::Invalid.because(why));
         if token.until <= now || token.until > now.plus(ACCESS_TOKEN_NS_MAX) {
-            return invalid("a token must end, in the future and within a year");
+            return invalid("a token's expiry must be in the future and within a year");
         }
         if token.from.len() > TOKEN_NETWORKS_MAX {
-            return invalid(&format!("a token names at most {TOKEN_NETWORKS_MAX} networks"));
+            return invalid(&format!("a token can be restricted to at most {TOKEN_NETWORKS_MAX} networks"));
         }
         if self.owner(&Credential::Token(token.digest)).is_some() {
-            return invalid("this token is there already");
+            return invalid("this token already exists");
         }
         for ended in identity.tokens.extract_if(.., |one| one.until <= now) {
             self.programs.remove_of(&identity.name, |one| one.by == Voucher::Token(ended.digest));
         }
         if identity.tokens.len() >= IDENTITY_TOKENS_MAX {
             return Err(RefusalKind::Full.because(format!(
-                "{} has {IDENTITY_TOKENS_MAX} tokens already. Remove one first: see 'coffer access token ls'",
+                "{} already has {IDENTITY_TOKENS_MAX} tokens. Remove one first: see 'coffer access token ls'",
                 identity.name
             )));
         }
@@ -346,12 +353,13 @@ fn groups_of<'a>(
     told.filter_map(|group| SubjectName::parse(&format!("{}:{group}", issuer.name)).ok())
 }
 
-/// What the audit keeps of a JWT. `sub` is the longest, and comes last: a note is cut.
+/// Returns the JWT claims to record in the audit log. Notes are truncated, so `sub`, the longest,
+/// comes last.
 pub fn audit_note(claims: &Claims<'_>) -> String {
     told(claims, &["iss", "jti", "sub"])
 }
 
-/// Those of some claims that a token has.
+/// Formats the named claims, skipping any that the token lacks.
 fn told(claims: &Claims<'_>, names: &[&str]) -> String {
     let said = |name: &&str| Some(format!("{name}={}", quoted(&claims.text(name)?)));
     names.iter().filter_map(said).collect::<Vec<_>>().join(" ")

@@ -1,4 +1,5 @@
-//! Finding and listing objects as one caller sees them: what is hidden is not there, not even as "ambiguous".
+//! Object lookup and listing, filtered by what the caller may see. Hidden objects behave as if they
+//! did not exist, and never make a reference ambiguous.
 
 use std::sync::Arc;
 
@@ -25,7 +26,7 @@ impl From<ObjectKind> for Kind {
 }
 
 impl Rights {
-    /// The secret or config that a reference names, among those that the caller may see.
+    /// Resolves a reference among the secrets or configs that the caller may see.
     pub fn find_value<'a>(
         &self,
         state: &'a State,
@@ -35,7 +36,7 @@ impl Rights {
         self.find(class, state.of_class(class), reference)
     }
 
-    /// The same of a service.
+    /// Resolves a reference among the services that the caller may see.
     pub fn find_service<'a>(
         &self,
         state: &'a State,
@@ -62,7 +63,8 @@ impl Rights {
         })
     }
 
-    /// The objects that the caller may see, ordered by name, those behind `after`. It seeks, and walks past no hidden one.
+    /// Lists the visible objects whose names sort after `after`, in order. It seeks to each visible
+    /// range and never scans hidden objects.
     pub fn list<'a, T: Named>(
         &self,
         kind: impl Into<Kind>,
@@ -75,7 +77,7 @@ impl Rights {
         })
     }
 
-    /// How many of them there are.
+    /// Returns the number of objects that the caller may see.
     pub fn count<T: Named>(&self, kind: Kind, table: &Table<T>) -> usize {
         if self.may(Verb::See, kind, "*") {
             table.len()
@@ -84,14 +86,14 @@ impl Rights {
         }
     }
 
-    /// Takes the objects out of what `coffer status` warns of that the caller may not see.
+    /// Removes objects that the caller may not see from the warnings of `coffer status`.
     pub fn hide_from(&self, facts: &mut Facts) {
         facts.stored_certificates.retain(|one| {
             let (kind, name) = one.object.split_once(' ').unwrap_or_default();
             Kind::parse(kind).is_ok_and(|kind| self.may(Verb::See, kind, name))
         });
         if !self.may(Verb::Read, Kind::Secret, "*") {
-            // To the byte, it would tell how long each new value is.
+            // An exact byte count would reveal the length of each new value.
             facts.memory_used = facts
                 .memory_used
                 .next_multiple_of(1 << 20)
@@ -107,7 +109,7 @@ impl Rights {
         }
     }
 
-    /// Whether the caller may hear of an event.
+    /// Returns whether the caller may see an event.
     pub fn sees(&self, event: &Event) -> bool {
         self.may(Verb::See, event.kind, &event.name)
     }

@@ -1,4 +1,5 @@
-//! What the audit keeps of a caller beside its user and process: who it was, by which login, by which binding.
+//! The caller details that are audited in addition to the user and process: the identity, the
+//! login, and the binding that allowed the call.
 
 mod note;
 
@@ -7,20 +8,21 @@ pub use note::Note;
 use crate::access::{Binding, Policy, Rights, Session, Step, Voucher};
 use crate::time::Timestamp;
 
-/// As text, since it is read long after the identity and the binding may be gone. What does not apply is empty.
+/// A caller's details. They are stored as text because the record may outlive the identity and the
+/// binding. Fields that do not apply are empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Attribution {
     pub identity: String,
     pub login: String,
     pub binding: String,
-    /// What changed about access, or why a call was refused.
+    /// A description of the access change, or the reason that the call was rejected.
     pub detail: String,
-    /// What the state adds to the record of a command. The note of its actor goes before this one.
+    /// A note added when the command is applied. The actor's own note takes precedence.
     pub note: Note,
 }
 
 impl Attribution {
-    /// Of a step that logs in: as whom, if as anybody, and by which session.
+    /// Returns the attribution for a login: the session, and the identity if there is a match.
     pub(crate) fn of_login(policy: &Policy, step: &Step, now: Timestamp) -> Option<Self> {
         let (name, key, by) = if let Step::Login { session, by, code } = step {
             let name = policy.who_logs_in(*by, *code, now).map(|one| one.name.clone());
@@ -39,7 +41,8 @@ impl Attribution {
         Some(Self { identity, login, ..Self::default() })
     }
 
-    /// Of a caller, and the binding that allowed its call. Nothing if there is nothing to say, as of root.
+    /// Returns the attribution for a caller and the binding that allowed its call. Returns `None`
+    /// if there is nothing to record, as for root.
     pub fn of(rights: &Rights, binding: Option<&Binding>, detail: String) -> Option<Self> {
         let is_anybody = rights.identity().is_some() || rights.session().is_some();
         (is_anybody || binding.is_some() || !detail.is_empty()).then(|| Self {

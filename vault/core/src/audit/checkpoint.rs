@@ -1,4 +1,5 @@
-//! A manager's heads as one signed line, to be kept elsewhere (`docs/reference/formats.md`, "Checkpoints").
+//! Encodes a manager's chain heads as one signed line for storing outside the cluster (see
+//! "Checkpoints" in `docs/reference/formats.md`).
 
 use coffer_pki::ed25519;
 use data_encoding::HEXLOWER;
@@ -10,7 +11,7 @@ use crate::time::Timestamp;
 
 const PREFIX: &str = "coffer-audit-1";
 
-/// Where a manager's chains ended at one time.
+/// A manager's chain heads at a point in time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Checkpoint {
     pub cluster: ClusterId,
@@ -19,17 +20,17 @@ pub struct Checkpoint {
     pub heads: [Head; 3],
 }
 
-/// A line that proves nothing.
+/// An error for a malformed or incorrectly signed checkpoint.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CheckpointError {
-    #[error("expected a whole line of 'coffer audit checkpoint', which begins with {PREFIX}")]
+    #[error("expected a complete line from 'coffer audit checkpoint', starting with {PREFIX}")]
     Form,
     #[error("this cluster did not sign that checkpoint, or the line was changed")]
     Signature,
 }
 
 impl Checkpoint {
-    /// The line; none if the key is not 32 bytes.
+    /// Returns the signed line, or `None` if the key is not 32 bytes long.
     pub fn sign(&self, key: &Plaintext) -> Option<String> {
         let heads = Log::ALL.map(|log| {
             let Head { number, digest } = log.of(&self.heads);
@@ -42,7 +43,7 @@ impl Checkpoint {
         Some(format!("{text} {}", HEXLOWER.encode(&ed25519::sign(key.expose(), text.as_bytes())?)))
     }
 
-    /// Reads a line that this key signed.
+    /// Parses a line and verifies that this key signed it.
     pub fn parse(line: &str, key: &Plaintext) -> Result<Self, CheckpointError> {
         let (text, signature) = line.trim().rsplit_once(' ').ok_or(CheckpointError::Form)?;
         let read = Self::read(text).zip(unhex::<64>(signature));
@@ -79,7 +80,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_checkpoint_reads_as_it_was_signed_and_no_other_way() {
+    fn checkpoint_round_trips_and_tampering_is_rejected() {
         let key = Plaintext::new(vec![7; 32]);
         let checkpoint = Checkpoint {
             cluster: ClusterId::from_entropy([1; 17]),

@@ -1,4 +1,5 @@
-//! Scheduled backups: what was asked for, when one is due, and which manager makes it. Pure: the time comes in.
+//! Scheduled backups: the schedule, when a backup is due, and which manager takes it. The current
+//! time is always passed in.
 
 use crate::id::NodeId;
 use crate::limits::{
@@ -10,52 +11,52 @@ use crate::time::Timestamp;
 
 const NS: u64 = 1_000_000_000;
 
-/// What an operator asked for.
+/// A backup schedule set by an operator.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Schedule {
     pub every_secs: u64,
-    /// Files that are kept in the directory of each manager.
+    /// The number of backup files to keep on each manager.
     pub keep: u32,
-    /// Public keys of age.
+    /// The `age` public keys to encrypt to.
     pub recipients: Vec<String>,
-    /// An absolute path, on every manager.
+    /// An absolute path, used on every manager.
     pub dir: String,
 }
 
-/// What is asked for anew. What it does not name stays as it was.
+/// A partial update to the schedule. Unset fields keep their current values.
 #[derive(Clone, Debug, Default)]
 pub struct ScheduleChange {
-    /// 0 for no backups.
+    /// 0 disables backups.
     pub every_secs: Option<u64>,
     pub keep: Option<u32>,
-    /// Empty if they stay.
+    /// An empty list keeps the current recipients.
     pub recipients: Vec<String>,
     pub dir: Option<String>,
 }
 
-/// A schedule that is refused.
+/// An error for an invalid backup schedule.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ScheduleError {
-    #[error("no backups are scheduled yet: say how often, with --backup-every")]
+    #[error("no backups are scheduled yet: set an interval with --backup-every")]
     NotScheduled,
     #[error(
-        "a backup every {0} s is refused: {BACKUP_EVERY_SECS_MIN} to {BACKUP_EVERY_SECS_MAX} s, or 0 for none"
+        "invalid backup interval of {0} s: expected {BACKUP_EVERY_SECS_MIN} to {BACKUP_EVERY_SECS_MAX} s, or 0 to disable backups"
     )]
     Every(u64),
-    #[error("{0} backups cannot be kept: 1 to {BACKUP_KEEP_MAX} can")]
+    #[error("cannot keep {0} backups: expected 1 to {BACKUP_KEEP_MAX}")]
     Keep(u32),
     #[error(
-        "{0} recipients: 1 to {BACKUP_RECIPIENTS_MAX} are taken. Name one: --backup-recipient age1..."
+        "expected 1 to {BACKUP_RECIPIENTS_MAX} recipients, but got {0}. Specify each with --backup-recipient age1..."
     )]
     Recipients(usize),
     #[error(
-        "the backups' directory must be an absolute path of at most {BACKUP_DIR_BYTES_MAX} bytes, on every manager: --backup-dir /path"
+        "the backup directory must be an absolute path of at most {BACKUP_DIR_BYTES_MAX} bytes, valid on every manager: pass --backup-dir /path"
     )]
     Dir,
 }
 
 impl Schedule {
-    /// A schedule in its bounds. That the recipients are keys is known to whoever seals.
+    /// Checks the schedule's limits. Recipient keys are validated by the encryption code instead.
     pub fn parse(self) -> Result<Self, ScheduleError> {
         let Self { every_secs, keep, recipients, dir } = &self;
         if !(BACKUP_EVERY_SECS_MIN..=BACKUP_EVERY_SECS_MAX).contains(every_secs) {
@@ -76,7 +77,7 @@ impl Schedule {
 }
 
 impl ScheduleChange {
-    /// What is to hold from now on; `None` for no backups.
+    /// Applies the update, and returns the new schedule or `None` if backups are disabled.
     pub fn of(self, before: Option<Schedule>) -> Result<Option<Schedule>, ScheduleError> {
         if self.every_secs == Some(0) {
             return Ok(None);
@@ -99,58 +100,59 @@ impl ScheduleChange {
     }
 }
 
-/// One that was asked for and has not come to an end.
+/// A backup that was requested and has not finished.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Asked {
     pub node: NodeId,
     pub at: Timestamp,
 }
 
-/// One that was written, and verified as far as that goes without the key.
+/// A backup that was written, and verified as far as possible without the private key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Made {
     pub node: NodeId,
     pub at: Timestamp,
-    /// The log index that it reflects.
+    /// The Raft log index at which the backup was taken.
     pub index: u64,
     pub bytes: u64,
 }
 
-/// One that was not.
+/// A backup that failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Failed {
     pub node: NodeId,
     pub at: Timestamp,
     pub reason: String,
-    /// How many failed since the last that was made.
+    /// The number of failures since the last successful backup.
     pub in_a_row: u32,
 }
 
-/// What the cluster knows of its scheduled backups.
+/// The replicated state of scheduled backups.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Backups {
     pub schedule: Option<Schedule>,
-    /// When it was set.
+    /// When the schedule was set.
     pub set_at: Timestamp,
     pub asked: Option<Asked>,
     pub made: Option<Made>,
-    /// The last failure, unless one was made since.
+    /// The last failure, unless a backup has succeeded since.
     pub failed: Option<Failed>,
 }
 
-/// A step of it.
+/// A change to the backup state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
-    /// From now on; none turns it off.
+    /// Sets the schedule. `None` disables backups.
     Set(Option<Schedule>),
-    /// The leader has this manager make one.
+    /// The leader requests a backup from this manager.
     Ask(NodeId),
-    /// What came of the one that was asked for at that time: the index and the bytes, or why not.
+    /// The result of a requested backup: its log index and size, or an error message.
     Report(Asked, Result<(u64, u64), String>),
 }
 
 impl Backups {
-    /// Takes a step. Returns whether anything changed: a report of one that nobody waits for does not.
+    /// Applies a change, and returns whether it had any effect. A report about a backup that is no
+    /// longer pending is ignored.
     pub(crate) fn step(&mut self, at: Timestamp, step: Step) -> bool {
         match step {
             Step::Set(schedule) => {
@@ -181,11 +183,11 @@ impl Backups {
         self.failed = Some(Failed { node, at, reason, in_a_row: before.saturating_add(1) });
     }
 
-    /// When the next one is due; none if there is no schedule.
+    /// Returns when the next backup is due, or `None` if there is no schedule.
     pub fn due_at(&self) -> Option<Timestamp> {
         let every_ns = self.schedule.as_ref()?.every_secs.saturating_mul(NS);
         if let Some(failed) = &self.failed {
-            // Twice as long each time, and never longer than between two that succeed.
+            // Back off exponentially, up to the normal backup interval.
             let doubled = 1_u64.checked_shl(failed.in_a_row.saturating_sub(1)).unwrap_or(u64::MAX);
             let wait_ns = BACKUP_RETRY_SECS.saturating_mul(NS).saturating_mul(doubled);
             return Some(failed.at.plus(wait_ns.min(every_ns)));
@@ -193,7 +195,8 @@ impl Backups {
         Some(self.made.map_or(self.set_at, |made| made.at.plus(every_ns)))
     }
 
-    /// How long ago the newest should have been made, in seconds; none while it is in time.
+    /// Returns how many seconds overdue the next backup is, or `None` if it is not considered late
+    /// yet.
     pub fn late_secs(&self, now: Timestamp) -> Option<u64> {
         let every_secs = self.schedule.as_ref()?.every_secs;
         let since = self.made.map_or(self.set_at, |made| made.at.max(self.set_at));
@@ -202,8 +205,8 @@ impl Backups {
         (late > BACKUP_LATE_SECS.max(every_secs)).then_some(late)
     }
 
-    /// Who is to make one now; none if nobody is. Followers go first: the leader has enough to do. Who failed
-    /// last comes last.
+    /// Returns the manager that should take a backup now, if any. Followers are preferred because
+    /// the leader is busier, and the manager that failed most recently is tried last.
     pub fn next(&self, now: Timestamp, ready: &[Candidate]) -> Option<NodeId> {
         if self.due_at()? > now {
             return None;
@@ -222,7 +225,7 @@ impl Backups {
     }
 }
 
-/// A manager that is heard of.
+/// A reachable manager that could take a backup.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Candidate {
     pub node: NodeId,
@@ -245,13 +248,13 @@ mod tests {
         Schedule { every_secs, keep: 7, recipients: vec!["age1x".into()], dir: "/b".into() }
     }
 
-    /// Three managers, of which the first leads.
+    /// Returns three managers, the first of which is the leader.
     fn ready() -> Vec<Candidate> {
         [1, 2, 3].map(|n| Candidate { node: node(n), is_leader: n == 1 }).into()
     }
 
     #[test]
-    fn a_schedule_is_held_to_its_bounds() {
+    fn schedule_limits_are_enforced() {
         type Change = fn(&mut Schedule);
         let rows: [(Change, Option<ScheduleError>); 15] = [
             (|_| {}, None),
@@ -281,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_change_does_not_name_stays_as_it_was() {
+    fn partial_update_keeps_unset_fields() {
         let (before, none) = (Some(schedule(3_600)), ScheduleChange::default);
         let first = ScheduleChange {
             every_secs: Some(60),
@@ -307,18 +310,18 @@ mod tests {
     }
 
     #[test]
-    fn the_first_is_due_at_once_and_the_next_after_its_time() {
+    fn first_backup_is_immediate_then_follows_the_interval() {
         let mut backups = Backups::default();
         assert_eq!((backups.due_at(), backups.next(at(9), &ready())), (None, None));
-        assert!(!backups.step(at(9), Step::Ask(node(2))), "nobody asked for one");
+        assert!(!backups.step(at(9), Step::Ask(node(2))), "there is no schedule");
         assert!(backups.step(at(10), Step::Set(Some(schedule(100)))));
         let maker = backups.next(at(10), &ready()).unwrap();
-        assert_eq!(maker, node(2), "a follower");
+        assert_eq!(maker, node(2), "a follower is preferred");
         backups.step(at(11), Step::Ask(maker));
         let asked = Asked { node: maker, at: at(11) };
         assert_eq!((backups.asked, backups.next(at(12), &ready())), (Some(asked), None));
         let other = Asked { node: maker, at: at(5) };
-        assert!(!backups.step(at(12), Step::Report(other, Ok((1, 1)))), "one of before");
+        assert!(!backups.step(at(12), Step::Report(other, Ok((1, 1)))), "a stale report is ignored");
         assert!(backups.step(at(13), Step::Report(asked, Ok((40, 900)))));
         let made = Made { node: maker, at: at(13), index: 40, bytes: 900 };
         assert_eq!((backups.made, backups.asked), (Some(made), None));
@@ -329,24 +332,24 @@ mod tests {
         assert_eq!(
             (backups.made, backups.due_at()),
             (Some(made), None),
-            "what was made is still known"
+            "the last backup is still recorded"
         );
     }
 
     #[test]
-    fn a_manager_that_fails_or_is_lost_is_followed_by_another() {
+    fn failed_or_lost_backup_moves_to_another_manager() {
         let mut backups = Backups::default();
         backups.step(at(0), Step::Set(Some(schedule(3_600))));
         backups.step(at(0), Step::Ask(node(2)));
         let alive = [ready()[0], ready()[2]];
-        assert_eq!(backups.next(at(1), &alive), Some(node(3)), "it went");
+        assert_eq!(backups.next(at(1), &alive), Some(node(3)), "the chosen manager is unreachable");
         assert_eq!(
             backups.next(at(1), &alive[..1]),
             Some(node(1)),
-            "the leader, if nobody else is there"
+            "the leader is chosen if no follower is available"
         );
         let late = at(BACKUP_TAKES_SECS_MAX);
-        assert_eq!(backups.next(late, &ready()), Some(node(3)), "it took too long");
+        assert_eq!(backups.next(late, &ready()), Some(node(3)), "the backup timed out");
         let mut waits = Vec::new();
         let mut now = 0;
         for _ in 0..9 {
@@ -365,7 +368,7 @@ mod tests {
     }
 
     #[test]
-    fn one_that_is_long_overdue_is_late() {
+    fn long_overdue_backup_is_reported_late() {
         let mut backups = Backups::default();
         backups.step(at(0), Step::Set(Some(schedule(1_000))));
         assert_eq!(backups.late_secs(at(2_000)), None);
@@ -382,7 +385,7 @@ mod tests {
     }
 
     #[test]
-    fn time_before_a_schedule_was_set_makes_nothing_late() {
+    fn lateness_counts_from_when_the_schedule_was_set() {
         let mut backups = Backups::default();
         backups.step(at(50_000), Step::Set(Some(schedule(1_000))));
         assert_eq!(backups.due_at(), Some(at(50_000)));
@@ -391,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn one_of_a_quick_schedule_is_late_only_after_minutes() {
+    fn short_interval_has_a_minimum_grace_period() {
         let mut backups = Backups::default();
         backups.step(at(0), Step::Set(Some(schedule(2))));
         assert_eq!(backups.late_secs(at(602)), None);

@@ -1,4 +1,5 @@
-//! The log of certificates as one manager has it: the newest records are in the state, and its audit remembers older ones.
+//! One manager's view of the certificate log. The newest records come from the state, and older
+//! ones from its audit log.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -10,21 +11,21 @@ use crate::state::Issued;
 /// Records by number.
 pub type Records = BTreeMap<u64, Arc<Record>>;
 
-/// What is known here of the log.
+/// The part of the certificate log that is available on this manager.
 pub struct CertificateLog<'a> {
     issued: &'a Issued,
     known: Records,
-    /// The first record of which state and audit say different things.
+    /// The first record on which the state and the audit log disagree.
     changed: Option<u64>,
 }
 
 impl<'a> CertificateLog<'a> {
-    /// The newest records alone.
+    /// Builds the log from only the recent records in the state.
     pub fn newest(issued: &'a Issued) -> Self {
         Self::with_audit(issued, Records::new())
     }
 
-    /// With those that an audit remembers.
+    /// Builds the log from the state plus the records found in the audit log.
     pub fn with_audit(issued: &'a Issued, mut known: Records) -> Self {
         let kept: Records =
             issued.kept().map(|record| (record.number, Arc::clone(record))).collect();
@@ -33,24 +34,26 @@ impl<'a> CertificateLog<'a> {
             .find(|(number, record)| known.get(number).is_some_and(|other| other != *record));
         let changed = changed.map(|(number, _)| *number);
         known.extend(kept);
-        // What came behind the view.
+        // Ignore records that are newer than this view of the state.
         known.retain(|number, _| *number <= issued.count());
         Self { issued, known, changed }
     }
 
-    /// Whether as many records before a number are known as are asked for, or all that there are.
+    /// Returns whether at least `limit` records before `end` are available, or the log is complete.
     pub fn has_page(&self, end: u64, limit: usize) -> bool {
         self.known.range(..end).count() >= limit || self.issued.is_whole()
     }
 
-    /// The last records before a number, oldest first; of each, whether it crosses from one root to another.
+    /// Returns the last `limit` records before `end`, oldest first. Each comes with a flag that is
+    /// true for a cross-signed certificate.
     pub fn page(&self, end: u64, limit: usize) -> impl Iterator<Item = (&Record, bool)> {
         let older = self.known.range(..end).count().saturating_sub(limit);
         let page = self.known.range(..end).skip(older);
         page.map(move |(_, record)| (&**record, self.is_crossing(record)))
     }
 
-    /// Whether an authority's key was there before: its root itself is recorded first.
+    /// Returns whether a record is a cross-signed certificate. A root CA is always logged first, so
+    /// any later CA certificate with its key is one.
     fn is_crossing(&self, record: &Record) -> bool {
         let is_authority = |record: &Record| record.facts.subject == Subject::Authority;
         let is_same =
@@ -58,7 +61,8 @@ impl<'a> CertificateLog<'a> {
         is_authority(record) && self.known.range(..record.number).any(|(_, before)| is_same(before))
     }
 
-    /// Checks the chain as far back as it is known without a hole. Gives the number of the first record that was checked.
+    /// Verifies the chain back to the most recent gap, and returns the number of the first verified
+    /// record.
     pub fn verify(&self) -> Result<Option<u64>, ChainError> {
         let count = self.issued.count();
         match self.changed {
@@ -68,8 +72,8 @@ impl<'a> CertificateLog<'a> {
     }
 }
 
-/// The records up to the last one that follow each other without a hole: before them this manager was not there yet,
-/// or its audit has forgotten them.
+/// Returns the contiguous run of records that ends with the newest. Earlier ones may predate this
+/// manager, or may have been dropped from its audit log.
 fn unbroken(known: &Records, count: u64) -> impl Iterator<Item = &Record> {
     let expected = (1..=count).rev();
     let run =
@@ -85,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_is_verified_begins_behind_the_last_hole() {
+    fn verification_starts_after_the_last_gap() {
         let record = |number| {
             let facts = Facts::of("no certificate");
             (number, Arc::new(Record::after(number - 1, CHAIN_START, 1, facts)))

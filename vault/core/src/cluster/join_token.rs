@@ -1,4 +1,5 @@
-//! Join tokens beside the two standing ones: kept as a digest, with an end, a number of uses, or both.
+//! Join tokens other than the two default ones. Each is stored as a digest, and can have an expiry,
+//! a use limit, or both.
 
 use std::fmt;
 
@@ -6,28 +7,29 @@ use crate::id::{NodeId, TokenId};
 use crate::node::Role;
 use crate::time::Timestamp;
 
-/// Bytes of the digest that a token's secret is known by.
+/// The length of a token digest in bytes.
 pub const TOKEN_DIGEST_BYTES: usize = 32;
 
-/// The digest of a token's secret. The secret has 128 random bits, so nobody finds it by trying.
+/// The digest of a token's secret. The secret has 128 random bits, so it cannot be brute-forced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TokenDigest(pub [u8; TOKEN_DIGEST_BYTES]);
 
-/// What somebody wants of a new token.
+/// The parameters of a new join token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NewToken {
     pub id: TokenId,
     pub role: Role,
     pub digest: TokenDigest,
-    /// From the entry's time on; without it, until it is revoked.
+    /// The lifetime, counted from the log entry's timestamp. If unset, the token is valid until
+    /// revoked.
     pub ttl_secs: Option<u64>,
-    /// Nodes that it lets in; without it, any number.
+    /// How many nodes may join with the token. Unlimited if unset.
     pub uses_max: Option<u32>,
-    /// The node that comes back with it; `None` for new nodes.
+    /// The existing node that may rejoin with this token, or `None` if it is for new nodes.
     pub returning: Option<NodeId>,
 }
 
-/// A token, as the cluster keeps it.
+/// A stored join token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Token {
     pub id: TokenId,
@@ -37,14 +39,14 @@ pub struct Token {
     pub ends_at: Option<Timestamp>,
     pub uses_max: Option<u32>,
     pub uses: u32,
-    /// When it let the last one in.
+    /// When the token was last used.
     pub used_at: Option<Timestamp>,
     pub revoked_at: Option<Timestamp>,
-    /// The node that comes back with it; `None` for new nodes.
+    /// The existing node that may rejoin with this token, or `None` if it is for new nodes.
     pub returning: Option<NodeId>,
 }
 
-/// Whether a token lets anybody in.
+/// The status of a join token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Standing {
     Good,
@@ -54,7 +56,7 @@ pub enum Standing {
 }
 
 impl Standing {
-    /// All of them, with their numbers on disk.
+    /// Every status, with its on-disk number.
     pub const NUMBERS: [(Self, u32); 4] =
         [(Self::Good, 0), (Self::Expired, 1), (Self::UsedUp, 2), (Self::Revoked, 3)];
 }
@@ -71,7 +73,7 @@ impl fmt::Display for Standing {
 }
 
 impl Token {
-    /// How it stands by the cluster's time. It does not hold in its last moment any more.
+    /// Returns the token's status at cluster time `now`. The expiry time itself counts as expired.
     pub fn standing(&self, now: Timestamp) -> Standing {
         if self.revoked_at.is_some() {
             Standing::Revoked
@@ -84,7 +86,7 @@ impl Token {
         }
     }
 
-    /// Since when it lets nobody in; `None` while it does.
+    /// Returns when the token became invalid, or `None` if it is still valid.
     pub(crate) fn ended_at(&self, now: Timestamp) -> Option<Timestamp> {
         match self.standing(now) {
             Standing::Good => None,
@@ -100,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_is_good_until_its_end_its_last_use_or_its_revocation() {
+    fn token_is_valid_until_expired_used_up_or_revoked() {
         let at = Timestamp::from_nanos;
         let good = Token {
             id: TokenId::from_entropy([1; 17]),

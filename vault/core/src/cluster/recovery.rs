@@ -1,7 +1,9 @@
-//! A cluster that is brought back, from a backup or by force: what sets it apart from the one before.
+//! Distinguishes a cluster that was restored from a backup or forcibly recovered from its
+//! predecessor.
 
-/// The recovery epoch that comes next. Every call between managers names it, so that managers of before are
-/// refused. It follows the time: two recoveries of the same cluster, from the same backup even, do not meet.
+/// Returns the next recovery epoch. Every call between managers includes the epoch, so managers
+/// from before the recovery are rejected. It is based on the time, so that two recoveries of one
+/// cluster get different epochs, even from the same backup.
 pub fn next_epoch(before: u32, now_secs: u64) -> u32 {
     let by_time = u32::try_from(now_secs).unwrap_or(u32::MAX);
     before.saturating_add(1).max(by_time)
@@ -12,7 +14,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_epoch_rises_whatever_the_clock_says() {
+    fn epoch_increases_regardless_of_the_clock() {
         for (before, now_secs, expected) in [
             (1, 0, 2),
             (1, 1_800_000_000, 1_800_000_000),

@@ -1,5 +1,6 @@
-//! Whether a manager renews its certificate now: it has to be due, and the manager's clock has to be right enough.
-//! A certificate by a clock that is ahead is not valid yet where the clocks are right.
+//! Decides whether a manager should renew its certificate now. Renewal must be due, and the
+//! manager's clock must not be too far ahead. Otherwise, nodes with correct clocks would see the
+//! new certificate as not yet valid.
 
 use std::collections::BTreeMap;
 
@@ -7,19 +8,19 @@ use crate::cluster::clocks::{Difference, against_most};
 use crate::id::NodeId;
 use crate::limits::{RENEW_AHEAD_MAX_NS, RENEWALS_MAX, RENEWALS_WINDOW_SECS};
 
-/// What is to be done about a certificate.
+/// A decision about renewing a certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// It is due in so many seconds.
+    /// Renewal is due in this many seconds.
     Later(u64),
     Now,
-    /// Nobody else's clock was heard of yet.
+    /// No other manager's clock has been measured yet.
     ClocksUnknown,
-    /// This clock is so far ahead of the others.
+    /// The local clock is this many nanoseconds ahead of the others.
     ClockAhead(u64),
 }
 
-/// Judges by the manager's own clock, and by how far those of the other managers were found ahead of it.
+/// Decides whether to renew, given the local time and the other managers' clock offsets.
 pub fn judge(
     now_secs: u64,
     due_secs: u64,
@@ -39,7 +40,8 @@ pub fn judge(
     if ahead_ns > RENEW_AHEAD_MAX_NS { Verdict::ClockAhead(ahead_ns) } else { Verdict::Now }
 }
 
-/// By how much this clock is ahead: of the one that most agree with, or of the only other one.
+/// Returns how far the local clock is ahead of the median, or of the other clock if there are only
+/// two.
 fn ahead(others: &BTreeMap<String, Difference>) -> u64 {
     let own = None;
     let measured = others.iter().map(|(id, difference)| (Some(id), *difference));
@@ -51,18 +53,19 @@ fn ahead(others: &BTreeMap<String, Difference>) -> u64 {
     u64::try_from(ahead_ns).unwrap_or(0)
 }
 
-/// How often nodes renewed their certificates lately. Each renewal is a command, and a record in the audit.
+/// A per-node rate limit on certificate renewals, each of which costs a Raft command and an audit
+/// record.
 #[derive(Debug, Default)]
 pub struct Renewals(BTreeMap<NodeId, (u64, u32)>);
 
 impl Renewals {
-    /// Whether a node may have another certificate.
+    /// Returns whether a node may renew its certificate now.
     pub fn may(&self, node: NodeId, now_secs: u64) -> bool {
         let lately = self.0.get(&node).filter(|(since, _)| is_lately(*since, now_secs));
         lately.is_none_or(|(_, count)| *count < RENEWALS_MAX)
     }
 
-    /// It gets one.
+    /// Records a renewal.
     pub fn count(&mut self, node: NodeId, now_secs: u64) {
         self.0.retain(|_, (since, _)| is_lately(*since, now_secs));
         let (_, count) = self.0.entry(node).or_insert((now_secs, 0));
@@ -87,7 +90,7 @@ mod tests {
 
     // Case 55.
     #[test]
-    fn a_node_renews_so_often_and_others_as_often() {
+    fn renewals_are_rate_limited_per_node() {
         let (mut renewals, node) = (Renewals::default(), |n| NodeId::from_entropy([n; 17]));
         let mut given = 0;
         while renewals.may(node(1), 100) {
@@ -101,23 +104,23 @@ mod tests {
     }
 
     #[test]
-    fn a_certificate_is_renewed_once_it_is_due_and_not_by_a_clock_that_is_ahead() {
-        let limit = i64::try_from(RENEW_AHEAD_MAX_NS).expect("it is half an hour");
+    fn renewal_waits_until_due_and_clock_is_not_ahead() {
+        let limit = i64::try_from(RENEW_AHEAD_MAX_NS).expect("half an hour fits in an i64");
         for (now, is_alone, clocks, verdict) in [
             (99, false, &[0, 0][..], Verdict::Later(1)),
             (99, true, &[], Verdict::Later(1)),
             (100, true, &[], Verdict::Now),
             (100, false, &[], Verdict::ClocksUnknown),
             (100, false, &[0, 0], Verdict::Now),
-            // One of the others is wrong, not this one.
+            // Another manager's clock is wrong, not this one.
             (100, false, &[0, -HOUR], Verdict::Now),
             (100, false, &[-HOUR, 0], Verdict::Now),
             (100, false, &[-HOUR, -HOUR], Verdict::ClockAhead(HOUR.unsigned_abs())),
             (100, false, &[-limit, -limit], Verdict::Now),
             (100, false, &[-limit - 1, -limit - 1], Verdict::ClockAhead(RENEW_AHEAD_MAX_NS + 1)),
-            // Behind: what it makes ends early, and that is all.
+            // A slow clock is harmless: the certificate just expires early.
             (100, false, &[HOUR, HOUR], Verdict::Now),
-            // Of two clocks nobody knows which is wrong.
+            // With two clocks, there is no way to tell which is wrong.
             (100, false, &[-HOUR], Verdict::ClockAhead(HOUR.unsigned_abs())),
             (100, false, &[HOUR], Verdict::Now),
         ] {

@@ -1,6 +1,8 @@
-//! The cluster's root and what came before it, a rotation that goes on, and what nodes are to be told of it.
+//! The cluster's root CA, its predecessors, any rotation in progress, and the resulting
+//! instructions for nodes.
 //!
-//! The rules of a rotation are `coffer_pki::rotation`'s; here stands what the managers remember of it.
+//! The rotation rules are in `coffer_pki::rotation`. This module holds the state that the managers
+//! replicate.
 
 use coffer_pki::rotation::{Ack, Generation, Manner, Options, Phase, Rotation};
 use coffer_pki::url::HttpsUrl;
@@ -10,33 +12,36 @@ use crate::keys::seal::Sealed;
 use crate::node::KeyPin;
 pub use crate::node::NodeTrust;
 
-/// Cross certificates that lead back to earlier roots: with the node's own certificate as many as a chain may have.
+/// The maximum number of cross-signed certificates leading back to earlier root CAs. Together with
+/// the node's own certificate, this is the maximum chain length.
 pub const LINKS_MAX: usize = 3;
-/// Roots that were taken back and are refused for ever. The oldest go first, and have ended by then.
+/// The maximum number of permanently distrusted root CAs. The oldest are evicted first, and will
+/// have expired by then.
 pub const DENIED_MAX: usize = 256;
-/// Addresses that an external CA may have: they are tried in order, and a node waits for that.
+/// The maximum number of external CA URLs. They are tried in order while the node waits.
 pub const EXTERNAL_MAX: usize = 4;
 
-/// The roots of a cluster.
+/// The state of a cluster's root CAs.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Roots {
-    /// Of the root in use, which stands in the join tokens.
+    /// The generation of the current root CA, which the join tokens refer to.
     pub generation: Generation,
-    /// None is used twice.
+    /// The highest generation so far. Generations are never reused.
     pub last_used: Generation,
-    /// The ID of the last rotation. Taking one back counts as one.
+    /// The ID of the last rotation. Rolling one back counts as another rotation.
     pub last_rotation: u64,
     pub change: Option<Box<Change>>,
-    /// From the root in use back to earlier ones, each signed by the one before it: PEM, the newest first.
+    /// Cross-signed certificates in PEM, newest first. Each is signed by the preceding root CA,
+    /// linking the current one back to earlier ones.
     pub links: Vec<String>,
-    /// Keys of roots whose word is worth nothing, whoever vouches for it.
+    /// The keys of root CAs that are never trusted, even if cross-signed.
     pub denied: Vec<KeyPin>,
-    /// How long certificates live, if that was said.
+    /// The certificate lifetime, if one was configured.
     pub lifetime_secs: Option<u64>,
-    /// When the managers came back last who had all been off for so long that their certificates had ended: seconds
-    /// since 1970.
+    /// When the cluster last recovered from an outage so long that all managers' certificates had
+    /// expired, in Unix seconds.
     pub woke_secs: u64,
-    /// Who signs by the root in use; nobody where the managers do it.
+    /// The external CAs that sign with the current root CA. Empty if the managers sign.
     pub external: Vec<HttpsUrl>,
 }
 
@@ -56,31 +61,33 @@ impl Default for Roots {
     }
 }
 
-/// A rotation that goes on, and the root beside the one in use.
+/// A rotation in progress, and the new root CA.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
     pub rotation: Rotation,
     pub options: Options,
-    /// Of the root beside the one in use.
+    /// The new root CA's generation.
     pub generation: Generation,
-    /// Its certificate: one PEM block.
+    /// The new root CA's certificate, as one PEM block.
     pub certificate: String,
-    /// `None` where an external CA alone has it.
+    /// `None` if only an external CA has the key.
     pub key: Option<Sealed>,
-    /// It, signed by the root in use. Empty if that vouches for nothing any more, or nobody here can sign by it.
+    /// The new root CA, cross-signed by the current one. Empty if the current one is compromised or
+    /// the managers cannot sign with it.
     pub link: String,
-    /// The root in use, signed by it: for taking the rotation back. May be empty, as above.
+    /// The current root CA, cross-signed by the new one, for rolling back. Like `link`, it may be
+    /// empty.
     pub back_link: String,
-    /// Who signs by it; nobody where the managers do it.
+    /// The external CAs that sign with the new root CA. Empty if the managers sign.
     pub external: Vec<HttpsUrl>,
 }
 
-/// A rotation that is to begin.
+/// The parameters for starting a rotation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Begin {
-    /// The last rotation's and one.
+    /// The last rotation's ID plus one.
     pub id: u64,
-    /// The last generation's and one: what the key is sealed for.
+    /// The last used generation plus one. The key is sealed for this generation.
     pub to: Generation,
     pub manner: Manner,
     pub options: Options,
@@ -88,66 +95,68 @@ pub struct Begin {
     pub key: Option<Sealed>,
     pub link: String,
     pub back_link: String,
-    /// How long certificates live from now on, if that changes.
+    /// The new certificate lifetime, if it changes.
     pub lifetime_secs: Option<u64>,
     pub external: Vec<HttpsUrl>,
 }
 
-/// A step of a rotation. Each names the rotation that it is meant for, and does nothing to another one.
+/// A step in a root CA rotation. Each step identifies its rotation and has no effect on any other.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Step {
     Begin(Box<Begin>),
     Enter(u64, Phase),
-    /// These nodes are asked to take new certificates.
+    /// Asks these nodes to renew their certificates.
     Ask(u64, Vec<NodeId>),
-    /// The node has that trust on its disk.
+    /// Records that the node has saved the trust bundle to disk.
     Acknowledge(NodeId, Ack),
     Abort(u64),
-    /// In that phase. With the tokens of workers and managers if the root is another one from now on.
+    /// Finishes a rotation that is in the given phase. Includes new worker and manager join tokens
+    /// if the root CA changes.
     Finish(u64, Phase, Option<Box<[Sealed; 2]>>),
-    /// From now on these sign by the root in use, or the managers again.
+    /// Sets the external CAs for the current root CA. With an empty list, the managers sign again.
     SignBy(Vec<HttpsUrl>),
 }
 
-/// What a node is to do now.
+/// The current trust and renewal instructions for a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Told {
-    /// The roots that it is to trust: PEM.
+    /// The root CAs to trust, in PEM.
     pub bundle: String,
-    /// What it acknowledges once it has them on its disk, unless it did.
+    /// The acknowledgment to send once the bundle is on disk, or `None` if it was already sent.
     pub ack: Option<Ack>,
-    /// Whether it is to take a new certificate now.
+    /// Whether the node should renew its certificate now.
     pub is_to_renew: bool,
 }
 
-/// A lawful no to a step of a rotation.
+/// A reason for rejecting a rotation step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RootRefusal {
     #[error(
-        "a rotation of the root goes on; wait for its end (coffer swarm ca --status), or take it back with: coffer swarm ca --abort"
+        "a root CA rotation is in progress; wait for it to finish (coffer swarm ca --status), or abort it with: coffer swarm ca --abort"
     )]
     Running,
-    #[error("every generation of the root was used")]
+    #[error("all root CA generation numbers have been used")]
     Exhausted,
-    #[error("no rotation of the root goes on")]
+    #[error("no root CA rotation is in progress")]
     Nothing,
-    #[error("the rotation of the root went on meanwhile; see: coffer swarm ca --status")]
+    #[error("the root CA rotation has advanced in the meantime; see: coffer swarm ca --status")]
     OutOfStep,
     #[error(
-        "nodes trust the new root alone already; go back by rotating again: coffer swarm ca --rotate"
+        "cannot abort: nodes already trust only the new root CA. To replace it, rotate again: coffer swarm ca --rotate"
     )]
     TooLate,
-    #[error("the rotation of the root is being taken back already")]
+    #[error("the root CA rotation is already being aborted")]
     TakenBack,
     #[error(
-        "the old root's key is in other hands, and is not gone back to; rotate again once this is done"
+        "cannot go back to the old root CA because its key is compromised; rotate again once this rotation has finished"
     )]
     Compromised,
-    /// A certificate by a root that does not sign any more, or does not yet: it is made again.
-    #[error("another root signs certificates by now: try it again")]
+    /// The certificate was signed by a root CA that is not the current signer, and must be
+    /// reissued.
+    #[error("the signing root CA has changed: try again")]
     Signer,
     #[error(
-        "the root's key is with the external CA alone: name one, or change the root with: coffer swarm ca --rotate"
+        "only the external CA has the root CA key: specify an external CA, or replace the root CA with: coffer swarm ca --rotate"
     )]
     NoKey,
 }

@@ -1,4 +1,4 @@
-//! What can be set for the whole cluster, beside autolock, backups and the root.
+//! Cluster-wide settings other than autolock, backups and the root CA.
 
 use std::collections::BTreeMap;
 
@@ -7,42 +7,42 @@ use coffer_pki::leaf::LIFETIME_MIN_SECS;
 use crate::labels::{Labels, LabelsError};
 use crate::limits::{CERTIFICATE_LIFETIME_SECS_MAX, TASK_HISTORY, TASK_HISTORY_MAX};
 
-/// The settings of a cluster. How long certificates live stands with its roots.
+/// A cluster's settings. The certificate lifetime is stored with the root CA state instead.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Settings {
-    /// Tasks that are kept for each slot, if that was said.
+    /// The number of tasks to keep for each slot, if configured.
     pub task_history: Option<u32>,
     pub labels: Labels,
-    /// What Docker's clients count up to ask for a new root.
+    /// A counter that Docker clients increment to request a root CA rotation.
     pub force_rotate: u64,
 }
 
 impl Settings {
-    /// Tasks that are kept for each slot, the present one among them.
+    /// Returns the number of tasks to keep for each slot, including the current one.
     pub fn tasks_kept(&self) -> usize {
         self.task_history.and_then(|kept| usize::try_from(kept).ok()).unwrap_or(TASK_HISTORY)
     }
 }
 
-/// A change of them: what is not named stays.
+/// A partial update to the settings. Unset fields keep their current values.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SettingsChange {
     pub task_history: Option<u32>,
-    /// Of node certificates that are issued from then on.
+    /// The lifetime of node certificates issued after this change.
     pub cert_expiry_secs: Option<u64>,
-    /// In place of all that are there.
+    /// Replaces all existing labels.
     pub labels: Option<Labels>,
     pub force_rotate: Option<u64>,
 }
 
-/// A setting that is out of bounds.
+/// An error for a setting that is out of range.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SettingsError {
     #[error(
-        "--task-history-limit is 0 to {TASK_HISTORY_MAX}, not {0}: managers keep the history in memory, so it cannot be unlimited"
+        "--task-history-limit must be 0 to {TASK_HISTORY_MAX}, not {0}: managers keep the history in memory, so it cannot be unlimited"
     )]
     TaskHistory(i64),
-    /// Swarm's words.
+    /// The message matches Swarm's.
     #[error("minimum certificate expiry time is: 1h0m0s")]
     ShortExpiry,
     #[error("maximum certificate expiry time is: {}h0m0s", CERTIFICATE_LIFETIME_SECS_MAX / 3_600)]
@@ -52,7 +52,7 @@ pub enum SettingsError {
 }
 
 impl SettingsChange {
-    /// Takes settings that are within their bounds.
+    /// Builds an update, checking that each setting is in range.
     pub fn parse(
         task_history: Option<i64>,
         cert_expiry_secs: Option<u64>,
@@ -75,7 +75,7 @@ impl SettingsChange {
         }
     }
 
-    /// Whether it names nothing.
+    /// Returns whether the update changes nothing.
     pub fn is_empty(&self) -> bool {
         *self == Self::default()
     }
@@ -86,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn settings_have_bounds() {
+    fn out_of_range_settings_are_rejected() {
         use SettingsError::{LongExpiry, ShortExpiry, TaskHistory};
         for (history, expiry_secs, expected) in [
             (0, 3_600, None),

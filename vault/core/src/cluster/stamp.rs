@@ -1,26 +1,26 @@
-//! Stamps: the times that the leader gives to commands. Pure: the clocks' readings come in as arguments.
+//! The timestamps that the leader assigns to commands. Clock readings are passed in as arguments.
 //!
-//! A stamp never goes back. It runs ahead of the time that really passed by a few seconds at most, unless
-//! a majority of the managers' clocks says so. A lone manager is its own majority; its clock has to keep
-//! to a jump for a while before it is believed.
+//! Timestamps never go backward. They run at most a few seconds ahead of real elapsed time, unless
+//! a majority of the managers' clocks agree on a jump. A single manager is its own majority, so a
+//! jump in its clock must persist for a while before it is trusted.
 
 use crate::limits::{CLOCK_AWAY_NS, CLOCK_JUMP_HOLDS_NS, STAMP_AHEAD_NS};
 use crate::time::Timestamp;
 
-/// The clocks, all read at one moment.
+/// Readings of all clocks, taken at the same moment.
 #[derive(Clone, Copy, Debug)]
 pub struct Readings<'a> {
-    /// This node's clock that only counts what passes, from any start.
+    /// This node's monotonic clock, which has an arbitrary origin.
     pub steady_ns: u64,
-    /// This node's clock of the day.
+    /// This node's wall clock.
     pub wall: Timestamp,
-    /// How many managers there are, this one among them.
+    /// The number of managers, including this one.
     pub managers: usize,
-    /// The clocks of those others that could be asked.
+    /// The wall clocks of the other managers that were reachable.
     pub others: &'a [Timestamp],
 }
 
-/// What is to be said of this node's clock, measured against the time that passed since the last stamps.
+/// The status of this node's wall clock, compared with the time elapsed since earlier timestamps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
     Fine,
@@ -28,22 +28,23 @@ pub enum Verdict {
     Behind { by_ns: u64 },
 }
 
-/// A stamp, and what is to be said of the clock.
+/// A timestamp, and the clock's status when it was issued.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stamped {
     pub at: Timestamp,
     pub clock: Verdict,
-    /// Whether stamps go by this node's clock; otherwise they go by the time that passes.
+    /// Whether timestamps follow this node's wall clock rather than monotonic elapsed time.
     pub is_followed: bool,
 }
 
-/// Gives stamps, each not before the last.
+/// A generator of timestamps that never decrease.
 #[derive(Clone, Debug, Default)]
 pub struct Stamper {
     last: Timestamp,
-    /// Where stamps and steady clock met last. Nothing is known of the time before a start.
+    /// The latest reference point between timestamps and the monotonic clock. There is none right
+    /// after startup.
     anchor: Option<Anchor>,
-    /// The steady clock at the last stamp.
+    /// The monotonic clock's reading at the last timestamp.
     last_steady_ns: u64,
     jump: Option<Jump>,
 }
@@ -54,7 +55,7 @@ struct Anchor {
     steady_ns: u64,
 }
 
-/// A clock that left its course, and where it went.
+/// A jump in the wall clock: when it was first seen, and the time it jumped to.
 #[derive(Clone, Copy, Debug)]
 struct Jump {
     seen_ns: u64,
@@ -62,21 +63,21 @@ struct Jump {
 }
 
 impl Anchor {
-    /// The time at another reading of the steady clock, if the clock keeps its course.
+    /// Returns the expected wall time at a later monotonic reading, assuming no jumps.
     fn later(self, steady_ns: u64) -> Timestamp {
         self.at.plus(steady_ns.saturating_sub(self.steady_ns))
     }
 }
 
 impl Stamper {
-    /// Takes note of a stamp that another manager gave, or that stood in the log.
+    /// Records a timestamp that came from another manager or from the log.
     pub fn observe(&mut self, steady_ns: u64, stamped: Timestamp) {
         if stamped > self.last {
             (self.last, self.last_steady_ns) = (stamped, steady_ns);
         }
     }
 
-    /// The next stamp.
+    /// Returns the next timestamp.
     pub fn stamp(&mut self, now: Readings<'_>) -> Stamped {
         let Some(anchor) = self.anchor else { return self.first(now) };
         let expected = anchor.later(now.steady_ns);
@@ -92,16 +93,17 @@ impl Stamper {
             self.anchor = Some(Anchor { at: now.wall, steady_ns: now.steady_ns });
         }
         let target = if is_followed { now.wall } else { expected };
-        // A jump that a majority agrees to is taken whole; otherwise each step has its bound.
+        // Accept a jump in full if a majority agrees with it. Otherwise, limit each step.
         let most = self.last.plus(passed).plus(STAMP_AHEAD_NS);
         let target = if off && is_followed { target } else { target.min(most) };
-        // Behind the last stamp: half as fast as time passes, until the clock has caught up.
+        // If the clock is behind the last timestamp, advance at half speed until it catches up.
         let at = if target < self.last { self.last.plus(passed / 2) } else { target };
         self.given(now, at);
         Stamped { at, clock, is_followed }
     }
 
-    /// The first stamp after a start. How much time passed since the last one is not known.
+    /// Returns the first timestamp after startup, when the time elapsed since the previous one is
+    /// unknown.
     fn first(&mut self, now: Readings<'_>) -> Stamped {
         let is_followed = is_majority(now);
         let (last, at) = (self.last, self.last.max(now.wall));
@@ -118,7 +120,7 @@ impl Stamper {
         Stamped { at, clock, is_followed }
     }
 
-    /// Whether a clock that left its course is gone along with.
+    /// Returns whether to trust a jump in the wall clock.
     fn is_believed(&mut self, now: Readings<'_>) -> bool {
         let here = Anchor { at: now.wall, steady_ns: now.steady_ns };
         let same = self
@@ -148,7 +150,7 @@ impl Stamper {
     }
 }
 
-/// Whether more than half of all managers' clocks show what this one shows.
+/// Returns whether a majority of the managers' clocks agree with this one.
 fn is_majority(now: Readings<'_>) -> bool {
     let agree = now.others.iter().filter(|other| apart(**other, now.wall) <= STAMP_AHEAD_NS);
     agree.count().saturating_add(1) > now.managers / 2

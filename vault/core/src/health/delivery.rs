@@ -4,16 +4,17 @@ use super::{Warning, first_of, warning};
 use crate::secret::Class;
 use crate::state::DeliveryTroubles;
 
-/// The most names in one warning.
+/// The maximum number of names listed in one warning.
 const NAMES_SHOWN: usize = 10;
 
-/// None is urgent: the managers work, and a broken program must not hide it when they stop.
+/// Adds the delivery warnings. None is urgent, because a broken application must not mask a failure
+/// of the managers.
 pub(super) fn warn(troubles: &DeliveryTroubles, all: &mut Vec<Warning>) {
     if !troubles.down_workers.is_empty() {
         let named = first_of(&troubles.down_workers, NAMES_SHOWN);
         all.push(warning(
             false,
-            format!("these workers are down and get no rotations: {named}"),
+            format!("these workers are down and cannot receive rotations: {named}"),
             "start cofferd there; if a node is gone for good: coffer node rm NODE",
         ));
     }
@@ -35,17 +36,17 @@ pub(super) fn warn(troubles: &DeliveryTroubles, all: &mut Vec<Warning>) {
         let named = first_of(&troubles.slow_to_stop, NAMES_SHOWN);
         all.push(warning(
             false,
-            format!("these services have tasks that were told to stop and still run: {named}"),
-            format!("wait for their stop period, or end them now: coffer service kill {first}"),
+            format!("these services have tasks that are still running after being told to stop: {named}"),
+            format!("wait for their stop grace period, or kill them now: coffer service kill {first}"),
         ));
     }
     if let Some(first) = troubles.failed_restarts.first() {
         let named = first_of(&troubles.failed_restarts, NAMES_SHOWN);
         all.push(warning(
             false,
-            format!("restarts after a rotation stopped at a failure, for these volumes: {named}"),
+            format!("a failure has paused the restarts after a rotation for these volumes: {named}"),
             format!(
-                "see which: coffer volume ps {first}; then start it again, or roll the secret back"
+                "see what failed: coffer volume ps {first}; then start it again, or roll the secret back"
             ),
         ));
     }

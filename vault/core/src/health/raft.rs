@@ -16,24 +16,24 @@ pub(super) fn consensus(facts: &Facts, all: &mut Vec<Warning>) {
     match &facts.exclusion {
         Some(Exclusion::Superseded(addr)) if facts.has_leader => all.push(warning(
             true,
-            format!("there are two clusters with this ID: a manager at {addr} went on without this one"),
-            "keep one of them; on each manager of the other: coffer swarm leave --force, then join again",
+            format!("there are two clusters with this ID: a manager at {addr} continued without this one"),
+            "keep one cluster; on each manager of the other, run coffer swarm leave --force, then join again",
         )),
         Some(Exclusion::Superseded(addr)) => all.push(warning(
             true,
-            format!("the other managers went on without this one: {addr} belongs to a new cluster that was made since"),
-            "here: coffer swarm leave --force, then join again with the command that coffer swarm join-token manager shows there",
+            format!("the other managers continued without this one: {addr} now belongs to a newer cluster"),
+            "run coffer swarm leave --force on this node, then rejoin with the command that coffer swarm join-token manager prints on the new cluster",
         )),
         None if facts.has_leader && facts.has_failed_read => all.push(warning(
             true,
             "this manager cannot serve reads: it is behind the leader, or the leader lost its majority",
-            "use another manager or --stale; if this lasts, check this manager's disk and network",
+            "use another manager or --stale; if this persists, check this manager's disk and network",
         )),
         Some(Exclusion::Removed(_)) | None if facts.has_leader => {}
         Some(Exclusion::Removed(addr)) => all.push(warning(
             true,
             format!("this manager was removed from the cluster, according to the manager at {addr}"),
-            "confirm that with coffer node ls on a working manager; then here: coffer swarm leave --force, and join again",
+            "confirm this with coffer node ls on a working manager; then run coffer swarm leave --force on this node, and join again",
         )),
         None => all.push(warning(
             true,
@@ -42,19 +42,19 @@ pub(super) fn consensus(facts: &Facts, all: &mut Vec<Warning>) {
                 missing(&facts.missing)
             ),
             format!(
-                "{}start managers until more than half of them run; if they have other addresses now, with --advertise-addr and --manager-addr; if they are lost for good: coffer swarm init --force-new-cluster",
+                "{}start managers until more than half of them are running. If their addresses have changed, use --advertise-addr and --manager-addr. If they are lost for good, run: coffer swarm init --force-new-cluster",
                 unlock_hint(facts, "each manager that restarted")
             ),
         )),
     }
 }
 
-/// Who should run for there to be a leader.
+/// Describes the unreachable managers that are needed to elect a leader.
 fn missing(hostnames: &[String]) -> String {
     match hostnames {
         [] => String::new(),
-        [one] => format!(", and {one} does not answer"),
-        several => format!(", and {} do not answer", several.join(", ")),
+        [one] => format!(", and {one} is unreachable"),
+        several => format!(", and {} are unreachable", several.join(", ")),
     }
 }
 
@@ -63,13 +63,13 @@ pub(super) fn managers(facts: &Facts, all: &mut Vec<Warning>) {
     for manager in &facts.managers {
         let name = &manager.hostname;
         if manager.is_down() {
-            // A machine that was wiped and joined again has the same name.
+            // Use the ID, because a machine that was wiped and rejoined has the same hostname.
             let id = manager.node.map_or_else(|| name.clone(), |id| id.to_string());
             all.push(warning(
                 true,
-                format!("manager {name} does not answer"),
+                format!("manager {name} is unreachable"),
                 format!(
-                    "{}look at cofferd on {name}; if it is gone for good: coffer node demote {id}, then coffer node rm {id}",
+                    "{}check cofferd on {name}; if it is gone for good: coffer node demote {id}, then coffer node rm {id}",
                     unlock_hint(facts, name)
                 ),
             ));
@@ -81,7 +81,7 @@ pub(super) fn managers(facts: &Facts, all: &mut Vec<Warning>) {
             all.push(warning(
                 false,
                 format!("manager {name} is {behind} entries behind"),
-                format!("wait; if it stays so, look at disk and network of {name}"),
+                format!("wait for it to catch up; if this persists, check the disk and network on {name}"),
             ));
         }
     }
@@ -96,7 +96,7 @@ pub(super) fn managers(facts: &Facts, all: &mut Vec<Warning>) {
         all.push(warning(
             false,
             "values are being re-encrypted under a new data key",
-            "you need do nothing",
+            "no action is needed",
         ));
     }
 }
@@ -112,7 +112,7 @@ pub(super) fn membership(membership_view: &MembershipView, all: &mut Vec<Warning
             all.push(warning(
                 false,
                 format!("the {change} of {name} has not finished: {obstacle}"),
-                format!("it continues by itself; to cancel it: coffer node {undo} {id}"),
+                format!("it will continue automatically; to cancel it: coffer node {undo} {id}"),
             ));
         }
         if let Some(obstacle @ Obstacle::Voters(_)) = membership_view.key_obstacle(record) {
@@ -132,7 +132,8 @@ pub(super) fn membership(membership_view: &MembershipView, all: &mut Vec<Warning
     }
 }
 
-/// Returns the first thing to try when managers are silent. A locked one looks dead to the others.
+/// Returns the first thing to try when managers are unreachable. A locked manager appears down to
+/// the others.
 fn unlock_hint(facts: &Facts, managers: &str) -> String {
     if facts.has_autolock {
         format!("{managers} may be locked: run coffer swarm unlock there. Otherwise ")

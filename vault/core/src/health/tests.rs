@@ -1,4 +1,4 @@
-//! Each warning, and from which figure on it comes.
+//! Tests for each warning and its threshold.
 
 use super::*;
 use crate::cluster::backups::{Failed, Schedule};
@@ -85,7 +85,7 @@ fn one_other_ahead(facts: &mut Facts) {
 }
 
 #[test]
-fn a_clock_that_is_not_known_or_may_be_right_is_not_warned_of() {
+fn unknown_or_uncertain_clock_gives_no_warning() {
     let mut facts = healthy();
     facts.managers[1].clock = None;
     facts.managers[2].clock =
@@ -94,36 +94,36 @@ fn a_clock_that_is_not_known_or_may_be_right_is_not_warned_of() {
 }
 
 #[test]
-fn a_healthy_cluster_has_nothing_to_look_at() {
+fn healthy_cluster_has_no_warnings() {
     assert_eq!(warnings(&healthy()), []);
 }
 
 #[test]
-fn each_trouble_has_its_warning_and_its_cure() {
+fn each_problem_has_a_warning_and_a_hint() {
     type Change = fn(&mut Facts);
     let rows: [(Change, bool, &str); 28] = [
         (|facts| facts.has_failed_read = true, true, "cannot serve reads"),
         (|facts| facts.has_leader = false, true, "no leader: "),
-        (without_two, true, "no leader, and b, c do not answer: "),
-        (left_behind, true, "managers went on without this one: 10.0.0.1:2377"),
+        (without_two, true, "no leader, and b, c are unreachable: "),
+        (left_behind, true, "managers continued without this one: 10.0.0.1:2377"),
         (
             |facts| facts.exclusion = Some(Exclusion::Superseded("10.0.0.1:2377".into())),
             true,
             "two clusters with this ID",
         ),
-        (|facts| facts.disk_hangs = true, true, "disk of manager a does not answer"),
-        (|facts| facts.silent_engines = vec!["d".into()], true, "does not answer on d:"),
+        (|facts| facts.disk_hangs = true, true, "disk of manager a is not responding"),
+        (|facts| facts.silent_engines = vec!["d".into()], true, "is not responding on d:"),
         (|facts| facts.silent_engines = vec!["d".into(); 12], true, "and 2 more:"),
-        (|facts| facts.managers[1].silent_ms = Some(9_000), true, "b does not answer"),
+        (|facts| facts.managers[1].silent_ms = Some(9_000), true, "b is unreachable"),
         (|facts| facts.last_index = 5_000, false, "entries behind"),
         (|facts| facts.managers.truncate(2), false, "two managers"),
         (|facts| facts.disk_free = 1, true, "nearly full"),
         (|facts| facts.memory_used = 100, true, "fill the memory budget"),
-        (|facts| facts.memory_used = 95, false, "95 % of"),
-        (|facts| facts.managers[0].certificate_end_secs = 90_000, false, "a ends in 1 days"),
-        (|facts| facts.managers[0].certificate_end_secs = 0, true, "a has ended"),
-        (|facts| facts.root_end_secs = 90_000, false, "root certificate ends in 1 days"),
-        (|facts| facts.root_end_secs = 3_600, true, "root certificate has ended"),
+        (|facts| facts.memory_used = 95, false, "95% of"),
+        (|facts| facts.managers[0].certificate_end_secs = 90_000, false, "a expires in 1 days"),
+        (|facts| facts.managers[0].certificate_end_secs = 0, true, "a has expired"),
+        (|facts| facts.root_end_secs = 90_000, false, "root certificate expires in 1 days"),
+        (|facts| facts.root_end_secs = 3_600, true, "root certificate has expired"),
         (|facts| facts.is_root_known_to_former = true, false, "still holds the CA's key"),
         (|facts| facts.is_rotating = true, false, "re-encrypted"),
         (
@@ -136,7 +136,7 @@ fn each_trouble_has_its_warning_and_its_cure() {
             true,
             "c is 11.0 s behind the others'",
         ),
-        // Two agree on another time: the one that asks is wrong.
+        // The other two clocks agree, so the local one is wrong.
         (all_but_first_ahead, true, "a is 20.0 s behind the others'"),
         (|facts| facts.backups = never_made(), true, "is 50 minutes late"),
         (|facts| facts.backups = just_failed(), false, "(1 in a row): no room"),
@@ -160,7 +160,7 @@ fn each_trouble_has_its_warning_and_its_cure() {
 }
 
 #[test]
-fn what_is_at_its_bound_is_warned_of_and_what_is_short_of_it_is_not() {
+fn warnings_start_exactly_at_their_thresholds() {
     type Change = fn(&mut Facts, u64);
     let behind_at = |facts: &mut Facts, entries| facts.last_index = 100 + entries;
     let clock = |facts: &mut Facts, ns| {
@@ -168,23 +168,23 @@ fn what_is_at_its_bound_is_warned_of_and_what_is_short_of_it_is_not() {
         facts.managers[1].clock = Some(Difference { ahead_ns, within_ns: 0 });
     };
     let ends = |facts: &mut Facts, secs| facts.managers[0].certificate_end_secs = secs;
-    // The last that is fine, and the first that is not.
+    // Each row has the last healthy value and the first unhealthy one.
     let rows: [(Change, u64, u64, &str); 7] = [
         (
             |facts, ms| facts.managers[1].silent_ms = Some(ms),
             MANAGER_SILENT_MS - 1,
             MANAGER_SILENT_MS,
-            "b does not answer",
+            "b is unreachable",
         ),
         (behind_at, CAUGHT_UP_ENTRIES, CAUGHT_UP_ENTRIES + 1, "a is 1001 entries behind"),
-        (|facts, free| facts.disk_free = free, 5, 4, "0 MiB are free"),
-        (|facts, used| facts.memory_used = used, 88, 89, "take 89 % of"),
-        (ends, 3_600 + CERTIFICATE_WARN_SECS, 3_599 + CERTIFICATE_WARN_SECS, "a ends in 13 days"),
+        (|facts, free| facts.disk_free = free, 5, 4, "only 0 MiB is free"),
+        (|facts, used| facts.memory_used = used, 88, 89, "use 89% of"),
+        (ends, 3_600 + CERTIFICATE_WARN_SECS, 3_599 + CERTIFICATE_WARN_SECS, "a expires in 13 days"),
         (
             |facts, secs| facts.root_end_secs = secs,
             3_600 + ROOT_WARN_SECS,
             3_599 + ROOT_WARN_SECS,
-            "ends in 364 days",
+            "expires in 364 days",
         ),
         (clock, CLOCK_WARN_NS - 1, CLOCK_WARN_NS, "b is 1.0 s ahead"),
     ];
@@ -212,8 +212,9 @@ fn stored(object: &str, days: [u64; 2]) -> StoredCertificate {
 }
 
 #[test]
-fn a_stored_certificate_is_warned_of_thirty_days_before_its_end_or_in_its_last_quarter() {
-    // The first and the last day of a certificate, today, and whether it is warned of.
+fn stored_certificate_warns_in_last_month_or_quarter() {
+    // Each row has the certificate's first and last day, the current day, and whether a warning is
+    // expected.
     for (days, today, is_warned) in [
         ([0, 365], 335, false),
         ([0, 365], 336, true),
@@ -231,7 +232,7 @@ fn a_stored_certificate_is_warned_of_thirty_days_before_its_end_or_in_its_last_q
 }
 
 #[test]
-fn stored_certificates_are_named_with_their_end_and_the_first_to_end_first() {
+fn stored_certificates_are_listed_by_expiry() {
     let mut facts = Facts { now_secs: 100 * 86_400, ..healthy() };
     facts.stored_certificates = vec![
         stored("secret b", [0, 101]),
@@ -240,7 +241,7 @@ fn stored_certificates_are_named_with_their_end_and_the_first_to_end_first() {
     ];
     let mut found = Vec::new();
     stored_certificates(&facts, &mut found);
-    let text = "certificates in secrets or configs end soon, or have ended: config a on 1970-04-10, secret b on 1970-04-12";
+    let text = "certificates in secrets or configs expire soon or have expired: config a on 1970-04-10, secret b on 1970-04-12";
     assert_eq!(found.iter().map(|one| one.text.as_str()).collect::<Vec<_>>(), [text]);
     facts.stored_certificates = vec![stored("secret b", [0, 101]); 12];
     found.clear();
@@ -249,7 +250,7 @@ fn stored_certificates_are_named_with_their_end_and_the_first_to_end_first() {
 }
 
 #[test]
-fn what_one_manager_alone_can_see_the_others_tell_in_the_same_words_and_once() {
+fn local_warnings_appear_once_on_every_manager() {
     let mut full = Facts { disk_free: 1, memory_used: 100, ..healthy() };
     let own = own_warnings(&full);
     assert_eq!(own.len(), 2, "{own:?}");
@@ -270,18 +271,18 @@ fn urgent_warnings_come_first() {
 }
 
 #[test]
-fn a_failed_backup_is_told_with_the_host_that_should_have_made_it() {
+fn failed_backup_warning_names_the_host() {
     let mut facts = healthy();
     facts.backups = just_failed();
     let failed = facts.backups.failed.as_ref().unwrap().node;
-    assert!(warnings(&facts)[0].text.contains(failed.as_str()), "a host that went");
+    assert!(warnings(&facts)[0].text.contains(failed.as_str()), "a removed host is shown by its ID");
     facts.managers[0].node = Some(NodeId::from_entropy([2; 17]));
     facts.managers[1].node = Some(failed);
     assert!(warnings(&facts)[0].text.contains("failed on b (1 in a row)"));
 }
 
 #[test]
-fn a_cluster_of_a_day_without_scheduled_backups_is_warned_of_and_stays_healthy() {
+fn missing_backup_schedule_warns_after_a_day() {
     for (age_secs, is_scheduled, expected) in [
         (0, false, false),
         (BACKUPS_WANTED_AFTER_SECS - 1, false, false),
@@ -301,9 +302,9 @@ fn a_cluster_of_a_day_without_scheduled_backups_is_warned_of_and_stays_healthy()
     }
 }
 
-/// Of 30 days 6 may be left when it is renewed, and of 12 hours 2.4.
+/// At renewal, a 30-day certificate may have only 6 days left, and a 12-hour one only 2.4 hours.
 #[test]
-fn a_certificate_that_lives_shortly_is_not_late_before_its_renewal() {
+fn short_lived_certificate_does_not_warn_before_renewal() {
     for (lifetime, left, is_warned) in
         [(30 * 86_400, 6 * 86_400, false), (30 * 86_400, 4 * 86_400, true), (43_200, 8_640, false)]
     {
@@ -329,7 +330,7 @@ fn with_autolock_unlocking_is_suggested_first() {
 }
 
 #[test]
-fn a_voter_that_neither_the_leader_nor_this_manager_hears_is_down_at_once() {
+fn voter_unreachable_from_two_managers_is_down_immediately() {
     for (has_missed_call, matched, silent_ms, is_down) in [
         (true, None, 20, true),
         (true, Some(100), RESPONSIVE_MS, true),
@@ -340,13 +341,13 @@ fn a_voter_that_neither_the_leader_nor_this_manager_hears_is_down_at_once() {
         let other = &mut facts.managers[1];
         (other.has_missed_call, other.matched) = (has_missed_call, matched);
         other.silent_ms = Some(silent_ms);
-        let is_named = warnings(&facts).iter().any(|one| one.text == "manager b does not answer");
+        let is_named = warnings(&facts).iter().any(|one| one.text == "manager b is unreachable");
         assert_eq!(is_named, is_down, "{has_missed_call} {matched:?} {silent_ms}");
     }
 }
 
 #[test]
-fn a_new_manager_that_answers_is_not_down_before_its_first_entry() {
+fn responsive_new_manager_is_not_reported_down() {
     let mut facts = healthy();
     let new = ManagerFacts { is_voter: false, matched: None, ..facts.managers[0].clone() };
     let id = NodeId::from_entropy([4; 17]);

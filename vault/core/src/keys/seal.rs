@@ -1,8 +1,8 @@
-//! Sealing of values: the one place where a plain value becomes a sealed one, and back.
+//! Seals and opens values. No other module converts between plaintext and sealed values.
 //!
-//! XChaCha20-Poly1305 with random 24-byte nonces. Each sealed value is bound to its place: cluster, kind,
-//! object, version and epoch (`docs/reference/formats.md`, "Sealed values"). Which key belongs to an epoch is the
-//! shell's to know.
+//! It uses XChaCha20-Poly1305 with random 24-byte nonces. Each sealed value is bound to its
+//! cluster, kind, object, version and epoch (see "Sealed values" in `docs/reference/formats.md`).
+//! The caller is responsible for looking up the key for an epoch.
 
 use std::iter::repeat_n;
 use std::sync::Arc;
@@ -18,39 +18,39 @@ use crate::limits::{CONFIG_BYTES_END, SECRET_BYTES_END};
 use crate::planted::{self, Bug};
 use crate::secret::class::Class;
 
-/// Bytes of a data key.
+/// The length of a data key in bytes.
 pub const KEY_BYTES: usize = 32;
-/// Bytes of a nonce.
+/// The length of a nonce in bytes.
 pub const NONCE_BYTES: usize = 24;
-/// Bytes that sealing adds.
+/// The length of the authentication tag that sealing appends.
 pub const TAG_BYTES: usize = 16;
 
-/// How far below its caller `wipe_stack` overwrites: twice what the cipher was seen to use without
-/// optimization.
+/// How much stack `wipe_stack` overwrites. This is twice the cipher's measured usage in an
+/// unoptimized build.
 const STACK_WIPED_BYTES: usize = 16 << 10;
 
-/// The generation of a data key, counted from 1.
+/// The generation of a data key, starting at 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Epoch(pub u32);
 
-/// Tells the key of an epoch from any other, and nothing of what it is.
+/// A digest that identifies a data key without revealing it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyDigest(pub [u8; 32]);
 
-/// Where a sealed value stands in the state.
+/// The location of a sealed value in the state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SealedAt {
     Version(Class, ObjectId, u32),
-    /// One of the cluster's own values, other than a root's key.
+    /// One of the cluster's own values, other than a root CA key.
     Own(Kind),
-    /// The key of a root.
+    /// A root CA key.
     Root(Generation),
 }
 
-/// A value in the clear. Has no Debug, Clone or comparison, on purpose.
+/// An unencrypted value. It deliberately does not implement `Debug`, `Clone` or `PartialEq`.
 pub struct Plaintext(Zeroizing<Box<[u8]>>);
 
-/// A value that Swarm's limits do not allow.
+/// An error for a value whose size is outside Swarm's limits.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{class} data must be larger than 0 and less than {end} bytes")]
 pub struct ValueSizeError {
@@ -59,12 +59,13 @@ pub struct ValueSizeError {
 }
 
 impl Plaintext {
-    /// Takes the bytes over; they are wiped with this value.
+    /// Takes ownership of the bytes, which are wiped on drop.
     pub fn new(bytes: Vec<u8>) -> Self {
         Self(Zeroizing::new(bytes.into_boxed_slice()))
     }
 
-    /// The same, if a secret (1 to 511,999 bytes) or a config (1 to 1,023,999 bytes) may have this value.
+    /// Checks that the size is valid for a secret (1 to 511,999 bytes) or a config (1 to 1,023,999
+    /// bytes).
     pub fn checked(self, class: Class) -> Result<Self, ValueSizeError> {
         let end = match class {
             Class::Secret => SECRET_BYTES_END,
@@ -74,22 +75,21 @@ impl Plaintext {
         if fits { Ok(self) } else { Err(ValueSizeError { class, end }) }
     }
 
-    /// The bytes.
+    /// Returns the plaintext bytes.
     pub fn expose(&self) -> &[u8] {
         &self.0
     }
 }
 
-/// A data key that lives elsewhere, in guarded pages.
+/// A data key borrowed from guarded memory.
 #[derive(Clone, Copy)]
 pub struct DataKey<'a> {
-    /// Which generation it is.
+    /// The key's generation.
     pub epoch: Epoch,
-    /// Its bytes.
     pub bytes: &'a [u8; KEY_BYTES],
 }
 
-/// What a sealed value is. The numbers are sealed along.
+/// The type of a sealed value. Its number is part of the associated data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Kind {
     SecretValue,
@@ -104,7 +104,7 @@ pub enum Kind {
 }
 
 impl Kind {
-    /// The cluster's own values.
+    /// The kinds that belong to the cluster itself.
     pub const OWN: [Self; 7] = [
         Self::RootKey,
         Self::WorkerToken,
@@ -115,7 +115,7 @@ impl Kind {
         Self::PendingUnlockKey,
     ];
 
-    /// What values of a secret or config are.
+    /// Returns the kind used for a secret's or config's values.
     pub const fn of_values(class: Class) -> Self {
         match class {
             Class::Secret => Self::SecretValue,
@@ -123,7 +123,7 @@ impl Kind {
         }
     }
 
-    /// The number that is sealed along.
+    /// Returns the number used in the associated data.
     pub const fn number(self) -> u8 {
         match self {
             Self::SecretValue => 1,
@@ -139,7 +139,7 @@ impl Kind {
     }
 }
 
-/// Where a sealed value belongs. Opening it as if it belonged elsewhere fails.
+/// The context that a sealed value is bound to. Opening it with any other context fails.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SealContext {
     pub cluster: ClusterId,
@@ -149,7 +149,7 @@ pub struct SealContext {
 }
 
 impl SealContext {
-    /// What is authenticated along with the value. Every part has a fixed length.
+    /// Returns the associated data to authenticate with the value. Every field has a fixed length.
     fn associated_data(&self, epoch: Epoch) -> Vec<u8> {
         #[cfg(debug_assertions)]
         if planted::on(Bug::SealedWithoutItsPlace) {
@@ -166,33 +166,33 @@ impl SealContext {
     }
 }
 
-/// A sealed value. Says nothing but its length, so it may be shown and compared.
+/// A sealed value. It reveals only its length, so it is safe to print and compare.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Sealed {
-    /// Which data key opens it.
+    /// The epoch of the data key that sealed the value.
     pub epoch: Epoch,
     pub nonce: [u8; NONCE_BYTES],
-    /// The text and its tag.
+    /// The ciphertext, followed by its tag.
     pub text: Arc<[u8]>,
 }
 
 impl Sealed {
-    /// Bytes of the value inside.
+    /// Returns the length of the plaintext.
     pub fn value_len(&self) -> usize {
         self.text.len().saturating_sub(TAG_BYTES)
     }
 }
 
-/// A sealed value that does not open: another key, another place, or altered bytes. Which of them is
-/// not said.
+/// An error from opening a sealed value. It does not distinguish between a wrong key, a wrong
+/// context and modified data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("sealed value does not open")]
+#[error("cannot open the sealed value")]
 pub struct OpenError;
 
-/// Seals a value for its place. The nonce must never have been used before; random ones never are.
+/// Seals a value for the given context. The nonce must be unique, and a random one is.
 ///
 /// # Panics
-/// Never: a value is far below the cipher's limit of 256 GiB.
+/// Does not panic in practice, because values are far below the cipher's limit of 256 GiB.
 pub fn seal(
     key: DataKey<'_>,
     context: &SealContext,
@@ -200,9 +200,9 @@ pub fn seal(
     value: &Plaintext,
 ) -> Sealed {
     let value = value.expose();
-    // Sealed where it stays: a copy would have to be wiped.
+    // Encrypt in the final buffer, because an intermediate copy would have to be wiped.
     let mut text: Arc<[u8]> = repeat_n(0, value.len().saturating_add(TAG_BYTES)).collect();
-    let whole = Arc::get_mut(&mut text).expect("nobody else has seen it yet");
+    let whole = Arc::get_mut(&mut text).expect("the buffer has not been shared yet");
     let (place_of_value, place_of_tag) =
         whole.split_last_chunk_mut::<TAG_BYTES>().expect("there is room for a tag");
     place_of_value.copy_from_slice(value);
@@ -212,7 +212,8 @@ pub fn seal(
     Sealed { epoch: key.epoch, nonce, text }
 }
 
-/// Never a part of its caller, whose own frame `wipe_stack` does not reach.
+/// Encrypts in place. This must not be inlined, because `wipe_stack` cannot reach the caller's own
+/// frame.
 #[inline(never)]
 fn encrypt(
     key: DataKey<'_>,
@@ -227,26 +228,28 @@ fn encrypt(
     tag.as_ref().try_into().expect("Poly1305's tag has 16 bytes")
 }
 
-/// XChaCha20-Poly1305 is ChaCha20-Poly1305 under a key that is made of the nonce's first 16 bytes, with the rest behind four zeros
-/// as its nonce (draft-irtf-cfrg-xchacha-03, 2.3). `ring` does that part several times faster than `chacha20poly1305`, and wipes
-/// nothing: `wipe_stack` has to follow.
+/// Derives the XChaCha20-Poly1305 subkey and nonce. The subkey comes from the nonce's first 16
+/// bytes, and the inner nonce is four zeros followed by the rest (draft-irtf-cfrg-xchacha-03, 2.3).
+///
+/// `ring` runs the inner ChaCha20-Poly1305 several times faster than `chacha20poly1305`, but wipes
+/// nothing, so call `wipe_stack` afterward.
 fn extend(key: DataKey<'_>, nonce: [u8; NONCE_BYTES]) -> (LessSafeKey, Nonce) {
     let (first, rest) = nonce.split_first_chunk::<16>().expect("a nonce has 24 bytes");
     let subkey = hchacha::<R20>(key.bytes.into(), first.into());
-    let subkey = UnboundKey::new(&CHACHA20_POLY1305, &subkey).expect("it has 32 bytes");
+    let subkey = UnboundKey::new(&CHACHA20_POLY1305, &subkey).expect("the subkey has 32 bytes");
     let mut short = [0; NONCE_LEN];
     short[4..].copy_from_slice(rest);
     (LessSafeKey::new(subkey), Nonce::assume_unique_for_key(short))
 }
 
-/// Overwrites the stack below the caller. Ciphers leave blocks of the text and keys made from the data
-/// key there, and whatever is built on it next carries them on, in bytes that it does not use itself.
+/// Overwrites the stack below the caller. Ciphers leave plaintext blocks and derived keys there,
+/// which could later leak through the padding of other values built on the stack.
 pub fn wipe_stack() {
     zeroize_stack::<STACK_WIPED_BYTES>();
 }
 
-/// Opens a sealed value into a buffer of exactly `value_len()` bytes, all or nothing: on failure the
-/// buffer holds zeros.
+/// Opens a sealed value into a buffer of exactly `value_len()` bytes. If authentication fails, the
+/// buffer is zeroed.
 pub fn open_into(
     key: DataKey<'_>,
     context: &SealContext,
@@ -267,7 +270,7 @@ pub fn open_into(
     Ok(())
 }
 
-/// As `encrypt`, for the same reason.
+/// Decrypts in place. Like `encrypt`, this must not be inlined.
 #[inline(never)]
 fn decrypt(
     key: DataKey<'_>,
@@ -319,12 +322,12 @@ mod tests {
     }
 
     #[test]
-    fn a_sealed_value_opens_at_its_place() {
+    fn sealed_value_opens_with_its_context() {
         assert_eq!(open(KEY, &context(), &sealed()).unwrap().expose(), b"value");
     }
 
     #[test]
-    fn a_value_is_sealed_as_it_always_was() {
+    fn sealed_format_is_stable() {
         // Checked against another implementation of the cipher.
         let hex = sealed().text.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>();
         assert_eq!(hex.concat(), "c8138eff19010ccbdea8dbfb255b2725c3ea5337bb");
@@ -336,7 +339,7 @@ mod tests {
 
     proptest::proptest! {
         #[test]
-        fn a_value_is_sealed_as_another_implementation_seals_it(
+        fn sealing_matches_another_implementation(
             bytes: [u8; KEY_BYTES],
             nonce: [u8; NONCE_BYTES],
             value in proptest::collection::vec(0_u8.., 0..1_500),
@@ -353,7 +356,7 @@ mod tests {
 
     // Case 28.
     #[test]
-    fn a_sealed_value_opens_nowhere_else() {
+    fn wrong_context_or_key_is_rejected() {
         let here = context();
         for there in [
             SealContext { cluster: ClusterId::from_entropy([8; 17]), ..here },
@@ -370,7 +373,7 @@ mod tests {
 
     // Case 27.
     #[test]
-    fn a_flipped_byte_is_refused_and_leaves_nothing_behind() {
+    fn flipped_bit_is_rejected_and_buffer_is_zeroed() {
         for at in 0..sealed().text.len() {
             let mut text = sealed().text.to_vec();
             text[at] ^= 1;
@@ -386,13 +389,13 @@ mod tests {
     }
 
     #[test]
-    fn text_shorter_than_a_tag_is_refused() {
+    fn ciphertext_shorter_than_a_tag_is_rejected() {
         let short = Sealed { text: Arc::from([1_u8; 15].as_slice()), ..sealed() };
         assert!(open(KEY, &context(), &short).is_err());
     }
 
     #[test]
-    fn values_keep_swarms_limits() {
+    fn value_sizes_follow_swarms_limits() {
         use Class::{Config, Secret};
         for (class, len, fits) in [
             (Secret, 0, false),
@@ -412,7 +415,7 @@ mod tests {
     }
 
     #[test]
-    fn kinds_keep_their_numbers_and_a_cluster_has_seven_values_of_its_own() {
+    fn kind_numbers_are_stable() {
         use Kind::{
             ApiRootKey, AuditKey, ConfigValue, ManagerToken, PendingUnlockKey, RootKey,
             SecretValue, UnlockKey, WorkerToken,
@@ -434,7 +437,7 @@ mod tests {
     }
 
     #[test]
-    fn a_buffer_of_another_length_is_refused_and_left_alone() {
+    fn wrong_length_buffer_is_rejected_and_untouched() {
         assert_eq!(sealed().value_len(), 5);
         for length in [0, 4, 6] {
             let mut value = vec![1; length];

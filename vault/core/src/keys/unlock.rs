@@ -1,34 +1,35 @@
-//! The unlock key: what the managers' disks are locked under while autolock is on. Its text is Swarm's:
-//! `SWMKEY-1-` and 32 bytes in base64 without padding.
+//! The unlock key, which protects the managers' disks while autolock is on. It uses Swarm's text
+//! format: `SWMKEY-1-` followed by 32 bytes in unpadded base64.
 
 use std::hint::black_box;
 
 use zeroize::{Zeroize, Zeroizing};
 
-/// Bytes of an unlock key.
+/// The length of an unlock key in bytes.
 pub const KEY_BYTES: usize = 32;
 const PREFIX: &[u8] = b"SWMKEY-1-";
-/// Characters behind the prefix: 32 bytes in base64 without padding.
+/// The number of characters after the prefix: 32 bytes in unpadded base64.
 const DIGITS: usize = 43;
 const ALPHABET: &[u8; 64] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789+/";
 
-/// An unlock key. Has no Debug, Clone or comparison, on purpose.
+/// An unlock key. It deliberately does not implement `Debug`, `Clone` or `PartialEq`.
 pub struct UnlockKey(Box<Zeroizing<[u8; KEY_BYTES]>>);
 
-/// A text that is no unlock key. Which part of it is wrong is not said; the words are Swarm's.
+/// An error for a malformed unlock key. The message matches Swarm's and does not say which part is
+/// wrong.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("invalid key string")]
 pub struct KeyTextError;
 
 impl UnlockKey {
-    /// Takes a copy of the bytes.
+    /// Creates a key from a copy of the bytes.
     pub fn new(bytes: &[u8; KEY_BYTES]) -> Self {
         let mut key = Box::new(Zeroizing::new([0; KEY_BYTES]));
         key.copy_from_slice(bytes);
         Self(key)
     }
 
-    /// Reads a key's text. White space around it is passed over, as it comes with copying.
+    /// Parses a key. Surrounding whitespace is ignored, since copying and pasting often adds it.
     pub fn parse(text: &str) -> Result<Self, KeyTextError> {
         let digits = text.trim().as_bytes().strip_prefix(PREFIX).ok_or(KeyTextError)?;
         if digits.len() != DIGITS {
@@ -46,15 +47,16 @@ impl UnlockKey {
                 pending &= (1_u32 << bits).wrapping_sub(1);
             }
         }
-        // Of the last digit two bits are left over: one key has one text.
+        // The last digit has two spare bits. Require them to be zero, so that each key has only one
+        // encoding.
         let is_exact = pending == 0;
         pending.zeroize();
         if is_exact { Ok(Self(key)) } else { Err(KeyTextError) }
     }
 
-    /// The key's text.
+    /// Encodes the key as text.
     pub fn to_text(&self) -> Zeroizing<String> {
-        // Room for all of it: growing would leave copies behind.
+        // Allocate the full size up front, because reallocating would leave copies behind.
         let mut text = Zeroizing::new(String::with_capacity(64));
         text.push_str("SWMKEY-1-");
         let (mut pending, mut bits) = (0_u32, 0_u32);
@@ -71,23 +73,23 @@ impl UnlockKey {
         text
     }
 
-    /// The bytes.
+    /// Returns the key's bytes.
     pub fn expose(&self) -> &[u8; KEY_BYTES] {
         &self.0
     }
 
-    /// Whether these are the same bytes. How long it takes tells nothing but their number.
+    /// Compares the key with `other` in constant time. Only the length affects the timing.
     pub fn equals(&self, other: &[u8]) -> bool {
         if other.len() != KEY_BYTES {
             return false;
         }
         let pairs = self.0.iter().zip(other);
-        // Looked at through `black_box`, or the compiler might stop at the first difference.
+        // `black_box` keeps the compiler from stopping at the first difference.
         black_box(pairs.fold(0, |all, (left, right)| black_box(all | (left ^ right)))) == 0
     }
 }
 
-/// Goes through the whole alphabet whatever it finds: the time does not tell which digit it was.
+/// Decodes a base64 digit in constant time by always scanning the whole alphabet.
 fn value_of(digit: u8) -> Option<u32> {
     let (mut value, mut is_known) = (0, 0);
     for (known, number) in ALPHABET.iter().zip(0_u32..) {
@@ -98,7 +100,7 @@ fn value_of(digit: u8) -> Option<u32> {
     (is_known == 1).then_some(value)
 }
 
-/// The digit for the last six bits.
+/// Returns the base64 digit for the low six bits.
 fn digit_of(value: u32) -> char {
     let mut digit = 0;
     for (known, number) in ALPHABET.iter().zip(0_u32..) {
@@ -116,7 +118,7 @@ mod tests {
     assert_not_impl_any!(UnlockKey: Clone, std::fmt::Debug, std::fmt::Display, PartialEq);
 
     #[test]
-    fn a_key_reads_as_it_was_shown() {
+    fn key_text_round_trips() {
         let counted: [u8; 32] = std::array::from_fn(|at| u8::try_from(at).unwrap());
         for (bytes, text) in [
             ([0; 32], "SWMKEY-1-AAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAAA"),
@@ -131,12 +133,12 @@ mod tests {
 
     // Case 34.
     #[test]
-    fn what_is_not_a_key_is_refused_with_one_text() {
+    fn malformed_keys_all_give_the_same_error() {
         let key = UnlockKey::new(&[7; 32]).to_text();
         let huge = "A".repeat(10 << 20);
         let (short, long) = (key.trim_end_matches('c'), format!("{}A", key.as_str()));
         let (padded, lower) = (format!("{}=", key.as_str()), key.to_lowercase());
-        // The same bytes in another text: the last two bits must be zeros.
+        // A non-canonical encoding of the same bytes. The last two bits must be zero.
         let loose = key.replace("Bwc", "Bwd");
         for text in
             ["", " ", "SWMKEY-1-", "SWMKEY-2-", "SWMTKN-1-a-b", short, &long, &padded, &lower]
@@ -158,7 +160,7 @@ mod tests {
             other[at] ^= 1;
             assert!(!key.equals(&other), "byte {at}");
         }
-        // Differences that are alike do not cancel each other out.
+        // Identical differences must not cancel each other out.
         let mut other = [7; 32];
         (other[0], other[31]) = (6, 6);
         assert!(!key.equals(&other));

@@ -1,5 +1,5 @@
-//! Which addresses belong to nodes, so that strangers do not compete with them for a connection. An address proves nothing:
-//! it only decides with whom a connection shares its places.
+//! Tracks which addresses belong to nodes, so that unknown clients do not compete with them for
+//! connections. An address is not authentication. It only selects the pool of connection slots.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::net::{IpAddr, SocketAddr};
@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use crate::limits::{NODES_MAX, STRANGER_STAYS_MAX};
 
-/// What a connection counts as, the least first.
+/// A connection's priority class, from lowest to highest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Rank {
     Stranger,
@@ -15,14 +15,14 @@ pub enum Rank {
     Manager,
 }
 
-/// Where a connection comes from, and what it counts as until it has proved something.
+/// A connection's source address, and its rank until it authenticates.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Origin {
     pub address: IpAddr,
     pub rank: Rank,
 }
 
-/// How a connection came here.
+/// The path by which a connection arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Route {
     Direct,
@@ -30,25 +30,26 @@ pub enum Route {
     HandedOn(IpAddr),
 }
 
-/// Addresses of nodes.
+/// The addresses that are known to belong to nodes.
 #[derive(Default)]
 pub struct KnownAddresses {
-    /// By their records.
+    /// The addresses in the managers' records.
     managers: BTreeSet<IpAddr>,
-    /// From where nodes proved who they are. Their records do not say.
+    /// The addresses that nodes have authenticated from, which are not in their records.
     nodes: BTreeSet<IpAddr>,
-    /// The same, the oldest first.
+    /// The entries of `nodes`, oldest first.
     proven: VecDeque<IpAddr>,
 }
 
 impl KnownAddresses {
-    /// Takes the managers' addresses ("IP:PORT") from their records.
+    /// Sets the managers' addresses ("IP:PORT") from their records.
     pub fn record<'a>(&mut self, managers: impl Iterator<Item = &'a str>) {
         let addresses = managers.filter_map(|addr| addr.parse::<SocketAddr>().ok());
         self.managers = addresses.map(|addr| addr.ip().to_canonical()).collect();
     }
 
-    /// A node proved who it is from this address. The oldest ones are forgotten.
+    /// Records that a node authenticated from this address, evicting the oldest address if
+    /// necessary.
     pub fn prove(&mut self, from: IpAddr) {
         let from = from.to_canonical();
         if self.nodes.insert(from) {
@@ -61,8 +62,8 @@ impl KnownAddresses {
         }
     }
 
-    /// What a connection from `peer` counts as. Only a manager is believed about a connection that it handed on: else
-    /// strangers could count as anybody.
+    /// Classifies a connection from `peer`. Only managers are trusted to report a forwarded
+    /// connection's source. Otherwise, any client could claim any address.
     pub fn origin(&self, peer: IpAddr, route: Route) -> Origin {
         let peer = peer.to_canonical();
         match route {
@@ -86,8 +87,9 @@ impl KnownAddresses {
     }
 }
 
-/// Whether a connection that was handed on for so long was a node's. The leader closes a stranger's some time after its
-/// handshake, and the one that hands on counts from before.
+/// Returns whether a forwarded connection lasted so long that it must be a node's. The leader
+/// closes unauthenticated connections a fixed time after the handshake. The margin is needed
+/// because the forwarding manager starts timing earlier.
 pub fn is_a_nodes(stayed: Duration) -> bool {
     stayed > STRANGER_STAYS_MAX.saturating_mul(2)
 }
@@ -98,7 +100,7 @@ mod tests {
     use crate::limits::{HANDSHAKE_MS_MAX, SPLICE_STALLS_MAX};
 
     #[test]
-    fn a_stranger_that_stays_as_long_as_it_may_is_no_node() {
+    fn longest_unauthenticated_connection_is_not_mistaken_for_a_node() {
         let handshake = Duration::from_millis(HANDSHAKE_MS_MAX);
         assert!(!is_a_nodes(handshake + STRANGER_STAYS_MAX + SPLICE_STALLS_MAX));
         assert!(is_a_nodes(3 * STRANGER_STAYS_MAX));
@@ -108,7 +110,7 @@ mod tests {
         IpAddr::V4((0x0a00_0000 + n).into())
     }
 
-    /// 1 and 2 are managers, 3 is a worker, 9 is nobody known.
+    /// Addresses 1 and 2 are managers, 3 is a worker, and 9 is unknown.
     fn known() -> KnownAddresses {
         let mut known = KnownAddresses::default();
         known.record(["10.0.0.1:2377", "[::ffff:10.0.0.2]:2377", "", "manager:2377"].into_iter());
@@ -118,7 +120,7 @@ mod tests {
 
     // Case 50.
     #[test]
-    fn a_connection_counts_for_its_address_and_managers_alone_tell_another_one() {
+    fn only_managers_can_report_a_forwarded_address() {
         use Rank::{Manager, Node, Stranger};
         use Route::{Direct, HandedOn};
         let known = known();
@@ -131,7 +133,7 @@ mod tests {
             (1, told(3), (3, Node)),
             (1, told(2), (2, Manager)),
             (1, told(9), (9, Stranger)),
-            // Whoever is no manager wins nothing by what it tells.
+            // A forwarded address from a non-manager is ignored.
             (9, told(1), (9, Stranger)),
             (3, told(1), (3, Stranger)),
         ] {
@@ -141,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn addresses_of_nodes_are_bounded_in_number() {
+    fn number_of_node_addresses_is_bounded() {
         let (mut known, last) = (known(), u32::try_from(NODES_MAX).unwrap() + 99);
         (100..=last).for_each(|n| known.prove(address(n)));
         (100..=last).for_each(|n| known.prove(address(n)));

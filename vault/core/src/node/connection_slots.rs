@@ -1,29 +1,31 @@
-//! A bounded number of connections, shared fairly between those whom they come from: nobody can take all places by
-//! connecting often. Nothing here knows what a connection is.
+//! A fixed number of connection slots, shared fairly among clients so that none can take them all.
+//! The table is generic over the connection type.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, Ipv6Addr};
 
 use crate::id::{NodeId, ObjectId};
 
-/// Whom connections and requests are counted for.
+/// The key that connections and requests are counted against.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum LimitKey {
     Address(IpAddr),
-    /// A user of this machine.
+    /// A local user.
     User(u32),
-    /// A client on another machine, by the digest of its key.
+    /// A remote client, identified by its key's digest.
     Client([u8; 32]),
     /// All sessions of one identity.
     Identity(ObjectId),
-    /// All keys at `--api-addr` that are no session, in the audit: they come from any number of addresses.
+    /// All `--api-addr` keys without a session. The audit log counts them together, because they
+    /// can come from any number of addresses.
     Strangers,
     Node(NodeId),
-    /// All callers with a manager's certificate for an unknown key: whoever has the root's key can make any number of them.
+    /// All callers with a manager certificate for an unknown key. They are counted together because
+    /// anyone with the root CA key can create any number of them.
     Certified,
 }
 
-/// Of IPv6 the network counts, as every host has billions of addresses in it.
+/// Groups IPv6 addresses by their /64 network, since one host can use billions of addresses in it.
 impl From<IpAddr> for LimitKey {
     fn from(from: IpAddr) -> Self {
         Self::Address(match from.to_canonical() {
@@ -36,8 +38,8 @@ impl From<IpAddr> for LimitKey {
     }
 }
 
-/// The user whom another one is counted as, by the text of `/etc/subuid`: whoever has a range of user IDs can be any of them, so
-/// that all of a range count as its first.
+/// Returns the user ID to count `uid` against, given the contents of `/etc/subuid`. The owner of a
+/// range can act as any ID in it, so all of them map to the range's first ID.
 pub fn counted_as(subuid: &str, uid: u32) -> u32 {
     let first = |line: &str| {
         let (rest, count) = line.rsplit_once(':')?;
@@ -48,21 +50,21 @@ pub fn counted_as(subuid: &str, uid: u32) -> u32 {
     subuid.lines().find_map(first).unwrap_or(uid)
 }
 
-/// How many connections there may be.
+/// Limits on the number of connections.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Share {
-    /// In all.
+    /// The limit across all keys.
     pub total: usize,
-    /// From one key.
+    /// The limit for each key.
     pub each: usize,
 }
 
-/// The places that are taken, each with what it takes to close its connection.
+/// The occupied slots, each with a handle for closing its connection.
 pub struct SlotTable<T> {
     share: Share,
     taken: usize,
     next: u64,
-    /// By key; the oldest first.
+    /// Each key's connections, oldest first.
     by_key: BTreeMap<LimitKey, VecDeque<(u64, T)>>,
 }
 
@@ -71,13 +73,13 @@ impl<T> SlotTable<T> {
         Self { share, taken: 0, next: 0, by_key: BTreeMap::new() }
     }
 
-    /// How many are taken.
+    /// Returns the number of occupied slots.
     pub fn taken(&self) -> usize {
         self.taken
     }
 
-    /// Gives a place to a new connection, under a number of its own. If that is one too many, the key with the most
-    /// connections loses its oldest, which is returned: it has to be closed.
+    /// Assigns a uniquely numbered slot to a new connection. If that exceeds a limit, the key with
+    /// the most connections loses its oldest, which is returned for the caller to close.
     pub fn take(&mut self, from: LimitKey, connection: T) -> (u64, Option<T>) {
         let number = self.next;
         self.next = self.next.wrapping_add(1);
@@ -94,12 +96,12 @@ impl<T> SlotTable<T> {
         (number, loser.and_then(|key| self.remove(key, None)))
     }
 
-    /// Gives a place back. Nothing happens if it was lost before.
+    /// Releases a slot. Does nothing if its connection was already evicted.
     pub fn leave(&mut self, from: LimitKey, number: u64) {
         self.remove(from, Some(number));
     }
 
-    /// Who has the most connections; of several such keys, the one that has waited longest.
+    /// Returns the key with the most connections. Ties go to the key with the oldest connection.
     fn fullest(&self) -> Option<LimitKey> {
         let weight = |own: &VecDeque<(u64, T)>| {
             (own.len(), std::cmp::Reverse(own.front().map(|(number, _)| *number)))
@@ -108,7 +110,7 @@ impl<T> SlotTable<T> {
         fullest.map(|(key, _)| *key)
     }
 
-    /// One by its number, or the oldest of a key.
+    /// Removes the connection with the given number, or the key's oldest if `number` is `None`.
     fn remove(&mut self, from: LimitKey, number: Option<u64>) -> Option<T> {
         let own = self.by_key.get_mut(&from)?;
         let at = match number {
@@ -132,7 +134,8 @@ mod tests {
         IpAddr::from([10, 0, 0, n]).into()
     }
 
-    /// Connections from these addresses, one after the other, numbered from 0: which are closed, in order.
+    /// Opens a connection from each address in turn, and returns the indexes of the evicted ones in
+    /// order.
     fn closed(total: usize, each: usize, from: &[u8]) -> Vec<usize> {
         let mut places = SlotTable::new(Share { total, each });
         let arrive = |(number, n): (usize, &u8)| places.take(address(*n), number).1;
@@ -143,7 +146,7 @@ mod tests {
 
     // Case 55.
     #[test]
-    fn all_users_of_one_range_count_as_one() {
+    fn subuid_range_counts_as_one_user() {
         let subuid = "alice:100000:65536\n1001:165536:65536\nbroken\n:::\n";
         for (uid, expected) in [
             (1000, 1000),
@@ -160,17 +163,17 @@ mod tests {
 
     // Case 50.
     #[test]
-    fn whoever_has_the_most_connections_loses_the_oldest() {
+    fn busiest_address_loses_its_oldest_connection() {
         for (total, each, from, expected) in [
             (3, 3, &[1, 1, 1][..], &[][..]),
-            // From one address alone.
+            // All connections come from one address.
             (3, 3, &[1, 1, 1, 1, 1], &[0, 1]),
-            // It is not who came first that goes, and not who comes last.
+            // The evicted connection need not be the first or the last overall.
             (3, 3, &[2, 1, 1, 3], &[1]),
             (4, 4, &[2, 1, 1, 1, 3, 4, 5], &[1, 2, 0]),
-            // Everybody has one: the oldest of all.
+            // If every address has one connection, the oldest is evicted.
             (3, 3, &[1, 2, 3, 4, 5], &[0, 1]),
-            // Places are free, and one address has its share.
+            // There are free slots, but one address has reached its own limit.
             (9, 2, &[1, 1, 2, 1, 1], &[0, 1]),
         ] {
             assert_eq!(closed(total, each, from), expected, "{total} {each} {from:?}");
@@ -178,13 +181,13 @@ mod tests {
     }
 
     #[test]
-    fn a_place_that_was_given_back_is_free_and_one_that_was_lost_is_not_given_back_again() {
+    fn released_slot_is_freed_exactly_once() {
         let mut places = SlotTable::new(Share { total: 2, each: 2 });
         let (first, _) = places.take(address(1), 'a');
         let (second, _) = places.take(address(1), 'b');
         places.leave(address(1), second);
         assert_eq!(places.take(address(2), 'c').1, None);
-        assert_eq!(places.take(address(2), 'd').1, Some('c'), "a has less to lose");
+        assert_eq!(places.take(address(2), 'd').1, Some('c'), "the first address has fewer connections");
         assert_eq!(places.take(address(2), 'e').1, Some('d'));
         places.leave(address(1), first);
         places.leave(address(1), first);
@@ -192,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn one_host_is_one_address() {
+    fn addresses_of_one_host_share_a_key() {
         let same = |one: &str, other: &str| {
             let [one, other] = [one, other].map(|text| text.parse::<IpAddr>().unwrap());
             LimitKey::from(one) == LimitKey::from(other)

@@ -1,4 +1,4 @@
-//! How records and memberships name a public key.
+//! The identifier for a public key in node records and Raft memberships.
 
 /// The SHA-256 digest of a node's public key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]

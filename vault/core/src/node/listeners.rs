@@ -1,17 +1,20 @@
-//! Which sockets listen at an address, by the kernel's tables. Whose they are does not stand there.
+//! Finds the sockets listening on an address in the kernel's socket tables. The tables do not say
+//! which process owns them.
 
 use std::net::{IpAddr, SocketAddr};
 
-/// The state of a socket that listens (proc_pid_net(5)).
+/// The state code of a listening socket (see proc_pid_net(5)).
 const LISTENS: &str = "0A";
-/// Digits of one word of an address.
+/// The number of hex digits in one 32-bit word of an address.
 const WORD_DIGITS: usize = 8;
 
-/// The inodes of the sockets that keep others from listening at an address. The table is one like `/proc/net/tcp`.
+/// Returns the inodes of the listening sockets that conflict with an address. `table` has the
+/// format of `/proc/net/tcp`.
 pub fn in_the_way(table: &str, wanted: SocketAddr) -> Vec<&str> {
     let inode_of = |line| {
         let mut fields = str::split_whitespace(line);
-        // Its number, its address, the other one's, its state; then queues, timers, and whose it is.
+        // The columns are the entry number, local address, remote address and state, followed by
+        // queues, timers and the owner.
         let (own, state) = (fields.nth(1)?, fields.nth(1)?);
         let inode = fields.nth(5)?;
         let own = address(own).filter(|_| state == LISTENS)?;
@@ -22,7 +25,7 @@ pub fn in_the_way(table: &str, wanted: SocketAddr) -> Vec<&str> {
     table.lines().filter_map(inode_of).collect()
 }
 
-/// An address as the kernel writes it: hexadecimal words in the machine's own byte order, then the port.
+/// Parses an address in the kernel's format: hex words in native byte order, followed by the port.
 fn address(text: &str) -> Option<SocketAddr> {
     let (ip, port) = text.split_once(':')?;
     let words = ip.as_bytes().chunks(WORD_DIGITS).map(|digits| {
@@ -55,7 +58,7 @@ mod tests {
     }
 
     #[test]
-    fn a_socket_is_in_the_way_of_its_own_address_and_one_for_all_of_each() {
+    fn listeners_conflict_on_same_or_wildcard_address() {
         let table = [
             "  sl  local_address rem_address   st tx_queue rx_queue tr tm->when retrnsmt   uid  timeout inode\n"
                 .to_owned(),

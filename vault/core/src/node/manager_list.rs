@@ -1,25 +1,26 @@
-//! Which managers a worker trusts after it was offline: what the managers that it knew say of each other. One that was removed
-//! meanwhile still has its key, and says that nothing changed; the others say that it did.
+//! Decides which managers a worker trusts after being offline, based on what the managers it knew
+//! report about each other. A manager that was removed in the meantime still has its key and may
+//! claim that nothing changed, but the others will contradict it.
 //!
-//! How they are asked, and how each proves who it is, is not known here.
+//! Querying and authenticating the managers happens elsewhere.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::id::NodeId;
 use crate::node::{KeyPin, Node, Role};
 
-/// A manager, as others know it.
+/// An entry in a list of managers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ListedManager {
     pub id: NodeId,
     pub raft_id: u64,
-    /// Where it is reached: "IP:PORT".
+    /// The manager's address, as "IP:PORT".
     pub addr: String,
-    /// The keys that prove it.
+    /// The keys that authenticate the manager.
     pub keys: Vec<KeyPin>,
 }
 
-/// What one manager says of all of them, itself included.
+/// One manager's list of all managers, including itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Statement {
     pub from: NodeId,
@@ -27,8 +28,8 @@ pub struct Statement {
 }
 
 impl ListedManager {
-    /// Returns what a record says of a manager. A promoted node is not listed until it is admitted:
-    /// before that it replaces its key, and workers could not follow the change.
+    /// Builds an entry from a manager's record. A promoted node is not listed until it is admitted,
+    /// because it replaces its key before that and workers could not follow the change.
     pub fn of(node: &Node) -> Option<Self> {
         let raft_id =
             node.raft_id.filter(|_| node.role == Role::Manager && node.seat.peer_key.is_some())?;
@@ -36,7 +37,7 @@ impl ListedManager {
     }
 }
 
-/// How many others say that a node is a manager, and how many that it is none.
+/// Returns how many other managers list a node as a manager, and how many do not.
 fn votes(subject: NodeId, said: &[Statement]) -> (usize, usize) {
     let others = said.iter().filter(|one| one.from != subject);
     let lists = |one: &&Statement| one.managers.iter().any(|manager| manager.id == subject);
@@ -44,15 +45,17 @@ fn votes(subject: NodeId, said: &[Statement]) -> (usize, usize) {
     (yes.len(), no.len())
 }
 
-/// Whom to believe. A manager that is known stays one unless more deny it than confirm it; a new one needs more who
-/// confirm it. Nobody's word about himself counts.
+/// Returns whether to trust a manager. A known manager stays trusted unless denials outnumber
+/// confirmations, while a new one needs more confirmations than denials. A manager cannot vote for
+/// itself.
 fn is_confirmed(subject: NodeId, known: &BTreeSet<NodeId>, said: &[Statement]) -> bool {
     let (yes, no) = votes(subject, said);
     yes > no || (yes == no && known.contains(&subject))
 }
 
-/// What is said of a manager: by itself, since it proved who it is, or else by the first who knows it and is a manager
-/// himself. One that was removed could name keys of its own for the others.
+/// Returns a manager's entry, preferring its own authenticated statement, then that of the first
+/// confirmed manager to list it. A removed manager is not used, because it could list its own keys
+/// for the others.
 fn entry<'a>(
     subject: NodeId,
     known: &BTreeSet<NodeId>,
@@ -64,7 +67,7 @@ fn entry<'a>(
     own.chain(others).find_map(|one| one.managers.iter().find(|manager| manager.id == subject))
 }
 
-/// The managers by what those who answered say. Only who is known was asked.
+/// Returns the managers that the responses confirm. Only known managers were queried.
 pub fn confirmed(known: &BTreeSet<NodeId>, said: &[Statement]) -> Vec<ListedManager> {
     let all = said.iter().flat_map(|one| &one.managers).map(|manager| manager.id);
     let all: BTreeSet<NodeId> = all.collect();
@@ -72,18 +75,19 @@ pub fn confirmed(known: &BTreeSet<NodeId>, said: &[Statement]) -> Vec<ListedMana
     confirmed.filter_map(|id| entry(id, known, said).cloned()).collect()
 }
 
-/// What a worker remembers of the managers.
+/// A worker's stored knowledge of the managers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Remembered {
-    /// Those whom it obeys.
+    /// The managers that the worker accepts instructions from.
     pub managers: Vec<ListedManager>,
-    /// Those whose word counts when it asks who the managers are. They change only when more than half of them agree,
-    /// so that one alone cannot put others in their place.
+    /// The managers whose votes count when the worker refreshes its list. This set changes only
+    /// when a majority of it agrees, so a single manager cannot replace the others.
     pub electors: Vec<ListedManager>,
 }
 
 impl Remembered {
-    /// Who may be asked: electors first, since their word counts.
+    /// Returns all managers that may be queried. The electors' entries take precedence, since their
+    /// votes count.
     pub fn known(&self) -> Vec<ListedManager> {
         let mut known: BTreeMap<NodeId, ListedManager> = BTreeMap::new();
         for one in self.electors.iter().chain(&self.managers) {
@@ -92,16 +96,17 @@ impl Remembered {
         known.into_values().collect()
     }
 
-    /// Takes up what was said. If those who answer contradict each other, nobody is obeyed until they are asked again.
+    /// Updates the lists from the managers' responses. If they contradict each other, no manager is
+    /// trusted until the next refresh.
     #[must_use]
     pub fn after(self, said: &[Statement]) -> Self {
         if let ([], Some(first)) = (self.electors.as_slice(), said.first()) {
-            // Nobody is known yet.
+            // No managers are known yet, so accept the first list.
             return Self { managers: first.managers.clone(), electors: first.managers.clone() };
         }
         let electors: BTreeSet<NodeId> = self.electors.iter().map(|one| one.id).collect();
         let heard: Vec<_> = said.iter().filter(|one| electors.contains(&one.from)).collect();
-        // Without any of them, those who followed them speak.
+        // If no elector responded, fall back to their successors.
         let counted: Vec<Statement> = match heard.len() {
             0 => said.to_vec(),
             _ => heard.iter().copied().cloned().collect(),

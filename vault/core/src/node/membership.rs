@@ -1,6 +1,6 @@
-//! Decides the next step from Raft's membership toward the managers' records.
+//! Chooses the next step to bring Raft's membership in line with the managers' records.
 //!
-//! Each step is safe by itself, so a leader may be lost between any two. The steps keep one
+//! Each step is safe on its own, so leadership may be lost between any two. The steps preserve one
 //! invariant: every voter has flushed the peer key that every other voter uses. A majority of the
 //! voters can therefore always connect to each other, however long some of them were offline.
 
@@ -44,20 +44,20 @@ pub struct MembershipView {
     pub last_index: u64,
     /// The log index of the newest membership.
     pub membership_index: u64,
-    /// While two voter sets are in force, the one that will remain.
+    /// During joint consensus, the voter set that will remain.
     pub next_voters: Option<BTreeSet<u64>>,
     pub members: Vec<Member>,
     pub records: Vec<Recorded>,
 }
 
-/// One step toward the records.
+/// A step that brings the membership closer to the node records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MembershipStep {
     /// Makes these the voters. Former voters leave the membership.
     SetVoters(BTreeSet<u64>),
     /// Transfers leadership, because the leader is being demoted.
     HandOver,
-    /// Adds a manager without a vote.
+    /// Adds a manager as a non-voting learner.
     AddLearner(Recorded),
     /// Copies the address and peer keys of a record into the membership.
     UpdateMember(Recorded),
@@ -65,7 +65,7 @@ pub enum MembershipStep {
     ChangeSeat(NodeId, u64, SeatChange),
 }
 
-/// The reason why a change of role or peer key has not finished.
+/// The reason that a role change or peer key change has not finished.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Obstacle {
     #[error("the node has not started as a manager yet; run coffer status there")]
@@ -78,7 +78,7 @@ pub enum Obstacle {
     Behind(u64),
     #[error("waiting for {}, which must be started, unlocked or demoted", .0.join(", "))]
     Voters(Vec<String>),
-    #[error("no other manager has a vote yet")]
+    #[error("no other manager is a voter yet")]
     OnlyVoter,
     #[error("the managers are committing the change")]
     Committing,
@@ -93,7 +93,7 @@ impl MembershipView {
         }
         let (leaving, staying): (Vec<_>, Vec<_>) =
             self.records.iter().partition(|record| record.seat.demotion.is_some());
-        // A replacement gets its vote before the manager that it replaces loses its own.
+        // A replacement becomes a voter before the manager it replaces is removed.
         let promotions = staying.iter().filter_map(|record| self.promotion_step(record));
         let demotions = leaving.iter().filter_map(|record| self.demotion_step(record));
         let upkeep = self.records.iter().filter_map(|record| self.upkeep_step(record));
@@ -103,7 +103,7 @@ impl MembershipView {
         steps
     }
 
-    /// Returns why a manager does not have its desired role yet, or `None` if it has.
+    /// Returns why a manager does not have its desired role yet, or `None` if it does.
     pub fn role_obstacle(&self, record: &Recorded) -> Option<Obstacle> {
         let is_settled = self.next_voters.is_none() && record.seat.demotion.is_none();
         let obstacle = match (self.member(record.raft_id), record.seat.demotion) {
@@ -124,7 +124,7 @@ impl MembershipView {
         self.named(blocking).filter(|_| is_waiting)
     }
 
-    /// Whether a manager is down and would still accept a manager that was removed since.
+    /// Returns whether a manager is down and would still accept a peer that has since been removed.
     pub fn has_missed_removal(&self, record: &Recorded) -> bool {
         let is_down = self.member(record.raft_id).is_some_and(|member| !member.is_responsive);
         is_down && record.seat.unseen_removal.is_some()
@@ -219,12 +219,12 @@ impl MembershipView {
         (!names.is_empty()).then_some(Obstacle::Voters(names))
     }
 
-    /// Whether a member has flushed the newest membership.
+    /// Returns whether a member has flushed the newest membership.
     fn is_current(&self, member: &Member) -> bool {
         member.matched >= Some(self.membership_index)
     }
 
-    /// Whether a member can acknowledge a new entry promptly.
+    /// Returns whether a member can acknowledge a new entry promptly.
     fn is_useful(&self, member: &Member) -> bool {
         let enough = self.last_index.saturating_sub(CAUGHT_UP_ENTRIES);
         member.is_responsive && member.matched >= Some(enough)
@@ -247,7 +247,7 @@ impl MembershipView {
     }
 }
 
-/// Whether `count` is a majority of `voters`.
+/// Returns whether `count` is a majority of `voters`.
 pub fn has_majority(count: usize, voters: usize) -> bool {
     count > voters.checked_div(2).unwrap_or(0)
 }

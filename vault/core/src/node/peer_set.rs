@@ -23,16 +23,16 @@ pub struct PeerSet {
     logged: MemberList,
     /// The membership in the join response. It applies until the log catches up with it.
     joined: MemberList,
-    /// The memberships that peers offered to a manager without a vote, by author.
+    /// The memberships that peers have offered to this manager as a learner, by author.
     offers: BTreeMap<u64, MemberList>,
-    /// The known members, plus the members and keys of the offers that count.
+    /// The known members, plus the members and keys from credible offers.
     members: Vec<ListedManager>,
     /// For each peer, the Raft IDs whose removal it reported.
     removals: BTreeMap<u64, BTreeSet<u64>>,
 }
 
 impl PeerSet {
-    /// Follows the memberships in the log.
+    /// Updates the peers from the memberships in the log.
     pub fn set_logged(&mut self, mut newest: MemberList, committed: Vec<ListedManager>) {
         let only_committed: Vec<_> = committed
             .into_iter()
@@ -43,7 +43,7 @@ impl PeerSet {
         self.merge_offers();
     }
 
-    /// Sets the membership of the join response.
+    /// Sets the membership from the join response.
     pub fn set_joined(&mut self, list: MemberList) {
         self.joined = list;
         self.merge_offers();
@@ -57,7 +57,7 @@ impl PeerSet {
         self.merge_offers();
     }
 
-    /// Records the removals that a peer has applied, in place of its earlier report.
+    /// Records the removals that a peer has applied, replacing its earlier report.
     pub fn report_removals(&mut self, peer: u64, removed: BTreeSet<u64>) {
         self.removals.insert(peer, removed);
         self.merge_offers();
@@ -68,7 +68,7 @@ impl PeerSet {
         &self.members
     }
 
-    /// Returns the membership that rests on no peer's word. Only its members' reports count.
+    /// Returns the membership without any peer's offers. Only reports from its members count.
     pub fn known(&self) -> &MemberList {
         let is_ahead = self.logged.members.is_empty() || self.joined.index > self.logged.index;
         if is_ahead { &self.joined } else { &self.logged }
@@ -99,18 +99,20 @@ impl PeerSet {
         (!self.is_shunned(member.raft_id)).then_some(member)
     }
 
-    /// Whether a member is refused because a peer reports its removal. If two accuse each other,
-    /// both are: removed managers may lie, and may outnumber the informed ones that answer.
+    /// Returns whether a member is rejected because a peer reports its removal. If two accuse each
+    /// other, both are rejected, since removed managers may lie and may outnumber the up-to-date
+    /// ones that respond.
     pub fn is_shunned(&self, raft_id: u64) -> bool {
         self.accusers(raft_id).next().is_some()
     }
 
-    /// Whether a peer's reports about this manager count.
+    /// Returns whether to trust a peer's reports about this manager.
     pub fn is_credible(&self, raft_id: u64) -> bool {
         self.is_known(raft_id) && !self.is_shunned(raft_id)
     }
 
-    /// Returns the addresses of two members that each report the other's removal. One of them lies.
+    /// Returns the addresses of two members that each report the other's removal. One of them is
+    /// lying.
     pub fn dispute(&self) -> Option<[String; 2]> {
         let members = &self.known().members;
         let accuses = |one: &ListedManager, other: &ListedManager| {
@@ -145,17 +147,18 @@ pub struct ProbeReply {
 }
 
 impl ProbeReply {
-    /// Drops every claim of a reply from an unknown key: anyone can answer at a manager's address.
+    /// Discards all claims if the reply came from an unknown key, since anyone could be listening
+    /// at a manager's address.
     #[must_use]
     pub fn trusted_part(self) -> Self {
         if self.peer.is_some() { self } else { Self { addr: self.addr, ..Self::default() } }
     }
 }
 
-/// A report that the cluster continues without this manager.
+/// A report that the cluster has continued without this manager.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Exclusion {
-    /// The manager at this address belongs to a cluster that was forced since.
+    /// The manager at this address belongs to a newer, forcibly recovered cluster.
     Superseded(String),
     /// The manager at this address reports that this manager was removed.
     Removed(String),
@@ -169,15 +172,15 @@ pub fn exclusion(replies: &[ProbeReply]) -> Option<Exclusion> {
     Some(if reply.has_later_epoch { Exclusion::Superseded(addr) } else { Exclusion::Removed(addr) })
 }
 
-/// Whether a manager may erase its copy of the store and continue as a worker. One peer's word is
-/// not enough, because that peer may be a removed manager itself. It takes either evidence in the
-/// manager's own log, or a majority of the `other_voters` and at least two of them.
+/// Returns whether a manager may erase its copy of the store and continue as a worker. One peer's
+/// report is not enough, because that peer may itself have been removed. It must be backed either
+/// by the manager's own log, or by a majority of `other_voters` that is at least two.
 pub fn is_removal_certain(
     replies: &[ProbeReply],
     has_own_evidence: bool,
     other_voters: usize,
 ) -> bool {
-    // A deleted node stays as it is, and tells the operator that it was removed.
+    // A deleted node keeps its data, and tells the operator that it was removed.
     let reports = replies.iter().filter(|reply| reply.reports_removal && !reply.reports_deletion);
     let witnesses = reports.filter_map(|reply| reply.peer).collect::<BTreeSet<_>>().len();
     witnesses >= 1 && has_own_evidence || witnesses >= 2 && has_majority(witnesses, other_voters)

@@ -1,5 +1,5 @@
-//! Which workers are heard of, as the leader knows it: their sessions, and when each was heard last. Times are what
-//! passed since some moment; nothing here knows which.
+//! The leader's record of worker liveness: each worker's session and last heartbeat. Times are
+//! durations since an arbitrary origin.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -11,24 +11,24 @@ use crate::limits::{
 };
 use crate::node::NodeStatus;
 
-/// A node that begins one session after the other.
+/// The error for a node that opens sessions too quickly.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("node {id} exceeded rate limit count of registrations")]
 pub struct SessionsTooMany {
     id: NodeId,
 }
 
-/// One node, as far as it was heard.
+/// A node's current session and last heartbeat.
 #[derive(Debug)]
 struct Heard {
     session: ObjectId,
     at: Duration,
-    /// Sessions that were begun since the time beside it.
+    /// The number of sessions opened in the window that starts at `since`.
     begun: u32,
     since: Duration,
 }
 
-/// What one leader hears, from when it leads on.
+/// Worker liveness, as tracked by one leader since its election.
 #[derive(Debug)]
 pub struct Presence {
     leads_since: Duration,
@@ -38,12 +38,12 @@ pub struct Presence {
 }
 
 impl Presence {
-    /// Nobody was heard yet.
+    /// Creates an empty tracker for a new leader.
     pub fn from(leads_since: Duration) -> Self {
         Self { leads_since, heard: BTreeMap::new(), members: BTreeMap::new() }
     }
 
-    /// A node begins a session. The one before is none any more.
+    /// Records a node's new session, which invalidates its previous one.
     pub fn begin(
         &mut self,
         id: NodeId,
@@ -60,7 +60,7 @@ impl Presence {
         Ok(())
     }
 
-    /// A node is heard in its session; no if that is not its session.
+    /// Records a heartbeat. Returns false if this is not the node's current session.
     pub fn beat(&mut self, id: NodeId, session: ObjectId, now: Duration) -> bool {
         let heard = self.heard.get_mut(&id).filter(|heard| heard.session == session);
         heard.is_some_and(|heard| {
@@ -69,20 +69,20 @@ impl Presence {
         })
     }
 
-    /// Notes that a node is a Raft member, which has no session. After a demotion it then has the
+    /// Records that a node is a Raft member, and so has no session. After a demotion, it gets the
     /// usual time to open one before it counts as down.
     pub fn see_member(&mut self, id: NodeId, now: Duration) {
         self.heard.remove(&id);
         self.members.insert(id, now);
     }
 
-    /// Forgets nodes that are not among these.
+    /// Forgets the nodes for which `is_kept` returns false.
     pub fn keep(&mut self, is_kept: impl Fn(NodeId) -> bool) {
         self.heard.retain(|id, _| is_kept(*id));
         self.members.retain(|id, _| is_kept(*id));
     }
 
-    /// Of workers with what their records say: those of whom something else is true.
+    /// Returns the new status of each worker whose recorded status is out of date.
     pub fn changes(
         &self,
         workers: impl Iterator<Item = (NodeId, NodeStatus)>,
@@ -101,7 +101,8 @@ impl Presence {
         changed.collect()
     }
 
-    /// Whoever has not found this leader yet is given more time.
+    /// Returns whether a node has missed too many heartbeats. A node that has not yet connected to
+    /// this leader gets more time.
     fn is_silent(&self, id: NodeId, now: Duration) -> bool {
         let beat = WORKER_BEAT.saturating_add(WORKER_BEAT_SPREAD);
         let (last, missed) =
@@ -130,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_worker_is_down_once_it_missed_three_beats_and_ready_when_it_is_heard_again() {
+    fn worker_is_down_after_three_missed_heartbeats_and_recovers() {
         use NodeStatus::{Down, Ready, Unknown};
         let mut presence = Presence::from(secs(0));
         presence.begin(id(1), session(1), secs(10)).unwrap();
@@ -143,7 +144,7 @@ mod tests {
         assert_eq!(changes(&presence, Down, 27), []);
         assert!(presence.beat(id(1), session(1), secs(40)));
         assert_eq!(changes(&presence, Down, 41), [(id(1), Ready)]);
-        // Three beats, each as late as it may be.
+        // Three heartbeat intervals, each with maximum jitter.
         let last = secs(40) + Duration::from_millis(16_500);
         for (now, expected) in
             [(last, vec![]), (last + Duration::from_nanos(1), vec![(id(1), Down)])]
@@ -153,13 +154,13 @@ mod tests {
     }
 
     #[test]
-    fn a_new_leader_waits_twice_as_long_for_those_whom_it_never_heard() {
+    fn new_leader_doubles_the_timeout_for_unseen_workers() {
         let presence = Presence::from(secs(100));
         let changes = |now| presence.changes([(id(1), NodeStatus::Ready)].into_iter(), secs(now));
         assert_eq!(changes(133), []);
         assert_eq!(changes(134), [(id(1), NodeStatus::Down)]);
         let gone = presence.changes([(id(1), NodeStatus::Down)].into_iter(), secs(101));
-        assert_eq!(gone, [], "nobody is ready who was not heard");
+        assert_eq!(gone, [], "a node is not ready until it is heard from");
     }
 
     #[test]
@@ -175,12 +176,12 @@ mod tests {
     }
 
     #[test]
-    fn a_node_begins_no_more_than_three_sessions_within_eight_seconds() {
+    fn new_sessions_are_rate_limited_per_node() {
         let mut presence = Presence::from(secs(0));
         for (now, may) in [(0, true), (1, true), (7, true), (7, false), (8, true), (9, true)] {
             let begun = presence.begin(id(1), session(1), secs(now));
             assert_eq!(begun.is_ok(), may, "at {now}");
         }
-        assert!(presence.begin(id(2), session(1), secs(7)).is_ok(), "each counts alone");
+        assert!(presence.begin(id(2), session(1), secs(7)).is_ok(), "each node has its own limit");
     }
 }

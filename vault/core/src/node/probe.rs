@@ -1,42 +1,44 @@
-//! Whether a node is alive and ready, for those who ask by machine: facts in, reasons against it out.
+//! Liveness and readiness probes. Each takes a node's state and returns the reasons that the probe
+//! fails.
 
-/// How a node stands.
+/// A node's state, as far as the probes are concerned.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Standing {
-    /// In no cluster.
+    /// The node is not in a cluster.
     #[default]
     Outside,
     Locked,
     Manager(Serving),
 }
 
-/// How a manager stands that serves.
+/// The status of a serving manager.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Serving {
-    /// For how long the disk has not answered; none while it does.
+    /// How long the disk has been unresponsive, or `None` if it is responding.
     pub disk_hangs_ms: Option<u64>,
     pub has_leader: bool,
-    /// Whether it has come to reflect all that was acknowledged before it was asked.
+    /// Whether the manager has applied every change that was acknowledged before the probe.
     pub is_caught_up: bool,
 }
 
-/// Why it is better restarted than waited for: what it cannot get out of by itself. None if it lives.
+/// Returns the problems that the node cannot recover from without a restart. Empty if it is
+/// healthy.
 pub fn unhealthy(standing: Standing) -> Vec<String> {
     match standing {
         Standing::Outside | Standing::Locked => Vec::new(),
         Standing::Manager(serving) => {
-            let hangs = |ms| format!("the disk has not answered for {ms} ms");
+            let hangs = |ms| format!("the disk has not responded for {ms} ms");
             serving.disk_hangs_ms.map(hangs).into_iter().collect()
         }
     }
 }
 
-/// Why no request should be sent to it. None if it is ready.
+/// Returns the reasons that the node should not receive requests. Empty if it is ready.
 pub fn unready(standing: Standing) -> Vec<String> {
     let mut reasons = unhealthy(standing);
     match standing {
         Standing::Outside => {
-            reasons.push("this node is in no cluster: coffer swarm init, or join".to_owned());
+            reasons.push("this node is not in a cluster: run coffer swarm init or coffer swarm join".to_owned());
         }
         Standing::Locked => reasons.push("this manager is locked: coffer swarm unlock".to_owned()),
         Standing::Manager(Serving { has_leader: false, .. }) => {
@@ -44,7 +46,7 @@ pub fn unready(standing: Standing) -> Vec<String> {
         }
         Standing::Manager(Serving { is_caught_up: false, .. }) => {
             reasons.push(
-                "a read timed out: it has not caught up, or the leader lost its majority"
+                "a read timed out: this manager has not caught up, or the leader lost its majority"
                     .to_owned(),
             );
         }
@@ -58,13 +60,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_node_is_ready_when_it_serves_and_alive_while_its_disk_answers() {
+    fn probes_reflect_the_nodes_state() {
         let fine = Serving { disk_hangs_ms: None, has_leader: true, is_caught_up: true };
         let nobody = Serving { has_leader: false, is_caught_up: false, ..fine };
         for (standing, is_healthy, unready_by) in [
             (Standing::Manager(fine), true, None),
             (Standing::Locked, true, Some("locked")),
-            (Standing::Outside, true, Some("no cluster")),
+            (Standing::Outside, true, Some("not in a cluster")),
             (Standing::Manager(nobody), true, Some("no leader")),
             (Standing::Manager(Serving { is_caught_up: false, ..fine }), true, Some("caught up")),
             (

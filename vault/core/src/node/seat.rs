@@ -1,7 +1,7 @@
-//! A manager's seat: the part of its node record that Raft's membership is brought in line with.
+//! A manager's seat is the part of its node record that Raft's membership is reconciled with.
 //!
-//! The record holds what is wanted, and the membership holds what is in force. The `membership`
-//! module decides the steps from one to the other.
+//! The record holds the desired state, and the membership holds the actual state. The `membership`
+//! module chooses the steps from one to the other.
 
 use crate::node::key_pin::KeyPin;
 
@@ -24,7 +24,7 @@ pub struct Seat {
 /// The progress of a demotion. The node remains a manager until the demotion finishes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Demotion {
-    /// An operator asked for it. A promotion cancels it.
+    /// An operator requested the demotion. A promotion cancels it.
     Requested,
     /// The leader is changing the membership, so it can no longer be canceled.
     Started,
@@ -34,7 +34,7 @@ pub enum Demotion {
 /// applying an outdated key change would lock a voter out.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SeatChange {
-    /// Sets the first peer key, or replaces the key of an attempt to join that failed.
+    /// Sets the first peer key, or replaces the key from a failed join attempt.
     Admit {
         replaces: Option<KeyPin>,
         key: KeyPin,
@@ -56,7 +56,7 @@ pub enum SeatChange {
 }
 
 impl Seat {
-    /// The seat of a manager that founds a cluster.
+    /// Returns the seat of a cluster's first manager.
     pub fn with_key(key: KeyPin) -> Self {
         Self { peer_key: Some(key), ..Self::default() }
     }
@@ -66,7 +66,7 @@ impl Seat {
         self.peer_key.into_iter().chain(self.next_key).collect()
     }
 
-    /// Whether a replacement of the peer key is due or under way.
+    /// Returns whether a peer key rotation is due or in progress.
     pub fn is_changing_key(&self) -> bool {
         self.is_key_due || self.next_key.is_some()
     }

@@ -1,4 +1,5 @@
-//! How many tasks of a slot are kept: as many as the cluster's setting says, and more while decisions rest on them.
+//! Decides how many tasks to keep for each slot: the cluster's history limit, or more while
+//! scheduling decisions depend on them.
 
 use std::sync::Arc;
 
@@ -8,10 +9,12 @@ use crate::service::{Service, Update};
 use crate::state::State;
 use crate::time::Timestamp;
 
-/// How many are kept now, and from when on fewer. `tasks` go from the oldest to the newest.
+/// Returns how many tasks to keep now, and when that number drops. `tasks` is ordered from oldest
+/// to newest.
 ///
-/// Failures are counted in the history: for the end of an update, for the delay after rejections, and for the warning of a
-/// crash loop. So a low limit holds only once the update is over and the slot is well.
+/// The history is used to count failures for update outcomes, rejection backoff and crash loop
+/// warnings. A low limit therefore applies only once the update has finished and the slot is
+/// healthy.
 pub(super) fn kept(
     state: &State,
     service: &Service,

@@ -1,5 +1,5 @@
-//! Jobs: each slot runs until a task has completed in it, or may not be tried again. The tasks that have ended are the only record
-//! of that, so the last one of a slot is never forgotten while the job is there.
+//! Job scheduling. Each slot runs until a task completes or no retries are left. Finished tasks are
+//! the only record of this, so a slot's last task is kept for as long as the job exists.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -11,23 +11,24 @@ use crate::service::task::{Task, TaskState};
 use crate::service::{Service, ServiceSpec};
 use crate::state::State;
 
-/// How far one slot is, in the current run of its job.
+/// A slot's progress in the current run of its job.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Stage {
-    /// It has had no task.
+    /// The slot has not had a task yet.
     Open,
-    /// Its task runs, or the next try is waited for.
+    /// The slot's task is running or waiting to be retried.
     Active,
     Completed,
-    /// Its task failed, and the rules for restarts allow no other.
+    /// The slot's task failed, and the restart policy allows no more attempts.
     Failed,
 }
 
-/// Of a slot's tasks, from the oldest to the newest.
+/// Returns a slot's stage, given its tasks from oldest to newest.
 fn stage(job: &Service, tasks: &[&Arc<Task>]) -> Stage {
     let current = || tasks.iter().filter(|task| task.spec_index == job.spec_index);
     let is_last = |task: &Task| restart::after(task, &job.spec.restart_rules(), 0).is_none();
-    // Any of them: a node that was given up may say later that its task did complete.
+    // Check every task, because a node that was considered lost may later report that its task
+    // completed.
     if current().any(|task| task.status.state == TaskState::Complete) {
         return Stage::Completed;
     }
@@ -38,12 +39,12 @@ fn stage(job: &Service, tasks: &[&Arc<Task>]) -> Stage {
     }
 }
 
-/// How far the current run of a job is, in slots.
+/// The progress of a job's current run, counted in slots.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct JobProgress {
     pub wanted: u64,
     pub completed: u64,
-    /// They are not tried again.
+    /// Slots that failed and will not be retried.
     pub failed: u64,
 }
 
@@ -64,7 +65,7 @@ impl JobProgress {
             let runs = tasks
                 .iter()
                 .any(|task| !task.status.state.has_ended() && task.desired <= TaskState::Running);
-            // A node that takes no new tasks still counts for what it did, or does.
+            // A node that accepts no new tasks still counts if it has a running or finished task.
             let is_beside = node.is_some_and(|node| !takes(node))
                 && (runs || [Stage::Completed, Stage::Failed].contains(&stage));
             for (count, counts) in [
@@ -78,7 +79,7 @@ impl JobProgress {
         progress
     }
 
-    /// How many tasks are to run now.
+    /// Returns how many tasks should be running now.
     pub(super) fn to_run(self, spec: &ServiceSpec) -> u64 {
         let left = self.wanted.saturating_sub(self.completed).saturating_sub(self.failed);
         if spec.is_global() { left } else { left.min(spec.concurrency()) }
@@ -86,7 +87,8 @@ impl JobProgress {
 }
 
 impl<'a> Planner<'a> {
-    /// Slots begin in their order. Tasks of an earlier run are stopped, and count as running until they have ended.
+    /// Plans a job, starting its slots in order. Tasks from an earlier run are stopped, and count
+    /// as running until they exit.
     pub(super) fn job(&mut self, job: &Service, slots: &[Slot<'a>], own: &mut Load) {
         let is_busy = |slot: &&Slot<'_>| {
             stage(job, &slot.tasks) == Stage::Active
@@ -121,7 +123,7 @@ impl<'a> Planner<'a> {
     }
 }
 
-/// Whether it is what says that a job's slot has completed.
+/// Returns whether this task is the record that a job's slot has completed.
 pub(super) fn is_record(of: &Service, task: &Task) -> bool {
     of.spec.is_job() && task.spec_index == of.spec_index && task.status.state == TaskState::Complete
 }

@@ -1,4 +1,4 @@
-//! Which nodes run a service's tasks, and which of them gets the next one.
+//! Task placement: which nodes can run a service's tasks, and which one gets the next task.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,24 +17,25 @@ pub fn runs_tasks(node: &Node) -> bool {
     node.engine.is_none() || node.role == Role::Worker
 }
 
-/// What a node is to the tasks of one service.
+/// A node's eligibility to run a service's tasks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Standing {
-    /// It takes new ones.
+    /// The node accepts new tasks.
     Takes,
-    /// It keeps those that it has.
+    /// The node keeps its existing tasks, but accepts no new ones.
     Keeps,
-    /// It no longer fits them: they are replaced by the rules for updates.
+    /// The node no longer meets the service's requirements. Its tasks are replaced according to the
+    /// update policy.
     Misfits,
-    /// It has to let go of them.
+    /// The node is draining and must stop its tasks.
     Releases,
-    /// It is not heard of; they may still run there.
+    /// The node is unreachable, but its tasks may still be running.
     Lost,
-    /// Nobody will ever say how they ended.
+    /// The node will never report how its tasks exited.
     Gone,
 }
 
-/// What a node is to tasks of a service, or of one that is gone.
+/// Returns a node's eligibility for a service's tasks. `service` is `None` if it has been removed.
 pub(super) fn standing(
     node: Option<&Node>,
     service: Option<&ServiceSpec>,
@@ -48,7 +49,7 @@ pub(super) fn standing(
                 heard_secs > 0 && heard_secs.saturating_add(NODE_LOST_SECS) <= now.secs();
             if is_given_up { Standing::Gone } else { Standing::Lost }
         }
-        // It speaks, and has none.
+        // The node is reachable, but no longer runs tasks.
         (NodeStatus::Ready, _) if !runs_tasks(node) => Standing::Gone,
         (NodeStatus::Ready, Availability::Drain) => Standing::Releases,
         (NodeStatus::Ready, _) if service.is_some_and(|spec| !spec.admits(node)) => {
@@ -59,7 +60,7 @@ pub(super) fn standing(
     }
 }
 
-/// How many tasks a service is to have.
+/// Returns how many tasks a service should have.
 pub fn wanted_tasks(state: &State, service: &Service) -> u64 {
     if !service.spec.is_global() {
         return service.spec.replicas;
@@ -69,7 +70,7 @@ pub fn wanted_tasks(state: &State, service: &Service) -> u64 {
     u64::try_from(state.nodes().filter(takes).count()).unwrap_or(u64::MAX)
 }
 
-/// Why a node does not take another task of a service. In the order in which it is told.
+/// A reason that a node cannot accept another task. Reasons are reported in this order.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Obstacle {
     Closed,
@@ -84,7 +85,7 @@ enum Obstacle {
 }
 
 impl Obstacle {
-    /// Whether it keeps only a further task away, and not those that are there.
+    /// Returns whether this blocks only additional tasks, not existing ones.
     fn is_for_next_task(self) -> bool {
         match self {
             Self::Resources | Self::Port | Self::Full | Self::SilentEngine => true,
@@ -94,7 +95,7 @@ impl Obstacle {
         }
     }
 
-    /// Swarm's words, where it has some.
+    /// Describes the obstacle, using Swarm's wording where there is one.
     fn told(self, count: usize) -> String {
         let nodes = if count == 1 { "1 node".to_owned() } else { format!("{count} nodes") };
         match self {
@@ -108,12 +109,13 @@ impl Obstacle {
             Self::NoEngine => {
                 format!("no engine for images on {nodes}: set COFFERD_RUNNER=docker for cofferd")
             }
-            Self::SilentEngine => format!("the Docker Engine does not answer on {nodes}"),
+            Self::SilentEngine => format!("the Docker Engine is not responding on {nodes}"),
         }
     }
 }
 
-/// Why no node takes another task of a service; `None` if one does, or if it has all of them.
+/// Returns why no node can accept another task of a service, or `None` if one can or the service
+/// has all its tasks.
 pub(super) fn obstacle(state: &State, service: &Service, wanted: u64) -> Option<String> {
     let (spec, now) = (Some(&service.spec), state.clock());
     let taken = if asks(&service.spec.task) { Taken::of(state) } else { Taken::default() };
@@ -155,17 +157,19 @@ pub(super) fn obstacle(state: &State, service: &Service, wanted: u64) -> Option<
         *count = count.saturating_add(1);
     }
     if is_taken {
-        // A task of one node does not go to another: it waits for that node's engine.
+        // A global service's task cannot move to another node, so it waits for its own node's
+        // engine.
         counts.retain(|why, _| *why == Obstacle::SilentEngine);
         unconfirmed = None;
     }
-    // Where new tasks come beside the old ones, those say nothing.
+    // With start-first updates, new tasks run alongside the old ones, so the old ones do not count.
     let is_beside = service.spec.update.order == Order::StartFirst;
     let live = state.tasks().of_service(service.id).filter(|task| {
         !task.status.state.has_ended() && (!is_beside || task.spec_index == service.spec_index)
     });
     let has_all = u64::try_from(live.count()).unwrap_or(u64::MAX) >= wanted;
-    // Its own tasks may be what takes all the room, and those that run need no engine to start them.
+    // The service's own tasks may be using up the resources, and tasks that are already running do
+    // not need the engine.
     if counts.is_empty() || has_all && counts.keys().any(|why| why.is_for_next_task()) {
         return None;
     }
@@ -173,18 +177,18 @@ pub(super) fn obstacle(state: &State, service: &Service, wanted: u64) -> Option<
     let why = format!("no suitable node ({})", why.join("; "));
     Some(match unconfirmed {
         Some(id) => format!(
-            "{why}. Its tasks read secrets: if you know that the node is what it says, run: coffer node confirm {id}"
+            "{why}. This service's tasks read secrets. If you have verified the node's hostname and labels, run: coffer node confirm {id}"
         ),
         None => why,
     })
 }
 
-/// Tasks that run or are to run, by node.
+/// The number of running or pending tasks on each node.
 #[derive(Default)]
 pub(super) struct Load(BTreeMap<NodeId, usize>);
 
 impl Load {
-    /// Of all services, or of one.
+    /// Counts tasks, given the node of each.
     pub(super) fn of(nodes: impl Iterator<Item = NodeId>) -> Self {
         let mut load = Self::default();
         nodes.for_each(|node| load.add(node));
@@ -196,7 +200,7 @@ impl Load {
         *count = count.saturating_add(1);
     }
 
-    /// Whether a node has so many; 0 is any number.
+    /// Returns whether a node has at least `most` tasks. 0 means no limit.
     fn is_full(&self, node: NodeId, most: u64) -> bool {
         most > 0 && u64::try_from(self.on(node)).unwrap_or(u64::MAX) >= most
     }
@@ -206,9 +210,12 @@ impl Load {
     }
 }
 
-/// The node for the next task: in the group with the fewest of the service's tasks, by one preference after
-/// the other; there the node with the fewest of them, and then with the fewest of all. Where tasks read secrets, a group
-/// that is a node's own word counts for nothing: the node competes in every group.
+/// Chooses the node for the next task. Each preference in turn narrows the candidates to the group
+/// with the fewest of the service's tasks. The node with the fewest of those tasks then wins, with
+/// total load as the tie-breaker.
+///
+/// If the tasks read secrets, a node's unconfirmed self-reported group is ignored, and the node
+/// competes in every group.
 pub(super) fn choose(
     nodes: &[&Arc<Node>],
     service: &ServiceSpec,
@@ -256,7 +263,7 @@ mod tests {
     }
 
     #[test]
-    fn every_node_runs_tasks_except_an_engine_that_is_a_manager() {
+    fn all_nodes_run_tasks_except_engine_managers() {
         let engine = Some(Engine::default());
         for (role, engine, expected) in [
             (Role::Manager, None, Standing::Takes),
@@ -269,7 +276,7 @@ mod tests {
     }
 
     #[test]
-    fn a_node_is_given_up_a_day_after_it_was_heard_of() {
+    fn node_is_abandoned_after_a_day_of_silence() {
         for (heard_secs, expected) in
             [(10, Standing::Gone), (11, Standing::Lost), (0, Standing::Lost)]
         {

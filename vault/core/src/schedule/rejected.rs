@@ -1,5 +1,5 @@
-//! Tasks that their nodes rejected: the next attempt goes to another node if one fits, and each comes later than the one
-//! before. A node that is alone is tried again.
+//! Handles tasks that their nodes rejected. The next attempt goes to another node if one fits, or
+//! else to the same node, and the delay grows each time.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ fn is_rejected(task: &Task) -> bool {
     task.status.state == TaskState::Rejected
 }
 
-/// Nodes that rejected several containers in a row, the last of them a short time ago.
+/// The nodes that recently rejected several containers in a row.
 pub(super) struct Rejecting(BTreeSet<NodeId>);
 
 impl Rejecting {
@@ -28,7 +28,7 @@ impl Rejecting {
     }
 }
 
-/// How many containers a node has rejected since it last started one.
+/// Returns how many containers a node has rejected since it last started one.
 fn rejected_last(state: &State, node: NodeId) -> usize {
     let has_image =
         |task: &&Arc<Task>| state.task_spec(task).is_some_and(|spec| spec.image.is_some());
@@ -39,23 +39,23 @@ fn rejected_last(state: &State, node: NodeId) -> usize {
     tasks.iter().rev().take_while(|task| is_rejected(task)).count()
 }
 
-/// The nodes that rejected the last tasks of one slot, which were all to be the same.
+/// The nodes that rejected a slot's most recent consecutive tasks, all of which had the same spec.
 pub(super) struct Row(Vec<NodeId>);
 
 impl Row {
-    /// Of a slot's tasks, from the oldest to the newest.
+    /// Finds the streak in a slot's tasks, given from oldest to newest.
     pub(super) fn of(tasks: &[&Arc<Task>]) -> Self {
         let newest = tasks.last().map(|task| task.spec_index);
         let is_of_row = |task: &&&Arc<Task>| is_rejected(task) && Some(task.spec_index) == newest;
         Self(tasks.iter().rev().take_while(is_of_row).map(|task| task.node).collect())
     }
 
-    /// How many tasks were rejected.
+    /// Returns the number of rejected tasks.
     pub(super) fn length(&self) -> usize {
         self.0.len()
     }
 
-    /// Leaves those of the nodes that are best tried next.
+    /// Narrows `nodes` to the best candidates for the next attempt.
     pub(super) fn narrow(&self, rejecting: &Rejecting, nodes: &mut Vec<&&Arc<Node>>) {
         let rank = |node: &Node| {
             let times = self.0.iter().filter(|by| **by == node.id).count();

@@ -1,19 +1,20 @@
-//! Whether, when, and as which one in a row the successor of an ended task comes.
+//! Applies the restart policy: whether and when an exited task is replaced, and with which attempt
+//! number.
 
 use crate::limits::{REJECTED_DELAY_NS_MAX, REJECTED_DELAY_NS_MIN};
 use crate::service::task::{Task, TaskState};
 use crate::service::{RestartCondition, RestartPolicy};
 use crate::time::Timestamp;
 
-/// The next task of a slot.
+/// A scheduled restart.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Next {
     pub(super) due: Timestamp,
-    /// Counted only where there is a bound.
+    /// Attempts are counted only if there is a limit.
     pub(super) attempt: u32,
 }
 
-/// From the end of a task to the next one, if so many in a row were rejected.
+/// Returns the restart delay after `rejected` consecutive rejections.
 fn delay_ns(policy: &RestartPolicy, rejected: usize) -> u64 {
     let doublings = u32::try_from(rejected).unwrap_or(u32::MAX).saturating_sub(1);
     if doublings == 0 {
@@ -24,12 +25,13 @@ fn delay_ns(policy: &RestartPolicy, rejected: usize) -> u64 {
     delay_ns.min(REJECTED_DELAY_NS_MAX).max(policy.delay_ns)
 }
 
-/// What follows a task that has ended; nothing if it was the last. So many in a row were `rejected`, this one among
-/// them.
+/// Returns the restart that follows an exited task, or `None` if there is none. `rejected` is the
+/// number of consecutive rejections, including this task.
 pub(super) fn after(task: &Task, policy: &RestartPolicy, rejected: usize) -> Option<Next> {
     let ended = task.status.at;
     let is_wanted = match (task.status.state, policy.condition) {
-        // It was told to end, with its node or its daemon: it did not end by itself, and no rule is about it.
+        // The task was stopped along with its node or daemon rather than exiting on its own, so the
+        // restart policy does not apply.
         (TaskState::Shutdown | TaskState::Orphaned, _) => {
             return Some(Next { due: ended, attempt: task.attempt });
         }
@@ -56,7 +58,7 @@ mod tests {
 
     const SECOND: u64 = 1_000_000_000;
 
-    /// It started at 10 s and ended at 20 s.
+    /// Returns a task that started at 10 s and exited at 20 s.
     fn ended(state: TaskState, attempt: u32) -> Task {
         let at = Timestamp::from_nanos(20 * SECOND);
         Task {
@@ -85,7 +87,7 @@ mod tests {
     }
 
     #[test]
-    fn a_task_is_followed_as_its_service_says() {
+    fn restarts_follow_the_restart_policy() {
         use RestartCondition::{Always, Never, OnFailure};
         use TaskState::{Complete, Failed, Rejected, Shutdown};
         let next =
@@ -116,7 +118,7 @@ mod tests {
     }
 
     #[test]
-    fn each_rejection_in_a_row_doubles_the_delay_up_to_a_bound() {
+    fn consecutive_rejections_back_off_exponentially() {
         for (delay_secs, rejected, expected_secs) in [
             (5, 0, 5),
             (5, 1, 5),

@@ -1,4 +1,4 @@
-//! How the replacement of a service's tasks goes on: which slots may change now, and when it is over.
+//! Rolling updates: which slots may be updated now, and when the update is finished.
 
 use std::collections::BTreeSet;
 
@@ -11,40 +11,41 @@ use crate::service::{
 use crate::state::command::Turn;
 use crate::time::Timestamp;
 
-/// Why tasks are to be replaced, beside their specification.
+/// Reasons to replace tasks other than a spec change.
 pub(super) struct Grounds {
-    /// What they are to hold, if they are replaced for it, and when that changed last.
+    /// The versions that tasks should hold and when those last changed. Set only if new versions
+    /// require replacing tasks.
     pub(super) held: Option<(Vec<Held>, Timestamp)>,
     /// Tasks that get new values without being replaced.
     pub(super) live: BTreeSet<TaskId>,
-    /// Tasks on nodes that no longer fit.
+    /// Tasks on nodes that no longer meet the service's requirements.
     pub(super) misfits: BTreeSet<TaskId>,
 }
 
-/// Where it is, and what may be done about it now.
+/// The state of a rolling update, and what it may do next.
 pub(super) struct Rollout<'a> {
     service: &'a Service,
     grounds: Grounds,
     pub(super) rules: UpdateRules,
-    /// Slots that may begin to change.
+    /// How many more slots may start updating.
     pub(super) room: u64,
-    /// What is to be noted about it.
+    /// The state transition to record, if any.
     pub(super) turn: Option<Turn>,
-    /// When to look again.
+    /// When to evaluate the update again.
     pub(super) wake_at: Option<Timestamp>,
 }
 
-/// What was found in all slots.
+/// A summary of all the service's slots.
 #[derive(Default)]
 struct Found {
-    /// Slots whose task is still an old one.
+    /// The number of slots that still run an outdated task.
     old: u64,
-    /// Slots that are being changed.
+    /// The number of slots being updated.
     changing: u64,
     slots: u64,
     failures: u64,
     last_failure: Option<TaskId>,
-    /// When the last new task has been watched long enough.
+    /// When the newest task's monitoring period ends.
     watched_until: Timestamp,
 }
 
@@ -68,7 +69,7 @@ impl<'a> Rollout<'a> {
         rollout
     }
 
-    /// Whether a task is to be replaced.
+    /// Returns whether a task needs to be replaced.
     pub(super) fn is_old(&self, task: &Task) -> bool {
         task.spec_index != self.service.spec_index
             || self.grounds.misfits.contains(&task.id)
@@ -76,7 +77,8 @@ impl<'a> Rollout<'a> {
                 && self.grounds.held.as_ref().is_some_and(|(held, _)| task.held != *held)
     }
 
-    /// Whether values that tasks are replaced for changed since the update was paused: they may be the cure.
+    /// Returns whether the tasks' values have changed since the update was paused. The new values
+    /// may fix the failure.
     fn has_news(&self, update: &Update) -> bool {
         let paused_at = update.ended_at.unwrap_or_default();
         self.grounds.held.as_ref().is_some_and(|(_, changed_at)| *changed_at > paused_at)
@@ -87,7 +89,8 @@ impl<'a> Rollout<'a> {
         let allowed = found.slots.saturating_mul(self.rules.failures_permille.into());
         let failed = found.last_failure.filter(|_| permille > allowed);
         if let Some(task) = failed.filter(|_| self.rules.on_failure != FailureAction::Continue) {
-            // A rollback is never rolled back, nor is the new version of a secret that others read, too.
+            // Never roll back a rollback, or a new secret version that other services may also
+            // read.
             let goes_back = self.rules.on_failure == FailureAction::Rollback
                 && update.cause == Cause::Spec
                 && self.service.previous.is_some();
@@ -121,7 +124,7 @@ impl<'a> Rollout<'a> {
                 found.failures = found.failures.saturating_add(1);
                 found.last_failure = Some(task.id);
             }
-            // Beside a task that stays, those that ended say nothing.
+            // If a slot has a task that should keep running, its exited tasks are irrelevant.
             let newest = slot.staying().last().or_else(|| slot.tasks.last().copied());
             let Some(newest) = newest else { continue };
             if slot.staying().any(|task| self.is_old(task)) {
@@ -137,11 +140,12 @@ impl<'a> Rollout<'a> {
         found
     }
 
-    /// Whether a slot's change has begun and the next one's turn has not come.
+    /// Returns whether a slot is still being updated, including the delay before the next slot may
+    /// start.
     fn is_changing(&mut self, newest: &Task, since: u64, now: Timestamp) -> bool {
         let state = newest.status.state;
         if self.is_old(newest) {
-            // It was told to end, and its successor is not there yet.
+            // The task was told to stop, and its replacement does not exist yet.
             return newest.desired > TaskState::Running
                 && (!state.has_ended() || state == TaskState::Shutdown);
         }
@@ -158,7 +162,7 @@ impl<'a> Rollout<'a> {
         next > now
     }
 
-    /// Whether a new task ended too soon, by itself.
+    /// Returns whether a new task exited on its own within the monitoring period.
     fn has_failed(&self, task: &Task) -> bool {
         let state = task.status.state;
         let is_over = self.service.spec.restart.condition != RestartCondition::Always;

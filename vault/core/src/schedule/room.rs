@@ -1,5 +1,5 @@
-//! What containers ask of their node for themselves alone: processors, memory and ports of its address. A node that has
-//! none left takes no other one, nor does one whose engine does not answer.
+//! Tracks the CPU, memory and host ports that containers reserve. A node accepts no more containers
+//! if it lacks these or its engine is not responding.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,7 +9,7 @@ use crate::service::task::Claim;
 use crate::service::{Protocol, TaskSpec};
 use crate::state::State;
 
-/// What tasks that run or are to run have of their nodes.
+/// The resources reserved on each node by running or pending tasks.
 #[derive(Default)]
 pub(super) struct Taken(BTreeMap<NodeId, Share>);
 
@@ -20,7 +20,7 @@ struct Share {
     ports: BTreeSet<(Protocol, u16)>,
 }
 
-/// What a node has too little of.
+/// A resource that a node lacks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Lack {
     Resources,
@@ -37,7 +37,7 @@ fn ports(claim: &Claim) -> impl Iterator<Item = (Protocol, u16)> {
 }
 
 impl Taken {
-    /// Of all tasks that have not ended.
+    /// Sums the reservations of all tasks that have not exited.
     pub(super) fn of(state: &State) -> Self {
         let mut taken = Self::default();
         for task in state.tasks().iter().filter(|task| !task.status.state.has_ended()) {
@@ -59,7 +59,8 @@ impl Taken {
         share.ports.extend(ports(claim));
     }
 
-    /// Why a node has no room for another such task. One that never said what it has is believed to have enough.
+    /// Returns what a node lacks to run another such task. A node that never reported its capacity
+    /// is assumed to have enough.
     pub(super) fn lack(&self, node: &Node, task: &TaskSpec) -> Option<Lack> {
         if task.image.is_some() && node.machine.engine_silent_since.is_some() {
             return Some(Lack::Engine);
@@ -90,7 +91,7 @@ mod tests {
     use crate::time::Timestamp;
 
     #[test]
-    fn a_node_takes_as_much_as_it_has() {
+    fn node_accepts_tasks_up_to_its_capacity() {
         let machine = Machine { nano_cpus: 4, memory_bytes: 100, ..Machine::default() };
         let node = Node { machine, ..Node::clone(cluster().nodes().next().unwrap()) };
         let silent = Node { machine: Machine::default(), ..node.clone() };

@@ -1,4 +1,4 @@
-//! The scheduler over small states.
+//! Scheduler tests on small cluster states.
 
 use super::*;
 use crate::cluster::settings::SettingsChange;
@@ -27,7 +27,7 @@ mod trouble;
 
 pub(super) const SECOND: u64 = 1_000_000_000;
 
-/// A state with nodes and the service "web", and what the scheduler does with it.
+/// A test harness that runs the scheduler on a state with some nodes and the service "web".
 pub(super) struct Bench {
     pub(super) state: State,
     index: u64,
@@ -49,7 +49,7 @@ impl Bench {
         Self::with(1, ServiceSpec { replicas, ..spec("web") })
     }
 
-    /// So many nodes, and a service.
+    /// Creates a cluster with the given number of nodes and one service.
     pub(super) fn with(nodes: u8, service: ServiceSpec) -> Self {
         let mut bench = Self { state: State::default(), index: 0, next_id: 100 };
         bench.apply(0, crate::state::tests::create_cluster());
@@ -90,7 +90,7 @@ impl Bench {
             }
             self.apply(ns, Action::Service(ServiceAction::ChangeTasks(plan.changes)));
         }
-        panic!("the scheduler never rests: {:?}", self.plan(ns));
+        panic!("the scheduler does not converge: {:?}", self.plan(ns));
     }
 
     pub(super) fn report(&mut self, ns: u64, task: TaskId, state: TaskState) {
@@ -126,7 +126,7 @@ fn every_slot_gets_one_task() {
 }
 
 #[test]
-fn a_node_that_is_drained_or_down_gets_no_task() {
+fn drained_or_down_node_gets_no_task() {
     let mut bench = Bench::with_replicas(1);
     let id = bench.state.nodes().next().unwrap().id;
     let drained = Some(Availability::Drain);
@@ -143,7 +143,7 @@ fn a_node_that_is_drained_or_down_gets_no_task() {
 }
 
 #[test]
-fn a_service_that_no_node_takes_says_why() {
+fn unschedulable_service_reports_the_reason() {
     let told = |constraint: Option<&str>, is_drained| {
         let constraints: Vec<_> = constraint.into_iter().map(str::to_owned).collect();
         let placement = Placement::parse(&constraints, &[]).unwrap();
@@ -155,7 +155,7 @@ fn a_service_that_no_node_takes_says_why() {
         bench.apply(0, Action::Node(NodeAction::Update(update)));
         obstacle(&bench.state, bench.state.services().iter().next().unwrap())
     };
-    assert_eq!((told(None, false), told(None, true)), (None, None), "others take it");
+    assert_eq!((told(None, false), told(None, true)), (None, None), "other nodes can run it");
     let nowhere = Some("node.labels.disk==ssd");
     for (is_drained, expected) in [
         (false, "no suitable node (scheduling constraints not satisfied on 3 nodes)"),
@@ -168,14 +168,14 @@ fn a_service_that_no_node_takes_says_why() {
     }
 }
 
-/// The worker `db-1`, its own word alone, joins a manager; then an operator confirms it.
+/// A worker joins with the self-reported hostname `db-1`, which an operator later confirms.
 #[test]
-fn tasks_that_read_secrets_are_placed_by_confirmed_names_alone() {
+fn placing_tasks_with_secrets_needs_confirmed_attributes() {
     let secret = grant(ObjectId::from_entropy([5; 17]), "a", "x");
     for (constraint, reads_secrets, is_placed) in [
         ("node.hostname==db-1", true, false),
         ("node.hostname==db-1", false, true),
-        // Nor is it known to be another host than this one.
+        // Negative constraints also need a confirmed hostname.
         ("node.hostname!=host", true, false),
         ("engine.labels.zone!=a", true, false),
         ("node.role==worker", true, true),
@@ -211,7 +211,7 @@ fn tasks_that_read_secrets_are_placed_by_confirmed_names_alone() {
 }
 
 #[test]
-fn images_run_where_there_is_an_engine_for_them() {
+fn images_run_only_on_nodes_with_an_engine() {
     let mut bench = Bench::with(2, image());
     let told =
         |bench: &Bench| obstacle(&bench.state, bench.state.services().iter().next().unwrap());
@@ -225,12 +225,12 @@ fn images_run_where_there_is_an_engine_for_them() {
     bench.apply(0, Action::Node(NodeAction::PlaceManager(id, place)));
     assert_eq!(told(&bench), None);
     bench.settle(0);
-    let [task] = bench.live()[..] else { panic!("there is one task") };
+    let [task] = bench.live()[..] else { panic!("expected exactly one task") };
     assert_eq!(bench.state.tasks().get(task).unwrap().node, id);
 }
 
 #[test]
-fn a_port_of_a_node_is_one_tasks_alone() {
+fn host_port_is_exclusive_to_one_task() {
     let spec = with(image(), |task| {
         let port = Port { protocol: Protocol::Tcp, target: 80, published: 8080, is_mesh: false };
         task.image.as_mut().unwrap().options.ports = vec![port];
@@ -252,8 +252,8 @@ fn a_port_of_a_node_is_one_tasks_alone() {
     let update = UpdateService { id, expected: None, spec: Box::new(fewer) };
     bench.apply(0, Action::Service(ServiceAction::Update(update)));
     let service = bench.state.services().iter().next().unwrap();
-    assert_eq!(obstacle(&bench.state, service), None, "it has all that it wants");
-    // A new task beside each old one would need the port twice.
+    assert_eq!(obstacle(&bench.state, service), None, "the service has all its replicas");
+    // A start-first update would need the port for both the old and the new task.
     let mut other = with(service.spec.clone(), |task| task.env.push("A=1".into()));
     other.update.order = Order::StartFirst;
     let update = UpdateService { id, expected: None, spec: Box::new(other) };
@@ -261,17 +261,17 @@ fn a_port_of_a_node_is_one_tasks_alone() {
     bench.settle(0);
     let service = bench.state.services().iter().next().unwrap();
     assert_eq!(obstacle(&bench.state, service).as_deref(), Some(why));
-    // One whose service is gone has its port until it ended.
+    // A removed service's task holds its port until it exits.
     let next = ServiceSpec { name: ServiceName::parse("next").unwrap(), ..service.spec.clone() };
     bench.apply(0, Action::Service(ServiceAction::Remove(id)));
     let next_id = ServiceId::from_entropy([8; 17]);
     bench.apply(0, Action::Service(ServiceAction::Create(next_id, Box::new(next))));
     bench.settle(0);
-    assert_eq!(bench.state.tasks().iter().count(), 2, "the old ones are ending");
+    assert_eq!(bench.state.tasks().iter().count(), 2, "the old tasks are still stopping");
 }
 
 #[test]
-fn an_ended_task_is_replaced_after_the_delay_and_not_before() {
+fn exited_task_is_replaced_only_after_the_delay() {
     let mut bench = Bench::with_replicas(1);
     bench.settle(0);
     let first = bench.live()[0];
@@ -284,7 +284,8 @@ fn an_ended_task_is_replaced_after_the_delay_and_not_before() {
     assert_ne!(bench.live()[0], first);
 }
 
-/// One slot whose tasks ended so ten times, under a limit; the next one runs from 100 s on.
+/// Creates a slot with the given history limit and ten tasks that exited in state `end`. The next
+/// task starts running at 100 s.
 fn with_history(task_history: Option<u32>, end: TaskState) -> Bench {
     let mut bench = Bench::with_replicas(1);
     bench.apply(
@@ -304,7 +305,7 @@ fn with_history(task_history: Option<u32>, end: TaskState) -> Bench {
 }
 
 #[test]
-fn the_history_of_a_slot_is_as_long_as_the_cluster_says() {
+fn slot_history_follows_the_cluster_limit() {
     for (limit, expected) in [(None, TASK_HISTORY), (Some(8), 8), (Some(2), 2), (Some(0), 1)] {
         let mut bench = with_history(limit, TaskState::Complete);
         bench.settle(100 * SECOND);
@@ -313,7 +314,7 @@ fn the_history_of_a_slot_is_as_long_as_the_cluster_says() {
 }
 
 #[test]
-fn failures_outlast_a_low_limit_until_a_task_has_run_for_a_while() {
+fn failures_are_kept_until_a_task_is_stable() {
     let mut bench = with_history(Some(1), TaskState::Failed);
     let stable_at = bench.settle(100 * SECOND).wake_at.unwrap();
     assert_eq!(bench.state.tasks().len(), TASK_HISTORY);
@@ -322,7 +323,7 @@ fn failures_outlast_a_low_limit_until_a_task_has_run_for_a_while() {
 }
 
 #[test]
-fn tasks_of_a_removed_service_are_stopped_and_then_forgotten() {
+fn removed_services_tasks_are_stopped_then_deleted() {
     let mut bench = Bench::with_replicas(2);
     bench.settle(0);
     let tasks = bench.live();
@@ -337,7 +338,7 @@ fn tasks_of_a_removed_service_are_stopped_and_then_forgotten() {
 }
 
 #[test]
-fn a_state_only_grows_and_only_by_the_tasks_own_node() {
+fn task_state_ignores_regressions_and_other_nodes() {
     let mut bench = Bench::with_replicas(1);
     bench.settle(0);
     let task = bench.live()[0];
@@ -363,16 +364,16 @@ fn a_state_only_grows_and_only_by_the_tasks_own_node() {
 }
 
 #[test]
-fn one_plan_is_bounded_and_the_next_goes_on() {
+fn plan_size_is_bounded() {
     let replicas = u64::try_from(TASK_CHANGES_MAX).unwrap() + 7;
     let mut bench = Bench::with_replicas(replicas);
     assert_eq!(bench.plan(0).changes.len(), TASK_CHANGES_MAX);
 }
 
-/// Their delays are over at one instant, too.
+/// The tasks' restart delays also expire at the same instant.
 // Case 54.
 #[test]
-fn thousands_of_tasks_that_failed_at_once_are_replaced_command_by_command() {
+fn mass_failure_is_replaced_in_full_batches() {
     let commands = 5;
     let mut bench = Bench::with_replicas(u64::try_from(commands * TASK_CHANGES_MAX).unwrap());
     bench.settle(0);
@@ -390,12 +391,12 @@ fn thousands_of_tasks_that_failed_at_once_are_replaced_command_by_command() {
         sizes.push(plan.changes.len());
         bench.apply(6 * SECOND, Action::Service(ServiceAction::ChangeTasks(plan.changes)));
     }
-    assert_eq!(sizes, [TASK_CHANGES_MAX; 5], "no command is larger, and none is in vain");
+    assert_eq!(sizes, [TASK_CHANGES_MAX; 5], "every command is exactly full");
     assert_eq!(bench.live().len(), first.len());
 }
 
 #[test]
-fn a_task_keeps_its_container_when_later_reports_do_not_name_it() {
+fn container_status_survives_reports_that_omit_it() {
     let mut bench = Bench::with_engines(1, image());
     bench.settle(0);
     let task = bench.live()[0];
@@ -410,7 +411,7 @@ fn a_task_keeps_its_container_when_later_reports_do_not_name_it() {
 }
 
 #[test]
-fn tasks_go_to_nodes_of_their_platform_alone() {
+fn tasks_run_only_on_matching_platforms() {
     let refused = Some("no suitable node (unsupported platform on 1 node)");
     for (os, architecture, expected) in [
         ("linux", "amd64", None),
@@ -431,7 +432,7 @@ fn tasks_go_to_nodes_of_their_platform_alone() {
 }
 
 #[test]
-fn joining_a_network_needs_the_right_to_its_name_and_staying_in_it_does_not() {
+fn network_right_is_needed_to_join_not_to_stay() {
     let in_shop = |alias: &str, command: &str| {
         Box::new(with(image(), |task| {
             let shop = Attachment::parse("shop_default".to_owned(), vec![alias.to_owned()]);

@@ -1,5 +1,6 @@
-//! Services that do not get well by themselves: their tasks fail in a loop, or are missing for long. A start, an update and a
-//! task that was meant to end are no trouble. Nothing is decided here: it is for warnings.
+//! Detects services that are not recovering: their tasks are in a crash loop or have been missing
+//! for a long time. Startups, updates and expected exits do not count. The result is only used for
+//! warnings.
 
 use std::collections::BTreeMap;
 
@@ -15,16 +16,16 @@ use crate::service::task::{Task, TaskState};
 use crate::state::State;
 use crate::time::Timestamp;
 
-/// Names of services, in order. None is in both lists.
+/// The sorted names of unhealthy services. No service is in both lists.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ServiceTroubles {
-    /// Their tasks fail again and again.
+    /// Services whose tasks fail repeatedly.
     pub crashing: Vec<String>,
-    /// They have had fewer running tasks than wanted for long.
+    /// Services that have had too few running tasks for a long time.
     pub short: Vec<String>,
 }
 
-/// Looks at every slot of every service.
+/// Finds unhealthy services by checking every slot of every service.
 pub fn troubles(state: &State, now: Timestamp) -> ServiceTroubles {
     let mut found = ServiceTroubles::default();
     for service in state.services().iter() {
@@ -42,17 +43,18 @@ pub fn troubles(state: &State, now: Timestamp) -> ServiceTroubles {
     found
 }
 
-/// Whether it is a job that could start another task: then its empty slots only wait for their turn.
+/// Returns whether the service is a job that could start another task. If so, its empty slots are
+/// just waiting their turn.
 fn is_taking_turns(state: &State, service: &Service) -> bool {
     service.spec.is_job() && obstacle(state, service).is_none()
 }
 
-/// A place where a task should run.
+/// A slot in which a task should be running.
 struct WantedSlot<'a> {
     service: &'a Service,
-    /// It may not have been wanted before this.
+    /// The time since which the slot is known to have been required.
     since: Timestamp,
-    /// From the oldest to the newest.
+    /// The slot's tasks, oldest first.
     tasks: Vec<&'a Task>,
 }
 
@@ -76,14 +78,14 @@ fn slots<'a>(state: &'a State, service: &'a Service, now: Timestamp) -> Vec<Want
     slots.into_values().collect()
 }
 
-/// When a node last came, went or was changed.
+/// Returns when a node last came up, went down or was updated.
 fn changed_at(node: &Node) -> Timestamp {
     let came_or_went = Timestamp::from_nanos(node.trust.heard_secs.saturating_mul(1_000_000_000));
     came_or_went.max(node.meta.updated_at)
 }
 
 impl WantedSlot<'_> {
-    /// Whether its last task has ended, and was to have no successor.
+    /// Returns whether the slot's last task has exited and is not supposed to be replaced.
     fn is_finished(&self) -> bool {
         let condition = self.service.spec.restart_rules().condition;
         self.tasks.last().is_some_and(|last| condition.ends_with(last.status.state))
@@ -113,7 +115,8 @@ impl WantedSlot<'_> {
             let changed = if task.status.state.has_ended() {
                 task.status.at
             } else if !is_heard {
-                // What it said last may be long past: it counts as gone with its node.
+                // The task's last report may be stale, so treat the task as lost along with its
+                // node.
                 node.map_or(task.status.at, |node| changed_at(node))
             } else if task.status.state == TaskState::Running {
                 return false;
@@ -127,7 +130,8 @@ impl WantedSlot<'_> {
             && since.plus(self.service.spec.restart.delay_ns).plus(patience_ns) < now
     }
 
-    /// How long a task may take until it runs: with a health check, that is when it first passes.
+    /// Returns how long a task may take to start. A task with a health check counts as started when
+    /// the check first passes.
     fn start_ns(&self) -> u64 {
         let health = self.service.spec.task.health.iter();
         let times = health.flat_map(|health| [health.start_period_ns, health.interval_ns]);

@@ -4,20 +4,21 @@ use crate::id::ObjectId;
 use crate::secret::Class;
 use crate::time::Timestamp;
 
-/// The end of the canaries of objects that were rotated together.
+/// The decision that ends the canaries of objects that were rotated together.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Decision {
     pub class: Class,
     /// The objects, each with the version that was tried.
     pub targets: Vec<(ObjectId, u32)>,
-    /// Set if the versions are taken back. Otherwise all tasks get them.
+    /// Set if the versions are rolled back. Otherwise they are rolled out to all tasks.
     pub failure: Option<Failure>,
 }
 
 /// The reason why a canary failed.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Failure {
-    /// The service that failed, or empty. Only those who may read it are shown the reason.
+    /// The name of the service that failed, or empty. The reason is only shown to callers who may
+    /// read this service.
     pub service: String,
     pub reason: String,
 }
@@ -42,7 +43,7 @@ pub enum CanaryResult {
 }
 
 impl CanaryResult {
-    /// Returns the word that is shown.
+    /// Returns the result's display name.
     pub fn word(&self) -> &'static str {
         match self {
             Self::Passed => "passed",

@@ -1,8 +1,8 @@
-//! Secrets and configs: what both are, and what only one is.
+//! The distinction between secrets and configs.
 
 use std::fmt;
 
-/// A secret, or the same that is not secret.
+/// The kind of a versioned object: a secret, or a non-sensitive config.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Class {
     Secret,
@@ -10,7 +10,7 @@ pub enum Class {
 }
 
 impl Class {
-    /// Whether nobody but tasks reads its values.
+    /// Returns whether only tasks may read the values.
     pub fn is_secret(self) -> bool {
         self == Self::Secret
     }

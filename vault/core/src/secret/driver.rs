@@ -1,25 +1,25 @@
-//! Secret drivers: plugins that secrets have their values from.
+//! Secret drivers: plugins that supply secret values.
 
 use std::fmt;
 
 use crate::limits::DRIVER_NAME_BYTES_MAX;
 
-/// The name of a plugin, and so of its socket: one plain word.
+/// A plugin name. It also names the plugin's socket, so it must be a single plain word.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct DriverName(Box<str>);
 
-/// Where a secret's values come from.
+/// The external source of a secret's values.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Driver {
     pub name: DriverName,
-    /// How often it is asked again; 0 for only when somebody says so.
+    /// The refresh interval, or 0 to refresh only on demand.
     pub refresh_secs: u32,
 }
 
-/// A name that no plugin has.
+/// An error for an invalid driver name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "a driver's name has at most {DRIVER_NAME_BYTES_MAX} letters, digits, '_', '.' and '-', and begins with a letter or digit"
+    "invalid driver name: use at most {DRIVER_NAME_BYTES_MAX} letters, digits, '_', '.' and '-', starting with a letter or digit"
 )]
 pub struct DriverNameError;
 
@@ -48,7 +48,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_driver_is_one_plain_word() {
+    fn driver_name_must_be_a_plain_word() {
         for text in ["vault", "a.b_c-1", "0"] {
             assert_eq!(DriverName::parse(text).unwrap().to_string(), text);
         }

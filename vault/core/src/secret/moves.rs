@@ -1,10 +1,11 @@
-//! Until when labels pointed to versions: who has not looked since may still have such a version.
+//! Records when labels were moved away from versions. A reader that has not caught up with a move
+//! may still hold the old version.
 
 use std::sync::Arc;
 
 use super::VersionLabel;
 
-/// A label that pointed to a version until the log index that moved it away.
+/// A record that a label pointed to a version until a given log index.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Move {
     pub label: VersionLabel,
@@ -12,26 +13,26 @@ pub struct Move {
     pub index: u64,
 }
 
-/// The last move of each label away from each version that is kept. Most objects have none.
+/// The latest move of each label away from each retained version. Most objects have none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Moves(
-    /// Never an empty list. In the order of their moves.
+    /// The moves, oldest first. An empty list is stored as `None`.
     Option<Arc<Vec<Move>>>,
 );
 
 impl Moves {
-    /// All moves, the oldest first.
+    /// Returns all moves, oldest first.
     pub fn iter(&self) -> impl Iterator<Item = &Move> {
         self.0.iter().flat_map(|moves| moves.iter())
     }
 
-    /// Notes a move, in place of the one before of that label away from that version.
+    /// Records a move, replacing any earlier move with the same label and version.
     pub(crate) fn insert(&mut self, one: Move) {
         let is_other = |known: &Move| known.label != one.label || known.number != one.number;
         *self = self.iter().filter(|known| is_other(known)).chain([&one]).cloned().collect();
     }
 
-    /// Keeps some moves.
+    /// Keeps only the moves that match `is_kept`.
     pub(crate) fn retain(&mut self, is_kept: impl Fn(&Move) -> bool) {
         if !self.iter().all(&is_kept) {
             *self = self.iter().filter(|one| is_kept(one)).cloned().collect();
@@ -55,7 +56,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_move_of_each_label_away_from_each_version_is_kept() {
+    fn keeps_latest_move_per_label_and_version() {
         let (current, previous) = (&VersionLabel::current(), &VersionLabel::previous());
         let mut moves = Moves::default();
         for (label, number, index) in
@@ -68,6 +69,6 @@ mod tests {
         moves.retain(|one| one.number == 1);
         assert!(moves.iter().eq(&kept[1..]), "{moves:?}");
         moves.retain(|_| false);
-        assert_eq!(moves, Moves::default(), "none is no list");
+        assert_eq!(moves, Moves::default(), "an empty list is stored as None");
     }
 }

@@ -1,4 +1,5 @@
-//! What becomes of new versions that only some tasks read: all get them if those do well, and none if one does not.
+//! Decides the outcome of canaries. A new version is rolled out to all tasks if the canary tasks
+//! stay healthy, and is rolled back if any of them fails.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,24 +12,24 @@ use crate::service::{Follow, RestartCondition, Service, TaskSpec};
 use crate::state::State;
 use crate::time::Timestamp;
 
-/// How far a canary is.
+/// The current assessment of a canary.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Verdict {
-    /// Its tasks have it, and have done well for long enough.
+    /// The canary tasks have the version and have been healthy for long enough.
     Well,
     Wait,
-    /// One of them failed.
+    /// A canary task failed.
     Failed(Failure),
 }
 
-/// Since when all tasks that try a version have it, as far as this manager saw.
+/// The time at which this manager first saw all canary tasks holding each version.
 #[derive(Debug, Default)]
 pub struct Watched(BTreeMap<(ObjectId, u32), Timestamp>);
 
-/// By class and the moment at which they were rotated.
+/// Verdicts grouped by class and rotation time.
 type Together = BTreeMap<(Class, Timestamp), Vec<((ObjectId, u32), Verdict)>>;
 
-/// Decides what there is to decide now.
+/// Returns a decision for every canary that has passed or failed by `now`.
 pub fn decide(state: &State, now: Timestamp, watched: &mut Watched) -> Vec<Decision> {
     let (mut together, mut known) = (Together::new(), std::mem::take(watched));
     let (followers, mut firsts) = (followers(state), Firsts::new());
@@ -40,7 +41,7 @@ pub fn decide(state: &State, now: Timestamp, watched: &mut Watched) -> Vec<Decis
             let (mut verdict, monitor_ns) =
                 trial.verdict(followers.get(&object.id).map_or(&[], Vec::as_slice), &mut firsts);
             if let Some(author) = state.revoked_canary_author(class, object, now) {
-                let reason = format!("{author} started it, and may no longer change this {class}");
+                let reason = format!("{author} started it but may no longer change this {class}");
                 verdict = Verdict::Failed(Failure { service: String::new(), reason });
             }
             let since = known.0.remove(&key).unwrap_or(now);
@@ -74,7 +75,7 @@ pub fn decide(state: &State, now: Timestamp, watched: &mut Watched) -> Vec<Decis
     decisions.collect()
 }
 
-/// Fails a rotation of several objects once an operator has taken one of them back.
+/// Fails a rotation of several objects once an operator has rolled one of them back.
 fn aborted_sibling() -> Verdict {
     let reason = "another object of the same rotation was rolled back".to_owned();
     Verdict::Failed(Failure { service: String::new(), reason })
@@ -89,8 +90,8 @@ fn followed(task: &TaskSpec) -> impl Iterator<Item = ObjectId> {
         .map(|grant| grant.object)
 }
 
-/// Returns the services that take part in each object's canary, each with the indexes of its
-/// specifications that follow the object. One pass, however many canaries there are.
+/// Returns the services that take part in each object's canary, each with the indexes of its specs
+/// that follow the object. Takes a single pass regardless of the number of canaries.
 fn followers(state: &State) -> BTreeMap<ObjectId, Vec<Follower<'_>>> {
     let mut all = BTreeMap::<_, Vec<_>>::new();
     for service in state.services().iter().filter(|service| !service.spec.is_job()) {
@@ -114,10 +115,10 @@ struct Follower<'a> {
     specs: BTreeSet<u64>,
 }
 
-/// The nodes and the slots of a service that try a version first, by their number.
+/// The nodes and slots that try a version first, keyed by service and canary count.
 type Firsts = BTreeMap<(ServiceId, u8), (BTreeSet<NodeId>, BTreeSet<u64>)>;
 
-/// A version that some tasks try.
+/// A version that is being tried by canary tasks.
 struct Trial<'a> {
     state: &'a State,
     object: &'a Versioned,
@@ -125,7 +126,7 @@ struct Trial<'a> {
 }
 
 impl Trial<'_> {
-    /// How its tasks do, and for how long they are to do well.
+    /// Returns the worst verdict among the services, and how long their tasks must stay healthy.
     fn verdict(&self, followers: &[Follower<'_>], firsts: &mut Firsts) -> (Verdict, u64) {
         let verdicts = followers.iter().map(|follower| {
             (self.of_service(follower, firsts), follower.service.spec.update.monitor_ns)
@@ -144,7 +145,7 @@ impl Trial<'_> {
         let tasks = self.state.tasks().of_service(service.id).filter(|task| {
             let is_first =
                 if task.slot > 0 { slots.contains(&task.slot) } else { first.contains(&task.node) };
-            // One that is to end has a successor, wherever it is.
+            // Skip a task that is shutting down, since a replacement will run somewhere.
             let is_leaving = task.desired > TaskState::Running && !task.status.state.has_ended();
             is_first && !is_leaving && specs.contains(&task.spec_index)
         });
@@ -163,7 +164,7 @@ impl Trial<'_> {
         if is_missing { worst.max(Verdict::Wait) } else { worst }
     }
 
-    /// Nothing if the task says nothing of the version.
+    /// Judges one task. Returns `None` if the task gives no evidence about the version.
     fn of_task(&self, service: &Service, task: &Task) -> Option<Verdict> {
         let (state, at) = (task.status.state, task.status.at);
         let goes_on = service.spec.restart.condition == RestartCondition::Always;
@@ -180,13 +181,13 @@ impl Trial<'_> {
         } else if task.held.binary_search(&held).is_ok() {
             Some(self.of_consumers(service, task, held))
         } else if task.seen >= self.object.meta.version_index {
-            Some(self.task_failed(service, task, "it could not take the new version"))
+            Some(self.task_failed(service, task, "it could not load the new version"))
         } else {
             Some(Verdict::Wait)
         }
     }
 
-    /// Judges the containers and units beside a task that opted in to restarts.
+    /// Judges the containers and units that use the task's volume and have opted in to restarts.
     fn of_consumers(&self, service: &Service, task: &Task, held: Held) -> Verdict {
         let (name, report) = (service.spec.name.as_str(), self.state.volume_report(task.node));
         let Some(one) = report.and_then(|report| report.volume(name)) else { return Verdict::Well };

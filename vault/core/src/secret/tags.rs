@@ -1,5 +1,5 @@
-//! Labels of versions, and what they point to. Most objects have one label, `current`: it takes no memory of
-//! its own, and few labels take little.
+//! Version labels and the versions they point to. Most objects only have `current`, which needs no
+//! allocation. Other labels are stored compactly.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use crate::limits::NAME_BYTES_MAX;
 
-/// The label of a version: `current`, `previous`, `pending`, or the user's own.
+/// A version label: `current`, `previous`, `pending`, or a user-defined name.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VersionLabel(Text);
 
@@ -17,36 +17,36 @@ enum Text {
     Current,
     Previous,
     Pending,
-    /// None of the three above.
+    /// A user-defined label.
     Own(Box<str>),
 }
 
-/// Text that is no label of a version.
+/// An error from parsing a version label.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum VersionLabelError {
-    #[error("a version's label has 1 to 64 characters [a-zA-Z0-9-_.] and is not a number")]
+    #[error("a version label must have 1 to 64 characters from [a-zA-Z0-9-_.] and must not be a number")]
     Form,
-    #[error("the label {0} is set by create, rotate, activate and rollback, not by hand")]
+    #[error("the label {0} is reserved: it is set by create, rotate, activate and rollback")]
     Reserved(VersionLabel),
 }
 
 impl VersionLabel {
-    /// The version that tasks read.
+    /// Returns the label for the version that tasks read.
     pub fn current() -> Self {
         Self(Text::Current)
     }
 
-    /// The version that they read before.
+    /// Returns the label for the version that was current before.
     pub fn previous() -> Self {
         Self(Text::Previous)
     }
 
-    /// A version that waits to be activated.
+    /// Returns the label for a version that is waiting to be activated.
     pub fn pending() -> Self {
         Self(Text::Pending)
     }
 
-    /// Takes any label.
+    /// Parses a label, including the reserved ones.
     pub fn parse(text: &str) -> Result<Self, VersionLabelError> {
         let fits = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
         let is_number = text.bytes().all(|byte| byte.is_ascii_digit());
@@ -58,7 +58,7 @@ impl VersionLabel {
         Ok(known.unwrap_or_else(|| Self(Text::Own(text.into()))))
     }
 
-    /// Takes a label that a user may set.
+    /// Parses a user-defined label, rejecting the reserved ones.
     pub fn parse_own(text: &str) -> Result<Self, VersionLabelError> {
         let label = Self::parse(text)?;
         match label.0 {
@@ -69,7 +69,6 @@ impl VersionLabel {
         }
     }
 
-    /// The label's text.
     pub fn as_str(&self) -> &str {
         match &self.0 {
             Text::Current => "current",
@@ -100,33 +99,33 @@ impl fmt::Display for VersionLabel {
 
 static CURRENT: VersionLabel = VersionLabel(Text::Current);
 
-/// Labels, each with the number of the version that it points to. Most objects have `current` alone, which
-/// takes no room of its own.
+/// A map from labels to version numbers. Most objects only have `current`, which is stored inline.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Tags {
     current: Option<NonZeroU32>,
-    /// The other labels, ordered, each once; nothing in place of an empty list. Not a map: a map's first
-    /// entry takes room for ten more. A list behind a pointer, which is half as long as the list.
+    /// The other labels, sorted and unique, or `None` if there are none. This is a list because a
+    /// map allocates room for eleven entries on the first insert. It is behind a pointer to keep
+    /// the field small.
     others: Option<Arc<Vec<(VersionLabel, u32)>>>,
 }
 
 impl Tags {
-    /// The number that a label points to.
+    /// Returns the version number that a label points to.
     pub fn get(&self, label: &VersionLabel) -> Option<u32> {
         self.iter().find(|(known, _)| *known == label).map(|(_, number)| number)
     }
 
-    /// Lets a label point to a version, and to no other. Versions are counted from 1.
+    /// Points a label at a version, replacing its old target. Version numbers start at 1.
     pub fn insert(&mut self, label: VersionLabel, number: u32) {
         *self = self.pairs().chain([(label, number)]).collect();
     }
 
-    /// Takes a label away.
+    /// Removes a label.
     pub fn remove(&mut self, label: &VersionLabel) {
         *self = self.pairs().filter(|(known, _)| known != label).collect();
     }
 
-    /// Keeps the labels that point to some versions.
+    /// Keeps only the labels whose version matches `is_kept`.
     pub fn retain(&mut self, is_kept: impl Fn(u32) -> bool) {
         *self = self.pairs().filter(|(_, number)| is_kept(*number)).collect();
     }
@@ -135,7 +134,7 @@ impl Tags {
         self.iter().map(|(label, number)| (label.clone(), number))
     }
 
-    /// All labels, in their order.
+    /// Returns all labels in sorted order.
     pub fn iter(&self) -> impl Iterator<Item = (&VersionLabel, u32)> {
         let others = self.others.as_ref().map_or(&[][..], |others| others.as_slice());
         let (before, after) =
@@ -144,12 +143,12 @@ impl Tags {
         before.iter().map(pair).chain(current).chain(after.iter().map(pair))
     }
 
-    /// How many labels.
+    /// Returns the number of labels.
     pub fn len(&self) -> usize {
         self.iter().count()
     }
 
-    /// True without a label.
+    /// Returns whether there are no labels.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
@@ -160,7 +159,7 @@ fn pair((label, number): &(VersionLabel, u32)) -> (&VersionLabel, u32) {
 }
 
 impl FromIterator<(VersionLabel, u32)> for Tags {
-    /// Of labels that come twice, the last one counts.
+    /// Collects labels. If a label appears twice, the last entry wins.
     fn from_iter<I: IntoIterator<Item = (VersionLabel, u32)>>(labels: I) -> Self {
         let (mut current, mut others) = (None, Vec::new());
         for (label, number) in labels {
@@ -184,7 +183,7 @@ mod tests {
 
     // Case 3.
     #[test]
-    fn labels_of_versions_are_words_and_not_numbers() {
+    fn version_labels_must_be_non_numeric_words() {
         for (text, is_label, is_own) in [
             ("blue", true, true),
             ("v1.2-rc_3", true, true),
@@ -204,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn tags_are_a_map_from_labels_to_numbers() {
+    fn tags_map_labels_to_numbers() {
         let label = |text: &str| VersionLabel::parse(text).unwrap();
         let mut tags = Tags::from_iter([(label("current"), 1), (label("blue"), 1)]);
         tags.insert(label("previous"), 1);

@@ -1,28 +1,28 @@
-//! The versions that are kept of one object. Most objects have one, which takes no room of its own.
+//! The retained versions of an object. Most objects have a single version, which is stored inline.
 
 use std::ops::{Deref, DerefMut};
 use std::slice;
 
 use super::Version;
 
-/// Versions in the order that they were added in. Read as a slice.
+/// A list of versions in insertion order. Dereferences to a slice.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Versions(Kept);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum Kept {
     One(Version),
-    /// Not one.
+    /// Zero versions, or more than one.
     Several(Box<[Version]>),
 }
 
 impl Versions {
-    /// Adds a version behind the others.
+    /// Appends a version.
     pub fn push(&mut self, version: Version) {
         *self = self.iter().cloned().chain([version]).collect();
     }
 
-    /// Keeps some of the versions.
+    /// Keeps only the versions that match `is_kept`.
     pub fn retain(&mut self, is_kept: impl Fn(&Version) -> bool) {
         if !self.iter().all(&is_kept) {
             *self = self.iter().filter(|version| is_kept(version)).cloned().collect();
@@ -94,7 +94,7 @@ mod tests {
     }
 
     #[test]
-    fn versions_are_a_list_however_many_there_are() {
+    fn versions_behave_as_a_list_at_any_length() {
         let mut versions = Versions::from(version(1));
         assert_eq!(numbers(&versions), [1]);
         for number in 2..=4 {
@@ -104,7 +104,7 @@ mod tests {
         versions.retain(|version| version.number != 2);
         assert_eq!(numbers(&versions), [1, 3, 4]);
         versions.retain(|version| version.number == 3);
-        assert_eq!(versions, Versions::from(version(3)), "one is kept as one");
+        assert_eq!(versions, Versions::from(version(3)), "a single version is stored inline");
         for count in 0..4 {
             let all: Versions = (0..count).map(version).collect();
             assert_eq!(numbers(&all), (0..count).collect::<Vec<_>>());
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn a_version_is_changed_where_it_stands() {
+    fn versions_can_be_modified_in_place() {
         for count in [1, 3] {
             let mut versions: Versions = (1..=count).map(version).collect();
             versions.iter_mut().for_each(|version| version.sealed.epoch = Epoch(2));
@@ -121,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn one_version_takes_no_more_than_itself() {
+    fn single_version_has_no_size_overhead() {
         assert_eq!(size_of::<Versions>(), size_of::<Version>());
     }
 }

@@ -1,5 +1,5 @@
-//! What a node is to do: its tasks, and the versions of what these were granted. A node is told of nothing else, and
-//! so nothing else can be had from it.
+//! A node's assignments: its tasks and the versions they were granted. A node is sent nothing else,
+//! so a compromised node cannot reveal anything else.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -18,38 +18,38 @@ pub struct ValueKey {
     pub version: u32,
 }
 
-/// One task, as its node is told of it.
+/// A task as it is sent to its node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Assignment {
-    /// What the task is. `None` once it has ended, or if nobody knows any more.
+    /// The task's spec, or `None` if the task has exited or the spec is no longer known.
     pub spec: Option<Arc<TaskSpec>>,
-    /// `None` if the manager's message lacked it.
+    /// `None` if the manager's message did not include the facts.
     pub facts: Option<Arc<Facts>>,
     pub desired: TaskState,
-    /// How far it came, as far as its node said.
+    /// The last state that the node reported for the task.
     pub reached: TaskState,
-    /// For each grant the version that the task is to have. `None` where there is none, or where the task keeps
-    /// what it has.
+    /// The version that the task should have for each grant. `None` if there is no such version, or
+    /// if the task keeps the one it has.
     pub versions: Vec<Option<u32>>,
-    /// The last change of what was granted that is accounted for.
+    /// The latest change to the granted objects that this assignment reflects.
     pub seen: u64,
 }
 
-/// All tasks of one node.
+/// All tasks assigned to one node.
 pub type Assignments = BTreeMap<TaskId, Assignment>;
 
 impl Assignment {
-    /// The versions that the task needs.
+    /// Returns the versions that the task needs.
     pub fn values(&self) -> impl Iterator<Item = ValueKey> {
         self.granted().map(|(_, key)| key)
     }
 
-    /// Those that it reads.
+    /// Returns the versions that the task reads as files.
     pub fn files(&self) -> impl Iterator<Item = ValueKey> {
         self.granted().filter(|(grant, _)| grant.is_file()).map(|(_, key)| key)
     }
 
-    /// With what its image is fetched, if its service says so.
+    /// Returns the registry credentials for pulling the image, if the service has any.
     pub fn registry(&self) -> Option<ValueKey> {
         self.granted().find(|(grant, _)| !grant.is_file()).map(|(_, key)| key)
     }
@@ -62,14 +62,15 @@ impl Assignment {
         })
     }
 
-    /// Whether its node was told all of this before. How far the task came is the node's own word.
+    /// Returns whether this assignment tells the node nothing new compared with `before`. Ignores
+    /// `reached`, which the node itself reports.
     pub fn is_told_by(&self, before: &Self) -> bool {
         (&self.spec, &self.facts, self.desired, &self.versions, self.seen)
             == (&before.spec, &before.facts, before.desired, &before.versions, before.seen)
     }
 }
 
-/// What all of these tasks need, each version once.
+/// Returns the set of versions that these tasks need.
 pub fn values(assignments: &Assignments) -> BTreeSet<ValueKey> {
     assignments.values().flat_map(Assignment::values).collect()
 }

@@ -1,17 +1,18 @@
-//! What is refused of a service before it becomes a command: who asks for it, or how, decides.
+//! Checks on a service change that run before it becomes a command, because they depend on the
+//! caller or on how the change was requested.
 
 use super::{Follow, Service, ServiceSpec};
 use crate::name::SecretName;
 use crate::secret::{Class, VersionRef};
 
-/// Why somebody does not get a service as it was asked for.
+/// An error for a rejected service change.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ChangeError {
     #[error(
-        "{class} {name} would stay with version {version}, where it was pinned: take it anew with --{class}-rm {name} --{class}-add {name}"
+        "{class} {name} would stay pinned to version {version}: grant it again with --{class}-rm {name} --{class}-add {name}"
     )]
     StaysPinned { class: Class, name: SecretName, version: VersionRef },
-    #[error("a job cannot become an endless service: remove it, and create the service")]
+    #[error("a job cannot become a long-running service: remove the job and create a new service")]
     EndlessJob,
     #[error(
         "the label coffer.volume is reserved for volumes, which run no program of their own: use 'coffer volume create', 'update' or 'rm'"
@@ -19,15 +20,17 @@ pub enum ChangeError {
     VolumeLabel,
 }
 
-/// Refuses to make a job endless. A client that knows no jobs asks for just that with each update.
+/// Rejects turning a job into a long-running service. A client that does not support jobs requests
+/// this implicitly with every update.
 pub fn refuse_endless_job(known: &Service, wanted: &ServiceSpec) -> Result<(), ChangeError> {
     if known.spec.is_job() && !wanted.is_job() { Err(ChangeError::EndlessJob) } else { Ok(()) }
 }
 
-/// What only root may do of a change, if anything: root alone gives tasks what is as good as root, such as a user of the
-/// host, whose groups may be `disk` or `shadow`, or its files. `known` is the service as it is, `wanted` what it is to be.
+/// Describes the part of a change that requires root, if any. Only root may give tasks
+/// root-equivalent access, such as host files or a host user, whose groups could include `disk` or
+/// `shadow`. `known` is the existing service and `wanted` is the requested spec.
 pub fn needs_root(known: Option<&Service>, wanted: Option<&ServiceSpec>) -> Option<String> {
-    // A rollback, by hand or by the managers, brings the previous one back.
+    // Check the previous spec too, because a manual or automatic rollback restores it.
     let rights = |service: &Service| {
         let previous = || service.previous.as_deref().and_then(rights_of);
         rights_of(&service.spec).or_else(previous)
@@ -35,22 +38,22 @@ pub fn needs_root(known: Option<&Service>, wanted: Option<&ServiceSpec>) -> Opti
     if let Some((service, rights)) = known.and_then(|known| Some((known, rights(known)?))) {
         let name = &service.spec.name;
         return Some(format!(
-            "change service {name}: its tasks {rights}, or did before its last change. Repeat this as root, or create another service without that"
+            "change service {name}: its tasks {rights}, or did before its last change. Retry as root, or create a new service without that option"
         ));
     }
     let rights = wanted.and_then(rights_of)?;
     Some(format!(
-        "let tasks {rights}: that can be as good as root there. Repeat this as root, or leave it out"
+        "let tasks {rights}: this can give them root access to the node. Retry as root, or omit the option"
     ))
 }
 
-/// What of a service's tasks is as good as root.
+/// Describes the root-equivalent access that a service's tasks have, if any.
 fn rights_of(spec: &ServiceSpec) -> Option<&'static str> {
-    let user = spec.task.user.map(|_| "run as a user of their node");
+    let user = spec.task.user.map(|_| "run as a host user");
     user.or_else(|| spec.task.image.as_ref().and_then(|image| image.options.of_root()))
 }
 
-/// Refuses to let tasks follow new versions again while their grants still name the numbers of pinned ones.
+/// Rejects unpinning a service while its grants still refer to the pinned version numbers.
 pub fn refuse_stale_pins(known: &Service, wanted: &ServiceSpec) -> Result<(), ChangeError> {
     let (before, after) = (&known.spec.task, &wanted.task);
     if before.follow != Follow::Pinned || after.follow == Follow::Pinned {
@@ -85,7 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn only_root_sets_the_ulimits_that_reach_the_host() {
+    fn ulimits_that_affect_the_host_require_root() {
         use crate::service::{ContainerOptions, Ulimit};
         for name in ["rtprio", "nice", "memlock", "nofile"] {
             let ulimits = vec![Ulimit { name: name.to_owned(), soft: 1, hard: 1 }];
@@ -95,19 +98,19 @@ mod tests {
     }
 
     #[test]
-    fn root_alone_gives_tasks_what_is_as_good_as_root() {
+    fn root_equivalent_options_require_root() {
         let plain = spec("web");
         let disk = with(spec("web"), |task| task.user = Some(RunAs { uid: 1000, gid: 6 }));
-        let user = Some("let tasks run as a user of their node: ");
+        let user = Some("let tasks run as a host user: ");
         let of_host =
-            Some("change service web: its tasks run as a user of their node, or did before");
+            Some("change service web: its tasks run as a host user, or did before");
         let network = with(image(), |task| {
             task.image.as_mut().unwrap().options.network = Network::Host;
         });
         for (step, (known, wanted, expected)) in [
             (None, Some(&plain), None),
             (None, Some(&image()), None),
-            (None, Some(&network), Some("let tasks have the network of their node: ")),
+            (None, Some(&network), Some("let tasks use the host network: ")),
             (None, Some(&disk), user),
             (Some(service(&plain, None)), Some(&disk), user),
             (Some(service(&plain, Some(&plain))), None, None),
@@ -128,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_pinned_is_taken_anew_before_it_follows_again() {
+    fn pinned_grant_must_be_re_added_to_unpin() {
         let follows = grant(ObjectId::from_entropy([5; 17]), "a", "x");
         let pinned = Grant { version: VersionRef::Number(3), ..follows.clone() };
         let of = |grant: &Grant, follow| {
@@ -137,7 +140,7 @@ mod tests {
         let known = service(&of(&pinned, Follow::Pinned), None);
         let live = Follow::default();
         let refused = refuse_stale_pins(&known, &of(&pinned, live)).unwrap_err().to_string();
-        let text = "secret a would stay with version 3, where it was pinned: take it anew with --secret-rm a --secret-add a";
+        let text = "secret a would stay pinned to version 3: grant it again with --secret-rm a --secret-add a";
         assert_eq!(refused, text);
         for wanted in [of(&follows, live), of(&pinned, Follow::Pinned)] {
             assert_eq!(refuse_stale_pins(&known, &wanted), Ok(()));

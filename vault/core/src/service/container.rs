@@ -1,5 +1,6 @@
-//! What the engine of a node is asked for around a container: storage, network, limits and privileges. What of it can be
-//! had, the engine knows; here stands what would harm others, or could never be.
+//! Container options that are passed to a node's engine: storage, networking, limits and
+//! privileges. The engine decides what it supports. This module only rejects options that would
+//! harm other workloads or could never work.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,42 +11,42 @@ use crate::limits::{
     CONTAINER_ENTRIES_MAX, MEMORY_LIMIT_BYTES_MIN, MOUNTS_BYTES_MAX, NANO_CPUS_MIN,
 };
 
-/// All of it. Where nothing is said the engine does what it does for every container.
+/// A container's options. Unset options use the engine's defaults.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[expect(
     clippy::struct_excessive_bools,
-    reason = "each is an option of Docker's, and none depends on another"
+    reason = "each bool is an independent Docker option"
 )]
 pub struct ContainerOptions {
-    /// On the container, and not on its service.
+    /// Labels on the container, as opposed to its service.
     pub labels: Labels,
     pub mounts: Vec<Mount>,
     pub network: Network,
-    /// In place of the runner's network.
+    /// Named networks to join instead of the runner's network.
     pub networks: Vec<Attachment>,
     pub ports: Vec<Port>,
     pub limits: Limits,
-    /// What its node must have to spare for it.
+    /// The resources that the node must have free for the container.
     pub reserved: Reserved,
     pub privileges: Privileges,
     pub dns: DnsConfig,
-    /// Settings of the kernel, for the container alone.
+    /// Kernel parameters that apply only to this container.
     pub sysctls: BTreeMap<String, String>,
     pub ulimits: Vec<Ulimit>,
     pub is_read_only: bool,
-    /// Whether a first process buries what dies; the engine's own way if nothing is said.
+    /// Whether to run an init process that reaps zombies. `None` uses the engine's default.
     pub init: Option<bool>,
-    /// The health check that an image brings is not used.
+    /// Disables the image's built-in health check.
     pub has_no_health_check: bool,
-    /// Whom the kernel ends first when memory runs out: from -1000, for nobody, to 1000.
+    /// How likely the OOM killer is to pick the container, from -1000 (never) to 1000.
     pub oom_score_adj: i16,
     pub log: LogDriver,
     pub has_tty: bool,
-    /// Its standard input stays open, for `docker attach`.
+    /// Keeps standard input open for `docker attach`.
     pub is_stdin_open: bool,
 }
 
-/// Something of the node at a path of the container.
+/// Node storage that is mounted at a path in the container.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Mount {
     pub target: String,
@@ -53,47 +54,48 @@ pub struct Mount {
     pub source: Source,
 }
 
-/// What is mounted.
+/// The source of a mount.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Source {
-    /// A path of the node.
+    /// A path on the node.
     Bind {
         path: String,
-        /// As the engine calls it; empty for `rprivate`.
+        /// The engine's name for the propagation mode. Empty means `rprivate`.
         propagation: String,
     },
-    /// Storage that the engine keeps.
+    /// A volume managed by the engine.
     Volume(Volume),
-    /// Memory that goes with the container. 0 for what the kernel gives.
+    /// An in-memory file system that is removed with the container. A value of 0 uses the kernel's
+    /// default.
     Tmpfs { bytes: u64, mode: u32 },
 }
 
-/// Storage that an engine keeps, and makes if it is not there.
+/// An engine-managed volume, which the engine creates if it does not exist.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Volume {
-    /// Empty for one that goes with the container.
+    /// Empty for an anonymous volume, which is removed with the container.
     pub name: String,
-    /// Begins empty, and not with what the image has there.
+    /// Starts the volume empty instead of copying the image's contents into it.
     pub skips_copy: bool,
     pub labels: Labels,
-    /// Empty for the engine's own.
+    /// Empty for the engine's default driver.
     pub driver: String,
     pub options: BTreeMap<String, String>,
 }
 
-/// Whose network a container has.
+/// A container's network mode.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Network {
-    /// What its runner gives to all.
+    /// The runner's default network.
     #[default]
     Runner,
-    /// The node's.
+    /// The node's own network.
     Host,
-    /// None at all.
+    /// No network.
     None,
 }
 
-/// How packets of a port are made.
+/// A port's transport protocol.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Protocol {
     Tcp,
@@ -101,18 +103,19 @@ pub enum Protocol {
     Sctp,
 }
 
-/// A port of the container that the node's own address has.
+/// A container port that is published on the node's address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Port {
     pub protocol: Protocol,
     pub target: u16,
-    /// 0 for one that the engine picks.
+    /// The port on the node, or 0 to let the engine choose.
     pub published: u16,
-    /// Asked for as one of a routing mesh, as Docker's clients do if nothing is said, and look for it by that.
+    /// Whether the port was requested in routing mesh mode. Docker clients use that mode by
+    /// default, and match on it when they look the port up.
     pub is_mesh: bool,
 }
 
-/// The most that a task gets; 0 for no limit of its own.
+/// A task's resource limits. A value of 0 sets no task-specific limit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Limits {
     pub nano_cpus: u64,
@@ -120,14 +123,15 @@ pub struct Limits {
     pub pids: u64,
 }
 
-/// What is kept free for a container.
+/// The resources reserved for a container.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Reserved {
     pub nano_cpus: u64,
     pub memory_bytes: u64,
 }
 
-/// Capabilities beside or without those that every container has, and more groups for its user.
+/// Capabilities to add to or drop from the default set, and supplementary groups for the
+/// container's user.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Privileges {
     pub added: Vec<String>,
@@ -135,17 +139,17 @@ pub struct Privileges {
     pub groups: Vec<String>,
 }
 
-/// How a container finds others.
+/// A container's name resolution settings.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DnsConfig {
-    /// `NAME:ADDRESS`.
+    /// Extra host entries, as `NAME:ADDRESS`.
     pub hosts: Vec<String>,
     pub servers: Vec<String>,
     pub search: Vec<String>,
     pub options: Vec<String>,
 }
 
-/// A limit that the kernel holds each process to.
+/// A per-process resource limit enforced by the kernel.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Ulimit {
     pub name: String,
@@ -153,63 +157,63 @@ pub struct Ulimit {
     pub hard: i64,
 }
 
-/// Why no container can be started so.
+/// An error from validating container options.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ContainerError {
-    #[error("{count} {what} for a container, at most {CONTAINER_ENTRIES_MAX} are taken")]
+    #[error("too many {what} for a container: {count}, the limit is {CONTAINER_ENTRIES_MAX}")]
     TooMany { what: &'static str, count: usize },
     #[error(
-        "the paths and names of all mounts have {0} bytes, at most {MOUNTS_BYTES_MAX} are allowed"
+        "mount paths and names are too long: {0} bytes in total, the limit is {MOUNTS_BYTES_MAX}"
     )]
     MountsLong(usize),
-    /// Swarm's text.
+    /// Matches Swarm's message.
     #[error("invalid mount target, must be an absolute path: {0}")]
     Target(String),
-    /// Swarm's text.
+    /// Matches Swarm's message.
     #[error("invalid bind mount source, must be an absolute path: {0}")]
     Path(String),
-    #[error("{0} is where a task's own secrets and configs are: mount it elsewhere")]
+    #[error("a mount at {0} would overlap the task's secrets and configs: choose another target")]
     Taken(String),
-    #[error("two mounts at {0}")]
+    #[error("duplicate mount target {0}")]
     MountTwice(String),
     #[error("port {0} is published twice")]
     PortTwice(u16),
-    #[error("a port is a number from 1 to 65535")]
+    #[error("a port must be a number from 1 to 65535")]
     Port,
-    #[error("a container with the network of its node, or with none, publishes no ports")]
+    #[error("cannot publish ports when the network is 'host' or 'none'")]
     PortNowhere,
-    /// Swarm's text.
+    /// Matches Swarm's message.
     #[error("invalid cpu value {}: Must be at least 0.001", cpus(*.0))]
     Cpus(u64),
-    /// Swarm's text.
+    /// Matches Swarm's message.
     #[error("invalid memory value {0}: Must be at least 4MiB")]
     Memory(u64),
-    #[error("reservations of a container exceed its limits")]
+    #[error("the container's reservations exceed its limits")]
     Reserved,
     #[error("invalid value {0} for oom score adj, the range is [-1000, 1000]")]
     OomScore(i16),
-    #[error("a host is named as NAME:ADDRESS, and {0:?} is not")]
+    #[error("invalid host {0:?}: expected NAME:ADDRESS")]
     Host(String),
     #[error(transparent)]
     Network(#[from] NetworkError),
 }
 
-/// `0.5` for half a processor.
+/// Formats nano-CPUs as a decimal number, such as `0.5` for half a CPU.
 fn cpus(nanos: u64) -> String {
     let digits = format!("{nanos:010}");
     let (whole, part) = digits.split_at(digits.len().saturating_sub(9));
     format!("{whole}.{part}").trim_end_matches('0').trim_end_matches('.').to_owned()
 }
 
-/// Where a task's own files are.
+/// The directories that hold a task's secrets and configs.
 const OWN: [&str; 2] = ["/run/secrets", "/run/configs"];
 
-/// Whether a path is one of these directories, or leads into it.
+/// Returns whether a path is, or is inside, the secrets or configs directory.
 pub(super) fn is_taken(path: &str) -> bool {
     OWN.iter().any(|own| is_in(&real(path), own))
 }
 
-/// Without the link that most images have.
+/// Resolves the `/var/run` symlink that most images have.
 fn real(path: &str) -> String {
     let path = path.trim_end_matches('/');
     match path.strip_prefix("/var/run") {
@@ -218,10 +222,11 @@ fn real(path: &str) -> String {
     }
 }
 
-/// The limits that keep a task from outranking the daemon, or from pinning the node's memory.
+/// The ulimits that keep a task from getting a higher priority than the daemon or pinning the
+/// node's memory.
 const HOST_ULIMITS: [&str; 3] = ["rtprio", "nice", "memlock"];
 
-/// Whether a path is a directory, or leads into it.
+/// Returns whether `path` is `directory` or is inside it.
 fn is_in(path: &str, directory: &str) -> bool {
     path.strip_prefix(directory).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
 }
@@ -246,12 +251,12 @@ impl Mount {
 }
 
 impl ContainerOptions {
-    /// Whether anything is said of its input and output.
+    /// Returns whether any logging, terminal or stdin option is set.
     pub(super) fn has_streams(&self) -> bool {
         self.log != LogDriver::default() || self.has_tty || self.is_stdin_open
     }
 
-    /// Its lists with their names, and how long they are.
+    /// Returns the display name and length of each list of options.
     fn counts(&self) -> [(&'static str, usize); 15] {
         let Self { mounts, ports, privileges, dns, sysctls, ulimits, .. } = self;
         let said = |mount: &Mount| match &mount.source {
@@ -264,7 +269,7 @@ impl ContainerOptions {
             ("labels", self.labels.as_map().len()),
             ("mounts", mounts.len()),
             (
-                "options and labels of volumes",
+                "volume options and labels",
                 mounts.iter().map(said).fold(0, usize::saturating_add),
             ),
             ("ports", ports.len()),
@@ -276,8 +281,8 @@ impl ContainerOptions {
             ("hosts", dns.hosts.len()),
             ("name servers", dns.servers.len()),
             ("search domains", dns.search.len()),
-            ("options of names", dns.options.len()),
-            ("kernel settings", sysctls.len()),
+            ("DNS options", dns.options.len()),
+            ("sysctls", sysctls.len()),
             ("ulimits", ulimits.len()),
         ]
     }
@@ -286,7 +291,7 @@ impl ContainerOptions {
         self.networks.iter().flat_map(|one| one.aliases.iter().chain([&one.network]))
     }
 
-    /// Each text in it: their size is bounded together with those of the task.
+    /// Returns every string in the options. They count toward the task's size limit.
     pub(super) fn texts(&self) -> impl Iterator<Item = &String> {
         let Self { mounts, privileges, dns, sysctls, ulimits, .. } = self;
         let lists = [
@@ -305,10 +310,11 @@ impl ContainerOptions {
         lists.chain(mounts).chain(ulimits).chain(pairs(sysctls)).chain(pairs(self.labels.as_map()))
     }
 
-    /// What of it makes a task as good as root of its node; so root alone may ask for it.
+    /// Describes the first option that gives a task root-equivalent access to its node. Only root
+    /// may request such an option.
     pub(super) fn of_root(&self) -> Option<&'static str> {
         let is_bind = |mount: &Mount| matches!(mount.source, Source::Bind { .. });
-        // What lies in a volume of the node, or is mounted by its driver, may be anybody's.
+        // A named volume, or one mounted by a driver, may contain anyone's data.
         let is_named = |mount: &Mount| {
             let mut plain = Volume::default();
             if let Source::Volume(volume) = &mount.source {
@@ -317,15 +323,15 @@ impl ContainerOptions {
             matches!(&mount.source, Source::Volume(volume) if *volume != plain)
         };
         if self.mounts.iter().any(is_bind) {
-            Some("mount what is on their node")
+            Some("mount host paths")
         } else if self.mounts.iter().any(is_named) {
-            Some("have volumes that outlive them")
+            Some("use persistent volumes")
         } else if self.network == Network::Host {
-            Some("have the network of their node")
+            Some("use the host network")
         } else if !self.privileges.added.is_empty() {
-            Some("have more capabilities")
+            Some("have extra capabilities")
         } else if self.oom_score_adj < 0 {
-            Some("outlive others when memory runs out")
+            Some("lower their OOM score")
         } else if self.ulimits.iter().any(|one| HOST_ULIMITS.contains(&one.name.as_str())) {
             Some("set the ulimits rtprio, nice or memlock")
         } else {
@@ -333,7 +339,7 @@ impl ContainerOptions {
         }
     }
 
-    /// Takes what an engine could do without harm to the task's own files.
+    /// Checks that the options are valid and do not interfere with the task's secrets and configs.
     pub fn refuse_unfit(&self) -> Result<(), ContainerError> {
         let most = self.counts().into_iter().find(|(_, count)| *count > CONTAINER_ENTRIES_MAX);
         if let Some((what, count)) = most {
@@ -372,12 +378,13 @@ impl ContainerOptions {
         }
     }
 
-    /// Whether what stands at a path is in a mount, or is one.
+    /// Returns whether a path is a mount point or is inside one.
     pub(super) fn is_mounted_over(&self, path: &str) -> bool {
         self.mounts.iter().any(|mount| is_in(&real(path), &real(&mount.target)))
     }
 
-    /// Whether a mount is below a path: an engine that replaces the path empties the mount.
+    /// Returns whether there is a mount below a path. If the engine replaced that path, it would
+    /// empty the mount.
     pub(super) fn is_mounted_below(&self, path: &str) -> bool {
         self.mounts.iter().any(|mount| is_in(&real(&mount.target), &real(path)))
     }
@@ -396,13 +403,15 @@ impl ContainerOptions {
         for mount in &self.mounts {
             let target = mount.target.trim_end_matches('/');
             let is_plain = |part: &str| !matches!(part, "" | "." | "..");
-            // Another way to say the same place would be found by the engine alone.
+            // Require a normalized path. Otherwise only the engine would notice that two spellings
+            // refer to the same location.
             if !target.strip_prefix('/').is_some_and(|rest| rest.split('/').all(is_plain)) {
                 return Err(ContainerError::Target(mount.target.clone()));
             }
             let place = real(target);
             let is_over = OWN.iter().any(|own| is_in(own, &place));
-            // Engines mount what has fewer parts first: only by this name a new /run is below the task's own files.
+            // Engines mount paths with fewer components first, so a new /run only ends up
+            // underneath the task's own files if it is spelled exactly this way.
             let is_beneath = target == "/run" && matches!(mount.source, Source::Tmpfs { .. });
             if !is_beneath && (is_over || is_taken(target)) {
                 return Err(ContainerError::Taken(mount.target.clone()));
@@ -462,7 +471,7 @@ mod tests {
     }
 
     #[test]
-    fn what_could_never_be_is_refused_in_words() {
+    fn invalid_container_options_are_rejected() {
         let mounts =
             |mounts: Vec<Mount>| ContainerOptions { mounts, ..ContainerOptions::default() };
         let ports = |ports: Vec<Port>| ContainerOptions { ports, ..ContainerOptions::default() };
@@ -534,7 +543,7 @@ mod tests {
     }
 
     #[test]
-    fn the_order_of_ends_without_memory_has_the_kernels_range() {
+    fn oom_score_adj_must_be_in_kernel_range() {
         for (oom_score_adj, expected) in [
             (-1_000, Ok(())),
             (1_000, Ok(())),
@@ -547,7 +556,7 @@ mod tests {
     }
 
     #[test]
-    fn what_gives_a_node_away_is_roots() {
+    fn options_that_expose_the_node_require_root() {
         let volume = |volume: Volume| {
             let source = Source::Volume(volume);
             ContainerOptions {

@@ -1,28 +1,30 @@
-//! How a task is asked whether it is well, and what follows from its answers.
+//! Task health checks and how their results are evaluated.
 
 use super::SpecError;
 use crate::limits::{
     HEALTH_INTERVAL_NS, HEALTH_RETRIES, HEALTH_START_INTERVAL_NS, HEALTH_TIME_NS_MIN,
 };
 
-/// What is asked, and how often. Docker's rules.
+/// A health check's command and timing, with Docker's semantics.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Health {
-    /// Program and arguments, run inside the task; never empty. The task is well if it exits with 0.
+    /// The program and arguments to run inside the task. Never empty. The check passes if it exits
+    /// with 0.
     pub test: Vec<String>,
     pub interval_ns: u64,
-    /// An answer that takes longer is none.
+    /// A check that takes longer than this fails.
     pub timeout_ns: u64,
-    /// Bad answers in a row after which the task has failed.
+    /// The number of consecutive failed checks after which the task fails.
     pub retries: u32,
-    /// For so long after the start a bad answer counts for nothing, until the first good one.
+    /// A grace period after startup. Failed checks are ignored during it, until the first one
+    /// passes.
     pub start_period_ns: u64,
-    /// The interval in that time.
+    /// The check interval during the start period.
     pub start_interval_ns: u64,
 }
 
 impl Health {
-    /// A test with Docker's times.
+    /// Creates a health check with Docker's default timing.
     pub fn of(test: Vec<String>) -> Self {
         Self {
             test,
@@ -46,24 +48,24 @@ impl Health {
     }
 }
 
-/// How a task did so far.
+/// A task's health check results so far.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Checks {
     is_healthy: bool,
     failures: u32,
 }
 
-/// What an answer means.
+/// A task's health after a check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Verdict {
-    /// It has not answered well yet, or has just stopped to.
+    /// No check has passed yet, or checks have only just started failing.
     Unsure,
     Healthy,
     Unhealthy,
 }
 
 impl Checks {
-    /// A task that is known to be well.
+    /// Returns the state for a task that is known to be healthy.
     pub fn of_healthy() -> Self {
         Self { is_healthy: true, failures: 0 }
     }
@@ -72,7 +74,7 @@ impl Checks {
         !self.is_healthy && since_start_ns < health.start_period_ns
     }
 
-    /// How long to wait for the next question.
+    /// Returns how long to wait before the next check.
     pub fn pause_ns(self, health: &Health, since_start_ns: u64) -> u64 {
         if self.is_starting(health, since_start_ns) {
             health.start_interval_ns
@@ -81,7 +83,7 @@ impl Checks {
         }
     }
 
-    /// Takes an answer, which came so long after the start.
+    /// Records the result of a check that finished `since_start_ns` after the task started.
     pub fn take(&mut self, health: &Health, is_good: bool, since_start_ns: u64) -> Verdict {
         if is_good {
             *self = Self::of_healthy();
@@ -102,7 +104,7 @@ mod tests {
     const SECOND: u64 = 1_000_000_000;
 
     #[test]
-    fn a_task_fails_after_bad_answers_in_a_row_and_none_counts_while_it_starts() {
+    fn consecutive_failures_after_start_period_fail_the_task() {
         let health = Health {
             retries: 2,
             start_period_ns: 10 * SECOND,
@@ -115,7 +117,7 @@ mod tests {
             (&[(10, no)], Verdict::Unsure),
             (&[(10, no), (11, no)], Verdict::Unhealthy),
             (&[(10, no), (11, yes), (12, no)], Verdict::Unsure),
-            // It was well once: from then on everything counts.
+            // Once a check has passed, every failure counts.
             (&[(1, yes), (2, no), (3, no)], Verdict::Unhealthy),
         ] {
             let mut checks = Checks::default();
@@ -129,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn a_test_without_a_program_or_with_times_of_nothing_is_none() {
+    fn empty_command_or_zero_duration_is_rejected() {
         let good = || Health::of(vec!["true".to_owned()]);
         assert_eq!(good().refuse_unfit(), Ok(()));
         assert_eq!(Health::of(vec![]).refuse_unfit(), Err(SpecError::HealthTest));

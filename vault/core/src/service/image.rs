@@ -1,4 +1,4 @@
-//! What a container is made of, where a task is one and no command of its node.
+//! Image settings for tasks that run as containers rather than as commands on the node.
 
 use std::fmt;
 
@@ -8,34 +8,36 @@ use crate::limits::{IMAGE_BYTES_MAX, IMAGE_NAME_BYTES_MAX, IMAGE_USER_BYTES_MAX}
 const TAG_BYTES_MAX: usize = 128;
 const DIGEST_HEX_MIN: usize = 32;
 
-/// A task's container. Its arguments, environment and working directory are those of the task.
+/// A task's container settings. The arguments, environment and working directory come from the
+/// task.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Image {
     pub reference: ImageRef,
-    /// What is started instead of what the image says, if anything.
+    /// Overrides the image's entry point, unless empty.
     pub entrypoint: Vec<String>,
     pub user: ImageUser,
     pub options: ContainerOptions,
 }
 
-/// Where an image is, as registries and engines name it: `nginx:1.27`, `registry.example:5000/team/web@sha256:...`.
+/// An image reference, such as `nginx:1.27` or `registry.example:5000/team/web@sha256:...`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ImageRef(Box<str>);
 
-/// Whom a container runs as, by the names of its image; empty for whom the image says.
+/// The user that a container runs as, resolved inside its image. Empty for the image's default
+/// user.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ImageUser(Box<str>);
 
-/// Why text names no image, or nobody in one.
+/// An error from parsing an image reference or container user.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ImageError {
-    /// Swarm's text, and how a command is written.
+    /// Swarm's message, followed by a hint on how to run a command.
     #[error(
-        "ContainerSpec: {0:?} is not a valid repository/tag. Before a command instead of an image stands --"
+        "ContainerSpec: {0:?} is not a valid repository/tag. To run a command instead of an image, put -- before it"
     )]
     Reference(String),
     #[error(
-        "the user of a container is a name or number of its image, and a group's behind ':', in at most {IMAGE_USER_BYTES_MAX} bytes"
+        "invalid container user: expected USER[:GROUP] as names or IDs from the image, at most {IMAGE_USER_BYTES_MAX} bytes long"
     )]
     User,
 }
@@ -47,7 +49,7 @@ impl Image {
 }
 
 impl ImageRef {
-    /// Takes a reference by the grammar of registries.
+    /// Parses an image reference using the registry grammar.
     pub fn parse(text: &str) -> Result<Self, ImageError> {
         let refused = || {
             let end = text.floor_char_boundary(IMAGE_NAME_BYTES_MAX);
@@ -57,7 +59,7 @@ impl ImageRef {
             Some((tagged, digest)) => (tagged, Some(digest)),
             None => (text, None),
         };
-        // A colon before the last '/' is that of a port.
+        // A colon before the last '/' introduces a port, not a tag.
         let last = tagged.rfind('/').map_or(0, |at| at.saturating_add(1));
         let colon = tagged.get(last..).and_then(|part| part.find(':'));
         let colon = colon.map(|at| last.saturating_add(at));
@@ -76,12 +78,12 @@ impl ImageRef {
         &self.0
     }
 
-    /// The registry that it comes from, if it names one.
+    /// Returns the registry host, if the reference includes one.
     pub fn host(&self) -> Option<&str> {
         self.0.split_once('/').map(|(first, _)| first).filter(|first| is_registry(first))
     }
 
-    /// The repository, and which of its images: a tag or a digest; `latest` if nothing is said.
+    /// Splits the reference into a repository and a tag or digest. The default tag is `latest`.
     pub fn parts(&self) -> (&str, &str) {
         if let Some((name, digest)) = self.0.split_once('@') {
             return (name, digest);
@@ -103,7 +105,7 @@ impl fmt::Display for ImageRef {
     }
 }
 
-/// `host:5000/path/to/image`: hosts may have upper-case letters, the rest may not.
+/// Checks a name such as `host:5000/path/to/image`. Only the host may contain uppercase letters.
 fn is_name(name: &str) -> bool {
     let (first, rest) = name.split_once('/').unwrap_or(("", name));
     let is_host = is_registry(first);
@@ -126,7 +128,8 @@ fn is_host_and_port(text: &str) -> bool {
     host.split('.').all(is_label) && port.parse::<u16>().is_ok_and(|port| port > 0)
 }
 
-/// Lower-case letters and digits, and between them one '.', one or two '_', or any number of '-'.
+/// Checks a path component: lowercase letters and digits, separated by one '.', one or two '_', or
+/// any number of '-'.
 fn is_component(text: &str) -> bool {
     let is_word = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit();
     let is_end = |byte: Option<u8>| byte.is_some_and(is_word);
@@ -174,7 +177,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn images_are_named_as_registries_name_them() {
+    fn valid_image_references_are_parsed() {
         let digest = format!("busybox@sha256:{}", "0a".repeat(32));
         for (text, parts) in [
             ("nginx", ("nginx", "latest")),
@@ -193,7 +196,7 @@ mod tests {
     }
 
     #[test]
-    fn what_names_no_image_is_refused() {
+    fn invalid_image_references_are_rejected() {
         let long = "a".repeat(IMAGE_NAME_BYTES_MAX + 1);
         for text in [
             "",
@@ -228,7 +231,7 @@ mod tests {
     }
 
     #[test]
-    fn users_of_images_have_names_and_numbers() {
+    fn image_user_accepts_names_and_ids() {
         for text in ["", "root", "0", "1000:1000", "www-data:www-data", "svc$"] {
             assert_eq!(ImageUser::parse(text).unwrap().as_str(), text);
         }

@@ -1,40 +1,42 @@
-//! Where an engine puts what a container writes, and how much of that others than root may choose: the engine is root, and
-//! does whatever the options say.
+//! Container log drivers, and the options that non-root callers may set. They are restricted
+//! because the engine runs as root and does whatever the options say.
 
 use std::collections::BTreeMap;
 
-/// The engine renames each file at every rotation.
+/// The limit for `max-file`, since the engine renames every file on each rotation.
 const FILES_MAX: u32 = 100;
-/// What a tag may have filled in. Each is the container's own.
+/// The template fields allowed in a tag. Each one uniquely identifies the container.
 const TAG_FIELDS: [&str; 3] = ["{{.Name}}", "{{.ID}}", "{{.FullID}}"];
 
-/// One of the engine's drivers.
+/// An engine log driver and its options.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LogDriver {
-    /// Empty for the engine's own choice.
+    /// Empty for the engine's default driver.
     pub name: String,
     pub options: BTreeMap<String, String>,
 }
 
 impl LogDriver {
-    /// What of it is for root alone.
+    /// Describes the setting that only root may use, if there is one.
     pub(super) fn of_root(&self) -> Option<&'static str> {
-        // Others connect to wherever their options say.
+        // The other drivers connect to whatever address their options specify.
         if !["", "json-file", "local", "journald", "none"].contains(&self.name.as_str()) {
-            return Some("have another log driver than json-file, local, journald or none");
+            return Some("use a log driver other than json-file, local, journald or none");
         }
         let is_plain = self.options.iter().all(|(option, value)| self.is_plain(option, value));
-        (!is_plain).then_some("have other log options than max-size, max-file up to 100, compress and a tag such as {{.Name}}")
+        (!is_plain).then_some("use log options other than max-size, max-file up to 100, compress and a tag such as {{.Name}}")
     }
 
     fn is_plain(&self, option: &str, value: &str) -> bool {
-        // In the journal, tag and labels would let a line pass for another container's, or for the audit's.
+        // In the journal, a tag or labels could make a line appear to come from another container
+        // or from the audit log.
         let has_own_file = ["json-file", "local"].contains(&self.name.as_str());
         match option {
             "max-size" | "compress" => true,
             "max-file" => value.parse().is_ok_and(|files: u32| files <= FILES_MAX),
             "labels" | "env" => has_own_file,
-            // It is a template that the engine runs, and a program can take all of its memory.
+            // The engine evaluates the tag as a template, and a malicious template could exhaust
+            // its memory.
             "tag" => {
                 let rest =
                     TAG_FIELDS.iter().fold(value.to_owned(), |rest, one| rest.replace(one, "-"));
@@ -51,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_could_harm_the_engine_or_forge_a_line_is_for_root() {
+    fn dangerous_log_options_require_root() {
         for (name, option, value, is_roots) in [
             ("", "max-size", "10m", false),
             ("json-file", "max-file", "3", false),

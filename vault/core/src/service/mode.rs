@@ -1,16 +1,16 @@
-//! How many tasks a service has, and whether they are meant to end.
+//! Service modes, which determine how many tasks a service has and whether they run to completion.
 
-/// Swarm's modes.
+/// A service mode, as in Swarm.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Mode {
-    /// As many tasks as it has replicas, for ever.
+    /// One long-running task per replica.
     #[default]
     Replicated,
-    /// One task on each node that fits, for ever.
+    /// One long-running task on each eligible node.
     Global,
-    /// As many tasks as it has replicas, each until it has completed.
+    /// One task per replica, each run to completion.
     ReplicatedJob,
-    /// One task on each node that fits, until it has completed.
+    /// One task on each eligible node, run to completion.
     GlobalJob,
 }
 
@@ -24,12 +24,13 @@ impl Mode {
         }
     }
 
-    /// Whether its tasks go by nodes; the number of replicas means nothing then.
+    /// Returns whether there is one task per node, in which case the replica count is ignored.
     pub fn is_global(self) -> bool {
         matches!(self, Self::Global | Self::GlobalJob)
     }
 
-    /// Whether a task that completed is not started again, until the service is updated.
+    /// Returns whether this is a job, whose completed tasks are not rerun until the service is
+    /// updated.
     pub fn is_job(self) -> bool {
         matches!(self, Self::ReplicatedJob | Self::GlobalJob)
     }

@@ -1,42 +1,43 @@
-//! Networks with a name: on each node a bridge of its engine, where containers find each other by the names of their services.
-//! None of them leads to another node.
+//! Named networks. Each is an engine bridge on every node, where containers reach each other by
+//! service name. They do not span nodes.
 
 use crate::limits::NETWORK_NAME_BYTES_MAX;
 
-/// On the engine's bridge: the node that made it. On a config: the network that it stands for.
+/// On an engine bridge, this label names the node that created it. On a config, it names the
+/// network that the config represents.
 pub const NETWORK_LABEL: &str = "coffer.network";
 
-/// What to do about services that must reach each other across nodes.
+/// The hint for services that need to reach each other across nodes.
 pub const ACROSS_NODES: &str = "place them on one node with a constraint, or keep a Docker Swarm for its networks and let it read secrets from Coffer: see docs/how-to/docker-swarm.md";
 
-/// Those that every engine has.
+/// The networks that are built into every engine.
 const PREDEFINED: [&str; 4] = ["bridge", "default", "host", "none"];
 
-/// An engine takes a name of so many hexadecimal digits for an ID first.
+/// An engine treats a name with this many hexadecimal digits as an ID first.
 const ID_DIGITS: usize = 64;
 
-/// A service's place in a network.
+/// A service's attachment to a network.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Attachment {
     pub network: String,
-    /// Names of its tasks there, beside the name of the service.
+    /// Extra names for the tasks on this network, in addition to the service name.
     pub aliases: Vec<String>,
 }
 
-/// Why a container cannot be in a network.
+/// An error from validating a network attachment.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NetworkError {
     #[error(
-        "invalid name of a network or alias: use up to {NETWORK_NAME_BYTES_MAX} letters, digits, '.', '_' and '-', beginning with a letter or digit"
+        "invalid network name or alias: use up to {NETWORK_NAME_BYTES_MAX} letters, digits, '.', '_' and '-', starting with a letter or digit"
     )]
     Name,
-    #[error("this is the ID of an engine's network, which services cannot join: give a name")]
+    #[error("services cannot join an engine network by ID: use a network name")]
     Id,
     #[error("{0} is a pre-defined network")]
     Predefined(String),
-    #[error("network {0} is named twice")]
+    #[error("network {0} is specified twice")]
     Twice(String),
-    #[error("a container with the network of its node, or with none, joins no other network")]
+    #[error("the 'host' and 'none' networks cannot be combined with other networks")]
     Beside,
 }
 
@@ -47,7 +48,7 @@ fn is_name(text: &str) -> bool {
 }
 
 impl Attachment {
-    /// Takes names that an engine and its name server take.
+    /// Accepts names that are valid for both the engine and its DNS server.
     pub fn parse(network: String, aliases: Vec<String>) -> Result<Self, NetworkError> {
         if !is_name(&network) || !aliases.iter().all(|alias| is_name(alias)) {
             return Err(NetworkError::Name);
@@ -61,7 +62,8 @@ impl Attachment {
         Ok(Self { network, aliases })
     }
 
-    /// All names that a task of this service answers to. As in Swarm, each also with `tasks.` before it.
+    /// Returns all DNS names for a task of this service. As in Swarm, each name also has a form
+    /// with the `tasks.` prefix.
     pub fn names(&self, service: &str) -> Vec<String> {
         let names = [service].into_iter().chain(self.aliases.iter().map(String::as_str));
         names.flat_map(|name| [name.to_owned(), format!("tasks.{name}")]).collect()
@@ -73,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_that_would_mean_something_else_to_an_engine_are_refused() {
+    fn names_with_special_meaning_to_engines_are_rejected() {
         for (network, alias, expected) in [
             ("shop_default", "db.internal", Ok(())),
             ("container:db", "db", Err(NetworkError::Name)),

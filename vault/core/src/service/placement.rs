@@ -1,11 +1,12 @@
-//! Where tasks may run, and over what they are spread: Swarm's constraints and preferences.
+//! Swarm-style constraints and preferences, which control where tasks may run and how they are
+//! spread.
 
 use std::fmt;
 
 use crate::limits::{PLACEMENT_BYTES_MAX, PLACEMENTS_MAX};
 use crate::node::{Node, Role};
 
-/// Something that is known of a node.
+/// A node attribute that a placement rule can refer to.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Attribute {
     Id,
@@ -13,39 +14,39 @@ pub enum Attribute {
     Role,
     Os,
     Architecture,
-    /// A label that the operators gave it.
+    /// A node label set by an operator.
     Label(Box<str>),
-    /// A label that its daemon was started with.
+    /// A label that the node's daemon was started with.
     EngineLabel(Box<str>),
 }
 
-/// Text that says nothing about nodes.
+/// An error from parsing a placement rule.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PlacementError {
     #[error(
-        "invalid constraint '{0}': write ATTRIBUTE==VALUE or ATTRIBUTE!=VALUE, as in node.labels.disk==ssd"
+        "invalid constraint '{0}': expected ATTRIBUTE==VALUE or ATTRIBUTE!=VALUE, for example node.labels.disk==ssd"
     )]
     Constraint(String),
     #[error(
-        "invalid placement preference '{0}': only spread over labels is known, as in spread=node.labels.rack"
+        "invalid placement preference '{0}': only spreading over a label is supported, for example spread=node.labels.rack"
     )]
     Preference(String),
     #[error(
-        "unknown attribute '{0}': node.id, node.hostname, node.role, node.platform.os, node.platform.arch, node.labels.KEY and engine.labels.KEY are known"
+        "unknown attribute '{0}': expected node.id, node.hostname, node.role, node.platform.os, node.platform.arch, node.labels.KEY or engine.labels.KEY"
     )]
     Attribute(String),
     #[error(
-        "{count} constraints and preferences, or platforms, at most {PLACEMENTS_MAX} are taken"
+        "too many constraints, preferences or platforms: {count}, the limit is {PLACEMENTS_MAX}"
     )]
     TooMany { count: usize },
-    #[error("a constraint, preference or platform has at most {PLACEMENT_BYTES_MAX} bytes")]
+    #[error("a constraint, preference or platform must not exceed {PLACEMENT_BYTES_MAX} bytes")]
     TooLong,
 }
 
 impl Attribute {
     fn parse(text: &str) -> Result<Self, PlacementError> {
         let label = |prefix: &str| {
-            // Keys keep their case; what stands before them does not matter.
+            // The key is case-sensitive, but the prefix is not.
             let (start, key) = text.split_at_checked(prefix.len())?;
             (start.eq_ignore_ascii_case(prefix) && !key.is_empty()).then(|| key.into())
         };
@@ -65,7 +66,7 @@ impl Attribute {
         })
     }
 
-    /// What a node says there; a label that it does not have is empty.
+    /// Returns the attribute's value for a node. A missing label is the empty string.
     pub fn of<'a>(&self, node: &'a Node) -> &'a str {
         let machine = &node.machine;
         match self {
@@ -75,7 +76,7 @@ impl Attribute {
                 Role::Worker => "worker",
                 Role::Manager => "manager",
             },
-            // A manager says nothing of its machine, and runs on nothing else.
+            // A manager may not report its OS, but managers only run on Linux.
             Self::Os if machine.os.is_empty() => "linux",
             Self::Os => &machine.os,
             Self::Architecture => &machine.architecture,
@@ -88,7 +89,8 @@ impl Attribute {
 }
 
 impl Attribute {
-    /// Whether the cluster knows it of a node, and not by the node's own word alone. Platforms count as nodes say them.
+    /// Returns whether the cluster has confirmed this attribute for a node, as opposed to the node
+    /// merely reporting it. The platform is always trusted as reported.
     fn is_confirmed_of(&self, node: &Node) -> bool {
         match self {
             Self::Hostname => node.has_confirmed_hostname(),
@@ -112,7 +114,7 @@ impl fmt::Display for Attribute {
     }
 }
 
-/// What a node must be, or must not be, to run a service's tasks.
+/// A condition that a node must meet to run a service's tasks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Constraint {
     attribute: Attribute,
@@ -121,7 +123,7 @@ pub struct Constraint {
 }
 
 impl Constraint {
-    /// Takes `node.labels.disk==ssd` or `node.role != manager`.
+    /// Parses a constraint such as `node.labels.disk==ssd` or `node.role != manager`.
     pub fn parse(text: &str) -> Result<Self, PlacementError> {
         if text.len() > PLACEMENT_BYTES_MAX {
             return Err(PlacementError::TooLong);
@@ -136,7 +138,7 @@ impl Constraint {
         Ok(Self { attribute: Attribute::parse(key)?, is_wanted, value: value.into() })
     }
 
-    /// Compared without case, as in Swarm.
+    /// Returns whether a node meets the constraint. Values are case-insensitive, as in Swarm.
     pub fn is_met_by(&self, node: &Node) -> bool {
         let found = self.attribute.of(node);
         let is_it = if self.attribute == Attribute::Architecture {
@@ -148,7 +150,7 @@ impl Constraint {
     }
 }
 
-/// Docker and the kernel call the same machines by different names.
+/// Normalizes an architecture name, since Docker and the kernel use different ones.
 fn machine_name(text: &str) -> String {
     match text.to_ascii_lowercase().as_str() {
         "amd64" => "x86_64".to_owned(),
@@ -166,12 +168,12 @@ impl fmt::Display for Constraint {
     }
 }
 
-/// A label over whose values tasks are spread evenly.
+/// A preference to spread tasks evenly across the values of a label.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Preference(Attribute);
 
 impl Preference {
-    /// Takes `spread=node.labels.rack`.
+    /// Parses a preference such as `spread=node.labels.rack`.
     pub fn parse(text: &str) -> Result<Self, PlacementError> {
         let refused = || PlacementError::Preference(text.to_owned());
         if text.len() > PLACEMENT_BYTES_MAX {
@@ -187,12 +189,13 @@ impl Preference {
         }
     }
 
-    /// Whether the cluster knows the group that a node is in, and not by the node's own word alone.
+    /// Returns whether the cluster has confirmed the node's group, as opposed to the node merely
+    /// reporting it.
     pub fn is_confirmed_of(&self, node: &Node) -> bool {
         self.0.is_confirmed_of(node)
     }
 
-    /// The group that a node is in.
+    /// Returns the group that a node belongs to.
     pub fn group<'a>(&self, node: &'a Node) -> &'a str {
         self.0.of(node)
     }
@@ -204,7 +207,7 @@ impl fmt::Display for Preference {
     }
 }
 
-/// A kind of machine that an image is made for. A part that is empty fits all.
+/// A platform that an image supports. An empty field matches anything.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Platform {
     pub os: String,
@@ -225,20 +228,20 @@ impl Platform {
     }
 }
 
-/// All that is said of where tasks run.
+/// A service's placement rules.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Placement {
     pub constraints: Vec<Constraint>,
-    /// The first one first; within its groups the next.
+    /// Applied in order: each preference subdivides the groups formed by the previous one.
     pub preferences: Vec<Preference>,
     /// Maximum number of tasks on one node; 0 for no limit.
     pub max_per_node: u64,
-    /// A node must be of one of them, if there are any. Docker's clients name those of the image.
+    /// If not empty, a node must match one of these. Docker clients fill in the image's platforms.
     pub platforms: Vec<Platform>,
 }
 
 impl Placement {
-    /// Takes what was typed.
+    /// Parses constraints and preferences from their command-line form.
     pub fn parse(constraints: &[String], preferences: &[String]) -> Result<Self, PlacementError> {
         let count = constraints.len().saturating_add(preferences.len());
         if count > PLACEMENTS_MAX {
@@ -253,7 +256,7 @@ impl Placement {
         })
     }
 
-    /// The same, for these platforms alone.
+    /// Restricts the placement to these platforms.
     pub fn on(self, platforms: Vec<Platform>) -> Result<Self, PlacementError> {
         if platforms.len() > PLACEMENTS_MAX {
             return Err(PlacementError::TooMany { count: platforms.len() });
@@ -264,7 +267,7 @@ impl Placement {
         Ok(Self { platforms, ..self })
     }
 
-    /// About how much memory its texts take.
+    /// Estimates the memory used by the placement's strings.
     pub fn memory_bytes(&self) -> usize {
         let values = self.constraints.iter().map(|constraint| constraint.value.len());
         let attributes = self.constraints.iter().map(|constraint| &constraint.attribute);
@@ -283,7 +286,7 @@ impl Placement {
         values.chain(keys).chain(platforms).fold(0, usize::saturating_add)
     }
 
-    /// Whether a node meets every constraint, and is of a platform that fits.
+    /// Returns whether a node meets every constraint and has a matching platform.
     pub fn admits(&self, node: &Node) -> bool {
         self.constraints.iter().all(|constraint| constraint.is_met_by(node))
             && self.admits_platform(node)
@@ -293,7 +296,8 @@ impl Placement {
         self.platforms.is_empty() || self.platforms.iter().any(|platform| platform.is_of(node))
     }
 
-    /// Whether what the constraints ask about was confirmed of a node: also what it must not be.
+    /// Returns whether every attribute used by the constraints, including negative ones, is
+    /// confirmed for a node.
     pub fn is_confirmed_of(&self, node: &Node) -> bool {
         self.constraints.iter().all(|constraint| constraint.attribute.is_confirmed_of(node))
     }
@@ -313,7 +317,7 @@ mod tests {
     }
 
     #[test]
-    fn constraints_are_met_as_in_swarm() {
+    fn constraints_match_as_in_swarm() {
         for (text, expected) in [
             ("node.labels.Disk==ssd", true),
             ("node.labels.Disk == SSD", true),
@@ -334,7 +338,7 @@ mod tests {
     }
 
     #[test]
-    fn what_says_nothing_about_nodes_is_refused() {
+    fn invalid_placement_rules_are_rejected() {
         let constraint = |text: &str| PlacementError::Constraint(text.to_owned());
         let attribute = |text: &str| PlacementError::Attribute(text.to_owned());
         for (text, expected) in [
@@ -356,7 +360,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_typed_is_shown_as_it_reads() {
+    fn placement_rules_round_trip_through_display() {
         for text in ["node.labels.a.b==c", "engine.labels.x!=y", "node.platform.arch==arm64"] {
             assert_eq!(Constraint::parse(text).unwrap().to_string(), text);
         }
@@ -365,14 +369,14 @@ mod tests {
     }
 
     #[test]
-    fn a_worker_says_itself_which_system_it_has() {
+    fn os_constraint_uses_the_reported_os() {
         let mut node = node();
         node.machine.os = "windows".into();
         assert!(!Constraint::parse("node.platform.os==linux").unwrap().is_met_by(&node));
     }
 
     #[test]
-    fn what_is_said_of_places_may_be_as_long_as_its_bounds() {
+    fn placement_rules_at_the_size_limit_are_accepted() {
         let of = |start: &str, bytes: usize| format!("{start}{}", "x".repeat(bytes - start.len()));
         let bytes = PLACEMENT_BYTES_MAX;
         let (constraint, preference) = (of("node.id==", bytes), of("spread=node.labels.", bytes));

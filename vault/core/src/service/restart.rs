@@ -1,20 +1,20 @@
-//! When a task that ended by itself gets a successor.
+//! Restart policies, which decide whether a task that exited on its own is replaced.
 
 use crate::limits::RESTART_DELAY_NS;
 use crate::service::task::TaskState;
 
-/// After which end a task is followed by another one.
+/// The condition under which an exited task is replaced.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum RestartCondition {
     Never,
-    /// After any end but a good one.
+    /// After any unsuccessful exit.
     OnFailure,
     #[default]
     Always,
 }
 
 impl RestartCondition {
-    /// Whether a task that ended so by itself has no successor.
+    /// Returns whether a task that exited on its own in this state is left without a replacement.
     pub fn ends_with(self, state: TaskState) -> bool {
         use TaskState::{Complete, Failed, Rejected};
         match self {
@@ -25,15 +25,15 @@ impl RestartCondition {
     }
 }
 
-/// Swarm's rules for restarts.
+/// A restart policy, as in Swarm.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RestartPolicy {
     pub condition: RestartCondition,
-    /// From the end of a task to its successor.
+    /// The delay between a task's exit and its replacement.
     pub delay_ns: u64,
-    /// Successors in a row; 0 for any number.
+    /// The maximum number of consecutive restarts, or 0 for no limit.
     pub attempts_max: u32,
-    /// A task that ran for so long begins a new row; 0: the row never ends.
+    /// A task that runs for this long resets the restart count. If 0, the count is never reset.
     pub window_ns: u64,
 }
 

@@ -1,30 +1,30 @@
-//! A signal by its name or number, as it can be sent to a task.
+//! Signals that can be sent to a task, parsed from a name or number.
 
 use std::fmt;
 
-/// One of Linux's signals.
+/// A Linux signal.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Signal(u8);
 
-/// Text that names no signal.
+/// An error for an unknown signal.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("no signal is called so: give a name such as SIGHUP, or a number from 1 to 64")]
+#[error("unknown signal: expected a name such as SIGHUP or a number from 1 to 64")]
 pub struct SignalError;
 
-/// The names of the first signals, from 1 on.
+/// The names of the standard signals, starting at number 1.
 const NAMES: [&str; 31] = [
     "HUP", "INT", "QUIT", "ILL", "TRAP", "ABRT", "BUS", "FPE", "KILL", "USR1", "SEGV", "USR2",
     "PIPE", "ALRM", "TERM", "STKFLT", "CHLD", "CONT", "STOP", "TSTP", "TTIN", "TTOU", "URG",
     "XCPU", "XFSZ", "VTALRM", "PROF", "WINCH", "IO", "PWR", "SYS",
 ];
-/// The first that programs give a meaning of their own; the two before it are the C library's.
+/// The first real-time signal available to applications. The C library reserves the two before it.
 const REAL_TIME_FIRST: u8 = 34;
 const LAST: u8 = 64;
 
 impl Signal {
     pub const TERM: Self = Self(15);
 
-    /// Takes `SIGHUP`, `hup`, `1` or `SIGRTMIN+3`.
+    /// Parses a signal such as `SIGHUP`, `hup`, `1` or `SIGRTMIN+3`.
     pub fn parse(text: &str) -> Result<Self, SignalError> {
         if let Ok(number) = text.parse() {
             return Self::from_number(number);
@@ -43,14 +43,13 @@ impl Signal {
         Self::from_number(REAL_TIME_FIRST.saturating_add(further).into())
     }
 
-    /// Takes a number that can be sent.
+    /// Accepts the number of a signal that can be sent.
     pub fn from_number(number: u32) -> Result<Self, SignalError> {
         let number = u8::try_from(number).map_err(|_| SignalError)?;
         let is_known = (1..=31).contains(&number) || (REAL_TIME_FIRST..=LAST).contains(&number);
         if is_known { Ok(Self(number)) } else { Err(SignalError) }
     }
 
-    /// Its number.
     pub fn number(self) -> u8 {
         self.0
     }
@@ -72,7 +71,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_signal_is_a_name_or_a_number() {
+    fn signal_is_parsed_from_name_or_number() {
         for (text, expected) in [
             ("SIGTERM", Ok((15, "SIGTERM"))),
             ("hup", Ok((1, "SIGHUP"))),

@@ -1,9 +1,10 @@
-//! What a task starts, as people and Docker's clients say it: in texts, of which an empty one says nothing.
+//! A task's launch settings as users and Docker clients provide them: as strings, where an empty
+//! string means unset.
 
 use super::{ContainerOptions, Image, ImageRef, ImageUser, Limits, RunAs, SpecError, TaskSpec};
 
-/// An image with what is said around it; without an image a command of the node, which nothing else is said of but a
-/// user and limits.
+/// An image and its options. Without an image, the task is a command on the node, and only the user
+/// and limits may be set.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Start {
     pub image: String,
@@ -13,7 +14,8 @@ pub struct Start {
 }
 
 impl Start {
-    /// Leaves out what a command cannot have and runs well without, and gives the warning for that.
+    /// Drops the logging, terminal and stdin options, which a command does not support but can run
+    /// without. Returns a warning if any was set.
     pub fn drop_streams_of_command(&mut self) -> Option<&'static str> {
         let options = &mut self.options;
         if !self.image.is_empty() || !options.has_streams() {
@@ -21,13 +23,14 @@ impl Start {
         }
         (options.log, options.has_tty, options.is_stdin_open) = Default::default();
         Some(
-            "a command has no log driver, terminal or input: these options are ignored. See its output with 'coffer service logs'",
+            "log driver, terminal and stdin options do not apply to a command and are ignored. View its output with 'coffer service logs'",
         )
     }
 }
 
 impl TaskSpec {
-    /// What is started. The command, or the arguments of the image, stand in the specification.
+    /// Returns the launch settings. They exclude the command or image arguments, which stay in the
+    /// spec.
     pub fn start(&self) -> Start {
         match &self.image {
             Some(image) => Start {
@@ -44,7 +47,7 @@ impl TaskSpec {
         }
     }
 
-    /// Starts something else.
+    /// Replaces the launch settings.
     pub fn set_start(&mut self, start: Start) -> Result<(), SpecError> {
         let Start { image, entrypoint, user, options } = start;
         self.limits = if image.is_empty() { options.limits } else { Limits::default() };
@@ -66,13 +69,14 @@ impl TaskSpec {
 }
 
 impl ContainerOptions {
-    /// Nothing but limits: all that a command may have of these options.
+    /// Creates options that only set limits, which is all that a command supports.
     pub fn limited(limits: Limits) -> Self {
         Self { limits, ..Self::default() }
     }
 }
 
-/// Whether it is asked for so that something can listen: a command has another way.
+/// Returns whether the options are meant to let the task listen on a port. Commands do that
+/// differently.
 fn wants_ports(options: &ContainerOptions) -> bool {
     let binds = |capability: &String| capability.ends_with("NET_BIND_SERVICE");
     !options.ports.is_empty() || options.privileges.added.iter().any(binds)
@@ -84,7 +88,7 @@ mod tests {
     use crate::service::{Port, Privileges, Protocol};
 
     #[test]
-    fn what_is_started_reads_as_it_was_said() {
+    fn launch_settings_round_trip() {
         let texts = |image: &str, user: &str| Start {
             image: image.to_owned(),
             user: user.to_owned(),
@@ -103,11 +107,11 @@ mod tests {
         let mut task = TaskSpec::default();
         let refused = task.set_start(Start { image: String::new(), ..around });
         assert_eq!(refused, Err(SpecError::ForImages));
-        assert!(task.set_start(texts("", "www-data")).is_err(), "names are an image's");
+        assert!(task.set_start(texts("", "www-data")).is_err(), "a user name requires an image");
     }
 
     #[test]
-    fn a_command_that_is_to_listen_is_told_how_and_gets_no_capability() {
+    fn port_options_on_a_command_fail_with_a_hint() {
         let port = Port { protocol: Protocol::Tcp, target: 80, published: 80, is_mesh: false };
         let added = |capability: &str| ContainerOptions {
             privileges: Privileges { added: vec![capability.to_owned()], ..Privileges::default() },

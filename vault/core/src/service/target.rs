@@ -1,4 +1,4 @@
-//! Where a task finds what it was granted, and which targets do not go together.
+//! The paths at which a task finds its secrets and configs, and checks for conflicts between them.
 
 use std::collections::BTreeMap;
 
@@ -7,30 +7,31 @@ use crate::limits::TARGET_DEPTH_MAX;
 use crate::name::{SecretName, Target, TargetError};
 use crate::secret::Class;
 
-/// Why files cannot be where they are to be.
+/// An error for an invalid or conflicting target.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PlaceError {
     #[error(transparent)]
     Target(#[from] TargetError),
-    /// Swarm's text.
+    /// Matches Swarm's message.
     #[error("{class} references '{first}' and '{second}' have a conflicting target: '{target}'")]
     Twice { class: Class, first: SecretName, second: SecretName, target: Target },
     #[error(
-        "{path} cannot be both the file of {file} and a directory for {inside}: change one of the targets"
+        "{path} cannot be both the file for {file} and a directory for {inside}: change one of the targets"
     )]
     FileAndDirectory { path: String, file: SecretName, inside: SecretName },
 }
 
 impl Grant {
-    /// Its path below `/run/secrets` or `/run/configs`, if that is where its target is.
+    /// Returns the target's path relative to `/run/secrets` or `/run/configs`, if it is in that
+    /// directory.
     pub fn name_in_directory(&self) -> Option<&str> {
         let target = self.target.as_str();
         let directory = if self.class.is_secret() { "/run/secrets/" } else { "/run/configs/" };
         if self.target.is_absolute() { target.strip_prefix(directory) } else { Some(target) }
     }
 
-    /// Where a container has a link to it, if it looks for it elsewhere than in the two directories: configs are in its root if
-    /// nothing else is said, as in Docker.
+    /// Returns the path of the link that a container needs when the target is outside the two
+    /// standard directories. As in Docker, configs default to the root directory.
     pub fn link(&self) -> Option<String> {
         if self.target.is_absolute() {
             self.name_in_directory().is_none().then(|| self.target.to_string())
@@ -41,7 +42,7 @@ impl Grant {
 }
 
 impl TaskSpec {
-    /// Each file has a place of its own, which its task can have.
+    /// Checks that every file has a unique path that this kind of task supports.
     pub(super) fn refuse_targets(&self) -> Result<(), PlaceError> {
         let mut places: BTreeMap<String, &Grant> = BTreeMap::new();
         for grant in self.grants.iter().filter(|grant| grant.is_file()) {
@@ -78,7 +79,7 @@ mod tests {
     use crate::service::tests::{grant, image, spec, with};
     use crate::service::{Mount, ServiceSpec, Source};
 
-    /// Targets of secrets; those of configs begin with `config:`.
+    /// Grants a secret for each target, or a config if the target starts with `config:`.
     fn targeting(spec: ServiceSpec, targets: &[&str]) -> ServiceSpec {
         let one = |target: &&str| {
             let config = target.strip_prefix("config:");
@@ -89,13 +90,13 @@ mod tests {
     }
 
     #[test]
-    fn each_file_has_a_place_of_its_own() {
+    fn invalid_or_conflicting_targets_are_rejected() {
         let (deepest, too_deep) = ("d/".repeat(8) + "x", "d/".repeat(9) + "x");
         for (has_image, targets, expected) in [
             (false, &["a/b", "a/c/d", "/run/secrets/a/e", "a-b", "config:a"][..], ""),
             (false, &[deepest.as_str()], ""),
-            (false, &[too_deep.as_str()], "a target is in 8 directories at most"),
-            (false, &["/run/configs/a"], "a command has its secrets below"),
+            (false, &[too_deep.as_str()], "a target can be at most 8 directories below"),
+            (false, &["/run/configs/a"], "a command's secrets must be under"),
             (false, &["a/b", "/run/secrets/a/b"], "secret references 'a' and 'a' have a conf"),
             (false, &["a/b/c", "a-b", "a"], "/run/secrets/a cannot be both the file"),
             (true, &["config:etc/a", "/etc/a"], "secret references 'a' and 'a' have a conf"),
@@ -109,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn a_link_above_a_mount_is_refused() {
+    fn link_above_a_mount_is_rejected() {
         let spec = with(targeting(image(), &["config:/app"]), |task| {
             let source = Source::Bind { path: "/data".into(), propagation: String::new() };
             let mount = Mount { target: "/app/data".into(), is_read_only: false, source };

@@ -1,4 +1,4 @@
-//! A task: one instance of a service on one node, and how far it got.
+//! Tasks and their states. A task is one instance of a service on one node.
 
 use std::sync::Arc;
 
@@ -7,23 +7,25 @@ use crate::labels::Labels;
 use crate::service::{Port, Reserved};
 use crate::time::Timestamp;
 
-/// Docker's IDs are 256 bits in hexadecimal digits.
+/// A Docker container ID is 256 bits, written in hexadecimal.
 const CONTAINER_ID_BYTES: usize = 64;
 
-/// What a task may know of itself, and its node says of it.
+/// Metadata that a task may know about itself and that its node uses to describe it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Facts {
     pub service: ServiceId,
-    /// Its ID if it is gone.
+    /// The service's name, or its ID if the service has been removed.
     pub service_name: String,
     pub labels: Labels,
-    /// Counted from 1; 0 for a task of a global service.
+    /// Starts at 1. Tasks of a global service use 0.
     pub slot: u64,
-    /// The prefix whose share of the node it takes. Empty if no binding covers its service.
+    /// The name prefix whose share of the node the task counts against. Empty if no binding covers
+    /// its service.
     pub team: String,
 }
 
-/// How far a task got. Swarm's states and numbers; a task's state only ever grows.
+/// A task's lifecycle state, using Swarm's states and numbers. A task only moves forward through
+/// them.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum TaskState {
     New,
@@ -43,11 +45,11 @@ pub enum TaskState {
 }
 
 impl TaskState {
-    /// The desired state of a task that gets no time to stop. Swarm has none for that, and no
-    /// other use for this one as a desired state.
+    /// The desired state for a task that must be killed without a grace period. Swarm has no such
+    /// state, and never uses `Orphaned` as a desired state.
     pub const KILL: Self = Self::Orphaned;
 
-    /// All states in their order, with Swarm's numbers.
+    /// All states in order, with their Swarm numbers.
     pub const ALL: [(Self, i32); 14] = [
         (Self::New, 0),
         (Self::Pending, 64),
@@ -65,19 +67,19 @@ impl TaskState {
         (Self::Orphaned, 832),
     ];
 
-    /// Swarm's number of this state.
+    /// Returns Swarm's number for this state.
     pub fn number(self) -> i32 {
         let found = Self::ALL.into_iter().find(|(state, _)| *state == self);
         found.map_or(0, |(_, number)| number)
     }
 
-    /// The state with this number.
+    /// Returns the state with this Swarm number.
     pub fn from_number(number: i32) -> Option<Self> {
         let found = Self::ALL.into_iter().find(|(_, n)| *n == number);
         found.map(|(state, _)| state)
     }
 
-    /// The word that is shown.
+    /// Returns the state's display name.
     pub fn word(self) -> &'static str {
         match self {
             Self::New => "New",
@@ -97,35 +99,36 @@ impl TaskState {
         }
     }
 
-    /// True once nothing of the task runs any more.
+    /// Returns whether the task has stopped running for good.
     pub fn has_ended(self) -> bool {
         self > Self::Running
     }
 }
 
-/// What a node said last about a task.
+/// The status that a node last reported for a task.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TaskStatus {
     pub state: TaskState,
     pub at: Timestamp,
-    /// Why it failed; empty when it did not.
+    /// The failure reason, or empty if the task has not failed.
     pub error: String,
-    /// How its command ended, if it did.
+    /// The command's exit code, if it has exited.
     pub exit_code: Option<i32>,
-    /// Once there is one. A later report that does not name it leaves it as it is.
+    /// Set once the container exists. A later report that omits it leaves it unchanged.
     pub container: Option<Arc<ContainerStatus>>,
 }
 
-/// A task's container, as its node's engine knows it.
+/// A task's container, as reported by its node's engine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ContainerStatus {
     pub id: String,
-    /// With the numbers that the engine picked.
+    /// The published ports, including the numbers that the engine chose.
     pub ports: Vec<Port>,
 }
 
 impl ContainerStatus {
-    /// As much of a node's word as can be true of a container with these ports: it is kept, and shown on terminals.
+    /// Reduces a node's report to what is plausible for a container with these ports. This matters
+    /// because the result is stored and printed to terminals.
     pub(crate) fn within(&self, asked: &[Port]) -> Option<Self> {
         let is_id = self.id.len() == CONTAINER_ID_BYTES
             && self.id.bytes().all(|byte| byte.is_ascii_hexdigit());
@@ -133,7 +136,7 @@ impl ContainerStatus {
             asked.iter().any(|one| (one.protocol, one.target) == (port.protocol, port.target))
         };
         let mut ports: Vec<_> = self.ports.iter().filter(is_asked).copied().collect();
-        // Engines name each once for IPv4 and once for IPv6.
+        // Engines list each port twice, for IPv4 and IPv6.
         ports.sort_by_key(|port| (port.published, port.protocol));
         ports.dedup();
         ports.truncate(asked.len());
@@ -146,50 +149,52 @@ impl ContainerStatus {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Claim {
     pub reserved: Reserved,
-    /// Those with a fixed number on the node.
+    /// The ports that have a fixed number on the node.
     pub ports: Vec<Port>,
 }
 
-/// One version that a task has: in its files, or on its way there.
+/// A version that a task has in its files or is about to receive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Held {
     pub object: ObjectId,
     pub version: u32,
 }
 
-/// A task.
+/// A task as stored in the cluster state.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Task {
     pub id: TaskId,
     pub service: ServiceId,
-    /// The log index at which it was made: newer tasks of a slot have greater ones.
+    /// The log index at which the task was created. Newer tasks in a slot have higher indexes.
     pub created_index: u64,
     pub created_at: Timestamp,
-    /// Counted from 1.
+    /// Starts at 1.
     pub slot: u64,
     pub node: NodeId,
-    /// Which specification of its service it runs by: `Service::spec_index` when it was made.
+    /// Identifies the spec that the task runs: the value of `Service::spec_index` when it was
+    /// created.
     pub spec_index: u64,
     pub status: TaskStatus,
-    /// When its node said first that it runs; not told of tasks from before that was kept.
+    /// When the node first reported the task as running. `None` for tasks that predate this field.
     pub started: Option<Timestamp>,
-    /// Which successor in a row it is, where that is counted.
+    /// The number of consecutive restarts so far, if the policy counts them.
     pub attempt: u32,
-    /// Running, Shutdown (to be stopped, kept as history), Remove (to be stopped and forgotten), or
+    /// One of `Running`, `Shutdown` (stop and keep as history), `Remove` (stop and delete) or
     /// [`TaskState::KILL`].
     pub desired: TaskState,
-    /// When it was first told to stop.
+    /// When the task was first asked to stop.
     pub stopping_since: Option<Timestamp>,
     pub claim: Option<Arc<Claim>>,
-    /// Ordered, each once; empty once it has ended. As its node said last; until then what it was to get.
+    /// The versions that the node last reported, or the assigned versions until it reports. Sorted
+    /// and unique, and empty once the task has exited.
     pub held: Vec<Held>,
-    /// The last change of values that its node had seen when it said so: what came later may be on its way
-    /// there, or there already.
+    /// The latest value change that the node had seen when it reported `held`. Later changes may be
+    /// in transit or already delivered.
     pub seen: u64,
 }
 
 impl Task {
-    /// Returns the name that people know: `web.1`, or `web` for a task of a global service.
+    /// Returns the display name: `web.1`, or `web` for a task of a global service.
     pub(crate) fn name(&self, service: &str) -> String {
         if self.slot == 0 { service.to_owned() } else { format!("{service}.{}", self.slot) }
     }
@@ -201,7 +206,7 @@ mod tests {
     use crate::service::Protocol;
 
     #[test]
-    fn of_a_container_no_more_is_kept_than_its_task_can_have() {
+    fn reported_container_status_is_sanitized() {
         let port =
             |target, published| Port { protocol: Protocol::Tcp, target, published, is_mesh: false };
         let asked = [port(80, 0)];

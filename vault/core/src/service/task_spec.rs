@@ -1,4 +1,5 @@
-//! What each task of a service is: a command or a container, as whom and where it runs, and the secrets that it reads.
+//! Task specs: the command or container to run, its user and working directory, and the secrets
+//! that it reads.
 
 use std::fmt;
 
@@ -14,27 +15,27 @@ use crate::name::{NameError, SecretName, Target, TargetError, VariableName};
 use crate::secret::{Class, VersionLabel, VersionLabelError, VersionRef};
 use crate::template::Template;
 
-/// This service may read this secret or config, as this file.
+/// Permission for a service to read a secret or config as a file.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Grant {
     pub class: Class,
     pub object: ObjectId,
-    /// Which version: what a label points to (`current`, if nothing else was asked for), or one number.
+    /// The version to read, as a number or a label. The default is `current`.
     pub version: VersionRef,
     pub name: SecretName,
     pub target: Target,
-    /// The file's owner; the task's own user, if nobody was named.
+    /// The file's owner. Defaults to the task's user.
     pub uid: Option<u32>,
     pub gid: Option<u32>,
     /// Permission bits only.
     pub mode: u32,
     pub purpose: Purpose,
-    /// The command finds it in this environment variable, too.
+    /// An environment variable through which the command also receives the value.
     pub variable: Option<VariableName>,
 }
 
 impl Grant {
-    /// About how much memory it takes.
+    /// Estimates the grant's memory usage.
     pub fn memory_bytes(&self) -> u64 {
         let variable = self.variable.as_ref().map_or("", VariableName::as_str);
         let texts = [self.name.as_str(), self.target.as_str(), variable].map(str::len);
@@ -43,35 +44,36 @@ impl Grant {
     }
 }
 
-/// On a secret that a client's credentials became: the service that it is for, and goes with.
+/// The label on a secret created from a client's registry credentials. It names the owning service,
+/// and the secret is removed with that service.
 pub const REGISTRY_AUTH_OF: &str = "com.docker.registry-auth";
 
-/// What a value is granted for.
+/// The purpose of a grant.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Purpose {
-    /// The task reads it.
+    /// The task reads the value as a file.
     #[default]
     File,
-    /// With it the node fetches the task's image. The task itself does not see it.
+    /// The node uses the value to pull the task's image. The task cannot see it.
     Registry,
 }
 
-/// No file of a task has more bits: it runs as nobody else.
+/// Only permission bits are allowed, so a file cannot be setuid or setgid.
 const MODE_MAX: u32 = 0o777;
 
-/// How a grant's file is said: in texts, of which an empty one says nothing.
+/// The unparsed file options of a grant. An empty string means unset.
 #[derive(Clone, Copy, Debug)]
 pub struct GivenFile<'a> {
     pub target: &'a str,
-    /// Numbers: names would mean something else on every node.
+    /// A numeric ID, because a name could map to a different user on each node.
     pub uid: &'a str,
     pub gid: &'a str,
     pub mode: u32,
-    /// A number or a label; nothing for what is current.
+    /// A version number or label. Empty means `current`.
     pub version: &'a str,
 }
 
-/// Why a secret or config cannot be granted so.
+/// An error from validating a grant.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum GrantError {
     #[error("malformed secret reference: {0}")]
@@ -84,7 +86,7 @@ pub enum GrantError {
     Version(#[from] VersionLabelError),
     #[error("invalid argument: {field} must be a number from 0 to 4294967294")]
     Owner { field: &'static str },
-    #[error("invalid argument: a file's mode is a number up to 0777")]
+    #[error("invalid argument: the file mode must not exceed 0777")]
     Mode,
 }
 
@@ -96,7 +98,7 @@ fn owner(field: &'static str, text: &str) -> Result<Option<u32>, GrantError> {
 }
 
 impl Grant {
-    /// A secret or config, by its ID and name, as a file.
+    /// Parses a grant that delivers the secret or config with this ID and name as a file.
     pub fn parse(
         class: Class,
         (id, name): (&str, &str),
@@ -119,9 +121,9 @@ impl Grant {
         })
     }
 
-    /// However it was brought: as a message, for one.
+    /// Validates a grant regardless of where it came from, such as a decoded message.
     pub(super) fn refuse_unfit(&self) -> Result<(), GrantError> {
-        // To the kernel's calls the last number means that the owner stays.
+        // System calls interpret `u32::MAX` as "leave the owner unchanged".
         for (field, id) in [("uid", self.uid), ("gid", self.gid)] {
             if id == Some(u32::MAX) {
                 return Err(GrantError::Owner { field });
@@ -130,56 +132,58 @@ impl Grant {
         if self.mode > MODE_MAX { Err(GrantError::Mode) } else { Ok(()) }
     }
 
-    /// What an image is fetched with. It is no file, and needs none of what is said of files.
+    /// Creates a grant for registry credentials. They are not delivered as a file, so the file
+    /// options are unused.
     pub fn of_registry(id: &str, name: &str) -> Result<Self, GrantError> {
         let file = GivenFile { target: "registry", uid: "", gid: "", mode: 0, version: "" };
         Ok(Self { purpose: Purpose::Registry, ..Self::parse(Class::Secret, (id, name), file)? })
     }
 
-    /// Whether the task reads it, and so is told of new versions.
+    /// Returns whether the task reads the value, and therefore receives new versions.
     pub fn is_file(&self) -> bool {
         self.purpose == Purpose::File
     }
 }
 
-/// Everything that makes a task what it is: if it changes, tasks are replaced.
+/// The complete definition of a task. Any change to it causes tasks to be replaced.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TaskSpec {
-    /// Its tasks are containers of this image, and not commands of their nodes.
+    /// If set, tasks run as containers from this image instead of as commands on the node.
     pub image: Option<Image>,
-    /// Program and arguments, never empty; of an image the arguments alone, those of its own if there are none.
+    /// The program and its arguments, which must not be empty. For an image, this holds only the
+    /// arguments, and an empty list uses the image's defaults.
     pub command: Vec<String>,
-    /// `KEY=value`.
+    /// Environment entries, as `KEY=value`.
     pub env: Vec<String>,
     pub workdir: Workdir,
-    /// A user of the task's own, if nobody was named.
+    /// If unset, the task gets a dedicated user.
     pub user: Option<RunAs>,
-    /// The node's own, if none was given.
+    /// Defaults to the node's hostname.
     pub hostname: Option<Hostname>,
     pub grants: Vec<Grant>,
     pub stop: Stop,
     pub follow: Follow,
-    /// None if nobody asks whether the task is well.
+    /// `None` if the task has no health check.
     pub health: Option<Health>,
     pub delivery: Delivery,
-    /// Of a command. Those of an image stand in its options.
+    /// The limits for a command. An image's limits are in its container options.
     pub limits: Limits,
-    /// Counts how often tasks were replaced for no other reason.
+    /// Counts forced updates, which replace tasks without any other change.
     pub forced: u64,
 }
 
-/// What comes of a task when something that it reads has a new version.
+/// The effect on a task when a secret or config that it reads gets a new version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Follow {
-    /// Its files change under it; then it gets the signal, if there is one.
+    /// The files are updated in place, and then the task is sent the signal, if any.
     Live(Option<Signal>),
-    /// It is replaced, by the rules for updates.
+    /// The task is replaced according to the update rules.
     Restart,
-    /// Nothing: it reads what was current when the service was told of it.
+    /// The task keeps the version that was current when it was granted to the service.
     Pinned,
 }
 
-/// The same without the signal.
+/// The variants of `Follow`, without the signal.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SecretUpdate {
     #[default]
@@ -189,7 +193,7 @@ pub enum SecretUpdate {
 }
 
 impl Follow {
-    /// A signal is for tasks that go on.
+    /// Combines an update mode with a signal. A signal is only valid for live updates.
     pub fn of(update: SecretUpdate, signal: Option<Signal>) -> Result<Self, TaskSpecError> {
         match (update, signal) {
             (SecretUpdate::Live, signal) => Ok(Self::Live(signal)),
@@ -220,23 +224,25 @@ impl Default for Follow {
     }
 }
 
-/// How its secrets and configs come to a task.
+/// The mechanism that delivers secrets and configs to a task.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Delivery {
-    /// As its node does it best: through one file system for all tasks, in which each sees its own part.
+    /// The node's preferred method: one file system for all tasks, in which each task sees only its
+    /// own files.
     #[default]
     Shared,
-    /// The secrets through a file system that is the task's alone, and closed to everybody else, root included.
+    /// Secrets are served by a file system that is private to the task. No one else can access it,
+    /// not even root.
     Strict,
-    /// As files in memory, which change by a rename that watchers see. Nobody is told of who opens them.
+    /// In-memory files, updated by a rename that file watchers can see. Opens are not audited.
     Memory,
 }
 
-/// How a task is told to end.
+/// The settings for stopping a task.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stop {
     pub signal: Signal,
-    /// How long it may take then, until it is killed.
+    /// How long the task has to exit after the signal before it is killed.
     pub grace_ns: u64,
 }
 
@@ -246,24 +252,24 @@ impl Default for Stop {
     }
 }
 
-/// Why something about a task is not what it should be.
+/// An error from validating a task spec.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum TaskSpecError {
     #[error(
-        "a user is a number above 0, and so is a group behind ':': names mean something else on every node, and tasks are never the host's root"
+        "invalid user: expected UID[:GID] as numbers above 0, because names differ between nodes and tasks never run as root on the host"
     )]
     User,
     #[error(
-        "a host name has at most {HOSTNAME_BYTES_MAX} letters, digits, '-' and '.', and starts and ends with a letter or digit, or is a template that gives one, such as '{{{{.Node.Hostname}}}}-{{{{.Task.Slot}}}}'"
+        "invalid hostname: use at most {HOSTNAME_BYTES_MAX} letters, digits, '-' and '.', starting and ending with a letter or digit, or a template such as '{{{{.Node.Hostname}}}}-{{{{.Task.Slot}}}}'"
     )]
     Hostname,
-    #[error("a working directory is an absolute path of at most {WORKDIR_BYTES_MAX} bytes")]
+    #[error("the working directory must be an absolute path of at most {WORKDIR_BYTES_MAX} bytes")]
     Workdir,
-    #[error("a signal is for tasks whose secrets change under them: --secret-update live")]
+    #[error("a secret update signal requires --secret-update live")]
     SignalToNobody,
 }
 
-/// The user and group that a task runs as: numbers of the host, never root.
+/// The host user and group IDs that a task runs as. Never root.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RunAs {
     pub uid: u32,
@@ -271,7 +277,7 @@ pub struct RunAs {
 }
 
 impl RunAs {
-    /// Takes `UID` or `UID:GID`; without a group it has the user's number.
+    /// Parses `UID` or `UID:GID`. The GID defaults to the UID.
     pub fn parse(text: &str) -> Result<Self, TaskSpecError> {
         let (uid, gid) = text.split_once(':').unwrap_or((text, text));
         let number = |text: &str| {
@@ -281,7 +287,7 @@ impl RunAs {
         Self::from_numbers(number(uid)?, number(gid)?)
     }
 
-    /// Takes numbers that mean somebody: the last one means "as it is" to the kernel.
+    /// Accepts any IDs except 0 and `u32::MAX`, which the kernel interprets as "unchanged".
     pub fn from_numbers(uid: u32, gid: u32) -> Result<Self, TaskSpecError> {
         let is_somebody = |number: u32| number != 0 && number != u32::MAX;
         if is_somebody(uid) && is_somebody(gid) {
@@ -298,19 +304,19 @@ impl fmt::Display for RunAs {
     }
 }
 
-/// What a task sees as the name of its host.
+/// The hostname that a task sees.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hostname(Box<str>);
 
 impl Hostname {
-    /// Takes a name as hosts have it, or a template that gives one.
+    /// Parses a hostname, or a template that renders one.
     pub fn parse(text: &str) -> Result<Self, TaskSpecError> {
         let is_template = text.contains("{{") && text.len() <= HOSTNAME_TEMPLATE_BYTES_MAX;
         let fits = Self::is_plain(text) || is_template && Template::parse(text.as_bytes()).is_ok();
         if fits { Ok(Self(text.into())) } else { Err(TaskSpecError::Hostname) }
     }
 
-    /// Whether a host can have this name.
+    /// Returns whether the text is a valid literal hostname.
     pub fn is_plain(text: &str) -> bool {
         let is_inner = |byte: u8| byte.is_ascii_alphanumeric() || b"-.".contains(&byte);
         let is_end = |byte: Option<u8>| byte.is_some_and(|byte| byte.is_ascii_alphanumeric());
@@ -330,7 +336,7 @@ impl Hostname {
 pub struct Workdir(Box<str>);
 
 impl Workdir {
-    /// Takes an absolute path. Whether it is there, the task's node knows.
+    /// Parses an absolute path. Only the task's node can check that it exists.
     pub fn parse(text: &str) -> Result<Self, TaskSpecError> {
         let fits = text.starts_with('/') && text.len() <= WORKDIR_BYTES_MAX && !text.contains('\0');
         if fits { Ok(Self(text.into())) } else { Err(TaskSpecError::Workdir) }
@@ -340,32 +346,32 @@ impl Workdir {
         &self.0
     }
 
-    /// Whether it is the one that tasks have if nothing was said.
+    /// Returns whether this is the default working directory, `/`.
     pub fn is_root(&self) -> bool {
         &*self.0 == "/"
     }
 }
 
 impl TaskSpec {
-    /// Its secrets or configs that are files.
+    /// Returns the grants of this class that are delivered as files.
     pub fn files_of(&self, class: Class) -> impl Iterator<Item = &Grant> {
         self.grants.iter().filter(move |grant| grant.is_file() && grant.class == class)
     }
 
-    /// What its image is fetched with.
+    /// Returns the grant for the registry credentials, if any.
     pub fn registry(&self) -> Option<&Grant> {
         self.grants.iter().find(|grant| !grant.is_file())
     }
 
-    /// Grants other secrets or configs as files, and leaves the rest: always in one order, or tasks would be replaced
-    /// where nothing changed.
+    /// Replaces the file grants of one class and keeps the rest. Grants are kept in a stable order,
+    /// so that tasks are not replaced when nothing has changed.
     pub fn set_files(&mut self, class: Class, files: Vec<Grant>) {
         self.grants.retain(|grant| !grant.is_file() || grant.class != class);
         self.grants.extend(files);
         self.grants.sort_by_key(|grant| (!grant.is_file(), !grant.class.is_secret()));
     }
 
-    /// Fetches the image with another secret, or with none.
+    /// Sets or clears the secret used to pull the image.
     pub fn set_registry(&mut self, registry: Option<Grant>) {
         self.grants.retain(Grant::is_file);
         self.grants.extend(registry);
@@ -383,7 +389,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn owners_are_numbers() {
+    fn file_owner_must_be_numeric() {
         for (given, expected) in
             [("", None), ("0", Some(0)), ("1000", Some(1000)), ("4294967294", Some(u32::MAX - 1))]
         {
@@ -395,7 +401,7 @@ mod tests {
     }
 
     #[test]
-    fn a_user_is_a_number_above_0() {
+    fn user_must_be_a_nonzero_id() {
         let run_as = |uid, gid| Ok(RunAs { uid, gid });
         for (text, expected) in [
             ("1000", run_as(1000, 1000)),
@@ -414,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn host_names_and_working_directories_are_held_to_their_form() {
+    fn hostname_and_workdir_are_validated() {
         let longest = "a".repeat(HOSTNAME_BYTES_MAX);
         for (text, is_name) in [
             ("web-1.example", true),
@@ -447,7 +453,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_typed_of_a_task_is_shown_as_it_reads() {
+    fn task_options_round_trip_through_display() {
         assert_eq!(RunAs::parse("1000:50").unwrap().to_string(), "1000:50");
         assert_eq!(Hostname::parse("web-1").unwrap().as_str(), "web-1");
         assert_eq!(Workdir::parse("/srv").unwrap().as_str(), "/srv");

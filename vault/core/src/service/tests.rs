@@ -1,4 +1,4 @@
-//! Specifications that are taken, and those that are refused; and some for the tests of others.
+//! Tests for spec validation, and spec builders that other tests use.
 
 use super::*;
 use crate::id::ObjectId;
@@ -21,7 +21,7 @@ pub(crate) fn spec(name: &str) -> ServiceSpec {
     }
 }
 
-/// A service of containers.
+/// Returns a spec for a service that runs an image.
 pub(crate) fn image() -> ServiceSpec {
     let reference = ImageRef::parse("nginx:1.27").unwrap();
     let (entrypoint, user) = (Vec::new(), ImageUser::default());
@@ -32,12 +32,12 @@ pub(crate) fn image() -> ServiceSpec {
     })
 }
 
-/// The same with secrets for its tasks.
+/// Returns a spec whose tasks have these grants.
 pub(crate) fn granting(name: &str, grants: Vec<Grant>) -> ServiceSpec {
     with(spec(name), |task| task.grants = grants)
 }
 
-/// The same with something else about its tasks.
+/// Returns `spec` with `change` applied to its task spec.
 pub(crate) fn with(spec: ServiceSpec, change: impl FnOnce(&mut TaskSpec)) -> ServiceSpec {
     let mut task = TaskSpec::clone(&spec.task);
     change(&mut task);
@@ -60,7 +60,7 @@ pub(crate) fn grant(object: ObjectId, name: &str, target: &str) -> Grant {
 }
 
 #[test]
-fn a_file_that_nobody_could_own_is_refused_however_it_came() {
+fn invalid_file_owner_or_mode_is_rejected() {
     let good = grant(ObjectId::from_entropy([1; 17]), "a", "x");
     for (grant, expected) in [
         (Grant { uid: Some(u32::MAX - 1), mode: 0o777, ..good.clone() }, Ok(())),
@@ -74,7 +74,7 @@ fn a_file_that_nobody_could_own_is_refused_however_it_came() {
 }
 
 #[test]
-fn a_link_into_what_is_mounted_or_read_only_is_refused() {
+fn link_into_mount_or_read_only_container_is_rejected() {
     let id = ObjectId::from_entropy([1; 17]);
     let spec = |class, target: &str, path: &str, is_read_only| {
         with(image(), |task| {
@@ -119,7 +119,7 @@ fn a_link_into_what_is_mounted_or_read_only_is_refused() {
 }
 
 #[test]
-fn specifications_out_of_bounds_are_refused() {
+fn specs_over_the_limits_are_rejected() {
     let id = ObjectId::from_entropy([1; 17]);
     let good = || spec("web");
     let twice = vec![grant(id, "a", "x"), grant(id, "b", "x")];
@@ -161,7 +161,7 @@ fn specifications_out_of_bounds_are_refused() {
         ),
         (
             ServiceSpec { restart: late, ..good() },
-            SpecError::TimeTooLong { what: "the window of restarts", secs },
+            SpecError::TimeTooLong { what: "the restart window", secs },
         ),
         (
             ServiceSpec {
@@ -185,11 +185,11 @@ fn specifications_out_of_bounds_are_refused() {
     assert_eq!(good().checked(), Ok(good()));
     let config = Grant { class: Class::Config, ..grant(id, "b", "x") };
     let both = granting("web", vec![grant(id, "a", "x"), config]);
-    assert_eq!(both.clone().checked(), Ok(both), "they are in different directories");
+    assert_eq!(both.clone().checked(), Ok(both), "secrets and configs are in different directories");
 }
 
 #[test]
-fn specifications_may_be_as_large_as_their_bounds() {
+fn specs_at_the_limits_are_accepted() {
     let id = ObjectId::from_entropy([1; 17]);
     let grants = (0..GRANTS_MAX).map(|n| grant(id, "a", &format!("x{n}"))).collect();
     let most = with(granting("web", grants), |task| {
@@ -205,7 +205,7 @@ fn specifications_may_be_as_large_as_their_bounds() {
     let more = |change: fn(&mut TaskSpec)| with(most.clone(), change).checked().unwrap_err();
     let bytes = COMMAND_BYTES_MAX + 1;
     let longer = more(|task| task.env = vec!["A=b=c".into(), "AB=c".into()]);
-    assert_eq!(longer, SpecError::CommandTooLong { bytes }, "they count together");
+    assert_eq!(longer, SpecError::CommandTooLong { bytes }, "command and environment share one limit");
     let granted = more(|task| task.grants.extend(task.grants.first().cloned()));
     assert_eq!(granted, SpecError::GrantsTooMany { count: GRANTS_MAX + 1 });
     let second = more(|task| task.env = vec!["A=b".into(), "=".into()]);

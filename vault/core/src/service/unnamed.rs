@@ -1,4 +1,4 @@
-//! Names for services that nobody gave one, as Docker has them.
+//! Generates Docker-style names for services that were created without one.
 
 const HOW: [&str; 16] = [
     "brave", "bright", "calm", "clever", "eager", "fair", "gentle", "happy", "keen", "kind",
@@ -9,7 +9,7 @@ const WHO: [&str; 16] = [
     "otter", "owl", "raven", "seal", "stork", "wren",
 ];
 
-/// `calm-otter-1f3a`, out of chance.
+/// Builds a name such as `calm-otter-1f3a` from random bytes.
 pub fn name_for_unnamed(entropy: [u8; 4]) -> String {
     let [how, who, high, low] = entropy;
     let word = |words: [&'static str; 16], byte: u8| words.into_iter().cycle().nth(byte.into());
@@ -23,7 +23,7 @@ mod tests {
     use crate::name::ServiceName;
 
     #[test]
-    fn whatever_chance_says_it_is_a_name() {
+    fn generated_names_are_always_valid() {
         assert_eq!(name_for_unnamed([2, 26, 0x1f, 0x3a]), "calm-otter-1f3a");
         for byte in 0..=u8::MAX {
             ServiceName::parse(&name_for_unnamed([byte; 4])).unwrap();

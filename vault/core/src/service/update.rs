@@ -1,12 +1,12 @@
-//! How a service's tasks are replaced when what they are changes: the rules, and how far it is.
+//! Rolling updates: the rules for replacing a service's tasks, and an update's progress.
 
 use crate::limits::MONITOR_NS;
 use crate::time::Timestamp;
 
-/// Parts of a thousand: a share without floating point.
+/// The denominator for ratios, which are stored in thousandths to avoid floating point.
 pub const PERMILLE: u32 = 1_000;
 
-/// What happens once too many new tasks failed.
+/// The action to take when too many new tasks fail.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum FailureAction {
     #[default]
@@ -15,7 +15,7 @@ pub enum FailureAction {
     Rollback,
 }
 
-/// Which of two tasks comes first.
+/// The order in which the old task stops and the new task starts.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Order {
     #[default]
@@ -23,16 +23,16 @@ pub enum Order {
     StartFirst,
 }
 
-/// Swarm's rules for replacing tasks; for a rollback there are some of their own.
+/// Swarm's rules for replacing tasks. Rollbacks have a separate set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct UpdateRules {
-    /// Slots that change at one time; 0 for all of them.
+    /// The number of slots to update at once, or 0 for all.
     pub parallelism: u64,
-    /// From the start of a new task to the next slot's turn.
+    /// The delay between starting a new task and updating the next slot.
     pub delay_ns: u64,
-    /// A task that ends so soon after its start counts as failed.
+    /// A task that exits within this time of starting counts as failed.
     pub monitor_ns: u64,
-    /// The share of the slots that may fail, in parts of a thousand.
+    /// The fraction of slots that may fail, in thousandths.
     pub failures_permille: u32,
     pub on_failure: FailureAction,
     pub order: Order,
@@ -51,53 +51,53 @@ impl Default for UpdateRules {
     }
 }
 
-/// Why tasks are replaced.
+/// The reason for replacing tasks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
-    /// What they are was changed.
+    /// The task spec changed.
     Spec,
-    /// It was changed back.
+    /// The task spec was rolled back.
     Rollback,
-    /// Something that they read has a new version.
+    /// A secret or config that the tasks read has a new version.
     Values,
 }
 
-/// How far it is.
+/// The progress of an update.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Progress {
     Going,
-    /// Until somebody updates the service again.
+    /// Paused until the service is updated again.
     Paused,
     Done,
 }
 
-/// The last replacement of a service's tasks.
+/// A service's most recent rolling update.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Update {
-    /// The entry that began it: tasks made by later ones are its own.
+    /// The log index at which the update started. Tasks created after it belong to this update.
     pub since: u64,
     pub cause: Cause,
     pub progress: Progress,
     pub started_at: Timestamp,
-    /// When it was paused or done.
+    /// When the update paused or finished.
     pub ended_at: Option<Timestamp>,
-    /// Swarm's words.
+    /// A status message in Swarm's wording.
     pub message: String,
 }
 
 impl Update {
-    /// One that begins.
+    /// Creates an update that has just started.
     pub fn begun(since: u64, at: Timestamp, cause: Cause, message: String) -> Self {
         let progress = Progress::Going;
         Self { since, cause, progress, started_at: at, ended_at: None, message }
     }
 
-    /// Whether tasks are still being replaced.
+    /// Returns whether tasks are still being replaced.
     pub fn goes_on(&self) -> bool {
         self.progress == Progress::Going
     }
 
-    /// How far it is, in Swarm's word.
+    /// Returns Swarm's name for the update's state.
     pub fn state_word(&self) -> &'static str {
         match (self.cause, self.progress) {
             (Cause::Rollback, Progress::Going) => "rollback_started",
@@ -109,7 +109,7 @@ impl Update {
         }
     }
 
-    /// `update` or `rollback`, as messages say it.
+    /// Returns `update` or `rollback`, for use in messages.
     pub fn word(&self) -> &'static str {
         match self.cause {
             Cause::Spec | Cause::Values => "update",

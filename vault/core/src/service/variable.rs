@@ -1,31 +1,31 @@
-//! Secrets that a command finds in its environment, too: who can have them, and what a rotation does then.
+//! Secrets in environment variables: which tasks can use them, and how rotation affects them.
 
 use std::collections::BTreeSet;
 
 use super::{Follow, Grant, TaskSpec};
 use crate::name::{SecretName, VariableName};
 
-/// Why a secret cannot be in the environment of a service's tasks.
+/// An error from granting a secret as an environment variable.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum VariableError {
     #[error(
-        "only commands can have a secret in their environment, containers read {path}: leave out env={variable}"
+        "only commands can receive a secret in their environment: remove env={variable} and have the container read {path}"
     )]
     Image { path: String, variable: VariableName },
-    #[error("{name} cannot be in the environment: only a secret that the task reads can")]
+    #[error("cannot put {name} in the environment: only secrets that the task reads are supported")]
     NoSecret { name: SecretName },
     #[error(
-        "the environment variable {0} is given twice, and once by a secret: leave one of them out"
+        "the environment variable {0} is set twice, at least once from a secret: remove one of them"
     )]
     Twice(VariableName),
     #[error(
-        "the environment variable {0} has a secret, and cannot change while the command runs: take --secret-update restart"
+        "the environment variable {0} holds a secret and cannot change while the command runs: use --secret-update restart"
     )]
     Live(VariableName),
 }
 
 impl Grant {
-    /// Where the task finds the file.
+    /// Returns the file's path as the task sees it.
     fn path(&self) -> String {
         let target = &self.target;
         if target.is_absolute() {
@@ -37,13 +37,13 @@ impl Grant {
 }
 
 impl TaskSpec {
-    /// Whether its command finds any secret in its environment.
+    /// Returns whether any secret is passed in an environment variable.
     pub fn has_secret_variables(&self) -> bool {
         self.grants.iter().any(|grant| grant.variable.is_some())
     }
 
-    /// Follows new versions so if its command has secrets in its environment and nobody said otherwise: files could change
-    /// under it, variables cannot.
+    /// Replaces the default update mode with `follow` if any secret is passed in the environment.
+    /// Files can change while a command runs, but variables cannot.
     pub fn settle_follow(&mut self, follow: Follow) {
         if self.has_secret_variables() && self.follow == Follow::default() {
             self.follow = follow;
@@ -95,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn a_secret_is_a_variable_of_commands_alone_and_of_one_name_once() {
+    fn secret_variables_require_a_command_and_unique_names() {
         let db = || in_variable("x", "DB");
         let of_image = |target: &str| {
             with(image(), |task| {
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn a_rotation_restarts_what_has_a_secret_in_its_environment_unless_somebody_says_otherwise() {
+    fn secret_variables_default_to_restart_on_rotation() {
         let (live, signalled) = (Follow::default(), Follow::Live(Some(Signal::TERM)));
         let plain = grant(ObjectId::from_entropy([1; 17]), "db", "x");
         for (grant, said, expected) in [

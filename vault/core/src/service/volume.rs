@@ -17,10 +17,10 @@ pub const VOLUME_LABEL: &str = "coffer.volume";
 /// The command of a volume's tasks, which only have to exist.
 pub const VOLUME_COMMAND: [&str; 2] = ["sleep", "infinity"];
 
-/// The blind spot of a report that was cut.
+/// The blind spot text for a truncated report.
 const TOO_MANY: &str = "it has more containers and units than it can report";
 
-/// The consumers on one node, and what the node cannot see.
+/// A node's report of its volume consumers, including any gaps in what it can see.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct VolumeReport {
     /// Whether the node serves volumes to a Docker Engine.
@@ -54,7 +54,7 @@ pub struct Consumer {
     pub on_rotation: OnRotation,
 }
 
-/// The kinds of things that hold a version.
+/// The kind of workload that holds a version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum HolderKind {
     Task,
@@ -72,12 +72,12 @@ pub enum OnRotation {
     Restart,
 }
 
-/// A node's place in the rolling restart of a volume's consumers.
+/// A node's state in the rolling restart of a volume's consumers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Restart {
     #[default]
     Idle,
-    /// The node has consumers to restart, and waits for its turn.
+    /// The node has consumers to restart and is waiting for its turn.
     Wanted,
     /// It is this node's turn. Only the managers set this.
     Granted,
@@ -85,11 +85,11 @@ pub enum Restart {
     Failed(String),
 }
 
-/// The reason why a volume is not removed.
+/// An error for a volume that cannot be removed because it is, or may be, in use.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum VolumeInUse {
     #[error(
-        "volume {volume} is in use by {consumer} on {node}: stop what 'coffer volume ps {volume}' lists, or run 'coffer volume rm --force {volume}'"
+        "volume {volume} is in use by {consumer} on {node}: stop the consumers listed by 'coffer volume ps {volume}', or run 'coffer volume rm --force {volume}'"
     )]
     By { volume: String, consumer: String, node: String },
     #[error(
@@ -105,10 +105,10 @@ impl ServiceSpec {
     }
 }
 
-/// Refuses a specification that misuses the volume label. `known` is the one that it replaces.
+/// Rejects a spec that misuses the volume label. `known` is the spec being replaced.
 ///
-/// The label hides a service from `service ls` and guards it against removal. So it must not hide
-/// a program, and it must not be removable.
+/// The label hides a service from `service ls` and protects it from removal, so it must not be used
+/// to hide a real program, and it must not be removable.
 pub fn refuse_false_volume(
     known: Option<&ServiceSpec>,
     wanted: &ServiceSpec,
@@ -130,31 +130,32 @@ impl VolumeUse {
         self.shown.iter().chain(consumed).any(|held| held.object == object)
     }
 
-    /// Returns whether the files had another version of this object when the node last reported.
+    /// Returns whether the files had a different version of this object when the node last
+    /// reported.
     pub(crate) fn predates(&self, held: Held) -> bool {
         self.shown.iter().any(|shown| shown.object == held.object) && !self.shown.contains(&held)
     }
 }
 
 impl VolumeReport {
-    /// Returns the use of one volume.
+    /// Looks up a volume's entry by name.
     pub fn volume(&self, name: &str) -> Option<&VolumeUse> {
         self.volumes.iter().find(|one| one.volume == name)
     }
 
-    /// Returns the blind spot, unless it can hide no consumer of the volumes that matter.
+    /// Returns the blind spot if it could hide a consumer of a volume selected by `matters`.
     pub fn blind_spot_for(&self, matters: impl Fn(&VolumeUse) -> bool) -> Option<&str> {
-        // Every volume that is mounted or loaded is listed, unless the report was cut.
+        // Every volume that is mounted or loaded is listed, unless the report was truncated.
         let applies = self.blind_spot == TOO_MANY || self.volumes.iter().any(matters);
         Some(self.blind_spot.as_str()).filter(|text| applies && !text.is_empty())
     }
 
-    /// Returns the versions that any consumer holds, with repetitions.
+    /// Returns the versions held by all consumers, including duplicates.
     pub fn held(&self) -> impl Iterator<Item = &Held> {
         self.volumes.iter().flat_map(|one| &one.consumers).flat_map(|consumer| &consumer.held)
     }
 
-    /// Cuts the report to its limits, and makes its texts safe for a terminal.
+    /// Truncates the report to its limits and makes its strings safe to print to a terminal.
     #[must_use]
     pub fn bounded(mut self) -> Self {
         let (mut entries, mut versions, mut is_cut) = (0_usize, 0_usize, false);
@@ -214,7 +215,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_oversized_report_is_cut_and_says_so() {
+    fn oversized_report_is_truncated_and_flagged() {
         let (kind, on_rotation) = (HolderKind::Unit, OnRotation::Nothing);
         let consumer = Consumer { kind, name: "a\u{1b}".repeat(999), held: vec![], on_rotation };
         let one = VolumeUse { consumers: vec![consumer; CONSUMERS_MAX], ..VolumeUse::default() };

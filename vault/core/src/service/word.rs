@@ -1,31 +1,32 @@
-//! Words of a specification of which there are few: Docker's, wherever Docker has one.
+//! Keywords for the enum values in a spec. They match Docker's wherever Docker has one.
 
 use super::{
     Delivery, FailureAction, Mode, Network, Order, Protocol, RestartCondition, SecretUpdate,
 };
 
-/// One of a few words.
+/// An enum whose variants each have a keyword.
 pub trait Word: Copy + PartialEq + 'static {
-    /// All of them. Messages say the position in here, so new ones come at the end.
+    /// All variants and their keywords. Messages encode a variant as its index in this list, so new
+    /// variants must go at the end.
     const ALL: &'static [(Self, &'static str)];
 
-    /// As people, Docker's clients and compose files write it.
+    /// Returns the keyword used on the command line, by Docker clients and in Compose files.
     fn word(self) -> &'static str {
         Self::ALL.iter().find(|(known, _)| *known == self).map_or("", |(_, word)| word)
     }
 
-    /// Reads what `word` says.
+    /// Parses a keyword. This is the inverse of `word`.
     fn parse_word(text: &str) -> Option<Self> {
         Self::ALL.iter().find(|(_, word)| *word == text).map(|(known, _)| *known)
     }
 
-    /// As messages have it.
+    /// Returns the number that encodes this variant in messages.
     fn number(self) -> u32 {
         let at = Self::ALL.iter().position(|(known, _)| *known == self);
         at.and_then(|at| u32::try_from(at).ok()).unwrap_or(u32::MAX)
     }
 
-    /// Reads what `number` says.
+    /// Decodes a variant. This is the inverse of `number`.
     fn of_number(number: u32) -> Option<Self> {
         let known = usize::try_from(number).ok().and_then(|at| Self::ALL.get(at));
         known.map(|(known, _)| *known)
@@ -50,7 +51,7 @@ words!(Network: Runner "default", Host "host", None "none");
 words!(Protocol: Tcp "tcp", Udp "udp", Sctp "sctp");
 
 impl Network {
-    /// The one that every engine knows by this name.
+    /// Returns the built-in engine network with this name.
     pub fn predefined(name: &str) -> Option<Self> {
         if name == "bridge" { Some(Self::Runner) } else { Self::parse_word(name) }
     }
@@ -69,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn words_read_as_they_are_written() {
+    fn keywords_and_numbers_round_trip() {
         assert_whole::<RestartCondition>();
         assert_whole::<FailureAction>();
         assert_whole::<Mode>();

@@ -1,4 +1,4 @@
-//! Applying what is about people: changes of the policy, the API root, and reads of values.
+//! Applies access control actions: policy changes, API root changes and value reads.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use crate::secret::{Class, VersionRef};
 use crate::state::command::{Outcome, Refusal};
 
 impl State {
-    /// Who there is, and what they are bound to.
+    /// Returns the identities and their role bindings.
     pub fn policy(&self) -> &Policy {
         &self.policy
     }
@@ -24,7 +24,9 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// The first one stays unless it is to be replaced. Whoever had the old key may have made people sign for anything.
+    /// Sets the API root, keeping an existing one unless `replaces` is set. Replacing it logs
+    /// everyone out, because anyone with the old key could have tricked users into signing
+    /// anything.
     pub(super) fn set_api_root(
         &mut self,
         root: ApiRoot,
@@ -41,7 +43,8 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// Changes nothing: the entry itself is the record that these values leave.
+    /// Checks that the versions exist. The state does not change, since the log entry itself is the
+    /// record of the read.
     pub(super) fn read_values(&self, versions: &[(ObjectId, u32)]) -> Result<Outcome, Refusal> {
         for (id, number) in versions {
             let secret = self.secrets().get(*id).ok_or_else(|| not_found(Class::Secret, *id))?;

@@ -1,4 +1,4 @@
-//! Applying what is about the audit: its key, and the heads of the managers' chains.
+//! Applies audit actions, which set the signing key and publish the heads of the managers' chains.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Scheduled backups in the state.
+//! Applies scheduled backup actions.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ impl State {
             let id = cluster.id.object();
             stamp.event(ObjectKind::Cluster, EventAction::Update, id, name);
         }
-        // Whoever makes one watches for this.
+        // The backup controller watches this index.
         self.workload_index = stamp.index;
         Ok(Outcome::Done)
     }

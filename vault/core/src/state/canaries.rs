@@ -22,18 +22,18 @@ impl State {
         self.canary_outcomes.iter().map(|(id, outcome)| (*id, outcome.as_ref()))
     }
 
-    /// Returns who started an object's running canary, unless root did.
+    /// Returns the subject that started an object's running canary, unless it was root.
     pub fn canary_author(&self, id: ObjectId) -> Option<&SubjectName> {
         self.canary_authors.get(&id)
     }
 
-    /// Returns the same for all objects.
+    /// Returns the authors of all running canaries that were not started by root.
     pub fn canary_authors(&self) -> impl Iterator<Item = (ObjectId, &SubjectName)> {
         self.canary_authors.iter().map(|(id, author)| (*id, author))
     }
 
-    /// Returns the canaries that an action starts, each with the subject whose right allows it:
-    /// the caller's identity, or a group that only its login has.
+    /// Returns the canaries that an action starts, each with the subject that authorizes it. That
+    /// is either the caller's identity or a group that the caller only has through its login.
     pub(super) fn canaries_started(
         &self,
         rights: &Rights,
@@ -51,7 +51,7 @@ impl State {
         tried.filter_map(|version| author(version.id)).collect()
     }
 
-    /// Returns who started an object's canary, if they may no longer change the object.
+    /// Returns the author of an object's canary if they are no longer allowed to change the object.
     pub(crate) fn revoked_canary_author(
         &self,
         class: Class,
@@ -71,7 +71,7 @@ impl State {
         self.policy.rights_of_subject(who, now).may(Verb::Write, class, object.name.as_str())
     }
 
-    /// Returns the last canary if it tried the newest version, and that version was taken back.
+    /// Returns the last canary if it tried the newest version and that version was rolled back.
     pub(super) fn reverted_canary(&self, object: &Versioned) -> Option<&CanaryOutcome> {
         self.canary_outcome(object.id).filter(|last| {
             last.result != CanaryResult::Passed
@@ -80,7 +80,7 @@ impl State {
         })
     }
 
-    /// Applies the leader's decision, unless an operator has ended one of the canaries meanwhile.
+    /// Applies the leader's decision, unless an operator has already ended one of the canaries.
     pub(super) fn end_canary(&mut self, stamp: &mut Stamp, decision: Decision) -> Outcome {
         let Decision { class, targets, failure } = decision;
         let end = |(id, version): (ObjectId, u32)| {
@@ -115,9 +115,9 @@ impl State {
         Some([Change { what: Change::CANARY, old, new }].into())
     }
 
-    /// Decides what a rollback does: it aborts a canary, or returns to the previous version.
+    /// Decides whether a rollback aborts a canary or returns to the previous version.
     ///
-    /// It is refused where the operator most likely means something that has already happened.
+    /// The rollback is rejected if the operator most likely intends one that has already happened.
     pub(super) fn plan_rollback(
         &self,
         class: Class,
@@ -138,7 +138,7 @@ impl State {
                 format!("in use again: the canary of version {version} was already rolled back")
             }
             None if to > current => format!(
-                "the result of a rollback, and another one would bring the newer version {to} back. If you mean that: coffer {class} activate {name}@{to}"
+                "the result of a rollback, so rolling back again would restore the newer version {to}. To do that, run: coffer {class} activate {name}@{to}"
             ),
             None => return Ok(RolledBack { id, from: current, to, was_canary: false }),
         };

@@ -1,4 +1,4 @@
-//! What the log holds, and what comes of it.
+//! The commands stored in the log, and their outcomes.
 
 mod action;
 mod forwarding;
@@ -30,44 +30,45 @@ use crate::time::Timestamp;
 pub use action::{Action, ClusterAction, KeysAction, NodeAction, SecretAction, ServiceAction};
 pub use outcome::{Applied, HolderName, Outcome, Refusal, RolledBack};
 
-/// One entry of the log: what to do, when the leader took it, and for whom.
+/// A log entry: an action, the time at which the leader accepted it, and the caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Command {
-    /// The leader's clock. Applying keeps time from running backwards.
+    /// The leader's clock. `State::apply` keeps the cluster's time from going backward.
     pub at: Timestamp,
-    /// Set when the client asked for protection against acting twice.
+    /// Set if the client asked for retries to be deduplicated.
     pub request: Option<RequestId>,
-    /// Set when somebody asked for it; the daemon's own commands have none.
+    /// The caller, or `None` for the daemon's own commands.
     pub actor: Option<Actor>,
     pub action: Action,
 }
 
-/// Who asked, by the kernel's word on the manager that took the call.
+/// The caller of a command, as identified by the kernel on the manager that received the call.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Actor {
     pub uid: u32,
-    /// 0 if the kernel did not say.
+    /// 0 if the kernel did not report a PID.
     pub pid: u32,
-    /// The number of the call, `access::Call`.
+    /// The call's number in `access::Call`.
     pub call: u16,
-    /// The manager that took the call, and says the rest.
+    /// The manager that received the call and vouches for the other fields.
     pub node: Option<NodeId>,
-    /// Whose certificate it was, if the call came from another machine.
+    /// The holder of the client certificate, for a remote call.
     pub client: Option<Arc<Holder>>,
-    /// What the caller is on that manager. An unknown caller is not root.
+    /// The kind of caller, as determined by that manager. An unknown caller is not root.
     pub caller: Option<Caller>,
-    /// The key that it proved on another machine. The state says whose session that is, if anybody's.
+    /// The key that a remote caller authenticated with. The state maps it to a session, if there is
+    /// one.
     pub key: Option<public::KeyDigest>,
-    /// Where a caller on another machine connected from.
+    /// The address that a remote caller connected from.
     pub address: Option<IpAddr>,
-    /// For the audit record of its call.
+    /// Extra details for the call's audit record.
     pub note: Note,
     /// The user who logged in, if a local caller came through `sudo` or the group `coffer`.
     pub login_user: Option<Arc<str>>,
 }
 
 impl Actor {
-    /// The cluster itself.
+    /// The actor that represents the cluster itself.
     pub const NOBODY: Self = Self {
         uid: 0,
         pid: 0,
@@ -89,11 +90,12 @@ pub struct CreateCluster {
     pub node: Node,
 }
 
-/// A step up of the feature level.
+/// An increase in the feature level.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RaiseLevel {
     pub level: Level,
-    /// The version of `cofferd` that proposed it: what a node that cannot follow is told to run.
+    /// The version of `cofferd` that proposed the increase. Nodes that are too old are told to
+    /// upgrade to it.
     pub version: String,
 }
 
@@ -104,20 +106,20 @@ pub struct NewObject {
     pub name: SecretName,
     pub labels: Labels,
     pub limit: VersionLimit,
-    /// Whether its values are filled in for each task.
+    /// Whether the values are templates that are rendered for each task.
     pub is_template: bool,
-    /// Where its values come from, if not from people.
+    /// The plugin that supplies the values, if any.
     pub driver: Option<Driver>,
     pub sealed: Sealed,
 }
 
-/// A data key that comes into use.
+/// The activation of a data key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UseEpoch {
     pub epoch: Epoch,
-    /// Of the key that is meant: two leaders may have made one of the same number.
+    /// Identifies the key, since two leaders may each have generated one for the same epoch.
     pub digest: Option<KeyDigest>,
-    /// The pending actions for which the key was made, by their entries.
+    /// The log indexes of the pending actions that this key was generated for.
     pub fulfils: Vec<u64>,
 }
 
@@ -131,75 +133,77 @@ impl From<Epoch> for UseEpoch {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NewVersion {
     pub id: ObjectId,
-    /// The number that it was sealed for. Refused if another version came first.
+    /// The version number that the value was sealed for. The command is rejected if the number is
+    /// already taken.
     pub number: u32,
     pub sealed: Sealed,
-    /// Whether tasks read it at once; otherwise it waits as `pending`.
+    /// Whether the version becomes current immediately. Otherwise it is labeled `pending`.
     pub activate: bool,
-    /// How many tasks of each service read it while it waits.
+    /// The number of tasks per service that read the version while it is pending.
     pub canary: u8,
-    /// A label of the user's own.
+    /// A user-defined label.
     pub label: Option<VersionLabel>,
-    /// The version index that the caller has seen, if it matters.
+    /// The version index that the caller last saw, for a conditional update.
     pub expected: Option<u64>,
 }
 
-/// One version whose value is to go.
+/// A request to destroy one version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DestroyVersion {
     pub id: ObjectId,
     pub number: u32,
-    /// Also if tasks hold it. They keep what they have.
+    /// Destroys the version even if tasks hold it. Those tasks keep their copy.
     pub is_forced: bool,
 }
 
-/// Changes what is not a value.
+/// An update to an object's metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UpdateObject {
     pub id: ObjectId,
-    /// The version index that the caller has seen.
+    /// The version index that the caller last saw.
     pub expected: Option<u64>,
-    /// All labels from now on, if they change.
+    /// If set, replaces all labels.
     pub labels: Option<Labels>,
     pub limit: Option<VersionLimit>,
 }
 
-/// One value under a newer data key.
+/// A value re-encrypted under a newer data key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Resealed {
     pub what: SealedAt,
     pub sealed: Sealed,
 }
 
-/// A certificate that was issued.
+/// A newly issued node certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Issued {
     pub pin: KeyPin,
-    /// In PEM.
+    /// The PEM-encoded certificate.
     pub certificate: String,
     pub end_secs: u64,
-    /// What the certificate says it is. Refused if the record says otherwise by now.
+    /// The role in the certificate. The command is rejected if the node's role has since changed.
     pub role: Role,
-    /// What a stock engine asked for it with; empty for a node of ours.
+    /// The certificate request from a stock engine. Empty for a Coffer node.
     pub request: Vec<u8>,
-    /// Who signed it. Refused if another root signs by now.
+    /// The root CA that signed the certificate. The command is rejected if the signing root has
+    /// since changed.
     pub issuer: Generation,
 }
 
-/// Where a manager is, and what it runs.
+/// A manager's address, hostname and software version.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ManagerPlace {
     pub addr: String,
     pub hostname: String,
     pub engine_version: String,
-    /// The feature level that it knows.
+    /// The highest feature level that the manager supports.
     pub level: Level,
-    /// `None` while the manager joins.
+    /// `None` while the manager is joining.
     pub machine: Option<Machine>,
 }
 
 impl ManagerPlace {
-    /// Whether a node's record says all of it.
+    /// Returns whether a node's record already has all of this information.
     pub fn is_known_of(&self, node: &Node) -> bool {
         (&node.addr, &node.hostname, &node.engine_version, node.level)
             == (&self.addr, &self.hostname, &self.engine_version, self.level)
@@ -207,74 +211,75 @@ impl ManagerPlace {
     }
 }
 
-/// Changes what an operator says of a node.
+/// An update to the operator-controlled fields of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NodeUpdate {
     pub id: NodeId,
-    /// The version index that the caller has seen.
+    /// The version index that the caller last saw.
     pub expected: Option<u64>,
     pub role: Option<Role>,
     pub availability: Option<Availability>,
-    /// All labels from now on, if they change.
+    /// If set, replaces all labels.
     pub labels: Option<Labels>,
 }
 
-/// One decision about one task.
+/// A scheduler decision about a task.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum TaskChange {
     Create(NewTask),
-    /// From now on the task should be in this state.
+    /// Sets the task's desired state.
     Desire(TaskId, TaskState),
-    /// Nothing of it runs any more, and nobody needs to see it.
+    /// Deletes a task that has exited and is no longer needed as history.
     Forget(TaskId),
-    /// Its node is gone for good: nobody will say how it ended.
+    /// Gives up on a task whose node is permanently gone and will never report its exit.
     Orphan(TaskId),
-    /// The replacement of a service's tasks that began with this entry, or 0 for none, takes a turn.
+    /// Advances the service's rolling update that started at this log index, or 0 if there is none.
     Turn(ServiceId, u64, Turn),
 }
 
-/// How the replacement of a service's tasks goes on.
+/// A state transition of a rolling update.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Turn {
-    /// Something that the tasks read has a new version.
+    /// Starts an update because a value that the tasks read has a new version.
     Begin,
     Finish,
-    /// Too many failed, this one last.
+    /// Pauses the update because too many tasks failed. Holds the last task that failed.
     Pause(TaskId),
-    /// The same, and the service goes back to what it was.
+    /// Like `Pause`, but rolls the service back to its previous spec.
     GoBack(TaskId),
 }
 
-/// Another specification for a service.
+/// A new spec for an existing service.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UpdateService {
     pub id: ServiceId,
-    /// The version index that the caller has seen.
+    /// The version index that the caller last saw.
     pub expected: Option<u64>,
     pub spec: Box<ServiceSpec>,
 }
 
-/// A task to be made.
+/// A task to create.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct NewTask {
     pub id: TaskId,
     pub service: ServiceId,
     pub slot: u64,
     pub node: NodeId,
-    /// Which successor in a row it is, where that is counted.
+    /// The number of consecutive restarts so far, if the policy counts them.
     pub attempt: u32,
-    /// Tasks of the slot that may still run beside it. With any other it is not made.
+    /// Tasks in the same slot that may still be running. If any other task is, this one is not
+    /// created.
     pub beside: Vec<TaskId>,
 }
 
-/// What a node says of one task.
+/// A node's report on one task.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TaskReport {
     pub task: TaskId,
     pub status: TaskStatus,
-    /// All that it holds, if that changed or something that was granted to it did.
+    /// All versions that the task holds. Only set if they, or one of the granted objects, changed.
     pub held: Option<Vec<Held>>,
-    /// The last change of values that the node had seen then.
+    /// The latest value change that the node had seen at the time of the report.
     pub seen: u64,
 }
 

@@ -9,19 +9,19 @@ use crate::access::Step;
 use crate::id::ObjectId;
 use crate::state::command::{Action, NodeAction, SecretAction, ServiceAction};
 
-/// The highest cost. One unit is about as much as creating a small secret.
+/// The maximum cost. One unit is roughly the cost of creating a small secret.
 pub const COST_MAX: u16 = 256;
 const BYTES_PER_UNIT: u64 = 4 << 10;
-/// Tasks that are looked at, or values that are named, for one unit.
+/// The number of tasks visited, or values referenced, per unit.
 const ITEMS_PER_UNIT: usize = 16;
 /// A service may have a thousand grants.
 const UNITS_PER_SERVICE: usize = 4;
 
 impl State {
-    /// Returns the cost of an action, from 1 to [`COST_MAX`]. It stops counting there.
+    /// Returns the cost of an action, which is at least 1 and is capped at [`COST_MAX`].
     #[expect(
         clippy::wildcard_enum_match_arm,
-        reason = "the others are small, or only root gives them"
+        reason = "the other actions are cheap or root-only"
     )]
     pub fn cost(&self, action: &Action) -> u16 {
         let bytes = || {
@@ -62,7 +62,8 @@ impl State {
         u16::try_from(units).unwrap_or(COST_MAX).clamp(1, COST_MAX)
     }
 
-    /// Changing a value looks at the services and tasks that have it; for a template, at all.
+    /// Returns the cost of changing a value, which visits the services and tasks that use it.
+    /// Changing a template visits all of them.
     fn cost_of_value(&self, id: ObjectId) -> usize {
         if self.any_value(id).is_some_and(|object| object.is_template) {
             return usize::MAX;
@@ -75,7 +76,7 @@ impl State {
     }
 }
 
-/// Adds up costs until they reach the highest.
+/// Sums costs, stopping at the maximum.
 fn sum(mut costs: impl Iterator<Item = usize>) -> usize {
     let most = usize::from(COST_MAX);
     costs.try_fold(0, |sum, cost| cost.checked_add(sum).filter(|sum| *sum < most)).unwrap_or(most)

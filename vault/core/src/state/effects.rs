@@ -1,4 +1,5 @@
-//! Who gains and loses what, on which objects, between the policy and another one. It is shown, and decides nothing.
+//! Computes which subjects gain or lose which rights between the current policy and a proposed one.
+//! The result is only displayed and is never used for authorization.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,46 +11,48 @@ use crate::name::{Folded, Named};
 use crate::state::table::Table;
 use crate::time::Timestamp;
 
-/// Effects in one answer: more than anybody reads.
+/// The maximum number of effects in a response, which is already more than anyone will read.
 const EFFECTS_MAX: usize = 200;
-/// Pairs of bindings that are compared for one answer, so that it takes well under a second.
+/// The maximum number of binding pairs compared per response. It keeps the work well under a
+/// second.
 const PAIRS_MAX: usize = 1_000_000;
-/// Objects that are looked at for one effect.
+/// The maximum number of objects counted per effect.
 const COUNTED_MAX: usize = 1_000;
-/// Identities and objects that one effect names.
+/// The maximum numbers of identities and objects listed by name per effect.
 const SUBJECTS_NAMED: usize = 20;
 const OBJECTS_NAMED: usize = 5;
 
-/// Verbs on some names that are gained or lost.
+/// A gain or loss of verbs on a name pattern.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RightChange {
     pub is_gain: bool,
     pub names: Names,
     pub kind: Kind,
     pub verbs: Vec<Verb>,
-    /// Narrower names on which nothing changes.
+    /// Narrower patterns that the change does not affect.
     pub except: Vec<Names>,
-    /// Set if another binding gives the same until then. `FOREVER` if that one is wider, and so perhaps hidden.
+    /// Set if another binding grants the same rights until this time. `FOREVER` if that binding is
+    /// broader, since it may be hidden from the reader.
     pub from: Option<Timestamp>,
     pub until: Timestamp,
 }
 
-/// The first few of something, and how many there are.
+/// The first few items of a list, and the total count.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Sample {
     pub first: Vec<String>,
     pub count: usize,
-    /// Counting stopped: there may be more.
+    /// Set if counting stopped early, so there may be more.
     pub is_cut: bool,
 }
 
-/// A change of rights, and whom and what it touches.
+/// A change in rights, with the subjects and objects that it affects.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Effect {
     pub change: RightChange,
-    /// Identities, and built-in groups.
+    /// The affected identities and built-in groups.
     pub subjects: Sample,
-    /// Nothing if the kind has no objects, or the reader may not see all of them.
+    /// `None` if the kind has no objects, or if the reader may not see all of them.
     pub objects: Option<Sample>,
 }
 
@@ -57,12 +60,13 @@ pub struct Effect {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Effects {
     pub listed: Vec<Effect>,
-    /// There are more.
+    /// Set if the list was truncated.
     pub is_cut: bool,
 }
 
 impl State {
-    /// What these subjects would gain and lose if `next` were the policy. A suspended identity counts as if it were resumed.
+    /// Returns what these subjects would gain and lose under the policy `next`. Suspended
+    /// identities are treated as active.
     pub fn effects<'a>(
         &self,
         next: &Policy,
@@ -95,7 +99,7 @@ impl State {
         Effects { listed: listed.collect(), is_cut }
     }
 
-    /// The secrets whose values a subject can get: by reading them, or through a service.
+    /// Returns the secrets whose values a subject can obtain, either directly or through a service.
     pub fn reach(
         &self,
         subject: &SubjectName,
@@ -151,7 +155,7 @@ fn sample<T: Named>(table: &Table<T>, change: &RightChange) -> Sample {
     Sample { first, count: counted.len(), is_cut: reached.next().is_some() }
 }
 
-/// The bindings of a subject and of its groups, none of them for longer than the identity lasts.
+/// Returns the bindings of a subject and its groups, with their expiry capped at the identity's.
 fn held(policy: &Policy, subject: &SubjectName, now: Timestamp) -> Vec<Binding> {
     let identity = policy.identity(subject.as_str());
     let end = identity.map_or(FOREVER, |one| one.until);
@@ -161,7 +165,7 @@ fn held(policy: &Policy, subject: &SubjectName, now: Timestamp) -> Vec<Binding> 
     capped.filter(|one| now < one.until).collect()
 }
 
-/// What `these` give and `others` do not.
+/// Returns the rights that `these` grant and `others` do not.
 fn beyond<'a>(
     these: &'a [Binding],
     others: &'a [Binding],
@@ -175,7 +179,7 @@ fn beyond<'a>(
 
 fn on_kind(one: &Binding, kind: Kind, others: &[Binding], is_gain: bool) -> Vec<RightChange> {
     let names = one.names.as_str();
-    // Nearly every role sees nodes and the cluster: that would stand in every plan.
+    // Almost every role can see nodes and the cluster, so listing that would clutter every plan.
     let is_told =
         |verb: &Verb| one.allows(*verb, kind, names) && (kind.has_names() || *verb != Verb::See);
     let mut by_start = BTreeMap::<Option<Timestamp>, Vec<Verb>>::new();

@@ -1,4 +1,4 @@
-//! What happened to objects, for those who watch. Names no value.
+//! Change events for watchers. Events never contain secret values.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use crate::service::Service;
 use crate::state::command::ObjectKind;
 use crate::time::Timestamp;
 
-/// What happened.
+/// The kind of change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EventAction {
     Create,
@@ -16,24 +16,25 @@ pub enum EventAction {
     Remove,
 }
 
-/// One change of one object.
+/// A change to one object.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Event {
-    /// The log index of the change. Several events may share one: they happened together.
+    /// The log index of the change. Events that happened together share an index.
     pub index: u64,
     pub at: Timestamp,
     pub kind: ObjectKind,
     pub action: EventAction,
     pub id: ObjectId,
-    /// The text that the object itself has: a hundred thousand events are remembered.
+    /// The object's name. It shares the object's allocation, because a hundred thousand events are
+    /// retained.
     pub name: Arc<str>,
-    /// What is otherwise now about a node or a service, as far as Swarm tells it.
+    /// The changed attributes of a node or service, limited to those that Swarm reports.
     pub changes: Option<Arc<[Change]>>,
-    /// Root on a manager asked for it, who needs no binding.
+    /// Set if the caller was root on a manager, who needs no binding.
     pub is_by_root: bool,
 }
 
-/// One thing that is otherwise, in Swarm's words.
+/// A changed attribute, using Swarm's name for it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
     pub what: &'static str,
@@ -47,7 +48,7 @@ impl Change {
 }
 
 impl Event {
-    /// Of texts that it has for itself.
+    /// Returns the size of the strings that the event does not share.
     pub fn text_bytes(&self) -> usize {
         let texts = self.changes.iter().flat_map(|changes| changes.iter());
         let bytes = texts.map(|change| change.old.len().saturating_add(change.new.len()));

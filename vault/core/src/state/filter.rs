@@ -1,4 +1,4 @@
-//! Filters of a list, in Swarm's words: `id`, `name`, `names`, `label`.
+//! List filters, using Swarm's keys: `id`, `name`, `names` and `label`.
 
 use std::collections::BTreeMap;
 
@@ -8,16 +8,16 @@ use crate::limits::FILTERS_MAX;
 use crate::name::Folded;
 use crate::secret::Class;
 
-/// A filter that is none. The first text is Swarm's.
+/// An error from parsing filters. The first message matches Swarm's.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FilterError {
     #[error("invalid filter '{0}'")]
     Unknown(String),
-    #[error("{count} filters given, at most {FILTERS_MAX} are")]
+    #[error("too many filters: {count}, the limit is {FILTERS_MAX}")]
     TooMany { count: usize },
 }
 
-/// Which objects are wanted. ID and name filters are alternatives; labels must all fit.
+/// A set of list filters. An object must match any one ID or name filter, and every label filter.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Filters {
     id_prefixes: Vec<String>,
@@ -27,7 +27,7 @@ pub struct Filters {
 }
 
 impl Filters {
-    /// Takes `key=value` pairs.
+    /// Parses `key=value` pairs.
     pub fn parse<'a>(
         class: Class,
         pairs: impl ExactSizeIterator<Item = (&'a str, &'a str)>,
@@ -40,7 +40,7 @@ impl Filters {
             match (key, class) {
                 ("id", _) => filters.id_prefixes.push(value.to_owned()),
                 ("name", _) => filters.name_prefixes.push(Folded::of(value)),
-                // As in Swarm, configs have no exact filter.
+                // As in Swarm, configs have no exact-name filter.
                 ("names", Class::Secret) => filters.names.push(Folded::of(value)),
                 ("label", _) => filters.labels.push(match value.split_once('=') {
                     Some((key, value)) => (key.to_owned(), Some(value.to_owned())),
@@ -52,7 +52,7 @@ impl Filters {
         Ok(filters)
     }
 
-    /// Whether an object is wanted.
+    /// Returns whether an object matches the filters.
     pub fn admit(&self, id: ObjectId, name: &Folded, labels: &Labels) -> bool {
         let anything =
             self.id_prefixes.is_empty() && self.name_prefixes.is_empty() && self.names.is_empty();
@@ -70,12 +70,12 @@ impl Filters {
     }
 }
 
-/// Filters of a list that is chosen where it is shown, as pairs of a key and a value. As in Docker: one value of a key is
-/// enough, all keys have to fit.
+/// Key-value filters that are applied where the list is displayed. As in Docker, every key must
+/// match, and any one of a key's values is enough.
 pub struct Pairs(Vec<(String, String)>);
 
 impl Pairs {
-    /// Takes them if the list knows the keys; otherwise gives back the first that it does not know.
+    /// Accepts the pairs if all keys are in `known`. Otherwise returns the first unknown key.
     pub fn of(pairs: Vec<(String, String)>, known: &[&str]) -> Result<Self, String> {
         match pairs.iter().find(|(key, _)| !known.contains(&key.as_str())) {
             Some((key, _)) => Err(key.clone()),
@@ -83,13 +83,13 @@ impl Pairs {
         }
     }
 
-    /// Whether one of a key's values fits, or none was given.
+    /// Returns whether any of a key's values matches, or the key has no values.
     pub fn admits(&self, key: &str, fits: impl Fn(&str) -> bool) -> bool {
         let mut values = self.0.iter().filter(|(known, _)| known == key).peekable();
         values.peek().is_none() || values.any(|(_, value)| fits(value))
     }
 
-    /// Whether all labels are there: `KEY`, or `KEY=VALUE`.
+    /// Returns whether every label filter, written as `KEY` or `KEY=VALUE`, matches.
     pub fn admits_labels(&self, key: &str, labels: &BTreeMap<String, String>) -> bool {
         let mut wanted = self.0.iter().filter(|(known, _)| known == key);
         wanted.all(|(_, label)| match label.split_once('=') {
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn one_value_is_enough_and_all_keys_have_to_fit() {
+    fn every_key_must_match_at_least_one_value() {
         let pair = |(key, value): &(&str, &str)| ((*key).to_owned(), (*value).to_owned());
         let labels = BTreeMap::from([pair(&("env", "prod")), pair(&("old", ""))]);
         for (typed, expected) in [
@@ -131,7 +131,7 @@ mod tests {
     }
 
     #[test]
-    fn names_and_ids_are_alternatives_and_labels_must_all_fit() {
+    fn any_name_or_id_and_all_labels_must_match() {
         for (pairs, expected) in [
             (&[][..], true),
             (&[("id", "abc")], true),
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn unknown_filters_are_refused_in_swarms_words() {
+    fn unknown_filter_is_rejected_with_swarms_message() {
         let pairs = [("bogus", "x")];
         let refused = Filters::parse(Class::Secret, pairs.into_iter()).unwrap_err();
         assert_eq!(refused.to_string(), "invalid filter 'bogus'");
@@ -163,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn filters_are_bounded_in_number() {
+    fn filter_count_is_limited() {
         let of = |count| Filters::parse(Class::Secret, vec![("name", "a"); count].into_iter());
         of(FILTERS_MAX).unwrap();
         assert_eq!(of(FILTERS_MAX + 1), Err(FilterError::TooMany { count: FILTERS_MAX + 1 }));

@@ -1,5 +1,6 @@
-//! What a change adds to the memory that the state takes and to the tasks that run, and which changes are refused for it.
-//! Judged before a command is proposed: the state machine applies whatever is in the log.
+//! Tracks how much memory and how many tasks a change adds, and rejects changes that exceed the
+//! limits. The check runs before a command is proposed, because the state machine applies whatever
+//! is in the log.
 
 use std::sync::Arc;
 
@@ -17,7 +18,7 @@ use crate::state::command::{
 use crate::state::table::Table;
 use crate::time::Timestamp;
 
-/// What a change adds.
+/// The memory and tasks that a change adds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Growth {
     pub memory_bytes: u64,
@@ -25,13 +26,13 @@ pub struct Growth {
 }
 
 impl Growth {
-    /// Returns a percentage of the memory budget and of the most tasks.
+    /// Returns a percentage of the memory budget and of the task limit.
     pub fn share(memory_budget: u64, percent: u8) -> Self {
         let part = |whole: u64| (whole / 100).saturating_mul(percent.into());
         Self { memory_bytes: part(memory_budget), tasks: part(TASKS_MAX) }
     }
 
-    /// Both together.
+    /// Returns the saturating sum.
     #[must_use]
     pub fn with(self, other: Self) -> Self {
         Self {
@@ -40,7 +41,7 @@ impl Growth {
         }
     }
 
-    /// What is left without one of them.
+    /// Returns the saturating difference.
     #[must_use]
     pub fn without(self, other: Self) -> Self {
         Self {
@@ -50,33 +51,33 @@ impl Growth {
     }
 }
 
-/// A change for which there is no room.
+/// An error for a change that exceeds a memory or task limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum NoRoom {
     #[error(
-        "secrets, configs and services take {used} bytes of memory, {budget} are allowed: remove some, or raise --memory-budget"
+        "secrets, configs and services would use {used} bytes of memory, but only {budget} are allowed: remove some, or raise --memory-budget"
     )]
     Memory { used: u64, budget: u64 },
     #[error(
-        "all services together would have {asked} tasks, at most {most} are run (large ones count as several): scale services down, or remove some"
+        "the cluster would have {asked} tasks, but the limit is {most} (large tasks count as several): scale services down, or remove some"
     )]
     Tasks { asked: u64, most: u64 },
     #[error(
-        "the secrets, configs and services of your prefix would take {used} bytes of memory, and its share is {share}: remove some, or ask an operator to raise --prefix-share"
+        "the secrets, configs and services under your prefix would use {used} bytes of memory, but its share is {share}: remove some, or ask an operator to raise --prefix-share"
     )]
     MemoryShare { used: u64, share: u64 },
     #[error(
-        "the services of your prefix would have {asked} tasks, and its share is {share} (large ones count as several): scale services down, or ask an operator to raise --prefix-share"
+        "the services under your prefix would have {asked} tasks, but its share is {share} (large tasks count as several): scale services down, or ask an operator to raise --prefix-share"
     )]
     TaskShare { asked: u64, share: u64 },
 }
 
 impl State {
-    /// What an action adds. What takes something away, or its place, adds nothing.
+    /// Returns the growth that an action causes. Removing or replacing something causes none.
     pub fn growth(&self, action: &Action) -> Growth {
         let memory = |memory_bytes| Growth { memory_bytes, tasks: 0 };
         let sum = |all: &mut dyn Iterator<Item = u64>| memory(all.fold(0, u64::saturating_add));
-        // New labels take the place of the old ones.
+        // The new labels replace the old ones.
         let relabelled = |new: Option<&Labels>, old: Option<&Labels>| {
             let old = old.map_or(0, Labels::memory_bytes);
             memory(new.map_or(0, Labels::memory_bytes).saturating_sub(old))
@@ -97,7 +98,7 @@ impl State {
                 relabelled(update.labels.as_ref(), node.map(|node| &node.labels))
             }
             Action::Service(ServiceAction::Create(_, spec)) => self.growth_of(None, spec),
-            // What the service was before is kept.
+            // The previous spec is retained, so the new one counts in full.
             Action::Service(ServiceAction::Update(update)) => {
                 self.growth_of(Some(update.id), &update.spec)
             }
@@ -117,7 +118,7 @@ impl State {
         }
     }
 
-    /// Of a specification for a new service, or for one that is there.
+    /// Returns the growth from giving this spec to a new or existing service.
     fn growth_of(&self, known: Option<ServiceId>, spec: &ServiceSpec) -> Growth {
         let nodes = self.nodes().count();
         let known = known.and_then(|id| self.services().get(id.object()));
@@ -125,7 +126,7 @@ impl State {
             (known.map_or(0, |one| tasks_of_service(one, nodes)), tasks_of(spec, nodes));
         let back = known.filter(|_| rolls_back(spec)).map_or(0, |known| {
             let current = tasks_of(&known.spec, nodes);
-            // An update that changes nothing keeps the older way back.
+            // A no-op update keeps the earlier rollback target.
             let older = known.previous.as_deref().filter(|_| current == own);
             current.max(older.map_or(0, |older| tasks_of(older, nodes)))
         });
@@ -133,9 +134,9 @@ impl State {
         Growth { memory_bytes: spec.memory_bytes(), tasks }
     }
 
-    /// Refuses a change that adds something past the budget, or past the most tasks. `all` is what all changes add that are
-    /// under way, this one among them. The last tenth is root's: nobody else can keep root from rotating a secret, or from
-    /// running a service.
+    /// Rejects a change that would exceed the memory budget or the task limit. `all` is the growth
+    /// of all in-flight changes, including this one. The last tenth is reserved for root, so that
+    /// no other caller can keep root from rotating a secret or running a service.
     pub fn refuse_without_room(
         &self,
         actor: Option<&Actor>,
@@ -165,8 +166,8 @@ impl State {
 }
 
 impl State {
-    /// Returns the prefixes that a change is charged to: those of the bindings that allow it. A
-    /// caller with the right over all names has none.
+    /// Returns the prefixes that a change is charged to, which are those of the bindings that allow
+    /// it. A caller whose right covers all names is not charged.
     pub fn charged_prefixes(&self, rights: &Rights, action: &Action, now: Timestamp) -> Vec<Names> {
         if rights.bindings().all(|binding| binding.names.is_all()) {
             return Vec::new();
@@ -178,10 +179,10 @@ impl State {
         Names::widest(self.needs(action, now).into_iter().filter_map(prefix))
     }
 
-    /// Refuses a change that takes a prefix past its share. `under_way` includes this change.
+    /// Rejects a change that would push a prefix over its share. `under_way` includes this change.
     ///
-    /// The share belongs to the widest prefix that any binding has. Otherwise a team's lead could
-    /// multiply it by granting narrower ones.
+    /// The share belongs to the broadest prefix of any binding. Otherwise a team lead could
+    /// multiply it by granting narrower prefixes.
     pub fn refuse_past_share(
         &self,
         prefix: &Names,
@@ -208,7 +209,7 @@ impl State {
         Ok(())
     }
 
-    /// Returns the widest names of any binding that cover a name or a prefix, other than `*`.
+    /// Returns the broadest binding pattern, other than `*`, that covers a name or prefix.
     pub(crate) fn team_of(&self, name: &str) -> Option<&Names> {
         let all = self.policy().bindings().map(|binding| &binding.names);
         let wider = all.filter(|names| !names.is_all() && names.covers(name));
@@ -236,7 +237,8 @@ fn rolls_back(spec: &ServiceSpec) -> bool {
     spec.update.on_failure == FailureAction::Rollback
 }
 
-/// An automatic rollback asks nobody, so the room for it stays taken until the update is over.
+/// Returns how many tasks a service counts as. An automatic rollback bypasses the limit check, so
+/// its capacity stays reserved until the update finishes.
 fn tasks_of_service(service: &Service, nodes: usize) -> u64 {
     let may_go_back =
         rolls_back(&service.spec) && service.update.as_ref().is_some_and(Update::goes_on);
@@ -244,10 +246,10 @@ fn tasks_of_service(service: &Service, nodes: usize) -> u64 {
     tasks_of(&service.spec, nodes).max(back.map_or(0, |back| tasks_of(back, nodes)))
 }
 
-/// Returns how many tasks a specification counts as. A global one has one on each node.
+/// Returns how many tasks a spec counts as. A global service has one task per node.
 ///
-/// Each task is sent its whole specification and holds a version of each grant, so a large one
-/// counts as several. A service without tasks still costs the scheduler as much as one.
+/// Each task is sent its whole spec and holds a version of each grant, so a large task counts as
+/// several. A service without tasks still costs the scheduler as much as one task.
 fn tasks_of(spec: &ServiceSpec, nodes: usize) -> u64 {
     let tasks =
         if spec.is_global() { u64::try_from(nodes).unwrap_or(u64::MAX) } else { spec.replicas };
@@ -288,7 +290,7 @@ mod tests {
         ServiceId::from_entropy([8; 17])
     }
 
-    /// Changes that bring so many bytes of labels.
+    /// Returns actions that each carry `bytes` bytes of labels.
     fn changes(bytes: u64) -> [Action; 4] {
         let labels = || Some(labels(bytes));
         let web = || Box::new(ServiceSpec { labels: labels().unwrap(), ..spec("web") });
@@ -307,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn whatever_grows_is_counted_before_and_after_it_is_applied() {
+    fn predicted_growth_matches_actual_growth() {
         let mut state = cluster();
         state.run(2, at(11, create_secret(5, "a")));
         for (index, action) in (3..).zip(changes(LONG)) {
@@ -324,7 +326,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_tenth_of_the_memory_is_roots() {
+    fn last_tenth_of_memory_is_reserved_for_root() {
         let state = cluster();
         let used = state.whole_memory_bytes();
         let actor = |caller| Some(Actor { caller: Some(caller), ..Actor::NOBODY });
@@ -342,7 +344,7 @@ mod tests {
         assert_eq!(much.with(much).without(much), much);
     }
     #[test]
-    fn all_services_together_have_a_bound_for_their_tasks() {
+    fn total_task_count_is_limited() {
         let mut state = cluster();
         let of = |replicas| Box::new(ServiceSpec { replicas, ..spec("web") });
         let create = |n: u8, name: &str, replicas| {
@@ -376,7 +378,7 @@ mod tests {
             assert_eq!(judge(&state, None, &action), expected, "{action:?}");
             assert_eq!(judge(&state, Some(&root), &action), Ok(()), "{action:?}");
         }
-        // The way back is no way around it.
+        // A rollback cannot bypass the limit.
         state.run(4, at(12, scale(0)));
         state.run(5, at(12, create(10, "db", 11)));
         let back = Action::Service(ServiceAction::Rollback(service(), None));

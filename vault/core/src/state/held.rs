@@ -1,4 +1,5 @@
-//! Which versions tasks hold: what is shown of them, and what is not destroyed because of them.
+//! Tracks which versions tasks hold, both for display and to protect those versions from
+//! destruction.
 
 use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BTreeSet};
@@ -17,7 +18,7 @@ use crate::service::{Follow, Grant, TaskSpec};
 use crate::state::command::{HolderName, Refusal, TaskReport};
 use crate::time::Timestamp;
 
-/// Tasks of one service that hold one version.
+/// The number of a service's tasks that hold one version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Holder {
     pub version: u32,
@@ -25,8 +26,8 @@ pub struct Holder {
     pub tasks: u64,
 }
 
-/// The order in which each service's tasks try new versions, in one state. Finding it walks all
-/// tasks of the service, so it must not be done again for each of them.
+/// A per-state cache of the order in which each service's tasks try new versions. Computing an
+/// order iterates over all of the service's tasks, so it must not be repeated for each task.
 #[derive(Default)]
 pub struct CanaryOrders {
     slots: BTreeMap<ServiceId, BTreeMap<u64, u8>>,
@@ -34,18 +35,18 @@ pub struct CanaryOrders {
 }
 
 impl State {
-    /// Who holds which version of an object, by version and then by service.
+    /// Returns the holders of an object, ordered by version and then by service.
     pub fn holders(&self, object: ObjectId) -> impl Iterator<Item = Holder> {
         self.tasks.holders(object)
     }
 
-    /// A service's name; its ID if it is gone and only its tasks are still there.
+    /// Returns a service's name, or its ID if it has been removed and only its tasks remain.
     pub fn holder_name(&self, service: ServiceId) -> String {
         let known = self.services.get(service.object());
         known.map_or_else(|| service.to_string(), |service| service.spec.name.to_string())
     }
 
-    /// What a new task of the service is going to get, as far as is known.
+    /// Returns the versions that a new task is currently expected to receive.
     pub(crate) fn to_be_held(&self, spec: &TaskSpec) -> Vec<Held> {
         let files = spec.grants.iter().filter(|grant| grant.is_file());
         let held = files.filter_map(|grant| {
@@ -54,7 +55,7 @@ impl State {
         ordered(held)
     }
 
-    /// When what tasks follow by labels changed last.
+    /// Returns the last time that any object followed by label was changed.
     pub(crate) fn values_changed_at(&self, spec: &TaskSpec) -> Timestamp {
         let follows =
             |grant: &&Grant| grant.is_file() && matches!(grant.version, VersionRef::Label(_));
@@ -63,18 +64,18 @@ impl State {
         objects.map(|object| object.meta.updated_at).max().unwrap_or_default()
     }
 
-    /// The version that a grant means now.
+    /// Returns the version that a grant currently resolves to.
     pub fn version_of(&self, grant: &Grant) -> Option<u32> {
         let object = self.of_class(grant.class).get(grant.object)?;
         object.resolve(&grant.version).map(|version| version.number)
     }
 
-    /// What a node is to do now; nothing once it was removed.
+    /// Returns a node's current assignments. A removed node has none.
     pub fn assignments(&self, node: NodeId) -> Assignments {
         self.assignments_with(node, &mut CanaryOrders::default())
     }
 
-    /// The same for one of several nodes, which share `orders`.
+    /// Like `assignments`, but shares the `orders` cache across several nodes.
     pub fn assignments_with(&self, node: NodeId, orders: &mut CanaryOrders) -> Assignments {
         if !self.nodes.contains(&node) {
             return Assignments::new();
@@ -84,10 +85,10 @@ impl State {
 
     fn assignment(&self, task: &Task, orders: &mut CanaryOrders) -> Assignment {
         let reached = task.status.state;
-        // An engine keeps what a task wrote as long as it is told of it.
+        // An engine keeps a task's output only as long as the task is assigned to it.
         let is_told = !reached.has_ended() || self.is_on_engine(task);
         let spec = self.task_spec(task).filter(|_| is_told).cloned();
-        // A node takes the files away from a stopping task that has no specification.
+        // A node removes the files of a stopping task whose assignment has no spec.
         let may_keep = task.desired == TaskState::Running || self.is_on_engine(task);
         let is_there = |grant: &Grant| self.of_class(grant.class).get(grant.object).is_some();
         let spec = spec.filter(|spec| may_keep || spec.grants.iter().all(is_there));
@@ -112,14 +113,15 @@ impl State {
         }
     }
 
-    /// The last change of anything that is granted.
+    /// Returns the log index of the latest change to any granted object.
     fn changed_last(&self, grants: &[Grant]) -> u64 {
         let objects =
             grants.iter().filter_map(|grant| self.of_class(grant.class).get(grant.object));
         objects.map(|object| object.meta.version_index).max().unwrap_or(0)
     }
 
-    /// A running task keeps what its service does not grant any more, and all that it has once it is to end.
+    /// Returns the version that a task should get for a grant. A running task keeps its current
+    /// version if the grant was removed or the task is stopping.
     fn version_for(
         &self,
         task: &Task,
@@ -128,7 +130,7 @@ impl State {
         orders: &mut CanaryOrders,
     ) -> Option<u32> {
         if !grant.is_file() {
-            // Nobody needs it any more once the image is there.
+            // Registry credentials are no longer needed once the image has been pulled.
             return self.version_of(grant).filter(|_| task.status.state < TaskState::Running);
         }
         if self.is_on_engine(task) {
@@ -141,14 +143,14 @@ impl State {
                 Some(task).filter(|_| is_live).and_then(|task| self.tried_by(task, grant, orders));
             return tried.or_else(|| self.version_of(grant));
         }
-        // It may not run yet: then it begins with what it was made for.
+        // A task that has not started yet starts with the versions it was created with.
         let begins = is_new && stays;
         let held = task.held.iter().filter(|held| begins && held.object == grant.object);
         held.map(|held| held.version).next()
     }
 
-    /// Whether a stock engine runs it. To such a one values never change: its tasks have to the end what they were made
-    /// for, and are replaced when that is old.
+    /// Returns whether a task runs on a stock engine. Engines treat values as immutable, so their
+    /// tasks keep their initial versions and are replaced when those become outdated.
     pub(crate) fn is_on_engine(&self, task: &Task) -> bool {
         self.node(task.node).is_some_and(|node| node.engine.is_some())
     }
@@ -161,7 +163,8 @@ impl State {
         held.find(|version| Some(*version) == now).or(first)
     }
 
-    /// The version that a task reads before the others do. A job tries none: what it did cannot be taken back.
+    /// Returns the canary version for a task, if it is a canary. Jobs never are, because their work
+    /// cannot be undone.
     fn tried_by(&self, task: &Task, grant: &Grant, orders: &mut CanaryOrders) -> Option<u32> {
         let object = self.of_class(grant.class).get(grant.object)?;
         let is_among_first = object.canary > 0
@@ -171,8 +174,8 @@ impl State {
         object.pending().filter(|_| is_among_first).map(|version| version.number)
     }
 
-    /// Returns a task's place among those that try a version first: by its number or, where tasks
-    /// have none, by its node.
+    /// Returns a task's position in the canary order, based on its slot or, for a global service,
+    /// its node.
     fn canary_rank(&self, task: &Task, orders: &mut CanaryOrders) -> Option<u8> {
         if task.slot > 0 {
             let slots =
@@ -183,7 +186,8 @@ impl State {
         orders.nodes.entry(task.service).or_insert_with(nodes).get(&task.node).copied()
     }
 
-    /// The slots of a service whose tasks read a version first. Those on engines do not: they would have to be replaced.
+    /// Returns the slots whose tasks try a version first. Tasks on engines are excluded because
+    /// they would have to be replaced.
     pub(crate) fn first_slots(&self, service: ServiceId, count: u8) -> BTreeSet<u64> {
         let on_engines = self.tasks.of_service(service).filter(|task| self.is_on_engine(task));
         let on_engines: BTreeSet<u64> = on_engines.map(|task| task.slot).collect();
@@ -197,8 +201,8 @@ impl State {
 
     /// Returns the nodes of a global service in the order in which they are chosen for a canary.
     ///
-    /// A node that has such a version stays chosen. Otherwise running nodes are preferred, and
-    /// among them those whose containers and units would show that the version is bad.
+    /// A node that already has a canary version stays chosen. Otherwise running nodes are
+    /// preferred, especially those whose containers and units would reveal a bad version.
     fn canary_nodes(&self, service: ServiceId) -> impl Iterator<Item = NodeId> {
         let name = self.holder_name(service);
         let is_tried = |held: &Held| {
@@ -218,10 +222,10 @@ impl State {
         ranked.into_iter().map(|(_, node)| node).filter(move |node| seen.insert(*node))
     }
 
-    /// What a node says of a task, without what the task was not granted; `None` if nothing is left that would change the
-    /// task. That a node has seen changes which never happened is no news either.
+    /// Strips a task report of anything that the task was not granted. Returns `None` if the rest
+    /// would not change the task. A claim to have seen changes that never happened is also ignored.
     pub fn news_of(&self, task: &Task, report: TaskReport) -> Option<TaskReport> {
-        // An engine says nothing of what its tasks hold: that is known since they were made.
+        // Engines do not report held versions, which are fixed when a task is created.
         let held = report.held.filter(|_| !self.is_on_engine(task));
         let held = held.and_then(|held| self.of_granted(task, held));
         let last = self.task_spec(task).map_or(0, |spec| self.changed_last(&spec.grants));
@@ -238,7 +242,8 @@ impl State {
         is_news.then_some(TaskReport { status, held, ..report })
     }
 
-    /// What is kept of a node's word on a task's container: nothing, until every manager would keep the same.
+    /// Returns the sanitized container status from a node's report, or `None` if the task is not
+    /// known to run an image.
     pub(super) fn container_of(
         &self,
         task: &Task,
@@ -248,8 +253,9 @@ impl State {
         said.within(&self.task_spec(task)?.image.as_ref()?.options.ports).map(Arc::new)
     }
 
-    /// What a node said that a task holds, but for what it was not granted: no node can keep others from
-    /// destroying what is none of its business. Nothing once that is not known any more.
+    /// Filters the versions that a node reported down to those the task was granted, so that a node
+    /// cannot block the destruction of unrelated versions. Returns `None` if the task's spec is no
+    /// longer known.
     pub(super) fn of_granted(&self, task: &Task, held: Vec<Held>) -> Option<Vec<Held>> {
         let spec = self.task_spec(task)?;
         let granted: BTreeSet<_> = spec.grants.iter().map(|grant| grant.object).collect();
@@ -258,8 +264,9 @@ impl State {
         Some(held)
     }
 
-    /// Drops versions past the limit, but none that services were granted or that tasks hold; and none that
-    /// tasks may hold, up to the most that may be kept: a node that says nothing for long fills no memory.
+    /// Drops versions over the limit, except those that are granted to services or held by tasks.
+    /// Versions that tasks might hold are also kept, but only up to the maximum limit, so that a
+    /// silent node cannot exhaust memory.
     pub(super) fn drop_old(&self, object: &mut Versioned) {
         if !object.is_past_limit() {
             return;
@@ -273,7 +280,7 @@ impl State {
         object.drop_old(VersionLimit::MOST, |number| needed.contains(&number));
     }
 
-    /// Numbers of versions that tasks may hold without a word of it.
+    /// Returns the versions that tasks may have received but not yet reported.
     fn on_their_way(&self, object: &Versioned) -> BTreeSet<u32> {
         let mut numbers = BTreeSet::new();
         for service in self.services_holding(object.id) {
@@ -286,18 +293,20 @@ impl State {
         numbers
     }
 
-    /// Whether a task may have got another version since its node spoke of it last. On an engine none ever does.
+    /// Returns whether a task may have received another version since its node last reported. Tasks
+    /// on an engine never do.
     fn may_hold_unsaid(&self, task: &Task) -> bool {
         !task.status.state.has_ended() && !self.is_on_engine(task)
     }
 
-    /// Services whose tasks have something of the object, gone ones among them.
+    /// Returns the services whose tasks have any version of the object, including removed services.
     pub(super) fn services_holding(&self, object: ObjectId) -> BTreeSet<ServiceId> {
         let granted = self.services_granted(object).map(|service| service.id);
         granted.chain(self.holders(object).map(|holder| holder.service)).collect()
     }
 
-    /// Moves of labels that a service follows. Of one that is gone nobody knows which.
+    /// Returns the moves of the labels that a service follows. For a removed service the labels are
+    /// unknown, so all moves are returned.
     fn moves_followed<'a>(
         &self,
         object: &'a Versioned,
@@ -314,8 +323,8 @@ impl State {
         })
     }
 
-    /// Tasks of a service that hold a version, or may: a label that they follow pointed to it after their node
-    /// last said what they hold, so it may be with them, or on its way.
+    /// Counts a service's tasks that hold or may hold a version. A task may hold it if a label that
+    /// it follows pointed to the version after its node last reported.
     fn may_hold(&self, object: &Versioned, number: u32, service: ServiceId) -> u64 {
         let moves = self.moves_followed(object, service).filter(|one| one.number == number);
         let until = moves.map(|one| one.index).max().unwrap_or(0);
@@ -328,7 +337,7 @@ impl State {
         u64::try_from(tasks.count()).unwrap_or(u64::MAX)
     }
 
-    /// Refuses to take a version from under the tasks that hold it or may hold it.
+    /// Rejects destroying a version that tasks hold or may hold.
     pub(super) fn refuse_held(
         &self,
         class: Class,
@@ -360,7 +369,7 @@ impl State {
     }
 }
 
-/// In order, each once.
+/// Sorts and deduplicates the versions.
 fn ordered(held: impl Iterator<Item = Held>) -> Vec<Held> {
     held.collect::<BTreeSet<_>>().into_iter().collect()
 }

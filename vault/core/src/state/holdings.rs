@@ -24,7 +24,7 @@ pub struct Holding {
     /// The name of the task (`web.1`), container or unit.
     pub name: String,
     pub node: NodeId,
-    /// Set if it should have another version by now.
+    /// Set if the holder should have a different version by now.
     pub lag: Option<Lag>,
 }
 
@@ -35,15 +35,15 @@ pub enum Lag {
     /// A volume has the new version, but a container may have started with the old one.
     Unconfirmed,
     NodeDown,
-    /// Its service asked for no updates.
+    /// The service opted out of updates.
     Pinned,
-    /// It did not opt in to restarts.
+    /// The consumer did not opt in to restarts.
     NeedsRestart,
     AwaitsRestart,
     RestartFailed(String),
 }
 
-/// The facts about nodes and rotations that `status` warns of.
+/// The node and rotation problems that `status` warns about.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DeliveryTroubles {
     pub down_workers: Vec<String>,
@@ -52,7 +52,7 @@ pub struct DeliveryTroubles {
     pub failed_canaries: Vec<(Class, String)>,
     /// Volumes whose rolling restart stopped.
     pub failed_restarts: Vec<String>,
-    /// Services with tasks that do not stop. One that was removed is named by its ID.
+    /// Services with tasks that are not stopping. A removed service is listed by its ID.
     pub slow_to_stop: Vec<String>,
 }
 
@@ -184,8 +184,8 @@ impl State {
         self.services_granted(object).map(AsRef::as_ref)
     }
 
-    /// Explains for each of these nodes, if necessary, why its tasks or the consumers of the
-    /// volumes that matter may be unknown.
+    /// Returns a note for each of these nodes whose tasks, or whose consumers of the volumes
+    /// selected by `matters`, may not be fully known.
     pub fn holder_blind_spots(
         &self,
         nodes: BTreeSet<NodeId>,
@@ -194,7 +194,7 @@ impl State {
         let explain = |node| {
             let name = self.node_name(node);
             if !self.is_ready(node) {
-                return Some(format!("{name} is down: its holders are as it last reported them"));
+                return Some(format!("{name} is down: showing the holders that it last reported"));
             }
             let reason = self.volume_report(node)?.blind_spot_for(&matters)?;
             Some(format!("holders on {name} may be missing: {reason}"))
@@ -202,7 +202,8 @@ impl State {
         nodes.into_iter().filter_map(explain).collect()
     }
 
-    /// Explains which of a service's reads of an object leave no record at present.
+    /// Describes the ways in which a service can currently read an object without leaving an audit
+    /// record.
     pub fn audit_blind_spots(&self, service: &Service, object: ObjectId) -> BTreeSet<String> {
         let (name, is_volume) = (&service.spec.name, service.spec.is_volume());
         let explain = |node| {
@@ -225,7 +226,7 @@ impl State {
         let copy = |grant: &Grant| {
             if grant.object == object {
                 grant.variable.as_ref()?;
-                return Some(format!("{name} has it in a variable, whose use is not recorded"));
+                return Some(format!("{name} has it in an environment variable, whose use is not recorded"));
             }
             self.any_value(grant.object).filter(|other| other.is_template)?;
             Some(format!("{name} may read it through the template {}", grant.name))

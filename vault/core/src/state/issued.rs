@@ -1,4 +1,4 @@
-//! Which certificates were issued, and which of them nobody should believe any more.
+//! The log of issued certificates and the list of revoked ones.
 
 use std::sync::Arc;
 
@@ -12,27 +12,27 @@ use crate::limits::{ISSUED_KEPT, REMOVED_KEPT_SECS, REVOKED_KEPT};
 use crate::node::{Node, Role};
 use crate::time::Timestamp;
 
-/// Others than managers backdate in their own ways.
+/// The tolerance for external issuers, which backdate certificates differently than managers do.
 const DATES_DIFFER_SECS: u64 = 2 * 3_600;
 
-/// The newest records of all certificates, and what the whole chain of them comes to.
+/// The most recent certificate records, and the digest of the full chain.
 #[derive(Clone, Debug)]
 pub struct Issued {
     count: u64,
     head: Digest,
-    /// By number.
+    /// The retained records, keyed by sequence number.
     kept: OrdMap<u64, Arc<Record>>,
-    /// Which number a certificate has.
+    /// Maps a certificate's digest to its sequence number.
     known: OrdMap<Digest, u64>,
-    /// By serial number.
+    /// The revoked certificates, keyed by serial number.
     revoked: OrdMap<Vec<u8>, Revoked>,
 }
 
-/// A certificate that was taken back before its end.
+/// A certificate that was revoked before it expired.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Revoked {
     pub at_secs: u64,
-    /// When it would have ended.
+    /// The certificate's original expiry.
     pub end_secs: u64,
 }
 
@@ -49,51 +49,53 @@ impl Default for Issued {
 }
 
 impl Issued {
-    /// How many there were in all.
+    /// Returns the total number of certificates ever issued.
     pub fn count(&self) -> u64 {
         self.count
     }
 
-    /// The digest of the whole chain.
+    /// Returns the digest of the full chain.
     pub fn head(&self) -> Digest {
         self.head
     }
 
-    /// The newest records, oldest first.
+    /// Returns the retained records, oldest first.
     pub fn kept(&self) -> impl DoubleEndedIterator<Item = &Arc<Record>> {
         self.kept.values()
     }
 
-    /// The records behind a number, oldest first.
+    /// Returns the records after a sequence number, oldest first.
     pub fn since(&self, number: u64) -> impl Iterator<Item = &Arc<Record>> {
         self.kept.range(number.saturating_add(1)..).map(|(_, record)| record)
     }
 
-    /// Whether a certificate is among the newest.
+    /// Returns whether a certificate is among the retained records.
     pub fn knows(&self, certificate: Digest) -> bool {
         self.known.contains_key(&certificate)
     }
 
-    /// Whether a certificate that was made then should be among the newest, and is not.
+    /// Returns whether a certificate issued at `made_secs` should be among the retained records but
+    /// is missing.
     pub fn misses(&self, certificate: Digest, made_secs: u64) -> bool {
-        // Others backdate by less than managers do, so that theirs look younger than they are.
+        // External issuers backdate less than managers do, so their certificates look newer than
+        // they are.
         let slack_secs = if self.is_whole() { 0 } else { DATES_DIFFER_SECS };
         let oldest = self.kept.get_min().map(|(_, oldest)| oldest.at_secs);
         let is_kept = oldest.is_some_and(|oldest| made_secs.saturating_sub(slack_secs) > oldest);
         is_kept && !self.knows(certificate)
     }
 
-    /// Whether all that were ever issued are among the newest.
+    /// Returns whether the records of all certificates ever issued are still retained.
     pub fn is_whole(&self) -> bool {
         u64::try_from(self.kept.len()).is_ok_and(|kept| kept == self.count)
     }
 
-    /// What was taken back: serial numbers, in their order.
+    /// Returns the revoked certificates, ordered by serial number.
     pub fn revoked(&self) -> impl Iterator<Item = (&[u8], Revoked)> {
         self.revoked.iter().map(|(serial, revoked)| (serial.as_slice(), *revoked))
     }
 
-    /// One that is among the newest already is not new.
+    /// Records a certificate, unless it is already among the retained records.
     fn push(&mut self, at: Timestamp, pem: &str) {
         let facts = Facts::of(pem);
         if !self.knows(facts.certificate) {
@@ -101,7 +103,7 @@ impl Issued {
         }
     }
 
-    /// One that comes behind all others.
+    /// Appends a record, which must be newer than all others.
     pub(super) fn insert(&mut self, record: Record) {
         (self.count, self.head) = (record.number, record.chain);
         self.known.insert(record.facts.certificate, record.number);
@@ -117,7 +119,7 @@ impl Issued {
         self.revoked.insert(serial, revoked);
     }
 
-    /// Takes back a node's certificates that have not ended: all, or those for one role.
+    /// Revokes a node's unexpired certificates, optionally only those for one role.
     fn revoke(&mut self, now: Timestamp, node: &Node, role: Option<Role>) {
         let now_secs = now.secs();
         let role = role.map(|role| match role {
@@ -130,7 +132,7 @@ impl Issued {
             }
             Subject::Authority | Subject::Unread => false,
         };
-        // The last one may be older than all that are kept.
+        // The node's latest certificate may be older than all retained records.
         let last = Facts::of(&node.certificate);
         let all = self.kept.values().map(|record| &record.facts).chain([&last]);
         let concerned = all.filter(|facts| concerns(facts) && facts.not_after_secs > now_secs);
@@ -154,25 +156,26 @@ impl Issued {
 }
 
 impl State {
-    /// Which certificates were issued.
+    /// Returns the log of issued certificates.
     pub fn issued(&self) -> &Issued {
         &self.issued
     }
 
-    /// Whether no manager issued a certificate: the log of certificates misses it, or it is for a node that never was. Its
-    /// dates are for its maker to choose, so they alone acquit nobody.
+    /// Returns whether a certificate was not issued by a manager: it is missing from the log, or it
+    /// names a node that never existed. A forger can choose any dates, so the dates alone do not
+    /// prove that it is genuine.
     pub fn is_forged(&self, certificate: Digest, made_secs: u64, node: &str) -> bool {
         let is_known =
             NodeId::parse(node).is_ok_and(|id| self.node(id).is_some() || self.was_removed(id));
         !is_known || self.issued.misses(certificate, made_secs)
     }
 
-    /// Records a certificate: the first one of a PEM text.
+    /// Records the first certificate in a PEM bundle.
     pub(super) fn record_issued(&mut self, at: Timestamp, pem: &str) {
         self.issued.push(at, pem);
     }
 
-    /// A node's certificates are not to be believed any more: all of them, or those for one role.
+    /// Revokes a node's certificates, optionally only those for one role.
     pub(super) fn revoke_certificates(&mut self, at: Timestamp, id: NodeId, role: Option<Role>) {
         let Some(node) = self.nodes.get(&id).cloned() else { return };
         self.issued.revoke(at, &node, role);

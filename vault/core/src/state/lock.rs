@@ -1,7 +1,8 @@
-//! Autolock: the active unlock key, and the pending one that may replace it.
+//! Autolock: the active unlock key, and the pending key that may replace it.
 //!
 //! A new key is pending until a second entry activates it. An entry can commit after its caller has
-//! given up, so the entry that creates a key must never change a disk: nobody may have seen the key.
+//! given up, in which case no one has seen the key. The entry that creates a key must therefore
+//! never change what is on disk.
 
 use std::sync::Arc;
 
@@ -166,7 +167,7 @@ mod tests {
     }
 
     #[test]
-    fn the_first_activation_asks_for_a_new_data_key() {
+    fn first_activation_requests_a_new_data_key() {
         let mut state = state_after([Action::Keys(KeysAction::SetAutolock(Some(key(1, 1))))]);
         assert_eq!(state.pending_actions().key_after_lock, None);
         run(&mut state, activate(1, key(1, 1)));

@@ -1,4 +1,4 @@
-//! The nodes' records, found by ID and by the keys that they pin.
+//! Node records, indexed by ID and by pinned key.
 
 use std::sync::Arc;
 
@@ -7,12 +7,12 @@ use imbl::OrdMap;
 use crate::id::NodeId;
 use crate::node::{KeyPin, Node};
 
-/// All nodes. Invariant: a key leads to the node whose record pins it; no other record does.
+/// All nodes. Invariant: each key maps to the one node whose record pins it.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Members {
     records: OrdMap<NodeId, Arc<Node>>,
     keys: OrdMap<KeyPin, NodeId>,
-    /// What the labels take that operators gave them.
+    /// The memory used by operator-set node labels.
     label_bytes: u64,
 }
 
@@ -21,7 +21,7 @@ impl Members {
         self.records.get(id)
     }
 
-    /// The node that a key proves.
+    /// Returns the node that a key authenticates.
     pub(super) fn with_key(&self, pin: KeyPin) -> Option<&Arc<Node>> {
         self.keys.get(&pin).and_then(|id| self.records.get(id))
     }
@@ -30,7 +30,7 @@ impl Members {
         self.records.contains_key(id)
     }
 
-    /// Ordered by ID.
+    /// Returns all nodes, ordered by ID.
     pub(super) fn values(&self) -> impl Iterator<Item = &Arc<Node>> {
         self.records.values()
     }
@@ -39,12 +39,12 @@ impl Members {
         self.records.len()
     }
 
-    /// About how much memory the labels take that operators gave them.
+    /// Estimates the memory used by operator-set node labels.
     pub(super) fn label_bytes(&self) -> u64 {
         self.label_bytes
     }
 
-    /// Puts a record in place of the one before.
+    /// Inserts a record, replacing any existing one for the same node.
     pub(super) fn insert(&mut self, node: Node) {
         self.forget_keys(node.id);
         for pin in &node.pins {

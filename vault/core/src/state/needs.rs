@@ -1,5 +1,6 @@
-//! Which rights each command needs. A new action on secrets or services does not compile without
-//! its need; any other one needs `write` on the cluster until it is given a weaker one.
+//! The rights that each command requires. A new secret or service action does not compile until it
+//! is listed here. Any other new action requires `write` on the cluster until it is given a weaker
+//! requirement.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,11 +17,12 @@ use crate::state::command::{
 };
 use crate::time::Timestamp;
 
-const TO_WRITE_TEMPLATE: &str = "change this template: it can read all that the services read that have it, so that needs 'read' on each of them, and 'use' on all of their secrets and configs";
+const TO_WRITE_TEMPLATE: &str = "change this template: a template can read everything that its services can, so this needs 'read' on each of those services and 'use' on all of their secrets and configs";
 
 impl State {
-    /// The rights that an action needs, the one on its own object first. An object that is not there needs none: the action is
-    /// refused for that. What is as good as root needs `write` on the cluster besides: see `root_only`.
+    /// Returns the rights that an action requires, starting with the right on its own object. A
+    /// missing object requires none, since the action fails anyway. Root-equivalent actions also
+    /// require `write` on the cluster; see `root_only`.
     pub fn needs(&self, action: &Action, now: Timestamp) -> Vec<Need> {
         match action {
             Action::Secret(action) => self.needs_of_secret(action),
@@ -103,8 +105,10 @@ impl State {
         Some(Need { id: Some(id), ..Need::new(verb, class, name) })
     }
 
-    /// For other values. A template is a program that sees a task's environment and all of its secrets, and can tell them by whether
-    /// it fails: so whoever writes it needs what it takes to choose the command of each service that has it.
+    /// Returns the rights required to change these objects' values. A template is a program that
+    /// sees a task's environment and secrets, and can leak them through whether it fails. Writing
+    /// one therefore requires the same rights as choosing the command of every service that uses
+    /// it.
     fn needs_to_switch(&self, class: Class, ids: impl Iterator<Item = ObjectId>) -> Vec<Need> {
         let objects: Vec<_> = ids.filter_map(|id| self.of_class(class).get(id)).collect();
         let mut needs: Vec<_> = objects
@@ -130,8 +134,9 @@ impl State {
         needs
     }
 
-    /// Whoever chooses what a service runs can read what it is granted: so that needs `use` on what it has now, too. Its running
-    /// tasks hold those, and a rollback brings them back.
+    /// Returns the rights required to change a service. A caller who controls what a service runs
+    /// can read its grants, so `use` is also required on the current grants: running tasks still
+    /// hold them, and a rollback restores them.
     fn needs_to_change<'a>(
         &'a self,
         id: ServiceId,
@@ -148,7 +153,7 @@ impl State {
                 return needs.into_iter().chain(on_grants(Verb::Use, &new)).collect();
             }
             needs.extend(on_grants(Verb::Use, after).chain(on_grants(Verb::Use, before)));
-            // A container answers to its host name, too.
+            // A container is also reachable by its hostname.
             let is_renamed =
                 next.task.hostname.is_some() && next.task.hostname != known.spec.task.hostname;
             let kept = if is_renamed { &[] } else { known.spec.task.networks() };
@@ -159,19 +164,22 @@ impl State {
 }
 
 impl Need {
-    /// A worker gets the secrets of whatever is scheduled on it, so its join token is worth all of them.
+    /// Returns the rights required to add workers. A worker receives the secrets of any task
+    /// scheduled on it, so its join token is equivalent to all secrets.
     pub fn to_add_workers() -> [Self; 2] {
         [Self::of_all(Verb::Write, Kind::Node), Self::of_all(Verb::Read, Kind::Secret)]
     }
 
-    /// A secret's name and labels are the question to its plugin: whoever chooses them gets any value behind it.
+    /// Returns the right required to query plugins. A secret's name and labels form the request to
+    /// its plugin, so a caller who controls them can fetch any of the plugin's values.
     pub fn to_ask_drivers() -> Self {
         Self::of_all(Verb::Write, Kind::Secret)
-            .to("choose what a plugin is asked: that needs 'write' on all secrets")
+            .to("choose what is requested from a plugin: that needs 'write' on all secrets")
     }
 }
 
-/// The strongest right. The cluster's own actions need it, too, although no caller asks for them.
+/// Returns the strongest right. The cluster's internal actions also require it, although no caller
+/// requests them.
 fn on_cluster() -> Vec<Need> {
     vec![Need::of_all(Verb::Write, Kind::Cluster)]
 }
@@ -183,20 +191,22 @@ fn on_service(verb: Verb, service: &Service) -> Need {
     }
 }
 
-/// By the name that a grant says: one whose object has another name grants nothing.
+/// Returns a requirement for each grant, using the name in the grant. This is safe because a grant
+/// whose object has a different name is invalid.
 fn on_grants(verb: Verb, grants: &[Grant]) -> impl Iterator<Item = Need> {
     grants.iter().map(move |grant| Need::new(verb, grant.class, grant.name.shared()))
 }
 
-/// Whoever joins a network can answer to any name in it, and is sent the passwords for that name. So networks count among the
-/// names of services. What a service has already, it may keep.
+/// Returns the rights required to join networks. A member of a network can claim any name on it and
+/// receive the passwords meant for that name, so network names are treated as service names.
+/// Existing attachments may be kept.
 fn on_networks(known: &[Attachment], task: &TaskSpec) -> impl Iterator<Item = Need> {
-    let why = "join this network, or change aliases or the host name in it: that needs 'write' on services of the network's name";
+    let why = "join this network, or change aliases or the hostname on it: that needs 'write' on services with the network's name";
     let new = task.networks().iter().filter(|one| !known.contains(one));
     new.map(move |one| Need::new(Verb::Write, Kind::Service, one.network.as_str()).to(why))
 }
 
-/// Whether nothing changes but how many tasks there are, and that they start anew.
+/// Returns whether an update only scales the service or forces a restart.
 fn is_scaled_or_restarted(before: &ServiceSpec, after: &ServiceSpec) -> bool {
     let task = TaskSpec { forced: before.task.forced, ..TaskSpec::clone(&after.task) };
     *before == ServiceSpec { replicas: before.replicas, task: Arc::new(task), ..after.clone() }

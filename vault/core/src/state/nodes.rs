@@ -1,4 +1,4 @@
-//! Nodes: joining, certificates, roles, going.
+//! Applies node actions: joins, certificate renewals, role changes and removals.
 
 use std::sync::Arc;
 
@@ -18,8 +18,8 @@ use crate::state::event::{EventAction, changes_of_node};
 use crate::time::Timestamp;
 
 impl State {
-    /// With a key and a token that are known, it is the same node again, which did not get the answer, or which asked
-    /// twice at one time: it has the ID that it has, and no use is counted.
+    /// Admits a node. If the key and token are already known, this is a retry or a duplicate
+    /// request, so the node keeps its ID and the token is not charged another use.
     pub(super) fn admit_node(&mut self, stamp: &mut Stamp, node: Node) -> Result<Outcome, Refusal> {
         let id = node.id;
         if let Some(known) = node.pins.iter().find_map(|pin| self.nodes.with_key(*pin)) {
@@ -45,18 +45,18 @@ impl State {
             return Err(Refusal::NodesTooMany { max: NODES_MAX });
         }
         if node.role == Role::Manager && self.pending_actions.manager_token.is_some() {
-            // Who went could come back by the token that it knew.
+            // Otherwise a removed manager could rejoin with the token that it knew.
             return Err(Refusal::TokenChanges);
         }
         self.refuse_signer(node.trust.issuer)?;
         if let Some(token) = node.token {
             self.tokens.spend(token, node.role, stamp.at)?;
         }
-        // A manager has every secret anyway, and is believed when it first says who it is.
+        // A manager has every secret anyway, so its first description of itself is trusted.
         let confirmed = (node.role == Role::Worker).then(Confirmed::default);
         // No other entry has this index, so no Raft ID is ever used twice.
         let raft_id = (node.role == Role::Manager).then_some(stamp.index);
-        // A rotation of the root waits for a node that is in the middle of joining.
+        // This makes a root CA rotation wait for a node that is still joining.
         let trust = NodeTrust { heard_secs: stamp.at.secs(), ..node.trust };
         let joined = Node { meta: stamp.meta(), raft_id, confirmed, trust, ..node };
         stamp.event(ObjectKind::Node, EventAction::Create, id.object(), joined.hostname.as_str());
@@ -66,8 +66,9 @@ impl State {
         Ok(Outcome::Created(vec![id.object()]))
     }
 
-    /// Refuses another node where only places for managers are left, or none. Judged before a certificate is issued: the
-    /// entry that admits a node counts the whole alone, as it always did.
+    /// Rejects a new node if the cluster is full, or if the remaining slots are reserved for
+    /// managers. This runs before a certificate is issued. Applying the entry only checks the
+    /// overall limit.
     pub fn refuse_without_place(&self, role: Role) -> Result<(), Refusal> {
         let max = match role {
             Role::Worker => NODES_MAX.saturating_sub(NODES_FOR_MANAGERS),
@@ -76,7 +77,7 @@ impl State {
         if self.nodes.len() >= max { Err(Refusal::NodesTooMany { max }) } else { Ok(()) }
     }
 
-    /// A worker that lost its files is the node again that it was. Whoever has the old ones is nobody any more.
+    /// Gives a worker that lost its files its old identity back. The old credentials stop working.
     fn readmit_node(
         &mut self,
         stamp: &mut Stamp,
@@ -114,7 +115,7 @@ impl State {
         Ok(Outcome::Created(vec![id.object()]))
     }
 
-    /// Lets a node come back until then, however long its certificate has ended.
+    /// Allows a node to return until `until_secs`, however long ago its certificate expired.
     pub(super) fn reenroll(
         &mut self,
         stamp: &mut Stamp,
@@ -128,8 +129,8 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// Notices that the whole cluster was off: a manager renews an expired certificate, although no
-    /// leader has missed it since before the expiry.
+    /// Detects that the whole cluster was powered off: a manager is renewing an expired
+    /// certificate, although no leader has seen it go down since before the expiry.
     fn notice_sleep(&mut self, at: Timestamp, node: &Node) {
         let now_secs = at.secs();
         let last_secs = node.certificate_end_secs.max(node.trust.returns_until_secs);
@@ -137,7 +138,8 @@ impl State {
         let was_missed = node.status == NodeStatus::Down || node.trust.heard_secs > last_secs;
         if node.role == Role::Manager && last_secs < now_secs && !was_missed {
             let woke_secs = cluster.roots.woke_secs;
-            // Others of them follow within the time that one had. It began with the first.
+            // The grace period starts with the first manager that returns. Later ones do not extend
+            // it.
             if may_return(node, woke_secs, now_secs).is_err() {
                 Arc::make_mut(cluster).roots.woke_secs = now_secs;
             }
@@ -161,9 +163,9 @@ impl State {
         self.refuse_signer(issued.issuer)?;
         let mut pins = match proven {
             Some(proven) if !node.is_proven_by(proven) => return Err(Refusal::KeyEnded { id }),
-            // Whatever was issued before this and never used ends here, and not the key in use.
+            // Keep the key in use, and drop any key that was certified earlier but never used.
             Some(proven) => vec![proven],
-            // Entries of before that was told.
+            // Older log entries do not record which key was used.
             None => node.pins.clone(),
         };
         self.notice_sleep(stamp.at, &node);
@@ -181,7 +183,8 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// Whether a node that proves this key has others beside it, which end with that: it has used its newest one.
+    /// Returns whether `proven` is a node's newest key and the node has older keys that can now be
+    /// retired.
     pub fn has_former_keys(&self, id: NodeId, proven: KeyPin) -> bool {
         let is_newest = |node: &Arc<Node>| node.pins.len() > 1 && node.pins.last() == Some(&proven);
         self.node(id).is_some_and(is_newest)
@@ -196,7 +199,8 @@ impl State {
         let node = self.node_or_refuse(id)?;
         // Another renewal may have come first.
         if node.pins.last() == Some(&proven) {
-            // No new version index: an operator's change must not fail because a certificate was renewed.
+            // Keep the version index, so that a certificate renewal does not make an operator's
+            // update fail.
             self.put_node(stamp, Node { pins: vec![proven], ..node });
             self.workload_index = stamp.index;
         }
@@ -216,7 +220,8 @@ impl State {
         let confirmed = confirmed_before(&node, &hostname, &machine);
         let placed = Node { hostname, addr, engine_version, level, machine, confirmed, ..node };
         if is_whole {
-            // No new version index: an operator's change must not fail because a manager started.
+            // Keep the version index, so that a manager's restart does not make an operator's
+            // update fail.
             self.put_node(stamp, placed);
         } else {
             self.change_node(stamp, placed);
@@ -225,7 +230,8 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// A manager says where it is in another way, and whether it is heard of is seen by Raft.
+    /// Records a worker's description. Managers use a different action, and Raft tracks their
+    /// reachability.
     pub(super) fn describe_node(
         &mut self,
         stamp: &mut Stamp,
@@ -240,14 +246,16 @@ impl State {
         let Described { hostname, engine_version, level, machine } = said;
         let confirmed = confirmed_before(&node, &hostname, &machine);
         let status = NodeStatus::Ready;
-        // No new version index: an operator's change must not fail because a node came.
+        // Keep the version index, so that a node connecting does not make an operator's update
+        // fail.
         let changed = Node { hostname, engine_version, level, status, machine, confirmed, ..node };
         self.put_node(stamp, changed);
         self.workload_index = stamp.index;
         Ok(Outcome::Done)
     }
 
-    /// What the operator saw counts: if the node says something else by now, that is not confirmed.
+    /// Confirms the attributes that the operator saw. If the node has since reported different
+    /// ones, those remain unconfirmed.
     pub(super) fn confirm_node(
         &mut self,
         stamp: &mut Stamp,
@@ -302,7 +310,7 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// Forgets those whose certificates have ended long ago. Mostly there are none.
+    /// Prunes removed nodes whose certificates expired long ago. Usually there are none.
     fn forget_removed(&mut self, now_secs: u64) {
         let is_over = |end: u64| end.saturating_add(REMOVED_KEPT_SECS) <= now_secs;
         let over = self.removed.iter().filter(|(_, end)| is_over(**end));
@@ -344,7 +352,8 @@ impl State {
             let Some(node) = self.nodes.get(&id).filter(|node| node.status != status) else {
                 continue;
             };
-            // No new version index: an operator's change must not fail because a node came or went.
+            // Keep the version index, so that a status change does not make an operator's update
+            // fail.
             let mut changed = Node { status, ..Node::clone(node) };
             changed.trust.heard_secs = stamp.at.secs();
             self.put_node(stamp, changed);
@@ -376,24 +385,25 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// The node whose latest key this is.
+    /// Returns the node whose record pins this key.
     pub fn node_with_key(&self, pin: KeyPin) -> Option<&Arc<Node>> {
         self.nodes.with_key(pin)
     }
 
-    /// All managers, by their records.
+    /// Returns all nodes whose record has the manager role.
     pub fn managers(&self) -> impl Iterator<Item = &Arc<Node>> {
         self.nodes.values().filter(|node| node.role == Role::Manager)
     }
 
-    /// The manager besides this one whose record has an address.
+    /// Returns the manager, other than `besides`, that is recorded at this address.
     pub fn manager_at(&self, besides: NodeId, addr: &str) -> Option<NodeId> {
         let mut others = self.managers().filter(|node| node.id != besides);
         others.find(|node| node.addr == addr).map(|node| node.id)
     }
 
-    /// The node with this ID, or the only one whose host is called so or whose ID starts so. Names do not go before
-    /// IDs: a node could take the place of another one by what it calls itself.
+    /// Finds a node by full ID, or by a unique hostname or ID prefix. Hostnames do not take
+    /// precedence over IDs, because a node could otherwise impersonate another through its choice
+    /// of name.
     pub fn find_node(&self, reference: &str) -> Result<&Arc<Node>, Refusal> {
         if let Some(node) = NodeId::parse(reference).ok().and_then(|id| self.nodes.get(&id)) {
             return Ok(node);
@@ -425,7 +435,7 @@ impl State {
         self.put_node(stamp, node);
     }
 
-    /// Puts a node in the place of what it was, and says what is otherwise now.
+    /// Replaces a node's record and emits an event that lists the changes.
     fn put_node(&mut self, stamp: &mut Stamp, node: Node) {
         let before = self.nodes.get(&node.id);
         let changes = before.and_then(|before| changes_of_node(before, &node));
@@ -435,8 +445,8 @@ impl State {
     }
 }
 
-/// Returns what is confirmed of a node that now reports this. A node that needed no confirmation,
-/// such as a manager, is trusted only for as long as it reports the same.
+/// Returns the confirmed attributes of a node that now reports this hostname and machine. A node
+/// that needed no confirmation, such as a manager, is only trusted while its report stays the same.
 fn confirmed_before(node: &Node, hostname: &str, machine: &Machine) -> Option<Confirmed> {
     let is_same = node.hostname == hostname && node.machine.labels == machine.labels;
     let stays = is_same || node.hostname.is_empty();

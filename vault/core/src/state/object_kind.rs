@@ -4,7 +4,7 @@ use std::fmt;
 
 use crate::secret::class::Class;
 
-/// What kind of object a refusal or an event is about.
+/// The kind of object that an error or event refers to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ObjectKind {
     Secret,

@@ -1,5 +1,5 @@
-//! The policy as a file, and the plan that makes the policy what a file says. Planning changes nothing: its batch is judged and
-//! applied like any other command.
+//! Exports the policy as a file, and plans the changes that make the policy match a file. Planning
+//! has no side effects. The resulting batch is authorized and applied like any other command.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
@@ -16,41 +16,42 @@ use crate::node::Role;
 use crate::state::command::{Actor, Refusal};
 use crate::time::Timestamp;
 
-/// Notes of one plan that are about single lines.
+/// The maximum number of notes about individual lines in a plan.
 const LINE_NOTES_MAX: usize = 20;
-/// Bindings that one note names.
+/// The maximum number of bindings listed in a note.
 const ROLES_NAMED: usize = 3;
 
-/// What applying a file would do.
+/// The changes that applying a file would make.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Plan {
     /// One for each step of the batch.
     pub changes: Vec<FactChange>,
     pub batch: Batch,
     pub effects: Effects,
-    /// What the reader should know besides.
+    /// Additional warnings for the user.
     pub notes: Vec<String>,
-    /// Why the caller may not apply it.
+    /// The reason that the caller may not apply the plan, if any.
     pub refusal: Option<AccessRefusal>,
 }
 
-/// A fact that comes, goes, or gets another end.
+/// A fact that is added, removed or given a different expiry.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FactChange {
-    /// As a line of a file. One of the two may be missing.
+    /// The old fact, formatted as a line of the file. Either `before` or `after` may be `None`.
     pub before: Option<String>,
     pub after: Option<String>,
-    /// Where the file says it.
+    /// The fact's line number in the file.
     pub line: Option<usize>,
-    /// It goes, or ends earlier.
+    /// Whether the fact is removed or its expiry is brought forward.
     pub takes_away: bool,
 }
 
-/// A fact with its end in the cluster, and what the file says of it.
+/// A fact, its current expiry in the cluster, and its entry in the file.
 type Difference = (Fact, Option<Timestamp>, Option<Said>);
 
 impl State {
-    /// The scope and the sorted lines of a file that describes the policy. Without names it is about all that the caller sees.
+    /// Returns the scope and the sorted lines of a file that describes the policy. An empty scope
+    /// means everything that the caller can see.
     pub fn export_policy(
         &self,
         rights: &Rights,
@@ -75,7 +76,8 @@ impl State {
         Ok((scope, lines))
     }
 
-    /// What it takes to make the policy what a file says. New identities get their IDs from `new_id`.
+    /// Plans the changes that make the policy match a file. New identities get their IDs from
+    /// `new_id`.
     pub fn plan_policy(
         &self,
         file: &PolicyFile,
@@ -119,12 +121,13 @@ impl State {
         Ok(Plan { changes, batch, effects, notes, refusal })
     }
 
-    /// A manager's user as a login. The host is looked up now: its name is a node's own word, its ID is not.
+    /// Builds the login for a local user on a manager. The host is resolved to its ID now, because
+    /// a node chooses its own name but not its ID.
     pub fn user_login(&self, host: &str, uid: u32) -> Result<Login, Refusal> {
         let invalid = |text: String| Err(RefusalKind::Invalid.because(text).into());
         if uid == 0 || uid >= TASK_USERS_FIRST {
             return invalid(format!(
-                "user {uid} is root, or is lent to tasks: it cannot be an identity"
+                "user {uid} is root or is reserved for tasks, so it cannot be an identity"
             ));
         }
         match self.find_node(host)? {
@@ -133,7 +136,8 @@ impl State {
         }
     }
 
-    /// What goes comes first, so that a name or a key is free before it is used again.
+    /// Compares the file with the policy. Removals come first, so that a name or key is freed
+    /// before it is reused.
     fn differences(
         &self,
         file: &PolicyFile,
@@ -143,7 +147,7 @@ impl State {
         let (mut present, mut wanted) = (self.facts(rights, &file.scope, now)?, file.facts.clone());
         if wanted.is_empty() && file.scope.is_empty() && !present.is_empty() {
             return Err(RefusalKind::Invalid.because(
-                "the file has no facts, so it would remove every identity, group and binding. Begin with: coffer access export",
+                "the file has no facts, so it would remove every identity, group and binding. Start from the output of: coffer access export",
             ));
         }
         self.leave_out_providers_people(&mut present, |one| {
@@ -157,12 +161,12 @@ impl State {
         }
         let (mut coming, mut notes) = (Vec::new(), Vec::new());
         for (fact, said) in wanted {
-            // A file says whole seconds.
+            // Times in a file have a resolution of one second.
             if present.get(&fact).is_some_and(|until| until.secs() == said.until.secs()) {
                 present.remove(&fact);
             } else if said.until <= now && matches!(fact, Fact::Grant(..)) {
                 notes.push(format!(
-                    "The grant in line {} has ended: you can delete that line.",
+                    "The grant on line {} has expired and can be deleted.",
                     said.line
                 ));
             } else {
@@ -177,8 +181,9 @@ impl State {
         if all.len() > PLAN_CHANGES_MAX { Err(too_large(all.len())) } else { Ok((all, notes)) }
     }
 
-    /// People whom an OIDC provider alone lets in come by themselves, so no file can list them all. To remove one would also
-    /// end its suspension: it would come back under a new name.
+    /// Omits people who only log in through an OIDC provider. Their identities are created
+    /// automatically, so no file can list them all. Removing one would also lift its suspension,
+    /// since the person could return under a new name.
     fn leave_out_providers_people(
         &self,
         facts: &mut BTreeMap<Fact, Timestamp>,
@@ -198,7 +203,8 @@ impl State {
         }
     }
 
-    /// No identity gains a right by a login, and yet its holder gains all that the identity has.
+    /// Warns about a new login. It gives no identity a new right, but its holder gains all of the
+    /// identity's rights.
     fn note_on_login(
         &self,
         (fact, _, said): &Difference,
@@ -213,18 +219,19 @@ impl State {
         let rest = roles.split_off(roles.len().min(ROLES_NAMED)).len();
         roles.extend((rest > 0).then(|| format!("and {rest} more")));
         let roles = if roles.is_empty() { "no role yet".to_owned() } else { roles.join(", ") };
-        Some(format!("Whoever has the login in line {} becomes {name}: {roles}.", said.line))
+        Some(format!("Anyone with the login on line {} can act as {name}: {roles}.", said.line))
     }
 
-    /// No line shows a token, and they go with their identity.
+    /// Warns that removing an identity also revokes its tokens, which do not appear in the file.
     fn note_on_tokens(&self, removed: &Fact) -> Option<String> {
         let Fact::Identity(name) = removed else { return None };
         let tokens = self.policy.identity(name.as_str())?.tokens.iter();
         let ids = tokens.map(|token| token.digest.to_string()).collect::<Vec<_>>().join(", ");
-        (!ids.is_empty()).then(|| format!("Removing {name} also ends its tokens for good: {ids}. To keep them, add: identity {name}"))
+        (!ids.is_empty()).then(|| format!("Removing {name} also permanently revokes its tokens: {ids}. To keep them, add: identity {name}"))
     }
 
-    /// One that is there already stays, also if its node is no manager any more.
+    /// Resolves a `user` login line. An existing login is accepted even if its node is no longer a
+    /// manager.
     fn fact_of_user(
         &self,
         user: &UserLine,
@@ -235,7 +242,7 @@ impl State {
         let Some(node) = node else {
             return Err(on_line(
                 *line,
-                "its host is no node of this cluster, or more than one. See: coffer node ls",
+                "the host does not match exactly one node in this cluster. See: coffer node ls",
             ));
         };
         let fact = Fact::Login(name.clone(), Login::User(node, *uid));
@@ -245,7 +252,7 @@ impl State {
         Ok(fact)
     }
 
-    /// All that holds now within a scope, with its end.
+    /// Returns all facts that currently hold within a scope, with their expiry.
     fn facts(
         &self,
         rights: &Rights,
@@ -267,7 +274,7 @@ impl State {
             return Ok(facts);
         }
         rights.require(&Need::of_all(Verb::See, Kind::Access).to(
-            "use a file without a scope, which is about the whole cluster. Add a line such as: scope shop-*",
+            "use a file without a scope, which covers the whole cluster. Add a line such as: scope shop-*",
         ))?;
         facts.extend(self.policy.groups().map(|name| (Fact::Group(name.clone()), FOREVER)));
         for identity in self.policy.identities() {
@@ -307,7 +314,8 @@ impl State {
         if until == FOREVER { line } else { format!("{line} until {}", until.to_second()) }
     }
 
-    /// The node's name if that leads back to it and is one plain word, else its ID.
+    /// Returns the node's hostname if it is a single plain word that resolves back to the node, or
+    /// else its ID.
     fn host_of(&self, id: NodeId) -> String {
         let is_clear = |host: &String| {
             host.bytes().all(|byte| byte.is_ascii_graphic())
@@ -364,6 +372,6 @@ fn on_line(line: usize, text: impl Display) -> AccessRefusal {
 
 fn too_large(count: usize) -> AccessRefusal {
     RefusalKind::Invalid.because(format!(
-        "this file makes {count} changes. One apply makes at most {PLAN_CHANGES_MAX}, in {PLAN_BYTES_MAX} bytes, so that the audit log holds them all: change the file in several steps"
+        "this file makes {count} changes, but one apply is limited to {PLAN_CHANGES_MAX} changes and {PLAN_BYTES_MAX} bytes so that it fits in the audit log: apply the changes in several steps"
     ))
 }

@@ -1,8 +1,8 @@
-//! One word for each refusal, for those who count them. Names no object.
+//! A short label for each rejection reason, for use in counters. Labels never include object names.
 
 use crate::state::command::Refusal;
 
-/// The word.
+/// Returns the label for a rejection.
 pub fn of(refusal: &Refusal) -> &'static str {
     match refusal {
         Refusal::ClusterExists => "cluster_exists",
@@ -99,7 +99,7 @@ mod tests {
     }
 
     #[test]
-    fn the_word_of_a_refusal_is_its_name() {
+    fn reason_label_matches_variant_name() {
         for refusal in refusals() {
             let shown = format!("{refusal:?}");
             let name = shown.split(' ').next().unwrap();

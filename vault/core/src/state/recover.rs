@@ -1,4 +1,4 @@
-//! The state of a cluster that one node brings back alone.
+//! Builds the state for a cluster that is restored on a single node.
 
 use std::sync::Arc;
 
@@ -8,9 +8,9 @@ use crate::secret::Meta;
 use crate::service::task::Task;
 
 impl State {
-    /// The same state with this node as the only one. The others are known as removed: they have to join
-    /// anew, under another ID. Tasks are gone with the nodes that ran them; the services are still there. What
-    /// jobs have done stays done.
+    /// Returns the state with `node` as its only node. The other nodes are marked as removed and
+    /// must rejoin with new IDs. Services are kept but their tasks are dropped, except that
+    /// finished job tasks stay finished.
     #[must_use]
     pub fn alone(mut self, node: Node) -> Self {
         let others: Vec<_> = self.nodes.values().cloned().collect();
@@ -33,10 +33,10 @@ impl State {
         for task in tasks.filter(|task| task.status.state.has_ended()) {
             self.tasks.insert(Task::clone(task));
         }
-        // Whoever has the file that this comes from knew all of it.
+        // Anyone who has the backup file knows all of its keys and tokens.
         self.lose_manager(self.index);
         self.tokens.revoke_known(self.clock, None);
-        // Sessions and invitations that were ended since would be good again.
+        // Otherwise sessions and invitations revoked since the backup would become valid again.
         Arc::make_mut(&mut self.policy).log_all_out();
         self.workload_index = self.index;
         self.delivery_index = self.index;

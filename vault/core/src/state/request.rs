@@ -1,4 +1,5 @@
-//! Answers that were given lately: a request that is sent again gets the same answer and acts once.
+//! A cache of recent outcomes, so that a retried request takes effect once and gets the same
+//! response.
 
 use imbl::{OrdMap, Vector};
 
@@ -6,23 +7,24 @@ pub use crate::id::RequestId;
 use crate::limits::REQUESTS_KEPT;
 use crate::state::command::{Outcome, Refusal};
 
-/// The last answers, oldest first.
+/// The outcomes of the most recent requests.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Requests {
     answers: OrdMap<RequestId, Outcome>,
-    /// The order in which they came. Invariant: the keys of `answers`, each once.
+    /// The request IDs in arrival order. Invariant: contains each key of `answers` exactly once.
     order: Vector<RequestId>,
-    /// Objects that all of them name.
+    /// The total number of objects that the cached outcomes refer to.
     named: usize,
 }
 
 impl Requests {
-    /// The answer that was given to this request, if it is remembered.
+    /// Returns the cached outcome of a request.
     pub fn answer(&self, id: RequestId) -> Option<&Outcome> {
         self.answers.get(&id)
     }
 
-    /// Remembers an answer, and forgets the oldest past the bounds: of their number, and of the objects that they name.
+    /// Caches an outcome. Evicts the oldest ones if there are too many, or if they refer to too
+    /// many objects.
     pub fn remember(&mut self, id: RequestId, outcome: Outcome, named_max: usize) {
         self.named = self.named.saturating_add(named(&outcome));
         match self.answers.insert(id, outcome) {
@@ -35,13 +37,13 @@ impl Requests {
         }
     }
 
-    /// All remembered answers, oldest first.
+    /// Returns all cached outcomes, oldest first.
     pub fn iter(&self) -> impl Iterator<Item = (RequestId, &Outcome)> {
         self.order.iter().filter_map(|id| Some((*id, self.answers.get(id)?)))
     }
 }
 
-/// How many objects an answer names: each takes some 30 bytes.
+/// Counts the objects that an outcome refers to. Each takes about 30 bytes.
 fn named(outcome: &Outcome) -> usize {
     match outcome {
         Outcome::Created(objects) => objects.len(),
@@ -52,7 +54,7 @@ fn named(outcome: &Outcome) -> usize {
             | Refusal::GrantedConfigsMissing { names }
             | Refusal::InUse { services: names, .. },
         ) => names.len(),
-        // Others name a few.
+        // Other outcomes refer to only a few objects.
         Outcome::Done | Outcome::Refused(_) => 0,
     }
 }
@@ -63,7 +65,7 @@ mod tests {
     use crate::id::ObjectId;
 
     #[test]
-    fn the_oldest_answer_is_forgotten_past_the_bound() {
+    fn oldest_outcome_is_evicted_at_the_limit() {
         let mut requests = Requests::default();
         let id = |n: usize| RequestId(u128::try_from(n).unwrap().to_le_bytes());
         for n in 0..=REQUESTS_KEPT {
@@ -76,7 +78,7 @@ mod tests {
 
     // Case 50.
     #[test]
-    fn large_answers_are_forgotten_by_what_they_name() {
+    fn large_outcomes_are_evicted_by_object_count() {
         let mut requests = Requests::default();
         let id = |n| RequestId([n; 16]);
         let large = || Outcome::Created(vec![ObjectId::from_entropy([1; 17]); 10]);

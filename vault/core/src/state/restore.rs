@@ -1,4 +1,4 @@
-//! Putting a state back together from its parts, as a snapshot brings them.
+//! Rebuilds a state from the records in a snapshot.
 
 use std::sync::Arc;
 
@@ -22,10 +22,10 @@ use crate::state::command::Outcome;
 use crate::state::request::RequestId;
 use crate::time::Timestamp;
 
-/// The parts of a state, as a snapshot brings them back one by one.
+/// A builder that receives a snapshot's records one at a time.
 pub struct Restoring(State);
 
-/// Starts without any rights: a snapshot lists them all.
+/// Starts with an empty policy, because a snapshot lists all rights.
 impl Default for Restoring {
     fn default() -> Self {
         let mut parts = Self(State::default());
@@ -35,30 +35,30 @@ impl Default for Restoring {
 }
 
 impl Restoring {
-    /// The state's bookkeeping.
+    /// Restores the log index, clock and epoch.
     pub fn clock(&mut self, index: u64, clock: Timestamp, epoch: Epoch) {
         self.0.index = index;
-        // Whoever waits for a change looks once at what came back.
+        // Make watchers examine the restored state once.
         self.0.workload_index = index;
         self.0.delivery_index = index;
         self.0.clock = clock;
         self.0.epoch = epoch;
-        // That of no rotation, unless more is said.
+        // Assume that no rotation is in progress unless a later record says so.
         self.0.wanted_epoch = epoch;
     }
 
-    /// The cluster.
+    /// Restores the cluster's record.
     pub fn cluster(&mut self, cluster: Cluster) {
         self.0.cluster = Some(Arc::new(cluster));
     }
 
-    /// The epochs of a rotation that may be under way.
+    /// Restores the epochs of a rotation that may be in progress.
     pub fn epochs(&mut self, wanted: Epoch, oldest: Epoch) {
         self.0.wanted_epoch = wanted.max(self.0.epoch);
         self.0.oldest_epoch = oldest;
     }
 
-    /// The key of the epoch in use, if it is known, and what is still to be done.
+    /// Restores the current key's digest, if known, and the pending actions.
     pub fn pending_actions(
         &mut self,
         key_digest: Option<KeyDigest>,
@@ -68,12 +68,12 @@ impl Restoring {
         self.0.pending_actions = pending_actions;
     }
 
-    /// One node that was removed.
+    /// Restores the record of a removed node.
     pub fn removed_node(&mut self, id: NodeId, end_secs: u64) {
         self.0.removed.insert(id, end_secs);
     }
 
-    /// Where a secret has its values from.
+    /// Restores a secret's driver.
     pub fn driver(&mut self, id: ObjectId, driver: Driver) {
         self.0.drivers.insert(id, Arc::new(driver));
     }
@@ -83,7 +83,7 @@ impl Restoring {
         self.0.canary_outcomes.insert(id, Arc::new(outcome));
     }
 
-    /// Restores who started the canary that is running for an object.
+    /// Restores the author of an object's running canary.
     pub fn canary_author(&mut self, id: ObjectId, author: SubjectName) {
         self.0.canary_authors.insert(id, author);
     }
@@ -93,32 +93,32 @@ impl Restoring {
         self.0.volume_reports.set(node, report);
     }
 
-    /// One node.
+    /// Restores a node.
     pub fn node(&mut self, node: Node) {
         self.0.nodes.insert(node);
     }
 
-    /// One join token beside the standing ones.
+    /// Restores a join token other than the default ones.
     pub fn token(&mut self, token: Token) {
         self.0.tokens.insert(token);
     }
 
-    /// One certificate that was issued, the oldest first.
+    /// Restores the record of an issued certificate. Records must be added oldest first.
     pub fn issued(&mut self, record: Record) {
         self.0.issued.insert(record);
     }
 
-    /// One certificate that was taken back.
+    /// Restores a certificate revocation.
     pub fn revoked(&mut self, serial: Vec<u8>, revoked: Revoked) {
         self.0.issued.insert_revoked(serial, revoked);
     }
 
-    /// One secret or config.
+    /// Restores a secret or config.
     pub fn versioned(&mut self, class: Class, object: Versioned) {
         self.0.values_mut(class).insert(object);
     }
 
-    /// One service.
+    /// Restores a service.
     pub fn service(&mut self, service: Service) {
         for grant in &service.spec.task.grants {
             self.0.granted.insert((grant.object, service.id));
@@ -126,23 +126,23 @@ impl Restoring {
         self.0.services.insert(service.id.object(), Arc::new(service));
     }
 
-    /// The policy, to be filled. Where a snapshot says nothing of it, it is that of a new cluster.
+    /// Returns the policy for the caller to fill in.
     pub fn policy(&mut self) -> &mut Policy {
         Arc::make_mut(&mut self.0.policy)
     }
 
-    /// One task.
+    /// Restores a task.
     pub fn task(&mut self, task: Task) {
         self.0.tasks.insert(task);
     }
 
-    /// One remembered answer, the oldest first.
+    /// Restores a cached outcome. Outcomes must be added oldest first.
     pub fn request(&mut self, id: RequestId, outcome: Outcome) {
-        // What was forgotten is not in the snapshot.
+        // No limit is needed, since evicted outcomes are not in the snapshot.
         self.0.requests.remember(id, outcome, usize::MAX);
     }
 
-    /// The whole state.
+    /// Returns the restored state.
     pub fn finish(self) -> State {
         self.0
     }

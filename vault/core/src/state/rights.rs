@@ -1,4 +1,5 @@
-//! Whether the author of a command may give it: judged on the command, at the door and again where it is applied.
+//! Authorizes commands. Each command is checked when the API receives it and again when it is
+//! applied.
 
 use super::State;
 use crate::access::{Caller, Kind, Login, Need, RefusalKind, Rights, Step, Verb};
@@ -15,11 +16,11 @@ use crate::state::command::{
 };
 use crate::time::Timestamp;
 
-/// Stands for all services that a refusal may not name.
-const HIDDEN: &str = "(not for you to see)";
+/// The placeholder for services that an error must not name.
+const HIDDEN: &str = "(hidden from you)";
 
 impl Rights {
-    /// A refusal without the names of services that the caller may not see.
+    /// Redacts the names of services that the caller may not see from a rejection.
     pub(super) fn as_seen(&self, mut refusal: Refusal) -> Refusal {
         let is_seen = |name: &str| self.may(Verb::See, Kind::Service, name);
         if let Refusal::InUse { services, .. } = &mut refusal {
@@ -33,7 +34,8 @@ impl Rights {
         refusal
     }
 
-    /// The services that read a secret or config, if the need is to write it: its writer changes what their programs do.
+    /// If `need` is to write a secret or config, returns the services that read it, since the
+    /// writer can change their behavior.
     pub fn services_changed_by(&self, state: &State, need: &Need) -> Vec<String> {
         let class =
             [Class::Secret, Class::Config].into_iter().find(|class| need.kind == (*class).into());
@@ -54,8 +56,9 @@ impl Rights {
 }
 
 impl State {
-    /// Whether a caller is root to the whole cluster. The user of a daemon without root is, as long as no manager is
-    /// known to run as root: otherwise an ordinary user would command other people's machines.
+    /// Returns whether a caller counts as root for the whole cluster. The owner of a rootless
+    /// daemon does, but only while no manager is known to run as root. Otherwise an ordinary user
+    /// could control other people's machines.
     pub fn is_root(&self, caller: Option<Caller>) -> bool {
         let runs_as_root = |node: &Node| !node.machine.os.is_empty() && !node.machine.is_rootless;
         match caller {
@@ -73,7 +76,7 @@ impl State {
         }
     }
 
-    /// What a caller may do. The cluster's own commands have no actor, and need no right.
+    /// Returns a caller's rights. The cluster's own commands have no actor and are always allowed.
     pub fn rights(&self, actor: Option<&Actor>, now: Timestamp) -> Rights {
         let Some(actor) = actor.filter(|actor| !self.is_root(actor.caller)) else {
             return Rights::root();
@@ -91,7 +94,7 @@ impl State {
         }
     }
 
-    /// Refuses a command for which a right is missing.
+    /// Rejects a command if the caller lacks a required right.
     pub fn judge(&self, rights: &Rights, action: &Action, now: Timestamp) -> Result<(), Refusal> {
         if let Action::Access(Step::Request(step)) = action {
             self.policy.require_author(step, rights, now)?;
@@ -100,7 +103,7 @@ impl State {
             return Ok(());
         }
         let needs = self.needs(action, now);
-        // The right on the object comes first: no other refusal may tell of a hidden one.
+        // Check the right on the object first, so that no other error reveals a hidden object.
         let mut needs = needs.iter().peekable();
         if let Some(own) = needs.next_if(|need| need.kind != Kind::Cluster) {
             rights.require(own)?;
@@ -109,7 +112,7 @@ impl State {
         Ok(needs.try_for_each(|need| rights.require(need))?)
     }
 
-    /// Judges an entry as it is applied. Returns the rights by which its outcome is filtered.
+    /// Authorizes an entry as it is applied. Returns the rights used to redact its outcome.
     pub(super) fn judge_entry(&self, rights: Rights, action: &Action) -> Result<Rights, Refusal> {
         #[cfg(debug_assertions)]
         if planted::on(Bug::RightsJudgedAtTheDoorAlone) {
@@ -118,7 +121,7 @@ impl State {
         self.judge(&rights, action, self.clock).map(|()| rights)
     }
 
-    /// What the audit keeps of the author of a command that is about to be applied.
+    /// Returns the audit details of the author of a command that is about to be applied.
     pub(super) fn attribute(&self, rights: &Rights, action: &Action) -> Option<Attribution> {
         let now = self.clock;
         let detail =
@@ -137,7 +140,8 @@ impl State {
         Attribution::of(rights, binding, detail)
     }
 
-    /// An admin over `*` may make a manager, and so is as good as root.
+    /// Rejects root-only actions. An admin over `*` can create a manager, and is therefore treated
+    /// as root.
     fn refuse_without_root(&self, rights: &Rights, action: &Action) -> Result<(), Refusal> {
         match self.root_only(action) {
             Some(_) if rights.may(Verb::Write, Kind::Cluster, "") => Ok(()),
@@ -149,14 +153,15 @@ impl State {
         }
     }
 
-    /// Those that ended make room.
+    /// Returns how many more join tokens can be created. Tokens that are no longer valid do not
+    /// count.
     fn room_for_tokens(&self) -> usize {
         let live = self.tokens.iter().filter(|token| token.ended_at(self.clock()).is_none());
         TOKENS_MAX.saturating_sub(live.count())
     }
 
-    /// What of an action is for root alone: what makes a manager or takes one away, what changes the root certificate
-    /// or the unlock key, and what is as good as root on a node.
+    /// Describes the part of an action that requires root, if any: adding or removing a manager,
+    /// changing the root CA or the unlock key, or gaining root-equivalent access to a node.
     fn root_only(&self, action: &Action) -> Option<String> {
         let known = |id: ServiceId| self.services.get(id.object()).map(AsRef::as_ref);
         let what = match action {
@@ -171,7 +176,8 @@ impl State {
                 (!update.role.is_none_or(is_same))
                     .then_some("change the role of a node, because a manager has every secret")
             }
-            // It comes with a token by which any machine takes the node's place, and what was confirmed of it.
+            // Re-enrolling issues a token that lets any machine take over the node's identity and
+            // confirmed attributes.
             Action::Node(NodeAction::Reenroll(..)) => Some("re-enroll a node"),
             Action::Node(NodeAction::RequestRenewal(_)) => Some("renew a node's certificate"),
             Action::Cluster(ClusterAction::RotateToken(role, _)) => {
@@ -182,7 +188,7 @@ impl State {
             }
             Action::Cluster(ClusterAction::CreateToken(_)) => (self.room_for_tokens()
                 <= TOKENS_FOR_ROOT)
-                .then_some("create the last join tokens that there is room for"),
+                .then_some("use the last free join token slots"),
             Action::Cluster(ClusterAction::RevokeToken(id)) => {
                 let token = self.tokens.get(*id).filter(|token| token.role == Role::Manager);
                 token.map(|_| "revoke join tokens for managers")
@@ -196,7 +202,7 @@ impl State {
                 Some("change the settings of the swarm")
             }
             Action::Cluster(ClusterAction::Root(_)) => {
-                Some("change the cluster's root certificate and who signs by it")
+                Some("change the cluster's root certificate or its signer")
             }
             Action::Cluster(ClusterAction::Backup(_)) => {
                 Some("schedule backups, which hold every secret")
@@ -209,6 +215,6 @@ impl State {
             | Action::Access(_)
             | Action::Audit(_) => None,
         };
-        what.map(|what| format!("{what}. Repeat this as root"))
+        what.map(|what| format!("{what}. Retry as root"))
     }
 }

@@ -1,4 +1,5 @@
-//! The rotation of the root in the state: every step is a compare and set on which rotation goes on, and where it is.
+//! Applies the steps of a root CA rotation. Each step is a compare-and-set on the current
+//! rotation's ID and phase.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -32,9 +33,9 @@ impl From<AbortError> for RootRefusal {
 
 impl State {
     pub(super) fn root_step(&mut self, stamp: &mut Stamp, step: Step) -> Result<Outcome, Refusal> {
-        // Whoever follows or leads it watches for this.
+        // The leader and the nodes that follow the rotation watch this index.
         self.workload_index = stamp.index;
-        // An operator's change must not fail because a rotation goes on by itself.
+        // A rotation advancing on its own must not make an operator's update fail.
         let keeps_version = matches!(step, Step::Enter(..));
         match step {
             Step::Begin(begin) => self.begin_root(stamp, *begin)?,
@@ -76,7 +77,7 @@ impl State {
         Ok(Arc::make_mut(self.cluster.as_mut().ok_or(Refusal::NoCluster)?))
     }
 
-    /// The rotation of this ID, if it is the one that goes on.
+    /// Returns the rotation in progress, provided that it has this ID.
     fn change_of(&mut self, id: u64) -> Result<&mut Change, Refusal> {
         let change = self.cluster_mut()?.roots.change.as_deref_mut();
         let change = change.ok_or(RootRefusal::Nothing)?;
@@ -135,7 +136,8 @@ impl State {
         Ok(self.ask(stamp, &[id]))
     }
 
-    /// No new version index: an operator's change must not fail because a node follows a rotation.
+    /// Updates a node's trust state. The version index is kept, so that a node following a rotation
+    /// does not make an operator's update fail.
     fn set_trust(&mut self, id: NodeId, set: impl FnOnce(NodeTrust) -> NodeTrust) {
         if let Some(node) = self.nodes.get(&id) {
             let trust = set(node.trust);
@@ -143,7 +145,8 @@ impl State {
         }
     }
 
-    /// The greatest counts, of the rotation that goes on: late, doubled and early ones change nothing.
+    /// Records a node's highest acknowledgment for the current rotation. Late, duplicate and
+    /// premature ones have no effect.
     fn acknowledge(&mut self, id: NodeId, ack: Ack) -> Result<Outcome, Refusal> {
         let rotation = self.change_of(ack.rotation)?.rotation;
         if Some(ack) > rotation.turn() {
@@ -167,7 +170,8 @@ impl State {
         Ok(())
     }
 
-    /// The root in use stays. The other one was vouched for, and is refused for ever.
+    /// Keeps the current root and abandons the new one. The new root was already cross-signed, so
+    /// it is denied permanently.
     fn drop_next(&mut self) -> Result<(), Refusal> {
         let cluster = self.cluster_mut()?;
         if let Some(change) = cluster.roots.change.take() {
@@ -201,7 +205,7 @@ impl State {
         if is_denied {
             deny(&mut cluster.roots, &old);
         }
-        // Whoever is away gets from the last root that it knew to this one.
+        // The links let an offline node get from the last root that it knew to this one.
         if change.link.is_empty() {
             cluster.roots.links.clear();
         } else {
@@ -214,7 +218,7 @@ impl State {
         Ok(())
     }
 
-    /// Somebody who knew all keys is a manager no more.
+    /// Schedules the rotations needed after a node that knew all keys stops being a manager.
     pub(super) fn lose_manager(&mut self, index: u64) {
         let last = self.cluster.as_ref().map_or(0, |cluster| cluster.roots.last_rotation);
         self.pending_actions.after_loss(index, last.saturating_add(1));
@@ -225,18 +229,20 @@ impl State {
         }
     }
 
-    /// What the key was sealed under goes: no log, no snapshot and no file of a manager opens it then.
+    /// Requests a data key rotation, after which the discarded root key cannot be decrypted from
+    /// any log, snapshot or file on a manager.
     fn forget_root_key(&mut self) {
         self.wanted_epoch = self.wanted_epoch.max(Epoch(self.epoch.0.saturating_add(1)));
     }
 
-    /// A certificate counts only if the root that signs by now signed it.
+    /// Rejects a certificate unless it was signed by the current signing root.
     pub(super) fn refuse_signer(&self, issuer: Generation) -> Result<(), Refusal> {
         let cluster = self.cluster.as_ref().ok_or(Refusal::NoCluster)?;
         if cluster.signer().generation == issuer { Ok(()) } else { Err(RootRefusal::Signer.into()) }
     }
 
-    /// What a node is to trust and to do now. `None` if there is no such node.
+    /// Returns the roots that a node should trust and what it should do next, or `None` if the node
+    /// does not exist.
     pub fn told(&self, id: NodeId) -> Option<Told> {
         let (cluster, node) = (self.cluster.as_ref()?, self.nodes.get(&id)?);
         let turn = cluster.roots.change.as_ref().and_then(|change| change.rotation.turn());
@@ -248,15 +254,15 @@ impl State {
         })
     }
 
-    /// Whether a node is to take a new certificate now: it was asked to, or nobody trusts the root of the one that it
-    /// has.
+    /// Returns whether a node should renew its certificate now, either because it was asked to or
+    /// because its issuer is no longer trusted.
     pub fn is_to_renew(&self, node: &Node) -> bool {
         let NodeTrust { issuer, asked_secs, .. } = node.trust;
         let is_trusted = self.cluster.as_ref().is_none_or(|cluster| cluster.trusts(issuer));
         asked_secs.is_some() || !is_trusted
     }
 
-    /// How far the rotation of the root is that goes on, and what comes next.
+    /// Returns the progress and next step of the current root CA rotation.
     pub fn root_outlook(&self, leader: Option<NodeId>, now_secs: u64) -> Option<Outlook<NodeId>> {
         let change = self.cluster.as_ref()?.roots.change.as_ref()?;
         let standing = |node: &Arc<Node>| {
@@ -275,8 +281,9 @@ impl State {
         let patience_ends = change.rotation.since_secs.saturating_add(change.options.grace_secs);
         let is_over = matches!(outlook.step, rotation::Step::Finish(_));
         if is_over && now_secs < patience_ends {
-            // A copy of a node's disk is of use until its old keys are dropped. Peer keys cannot
-            // change while a manager is down, so then there is no point in waiting for them.
+            // A copy of a node's disk remains usable until its old keys are dropped. Peer keys
+            // cannot change while a manager is down, so in that case there is no point in waiting
+            // for them.
             let are_all_up = self.managers().all(|node| node.status != NodeStatus::Down);
             let has_old_key = |node: &&Arc<Node>| {
                 (node.pins.len() > 1 || are_all_up && node.seat.is_changing_key())

@@ -75,7 +75,7 @@ impl State {
         }
     }
 
-    /// Returns the managers as the membership view needs them.
+    /// Returns the managers in the form that the membership view needs.
     pub fn recorded_managers(&self) -> Vec<Recorded> {
         let recorded = self.managers().filter_map(|node| {
             let (name, addr) = (node.name().to_owned(), node.addr.clone());
@@ -84,8 +84,9 @@ impl State {
         recorded.collect()
     }
 
-    /// Whether this state has applied the removal of a manager. A Raft ID is the index of the entry
-    /// that assigned it, so a state past that index in which the node lacks the ID has.
+    /// Returns whether this state has applied a manager's removal. A Raft ID is the index of the
+    /// entry that assigned it, so the manager was removed if the state is past that index and the
+    /// node no longer has the ID.
     pub fn has_removed(&self, id: NodeId, raft_id: u64) -> bool {
         self.index >= raft_id && self.node(id).is_none_or(|node| node.raft_id != Some(raft_id))
     }

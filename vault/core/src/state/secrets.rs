@@ -1,5 +1,5 @@
-//! Secrets and configs: made, rotated, activated, rolled back, destroyed, removed. Each command acts on
-//! all that it names, or on nothing. Functions named after secrets work on configs, too: `class` says which.
+//! Creates, rotates, activates, rolls back, destroys and removes secrets and configs. Each command
+//! is atomic. Functions named after secrets also handle configs, depending on `class`.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -20,15 +20,15 @@ use crate::state::command::{
 use crate::state::event::EventAction;
 use crate::state::table::Table;
 
-/// All objects of one class, with what they take.
+/// All objects of one class, with their memory usage.
 #[derive(Clone, Debug)]
 pub struct Values {
     class: Class,
     table: Table<Versioned>,
     memory_bytes: u64,
-    /// How many sealed values stand under each epoch.
+    /// The number of values sealed under each epoch.
     by_epoch: imbl::OrdMap<u32, u64>,
-    /// Those of which some tasks read another version.
+    /// The objects that have a canary in progress.
     canaries: imbl::OrdSet<ObjectId>,
 }
 
@@ -77,7 +77,7 @@ impl Values {
         }
     }
 
-    /// Takes the share of an object that went out of the sums.
+    /// Subtracts a removed or replaced object from the totals.
     fn forget(&mut self, before: &Versioned) {
         self.memory_bytes = self.memory_bytes.saturating_sub(before.memory_bytes());
         for version in &before.versions {
@@ -100,7 +100,7 @@ impl Values {
     }
 }
 
-/// Refuses a request that names one object twice: which of the two was meant to win is not known.
+/// Rejects a request that names an object twice, since it is unclear which entry should win.
 fn named_once(values: &Values, ids: impl Iterator<Item = ObjectId>) -> Result<(), Refusal> {
     let mut seen = BTreeSet::new();
     for id in ids {
@@ -120,7 +120,7 @@ impl State {
         }
     }
 
-    /// Once an epoch is in use, nothing new comes under an older one: its key is going to be destroyed.
+    /// Rejects values sealed under an older epoch, whose key is about to be destroyed.
     pub(super) fn refuse_old_keys<'a>(
         &self,
         mut values: impl Iterator<Item = &'a Sealed>,
@@ -135,11 +135,11 @@ impl State {
         objects: Vec<NewObject>,
     ) -> Result<Outcome, Refusal> {
         self.refuse_old_keys(objects.iter().map(|object| &object.sealed))?;
-        // Checked whole before anything is done: all or none.
+        // Validate everything before making any change, so that the command is atomic.
         let values = self.values(class);
         let (mut names, mut taken) = (BTreeSet::new(), BTreeSet::new());
         for object in &objects {
-            // IDs are drawn at random. One that is there already would put another object in its place.
+            // IDs are random, but a duplicate would overwrite another object.
             if values.table.get(object.id).is_some() || !taken.insert(object.id) {
                 return Err(Refusal::OutOfSequence);
             }
@@ -215,7 +215,7 @@ impl State {
         Ok(Outcome::Rotated(rotated))
     }
 
-    /// The object with one version more.
+    /// Returns a copy of the object with the new version added.
     fn with_version(
         &self,
         stamp: &Stamp,
@@ -245,7 +245,7 @@ impl State {
         Ok(object)
     }
 
-    /// Numbers of versions that services were granted, as such or by a label.
+    /// Returns the versions that are granted to services, by number or by label.
     pub(super) fn pins(&self, object: &Versioned) -> BTreeSet<u32> {
         let grants = self.services_granted(object.id).flat_map(|service| &service.spec.task.grants);
         let grants = grants.filter(|grant| grant.object == object.id);
@@ -308,11 +308,11 @@ impl State {
             return Err(no_version(class, &object, &VersionRef::Number(number)));
         }
         let needed = if object.current() == number {
-            Some("what tasks read: activate another version first".to_owned())
+            Some("the current version: activate another version first".to_owned())
         } else if object.canary > 0 && object.pending().is_some_and(|one| one.number == number) {
-            Some("what some tasks try: activate a version first".to_owned())
+            Some("in use by a canary: activate a version first".to_owned())
         } else if self.pins(&object).contains(&number) {
-            Some("what a service was granted by its number or label".to_owned())
+            Some("granted to a service by number or label".to_owned())
         } else {
             None
         };
@@ -349,12 +349,13 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// Puts changed objects in place of what they were.
+    /// Stores changed objects, replacing their old records.
     fn put(&mut self, stamp: &mut Stamp, class: Class, changed: Vec<Versioned>) {
         self.put_with(stamp, class, changed, &CanaryResult::Aborted);
     }
 
-    /// Stores changed objects. `canary` is the result of any canary that this takes back.
+    /// Stores changed objects. `canary` is the result to record for any canary that this rolls
+    /// back.
     pub(super) fn put_with(
         &mut self,
         stamp: &mut Stamp,
@@ -386,7 +387,8 @@ impl State {
         }
     }
 
-    /// A value that changed or went meanwhile, or is under as new a key already, is passed over.
+    /// Stores a re-encrypted value. Skips it if the value has since been changed or removed, or
+    /// already uses a key at least as new.
     fn reseal(&mut self, resealed: Resealed) {
         let Resealed { what, sealed } = resealed;
         match what {
@@ -394,7 +396,8 @@ impl State {
                 let Some(cluster) = &self.cluster else { return };
                 let mut cluster = Cluster::clone(cluster);
                 let own = match what {
-                    // Another root may be in use by now: its key stays.
+                    // The root may have been rotated in the meantime, and the new root's key must
+                    // not be overwritten.
                     SealedAt::Root(generation) => cluster.root_key_mut(generation),
                     SealedAt::Own(Kind::RootKey) | SealedAt::Version(..) => None,
                     SealedAt::Own(kind) => cluster.sealed_mut(kind),

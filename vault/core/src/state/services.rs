@@ -1,4 +1,4 @@
-//! Services: made, changed, changed back, removed; and how the replacement of their tasks goes.
+//! Creates, updates, rolls back and removes services, and tracks their rolling updates.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -49,7 +49,7 @@ impl State {
         }
         let (before, older) = (Arc::new(service.spec.clone()), service.previous.clone());
         let changed = self.changed(stamp, service, *spec, (Cause::Spec, String::new()))?;
-        // Said twice, it takes nobody's way back.
+        // Repeating an update must not overwrite the rollback target.
         let is_said_again = changed.spec == *before;
         let (previous, changed_by) = if is_said_again {
             (older, changed.changed_by.clone())
@@ -65,7 +65,7 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// Makes the previous specification the current one, and the other way round.
+    /// Swaps the current and previous specs.
     pub(super) fn rollback_service(
         &mut self,
         stamp: &mut Stamp,
@@ -97,7 +97,8 @@ impl State {
         Ok(Service::clone(service))
     }
 
-    /// The service with another specification. Tasks that run by an equal one stay as they are, but a job always runs again.
+    /// Returns the service with a new spec. Tasks that already run an identical spec are kept, but
+    /// a job always runs again.
     fn changed(
         &self,
         stamp: &Stamp,
@@ -124,16 +125,17 @@ impl State {
         let is_old = used.iter().any(|index| *index != spec_index);
         let update = match service.update {
             _ if spec.is_job() => None,
-            // Its tasks are still being replaced or watched, and what they are did not change.
+            // An update is still in progress, and the task spec has not changed.
             Some(update) if !is_new && update.goes_on() => Some(update),
             _ if is_new || is_old => Some(Update::begun(stamp.index, stamp.at, cause, message)),
-            // Nothing is to be replaced: what was said of the last time still holds.
+            // No task needs replacing, so the status of the last finished update still applies.
             update => update.filter(|update| update.progress == Progress::Done),
         };
         Ok(Service { spec, spec_index, former: known, update, ..service })
     }
 
-    /// Takes a specification whose secrets and configs are there; pinned ones get their numbers here.
+    /// Checks that a spec's secrets and configs exist, and resolves pinned grants to version
+    /// numbers.
     fn with_what_is_there(&self, spec: ServiceSpec) -> Result<ServiceSpec, Refusal> {
         let missing = |class| {
             let grants = spec.task.grants.iter().filter(move |grant| grant.class == class);
@@ -160,7 +162,7 @@ impl State {
             return Ok(spec);
         }
         let pinned = spec.task.grants.iter().enumerate().map(|(at, grant)| {
-            // What images are fetched with is the newest: an old one may be worth nothing.
+            // Registry credentials are never pinned, because an old version may no longer work.
             let number = numbers.get(&at).copied().filter(|_| grant.is_file());
             let number = number.map(VersionRef::Number);
             Grant { version: number.unwrap_or_else(|| grant.version.clone()), ..grant.clone() }
@@ -169,7 +171,7 @@ impl State {
         Ok(ServiceSpec { task: Arc::new(task), ..spec })
     }
 
-    /// What a grant names, if it still has that name.
+    /// Returns the object that a grant refers to, if its name still matches.
     pub(super) fn granted_object(&self, grant: &Grant) -> Option<&Arc<Versioned>> {
         self.of_class(grant.class).get(grant.object).filter(|object| object.name == grant.name)
     }
@@ -210,7 +212,8 @@ impl State {
         let name = service.spec.name.as_str();
         stamp.event(ObjectKind::Service, EventAction::Remove, id.object(), name);
         self.workload_index = stamp.index;
-        // Credentials that a client brought with the service go with it, unless somebody else has them by now.
+        // Remove the registry credentials that a client supplied with the service, unless another
+        // service now uses them.
         let registries = service.spec.task.grants.iter().filter(|grant| !grant.is_file());
         for grant in registries {
             let object = self.granted_object(grant);
@@ -222,19 +225,20 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    /// The services whose current spec grants the secret.
+    /// Returns the services whose current spec grants the secret.
     pub(super) fn services_granted(&self, secret: ObjectId) -> impl Iterator<Item = &Arc<Service>> {
         let first = (secret, ServiceId::from(ObjectId::LEAST));
         let granted = self.granted.range(first..).take_while(move |(id, _)| *id == secret);
         granted.filter_map(|(_, service)| self.services.get(service.object()))
     }
 
-    /// What a task is. Not known once its service is gone, or was changed very often since.
+    /// Returns a task's spec, or `None` if its service was removed or has been updated many times
+    /// since.
     pub fn task_spec(&self, task: &Task) -> Option<&Arc<TaskSpec>> {
         self.services.get(task.service.object())?.task_spec(task.spec_index)
     }
 
-    /// A replacement of tasks begins or ends. What was decided about another one is passed over.
+    /// Starts or ends a rolling update. A decision about a different update is ignored.
     pub(super) fn turn_update(&mut self, stamp: &mut Stamp, id: ServiceId, since: u64, turn: Turn) {
         let Some(service) = self.services.get(id.object()).map(|one| Service::clone(one)) else {
             return;
@@ -242,10 +246,11 @@ impl State {
         if service.update.as_ref().map_or(0, |update| update.since) != since {
             return;
         }
-        // No new version index, unless it goes back: an operator's change must not fail because tasks are replaced.
+        // Keep the version index except on a rollback, so that replacing tasks does not make an
+        // operator's update fail.
         let turned = match (turn, service.update.clone()) {
             (Turn::Begin, _) => {
-                let message = "what the tasks read, or which nodes fit them, changed".to_owned();
+                let message = "secrets, configs or eligible nodes changed".to_owned();
                 let update = Some(Update::begun(stamp.index, stamp.at, Cause::Values, message));
                 Service { update, ..service }
             }
@@ -261,7 +266,8 @@ impl State {
         self.put_service(stamp, EventAction::Update, turned);
     }
 
-    /// Returns who changed a service, if they may no longer use something that going back would grant it.
+    /// Returns the author of a service's last change if they may no longer use something that a
+    /// rollback would grant.
     fn author_without_right(
         &self,
         service: &Service,
@@ -277,25 +283,27 @@ impl State {
             .then_some(author)
     }
 
-    /// Back to the previous specification, once; paused, if that needs what is not there any more.
+    /// Rolls back to the previous spec, at most once. Pauses the update instead if that spec can no
+    /// longer be used.
     fn gone_back(&self, stamp: &Stamp, service: Service, update: Update, task: TaskId) -> Service {
         let Some(back) = service.previous.clone() else {
             return paused(stamp, service, update, task, "");
         };
         if only_takes_away(&back.task, &service.spec.task) {
             let why =
-                "; it is not rolled back, since that would give back a secret that was taken away";
+                "; it is not rolled back, since that would restore access to a secret that was removed from the service";
             return paused(stamp, service, update, task, why);
         }
         if let Some(author) = self.author_without_right(&service, &back.task, stamp.at) {
             let why = format!(
-                "; it is not rolled back, since {author} changed it and may not use what it had before. Roll it back by hand"
+                "; it is not rolled back, since {author} changed it and may not use its previous secrets or configs. Roll it back manually"
             );
             return paused(stamp, service, update, task, &why);
         }
         let cause = (Cause::Rollback, failure_words(update.word(), "rolled back", task));
         match self.changed(stamp, service.clone(), ServiceSpec::clone(&back), cause) {
-            // Whoever saw the specification of before must not put it back unseen.
+            // Bump the version index, so that a caller holding the failed spec cannot unknowingly
+            // restore it.
             Ok(changed) => {
                 let meta = Meta { created_at: changed.meta.created_at, ..stamp.meta() };
                 Service { meta, previous: None, ..changed }
@@ -308,7 +316,8 @@ impl State {
     }
 }
 
-/// Whether a secret was taken away, and none came in its place. A task must not get it back just by failing.
+/// Returns whether a secret was removed and none was added. A task must not be able to regain it
+/// simply by failing.
 fn only_takes_away(before: &TaskSpec, after: &TaskSpec) -> bool {
     let secrets = |spec: &TaskSpec| -> BTreeSet<ObjectId> {
         spec.grants.iter().filter(|one| one.class.is_secret()).map(|one| one.object).collect()
@@ -323,7 +332,7 @@ fn paused(stamp: &Stamp, service: Service, update: Update, task: TaskId, why: &s
     Service { update, ..service }
 }
 
-/// Swarm's words.
+/// Formats a failure message in Swarm's wording.
 fn failure_words(what: &str, became: &str, task: TaskId) -> String {
     format!("{what} {became} due to failure or early termination of task {task}")
 }

@@ -1,4 +1,5 @@
-//! Random runs of commands over a few objects, with what must hold after each of them.
+//! Property tests that apply random commands to a few objects and check the invariants after each
+//! one.
 
 use proptest::prelude::*;
 
@@ -17,7 +18,8 @@ use crate::state::command::{
     SecretAction, ServiceAction, UpdateObject,
 };
 
-/// A command in small numbers: objects and services of a handful, names of which some are equal.
+/// A compact command. Small integers select from a handful of objects, services and names, some of
+/// which collide.
 #[derive(Clone, Debug)]
 enum Step {
     Create(u8, u8),
@@ -26,9 +28,9 @@ enum Step {
     Activate(u8, u8),
     Rollback(u8),
     Destroy(u8, u8, bool),
-    /// A task of a service.
+    /// Starts a task for a service.
     Run(u8),
-    /// It holds a secret's oldest or newest version.
+    /// Makes a task hold a secret's oldest or newest version.
     Hold(u8, u8, bool),
     End(u8),
     Limit(u8, u8),
@@ -70,7 +72,7 @@ fn sealed(n: u8, epoch: u8) -> Sealed {
 }
 
 fn name(n: u8) -> SecretName {
-    // Two of the names differ by their case alone.
+    // Two of the names differ only in case.
     SecretName::parse(["a", "A", "b", "c", "d", "e", "f", "g"][usize::from(n) % 8]).unwrap()
 }
 
@@ -100,7 +102,7 @@ fn action(state: &State, step: &Step) -> Action {
         Step::Remove(n) => Action::Secret(SecretAction::Remove(class, id(*n))),
         Step::Rotate(ids, off, activate) => {
             let version = |n: &u8| {
-                // Sometimes sealed for a number that is not the next.
+                // Sometimes use the wrong version number.
                 let number = next(*n).saturating_add(u32::from(*off / 2));
                 let (id, sealed, activate, canary) = (id(*n), sealed(*n, 1), *activate, *off % 2);
                 NewVersion { id, number, sealed, activate, canary, label: None, expected: None }
@@ -209,7 +211,7 @@ fn invariant_sums_are_what_they_sum(state: &State) {
     assert_eq!(state.memory_bytes(), memory);
     let versions = state.secrets().iter().flat_map(|secret| &secret.versions);
     let old = versions.filter(|version| version.sealed.epoch < Epoch(3)).count();
-    // The cluster's own three are under the first epoch throughout.
+    // The cluster's own three values stay under the first epoch throughout.
     assert_eq!(state.sealed_before(Epoch(3)), u64::try_from(old).unwrap() + 3);
 }
 
@@ -230,7 +232,7 @@ fn invariant_holders_are_the_tasks_that_hold(state: &State) {
     }
 }
 
-/// Versions that are there and that some task holds.
+/// Returns the existing versions that any task holds.
 fn held_versions(state: &State) -> Vec<Held> {
     let held = state.tasks().iter().flat_map(|task| task.held.iter().copied());
     let is_there = |held: &Held| {
@@ -239,7 +241,7 @@ fn held_versions(state: &State) -> Vec<Held> {
     held.filter(is_there).collect()
 }
 
-/// The state that a snapshot of this one would bring back.
+/// Returns the state as it would be restored from a snapshot.
 fn restored(state: &State) -> State {
     let mut restoring = Restoring::default();
     restoring.clock(state.index(), state.clock(), state.epoch());
@@ -260,12 +262,13 @@ proptest! {
 
     // Case 9.
     #[test]
-    fn whatever_is_asked_for_the_state_stays_whole(
+    fn invariants_hold_after_any_command_sequence(
         steps in prop::collection::vec(step(), 1..40),
         snapshot_after in 0..40_usize,
     ) {
         let mut state = cluster();
-        // A second manager, and a third that starts from a snapshot on the way.
+        // Mirror the commands on a second manager, and on a third that starts from a snapshot
+        // partway through.
         let (mut second, mut third) = (state.clone(), None);
         for (index, step) in (2_u64..).zip(&steps) {
             let command = at(index, action(&state, step));
@@ -278,17 +281,17 @@ proptest! {
                 prop_assert_eq!(&applied, &third.apply(index, command.clone()));
             }
             if matches!(applied.outcome, Outcome::Refused(_)) {
-                prop_assert!(applied.events.is_empty(), "a refusal does nothing: {:?}", applied);
+                prop_assert!(applied.events.is_empty(), "a rejected command emitted events: {:?}", applied);
             }
             for (id, next) in before {
                 let now = state.secrets().get(id).map_or(next, |secret| secret.next);
-                prop_assert!(now >= next || matches!(step, Step::Create(..)), "versions only grow");
+                prop_assert!(now >= next || matches!(step, Step::Create(..)), "version numbers must only increase");
             }
             for held in held {
                 let secret = state.secrets().get(held.object);
                 let is_there = secret.is_none_or(|one| one.version(held.version).is_some());
                 let is_forced = matches!(step, Step::Destroy(_, _, true));
-                prop_assert!(is_there || is_forced, "{:?} went by {:?}", held, step);
+                prop_assert!(is_there || is_forced, "{:?} was destroyed by {:?}", held, step);
             }
             invariant_holders_are_the_tasks_that_hold(&state);
             invariant_every_secret_has_a_current_version(&state);

@@ -1,4 +1,5 @@
-//! Finds tasks that were told to stop and have not: a service may give them days.
+//! Finds tasks that were asked to stop but are still running. A service's grace period can last
+//! days.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +9,7 @@ use crate::service::task::{Task, TaskState};
 use crate::time::Timestamp;
 
 impl State {
-    /// Returns the stopping tasks of a service. One that was removed is known only by its full ID.
+    /// Returns a service's stopping tasks. A removed service can only be referenced by its full ID.
     pub fn stopping_tasks(&self, reference: &str) -> Vec<&Task> {
         let found = self.services.find(reference).ok().map(|service| service.id);
         let is_meant = |task: &Task| match self.services.get(task.service.object()) {
@@ -19,7 +20,8 @@ impl State {
         tasks.filter(|task| !task.status.state.has_ended() && is_meant(task)).collect()
     }
 
-    /// Returns the services with a task that has been stopping for long, on a node that is up.
+    /// Returns the services with a task that has been stopping for a long time on a node that is
+    /// up.
     pub(super) fn slow_to_stop(&self, now: Timestamp) -> Vec<String> {
         let slow = self.tasks.iter().filter(|task| {
             task.stopping_since.is_some_and(|since| since.plus(TASK_STOPPING_NS) < now)

@@ -1,6 +1,6 @@
-//! A set of named objects: by ID, by name, by unique prefix of an ID, page by page by name.
+//! A set of named objects that supports lookup by ID, name or unique ID prefix, and paging by name.
 //!
-//! Copies share their structure, so a copy for a snapshot or a reader costs nothing.
+//! Clones share their structure, so cloning for a snapshot or a reader is cheap.
 
 use std::ops::Bound::{Excluded, Included, Unbounded};
 use std::sync::Arc;
@@ -11,11 +11,11 @@ use crate::id::ObjectId;
 use crate::limits::ALIKE_BYTES_MIN;
 use crate::name::{Folded, Named};
 
-/// Why a reference names no single object.
+/// An error for a reference that does not match exactly one object.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LookupError {
     NotFound,
-    /// It fits so many objects.
+    /// The reference matches this many objects.
     Ambiguous(usize),
 }
 
@@ -23,7 +23,7 @@ pub enum LookupError {
 #[derive(Clone, Debug)]
 pub struct Table<T> {
     by_id: OrdMap<ObjectId, Arc<T>>,
-    /// Every object's folded name. Invariant: as many entries as `by_id`.
+    /// Maps each case-folded name to its ID. Invariant: has as many entries as `by_id`.
     by_name: OrdMap<Folded, ObjectId>,
 }
 
@@ -34,23 +34,24 @@ impl<T> Default for Table<T> {
 }
 
 impl<T: Named> Table<T> {
-    /// The object with exactly this ID.
+    /// Returns the object with exactly this ID.
     pub fn get(&self, id: ObjectId) -> Option<&Arc<T>> {
         self.by_id.get(&id)
     }
 
-    /// The object with this name, whatever its case.
+    /// Returns the object with this name, ignoring case.
     pub fn by_name(&self, name: &Folded) -> Option<&Arc<T>> {
         self.by_id.get(self.by_name.get(name)?)
     }
 
-    /// Finds by full ID, then by name, then by unique prefix of an ID: Swarm's order. A long name that is also the beginning
-    /// of another object's ID fits both: such a name is chosen to be mistaken for the other object.
+    /// Looks up an object by full ID, then by name, then by unique ID prefix, as Swarm does. A long
+    /// name that is also a prefix of another object's ID is ambiguous, since it was probably chosen
+    /// to impersonate that object.
     pub fn find(&self, reference: &str) -> Result<&Arc<T>, LookupError> {
         self.find_among(reference, |_| true)
     }
 
-    /// The same as if there were no objects but some.
+    /// Like `find`, but only considers objects that match `is_there`.
     pub fn find_among(
         &self,
         reference: &str,
@@ -86,8 +87,8 @@ impl<T: Named> Table<T> {
         }
     }
 
-    /// Puts an object in, in place of the one with the same ID, which is given back. Its name must be
-    /// free or its own.
+    /// Inserts an object and returns the one that it replaced, if any. No other object may have the
+    /// same name.
     pub fn insert(&mut self, id: ObjectId, object: Arc<T>) -> Option<Arc<T>> {
         let name = object.folded();
         let before = self.by_id.insert(id, object);
@@ -101,26 +102,27 @@ impl<T: Named> Table<T> {
         before
     }
 
-    /// Takes an object out.
+    /// Removes and returns an object.
     pub fn remove(&mut self, id: ObjectId) -> Option<Arc<T>> {
         let object = self.by_id.remove(&id)?;
         self.by_name.remove(&object.folded());
         Some(object)
     }
 
-    /// All objects, ordered by ID.
+    /// Returns all objects, ordered by ID.
     pub fn iter(&self) -> impl Iterator<Item = &Arc<T>> {
         self.by_id.values()
     }
 
-    /// Up to `limit` objects ordered by name, those behind `after`.
+    /// Returns up to `limit` objects whose names sort after `after`, in name order.
     pub fn page(&self, after: Option<&Folded>, limit: usize) -> impl Iterator<Item = &Arc<T>> {
         let start = after.map_or(Unbounded, Excluded);
         let ids = self.by_name.range::<_, Folded>((start, Unbounded)).map(|(_, id)| id);
         ids.filter_map(|id| self.by_id.get(id)).take(limit)
     }
 
-    /// Objects with their names, in order: those from `first` on that are behind `after`.
+    /// Returns names and objects in name order, starting at `first` and skipping names up to and
+    /// including `after`.
     pub fn named_from<'a>(
         &'a self,
         first: &Folded,
@@ -135,12 +137,12 @@ impl<T: Named> Table<T> {
             .filter_map(|(name, id)| Some((name, self.by_id.get(id)?)))
     }
 
-    /// How many objects.
+    /// Returns the number of objects.
     pub fn len(&self) -> usize {
         self.by_id.len()
     }
 
-    /// True when there is none.
+    /// Returns whether the table is empty.
     pub fn is_empty(&self) -> bool {
         self.by_id.is_empty()
     }
@@ -175,14 +177,14 @@ mod tests {
     }
 
     #[test]
-    fn look_up_tries_id_then_name_then_unique_prefix() {
+    fn lookup_tries_id_then_name_then_unique_prefix() {
         let table = table();
         for (reference, expected) in [
             ("aaaa000000000000000000000", Ok("One")),
             ("ONE", Ok("One")),
             ("aaab", Ok("two")),
             ("b", Ok("b")),
-            // Six characters may stand in an ID by chance, ten do not.
+            // Six characters can match an ID by coincidence, but ten will not.
             ("c00000", Ok("c00000")),
             ("c000000000", Err(LookupError::Ambiguous(2))),
             ("d000000000", Ok("d000000000")),
@@ -200,7 +202,7 @@ mod tests {
 
     // Case 7.
     #[test]
-    fn pages_go_through_all_names_in_order() {
+    fn paging_visits_all_names_in_order() {
         let table = table();
         let first: Vec<_> = table.page(None, 2).map(|t| t.0).collect();
         assert_eq!(first, ["aaaa000000000000000000000", "b"]);
@@ -209,7 +211,7 @@ mod tests {
     }
 
     #[test]
-    fn an_object_that_changes_its_name_leaves_the_old_one_free() {
+    fn renaming_an_object_frees_its_old_name() {
         let mut table = table();
         let id = ObjectId::parse("c000000000000000000000000").unwrap();
         table.insert(id, Arc::new(Thing("z")));

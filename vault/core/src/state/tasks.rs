@@ -1,4 +1,4 @@
-//! All tasks, with the ways to those of one service and of one node.
+//! The task table and its indexes.
 
 use std::sync::Arc;
 
@@ -8,36 +8,36 @@ use super::Holder;
 use crate::id::{NodeId, ObjectId, ServiceId, TaskId};
 use crate::service::task::Task;
 
-/// Tasks by ID, by service and by node.
+/// All tasks, indexed by ID, service and node.
 #[derive(Clone, Debug, Default)]
 pub struct Tasks {
     all: OrdMap<TaskId, Arc<Task>>,
-    /// With their slots. Invariant: one entry for each task, here and in `by_node`.
+    /// Ordered by service and slot. Invariant: this and `by_node` each have one entry per task.
     by_service: OrdSet<(ServiceId, u64, TaskId)>,
     by_node: OrdSet<(NodeId, TaskId)>,
-    /// How many tasks of a service hold a version. Invariant: the sums over `all`, none of them 0.
+    /// The number of each service's tasks that hold each version. Invariant: the counts match `all`
+    /// and are never 0.
     held: OrdMap<(ObjectId, u32, ServiceId), u64>,
 }
 
 impl Tasks {
-    /// One task.
     pub fn get(&self, id: TaskId) -> Option<&Arc<Task>> {
         self.all.get(&id)
     }
 
-    /// All tasks, ordered by ID.
+    /// Returns all tasks, ordered by ID.
     pub fn iter(&self) -> impl Iterator<Item = &Arc<Task>> {
         self.all.values()
     }
 
-    /// The tasks of one service.
+    /// Returns a service's tasks.
     pub fn of_service(&self, service: ServiceId) -> impl Iterator<Item = &Arc<Task>> {
         let first = (service, 0, TaskId::from(ObjectId::LEAST));
         let ids = self.by_service.range(first..).take_while(move |(id, ..)| *id == service);
         ids.filter_map(|(.., task)| self.all.get(task))
     }
 
-    /// The tasks of one slot of a service.
+    /// Returns the tasks in one slot of a service.
     pub fn of_slot(&self, service: ServiceId, slot: u64) -> impl Iterator<Item = &Arc<Task>> {
         let first = (service, slot, TaskId::from(ObjectId::LEAST));
         let is_its = move |(of, at, _): &&(ServiceId, u64, TaskId)| (*of, *at) == (service, slot);
@@ -45,24 +45,25 @@ impl Tasks {
         ids.filter_map(|(.., task)| self.all.get(task))
     }
 
-    /// The tasks on one node.
+    /// Returns the tasks on a node.
     pub fn on_node(&self, node: NodeId) -> impl Iterator<Item = &Arc<Task>> {
         let first = (node, TaskId::from(ObjectId::LEAST));
         let ids = self.by_node.range(first..).take_while(move |(id, _)| *id == node);
         ids.filter_map(|(_, task)| self.all.get(task))
     }
 
-    /// How many tasks.
+    /// Returns the number of tasks.
     pub fn len(&self) -> usize {
         self.all.len()
     }
 
-    /// True when there is none.
+    /// Returns whether there are no tasks.
     pub fn is_empty(&self) -> bool {
         self.all.is_empty()
     }
 
-    /// Puts a task in, in place of the one with the same ID. Service, slot and node of a task never change.
+    /// Inserts a task, replacing any with the same ID. A task's service, slot and node never
+    /// change.
     pub(super) fn insert(&mut self, task: Task) {
         self.by_service.insert((task.service, task.slot, task.id));
         self.by_node.insert((task.node, task.id));
@@ -80,7 +81,7 @@ impl Tasks {
         }
     }
 
-    /// Takes what a former task, or a former state of one, held out of the sums.
+    /// Subtracts the versions held by a removed or replaced task record from the counts.
     fn let_go(&mut self, task: &Task) {
         for key in task.held.iter().map(|held| (held.object, held.version, task.service)) {
             match self.held.get(&key).map_or(0, |count| count.saturating_sub(1)) {
@@ -90,7 +91,7 @@ impl Tasks {
         }
     }
 
-    /// Who holds which version of an object, by version and then by service.
+    /// Returns the holders of an object, ordered by version and then by service.
     pub(super) fn holders(&self, object: ObjectId) -> impl Iterator<Item = Holder> {
         let first = (object, 0, ServiceId::from(ObjectId::LEAST));
         let held = self.held.range(first..).take_while(move |((id, ..), _)| *id == object);

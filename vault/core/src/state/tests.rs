@@ -1,4 +1,4 @@
-//! The state's rules as tables and runs of commands.
+//! Tests for the state machine, written as tables and command sequences.
 
 mod exact;
 
@@ -114,7 +114,7 @@ pub(crate) fn create_cluster() -> Action {
 }
 
 impl State {
-    /// Applies, and keeps the outcome alone.
+    /// Applies a command and returns only its outcome.
     pub(crate) fn run(&mut self, index: u64, command: Command) -> Outcome {
         self.apply(index, command).outcome
     }
@@ -128,7 +128,7 @@ pub(crate) fn cluster() -> State {
 }
 
 #[test]
-fn nothing_is_done_before_there_is_a_cluster_and_no_second_one_is_made() {
+fn cluster_must_be_created_first_and_only_once() {
     let mut state = State::default();
     let early = state.run(1, at(1, create_secret(5, "a")));
     assert_eq!(early, Outcome::Refused(Refusal::NoCluster));
@@ -138,7 +138,7 @@ fn nothing_is_done_before_there_is_a_cluster_and_no_second_one_is_made() {
 }
 
 #[test]
-fn a_secret_carries_the_index_and_time_of_its_entry() {
+fn secret_records_index_and_time_of_its_entry() {
     let mut state = cluster();
     let id = id(5);
     let outcome = state.run(7, at(20, create_secret(5, "a")));
@@ -151,7 +151,7 @@ fn a_secret_carries_the_index_and_time_of_its_entry() {
 
 // Case 2.
 #[test]
-fn names_are_taken_whatever_their_case() {
+fn name_conflicts_ignore_case() {
     let mut state = cluster();
     state.run(2, at(20, create_secret(5, "Db")));
     let outcome = state.run(3, at(21, create_secret(6, "dB")));
@@ -170,28 +170,28 @@ fn time_never_runs_backwards() {
 }
 
 #[test]
-fn a_request_that_is_sent_again_acts_once() {
+fn retried_request_is_applied_once() {
     let mut state = cluster();
     let request = Some(RequestId([3; 16]));
     let send = |n| Command { request, ..at(20, create_secret(n, "a")) };
     let first = state.run(2, send(5));
-    assert_eq!(state.run(3, send(6)), first, "the second has another ID in it");
+    assert_eq!(state.run(3, send(6)), first, "the retry carries a different object ID");
     assert_eq!(state.secrets().len(), 1);
 }
 
-/// Or a request that went astray for a while would act after its sender had given up.
+/// Otherwise a delayed duplicate could take effect after its sender had given up.
 #[test]
-fn a_request_that_was_refused_stays_refused() {
+fn rejected_request_stays_rejected_on_retry() {
     let mut state = with_secret();
     let again = Command { request: Some(RequestId([3; 16])), ..at(20, create_secret(6, "a")) };
     let refused = state.run(3, again.clone());
     assert!(matches!(refused, Outcome::Refused(Refusal::NameTaken { .. })), "{refused:?}");
     state.run(4, at(20, Action::Secret(SecretAction::Remove(Class::Secret, id(5)))));
-    assert_eq!(state.run(5, again), refused, "the name is free by now");
+    assert_eq!(state.run(5, again), refused, "even though the name is now free");
 }
 
 #[test]
-fn a_secret_that_a_service_names_is_not_removed() {
+fn secret_in_use_cannot_be_removed() {
     let mut state = cluster();
     let secret = id(5);
     state.run(2, at(20, create_secret(5, "a")));
@@ -224,7 +224,7 @@ fn a_secret_that_a_service_names_is_not_removed() {
 
 // Case 5.
 #[test]
-fn a_grant_names_a_secret_by_id_and_by_its_own_name() {
+fn grant_must_match_secret_id_and_name() {
     let mut state = cluster();
     let secret = id(5);
     state.run(2, at(20, create_secret(5, "a")));
@@ -244,7 +244,7 @@ fn a_grant_names_a_secret_by_id_and_by_its_own_name() {
 }
 
 #[test]
-fn what_is_not_there_is_not_removed() {
+fn removing_a_missing_object_fails() {
     let mut state = cluster();
     let secret = id(5);
     let service = ServiceId::from_entropy(entropy(6));
@@ -262,7 +262,7 @@ fn what_is_not_there_is_not_removed() {
 }
 
 #[test]
-fn a_copy_does_not_see_what_comes_after_it() {
+fn clone_is_unaffected_by_later_changes() {
     let mut state = cluster();
     let view = state.clone();
     state.run(2, at(20, create_secret(5, "a")));
@@ -304,7 +304,7 @@ fn with_secret() -> State {
 }
 
 #[test]
-fn a_rotation_makes_the_next_version_current_and_a_rollback_moves_the_labels_back() {
+fn rotation_and_rollback_move_version_labels() {
     let mut state = with_secret();
     assert_eq!(state.run(3, at(30, rotate(vec![new_version(5, 2)]))), rotated(&[(5, 2)]));
     let rotated = [("current".to_owned(), 2), ("previous".to_owned(), 1)];
@@ -316,7 +316,7 @@ fn a_rotation_makes_the_next_version_current_and_a_rollback_moves_the_labels_bac
 }
 
 #[test]
-fn a_pending_version_is_read_only_once_it_is_activated() {
+fn pending_version_becomes_current_only_when_activated() {
     let mut state = with_secret();
     let waiting = NewVersion { activate: false, ..new_version(5, 2) };
     state.run(3, at(30, rotate(vec![waiting])));
@@ -342,7 +342,7 @@ fn a_pending_version_is_read_only_once_it_is_activated() {
 }
 
 #[test]
-fn a_number_that_was_sealed_for_another_version_is_taken_and_a_caller_may_ask_to_be_told() {
+fn wrong_version_number_or_stale_index_is_rejected() {
     let mut state = with_secret();
     let seen = NewVersion { expected: Some(1), ..new_version(5, 2) };
     for (wrong, refusal) in [
@@ -358,14 +358,14 @@ fn a_number_that_was_sealed_for_another_version_is_taken_and_a_caller_may_ask_to
 }
 
 #[test]
-fn a_rotation_that_is_sent_again_is_told_its_own_number() {
+fn retried_rotation_returns_its_original_number() {
     let mut state = with_secret();
     let send = |request, number| Command {
         request: Some(RequestId([request; 16])),
         ..at(30, rotate(vec![new_version(5, number)]))
     };
     assert_eq!(state.run(3, send(1, 2)), rotated(&[(5, 2)]));
-    // Sealed for a number that is taken: that is no answer, and it is sealed again.
+    // The number is taken. That outcome is not cached, so the request can be resealed and retried.
     assert_eq!(state.run(4, send(2, 2)), Outcome::Refused(Refusal::NumberTaken));
     assert_eq!(state.run(5, send(2, 3)), rotated(&[(5, 3)]));
     assert_eq!(state.run(6, send(1, 4)), rotated(&[(5, 2)]), "sent again");
@@ -374,7 +374,7 @@ fn a_rotation_that_is_sent_again_is_told_its_own_number() {
 
 // Case 9.
 #[test]
-fn several_secrets_change_together_or_not_at_all() {
+fn multi_secret_rotation_is_atomic() {
     let mut state = with_secret();
     state.run(3, at(20, create_secret(6, "b")));
     let half = rotate(vec![new_version(5, 2), new_version(6, 9)]);
@@ -392,7 +392,7 @@ fn several_secrets_change_together_or_not_at_all() {
 
 // Case 9.
 #[test]
-fn a_batch_with_one_taken_name_makes_nothing() {
+fn batch_with_a_name_conflict_creates_nothing() {
     let mut state = with_secret();
     for names in [["x", "A"], ["x", "X"]] {
         let [first, second] = names;
@@ -405,7 +405,7 @@ fn a_batch_with_one_taken_name_makes_nothing() {
 }
 
 #[test]
-fn versions_past_the_limit_are_dropped_but_none_that_is_labelled_or_pinned() {
+fn pruning_keeps_labeled_and_pinned_versions() {
     let mut state = with_secret();
     let pin = Grant { version: VersionRef::Number(2), ..grant(id(5), "a", "x") };
     state.run(3, at(30, rotate(vec![new_version(5, 2)])));
@@ -422,7 +422,7 @@ fn versions_past_the_limit_are_dropped_but_none_that_is_labelled_or_pinned() {
 }
 
 #[test]
-fn a_version_that_a_service_follows_by_its_label_is_not_destroyed() {
+fn version_granted_by_label_cannot_be_destroyed() {
     let mut state = with_secret();
     let blue = VersionLabel::parse("blue").unwrap();
     let labelled = NewVersion { label: Some(blue.clone()), activate: false, ..new_version(5, 2) };
@@ -439,7 +439,7 @@ fn a_version_that_a_service_follows_by_its_label_is_not_destroyed() {
 }
 
 #[test]
-fn a_version_that_is_needed_is_not_destroyed() {
+fn current_version_cannot_be_destroyed() {
     let mut state = with_secret();
     state.run(3, at(30, rotate(vec![new_version(5, 2)])));
     let current = state.run(4, at(30, destroy(2)));
@@ -456,7 +456,7 @@ fn a_version_that_is_needed_is_not_destroyed() {
 }
 
 #[test]
-fn configs_and_secrets_have_names_of_their_own() {
+fn configs_and_secrets_have_separate_namespaces() {
     let mut state = with_secret();
     let outcome = state.run(
         3,
@@ -467,7 +467,7 @@ fn configs_and_secrets_have_names_of_their_own() {
 }
 
 #[test]
-fn labels_change_only_for_who_has_seen_the_last_change() {
+fn label_update_with_stale_index_is_rejected() {
     let mut state = with_secret();
     let labels = Labels::parse([("k".to_owned(), "v".to_owned())].into()).unwrap();
     let update = |expected| {
@@ -490,7 +490,7 @@ fn own_values(state: &State) -> Vec<SealedAt> {
 
 // Case 33.
 #[test]
-fn a_value_is_sealed_anew_once_and_never_under_an_older_key() {
+fn reseal_never_moves_to_an_older_key() {
     let mut state = with_secret();
     assert_eq!(state.sealed_before(Epoch(2)), 4, "one value and three of the cluster's own");
     let under = |epoch| Sealed { epoch: Epoch(epoch), ..sealed() };
@@ -510,7 +510,7 @@ fn a_value_is_sealed_anew_once_and_never_under_an_older_key() {
 }
 
 #[test]
-fn a_value_is_never_resealed_under_a_key_that_did_not_come_into_use() {
+fn reseal_under_an_unused_key_is_ignored() {
     let mut state = with_secret();
     state.run(3, at(30, Action::Keys(KeysAction::UseEpoch(Epoch(5).into()))));
     let what = SealedAt::Version(Class::Secret, id(5), 1);
@@ -523,7 +523,7 @@ fn a_value_is_never_resealed_under_a_key_that_did_not_come_into_use() {
 }
 
 #[test]
-fn memory_is_counted_up_and_down() {
+fn memory_usage_tracks_additions_and_removals() {
     let mut state = with_secret();
     let one = state.memory_bytes();
     state.run(3, at(30, rotate(vec![new_version(5, 2)])));
@@ -534,7 +534,7 @@ fn memory_is_counted_up_and_down() {
 
 // Case 33.
 #[test]
-fn nothing_new_comes_under_a_key_that_is_going_to_be_destroyed() {
+fn new_values_under_an_old_key_are_rejected() {
     let mut state = with_secret();
     state.run(3, at(30, Action::Keys(KeysAction::UseEpoch(Epoch(2).into()))));
     let request = Some(RequestId([4; 16]));
@@ -545,11 +545,11 @@ fn nothing_new_comes_under_a_key_that_is_going_to_be_destroyed() {
     let sealed = Sealed { epoch: Epoch(2), ..sealed() };
     let again = NewObject { sealed, ..new_secret(6, "b") };
     let made = state.run(6, send(Action::Secret(SecretAction::Create(Class::Secret, vec![again]))));
-    assert_eq!(made, Outcome::Created(vec![id(6)]), "the same request, sealed anew");
+    assert_eq!(made, Outcome::Created(vec![id(6)]), "the same request succeeds once resealed");
 }
 
 #[test]
-fn the_feature_level_only_rises_and_says_which_version_raised_it() {
+fn feature_level_only_rises_and_records_the_version() {
     let mut state = cluster();
     assert_eq!(state.level(), Level::FIRST);
     let raise = |level, version: &str| {

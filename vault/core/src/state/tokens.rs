@@ -1,4 +1,4 @@
-//! Join tokens beside the two standing ones: made, spent, revoked, forgotten.
+//! Creates, redeems, revokes and prunes join tokens other than the two default ones.
 
 use std::hint::black_box;
 use std::sync::Arc;
@@ -15,26 +15,26 @@ use crate::state::event::EventAction;
 use crate::state::table::LookupError;
 use crate::time::Timestamp;
 
-/// All tokens that are remembered, by their IDs.
+/// All retained tokens, keyed by ID.
 #[derive(Clone, Debug, Default)]
 pub struct Tokens(OrdMap<TokenId, Arc<Token>>);
 
 impl Tokens {
-    /// One token.
     pub fn get(&self, id: TokenId) -> Option<&Arc<Token>> {
         self.0.get(&id)
     }
 
-    /// All of them, ordered by ID.
+    /// Returns all tokens, ordered by ID.
     pub fn iter(&self) -> impl Iterator<Item = &Arc<Token>> {
         self.0.values()
     }
 
-    /// The token with this secret. How long it takes tells nothing but how many there are.
+    /// Finds a token by the digest of its secret. The running time reveals only the number of
+    /// tokens.
     pub fn with_digest(&self, digest: &TokenDigest) -> Option<&Arc<Token>> {
         let differs = |token: &Token| {
             let pairs = token.digest.0.iter().zip(&digest.0);
-            // Looked at through `black_box`, or the compiler might stop at the first difference.
+            // `black_box` keeps the compiler from exiting early at the first difference.
             black_box(pairs.fold(0, |all, (left, right)| black_box(all | (left ^ right))))
         };
         self.0
@@ -42,7 +42,7 @@ impl Tokens {
             .fold(None, |found, token| if differs(token) == 0 { Some(token) } else { found })
     }
 
-    /// The one that the reference names: its ID, or how that alone begins.
+    /// Finds a token by its ID or a unique ID prefix.
     pub fn find(&self, reference: &str) -> Result<&Arc<Token>, LookupError> {
         let starts = |token: &&Arc<Token>| token.id.as_str().starts_with(reference);
         let mut found = self.0.values().filter(starts);
@@ -57,7 +57,8 @@ impl Tokens {
         self.0.insert(token.id, Arc::new(token));
     }
 
-    /// Forgets those that ended long ago, and if there is no room then, the one that ended first.
+    /// Prunes tokens that became invalid long ago. If the table is still full, also evicts the
+    /// oldest invalid token.
     fn make_room(&mut self, now: Timestamp) -> Result<(), Refusal> {
         let ended = self.0.values().filter_map(|token| Some((token.ended_at(now)?, token.id)));
         let mut ended: Vec<_> = ended.collect();
@@ -76,7 +77,7 @@ impl Tokens {
         }
     }
 
-    /// Ends those that let managers in, or all: somebody went who may know them.
+    /// Revokes all tokens, or those for one role, after a node that may know them has left.
     pub(super) fn revoke_known(&mut self, now: Timestamp, role: Option<Role>) {
         let is_known = |token: &&Arc<Token>| {
             token.revoked_at.is_none() && role.is_none_or(|role| token.role == role)
@@ -87,7 +88,7 @@ impl Tokens {
         }
     }
 
-    /// One more node comes in by it.
+    /// Counts one use of a token, provided that it is still valid.
     pub(super) fn spend(&mut self, id: TokenId, role: Role, now: Timestamp) -> Result<(), Refusal> {
         let token = self.0.get(&id).filter(|token| token.role == role);
         let token = token.ok_or_else(|| not_found(ObjectKind::Token, id.object()))?;
@@ -102,7 +103,7 @@ impl Tokens {
 }
 
 impl State {
-    /// The join tokens beside the standing ones.
+    /// Returns the join tokens other than the default ones.
     pub fn tokens(&self) -> &Tokens {
         &self.tokens
     }
@@ -138,7 +139,7 @@ impl State {
         Ok(Outcome::Created(vec![id.object()]))
     }
 
-    /// Revoked twice is revoked.
+    /// Revokes a token. This is idempotent.
     pub(super) fn revoke_token(
         &mut self,
         stamp: &mut Stamp,
@@ -154,7 +155,7 @@ impl State {
     }
 }
 
-/// What a token lets in, as its events call it.
+/// Returns the role name used in a token's events.
 fn word(role: Role) -> &'static str {
     match role {
         Role::Worker => "worker",

@@ -66,10 +66,10 @@ impl State {
         uses.filter(|one| one.restart == Restart::Granted).map(|one| one.volume.clone()).collect()
     }
 
-    /// Returns the report as it would be stored, or `None` if that changes nothing.
+    /// Returns the report as it would be stored, or `None` if it changes nothing.
     ///
-    /// A node may speak only of the volumes and objects of its own tasks, and of those that it has
-    /// reported before. Otherwise it could block other people's restarts and `destroy` commands.
+    /// A node may only report the volumes and objects of its own tasks, and those that it has
+    /// reported before. Otherwise it could block other users' restarts and `destroy` commands.
     pub fn volume_news(&self, node: NodeId, report: VolumeReport) -> Option<VolumeReport> {
         self.node(node)?;
         let none = VolumeReport::default();
@@ -142,7 +142,7 @@ impl State {
         tasks.filter(|task| !task.status.state.has_ended()).map(|task| task.node).collect()
     }
 
-    /// Refuses the removal of a volume that has consumers, or may have.
+    /// Rejects removing a volume that has, or may have, consumers.
     pub fn require_unused(&self, service: &Service) -> Result<(), VolumeInUse> {
         if !service.spec.is_volume() {
             return Ok(());

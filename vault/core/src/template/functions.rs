@@ -1,4 +1,4 @@
-//! The functions of Go's templates that need nothing but their arguments, and Swarm's `join`.
+//! Go's built-in template functions that depend only on their arguments, plus Swarm's `join`.
 
 use std::cmp::Ordering;
 use std::fmt::Write as _;
@@ -65,7 +65,7 @@ impl Function {
 }
 
 impl Function {
-    /// What it asks for, if that is not among its arguments.
+    /// Returns the external lookup that the function performs, if any.
     pub(super) fn asked(self) -> Option<Asked> {
         let asking = [
             (Self::Secret, Asked::Value(Class::Secret)),
@@ -115,7 +115,7 @@ pub(super) fn call(function: Function, values: &[Value]) -> Result<Value, Fault>
             }
             _ => Err(Fault::Arguments),
         },
-        // These are worked out where they are called.
+        // The evaluator handles these itself.
         Function::And | Function::Or | Function::Secret | Function::Config | Function::Env => {
             Err(Fault::Arguments)
         }
@@ -132,7 +132,7 @@ fn printed(value: &Value) -> Vec<u8> {
     out
 }
 
-/// As Go does it: with a space between two values of which none is a text.
+/// Concatenates values as Go does, adding a space between two values if neither is a string.
 fn print(values: &[Value]) -> Vec<u8> {
     let (mut out, mut was_text) = (Vec::new(), true);
     for value in values {
@@ -208,7 +208,7 @@ fn ordered(values: &[Value], is_it: fn(Ordering) -> bool) -> Result<Value, Fault
     }
 }
 
-/// What stands between `%` and the letter.
+/// The flags, width and precision between `%` and the verb.
 #[derive(Default)]
 struct Form {
     is_left: bool,
@@ -217,7 +217,7 @@ struct Form {
     precision: Option<usize>,
 }
 
-/// More columns than this are a mistake.
+/// The maximum field width. Anything wider is assumed to be a mistake.
 const WIDTH_MAX: usize = 1_000;
 
 fn printf(format: &[u8], values: &[Value]) -> Result<Vec<u8>, Fault> {
@@ -285,7 +285,7 @@ fn written(value: &Value, letter: u8, form: &Form) -> Result<Vec<u8>, Fault> {
         }
         (b'x' | b'X', Value::Text(text)) => {
             let digits = text.iter().fold(String::new(), |mut digits, byte| {
-                // To a string it never fails.
+                // Writing to a `String` cannot fail.
                 write!(digits, "{byte:02x}").ok();
                 digits
             });
@@ -300,7 +300,7 @@ fn written(value: &Value, letter: u8, form: &Form) -> Result<Vec<u8>, Fault> {
     })
 }
 
-/// So many letters of a text.
+/// Truncates UTF-8 text to a number of characters.
 fn cut(text: &[u8], letters: Option<usize>) -> &[u8] {
     let is_first = |byte: u8| byte & 0xc0 != 0x80;
     let mut starts = text.iter().enumerate().filter(|(_, byte)| is_first(**byte));

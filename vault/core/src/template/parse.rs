@@ -1,4 +1,4 @@
-//! What a template does, as a tree.
+//! Parses template tokens into a syntax tree.
 
 use std::collections::BTreeMap;
 
@@ -8,13 +8,13 @@ use super::value::Value;
 use super::{Fault, TemplateError};
 use crate::limits::TEMPLATE_DEPTH_MAX;
 
-/// A part of a template.
+/// A node in a template's syntax tree.
 pub(super) enum Node {
     Text(Box<[u8]>),
-    /// What is shown, or kept in variables.
+    /// A pipeline whose result is printed or assigned to a variable.
     Value(Pipe),
     Choice(Box<Choice>),
-    /// Another template, by the name that it was defined by.
+    /// A call to a named template.
     Call {
         name: Vec<u8>,
         with: Option<Pipe>,
@@ -24,7 +24,7 @@ pub(super) enum Node {
     Continue,
 }
 
-/// `if`, `with` or `range`.
+/// An `if`, `with` or `range` block.
 pub(super) struct Choice {
     pub by: By,
     pub pipe: Pipe,
@@ -39,17 +39,17 @@ pub(super) enum By {
     Range,
 }
 
-/// Commands, each of which gets what the one before it gave.
+/// A pipeline, in which each command receives the previous command's result.
 pub(super) struct Pipe {
     pub line: u32,
-    /// The variables that keep it.
+    /// The variables that receive the result.
     pub names: Vec<String>,
-    /// Whether they are new.
+    /// Whether the variables are declared (`:=`) rather than assigned.
     pub is_new: bool,
     pub commands: Vec<Vec<Operand>>,
 }
 
-/// A value, and fields of it.
+/// A value followed by a chain of field accesses.
 pub(super) struct Operand {
     pub base: Base,
     pub fields: Vec<String>,
@@ -63,7 +63,7 @@ pub(super) enum Base {
     Commands(Vec<Vec<Operand>>),
 }
 
-/// What a list of nodes ended with.
+/// The terminator of a list of nodes.
 enum Ending {
     Text,
     End,
@@ -85,7 +85,7 @@ struct Parser<'a> {
     pieces: std::vec::IntoIter<Piece<'a>>,
     named: Named,
     depth: usize,
-    /// How many `range` there are around.
+    /// The number of enclosing `range` blocks.
     loops: usize,
     line: u32,
 }
@@ -121,7 +121,7 @@ impl Parser<'_> {
         Ok((nodes, ending))
     }
 
-    /// One action, with all that belongs to it.
+    /// Parses one action, including its body if it has one.
     fn action(&mut self, tokens: &[Token]) -> Result<Option<Node>, TemplateError> {
         Ok(Some(match word(tokens) {
             Some(("if", rest)) => self.choice(By::If, rest)?,
@@ -182,7 +182,7 @@ impl Parser<'_> {
         Ok(Node::Choice(Box::new(Choice { by, pipe, then, otherwise })))
     }
 
-    /// What stands behind `else`, which may be the next choice.
+    /// Parses an `else` branch, which may be an `else if` or `else with`.
     fn otherwise(&mut self, by: By, tokens: &[Token]) -> Result<Vec<Node>, TemplateError> {
         let next = match word(tokens) {
             _ if tokens.is_empty() => return self.until_end(),
@@ -190,7 +190,7 @@ impl Parser<'_> {
             Some(("with", rest)) if by != By::Range => (By::With, rest),
             _ => return Err(self.error(Fault::Expression)),
         };
-        // Each is within the one before.
+        // Each chained branch nests one level deeper.
         self.depth = self.depth.saturating_add(1);
         let choice = self.choice(next.0, next.1)?;
         self.depth = self.depth.saturating_sub(1);
@@ -208,7 +208,7 @@ impl Parser<'_> {
     }
 }
 
-/// The word that an action begins with.
+/// Splits off an action's leading keyword.
 fn word(tokens: &[Token]) -> Option<(&str, &[Token])> {
     match tokens {
         [Token { kind: Kind::Word(word), .. }, rest @ ..] => Some((word, rest)),
@@ -239,7 +239,8 @@ fn names(tokens: &[Token]) -> (Vec<String>, bool, &[Token]) {
     }
 }
 
-/// Commands up to the end or a closing bracket, and what follows.
+/// Parses commands up to the end or a closing parenthesis, and returns them with the remaining
+/// tokens.
 fn commands(mut tokens: &[Token], depth: usize) -> Result<(Vec<Vec<Operand>>, &[Token]), Fault> {
     if depth > TEMPLATE_DEPTH_MAX {
         return Err(Fault::Deep);

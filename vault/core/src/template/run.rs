@@ -1,4 +1,4 @@
-//! Fills a template in, within a bound for what that takes.
+//! Evaluates a template within a work budget.
 
 use std::collections::BTreeMap;
 
@@ -8,14 +8,14 @@ use super::value::Value;
 use super::{Answers, Asked, Effort, Fault, TemplateError};
 use crate::limits::{GRANTS_MAX, TEMPLATE_DEPTH_MAX};
 
-/// What a step costs beside the bytes that it moves.
+/// The fixed cost of a step, in addition to the bytes that it copies.
 const STEP: usize = 64;
-/// The most comparisons that finding a name in a map takes.
+/// The maximum number of comparisons in a map lookup.
 const LOOKUP_STEPS: usize = 32;
-/// Escaping a byte costs this many times as much as copying it, and may give several bytes.
+/// Escaping a byte costs this many times as much as copying it, and may produce several bytes.
 const ESCAPE_COST: usize = 16;
 
-/// Where to go on.
+/// The control flow after evaluating a node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Flow {
     On,
@@ -26,12 +26,13 @@ enum Flow {
 pub(super) struct Run<'a, 'b> {
     named: &'a BTreeMap<Vec<u8>, Vec<Node>>,
     answers: Option<&'a mut Answers<'b>>,
-    /// The newest last. The first one has no name: what the template was given.
+    /// The variables in scope, newest last. The first is the unnamed `$`, which holds the
+    /// template's input.
     variables: Vec<(&'a str, Value)>,
     out: Vec<u8>,
     work: &'a Effort,
     depth: usize,
-    /// Where it is.
+    /// The current line number.
     line: u32,
 }
 
@@ -54,7 +55,7 @@ impl<'a, 'b> Run<'a, 'b> {
         self.work.spend(bytes.saturating_add(STEP))
     }
 
-    /// Pays for comparing a name with so many others.
+    /// Charges for comparing a name with `others` other names.
     fn spend_on_name(&mut self, name: &[u8], others: usize) -> Result<(), Fault> {
         self.spend(name.len().saturating_add(1).saturating_mul(others))
     }
@@ -91,7 +92,7 @@ impl<'a, 'b> Run<'a, 'b> {
         Ok(Flow::On)
     }
 
-    /// One level deeper.
+    /// Evaluates nodes one nesting level deeper.
     fn within(&mut self, nodes: &'a [Node], dot: &Value, line: u32) -> Result<Flow, TemplateError> {
         self.depth = self.depth.saturating_add(1);
         if self.depth > TEMPLATE_DEPTH_MAX {
@@ -198,7 +199,7 @@ impl<'a, 'b> Run<'a, 'b> {
         let with = with.map_err(error)?.unwrap_or(Value::Nil);
         self.spend_on_name(name, LOOKUP_STEPS.min(self.named.len())).map_err(error)?;
         let nodes = self.named.get(name).ok_or_else(|| error(Fault::Named))?;
-        // It knows none of the variables here.
+        // The called template cannot see the caller's variables.
         let known = std::mem::replace(&mut self.variables, vec![("", with.clone())]);
         self.within(nodes, &with, line)?;
         self.variables = known;
@@ -236,7 +237,7 @@ impl<'a, 'b> Run<'a, 'b> {
         self.call(function, &values)
     }
 
-    /// The first value that decides; what comes after it is not looked at.
+    /// Evaluates `and` or `or`, short-circuiting at the first value that decides the result.
     fn first(
         &mut self,
         decides: bool,

@@ -1,8 +1,8 @@
-//! A template in pieces: plain text, and what stands between `{{` and `}}`, in tokens.
+//! Splits a template into plain text and tokenized `{{ }}` actions.
 
 use super::{Fault, TemplateError};
 
-/// What `{{` and `}}` divide.
+/// A run of plain text, or an action between `{{` and `}}`.
 pub(super) enum Piece<'a> {
     Text(&'a [u8]),
     Action { line: u32, tokens: Vec<Token> },
@@ -11,7 +11,7 @@ pub(super) enum Piece<'a> {
 #[derive(Clone, Debug)]
 pub(super) struct Token {
     pub kind: Kind,
-    /// Whether there is a space before it.
+    /// Whether the token is preceded by whitespace.
     pub is_apart: bool,
 }
 
@@ -20,7 +20,7 @@ pub(super) enum Kind {
     Dot,
     /// `.Name`
     Field(String),
-    /// `$name`; `$` alone has none.
+    /// `$name`. The name is empty for a bare `$`.
     Variable(String),
     Word(String),
     Text(Vec<u8>),
@@ -33,14 +33,14 @@ pub(super) enum Kind {
     Close,
 }
 
-/// A tree takes a hundred times the memory of its tokens.
+/// The token limit. A syntax tree uses about a hundred times as much memory as its tokens.
 const TOKENS_MAX: usize = 65_536;
 
-/// What comes after an action.
+/// The result of scanning an action.
 struct Action {
-    /// Nothing for a comment.
+    /// `None` for a comment.
     tokens: Option<Vec<Token>>,
-    /// Whether the spaces behind it go.
+    /// Whether the whitespace after the action is trimmed.
     trims: bool,
 }
 
@@ -200,7 +200,7 @@ impl<'a> Scanner<'a> {
         i64::from_str_radix(&format!("{sign}{digits}"), radix).map_err(|_| Fault::Number)
     }
 
-    /// A text in Go's quotes.
+    /// Scans a quoted string with Go's escape sequences.
     fn quoted(&mut self, quote: u8) -> Result<Vec<u8>, Fault> {
         let mut text = Vec::new();
         loop {

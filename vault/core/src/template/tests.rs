@@ -1,4 +1,4 @@
-//! What Go's templates give, what is wrong with them, and how much they may take.
+//! Tests for template output, errors and resource limits.
 
 use std::collections::BTreeMap;
 
@@ -42,7 +42,7 @@ fn filled(text: &str) -> Result<String, Fault> {
 }
 
 #[test]
-fn swarms_fields_and_functions_are_there() {
+fn swarm_fields_and_functions_are_supported() {
     let (service, task) = (ServiceId::from_entropy([1; 17]), TaskId::from_entropy([2; 17]));
     for (text, expected) in [
         ("{{.Service.ID}}", service.to_string()),
@@ -51,7 +51,7 @@ fn swarms_fields_and_functions_are_there() {
         ("{{.Node.Platform.OS}}/{{.Node.Platform.Architecture}}", "linux/x86_64".to_owned()),
         ("{{.Task.ID}} {{.Task.Slot}}", format!("{task} 2")),
         ("{{.Task.Name}}", format!("web.2.{task}")),
-        // What a secret holds is not filled in again.
+        // A secret's contents are not rendered again.
         ("{{secret \"password\"}}", "pass\"word {{.Task.ID}}".to_owned()),
         ("{{config `raw`}}", "\u{ff}\0".to_owned()),
         ("{{env \"PATH\"}}[{{env \"NO\"}}]", "/bin[]".to_owned()),
@@ -59,14 +59,14 @@ fn swarms_fields_and_functions_are_there() {
     ] {
         assert_eq!(filled(text), Ok(expected), "{text}");
     }
-    // As in Swarm, a task of a global service has its node for a slot.
+    // As in Swarm, a global service's tasks use the node ID as their slot.
     assert_eq!(filled_on(0, "{{.Task.Slot}}"), Ok("node1".to_owned()));
     assert_eq!(filled_on(0, "{{.Task.Name}}"), Ok(format!("web.node1.{task}")));
 }
 
-/// The expected texts are those of Go's `text/template`.
+/// The expected output comes from Go's `text/template`.
 #[test]
-fn gos_language_is_understood() {
+fn go_template_syntax_is_supported() {
     for (text, expected) in [
         ("plain } text", "plain } text"),
         ("a {{- 1 -}} b", "a1b"),
@@ -115,7 +115,7 @@ fn gos_language_is_understood() {
 }
 
 #[test]
-fn what_is_wrong_is_named_without_a_word_of_the_template() {
+fn errors_do_not_quote_the_template() {
     for (text, expected) in [
         ("{{", Fault::Unclosed),
         ("{{1", Fault::Unclosed),
@@ -165,7 +165,7 @@ fn what_is_wrong_is_named_without_a_word_of_the_template() {
 }
 
 #[test]
-fn no_template_takes_more_than_its_bounds() {
+fn depth_token_and_work_limits_are_enforced() {
     let nested = |open: &str, close: &str, times| open.repeat(times) + "1" + &close.repeat(times);
     let within = |times| format!("{{{{{}}}}}", nested("(", ")", times));
     assert_eq!(filled(&within(TEMPLATE_DEPTH_MAX)), Ok("1".to_owned()));
@@ -208,7 +208,7 @@ fn long_names_count_as_work() {
 }
 
 #[test]
-fn texts_that_are_no_secrets_have_the_subject_alone() {
+fn non_secret_templates_cannot_use_lookups() {
     let facts = facts(1);
     let (node_id, hostname, os, architecture) = ("n", "h", "linux", "x86_64");
     let task = TaskId::from_entropy([2; 17]);

@@ -1,11 +1,11 @@
-//! What templates work with, and how Go prints it.
+//! Template values, and Go-compatible printing for them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::Fault;
 
-/// A value of a template. Copies are cheap.
+/// A template value. Cloning is cheap.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) enum Value {
     Nil,
@@ -13,7 +13,7 @@ pub(super) enum Value {
     Number(i64),
     Text(Arc<[u8]>),
     Map(Arc<BTreeMap<String, Self>>),
-    /// Fields that are always there.
+    /// A struct with a fixed set of fields.
     Record(Arc<[(&'static str, Self)]>),
 }
 
@@ -33,7 +33,7 @@ impl Value {
         }
     }
 
-    /// About how many bytes it takes to print.
+    /// Estimates the value's printed size in bytes.
     pub(super) fn weight(&self) -> usize {
         match self {
             Self::Nil | Self::Bool(_) | Self::Number(_) => 20,
@@ -87,7 +87,7 @@ impl Value {
     }
 }
 
-/// A space before each but the first.
+/// Writes a space before every item except the first.
 fn part(count: usize, out: &mut Vec<u8>) {
     if count > 0 {
         out.push(b' ');

@@ -1,4 +1,5 @@
-//! Pages of audit records between nodes: as messages, read from this node's files, and asked of a worker by its session.
+//! Transfers pages of audit records between nodes. It encodes them as messages, reads them from
+//! this node's files, and requests them from workers over their sessions.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -21,20 +22,21 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Code, Status};
 
-/// The log of opened files, which every node has.
+/// The name of the log of file opens, which every node has.
 pub const OPENS: &str = "opens";
-/// Records of one page.
+/// The maximum number of records per page.
 pub const PAGE_RECORDS_MAX: u32 = 256;
-/// Questions that wait for one worker.
+/// The maximum number of requests queued for one worker.
 const QUESTIONS_MAX: usize = 16;
 
-/// Pages are read one at a time, so that questions take one processor at most. Root on this node does not wait for that.
+/// Pages are read one at a time, so that audit queries use at most one CPU. Root on this node
+/// bypasses the limit.
 static READING: Semaphore = Semaphore::const_new(1);
 
 /// The records on this node's disk.
 #[derive(Clone)]
 pub struct Files {
-    /// None on a worker.
+    /// Empty on a worker.
     pub audit: Audit,
     pub opens: PathBuf,
 }
@@ -52,14 +54,14 @@ impl Files {
             files.read(asked)
         });
         let read = read.await.map_err(|error| Status::internal(error.to_string()))?;
-        read.map_err(|error| Status::data_loss(format!("its records cannot be read: {error}")))
+        read.map_err(|error| Status::data_loss(format!("cannot read its audit records: {error}")))
     }
 
     fn read(&self, asked: v1::AuditPageRequest) -> io::Result<v1::AuditPage> {
         let limit = usize::try_from(asked.limit.clamp(1, PAGE_RECORDS_MAX)).unwrap_or(1);
         let span = Span { from: asked.from, is_backwards: asked.backwards, limit };
         let filter = parse_filter(asked.filter.unwrap_or_default());
-        let filter = filter.ok_or_else(|| io::Error::other("the filter is not understood"))?;
+        let filter = filter.ok_or_else(|| io::Error::other("invalid filter"))?;
         if asked.log == OPENS {
             return Ok(page_to(secret_access::page(&self.opens, &filter, span)?, open_to));
         }
@@ -69,7 +71,7 @@ impl Files {
             return Ok(page_to(page.unwrap_or_else(|| Page::empty(span)), record_to));
         }
         let chain = Log::parse(&asked.log).and_then(|log| self.audit.chain(log));
-        let chain = chain.ok_or_else(|| io::Error::other("there is no such log here"))?;
+        let chain = chain.ok_or_else(|| io::Error::other("no such log on this node"))?;
         if asked.sync {
             self.audit.sync()?;
         }
@@ -100,7 +102,8 @@ fn object(id: String) -> v1::AuditObject {
     v1::AuditObject { id, ..v1::AuditObject::default() }
 }
 
-/// With the names of what it removed: the manager that was asked takes out those that its reader may not see.
+/// Encodes a record, including the names of removed objects. The manager that received the query
+/// redacts those that the reader may not see.
 fn record_to(record: Record) -> v1::AuditRecord {
     let (call, address, client) =
         (record.call().to_owned(), record.address(), record.actor.client.as_deref());
@@ -111,7 +114,8 @@ fn record_to(record: Record) -> v1::AuditRecord {
             removed.map(|one| (one.kind.to_string(), one.name.clone())).unwrap_or_default();
         v1::AuditObject { id: id.to_string(), kind, name, version }
     });
-    // Where nobody called, the nodes that got certificates say what it is about.
+    // If there is no caller, list the nodes that received certificates to show what the record is
+    // about.
     let issued = record.issued.iter().filter(|_| record.has_no_caller());
     let issued = issued.filter_map(|one| match &one.facts.subject {
         Subject::Node { id, .. } => Some(object(id.clone())),
@@ -169,7 +173,8 @@ fn open_to(Opened { number, at, what, times }: Opened) -> v1::AuditRecord {
     })
 }
 
-/// Without all that an open cannot say: a worker must not pass its words off as a person's call.
+/// Strips every field that does not apply to an open, so that a worker cannot forge a record of a
+/// user's call.
 pub fn as_open(record: v1::AuditRecord) -> v1::AuditRecord {
     let v1::AuditRecord { number, at, uid, pid, objects, outcome, times, open, .. } = record;
     let objects = objects.into_iter().take(1).map(|one| object(one.id)).collect();
@@ -190,7 +195,7 @@ pub fn as_open(record: v1::AuditRecord) -> v1::AuditRecord {
     }
 }
 
-/// A worker's side: answers whoever leads, until the session ends.
+/// Serves the leader's page requests on a worker until the session ends.
 pub async fn serve(channel: Channel, opens: PathBuf) -> Result<(), Status> {
     let (files, (pages, waiting)) = (Files { audit: Audit::none(), opens }, mpsc::channel(1));
     let mut asked =
@@ -200,21 +205,21 @@ pub async fn serve(channel: Channel, opens: PathBuf) -> Result<(), Status> {
             error: status.message().to_owned(),
             ..v1::AuditPage::default()
         };
-        // Without a receiver the next message is the end.
+        // If the receiver is gone, the request stream is about to end.
         pages.send(files.page(question, false).await.unwrap_or_else(failed)).await.ok();
     }
     Ok(())
 }
 
-/// What a worker is to be asked, and who waits for its answer.
+/// A page request for a worker, and the channel for its response.
 pub type Question = (v1::AuditPageRequest, oneshot::Sender<v1::AuditPage>);
 
-/// The workers that take questions from this manager.
+/// The workers that accept audit requests from this manager.
 #[derive(Default)]
 pub struct Relay(Mutex<BTreeMap<NodeId, mpsc::Sender<Question>>>);
 
 impl Relay {
-    /// A worker takes questions from now on; what it took them with before gets no more.
+    /// Registers a worker to receive requests, replacing its previous channel.
     pub fn listen(&self, node: NodeId) -> mpsc::Receiver<Question> {
         let (sender, questions) = mpsc::channel(QUESTIONS_MAX);
         let mut all = self.0.lock();

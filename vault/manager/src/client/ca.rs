@@ -1,4 +1,5 @@
-//! `CA` and `NodeCA` of another manager: the root, and a node's certificate.
+//! A client for another manager's `CA` and `NodeCA` services, which provide the root CA and node
+//! certificates.
 
 use coffer_core::feature::Level;
 use coffer_core::node::Availability;
@@ -8,18 +9,18 @@ use coffer_proto::swarmkit::{self, node_spec};
 use tonic::Status;
 use tonic::transport::Channel;
 
-/// A certificate, as the cluster's managers issued it.
+/// A certificate issued by the cluster's managers.
 pub struct IssuedCertificate {
     pub node_id: String,
-    /// In PEM.
+    /// The PEM-encoded certificate.
     pub certificate: String,
 }
 
-/// What a manager shows to whoever asks.
+/// The public information that a manager returns to any caller.
 pub struct Shown {
     /// The root bundle in PEM.
     pub roots: String,
-    /// Its clock: seconds since 1970; `None` if it does not say.
+    /// The manager's clock in Unix seconds, if it reports one.
     pub now_secs: Option<u64>,
 }
 
@@ -28,12 +29,12 @@ pub async fn root(channel: Channel) -> Result<Shown, Status> {
     let asked = swarmkit::GetRootCaCertificateRequest {};
     let answer = CaClient::new(channel).get_root_ca_certificate(asked).await?.into_inner();
     let roots = String::from_utf8(answer.certificate);
-    let roots = roots.map_err(|_| Status::internal("the root is not PEM"))?;
+    let roots = roots.map_err(|_| Status::internal("the root certificate is not valid PEM"))?;
     let now_secs = Some(answer.coffer_now_secs).filter(|secs| *secs > 0);
     Ok(Shown { roots, now_secs })
 }
 
-/// Asks a manager for a certificate over the key of a request.
+/// Asks a manager to sign a certificate request.
 pub async fn issue(
     channel: Channel,
     request: String,
@@ -58,6 +59,6 @@ pub async fn issue(
     let answer = client.node_certificate_status(asked).await?.into_inner();
     let certificate = answer.certificate.unwrap_or_default().certificate;
     let certificate = String::from_utf8(certificate);
-    let certificate = certificate.map_err(|_| Status::internal("the certificate is not PEM"))?;
+    let certificate = certificate.map_err(|_| Status::internal("the certificate is not valid PEM"))?;
     Ok(IssuedCertificate { node_id, certificate })
 }

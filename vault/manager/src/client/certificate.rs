@@ -1,5 +1,5 @@
-//! A certificate for a new key of this node, from another manager: by the certificate that the node has, or by its key
-//! alone if nobody believes that any more.
+//! Obtains a certificate for this node's new key from another manager. The node authenticates with
+//! its current certificate, or with just its key if the certificate is no longer trusted.
 
 use coffer_core::id::NodeId;
 use coffer_core::limits::WORKER_CALL_MAX;
@@ -15,25 +15,26 @@ use zeroize::Zeroizing;
 
 use super::ca;
 
-/// The name that every manager's certificate has, whoever leads.
+/// A name that is in every manager's certificate, regardless of which one is the leader.
 pub const ANY_MANAGER: &str = "swarm-ca";
 
-/// Why a manager gave no certificate.
+/// An error from requesting a certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum CertifyError {
-    #[error("no answer in time")]
+    #[error("the request timed out")]
     Late,
     #[error("{0}")]
     Refused(String),
-    #[error("the certificate that was issued is not PEM")]
+    #[error("the issued certificate is not valid PEM")]
     Pem(#[from] PemError),
-    #[error("the certificate that was issued is not believed")]
+    #[error("the issued certificate is not trusted")]
     Identity(#[from] IdentityError),
-    #[error("the certificate that was issued is another node's")]
+    #[error("the issued certificate belongs to another node")]
     AnotherNodes,
 }
 
-/// Asks the manager at an address. The answer counts if it holds under what this node believes.
+/// Requests a certificate from the manager at `addr`, and verifies it against this node's trusted
+/// roots.
 pub async fn certify(
     addr: &str,
     tls: &Tls,
@@ -42,7 +43,7 @@ pub async fn certify(
 ) -> Result<(Credentials, Claim), CertifyError> {
     let known = ask(addr, tls.client(), own).await;
     let chain = match known {
-        // Whatever it was: who is not believed hears of it at the end of a handshake, and nowhere else.
+        // Probe on any error, because an untrusted client only finds out at the end of a handshake.
         Err(_) if matches!(is_believed(tls.client(), addr, ANY_MANAGER).await, Ok(false)) => {
             ask(addr, tls.returning_client(), own).await?
         }

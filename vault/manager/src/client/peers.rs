@@ -1,4 +1,5 @@
-//! `Managers` of another manager: what managers give each other besides Raft.
+//! A client for another manager's `Managers` service, which carries all manager-to-manager calls
+//! other than Raft.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -26,7 +27,7 @@ use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 use zeroize::Zeroizing;
 
-/// What a new manager is told.
+/// The response that a newly admitted manager receives.
 pub struct Admitted {
     pub cluster: ClusterId,
     pub raft_id: u64,
@@ -145,13 +146,13 @@ fn members_from(list: Option<v1::MemberList>) -> Result<MemberList, Status> {
     Ok(MemberList { index, members })
 }
 
-/// Asks whoever answers who the managers are, and how its own keys followed each other.
+/// Requests the list of managers and the responder's key rollover history.
 pub async fn list(channel: Channel) -> Result<(Vec<Rollover>, Vec<ListedManager>), Status> {
     let client = ManagersClient::new(channel).max_decoding_message_size(MANAGER_LIST_BYTES_MAX);
     let answer = { client }.list(v1::ListManagersRequest {}).await?.into_inner();
     let managers = answer.managers.into_iter().take(MANAGERS_TOLD_MAX).map(listed_from);
     let managers = managers.collect::<Option<Vec<_>>>();
-    let managers = managers.ok_or_else(|| Status::internal("the managers' list does not read"))?;
+    let managers = managers.ok_or_else(|| Status::internal("cannot parse the list of managers"))?;
     Ok((rollovers_from(&answer.rollovers), managers))
 }
 
@@ -182,7 +183,7 @@ pub(crate) async fn hello(dialer: &Dialer, node_id: &str) -> Result<v1::HelloRes
     Ok(client(dialer, node_id).hello(v1::HelloRequest {}).await?.into_inner())
 }
 
-/// What tasks of a service wrote where another manager hears of it.
+/// Streams the service logs that another manager can reach.
 pub async fn logs(
     dialer: &Dialer,
     node_id: &str,
@@ -192,26 +193,28 @@ pub async fn logs(
     Ok(ManagersClient::new(channel).logs(asked).await?.into_inner())
 }
 
-/// For calls about another manager's audit. Like the output of tasks, they hold up nothing else.
+/// Returns a client for another manager's audit log. It shares the lane for task output, so it does
+/// not delay other calls.
 pub fn for_audit(dialer: &Dialer, node_id: &str) -> ManagersClient<Channel> {
     ManagersClient::new(dialer.channel(node_id, Lane::Output))
 }
 
-/// What one manager says.
+/// A manager's status report.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Report {
     pub term: u64,
-    /// Whom it follows; itself, if it leads and a majority answers it.
+    /// The leader that the manager follows. This is its own ID if it is the leader and can reach a
+    /// majority.
     pub leader_id: String,
     pub last_index: u64,
     pub followers: BTreeMap<String, Follower>,
-    /// What is to be seen there alone.
+    /// Warnings that only this manager can detect.
     pub warnings: Vec<Warning>,
-    /// The last lock version that it has applied to its disk.
+    /// The last lock version that the manager has applied to its disk.
     pub lock_version: u32,
 }
 
-/// Another manager, as the leader knows it.
+/// The leader's view of a follower.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Follower {
     pub matched: Option<u64>,
@@ -241,7 +244,7 @@ pub async fn report(dialer: &Dialer, node_id: &str) -> Result<Report, Status> {
     })
 }
 
-/// What is shown on another node's terminal: one line, and not without end.
+/// Sanitizes a peer's text for display by reducing it to one line of limited length.
 pub fn line(text: &str) -> String {
     text.chars().filter(|one| !one.is_control()).take(REPORT_TEXT_CHARS_MAX).collect()
 }

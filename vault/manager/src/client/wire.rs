@@ -1,23 +1,23 @@
-//! Times, numbers and ports as the messages of nodes have them.
+//! Conversions for durations, line counts and ports in the node protocol.
 
 use coffer_core::service::{Port, Protocol, Word};
 use coffer_proto::swarmkit;
 
-/// A time of nodes' protocol.
+/// Converts a protocol duration to nanoseconds.
 pub fn nanos_of(time: Option<swarmkit::Period>) -> u64 {
     let swarmkit::Period { seconds, nanos } = time.unwrap_or_default();
     let (secs, nanos) = (u64::try_from(seconds).unwrap_or(0), u64::try_from(nanos).unwrap_or(0));
     secs.saturating_mul(1_000_000_000).saturating_add(nanos)
 }
 
-/// The same on its way out.
+/// Converts nanoseconds to a protocol duration.
 pub fn time_of(nanos: u64) -> swarmkit::Period {
     let seconds = i64::try_from(nanos / 1_000_000_000).unwrap_or(i64::MAX);
     let nanos = i32::try_from(nanos % 1_000_000_000).unwrap_or(0);
     swarmkit::Period { seconds, nanos }
 }
 
-/// Swarm's way to say how many lines: 0 is all, and -1 is none.
+/// Encodes a line count as Swarm does: 0 means all lines and -1 means none.
 pub fn tail_to(tail: Option<u32>) -> i64 {
     tail.map_or(0, |lines| -1 - i64::from(lines))
 }
@@ -27,7 +27,7 @@ pub fn tail_from(tail: i64) -> Option<u32> {
     u32::try_from(lines).ok()
 }
 
-/// A port of the node's own address, in Swarm's words.
+/// Encodes a port as a Swarm host-mode port.
 pub fn port_to(port: Port) -> swarmkit::PortConfig {
     const HOST_MODE: i32 = 1;
     swarmkit::PortConfig {
@@ -38,7 +38,7 @@ pub fn port_to(port: Port) -> swarmkit::PortConfig {
     }
 }
 
-/// Nothing of what is no port.
+/// Decodes a port, or returns `None` if it is invalid.
 pub fn port_from(port: &swarmkit::PortConfig) -> Option<Port> {
     Some(Port {
         protocol: Protocol::of_number(port.protocol.try_into().ok()?)?,
@@ -53,7 +53,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn how_many_lines_is_said_as_swarm_says_it() {
+    fn tail_is_encoded_as_in_swarm() {
         for (tail, wire) in [(None, 0), (Some(0), -1), (Some(10), -11)] {
             assert_eq!(tail_to(tail), wire);
             assert_eq!(tail_from(wire), tail);

@@ -1,5 +1,6 @@
-//! Each manager publishes the heads of its audit once a minute, if they moved. At a start it does so at once if its files are not
-//! what it published last: they were changed while it was down.
+//! Publishes each manager's audit heads once a minute, if they have moved. At startup they are
+//! published immediately if the files do not match the last published heads, which means that they
+//! were modified while the manager was down.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +13,7 @@ use super::{Controller, Next};
 use crate::manager::Manager;
 use crate::manager::audit::{PublishError, published};
 
-/// Records younger than this can be cut off unnoticed.
+/// The publishing interval. Records newer than this could be truncated without detection.
 const EVERY: Duration = Duration::from_mins(1);
 
 #[derive(Default)]
@@ -37,7 +38,7 @@ impl Controller for AuditHeads {
         let is_due = if self.has_started {
             manager.consensus().standing().leader.is_some()
         } else {
-            // Waiting for the first leader is no failure.
+            // Waiting for the first leader is not a failure.
             let Ok(view) = manager.consensus().read().await else {
                 return Ok(Next::After(Self::RETRY));
             };

@@ -1,5 +1,6 @@
-//! Scheduled backups: the leader names who makes the next one, that manager makes it, and the cluster keeps what
-//! came of it. A file is known under its name only once it is on the disk and was read back.
+//! Scheduled backups. The leader assigns each backup to a manager, that manager writes it, and the
+//! result is recorded in the cluster state. A file gets its final name only after it has been
+//! flushed and verified.
 
 use std::fs::{self, File};
 use std::io::{self, BufReader, BufWriter, Read, Write};
@@ -27,17 +28,17 @@ use super::{Controller, Next};
 use crate::manager::Manager;
 use crate::recovery::backup::{Header, Lock, LockError, SaveError, save, write};
 
-/// How often it is looked whether one is due.
+/// The interval between checks for a due backup.
 const LOOK_EVERY: Duration = Duration::from_millis(500);
-/// The first line of every file of age.
+/// The first line of every age file.
 const AGE: &[u8] = b"age-encryption.org/v1\n";
-/// Each recipient has a stanza of this kind.
+/// The start of a stanza. There is one for each recipient.
 const STANZA: &[u8] = b"\n-> X25519 ";
-/// Bytes in which a file's head, with the stanzas of all recipients, ends.
+/// The maximum size of a file's header, including all recipient stanzas.
 const HEAD_BYTES_MAX: u64 = 16 << 10;
 const NAME_END: &str = ".age";
 
-/// Why a scheduled backup failed.
+/// An error from a scheduled backup.
 #[derive(Debug, thiserror::Error)]
 pub enum MakeError {
     #[error(transparent)]
@@ -46,17 +47,17 @@ pub enum MakeError {
     Lock(#[from] LockError),
     #[error("{what} {path}: {source}")]
     Io { what: &'static str, path: String, source: io::Error },
-    #[error("others may write in {path}: chmod go-w {path}")]
+    #[error("{path} is writable by other users: chmod go-w {path}")]
     Open { path: String },
-    #[error("{free} bytes are free in {path}, {needed} are needed")]
+    #[error("not enough space in {path}: {free} bytes are free, but {needed} are needed")]
     Space { path: String, free: u64, needed: u64 },
-    #[error("what was written to {path} does not read back as it was written: suspect the disk")]
+    #[error("the data read back from {path} differs from what was written: check the disk")]
     Differs { path: String },
-    #[error("making it was given up")]
+    #[error("the backup was aborted")]
     GivenUp,
 }
 
-/// Has backups made when they are due, and makes them.
+/// The controller that assigns and writes scheduled backups.
 #[derive(Default)]
 pub struct BackupSchedule {
     done: Option<Asked>,
@@ -97,7 +98,7 @@ impl Controller for BackupSchedule {
     }
 }
 
-/// On the leader: has somebody make the next one, if it is due.
+/// Assigns the next backup to a manager if one is due. Runs on the leader.
 async fn name_next(manager: &Manager, view: &View) {
     let Some(cluster) = view.state.cluster() else { return };
     let own = manager.node_id();
@@ -109,11 +110,12 @@ async fn name_next(manager: &Manager, view: &View) {
     let Some(maker) = cluster.backups.next(now, &ready) else { return };
     if let Err(error) = manager.act(Action::Cluster(ClusterAction::Backup(Step::Ask(maker)))).await
     {
-        tracing::debug!(%error, "a backup waits");
+        tracing::debug!(%error, "cannot assign the next backup yet");
     }
 }
 
-/// Makes one, and says what came of it for as long as anybody waits to hear that.
+/// Writes a backup and reports the result, retrying the report as long as the assignment is
+/// current.
 async fn answer(manager: &Manager, asked: Asked, schedule: &Schedule) -> Result<(), MakeError> {
     let outcome = make(manager, schedule).await;
     if let Ok(made) = &outcome {
@@ -132,7 +134,7 @@ async fn answer(manager: &Manager, asked: Asked, schedule: &Schedule) -> Result<
     }
 }
 
-/// A file that was made.
+/// A finished backup file.
 struct Written {
     path: PathBuf,
     index: u64,
@@ -166,7 +168,7 @@ fn make_file(
     let dir = Path::new(&schedule.dir);
     prepare(dir, needed)?;
     let path = dir.join(name_of(header.cluster, header.taken_at, header.index));
-    // Of this manager alone: others may use the same directory.
+    // Include the node ID, because other managers may share the directory.
     let draft = dir.join(format!(".coffer-{}.part", header.node));
     let made = write_draft(&draft, lock, header, view, ring).and_then(|(bytes, digest)| {
         verify(&draft, bytes, &digest, schedule.recipients.len())?;
@@ -176,28 +178,28 @@ fn make_file(
         Ok(bytes)
     });
     let bytes = made.inspect_err(|_| {
-        // What is left of it is overwritten the next time.
+        // Any leftover file is replaced by the next backup.
         fs::remove_file(&draft).ok();
     })?;
-    // Only now: the new one is there, whole.
+    // Prune only after the new backup is complete.
     prune(dir, header.cluster, schedule.keep);
     Ok(Written { path, index: header.index, bytes })
 }
 
 fn prepare(dir: &Path, needed: u64) -> Result<(), MakeError> {
-    fs::create_dir_all(dir).map_err(failed("making", dir))?;
-    let found = fs::metadata(dir).map_err(failed("looking at", dir))?;
+    fs::create_dir_all(dir).map_err(failed("creating", dir))?;
+    let found = fs::metadata(dir).map_err(failed("inspecting", dir))?;
     let path = dir.display().to_string();
     if found.permissions().mode() & 0o022 != 0 {
         return Err(MakeError::Open { path });
     }
     let disk = rustix::fs::statvfs(dir).map_err(io::Error::from);
-    let disk = disk.map_err(failed("looking at", dir))?;
+    let disk = disk.map_err(failed("inspecting", dir))?;
     let free = disk.f_bavail.saturating_mul(disk.f_frsize);
     if free < needed { Err(MakeError::Space { path, free, needed }) } else { Ok(()) }
 }
 
-/// Counts and digests what goes through.
+/// A writer that counts and hashes the bytes that pass through it.
 struct Counted<W> {
     out: W,
     bytes: u64,
@@ -217,7 +219,7 @@ impl<W: Write> Write for Counted<W> {
     }
 }
 
-/// Returns how many bytes were written, and their digest. They are on the disk then.
+/// Writes and flushes the temporary file, and returns its size and digest.
 fn write_draft(
     draft: &Path,
     lock: Lock,
@@ -231,9 +233,10 @@ fn write_draft(
         }
         Err(_) | Ok(()) => {}
     }
-    // Whatever stands there now was not made by this: no link is followed.
+    // Anything at this path now was put there by someone else. `create_new` does not follow
+    // symlinks.
     let file = File::options().write(true).create_new(true).open(draft);
-    let file = file.map_err(failed("making", draft))?;
+    let file = file.map_err(failed("creating", draft))?;
     let out = BufWriter::new(&file);
     let mut counted = Counted { out, bytes: 0, digest: Context::new(&SHA256) };
     let written = write(&mut counted, lock, header, view, ring).and_then(|()| counted.flush());
@@ -244,11 +247,12 @@ fn write_draft(
     Ok((bytes, digest))
 }
 
-/// Reads the file back from the disk: it is what was written, and it is a file of age for so many recipients.
-/// Whether their keys open it is not known here: nobody in the cluster has them.
+/// Reads the file back from disk, and checks that it matches what was written and is an age file
+/// with the expected number of recipients. Decryption cannot be tested, because the cluster does
+/// not have the recipients' keys.
 fn verify(draft: &Path, bytes: u64, digest: &Digest, recipients: usize) -> Result<(), MakeError> {
     let file = File::open(draft).map_err(failed("opening", draft))?;
-    // What the kernel still has in memory says nothing of the disk.
+    // Drop the page cache so that the read really comes from the disk.
     rustix::fs::fadvise(&file, 0, None, Advice::DontNeed)
         .map_err(|errno| failed("reading", draft)(errno.into()))?;
     let mut reader = BufReader::with_capacity(1 << 18, file);
@@ -270,17 +274,17 @@ fn name_start(cluster: ClusterId) -> String {
     format!("coffer-{cluster}-")
 }
 
-/// Names in their order are files in theirs.
+/// Returns a backup's file name. Names sort in chronological order.
 fn name_of(cluster: ClusterId, at: Timestamp, index: u64) -> String {
     format!("{}{}-{index:012}{NAME_END}", name_start(cluster), stamp(at))
 }
 
-/// `20260131T235959Z`
+/// Formats a time as, for example, `20260131T235959Z`.
 fn stamp(at: Timestamp) -> String {
     at.to_second().replace(['-', ':'], "")
 }
 
-/// Removes the oldest of this cluster's scheduled backups, but for the newest so many.
+/// Removes all but the newest `keep` of this cluster's scheduled backups.
 fn prune(dir: &Path, cluster: ClusterId, keep: u32) {
     let Ok(entries) = fs::read_dir(dir) else { return };
     let start = name_start(cluster);
@@ -293,7 +297,7 @@ fn prune(dir: &Path, cluster: ClusterId, keep: u32) {
     let surplus = ours.len().saturating_sub(usize::try_from(keep).unwrap_or(usize::MAX));
     for name in &ours[..surplus] {
         if let Err(error) = fs::remove_file(dir.join(name)) {
-            tracing::warn!(%error, file = name, "an old backup stays");
+            tracing::warn!(%error, file = name, "cannot remove an old backup");
         }
     }
 }
@@ -303,7 +307,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_moment_has_its_date() {
+    fn file_name_timestamp_is_formatted_correctly() {
         for (secs, expected) in [
             (0, "19700101T000000Z"),
             (951_782_399, "20000228T235959Z"),
@@ -317,7 +321,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_oldest_of_this_clusters_own_are_removed() {
+    fn pruning_removes_only_this_clusters_oldest_backups() {
         let folder = coffer_testkit::folder();
         let (own, other) = (ClusterId::from_entropy([1; 17]), ClusterId::from_entropy([2; 17]));
         let name = |cluster, n| name_of(cluster, Timestamp::from_nanos(n * 1_000_000_000), n);
@@ -335,7 +339,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_reads_back_otherwise_is_refused() {
+    fn corrupted_backup_fails_verification() {
         let folder = coffer_testkit::folder();
         let path = folder.path().join("draft");
         let whole = [AGE, b"-> X25519 a\nb", STANZA, b"c\nd\n--- mac\nsealed"].concat();
@@ -354,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn a_directory_that_others_write_in_or_without_room_is_refused() {
+    fn world_writable_or_full_directory_is_rejected() {
         let folder = coffer_testkit::folder();
         let dir = folder.path().join("backups");
         prepare(&dir, 0).unwrap();

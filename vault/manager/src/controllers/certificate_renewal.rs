@@ -1,4 +1,4 @@
-//! A manager's own certificate: renewed by itself long before it ends, with a new key each time.
+//! Renews a manager's own certificate well before it expires, using a new key each time.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -14,9 +14,9 @@ use super::{Controller, Next};
 use crate::manager::Manager;
 use crate::manager::own_certificate::{RenewError, in_use, renew};
 
-/// Renews it in time.
+/// The controller that renews this manager's certificate.
 pub struct CertificateRenewal {
-    /// Managers that were founded together do not come back together.
+    /// Random jitter, so that managers created together do not all renew at once.
     draw: u32,
 }
 
@@ -48,9 +48,11 @@ impl Controller for CertificateRenewal {
     }
 }
 
-/// One look. Gives when to look again: never long, since clocks are set and machines sleep.
+/// Renews the certificate if it is due, and returns the delay until the next check. The delay is
+/// always short, because clocks can be changed and machines can be suspended.
 async fn look(manager: &Arc<Manager>, draw: u32) -> Result<Duration, RenewError> {
-    // What is in use decides, not what the record says: a crash may have come between the two.
+    // Use the active certificate rather than the node's record, since a crash may have left them
+    // different.
     let due_secs = coffer_pki::renewal::due(&in_use(manager)?, draw);
     let own = manager.node_id().to_string();
     let members = manager.consensus().standing().members;

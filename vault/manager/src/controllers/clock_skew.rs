@@ -1,5 +1,5 @@
-//! What the other managers' clocks say: asked regularly, kept for a while, shown by `coffer status` and the
-//! metrics. Nothing is decided by them here.
+//! Periodically measures the other managers' clocks, for `coffer status` and the metrics. This
+//! controller makes no decisions based on them.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use super::{Controller, Next};
 use crate::client;
 use crate::manager::Manager;
 
-/// Asks the others what time it is there.
+/// The controller that polls the other managers' clocks.
 pub struct ClockSkew;
 
 impl Controller for ClockSkew {
@@ -36,7 +36,7 @@ impl Controller for ClockSkew {
     ) -> Result<Next, Infallible> {
         let mut leads = manager.consensus().leads();
         tokio::select! {
-            // A manager that ends waits for nobody's answer.
+            // Do not delay shutdown by waiting for responses.
             () = async { while leads.changed().await.is_ok() {} } => {}
             () = ask_all(manager) => {}
         }
@@ -51,14 +51,14 @@ async fn ask_all(manager: &Manager) {
     let asked = others.map(|member| async {
         match ask(manager, member).await {
             Some(difference) => manager.meters().clocks.keep(&member.node_id, difference),
-            None => tracing::debug!(node = member.node_id, "its clock is not known"),
+            None => tracing::debug!(node = member.node_id, "cannot measure a peer's clock"),
         }
     });
     futures_util::future::join_all(asked).await;
 }
 
 async fn ask(manager: &Manager, member: &MemberStatus) -> Option<Difference> {
-    // The first question may have to make the connection: its time says nothing of the way.
+    // Discard the first sample, whose round trip may include connection setup.
     question(manager, member).await?;
     question(manager, member).await
 }

@@ -1,7 +1,8 @@
-//! Rotating the data key: a new key, every value sealed anew under it, then the old keys destroyed.
+//! Data key rotation: generates a new key, re-encrypts every value under it, and then destroys the
+//! old keys.
 //!
-//! Each step can be done again, so that a crash or another leader at any of them is mended by starting over:
-//! the state says which epoch is wanted, which is in use, and which is the oldest that is needed.
+//! Every step is idempotent, so the controller simply starts over after a crash or a leadership
+//! change. The state records the requested epoch, the current one and the oldest one still needed.
 
 mod ring;
 
@@ -24,10 +25,10 @@ use coffer_storage::keys::KeyChangeError;
 use super::{Controller, Next, run};
 use crate::manager::{CallError, Manager};
 
-/// After a failure, before it is tried again.
+/// The delay before retrying after a failure.
 const RETRY: Duration = Duration::from_secs(1);
 
-/// Why a rotation does not go on.
+/// An error that stalls a rotation.
 #[derive(Debug, thiserror::Error)]
 enum RotationError {
     #[error(transparent)]
@@ -38,17 +39,18 @@ enum RotationError {
     Keys(#[from] KeyChangeError),
     #[error(transparent)]
     Ring(#[from] ring::RingError),
-    #[error("a value under epoch {epoch} does not open")]
+    #[error("cannot decrypt a value sealed under epoch {epoch}")]
     Value {
         epoch: u32,
         #[source]
         source: OpenError,
     },
-    #[error("the key of epoch {epoch} is gone, and values are still sealed under it")]
+    #[error("the key for epoch {epoch} is missing, but values are still sealed under it")]
     KeyGone { epoch: u32 },
 }
 
-/// Keeps this manager's keys in step with the state; on the leader, also rotates. Until consensus ends.
+/// Keeps this manager's keyring in sync with the state until consensus stops. On the leader, it
+/// also drives rotations.
 pub async fn keep_keys(manager: Arc<Manager>) {
     Box::pin(run(DataKeyRotation::default(), manager)).await;
 }
@@ -78,20 +80,20 @@ impl Controller for DataKeyRotation {
     }
 
     fn tell(error: &str) {
-        tracing::warn!(error, "rotation of the data key waits");
+        tracing::warn!(error, "data key rotation is stalled; retrying");
     }
 }
 
-/// What a leader remembers of what it began. Another one begins anew.
+/// A leader's in-memory progress in a rotation. A new leader starts over.
 #[derive(Default)]
 struct Leading {
-    /// The key that it made, and what for.
+    /// The key that this leader generated, and the reason for it.
     made: Option<(Wish, (Epoch, KeyDigest))>,
-    /// Since when its disk is locked, and which pending action asked for a key since.
+    /// The pending action that requested a key, and the time since which this disk has been locked.
     locked: Option<(u64, Instant)>,
 }
 
-/// What a key is made for: the epoch that is wanted, and the pending actions.
+/// The reason for generating a key: the requested epoch and the pending actions.
 type Wish = (Epoch, Vec<u64>);
 
 async fn follow(
@@ -128,7 +130,7 @@ async fn follow(
 }
 
 impl Leading {
-    /// Whether this disk is locked, and the others have had time to lock theirs.
+    /// Returns whether this disk is locked and the other managers have had time to lock theirs.
     fn has_locked(&mut self, manager: &Manager, state: &State) -> bool {
         let asked = state.pending_actions().key_after_lock;
         let asked = asked.filter(|_| manager.locking().disk_key.is_locked());
@@ -153,7 +155,7 @@ async fn begin(
         Some((known, key)) if *known == wish && is_usable(*key) => *key,
         _ => {
             let key = manager.keys().add_epoch(in_use, !manager.consensus().is_alone())?;
-            tracing::info!(epoch = key.0.0, "a new data key was made");
+            tracing::info!(epoch = key.0.0, "generated a new data key");
             key
         }
     };
@@ -166,7 +168,7 @@ async fn begin(
     reseal(manager).await
 }
 
-/// Seals everything under the key in use, which may be another leader's by now.
+/// Re-encrypts everything under the current key, which by now may be another leader's.
 async fn reseal(manager: &Manager) -> Result<(), RotationError> {
     loop {
         let (view, ring) = (manager.read().await?, manager.keys().ring());
@@ -183,7 +185,7 @@ async fn reseal(manager: &Manager) -> Result<(), RotationError> {
     }
 }
 
-/// The next values to be sealed anew, up to a bound.
+/// Re-encrypts the next batch of values, up to a size limit.
 fn next_batch(
     state: &State,
     ring: &Keyring,

@@ -1,4 +1,4 @@
-//! On the leader: raises the cluster's feature level once every manager can follow.
+//! Raises the cluster's feature level once every manager supports it. Runs on the leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,7 +11,7 @@ use coffer_raft::View;
 use super::{Controller, Next};
 use crate::manager::{CallError, Manager};
 
-/// Raises the level.
+/// The controller that raises the feature level.
 pub struct FeatureLevel;
 
 impl Controller for FeatureLevel {
@@ -38,7 +38,7 @@ impl Controller for FeatureLevel {
     }
 }
 
-/// Goes up to what all of these members know, if that is a step.
+/// Raises the level to the highest one that all of these members support.
 async fn raise(manager: &Manager, members: &[Level], version: &str) -> Result<(), CallError> {
     let current = manager.read().await?.state.level();
     let level = next_level(current, members);
@@ -47,7 +47,7 @@ async fn raise(manager: &Manager, members: &[Level], version: &str) -> Result<()
         manager
             .act(Action::Cluster(ClusterAction::RaiseLevel(RaiseLevel { level, version })))
             .await?;
-        tracing::info!(%level, "the cluster's feature level rose");
+        tracing::info!(%level, "raised the cluster's feature level");
     }
     Ok(())
 }
@@ -59,20 +59,20 @@ mod tests {
 
     // Cases 40, 49.
     #[tokio::test]
-    async fn a_program_that_cannot_follow_does_not_start_and_says_which_version_can() {
+    async fn outdated_daemon_refuses_to_start_and_names_required_version() {
         let folder = coffer_testkit::folder();
         let manager = testing::manager(&folder).await;
         raise(&manager, &[Level::FIRST], "0.1.0").await.unwrap();
         let view = manager.read().await.unwrap();
         assert_eq!((view.state.level(), view.state.index()), (Level::FIRST, view.state.index()));
-        // As a newer program does it: this one writes and applies what it was built for, and more.
+        // Raise the level beyond what this build supports, as a newer daemon would.
         let next = Level(Level::known().0 + 1);
         raise(&manager, &[Level(next.0 + 1), next], "0.9.0").await.unwrap();
         assert_eq!(manager.read().await.unwrap().state.level(), next);
         manager.consensus().stop().await;
         drop(manager);
         let opened = Manager::open(folder.path(), limits(folder.path())).await;
-        let Err(error) = opened else { panic!("it started") };
+        let Err(error) = opened else { panic!("the manager started unexpectedly") };
         let mut said = error.to_string();
         let mut cause = std::error::Error::source(&error);
         while let Some(next) = cause {

@@ -1,5 +1,6 @@
-//! On the leader: other join tokens, once whoever knew those before has no data key that opens them. The other pending actions are
-//! data keys: `super::data_key_rotation`.
+//! Rotates the join tokens after a manager leaves, once that manager has no data key that could
+//! decrypt the new ones. Runs on the leader. The other pending actions are handled by
+//! `super::data_key_rotation`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +13,7 @@ use coffer_raft::View;
 use super::{Controller, Next};
 use crate::manager::{AdmitError, Manager, RequestContext};
 
-/// Changes tokens that somebody knew who went.
+/// The controller that rotates the join tokens known to a former manager.
 pub struct JoinTokenRotation;
 
 impl Controller for JoinTokenRotation {
@@ -43,7 +44,8 @@ impl Controller for JoinTokenRotation {
     }
 }
 
-/// The managers' comes last: with it the action is done.
+/// Rotates both tokens. The manager token goes last, because rotating it completes the pending
+/// action.
 async fn change_tokens(manager: &Manager) -> Result<(), AdmitError> {
     for role in [Role::Worker, Role::Manager] {
         manager.rotate_token(RequestContext::default(), role).await?;

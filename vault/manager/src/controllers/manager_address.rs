@@ -15,13 +15,13 @@ use tokio::time::sleep;
 
 use crate::manager::{CallError, Manager};
 
-/// Between two tries to tell the others.
+/// The delay between announcement attempts.
 const AGAIN: Duration = Duration::from_millis(500);
 /// How many probes may fail to confirm a new address before the log reports it.
 const PROBES: usize = 3;
 
-/// Tells the others after a start what changed about this manager: another address, if the place names one, a newer
-/// program, another host name. Later, whether its Docker Engine answers.
+/// Announces what has changed about this manager after a restart: its address (if `place` has one),
+/// version or hostname. After that, it keeps reporting whether the Docker Engine is responding.
 pub async fn announce(
     manager: Arc<Manager>,
     mut place: ManagerPlace,
@@ -59,21 +59,22 @@ pub async fn announce(
     }
 }
 
-/// Returns when there is something new to say of this manager's machine, or never will be.
+/// Waits for the engine's status to change. Returns `false` if it never will.
 async fn has_more_to_say(
     manager: &Manager,
     silence: &mut watch::Receiver<Option<Timestamp>>,
 ) -> bool {
     let mut leads = manager.consensus().leads();
     tokio::select! {
-        // It fails at once on a node without an engine.
+        // This fails immediately on a node without an engine.
         changed = silence.changed() => changed.is_ok(),
-        // Nothing is waited for but the end.
+        // This only completes when consensus stops.
         _ = leads.wait_for(|_| false) => false,
     }
 }
 
-/// Whether a peer has seen this manager's key at an address. A lone manager is trusted about it.
+/// Returns whether a peer has seen this manager's key at an address. A lone manager's address is
+/// assumed to be correct.
 async fn is_reachable(manager: &Manager, addr: &str) -> bool {
     // Peers verify an address in the background, and report it in their next reply.
     for _ in 0..PROBES {
@@ -98,7 +99,7 @@ fn warn_of_wrong_address(manager: &Manager, addr: &str) {
     }
 }
 
-/// Warns if others call this manager at an address that no interface here has.
+/// Warns if this manager's recorded address does not belong to any local interface.
 pub fn warn_of_a_place_elsewhere(manager: &Manager) {
     let view = manager.consensus().view();
     let addr = view.state.node(manager.node_id()).and_then(|own| own.addr.parse().ok());

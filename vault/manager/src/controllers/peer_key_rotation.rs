@@ -23,7 +23,7 @@ pub enum RotationError {
     Call(#[from] CallError),
 }
 
-/// Runs on every manager.
+/// The controller that rotates the peer key. It runs on every manager.
 pub struct PeerKeyRotation;
 
 impl Controller for PeerKeyRotation {

@@ -78,7 +78,8 @@ async fn hear_from_all_peers(manager: &Manager) {
             peers.extend(reply.peer);
             addresses.insert(reply.addr);
         }
-        // Also from those reported as removed, or a liar could end the wait by accusing everyone.
+        // Also wait for peers that were reported as removed. Otherwise a malicious peer could end
+        // the wait by reporting everyone.
         if manager.peers().iter().all(|peer| peers.contains(&peer.raft_id)) {
             return;
         }
@@ -118,11 +119,12 @@ fn problem(manager: &Manager, replies: &[ProbeReply]) -> Option<String> {
     }
 }
 
-/// Only a manager without a vote is told to leave: a voter's disk may be needed for a majority.
+/// Builds the warning for unreachable peers. Only a non-voter is advised to leave, because a
+/// voter's disk may be needed for a majority.
 fn no_answer(is_voter: bool) -> String {
-    let mut text = "no other manager answers. Start them. If they have moved, start this one with --manager-addr IP:PORT of one of them".to_owned();
+    let mut text = "no other manager is reachable. Start them. If they have moved, point this one at one of them by starting it with --manager-addr IP:PORT".to_owned();
     if !is_voter {
-        text.push_str(". If all of them were replaced and the cluster is healthy without this node, run here: coffer swarm leave --force, and join again");
+        text.push_str(". If all of them were replaced and the cluster is healthy without this node, run 'coffer swarm leave --force' here and join again");
     }
     text
 }

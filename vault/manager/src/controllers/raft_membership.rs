@@ -23,7 +23,7 @@ use crate::manager::{CallError, Manager};
 const CHECK_EVERY: Duration = Duration::from_millis(500);
 /// The pause while a change is pending, or after a failure.
 const CHECK_SOON: Duration = Duration::from_millis(50);
-/// How long a new learner may take to answer for the first time before it counts as down.
+/// How long a new learner may take to respond for the first time before it counts as down.
 const FIRST_ANSWER_MAX: Duration = Duration::from_secs(10);
 
 #[derive(Debug, thiserror::Error)]
@@ -32,11 +32,11 @@ pub enum StepError {
     Change(#[from] MemberChangeError),
     #[error(transparent)]
     Call(#[from] CallError),
-    #[error("the new manager {name} does not answer at {addr}")]
+    #[error("the new manager {name} is unreachable at {addr}")]
     Unreachable { name: String, addr: String },
 }
 
-/// The controller of promotions, demotions and the members' keys and addresses.
+/// The controller that handles promotions, demotions, and changes to members' keys and addresses.
 #[derive(Default)]
 pub struct RaftMembership {
     /// When each learner was first seen.
@@ -78,7 +78,7 @@ impl Controller for RaftMembership {
 /// Takes the first step that succeeds, and returns whether there was one.
 async fn take_a_step(manager: &Manager) -> Result<bool, StepError> {
     let consensus = manager.consensus();
-    // In this order: the membership must be at least as new as the records.
+    // The order matters: the membership must be at least as new as the records.
     let view = manager.read().await?;
     let standing = consensus.standing();
     if !standing.is_leader || !standing.is_membership_committed {
@@ -120,7 +120,7 @@ where
     result
 }
 
-/// Whether a step needs to know which managers answer right now.
+/// Returns whether a step depends on which managers are responding right now.
 fn changes_voters(step: &MembershipStep) -> bool {
     matches!(
         step,
@@ -154,7 +154,7 @@ async fn take(
             if manager.key_at(&addr).await != one.seat.peer_key {
                 return Err(StepError::Unreachable { name: one.name, addr });
             }
-            tracing::info!(node = %one.id, addr, "adding a manager without a vote");
+            tracing::info!(node = %one.id, addr, "adding a non-voting manager");
             MemberChange::SetMember(listed(one))
         }
         MembershipStep::UpdateMember(one) => MemberChange::SetMember(listed(one)),
@@ -178,7 +178,7 @@ async fn take(
 }
 
 impl RaftMembership {
-    /// Records which members answer. Sessions tell the same of all other nodes.
+    /// Records which members are reachable. Sessions provide this for all other nodes.
     async fn report(&mut self, manager: &Manager, state: &State, standing: &Standing) {
         let learners = standing.members.iter().filter(|member| !member.is_voter);
         let since = |id| self.learners.get(&id).copied().unwrap_or_else(Instant::now);
@@ -222,7 +222,7 @@ mod tests {
 
     use super::*;
 
-    /// Voters numbered from 1 that all answered recently. The first one leads.
+    /// Returns a view of responsive voters, numbered from 1. The first is the leader.
     fn voters(count: u8, demoted: &[u8]) -> MembershipView {
         let record = |n: u8| Recorded {
             raft_id: n.into(),
@@ -268,14 +268,14 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_live_voter_stays_if_another_died_while_the_membership_was_read() {
+    async fn voter_is_kept_if_another_died_before_the_step() {
         let removal = MembershipStep::SetVoters([1, 2].into());
         assert_eq!(attempts(voters(3, &[3]), 2, false).await, [removal]);
         assert_eq!(attempts(voters(3, &[3]), 2, true).await, []);
     }
 
     #[tokio::test]
-    async fn a_live_voter_stays_if_another_died_during_an_earlier_step() {
+    async fn voter_is_kept_if_another_died_during_a_step() {
         let first = MembershipStep::SetVoters([1, 3].into());
         assert_eq!(attempts(voters(3, &[2, 3]), 2, false).await, [first]);
     }

@@ -1,8 +1,9 @@
-//! Whom this manager trusts, and on the leader, the rotation of the root.
+//! Keeps this manager's trusted roots up to date and, on the leader, drives root CA rotation.
 //!
-//! The state says what every node is to trust and whether it is to take a new certificate. A manager follows it by
-//! itself; whoever leads looks at what the nodes have, and proposes the next step. Each step does nothing if another
-//! one came first, so that a new leader goes on from what the state says.
+//! The state says which roots each node should trust and whether it should renew its certificate.
+//! Each manager follows that on its own. The leader checks the nodes' progress and proposes the
+//! next step. A step has no effect if another one was applied first, so a new leader can resume
+//! from the state.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -22,10 +23,10 @@ use super::{Controller, Next};
 use crate::manager::own_certificate::{self, RenewError};
 use crate::manager::{CallError, Manager};
 
-/// After a failure, and between two looks at the nodes while a rotation goes on.
+/// The retry delay, which is also the polling interval during a rotation.
 const LOOK_EVERY: Duration = Duration::from_millis(200);
 
-/// Why trust did not follow yet.
+/// An error from following or driving a root rotation.
 #[derive(Debug, thiserror::Error)]
 pub enum FollowError {
     #[error(transparent)]
@@ -59,10 +60,10 @@ impl Controller for RootRotation {
         let rest = look.end();
         if is_quiet {
             rest.take().await;
-            // A renewal that was begun before may have brought the roots of before.
+            // Keep polling, because a renewal that started earlier may reinstall the old roots.
             return Ok(Next::Within(Duration::from_secs(5)));
         }
-        // A manager that replays its log passes through roots that were given up long ago.
+        // A manager that replays its log passes through roots that were retired long ago.
         let followed = follow(manager, &manager.read().await?.state).await;
         let driven = if leads { drive(manager).await } else { Ok(()) };
         followed.and(driven)?;
@@ -70,17 +71,17 @@ impl Controller for RootRotation {
     }
 
     fn tell(error: &str) {
-        tracing::warn!(error, "the rotation of the root waits; it goes on by itself");
+        tracing::warn!(error, "root rotation is stalled; retrying");
     }
 }
 
-/// Rejects roots that were given up, in every handshake from now on.
+/// Makes all future handshakes reject the denied roots.
 fn deny_old_roots(manager: &Manager, state: &State) {
     let denied = state.cluster().into_iter().flat_map(|cluster| &cluster.roots.denied);
     manager.tls().deny_roots(denied.map(|pin| KeyDigest::from_bytes(pin.0)).collect());
 }
 
-/// Whether nothing is to be done here.
+/// Returns whether this manager has nothing to do.
 fn is_quiet(manager: &Manager, state: &State) -> bool {
     let rotates = state.cluster().is_some_and(|cluster| cluster.roots.change.is_some());
     let told = state.told(manager.node_id());
@@ -91,8 +92,8 @@ fn is_quiet(manager: &Manager, state: &State) -> bool {
     !rotates && told.is_none_or(is_done)
 }
 
-/// Whether this manager's certificate is no longer valid, and its record has a different one. That
-/// happens if it stopped before it had saved a new key, and the old root was retired since.
+/// Returns whether this manager's certificate is no longer valid and its record has a different
+/// one. That happens if it stopped before saving a new key and the old root has since been retired.
 fn has_lost_certificate(manager: &Manager, state: &State) -> bool {
     let chain = manager.tls().chain();
     let is_recorded = state.node(manager.node_id()).is_none_or(|own| own.certificate == *chain);
@@ -103,7 +104,8 @@ fn has_lost_certificate(manager: &Manager, state: &State) -> bool {
     !is_recorded && pem_to_der(&chain).is_ok_and(is_rejected)
 }
 
-/// Trusts what it is told to, says so once that is on the disk, and takes a new certificate if it is to.
+/// Installs the required roots, acknowledges them once they are on disk, and renews the certificate
+/// if requested.
 async fn follow(manager: &Arc<Manager>, state: &State) -> Result<(), FollowError> {
     let id = manager.node_id();
     let Some(told) = state.told(id) else { return Ok(()) };
@@ -121,7 +123,7 @@ async fn follow(manager: &Arc<Manager>, state: &State) -> Result<(), FollowError
     Ok(())
 }
 
-/// One step. That another one came first is no failure.
+/// Proposes a step. It is not an error if another step was applied first.
 async fn step(manager: &Manager, step: Step) -> Result<(), CallError> {
     passed(manager.act(Action::Cluster(ClusterAction::Root(step))).await.map(drop))
 }
@@ -129,14 +131,14 @@ async fn step(manager: &Manager, step: Step) -> Result<(), CallError> {
 fn passed(done: Result<(), CallError>) -> Result<(), CallError> {
     match done {
         Err(CallError::Refused(Refusal::Root(refusal))) => {
-            tracing::debug!("a step of the rotation of the root was passed over: {refusal}");
+            tracing::debug!("skipped a root rotation step: {refusal}");
             Ok(())
         }
         done => done,
     }
 }
 
-/// What the leader does next.
+/// Takes the leader's next step.
 async fn drive(manager: &Manager) -> Result<(), FollowError> {
     let view = manager.read().await?;
     let rotation = view.state.cluster().and_then(|cluster| cluster.roots.change.as_ref());

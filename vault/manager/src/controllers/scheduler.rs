@@ -1,4 +1,4 @@
-//! Runs the scheduler on the leader: waits for a change, decides, proposes.
+//! Runs the scheduler on the leader. It waits for a change, computes a plan and proposes it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,17 +14,17 @@ use coffer_raft::View;
 use super::{Controller, Next};
 use crate::manager::{CallError, Manager};
 
-/// Places tasks, and replaces those that end.
+/// The controller that places tasks and replaces those that exit.
 #[derive(Default)]
 pub struct Scheduler {
     steady: clock::Steady,
-    /// Whether a change of values alone may be one of tasks.
+    /// Whether a value change on its own can require task changes.
     is_about_values: bool,
 }
 
 impl Controller for Scheduler {
     const NAME: &'static str = "scheduler";
-    // So that a cluster without a leader is not asked in a tight loop.
+    // Avoids a tight loop while the cluster has no leader.
     const RETRY: Duration = Duration::from_millis(200);
     type Watched = (u64, u64);
     type Error = CallError;

@@ -1,6 +1,7 @@
-//! Secrets whose values a plugin gives, by the protocol that Docker has for it. A manager asks when somebody says so, and the
-//! leader again and again where that is wanted; what comes is a version like any other. So nobody waits for a plugin but who
-//! makes or rotates a secret, and a plugin that fails takes nothing from any task.
+//! Fetches secret values from plugins, using Docker's secret plugin protocol. A manager fetches on
+//! request, and the leader also refreshes periodically if configured. The result is stored as a
+//! normal version. Only a caller who creates or rotates a secret waits for a plugin, and a plugin
+//! failure never affects tasks.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -27,28 +28,28 @@ use tokio::time::Instant;
 use super::{Controller, Next};
 use crate::manager::{CallError, Manager, NextVersion, Readers, RequestContext};
 
-/// What a plugin of this kind says that it is.
+/// The interface that a secret plugin must implement.
 const KIND: &str = "secretprovider";
-/// How often it is looked whose turn it is.
+/// The interval between checks for secrets that are due for a refresh.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
-/// The same while no secret is to be asked for again.
+/// The check interval while no secret has a refresh configured.
 const LOOK_FOR_NEW_EVERY: Duration = Duration::from_secs(10);
 
-/// Why a plugin gave no value.
+/// An error from fetching a value from a plugin.
 #[derive(Debug, thiserror::Error)]
 pub enum PluginError {
-    #[error("plugin \"{0}\" not found: it serves {1}, on each manager")]
+    #[error("plugin \"{0}\" not found: it must listen on {1} on every manager")]
     NotFound(DriverName, String),
     #[error("plugin \"{0}\"")]
     Call(DriverName, #[source] LocalError),
-    #[error("plugin \"{0}\" gives no secrets")]
+    #[error("plugin \"{0}\" is not a secret provider")]
     Kind(DriverName),
     #[error("plugin \"{0}\": {1}")]
     Refused(DriverName, String),
-    #[error("plugin \"{0}\": the value is no base64")]
+    #[error("plugin \"{0}\": the value is not valid base64")]
     Garbled(DriverName),
     #[error(
-        "plugin \"{0}\" gives each task a value of its own (DoNotReuse), and here all tasks read the same one"
+        "plugin \"{0}\" requires a separate value for each task (DoNotReuse), which is not supported"
     )]
     NotReusable(DriverName),
     #[error(transparent)]
@@ -64,7 +65,7 @@ struct Activation {
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 struct SecretResponse {
-    /// Base64.
+    /// The Base64-encoded value.
     value: Option<String>,
     err: Option<String>,
     do_not_reuse: bool,
@@ -94,7 +95,7 @@ pub async fn fetch(
     }
     let answer = plugin.ask_for(Method::POST, "/SecretProvider.GetSecret", Some(asked)).await;
     let answer: SecretResponse = answer.map_err(failed)?;
-    // Buffers that this goes through are wiped when they are freed.
+    // The intermediate buffers are wiped when they are freed.
     if let Some(error) = answer.err.filter(|error| !error.is_empty()) {
         return Err(PluginError::Refused(driver.clone(), error));
     }
@@ -106,11 +107,11 @@ pub async fn fetch(
     Ok(value.checked(Class::Secret)?)
 }
 
-/// On the leader: asks again for what is to be asked for again and again.
+/// The controller that periodically refreshes plugin-backed secrets on the leader.
 pub struct SecretDrivers {
-    /// Where plugins have their sockets.
+    /// The directory that contains the plugin sockets.
     folder: PathBuf,
-    /// When each was asked for last, since this manager leads.
+    /// The last time that each secret was fetched since this manager became the leader.
     asked: BTreeMap<ObjectId, Instant>,
 }
 
@@ -158,7 +159,7 @@ impl Controller for SecretDrivers {
         }
         match failed {
             Some(error) => Err(error),
-            // A new secret alone is told to nobody who watches.
+            // Keep polling, because creating a secret does not change the watched indexes.
             None if due.is_empty() => Ok(Next::Within(LOOK_FOR_NEW_EVERY)),
             None => Ok(Next::Within(LOOK_EVERY)),
         }
@@ -175,7 +176,7 @@ pub enum RefreshError {
     Call(#[from] CallError),
 }
 
-/// Another value is the next version; the same one is none.
+/// Fetches a secret's value, and adds a version if it has changed.
 async fn refresh(
     manager: &Manager,
     folder: &Path,
@@ -186,7 +187,7 @@ async fn refresh(
     let Some(secret) = view.state.secrets().get(id).cloned() else { return Ok(()) };
     drop(view);
     if secret.canary > 0 {
-        // Some tasks try a version: another one would come to all of them, tried by nobody.
+        // A canary is in progress, and a new version would reach all tasks untested.
         return Ok(());
     }
     let value = fetch(folder, &driver.name, &secret.name, &secret.labels).await?;
@@ -196,12 +197,12 @@ async fn refresh(
             return Ok(());
         }
     }
-    // Whoever changed it meanwhile goes first.
+    // A concurrent change takes precedence.
     let expected = Some(secret.meta.version_index);
     let next = NextVersion { reference: id.to_string(), value, expected };
     manager
         .rotate_secrets(RequestContext::default(), Class::Secret, vec![next], Readers::All, None)
         .await?;
-    tracing::info!(secret = %id, driver = %driver.name, "a secret's driver gave a new value");
+    tracing::info!(secret = %id, driver = %driver.name, "a secret's driver returned a new value");
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! On the leader: new versions that some tasks read first go to all tasks, or back.
+//! Completes or rolls back canaries. Runs on the leader.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,10 +15,10 @@ use coffer_raft::View;
 use super::{Controller, Next};
 use crate::manager::{CallError, Manager};
 
-/// How often it is looked how tasks do, while some of them try a version.
+/// The interval between checks while a canary is in progress.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
 
-/// Watches the tasks that try a version.
+/// The controller that monitors canary tasks.
 #[derive(Default)]
 pub struct SecretRollout {
     steady: clock::Steady,

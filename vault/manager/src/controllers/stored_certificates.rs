@@ -1,5 +1,6 @@
-//! Certificates that people store as secrets or configs: each manager looks once into every value that may have one, and keeps
-//! only when it ends. `coffer status` warns by that.
+//! Finds certificates that users store in secrets and configs, so that `coffer status` can warn
+//! before they expire. Each manager inspects every candidate value once and keeps only the expiry
+//! time.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -14,25 +15,27 @@ use coffer_raft::View;
 use super::{Controller, Next};
 use crate::manager::Manager;
 
-/// Between two looks for new versions.
+/// The interval between scans for new versions.
 const LOOK_EVERY: Duration = Duration::from_secs(10);
-/// Between two batches of one look: nobody is to feel a manager's first one.
+/// The delay between batches, which keeps a manager's first scan from affecting requests.
 const PAUSE: Duration = Duration::from_millis(50);
-/// Bytes that are opened in one batch: about a millisecond of work.
+/// The number of bytes decrypted per batch, which is about a millisecond of work.
 const BATCH_BYTES: usize = 1 << 20;
-/// What a value costs at least: guarded memory is asked of the kernel for each.
+/// The minimum cost of a value, since each needs guarded memory from the kernel.
 const VALUE_COST_BYTES: usize = 16 << 10;
-/// A certificate in PEM is longer, and most passwords are shorter: those are not opened.
+/// Shorter values are not decrypted. A PEM certificate is longer than this, and most passwords are
+/// shorter.
 const VALUE_BYTES_MIN: usize = 256;
 
-/// Looks for them.
+/// The controller that scans for stored certificates.
 #[derive(Default)]
 pub struct StoredCertificates {
-    /// The index up to which changed objects were found.
+    /// The log index up to which changes have been scanned.
     seen: u64,
-    /// Objects to look into.
+    /// The objects that are waiting to be inspected.
     due: Vec<(Class, ObjectId)>,
-    /// Those that did not open: this manager may not have their key yet.
+    /// The objects that could not be decrypted, possibly because this manager does not have their
+    /// key yet.
     closed: Vec<(Class, ObjectId)>,
 }
 
@@ -76,7 +79,7 @@ impl StoredCertificates {
         }
     }
 
-    /// Looks into the version that tasks read. Gives what that cost.
+    /// Inspects an object's current version and returns the cost of doing so.
     fn look_into(&mut self, manager: &Manager, state: &State, class: Class, id: ObjectId) -> usize {
         let object = state.of_class(class).get(id);
         let version = object.and_then(|object| object.current_version());

@@ -1,4 +1,4 @@
-//! The driver, with a controller that fails as often as it is told to.
+//! Tests for the controller driver.
 
 use coffer_os::disk_space::Space;
 use coffer_storage::log;
@@ -6,7 +6,7 @@ use coffer_storage::log;
 use super::*;
 use crate::manager::{Founding, Limits, init_cluster};
 
-/// Fails so often, and then goes well.
+/// A controller that fails a given number of times and then succeeds.
 struct Failing(u32);
 
 #[derive(Debug, thiserror::Error)]
@@ -38,7 +38,7 @@ impl Controller for Failing {
 }
 
 #[tokio::test]
-async fn a_controller_is_tried_until_it_succeeds_and_ends_with_consensus() {
+async fn controller_retries_until_success_and_stops_with_consensus() {
     let folder = coffer_testkit::folder();
     let space = Space::watch(folder.path().to_owned()).unwrap();
     let log = log::Options { segment_bytes: 1 << 20, ..log::Options::default() };
@@ -63,7 +63,7 @@ async fn a_controller_is_tried_until_it_succeeds_and_ends_with_consensus() {
     timeout(Duration::from_secs(30), succeeded).await.unwrap();
     let now = status();
     assert_eq!((now.failures, now.failed.unwrap().1.as_str()), (0, "not yet"));
-    assert!(now.next_at > now.succeeded_at, "it looks again in a minute");
+    assert!(now.next_at > now.succeeded_at, "the next run is scheduled");
     manager.consensus().stop().await;
-    timeout(Duration::from_secs(30), running).await.expect("it ends").unwrap();
+    timeout(Duration::from_secs(30), running).await.expect("the controller should stop").unwrap();
 }

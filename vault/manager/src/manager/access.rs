@@ -1,4 +1,4 @@
-//! People, as asked for: changes of the policy, the API root that they pin, and reads of values.
+//! Access control requests: logins, the API root that clients pin, and value reads.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -21,10 +21,10 @@ use coffer_pki::token::TokenSecret;
 use super::rate_limit::Limited;
 use super::{CallError, Manager, RequestContext, SEAL_TRIES, ValueError};
 
-/// So many values take about as much room in the audit as the rest of a record.
+/// This many values take about as much space in the audit log as the rest of a record.
 const VALUES_PER_READ: usize = 8;
 
-/// Why a key, a certificate or a value for people cannot be had.
+/// An error from obtaining a key, certificate or value for an API client.
 #[derive(Debug, thiserror::Error)]
 pub enum AccessError {
     #[error(transparent)]
@@ -44,7 +44,7 @@ pub struct ReadValue {
     pub value: Guarded,
 }
 
-/// A comparison that counts as a wrong guess, unless it is forgiven.
+/// A value comparison that counts as a wrong guess unless it is forgiven.
 #[must_use]
 pub struct Guess<'a> {
     manager: &'a Manager,
@@ -52,7 +52,8 @@ pub struct Guess<'a> {
 }
 
 impl Guess<'_> {
-    /// The value was the current one, or has become a version that the audit shows.
+    /// Refunds the guess, because the value was the current one or has become a new version that
+    /// appears in the audit log.
     pub fn forgive(self) {
         if let Some(key) = self.key {
             self.manager.rate_limits.give_back(Limited::Guesses, key);
@@ -60,7 +61,7 @@ impl Guess<'_> {
     }
 }
 
-/// Whom a call is counted for: nobody, if it is root's or the cluster's own.
+/// Returns the rate limit key for a call, or `None` for root and the cluster itself.
 pub(super) fn limit_key(context: &RequestContext, rights: &Rights) -> Option<LimitKey> {
     let actor = context.actor.as_ref().filter(|_| !rights.is_root())?;
     let user = || LimitKey::User(counted_as(actor.uid));
@@ -68,7 +69,8 @@ pub(super) fn limit_key(context: &RequestContext, rights: &Rights) -> Option<Lim
 }
 
 impl Manager {
-    /// Gives values, once the log says so: as many of the first ones as fit one answer. Returns the entry's index, too.
+    /// Records a read in the log and then returns as many of the requested values as fit in one
+    /// response, along with the entry's index.
     pub async fn read_values(
         &self,
         context: RequestContext,
@@ -107,12 +109,13 @@ impl Manager {
         Ok((opened.collect::<Result<_, ValueError>>()?, index))
     }
 
-    /// What the cluster keeps of an invitation's code.
+    /// Returns the digest under which the cluster stores an invitation code.
     pub fn code_digest(&self, code: &TokenSecret) -> CodeDigest {
         CodeDigest(code.digest(self.membership.cluster.as_str()))
     }
 
-    /// Makes a key a session, for whose sake an SSH key has signed. A stranger gets nothing into the log.
+    /// Creates a session for a key that an SSH key has signed. Attempts by unknown callers never
+    /// reach the log.
     pub async fn log_in(
         &self,
         context: RequestContext,
@@ -127,14 +130,15 @@ impl Manager {
         self.take_login(context, policy, step).await
     }
 
-    /// Counts a call that is about to compare values with the current ones. In advance: a caller who hangs up has learnt it, too.
+    /// Charges a call that is about to compare values with the current ones. It is charged in
+    /// advance, because a caller who disconnects early can still learn the result.
     pub fn guess(&self, context: &RequestContext, rights: &Rights) -> Result<Guess<'_>, CallError> {
         let key = limit_key(context, rights);
         key.map_or(Ok(()), |key| self.count(Limited::Guesses, key))?;
         Ok(Guess { manager: self, key })
     }
 
-    /// What a caller has left of each limit. Root has no limits.
+    /// Returns the caller's remaining allowance for each rate limit. Root has no limits.
     pub fn limits_left(&self, context: &RequestContext, rights: &Rights) -> Vec<(Limited, u64)> {
         let is_program = |key| self.consensus.with_state(|state| state.policy().is_program(key));
         let is_program = rights.session().is_some_and(|session| is_program(&session.key));
@@ -148,7 +152,7 @@ impl Manager {
         Ok(self.rate_limits.take(what, key, self.now().secs()).map_err(Refusal::from)?)
     }
 
-    /// The API root's certificate. The first who needs it has it made.
+    /// Returns the API root certificate, creating it on first use.
     pub async fn api_root(&self) -> Result<String, AccessError> {
         loop {
             let view = self.read().await?;
@@ -159,7 +163,7 @@ impl Manager {
         }
     }
 
-    /// Makes an API root: the first, or one in place of the present.
+    /// Generates an API root, either the first one or a replacement.
     pub async fn set_api_root(
         &self,
         context: RequestContext,
@@ -188,7 +192,8 @@ impl Manager {
         Err(CallError::from(Refusal::OldKey).into())
     }
 
-    /// A new key, and its certificate in DER, by which this manager proves itself to people under these names.
+    /// Generates a key and a DER certificate with which this manager authenticates to API clients
+    /// under these names.
     pub fn api_certificate(
         &self,
         cluster: &Cluster,

@@ -1,5 +1,5 @@
-//! Admitting nodes and giving them certificates. Any manager can: the root key is in the state, sealed, and
-//! what is issued counts once it is committed.
+//! Admits nodes and issues their certificates. Any manager can do this, because the sealed root key
+//! is in the state. A certificate takes effect once it is committed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,31 +33,31 @@ use tokio::time::timeout;
 use super::external::{self, ExternalError};
 use super::{CallError, Manager, RequestContext, SEAL_TRIES, ValueError};
 
-/// How long the managers' join token may take to be changed after a manager went.
+/// How long to wait for the manager join token to be rotated after a manager leaves.
 const SETTLE_PATIENCE: Duration = Duration::from_secs(10);
 
-/// Why a node got no certificate.
+/// An error from admitting a node or renewing its certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum AdmitError {
-    /// Swarm's text. It never says which part of a token was wrong.
+    /// Matches Swarm's message, which never reveals which part of a token was wrong.
     #[error("A valid join token is necessary to join this cluster")]
     Token,
     #[error("certificate request: {0}")]
     Csr(#[from] CsrError),
-    #[error("the key of the certificate request is another node's")]
+    #[error("the key in the certificate request belongs to another node")]
     KeyTaken,
     #[error("there is no cluster yet")]
     NoCluster,
     #[error("this node renewed its certificate too often: try again in ten minutes")]
     TooOften,
     #[error(
-        "the token is for a manager, and a Docker Engine is a worker here: take the other token with: coffer swarm join-token worker"
+        "this is a manager token, but a Docker Engine can only join as a worker. Get the worker token with: coffer swarm join-token worker"
     )]
     Engine,
     #[error(transparent)]
     TooLate(#[from] TooLate),
     #[error(
-        "node {0} was a manager when it was here last, and others may have its old disk. To let it come back, use on a manager: coffer node reenroll {0}"
+        "node {0} was a manager when it last connected, and someone else may have its old disk. To let it return, run this on a manager: coffer node reenroll {0}"
     )]
     WasManager(NodeId),
     #[error(transparent)]
@@ -70,22 +70,22 @@ pub enum AdmitError {
     Call(#[from] CallError),
 }
 
-/// Why no certificate was made.
+/// An error from issuing a certificate.
 #[derive(Debug, thiserror::Error)]
 pub enum IssueError {
-    #[error("the root key does not read")]
+    #[error("cannot parse the root key")]
     Key(#[from] KeyError),
     #[error(transparent)]
     Leaf(#[from] LeafError),
-    #[error("the new certificate is not PEM")]
+    #[error("the new certificate is not valid PEM")]
     Pem(#[from] PemError),
-    #[error("the new certificate does not read")]
+    #[error("cannot parse the new certificate")]
     Identity(#[from] IdentityError),
-    #[error("cannot make a certificate request")]
+    #[error("cannot create a certificate request")]
     Request(#[from] csr::MakeError),
 }
 
-/// A role, as certificates know it.
+/// Converts a node role to a certificate role.
 fn certified(role: Role) -> coffer_pki::leaf::Role {
     match role {
         Role::Worker => coffer_pki::leaf::Role::Worker,
@@ -93,37 +93,37 @@ fn certified(role: Role) -> coffer_pki::leaf::Role {
     }
 }
 
-/// Who asks to be let in.
+/// A node's request to join.
 pub struct Applicant<'a> {
-    /// Its certificate request.
+    /// The node's certificate signing request.
     pub request: &'a [u8],
     pub token: &'a str,
     pub availability: Availability,
-    /// The feature level that it knows; none of a stock engine.
+    /// The feature level that the node supports, or `None` for a stock engine.
     pub level: Option<Level>,
 }
 
-/// What a valid join token allows.
+/// The permission that a valid join token gives.
 struct JoinGrant {
     role: Role,
-    /// The token, unless it is one of the two standing ones.
+    /// The token's ID, unless it is one of the two default tokens.
     token: Option<TokenId>,
-    /// The node that it is for; none for a new one.
+    /// The node being re-enrolled, or `None` for a new node.
     returning: Option<NodeId>,
 }
 
-/// Whoever shows a token hears no more of it than of one that never was; the log tells why.
+/// Logs why a token was rejected. The caller gets the same error as for an unknown token.
 fn refuse_token(refusal: &Refusal) -> AdmitError {
     tracing::warn!("join refused: {refusal}");
     AdmitError::Token
 }
 
-/// How long nodes' certificates live that are issued now.
+/// Returns the lifetime of newly issued node certificates.
 pub fn certificate_lifetime_secs(cluster: &Cluster) -> u64 {
     cluster.roots.lifetime_secs.unwrap_or(LIFETIME_DEFAULT_SECS)
 }
 
-/// Signs a node's certificate, by the key of the root that signs now.
+/// Signs a node certificate with the key of the current signing root.
 pub(super) fn issue(
     cluster: &Cluster,
     root_key: &[u8],
@@ -145,8 +145,8 @@ pub(super) fn issue(
     issued(cluster, certificate, role, public)
 }
 
-/// What a node gets and its record keeps: a certificate by the root that signs now, with what leads from that to earlier
-/// ones.
+/// Builds the chain that is sent to the node and stored in its record: the certificate, followed by
+/// the links from the current root to earlier ones.
 fn issued(
     cluster: &Cluster,
     mut certificate: String,
@@ -161,14 +161,14 @@ fn issued(
     Ok(Issued { pin, certificate, end_secs, role, request: Vec::new(), issuer })
 }
 
-/// Whether a chain in PEM is a manager's.
+/// Returns whether a PEM chain belongs to a manager.
 fn is_managers(chain: &str) -> Result<bool, IssueError> {
     let der = pem_to_der(chain)?;
     let claim = Claim::of(der.first().map_or(&[], Vec::as_slice))?;
     Ok(claim.role == coffer_pki::leaf::Role::Manager)
 }
 
-/// The same by an external CA. Without `own`, whoever asks has no certificate yet.
+/// Like `issue`, but uses an external CA. `own` is `None` if this node has no certificate yet.
 pub(super) async fn issue_outside(
     cluster: &Cluster,
     own: Option<&Tls>,
@@ -184,8 +184,8 @@ pub(super) async fn issue_outside(
 }
 
 impl Manager {
-    /// Admits whoever shows a token: gives it an ID and a certificate. The same key again gets the same
-    /// node, not a second one.
+    /// Admits a node that presents a valid token, and gives it an ID and a certificate. A retry
+    /// with the same key returns the same node.
     pub async fn admit(&self, applicant: Applicant<'_>) -> Result<NodeId, AdmitError> {
         let Applicant { request, token, availability, level } = applicant;
         let public = csr::read(request)?;
@@ -194,7 +194,7 @@ impl Manager {
         let JoinGrant { role, token: further, returning } =
             self.verify_join_token(&view, cluster, token)?;
         if role == Role::Manager && level.is_none() {
-            // Before anything is issued, and before there is a record of it.
+            // Reject it before a certificate is issued or a record is created.
             return Err(AdmitError::Engine);
         }
         let pin = KeyPin(*public.digest().bytes());
@@ -203,7 +203,8 @@ impl Manager {
             return if is_same { Ok(known.id) } else { Err(AdmitError::KeyTaken) };
         }
         if let Some(token) = further.and_then(|id| view.state.tokens().get(id)) {
-            // The entry's time decides. This spares the log what can be seen already.
+            // The authoritative check uses the entry's time. This one keeps obvious failures out of
+            // the log.
             let standing = token.standing(view.state.clock());
             if standing != Standing::Good {
                 return Err(refuse_token(&Refusal::TokenWorthless { id: token.id, standing }));
@@ -245,20 +246,21 @@ impl Manager {
             Err(CallError::Refused(refusal @ Refusal::TokenWorthless { .. })) => {
                 return Err(refuse_token(&refusal));
             }
-            // It was forgotten meanwhile.
+            // The token was pruned in the meantime.
             Err(CallError::Refused(Refusal::NotFound { kind: ObjectKind::Token, .. })) => {
                 return Err(AdmitError::Token);
             }
             Err(CallError::Refused(Refusal::KeyTaken)) => return Err(AdmitError::KeyTaken),
             admitted => admitted?,
         };
-        // Another call with the same key may have come first: the node is that one then.
+        // If a concurrent call with the same key won, use the node that it created.
         let id = admitted.objects.first().map_or(id, |id| NodeId::from(*id));
         tracing::info!(node = %id, ?role, token = further.map(tracing::field::display), "a node joined");
         Ok(id)
     }
 
-    /// The same for a node whose certificate holds no more: its record says whether the key alone is enough.
+    /// Like `renew`, but for a node whose certificate is no longer valid. Its record determines
+    /// whether its key is sufficient.
     pub async fn renew_expired(
         &self,
         id: NodeId,
@@ -274,12 +276,12 @@ impl Manager {
             return Err(AdmitError::WasManager(id));
         }
         let id = self.renew(id, proven, request).await?;
-        tracing::info!(node = %id, "an expired node has a certificate again");
+        tracing::info!(node = %id, "renewed an expired node certificate");
         Ok(id)
     }
 
-    /// Gives a node that proved itself with `proven` a certificate over a new key, for the role that its record
-    /// says. The record allows these two keys from then on.
+    /// Issues a certificate for a new key to a node that authenticated with `proven`, using the
+    /// role in its record. The record then accepts these two keys.
     pub async fn renew(
         &self,
         id: NodeId,
@@ -290,7 +292,8 @@ impl Manager {
         let view = self.read().await?;
         let cluster = view.state.cluster().ok_or(AdmitError::NoCluster)?;
         let node = view.state.node(id).ok_or_else(|| not_found(id))?;
-        // Whoever has the root's key can make a certificate for any node: he must not use up what it may have.
+        // Check the key first. Anyone with the root key can forge a certificate for any node, and
+        // must not be able to use up that node's renewal allowance.
         if !node.is_proven_by(proven) {
             return Err(CallError::from(Refusal::KeyEnded { id }).into());
         }
@@ -311,12 +314,12 @@ impl Manager {
         Ok(id)
     }
 
-    /// When the root certificate ends: seconds since 1970; 0 if it does not read.
+    /// Returns the root certificate's expiry in Unix seconds, or 0 if it cannot be parsed.
     pub fn root_end_secs(&self) -> u64 {
         coffer_pki::root::end_secs(&self.tls.roots()).unwrap_or(0)
     }
 
-    /// Makes a new standing token: the old one opens nothing from then on.
+    /// Rotates a default join token, which invalidates the old one.
     pub async fn rotate_token(
         &self,
         context: RequestContext,
@@ -342,10 +345,11 @@ impl Manager {
         Err(CallError::from(Refusal::OldKey).into())
     }
 
-    /// A view in which no token waits to be changed because somebody knew it who went.
+    /// Waits until no join token rotation is pending after a manager's departure, and returns a
+    /// view.
     pub async fn settled(&self) -> Result<View, CallError> {
         let mut views = self.consensus.views();
-        // A view of this manager may be behind: whoever went may have gone since.
+        // The local view may be stale and miss a recent departure.
         let view = self.read().await?;
         if view.state.pending_actions().manager_token.is_none() {
             return Ok(view);
@@ -361,8 +365,9 @@ impl Manager {
         }
     }
 
-    /// What a token stands for. All are compared, whichever fits. One that was revoked is none, even for whom it let
-    /// in; of others that ended, whoever asks again may still be told who it is.
+    /// Verifies a join token, always comparing it with every known token. A revoked token is
+    /// rejected even for a node that it already admitted. Expired and used-up tokens pass, so that
+    /// a retried join can still learn its node ID.
     fn verify_join_token(
         &self,
         view: &View,
@@ -396,7 +401,7 @@ impl Manager {
         }
     }
 
-    /// By whoever signs now: this manager, or an external CA.
+    /// Issues a certificate through the current signer, which is this manager or an external CA.
     pub(super) async fn issue(
         &self,
         cluster: &Cluster,
@@ -414,7 +419,7 @@ impl Manager {
     }
 }
 
-/// The kind of a role's standing token.
+/// Returns the sealed value kind for a role's default token.
 fn token_kind(role: Role) -> Kind {
     match role {
         Role::Worker => Kind::WorkerToken,

@@ -1,4 +1,4 @@
-//! This manager's audit and the cluster: it publishes the heads of its chains, and signs checkpoints.
+//! Publishes the heads of this manager's audit chains to the cluster, and signs checkpoints.
 
 use std::io;
 use std::sync::Arc;
@@ -16,10 +16,10 @@ use coffer_storage::log::{LogKey, MarkFile, Place};
 
 use super::{AUDIT, AUDIT_MARK, AccessError, CallError, Manager, ManagerError, SEAL_TRIES};
 
-/// Why the heads are not in the state.
+/// An error from publishing the audit heads.
 #[derive(Debug, thiserror::Error)]
 pub enum PublishError {
-    #[error("its records cannot be read")]
+    #[error("cannot read the audit records")]
     Read(#[from] io::Error),
     #[error(transparent)]
     Call(#[from] CallError),
@@ -27,7 +27,8 @@ pub enum PublishError {
     Key(#[from] AccessError),
 }
 
-/// Opens the audit in a cluster's folder. Its key is that of the log, for another purpose.
+/// Opens the audit log in the cluster directory. It uses the Raft log's key with a different
+/// context.
 pub fn open(
     cluster: &Arc<dyn Folder>,
     log_key: &LogKey,
@@ -44,26 +45,26 @@ pub fn open(
         .map_err(ManagerError::Audit)
 }
 
-/// What a manager published last.
+/// Returns the heads that a manager last published.
 pub fn published(state: &State, node: NodeId) -> Option<Published> {
     state.cluster()?.audit.of(state.node(node)?).copied()
 }
 
-/// The line of what a manager published last.
+/// Returns a signed checkpoint line for the heads that a manager last published.
 pub fn checkpoint(state: &State, node: NodeId, key: &Plaintext) -> Option<String> {
     let Published { at, chains, .. } = published(state, node)?;
     Checkpoint { cluster: state.cluster()?.id, node, at, heads: chains.map(|chain| chain.head) }
         .sign(key)
 }
 
-/// One report for each number; they come in threes, in the order of the logs.
+/// Returns a report for each record number. The numbers come in groups of three, one per log.
 fn reports(audit: &Audit, numbers: &[u64]) -> io::Result<Vec<Report>> {
     let chains = Log::ALL.into_iter().cycle().zip(numbers);
     chains.filter_map(|(log, number)| Some(audit.chain(log)?.report(*number))).collect()
 }
 
 impl Manager {
-    /// Reads all records, and says what stands at these numbers.
+    /// Verifies all records, and reports on the chains at these record numbers.
     pub fn check_audit(
         &self,
         numbers: &[u64],
@@ -80,7 +81,8 @@ impl Manager {
         reports(&self.audit, numbers)
     }
 
-    /// How the chains stand against what this manager published last. None without an audit.
+    /// Compares the chains with the heads that this manager last published. Returns `None` if there
+    /// is no audit log.
     pub(crate) async fn audit_reports(
         &self,
         known: Option<&Published>,
@@ -92,7 +94,8 @@ impl Manager {
         Ok(read.await??.try_into().ok())
     }
 
-    /// Puts the heads into the state, unless they are there: an idle cluster writes nothing. Sinks get a checkpoint of them.
+    /// Publishes the heads if they have changed, so that an idle cluster writes nothing. Also sends
+    /// a checkpoint to the sinks.
     pub async fn publish_audit(&self) -> Result<(), PublishError> {
         let (node, keep_secs) = (self.node_id(), self.audit.keep_secs());
         let known = published(&self.read().await?.state, node);
@@ -111,7 +114,7 @@ impl Manager {
         Ok(())
     }
 
-    /// The key that signs checkpoints. The first who needs it has it made.
+    /// Returns the key that signs checkpoints, creating it on first use.
     pub async fn audit_key(&self) -> Result<Plaintext, AccessError> {
         let place = Cluster::seal_context(self.membership.cluster, Kind::AuditKey);
         for _ in 0..SEAL_TRIES {
@@ -145,7 +148,7 @@ mod tests {
     use crate::manager::{Founding, Limits, init_cluster};
 
     #[tokio::test(flavor = "multi_thread")]
-    async fn heads_are_published_when_they_moved_and_an_idle_manager_writes_nothing() {
+    async fn heads_are_published_only_when_they_change() {
         let folder = coffer_testkit::folder();
         let (space, audit) = (Space::watch(folder.path().to_owned()).unwrap(), Settings::default());
         let log = log::Options { segment_bytes: 64 << 10, ..log::Options::default() };

@@ -21,13 +21,13 @@ use super::disk_lock::Locking;
 use super::reports::{self, Heard};
 use super::{CallError, Manager, RequestContext, SEAL_TRIES, ValueError};
 
-/// Pause between two rounds of asking the other managers about their disks.
+/// The interval for polling the other managers about their disks.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Why an autolock request failed.
+/// An error from an autolock request.
 #[derive(Debug, thiserror::Error)]
 pub enum LockingError {
-    /// The text is Swarm's.
+    /// Matches Swarm's message.
     #[error("cannot rotate because autolock is not turned on")]
     Off,
     #[error(
@@ -42,7 +42,7 @@ pub enum LockingError {
     DiskTimeout,
     #[error(transparent)]
     Call(#[from] CallError),
-    #[error("a value of the cluster does not open: {0}")]
+    #[error("cannot decrypt a cluster value: {0}")]
     Value(#[from] ValueError),
 }
 
@@ -52,14 +52,14 @@ pub struct UnlockKeys {
     pub pending: Option<Locked>,
 }
 
-/// A new unlock key.
+/// Generates an unlock key.
 pub(super) fn unlock_key() -> UnlockKey {
     let drawn = zeroize::Zeroizing::new(entropy::random());
     UnlockKey::new(&drawn)
 }
 
 impl Manager {
-    /// How this manager's disk is locked.
+    /// Returns this manager's disk lock state.
     pub fn locking(&self) -> &Locking {
         &self.locking
     }
@@ -175,7 +175,7 @@ impl Manager {
         Ok(Arc::clone(cluster))
     }
 
-    /// Seals `key` and proposes it; repeats that if the data key was rotated in between.
+    /// Seals `key` and proposes it, retrying if the data key was rotated in between.
     async fn act_with_key(
         &self,
         context: RequestContext,

@@ -1,5 +1,5 @@
-//! What this manager knows of the certificates of Docker's API over TLS: the keys that managers serve it with, which let no
-//! client in, and the clients whose certificates do not say what they are for.
+//! Tracks the certificates used for the Docker API over TLS: the managers' server keys, which must
+//! never authenticate a client, and clients whose certificates do not state their purpose.
 
 use std::collections::VecDeque;
 use std::net::SocketAddr;
@@ -10,14 +10,15 @@ use coffer_pki::client::Holder;
 use coffer_pki::public::{KEY_DIGEST_BYTES, KeyDigest};
 use parking_lot::Mutex;
 
-/// Keys of this manager that are remembered, and as many of all others: certificates are renewed once a month, say.
+/// The number of server keys kept for this manager, and separately for all others. Certificates are
+/// assumed to be renewed about once a month.
 const SERVER_KEYS_MAX: usize = 64;
-/// Clients that are remembered for `coffer status`.
+/// The number of clients kept for `coffer status`.
 const WITHOUT_PURPOSE_MAX: usize = 16;
-/// How long after its last moment here a client is still warned of.
+/// How long a client stays in the warning after it was last seen.
 const WARNED_OF_FOR: Duration = Duration::from_hours(24);
 
-/// All that is known, since this start.
+/// The API certificate information collected since startup.
 #[derive(Default)]
 pub struct Clients(Mutex<Known>);
 
@@ -31,16 +32,17 @@ struct Known {
     brought_issuer: Option<String>,
 }
 
-/// Where `--api-addr` is served.
+/// The address and names of the `--api-addr` listener.
 #[derive(Clone, Debug)]
 pub struct ApiPort {
     pub addr: SocketAddr,
-    /// Of `--api-name`.
+    /// The values of `--api-name`.
     pub names: Vec<String>,
 }
 
 impl ApiPort {
-    /// What people may call this manager, the best first. `node_addr` is where other nodes reach it.
+    /// Returns the names under which clients can reach this manager, best first. `node_addr` is the
+    /// address that other nodes use.
     pub fn names(&self, node_addr: &str) -> Vec<String> {
         let addrs = [Some(self.addr), node_addr.parse().ok()].into_iter().flatten();
         let mut ips: Vec<_> =
@@ -49,7 +51,7 @@ impl ApiPort {
         self.names.iter().cloned().chain(ips.iter().map(ToString::to_string)).collect()
     }
 
-    /// `HOST:PORT` for an invitation.
+    /// Returns the `HOST:PORT` to put in an invitation.
     pub fn addr_for_people(&self, node_addr: &str) -> String {
         let (host, port) =
             (self.names(node_addr).into_iter().next().unwrap_or_default(), self.addr.port());
@@ -57,7 +59,7 @@ impl ApiPort {
     }
 }
 
-/// Puts one behind all others, and lets the oldest go.
+/// Moves or adds an item to the back of the queue, evicting the oldest if the queue is full.
 fn keep<T>(all: &mut VecDeque<T>, one: T, max: usize, is_same: impl Fn(&T) -> bool) {
     all.retain(|known| !is_same(known));
     all.push_back(one);
@@ -67,37 +69,38 @@ fn keep<T>(all: &mut VecDeque<T>, one: T, max: usize, is_same: impl Fn(&T) -> bo
 }
 
 impl Clients {
-    /// This daemon serves people there.
+    /// Records where this daemon serves the API.
     pub fn serves_at(&self, port: ApiPort) {
         self.0.lock().port = Some(port);
     }
 
-    /// Where it does, if it does.
+    /// Returns where this daemon serves the API, if it does.
     pub fn port(&self) -> Option<ApiPort> {
         self.0.lock().port.clone()
     }
 
-    /// The last certificate of `--tls-cert`, in PEM: a Docker client that trusts it believes this manager.
+    /// Records the last PEM certificate in `--tls-cert`. A Docker client that trusts it will trust
+    /// this manager.
     pub fn set_brought_issuer(&self, pem: Option<String>) {
         self.0.lock().brought_issuer = pem;
     }
 
-    /// That certificate, if there is one.
+    /// Returns the last certificate in `--tls-cert`, if any.
     pub fn brought_issuer(&self) -> Option<String> {
         self.0.lock().brought_issuer.clone()
     }
 
-    /// This manager serves with this key from now on.
+    /// Records this manager's new server key.
     pub fn serves_with(&self, key: KeyDigest) {
         keep(&mut self.0.lock().own, key, SERVER_KEYS_MAX, |known| *known == key);
     }
 
-    /// The keys that it serves with, and has served with: other managers are told.
+    /// Returns this manager's current and past server keys, which are sent to the other managers.
     pub fn served_keys(&self) -> Vec<Vec<u8>> {
         self.0.lock().own.iter().map(|key| key.bytes().to_vec()).collect()
     }
 
-    /// Another manager says that it serves with these.
+    /// Records the server keys reported by another manager.
     pub fn heard(&self, served: &[Vec<u8>]) {
         let mut known = self.0.lock();
         for key in served.iter().take(SERVER_KEYS_MAX) {
@@ -108,20 +111,20 @@ impl Clients {
         }
     }
 
-    /// Whether a manager serves with this key.
+    /// Returns whether this is any manager's server key.
     pub fn is_servers(&self, key: &KeyDigest) -> bool {
         let known = self.0.lock();
         known.own.contains(key) || known.others.contains(key)
     }
 
-    /// A client is here whose certificate does not say what it is for.
+    /// Records a client whose certificate does not state its purpose.
     pub fn came_without_purpose(&self, holder: &Holder) {
         let one = (holder.clone(), Instant::now());
         let is_same = |known: &(Holder, Instant)| known.0 == *holder;
         keep(&mut self.0.lock().without_purpose, one, WITHOUT_PURPOSE_MAX, is_same);
     }
 
-    /// What is wrong with the files now, if anything is. Whether that is news.
+    /// Records the current problem with the TLS files, if any, and returns whether it changed.
     pub fn set_trouble(&self, trouble: Option<String>) -> bool {
         let mut known = self.0.lock();
         let is_news = known.trouble != trouble;
@@ -129,7 +132,7 @@ impl Clients {
         is_news
     }
 
-    /// What `coffer status` warns of.
+    /// Returns the data for `coffer status` warnings.
     pub fn facts(&self) -> ApiFacts {
         let known = self.0.lock();
         let lately =
@@ -150,7 +153,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_that_a_manager_serves_with_are_known_by_its_own_word_and_by_others() {
+    fn own_and_peer_server_keys_are_recognized() {
         let (one, other) = (Clients::default(), Clients::default());
         one.serves_with(key(1));
         one.serves_with(key(2));
@@ -158,7 +161,7 @@ mod tests {
         other.heard(&one.served_keys());
         other.heard(&[vec![4; 7]]);
         assert!([1, 2, 3].into_iter().all(|n| other.is_servers(&key(n))));
-        // What was heard is not told on: a key that nobody serves with any more is forgotten at last.
+        // Peers' keys are not forwarded, so a key that is no longer in use is eventually evicted.
         assert_eq!(other.served_keys(), [key(3).bytes().to_vec()]);
         for n in 10..=u8::MAX {
             other.heard(&[key(1).bytes().to_vec(), key(n).bytes().to_vec()]);
@@ -168,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn a_client_is_warned_of_once_however_often_it_comes() {
+    fn repeat_client_is_listed_once() {
         let clients = Clients::default();
         for _ in 0..3 {
             clients.came_without_purpose(&Holder::new("laptop", &[0x4a]));

@@ -1,4 +1,4 @@
-//! What the other managers' clocks say, as `controllers::clock_skew` found it out.
+//! The other managers' clock offsets, as measured by `controllers::clock_skew`.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -7,7 +7,7 @@ use coffer_core::cluster::clocks::Difference;
 use coffer_core::limits::CLOCK_KNOWN_FOR;
 use parking_lot::Mutex;
 
-/// The newest differences, by node ID.
+/// The latest clock offsets, by node ID.
 #[derive(Default)]
 pub struct Clocks(Mutex<BTreeMap<String, (Difference, Instant)>>);
 
@@ -16,7 +16,7 @@ impl Clocks {
         self.0.lock().insert(node_id.to_owned(), (difference, Instant::now()));
     }
 
-    /// How far a node's clock is ahead of this one's, if that was heard lately.
+    /// Returns how far a node's clock is ahead of the local one, if it was measured recently.
     pub fn of(&self, node_id: &str) -> Option<Difference> {
         let (difference, at) = self.0.lock().get(node_id).copied()?;
         (at.elapsed() < CLOCK_KNOWN_FOR).then_some(difference)

@@ -1,4 +1,5 @@
-//! How this manager's controllers do: noted by their driver, shown by `coffer status --controllers` and the metrics.
+//! The status of this manager's controllers. The driver records it, and `coffer status
+//! --controllers` and the metrics show it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -7,25 +8,25 @@ use coffer_core::time::Timestamp;
 use coffer_os::clock;
 use parking_lot::Mutex;
 
-/// How one does.
+/// The status of one controller.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ControllerStatus {
-    /// When a step went well last.
+    /// The time of the last successful step.
     pub succeeded_at: Option<Timestamp>,
-    /// When one failed last, and why. Kept after the next success.
+    /// The time and reason of the last failure. It is kept after later successes.
     pub failed: Option<(Timestamp, String)>,
-    /// Steps that failed since one went well.
+    /// The number of failures since the last success.
     pub failures: u32,
-    /// When it looks again; none if it waits for a change.
+    /// The time of the next run, or `None` if the controller is waiting for a change.
     pub next_at: Option<Timestamp>,
 }
 
-/// All that ever looked, by name.
+/// The status of every controller that has run, by name.
 #[derive(Default)]
 pub struct Controllers(Mutex<BTreeMap<&'static str, ControllerStatus>>);
 
 impl Controllers {
-    /// A step went well, and the next one comes after so long, if not for a change.
+    /// Records a successful step. `next` is the delay until the next one, if it is scheduled.
     pub(crate) fn succeeded(&self, name: &'static str, next: Option<Duration>) {
         let now = clock::now();
         let mut all = self.0.lock();
@@ -34,7 +35,7 @@ impl Controllers {
         one.next_at = next.map(|pause| after(now, pause));
     }
 
-    /// A step failed, and is tried again after so long.
+    /// Records a failed step that will be retried after `again`.
     pub fn failed(&self, name: &'static str, why: String, again: Duration) {
         let now = clock::now();
         let mut all = self.0.lock();

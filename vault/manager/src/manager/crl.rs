@@ -1,4 +1,4 @@
-//! The list of certificates that were taken back, for others who believe the cluster's root.
+//! Signs the certificate revocation list, for third parties that trust the cluster's root CA.
 
 use coffer_os::{clock, entropy};
 use coffer_pki::crl::{CrlError, CrlPlan, Taken, issue_crl};
@@ -7,23 +7,23 @@ use coffer_raft::View;
 
 use super::{Manager, ValueError};
 
-/// Why no list was signed.
+/// An error from signing the revocation list.
 #[derive(Debug, thiserror::Error)]
 pub enum CrlRefused {
     #[error("there is no cluster yet")]
     NoCluster,
-    #[error("the root's key is with an external CA: that signs the list of what it took back")]
+    #[error("the root key is held by an external CA: get the revocation list from that CA")]
     External,
     #[error(transparent)]
     Value(#[from] ValueError),
-    #[error("the root key does not read")]
+    #[error("cannot parse the root key")]
     Key(#[from] KeyError),
     #[error("{0}")]
     List(#[from] CrlError),
 }
 
 impl Manager {
-    /// Signs the list of what is taken back by now. Its number is the index of the view.
+    /// Signs the current revocation list. The CRL number is the view's log index.
     pub fn crl(&self, view: &View) -> Result<String, CrlRefused> {
         let cluster = view.state.cluster().ok_or(CrlRefused::NoCluster)?;
         if cluster.root_key.is_none() {

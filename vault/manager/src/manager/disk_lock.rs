@@ -1,10 +1,14 @@
-//! This manager's disk follows the cluster's active unlock key. A pending key is never used here.
+//! Keeps this manager's disk in sync with the cluster's active unlock key. A pending key is never
+//! used here.
 //!
-//! On: a new disk key, and both it and the old one under the unlock key, in one step. From then on a start
-//! needs the unlock key, and everything after it can be done again after a crash: the small files are written
-//! anew, log and audit go on in new segments, the node gets another key, the log is made short behind a new
-//! snapshot, and the old disk key is dropped once nothing needs it.
-//! Another unlock key: the same disk keys under it. Off: the disk keys in the clear.
+//! Turning autolock on generates a new disk key and atomically wraps both it and the old one with
+//! the unlock key. From then on, starting requires the unlock key. The remaining steps can be
+//! repeated after a crash: the small files are rewritten, the Raft and audit logs start new
+//! segments, the node gets a new key, the log is purged up to a new snapshot, and the old disk key
+//! is dropped once nothing needs it.
+//!
+//! Rotating the unlock key rewraps the same disk keys. Turning autolock off stores them
+//! unencrypted.
 
 use std::io;
 use std::sync::Arc;
@@ -33,17 +37,17 @@ use super::own_certificate::{self, RenewError};
 use super::peer_key::PeerKeyError;
 use super::{CallError, Locked, Manager, ValueError};
 
-/// After a failure, and between two looks at the log, before it is tried again.
+/// The delay before retrying after a failure.
 const RETRY: Duration = Duration::from_millis(200);
-/// How long the log may take to be made short before that is begun anew.
+/// How long to wait for the log to be purged before trying again.
 const PURGE_PATIENCE: Duration = Duration::from_secs(5);
 
-/// Why the disk has not followed yet.
+/// An error from applying the unlock key to the disk.
 #[derive(Debug, thiserror::Error)]
 pub enum FollowError {
     #[error("cannot write this manager's files")]
     Io(#[from] io::Error),
-    #[error("no memory for keys")]
+    #[error("cannot allocate memory for keys")]
     Memory(#[from] GuardError),
     #[error(transparent)]
     File(#[from] FileError),
@@ -63,16 +67,16 @@ pub enum FollowError {
     Stopped,
 }
 
-/// What following needs, and how far it is.
+/// The keys and progress for locking this manager's disk.
 pub struct Locking {
     pub folder: Arc<dyn Folder>,
     pub disk_key: Arc<DiskKey>,
-    /// The version that the disk is locked under, or was opened for.
+    /// The lock version that has been applied to the disk.
     followed: watch::Sender<u32>,
     /// Whether the node's key was renewed since the disk was locked.
     has_renewed: AtomicBool,
-    /// One at a time replaces the node's certificate and key, or writes them again. Holds a pair that the record knows
-    /// and the file does not have yet.
+    /// Serializes changes to the node's certificate and key. Holds a pair that is in the node's
+    /// record but not yet on disk.
     pub renewing: Mutex<Option<Arc<Credentials>>>,
 }
 
@@ -99,32 +103,33 @@ impl Locking {
         timeout(LOCK_PATIENCE, followed).await.is_ok_and(|followed| followed.is_ok())
     }
 
-    /// Whether something is still under a disk key that lay in the clear.
+    /// Returns whether any data is still encrypted under a disk key that was once stored
+    /// unencrypted.
     pub fn has_older_keys(&self) -> bool {
         self.disk_key.first_kept() < self.disk_key.newest()
     }
 
-    /// Writes the disk key's file, and takes it up.
+    /// Writes the disk key file and then switches to the new keys.
     fn change(&self, change: Change) -> io::Result<()> {
         replace_and_wipe(self.folder.as_ref(), diskkey::NAME, &change.file)?;
         self.disk_key.take(change);
         Ok(())
     }
 
-    /// Writes the node's certificate and key. Whoever does holds `renewing`.
+    /// Writes the node's certificate and key. The caller must hold `renewing`.
     pub(crate) fn write_identity(&self, credentials: &Credentials) -> io::Result<()> {
         let file = identity::to_file(credentials, self.disk_key.expose(), entropy::random());
         replace_and_wipe(self.folder.as_ref(), identity::NAME, &file)
     }
 
-    /// Has the key in use vouch for the one that takes its place, so that managers which are away can follow. Written
-    /// before the new one is used.
+    /// Signs the next key with the current one, so that offline managers can verify the change
+    /// later. This is written before the new key is used.
     pub(crate) fn roll_over(&self, own: Membership, next: &Credentials) -> Result<(), RenewError> {
         let in_use = self.read_identity()?;
         Ok(rollovers::append(self.folder.as_ref(), own, &in_use.key, &next.key)?)
     }
 
-    /// The managers that this one was told of when it joined.
+    /// Reads the list of managers that this one received when it joined.
     pub fn read_managers(&self, context: &[u8]) -> Vec<ListedManager> {
         let read = |file: Vec<u8>| {
             with_any(&self.disk_key, |key| managers::parse(key, context, &file)).ok()
@@ -133,13 +138,13 @@ impl Locking {
         known.map_or_else(Vec::new, |known| known.managers)
     }
 
-    /// What stands in that file. Whoever reads it holds `renewing`.
+    /// Reads the node's certificate and key. The caller must hold `renewing`.
     pub fn read_identity(&self) -> Result<Credentials, RenewError> {
         let file = Zeroizing::new(self.folder.read(identity::NAME)?);
         Ok(with_any(&self.disk_key, |key| identity::parse(key, &file))?)
     }
 
-    /// What a file under one of the disk keys holds.
+    /// Reads a file that is encrypted under any of the disk keys.
     fn read<T>(
         &self,
         name: &str,
@@ -150,7 +155,7 @@ impl Locking {
     }
 }
 
-/// Follows until consensus ends.
+/// Keeps the disk in sync with the unlock key until consensus stops.
 pub async fn keep_lock(manager: Arc<Manager>) {
     let mut views = manager.consensus().views();
     loop {
@@ -160,7 +165,7 @@ pub async fn keep_lock(manager: Arc<Manager>) {
                 FollowError::Stopped | FollowError::Call(CallError::Propose(ProposeError::Stopped)),
             ) => return,
             Err(error) => {
-                tracing::debug!(error = %chain(&error), "locking this manager waits");
+                tracing::debug!(error = %chain(&error), "cannot apply the autolock setting yet; retrying");
                 sleep(RETRY).await;
                 continue;
             }
@@ -172,8 +177,8 @@ pub async fn keep_lock(manager: Arc<Manager>) {
     }
 }
 
-/// One round. Gives the version that the disk is at. Only a view that is no older than the question is
-/// followed: while a log is read back, the state goes through everything that ever held.
+/// Syncs the disk once and returns the version that it reached. This needs an up-to-date view,
+/// because the state passes through every past setting while the log is replayed.
 async fn follow(manager: &Arc<Manager>) -> Result<u32, FollowError> {
     let view = manager.read().await?;
     let version = view.state.lock_version();
@@ -201,7 +206,7 @@ async fn follow(manager: &Arc<Manager>) -> Result<u32, FollowError> {
     Ok(version)
 }
 
-/// Files are written beside what goes on.
+/// Runs file I/O on a blocking thread.
 async fn in_background(
     manager: &Arc<Manager>,
     work: impl FnOnce(&Manager) -> Result<(), FollowError> + Send + 'static,
@@ -223,7 +228,7 @@ fn lock(manager: &Manager, wanted: &Locked) -> Result<(), FollowError> {
     write_small_files(manager)
 }
 
-/// The small files under the newest disk key.
+/// Rewrites the small files under the newest disk key.
 fn write_small_files(manager: &Manager) -> Result<(), FollowError> {
     let locking = manager.locking();
     manager.keys().write_again()?;
@@ -249,7 +254,7 @@ fn unlock(manager: &Manager) -> Result<(), FollowError> {
     Ok(locking.change(change)?)
 }
 
-/// Leaves behind what is under older disk keys. Can be done again at any point.
+/// Migrates data off the older disk keys. It is safe to restart at any point.
 async fn finish(manager: &Arc<Manager>) -> Result<(), FollowError> {
     let locking = manager.locking();
     if !locking.has_older_keys() {
@@ -261,7 +266,7 @@ async fn finish(manager: &Arc<Manager>) -> Result<(), FollowError> {
     }
     if !has_left_old_log(manager) {
         if !locking.has_renewed.load(Ordering::Relaxed) {
-            // The old key for mTLS lay on the disk under a key in the clear.
+            // The old mTLS key was protected only by a disk key that was stored unencrypted.
             own_certificate::renew(manager).await?;
             locking.has_renewed.store(true, Ordering::Relaxed);
         }
@@ -286,10 +291,10 @@ fn has_left_old_log(manager: &Manager) -> bool {
     manager.consensus().oldest_disk_key().is_none_or(|oldest| oldest == newest)
 }
 
-/// Has the log begin behind what is under an older disk key.
+/// Purges the log entries that are encrypted under an older disk key.
 async fn leave_old_log(manager: &Manager) -> Result<(), FollowError> {
     let consensus = manager.consensus();
-    // An entry that stands in the new segment: the last one before a snapshot is always kept.
+    // Write an entry to the new segment, because the last entry before a snapshot is always kept.
     manager.act(Action::Node(NodeAction::Report(Vec::new()))).await?;
     manager.read().await?;
     consensus.snapshot_now().await.map_err(CallError::from)?;

@@ -1,6 +1,7 @@
-//! Asking an external CA for a certificate: one request over HTTPS to each of its addresses, until one answers rightly.
+//! Requests certificates from an external CA, trying each of its HTTPS URLs until one returns a
+//! valid response.
 //!
-//! What is asked and what counts as an answer are `coffer_pki::external`'s.
+//! The request format and response validation are in `coffer_pki::external`.
 
 use std::error::Error;
 use std::fmt;
@@ -16,16 +17,16 @@ use tokio::time::timeout;
 
 use super::https::{self, HttpsError};
 
-/// Nobody of an external CA signed. Each address that was asked, with what came of it.
+/// An error listing each external CA URL that was tried and why it failed.
 #[derive(Debug)]
 pub struct ExternalError(Vec<(HttpsUrl, TryError)>);
 
-/// Why one address gave no certificate.
+/// An error from one external CA URL.
 #[derive(Debug, thiserror::Error)]
 enum TryError {
-    #[error("no answer within {} s", EXTERNAL_CA_PATIENCE.as_secs())]
+    #[error("no response within {} s", EXTERNAL_CA_PATIENCE.as_secs())]
     Late,
-    #[error("the root that it should be known by does not read")]
+    #[error("cannot parse the root certificate needed to verify it")]
     Root(#[from] TlsError),
     #[error(transparent)]
     Https(#[from] HttpsError),
@@ -35,7 +36,7 @@ enum TryError {
 
 impl fmt::Display for ExternalError {
     fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
-        to.write_str("the external CA gave no certificate")?;
+        to.write_str("the external CA did not issue a certificate")?;
         for (url, error) in &self.0 {
             write!(to, "; {url}: {error}")?;
             let mut cause = error.source();
@@ -50,7 +51,8 @@ impl fmt::Display for ExternalError {
 
 impl Error for ExternalError {}
 
-/// Has a node's certificate signed by the root's external CA. Gives one PEM block that was checked in full.
+/// Asks the root's external CA to sign a node certificate. Returns a single, fully validated PEM
+/// block.
 pub(super) async fn sign(
     signer: &Signer<'_>,
     own: Option<&Tls>,
@@ -63,7 +65,7 @@ pub(super) async fn sign(
     ask(signer, own, &external::ask(wanted, request), take).await
 }
 
-/// Has another root vouched for by the external CA's. `body` is what that is asked.
+/// Asks the external CA to cross-sign another root. `body` is the request body.
 pub(super) async fn vouch(
     signer: &Signer<'_>,
     own: &Tls,
@@ -76,7 +78,7 @@ pub(super) async fn vouch(
     ask(signer, Some(own), body, take).await
 }
 
-/// Asks each address in order, until the answer of one can be taken.
+/// Tries each URL in order until one returns an acceptable response.
 async fn ask(
     signer: &Signer<'_>,
     own: Option<&Tls>,

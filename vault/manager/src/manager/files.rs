@@ -1,5 +1,4 @@
-//! The small files of a manager: its disk key, its keyring, its identity, its peer keys, its own
-//! record.
+//! A manager's small files: its disk key, keyring, identity, peer keys and node record.
 
 use std::io;
 use std::path::Path;
@@ -19,7 +18,7 @@ use zeroize::Zeroizing;
 
 use super::{CLUSTER, ManagerError};
 
-/// All that a manager reads from its disk before it starts.
+/// Everything that a manager reads from disk before it starts.
 pub struct Files {
     pub folder: Arc<dyn Folder>,
     pub disk_key: DiskKey,
@@ -30,7 +29,7 @@ pub struct Files {
 }
 
 impl Files {
-    /// Reads them all from a cluster's folder. A disk that is locked opens with its unlock key alone.
+    /// Reads all files from a cluster directory. A locked disk requires its unlock key.
     pub fn read(path: &Path, unlock: Option<&UnlockKey>) -> Result<Self, ManagerError> {
         let io = |file| move |source| ManagerError::Io { file, source };
         let home = home::at(path.parent().unwrap_or(path));
@@ -55,7 +54,7 @@ impl Files {
             (Err(DiskKeyError::Locked), Some(key)) => DiskKey::parse_locked(&file, key)?,
             (parsed, _) => parsed?,
         };
-        // A start that was cut short while the disk was being locked leaves files under both keys.
+        // If the daemon was interrupted while locking the disk, there are files under both keys.
         let (own, ring) = (read(node::NAME)?, read(keyring::NAME)?);
         let membership = with_any(&disk_key, |key| Membership::parse(key, &own))?;
         let context = membership.context();
@@ -67,7 +66,7 @@ impl Files {
         Ok(Self { folder, disk_key, keyring, membership, credentials, peer })
     }
 
-    /// Writes them all.
+    /// Writes all files.
     pub fn write(&self) -> io::Result<()> {
         let (folder, key) = (self.folder.as_ref(), self.disk_key.expose());
         let file = self.disk_key.to_file(&mut entropy::random::<24>);

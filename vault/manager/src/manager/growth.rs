@@ -1,4 +1,5 @@
-//! Room for what changes add. Those that are under way count, too: many at one time get no further than one after the other.
+//! Enforces the memory and task budgets. In-flight changes count too, so concurrent requests cannot
+//! get more than sequential ones.
 
 use std::collections::BTreeMap;
 
@@ -9,12 +10,12 @@ use parking_lot::Mutex;
 
 use super::Manager;
 
-/// What the changes add that this manager has proposed and that have no outcome yet: all of them
-/// under `None`, and again under each prefix that they are charged to.
+/// The growth from changes that this manager has proposed but that have not finished. The total is
+/// under `None`, and each charged prefix has its own subtotal.
 #[derive(Default)]
 pub(super) struct UnderWay(Mutex<BTreeMap<Option<Names>, Growth>>);
 
-/// Counts one change for as long as it is kept.
+/// A guard that counts one change as in flight until it is dropped.
 pub(super) struct Counted<'a> {
     all: &'a UnderWay,
     own: Growth,
@@ -22,7 +23,7 @@ pub(super) struct Counted<'a> {
 }
 
 impl UnderWay {
-    /// Counts a change, and returns all that is under way then.
+    /// Adds a change, and returns its guard and the new totals.
     fn count(
         &self,
         own: Growth,
@@ -51,13 +52,13 @@ impl Drop for Counted<'_> {
 }
 
 impl Manager {
-    /// Refuses a change for which there is no room.
+    /// Reserves budget for a change, or rejects it if it does not fit.
     pub(super) fn require_budget(
         &self,
         actor: Option<&Actor>,
         action: &Action,
     ) -> Result<Option<Counted<'_>>, NoRoom> {
-        // A view, because the share of a large team takes a while to add up.
+        // Use a view, because adding up a large team's usage can be slow.
         let (state, now) = (self.consensus.view().state, self.now());
         let own = state.growth(action);
         if own == Growth::default() {

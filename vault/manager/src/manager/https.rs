@@ -1,5 +1,5 @@
-//! One request over HTTPS to a server outside the cluster, on a connection of its own. Redirects are not followed. Whoever asks
-//! sets the deadline.
+//! Sends a single HTTPS request to a server outside the cluster, on a new connection. Redirects are
+//! not followed, and the caller sets the timeout.
 
 use std::io;
 use std::net::SocketAddr;
@@ -15,27 +15,28 @@ use rustls::pki_types::ServerName;
 use tokio::net::lookup_host;
 use tokio_rustls::TlsConnector;
 
-/// Why there is no answer.
+/// An error from an HTTPS request.
 #[derive(Debug, thiserror::Error)]
 pub enum HttpsError {
-    #[error("it cannot be reached")]
+    #[error("the server cannot be reached")]
     Reach(#[source] io::Error),
-    #[error("no TLS with it")]
+    #[error("the TLS handshake failed")]
     Tls(#[source] io::Error),
     #[error(transparent)]
     Http(#[from] HttpError),
-    #[error("the request cannot be written")]
+    #[error("cannot build the request")]
     Request(#[from] hyper::http::Error),
-    #[error("it answers with status {0}")]
+    #[error("the server responded with status {0}")]
     Status(u16),
 }
 
-/// All that a URL's host stands for.
+/// Resolves a URL's host to its addresses.
 pub(super) async fn addrs_of(url: &HttpsUrl) -> Result<Vec<SocketAddr>, HttpsError> {
     Ok(lookup_host((url.host(), url.port())).await.map_err(HttpsError::Reach)?.collect())
 }
 
-/// Asks at the first of these addresses that answers: a POST if there is JSON to send, else a GET.
+/// Sends a request to the first address that accepts a connection. It is a POST if there is a JSON
+/// body, and a GET otherwise.
 pub(super) async fn ask(
     (url, addrs): (&HttpsUrl, &[SocketAddr]),
     tls: Arc<ClientConfig>,

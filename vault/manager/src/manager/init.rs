@@ -1,7 +1,7 @@
-//! Founding a cluster: keys, root certificate, join tokens, and the first entry of the log.
+//! Creates a cluster: its keys, root certificate, join tokens and first log entry.
 //!
-//! Everything is made in a draft folder. Renaming it is the moment from which the cluster exists; a draft
-//! left behind by a crash is thrown away at the next start.
+//! Everything is written to a draft directory, and the cluster exists once that directory is
+//! renamed. A draft left behind by a crash is discarded at the next start.
 
 use std::io;
 use std::path::Path;
@@ -42,28 +42,28 @@ use super::autolock::unlock_key;
 use super::{CLUSTER, CallError, Files, Limits, Manager, ManagerError};
 
 pub const DRAFT: &str = "cluster.new";
-/// Raft IDs are never used twice; the first manager has the first one.
+/// The first manager's Raft ID. Raft IDs are never reused.
 const FIRST_RAFT_ID: u64 = 1;
 /// The version of a cluster's first unlock key.
 const FIRST_LOCK: u32 = 1;
 
-/// What the founder knows of its node.
+/// The options for a new cluster and its first node.
 #[derive(Default)]
 pub struct Founding {
     pub hostname: String,
-    /// Where others reach this node: "IP:PORT".
+    /// The address at which other nodes reach this one, as `IP:PORT`.
     pub addr: String,
-    /// Whether it is locked from the first byte on.
+    /// Whether autolock is on before anything is written.
     pub autolock: bool,
     pub settings: SettingsChange,
 }
 
-/// Why no cluster was founded. Nothing of it is left.
+/// An error from creating a cluster. No files are left behind.
 #[derive(Debug, thiserror::Error)]
 pub enum FoundError {
     #[error("cannot write the cluster's files")]
     Io(#[from] io::Error),
-    #[error("no memory for keys")]
+    #[error("cannot allocate memory for keys")]
     Memory(#[from] GuardError),
     #[error(transparent)]
     Key(#[from] KeyError),
@@ -77,7 +77,7 @@ pub enum FoundError {
     Call(#[from] CallError),
 }
 
-/// Throws away what a crash left behind while founding.
+/// Removes the draft directory left by a crash during cluster creation.
 pub fn remove_draft(state_dir: &Path) -> io::Result<()> {
     match home::at(state_dir).remove_all(DRAFT) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
@@ -85,7 +85,7 @@ pub fn remove_draft(state_dir: &Path) -> io::Result<()> {
     }
 }
 
-/// Founds a cluster with this node as its only manager.
+/// Creates a cluster with this node as its only manager.
 pub async fn init_cluster(
     state_dir: &Path,
     founding: Founding,
@@ -107,7 +107,7 @@ async fn make(state_dir: &Path, founding: Founding, limits: Limits) -> Result<Ma
     Ok(manager)
 }
 
-/// The same in an empty folder that stays where it is.
+/// Like `init_cluster`, but writes directly into an empty directory.
 async fn init_cluster_in(
     folder: Arc<dyn Folder>,
     founding: Founding,
@@ -142,7 +142,7 @@ async fn init_cluster_in(
     Ok(manager)
 }
 
-/// A new root, its key still at hand.
+/// A new cluster record and its unsealed root key.
 struct Root {
     cluster: Cluster,
     key: KeyDocument,
@@ -196,7 +196,8 @@ impl Root {
     }
 }
 
-/// A new key and certificate for this node, as a manager, and what it proves itself with.
+/// Generates a manager key and certificate for this node, and returns the certificate record and
+/// the credentials.
 pub(crate) fn own_identity(
     cluster: &Cluster,
     root_key: &[u8],
@@ -214,7 +215,7 @@ pub(crate) fn own_identity(
     Ok((issued, credentials))
 }
 
-/// The same where an external CA alone has the root's key.
+/// Like `own_identity`, but for a root whose key is held only by an external CA.
 pub(crate) async fn identity_from_outside(
     cluster: &Cluster,
     node: NodeId,
@@ -231,14 +232,14 @@ pub(crate) async fn identity_from_outside(
     Ok((issued, credentials))
 }
 
-/// Asks for a certificate over a key.
+/// Creates a certificate request for a key.
 pub(super) fn request(own: &KeyDocument) -> Result<(String, PublicKey), IssueError> {
     let random = entropy::source();
     let key = SigningKey::parse(own.expose(), &random)?;
     Ok((csr::make(&key)?, key.public_key()))
 }
 
-/// Set when the entry is applied.
+/// Returns placeholder metadata, which is overwritten when the entry is applied.
 fn unset() -> Meta {
     Meta { version_index: 0, created_at: Timestamp::default(), updated_at: Timestamp::default() }
 }
@@ -249,7 +250,7 @@ pub(crate) fn own_member(membership: Membership, node: &Node) -> ListedManager {
     ListedManager { id: node.id, raft_id: membership.raft_id, addr, keys }
 }
 
-/// This node's record, as the only manager there is.
+/// Builds this node's record as the cluster's only manager.
 pub(crate) fn own_node(
     membership: Membership,
     founding: &Founding,

@@ -1,5 +1,6 @@
-//! The keys of issuers, as this manager has fetched them. It asks only at URLs that an admin or the issuer itself named, never at
-//! one from a token. When it asks, and at which addresses, is decided in `coffer_core::access`.
+//! This manager's cache of JWT issuers' keys. Keys are only fetched from URLs given by an admin or
+//! by the issuer itself, never from a URL in a token. `coffer_core::access` decides when to fetch
+//! and which addresses are allowed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,21 +21,22 @@ use tokio::time::timeout;
 
 use super::https::{self, HttpsError};
 
-/// For an issuer's description and its keys together.
+/// The combined timeout for fetching an issuer's discovery document and keys.
 const FETCH_PATIENCE: Duration = Duration::from_secs(5);
-/// A login waits so long for a fetch, which goes on without it: a stranger's connection lasts five seconds.
+/// How long a login waits for a fetch, which then continues in the background. An unauthenticated
+/// connection only lasts five seconds.
 const LOGIN_PATIENCE: Duration = Duration::from_secs(2);
 
-/// Why an issuer gave no keys.
+/// An error from fetching an issuer's keys.
 #[derive(Debug, thiserror::Error)]
 pub enum FetchError {
-    #[error("no answer within {} s", FETCH_PATIENCE.as_secs())]
+    #[error("no response within {} s", FETCH_PATIENCE.as_secs())]
     Late,
     #[error(
-        "there is no CA to verify it by: install ca-certificates on the managers, or give --ca"
+        "there is no CA to verify the issuer with: install ca-certificates on the managers, or pass --ca"
     )]
     Roots(#[from] TlsError),
-    #[error("it names a URL for its keys that is not taken")]
+    #[error("the issuer's key URL is not acceptable")]
     Url(#[from] UrlError),
     #[error(transparent)]
     Address(#[from] AddressError),
@@ -46,13 +48,14 @@ pub enum FetchError {
     Keys(#[from] KeySetError),
 }
 
-/// What an issuer answered.
+/// An issuer's key set and its caching directives.
 pub(super) struct Answer {
     keys: KeySet,
     cache_control: String,
 }
 
-/// For each issuer whose keys were needed. One that is added again begins without any.
+/// The cached keys of each issuer that has been used. An issuer that is re-added starts with an
+/// empty cache.
 #[derive(Default)]
 pub(super) struct IssuerKeys(Mutex<BTreeMap<IssuerName, KnownOf>>);
 
@@ -62,12 +65,13 @@ type KnownOf = (Arc<Issuer>, watch::Sender<Known>);
 struct Known {
     keys: FetchedKeys,
     is_fetching: bool,
-    /// Of the last fetch.
+    /// The error from the last fetch, if it failed.
     error: Option<String>,
 }
 
 impl IssuerKeys {
-    /// The keys of an issuer of this policy. They are fetched first if they are old or `are_doubted`, and it is time to ask.
+    /// Returns an issuer's keys. If they are stale or `are_doubted` is set, they are refetched
+    /// first, subject to a rate limit.
     pub(super) async fn of(
         &self,
         (policy, issuer): (&Policy, &Arc<Issuer>),
@@ -93,12 +97,12 @@ impl IssuerKeys {
         known.borrow().keys.usable(clock::now().secs()).cloned()
     }
 
-    /// Keeps what was fetched before the issuer was added.
+    /// Caches the keys that were fetched before the issuer was added.
     pub(super) fn keep(&self, policy: &Policy, issuer: &Arc<Issuer>, answer: Answer) {
         self.known(policy, issuer).send_modify(|known| known.take(Ok(answer)));
     }
 
-    /// How many keys can be used now, and why the last fetch failed if it did.
+    /// Returns the number of usable keys, and the error from the last fetch if it failed.
     pub(super) fn status(&self, policy: &Policy, issuer: &Arc<Issuer>) -> (usize, Option<String>) {
         let known = self.known(policy, issuer);
         let known = known.borrow();
@@ -131,12 +135,12 @@ async fn refresh(issuer: Arc<Issuer>, known: watch::Sender<Known>) {
     let fetched = fetch(&issuer).await.map_err(|error| chain(&error));
     let is_news = |error: &&String| known.borrow().error.as_ref() != Some(error);
     if let Some(error) = fetched.as_ref().err().filter(is_news) {
-        tracing::warn!(issuer = %issuer.name, error, "the keys of an issuer cannot be fetched");
+        tracing::warn!(issuer = %issuer.name, error, "cannot fetch an issuer's keys");
     }
     known.send_modify(|known| known.take(fetched));
 }
 
-/// Asks an issuer where its keys are, and then for these.
+/// Fetches an issuer's discovery document and then its keys.
 pub(super) async fn fetch(issuer: &Issuer) -> Result<Answer, FetchError> {
     let fetching = async {
         let described = get(issuer, &jwt::discovery_url(issuer.url.as_str())).await?;
@@ -150,7 +154,8 @@ pub(super) async fn fetch(issuer: &Issuer) -> Result<Answer, FetchError> {
     timeout(FETCH_PATIENCE, Box::pin(fetching)).await.unwrap_or(Err(FetchError::Late))
 }
 
-/// The addresses that were checked are the ones that are dialled: the name is not looked up again.
+/// Fetches a URL. The name is resolved only once, so the addresses that were checked are the ones
+/// that get dialed.
 async fn get(issuer: &Issuer, url: &str) -> Result<Response<coffer_http::Body>, FetchError> {
     let url = HttpsUrl::parse(url)?;
     let addrs = https::addrs_of(&url).await?;

@@ -1,5 +1,5 @@
-//! Logins by JWT and by token, and the issuers that sign. A stranger gets nothing into the log, and takes nothing of an identity's
-//! rate limit.
+//! JWT and token logins, and JWT issuer management. An unauthenticated caller can neither write to
+//! the log nor use up an identity's rate limit.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -20,22 +20,22 @@ use super::issuer_keys::{self, FetchError};
 use super::rate_limit::Limited;
 use super::{CallError, Manager, RequestContext};
 
-/// Why a JWT logs nobody in.
+/// An error from a JWT login.
 #[derive(Debug, thiserror::Error)]
 pub enum JwtLoginError {
     #[error(transparent)]
     Call(#[from] CallError),
     #[error(transparent)]
     Jwt(#[from] JwtError),
-    #[error("no login is for JWTs of {0}. An admin can add one: coffer access trust --help")]
+    #[error("no login is configured for JWTs from {0}. An admin can add one: coffer access trust --help")]
     UnknownIssuer(String),
     #[error(
-        "this manager cannot fetch the keys of the issuer {0} at the moment. Try again; 'coffer access issuer ls' tells an admin why"
+        "this manager cannot fetch the keys of issuer {0} right now. Try again; an admin can see the cause with 'coffer access issuer ls'"
     )]
     NoKeys(IssuerName),
 }
 
-/// Why an issuer is not added.
+/// An error from adding an issuer.
 #[derive(Debug, thiserror::Error)]
 pub enum SetIssuerError {
     #[error(transparent)]
@@ -51,12 +51,14 @@ impl From<AccessRefusal> for CallError {
 }
 
 impl Manager {
-    /// How many keys of an issuer this manager can use now, and why its last fetch failed if it did.
+    /// Returns the number of an issuer's keys that this manager can use, and the error from the
+    /// last fetch if it failed.
     pub fn issuer_status(&self, policy: &Policy, issuer: &Arc<Issuer>) -> (usize, Option<String>) {
         self.issuer_keys.status(policy, issuer)
     }
 
-    /// Adds an issuer or replaces it, once it has answered with keys. Nothing is dialled for a caller without the right.
+    /// Adds or replaces an issuer after fetching its keys. The caller is authorized before any
+    /// connection is made.
     pub async fn set_issuer(
         &self,
         context: RequestContext,
@@ -80,7 +82,8 @@ impl Manager {
         Ok(index)
     }
 
-    /// Makes a key a session, for a person's ID token of this provider, or else for a program's JWT. Returns the entry's index.
+    /// Creates a session from a person's ID token if `provider` is set, or otherwise from a
+    /// program's JWT. Returns the entry's index.
     pub async fn log_in_by_jwt(
         &self,
         context: RequestContext,
@@ -95,7 +98,7 @@ impl Manager {
                 && one.client.as_ref().map(|_| &one.name) == provider
         };
         let mut found = Err(JwtLoginError::UnknownIssuer(jwt::quoted(jwt.claimed_issuer())));
-        // Clusters of Kubernetes often have the same URL: the keys tell them apart.
+        // Kubernetes clusters often share an issuer URL, so only their keys tell them apart.
         for issuer in policy.issuers().filter(is_meant) {
             match (self.entry_by(policy, issuer, &jwt, request, &context).await, &found) {
                 (next, Err(JwtLoginError::UnknownIssuer(_))) => found = next,
@@ -149,14 +152,15 @@ impl Manager {
         jwt_digest: [u8; 32],
     ) -> Result<u64, CallError> {
         let identity = policy.who_enters(&entry, self.now())?;
-        // First by the JWT: a job that loops, or whoever stole its JWT, leaves the identity's other jobs their share.
+        // Apply the per-JWT limit first, so that a looping job or a stolen JWT cannot use up the
+        // allowance of the identity's other jobs.
         self.count(Limited::Logins, LimitKey::Client(jwt_digest))?;
         let what = Limited::logins(!policy.is_for_people(entry.login.issuer()));
         self.count(what, LimitKey::Identity(identity.id))?;
         self.take_login(context, policy, Step::JwtLogin(Box::new(entry))).await
     }
 
-    /// The same for a program's token.
+    /// Creates a session from a program's access token. Returns the entry's index.
     pub async fn log_in_by_token(
         &self,
         context: RequestContext,
@@ -171,7 +175,7 @@ impl Manager {
         self.take_login(context, policy, Step::TokenLogin { session, token, from }).await
     }
 
-    /// Proposes a login, unless it would be refused.
+    /// Proposes a login, unless it would be rejected.
     pub(super) async fn take_login(
         &self,
         context: RequestContext,

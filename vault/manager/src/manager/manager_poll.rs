@@ -1,5 +1,6 @@
-//! Asking managers who the managers are, after this worker was away: whoever answers has to prove a key that is known
-//! here, or one that such a key vouches for. What follows from the answers, `coffer_core::node::manager_list` decides.
+//! Polls the managers for the current manager list after this worker has been offline. A responder
+//! must authenticate with a known key or a signed successor of one.
+//! `coffer_core::node::manager_list` evaluates the responses.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -19,16 +20,16 @@ use tonic::Status;
 use crate::client;
 use crate::client::certificate::ANY_MANAGER;
 
-/// How long a manager may take to answer.
+/// How long a manager may take to respond.
 const TIMEOUT: Duration = Duration::from_millis(MANAGER_POLL_MS_MAX);
 
-/// A node that asks.
+/// A client that polls managers for the manager list.
 pub struct Asker<'a> {
     pub tls: &'a Tls,
     pub cluster: ClusterId,
 }
 
-/// What a manager answered.
+/// A manager's response to a poll.
 pub struct Answer {
     pub shown: Shown,
     pub rollovers: Vec<Rollover>,
@@ -36,7 +37,7 @@ pub struct Answer {
 }
 
 impl Asker<'_> {
-    /// Asks whoever answers at an address, for a moment only. Who that is, is for the caller to find out.
+    /// Polls an address with a short timeout. The caller must authenticate the responder.
     pub fn ask(&self, addr: String) -> impl Future<Output = Result<Answer, Status>> + Send + use<> {
         let client = self.tls.client_of_anybody();
         let asking = async move {
@@ -47,10 +48,10 @@ impl Asker<'_> {
             Ok(Answer { shown, rollovers, managers })
         };
         let asking = timeout(TIMEOUT, asking);
-        async { asking.await.unwrap_or_else(|_| Err(Status::deadline_exceeded("it says nothing"))) }
+        async { asking.await.unwrap_or_else(|_| Err(Status::deadline_exceeded("the request timed out"))) }
     }
 
-    /// Asks at all of these addresses at one time. Gives what those say who are known.
+    /// Polls all addresses concurrently, and returns the statements from known managers.
     pub async fn ask_known(
         &self,
         known: &[ListedManager],
@@ -68,10 +69,10 @@ impl Asker<'_> {
                 Ok(answer) => match statement(answer, self.cluster, known) {
                     Some(one) if said.iter().all(|other| other.from != one.from) => said.push(one),
                     Some(_) => {}
-                    None => tracing::warn!(addr, "a manager answers with an unknown key"),
+                    None => tracing::warn!(addr, "a manager responded with an unknown key"),
                 },
                 Err(status) => {
-                    tracing::debug!(addr, error = status.message(), "a manager does not answer");
+                    tracing::debug!(addr, error = status.message(), "a manager is unreachable");
                 }
             }
         }
@@ -79,12 +80,12 @@ impl Asker<'_> {
     }
 }
 
-/// Whether a certificate says that its holder is a manager of this cluster.
+/// Returns whether a certificate claims to belong to a manager of this cluster.
 fn is_manager(claim: &Claim, cluster: ClusterId) -> bool {
     claim.role == leaf::Role::Manager && claim.cluster == cluster.as_str()
 }
 
-/// What a manager says, if it proved a key that it is known by, or one that such a key vouches for.
+/// Returns a manager's statement if it authenticated with a known key or a signed successor of one.
 fn statement(answer: Answer, cluster: ClusterId, known: &[ListedManager]) -> Option<Statement> {
     let Answer { shown, rollovers, managers } = answer;
     let claim = shown.claim;

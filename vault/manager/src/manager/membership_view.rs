@@ -1,4 +1,5 @@
-//! The managers as Raft and the records describe them, and the check before a demotion.
+//! A combined view of Raft's membership and the managers' records, and the quorum check before a
+//! demotion.
 
 use std::time::Duration;
 
@@ -17,7 +18,7 @@ use super::Manager;
 use super::reports::with_leaders_report;
 use crate::client;
 
-/// The pause before a manager that did not answer is asked again.
+/// The delay before retrying an unresponsive manager.
 const RETRY: Duration = Duration::from_millis(100);
 
 /// Combines Raft's membership with the records.
@@ -56,7 +57,7 @@ impl Manager {
             membership_view
                 .role_obstacle(membership_view.records.iter().find(|record| record.id == id)?)
         };
-        // Whether there is an obstacle is known here. Only the leader knows which.
+        // Any manager can tell whether there is an obstacle, but only the leader knows what it is.
         obstacle(&self.consensus.standing())?;
         let answers = self.reports.ask(self).await;
         obstacle(&with_leaders_report(self.consensus.standing(), &answers))
@@ -92,8 +93,8 @@ impl Manager {
         voters.filter_map(|member| NodeId::parse(&member.node_id).ok()).collect()
     }
 
-    /// Calls these managers, and returns those that answered once `is_enough` holds for their
-    /// number, or after the time at which a silent manager counts as down.
+    /// Calls these managers and returns those that responded. Stops as soon as `is_enough` accepts
+    /// their number, or after the time at which a silent manager counts as down.
     pub async fn answering(
         &self,
         managers: &[NodeId],

@@ -1,4 +1,4 @@
-//! What is counted while the daemon runs, for the metrics: numbers only, no name and no value.
+//! The counters behind the daemon's metrics. They hold only numbers, never names or values.
 
 use coffer_core::state::growth::NoRoom;
 use coffer_core::state::reason;
@@ -11,44 +11,44 @@ use super::client_certificates::Clients;
 use super::clocks::Clocks;
 use super::stored_certificates::StoredCertificates;
 
-/// All that is counted.
+/// All of a manager's counters.
 #[derive(Default)]
 pub struct Meters {
-    /// Commands that were proposed here, whatever came of them.
+    /// Commands proposed by this manager, regardless of outcome.
     pub proposals: Counter,
-    /// Why changes were refused, or had no answer.
+    /// Rejected or failed changes, by reason.
     pub refusals: CounterOf<&'static str>,
-    /// Reads that reflect everything acknowledged before.
+    /// Linearizable reads.
     pub reads: Counter,
     pub reads_failed: Counter,
-    /// Calls on the socket, by gRPC's code.
+    /// Calls on the socket, by gRPC status code.
     pub calls: CounterOf<i32>,
     pub clocks: Clocks,
-    /// Certificates that somebody forged.
+    /// Forged certificates that have been seen.
     pub forged: Forged,
     pub clients: Clients,
     pub stored_certificates: StoredCertificates,
 }
 
-/// Certificates that the root signed and no manager issued.
+/// A counter for certificates that were signed by the root CA but not issued by a manager.
 #[derive(Default)]
 pub struct Forged(Mutex<(u64, Option<String>)>);
 
 impl Forged {
-    /// One more, in the name of this node.
+    /// Counts a forged certificate that claimed to be this node.
     pub fn count(&self, node: String) {
         let mut forged = self.0.lock();
         *forged = (forged.0.saturating_add(1), Some(node));
     }
 
-    /// How many there were, and in whose name the last one was.
+    /// Returns the count, and the node named in the most recent forgery.
     pub fn seen(&self) -> (u64, Option<String>) {
         self.0.lock().clone()
     }
 }
 
 impl Meters {
-    /// Takes note of a change that was asked for.
+    /// Counts a proposed change.
     pub fn acted<T>(&self, acted: &Result<T, CallError>) {
         self.proposals.count();
         if let Err(error) = acted {
@@ -56,7 +56,7 @@ impl Meters {
         }
     }
 
-    /// Takes note of a read.
+    /// Counts a read.
     pub fn read<T, E>(&self, read: &Result<T, E>) {
         self.reads.count();
         if read.is_err() {
@@ -65,7 +65,7 @@ impl Meters {
     }
 }
 
-/// The word for why a call has no answer.
+/// Returns the metric label for a failed call.
 fn reason_of(error: &CallError) -> &'static str {
     match error {
         CallError::Refused(refusal) => reason::of(refusal),

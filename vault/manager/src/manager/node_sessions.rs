@@ -1,7 +1,8 @@
-//! Sessions of nodes with the leader: each is told what its record says, who manages and what is believed, and again
-//! when that changes; and whoever is not heard of is down.
+//! Node sessions on the leader. Each node is sent its record, the manager list and the trusted
+//! roots, and is updated when they change. A node that stops sending heartbeats is marked as down.
 //!
-//! A session is a channel and no task. The log hears of a node only when something about it changes.
+//! A session is a channel rather than a task, and nothing is written to the log unless the node's
+//! state changes.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -28,50 +29,50 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use super::{CallError, Manager};
 
-/// How long a node may take to hear the last of its tasks.
+/// How long a node has to receive its final assignments.
 const LAST_WORD: Duration = Duration::from_secs(1);
-/// What one node may have written to the log within a second, before it waits.
+/// The number of log writes that one node may cause per second before it is throttled.
 const WRITTEN_PER_SEC: u32 = 32;
-/// How often the leader looks for who is silent.
+/// The interval at which the leader checks for silent nodes.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// Why there is no session.
+/// An error from starting or using a session.
 #[derive(Debug, thiserror::Error)]
 pub enum SessionError {
     #[error("this manager is not the leader: reconnect")]
     NotLeader,
     #[error(transparent)]
     TooMany(#[from] SessionsTooMany),
-    /// Swarm's text. The node begins another one.
+    /// Matches Swarm's message. The node responds by starting a new session.
     #[error("node not registered")]
     NotRegistered,
     #[error(transparent)]
     Call(#[from] CallError),
 }
 
-/// What a node is told of itself and of the managers.
+/// The information that a node is sent about itself and the managers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Told {
     pub role: Role,
     pub availability: Availability,
     pub labels: Labels,
     pub managers: Arc<[Peer]>,
-    /// The bundle that it is to believe, in PEM.
+    /// The PEM bundle of roots that the node should trust.
     pub roots: Arc<str>,
-    /// Whether it is to take a new certificate now.
+    /// Whether the node should renew its certificate now.
     pub is_to_renew: bool,
 }
 
-/// A session that was begun.
+/// A newly started session.
 pub struct Begun {
     pub session: ObjectId,
-    /// Ends with the session.
+    /// The updates for the node. The channel closes when the session ends.
     pub told: watch::Receiver<Told>,
 }
 
 /// All sessions with this manager.
 pub struct Sessions {
-    /// None while another manager leads.
+    /// `None` while this manager is not the leader.
     leading: Mutex<Option<Leading>>,
     start: Instant,
 }
@@ -85,13 +86,13 @@ struct Live {
     session: ObjectId,
     told: watch::Sender<Told>,
     assigned: Arc<watch::Sender<Assigned>>,
-    /// Tells the node of it.
+    /// The task that streams assignments to the node.
     telling: Option<Telling>,
-    /// Since when, and how much, the node had written.
+    /// The start of the current rate limit window, and the number of writes in it.
     written: Arc<tokio::sync::Mutex<(Instant, u32)>>,
 }
 
-/// What a node is to do, as of some entry of the log.
+/// A node's assignments as of a given log index.
 #[derive(Clone, Default)]
 pub struct Assigned {
     index: u64,
@@ -103,7 +104,7 @@ impl Assigned {
         Self { index: state.index(), assignments: Arc::new(state.assignments(id)) }
     }
 
-    /// An older word never comes after a newer one.
+    /// Publishes the assignments, unless newer ones have already been published.
     fn tell(self, to: &watch::Sender<Self>) {
         to.send_if_modified(|before| {
             let is_news = before.index <= self.index && before.assignments != self.assignments;
@@ -115,13 +116,14 @@ impl Assigned {
     }
 }
 
-/// Ends with the session, soon after the last word was said.
+/// A guard that aborts the assignment stream shortly after the session ends, leaving time for the
+/// final message.
 struct Telling(AbortHandle);
 
 impl Drop for Telling {
     fn drop(&mut self) {
         let handle = self.0.clone();
-        // Without a runtime everything ends.
+        // If there is no runtime, the task has already been stopped.
         if let Ok(runtime) = Handle::try_current() {
             runtime.spawn(async move {
                 sleep(LAST_WORD).await;
@@ -132,7 +134,8 @@ impl Drop for Telling {
 }
 
 impl Live {
-    /// Tells a node, if that is news. Gives whether it still listens.
+    /// Sends an update to the node if anything changed. Returns whether the node is still
+    /// listening.
     fn tell(&self, told: Told) -> bool {
         self.told.send_if_modified(|before| {
             let is_news = *before != told;
@@ -154,7 +157,7 @@ impl Sessions {
         self.start.elapsed()
     }
 
-    /// A node is heard.
+    /// Records a node's heartbeat.
     pub fn beat(&self, id: NodeId, session: ObjectId) -> Result<(), SessionError> {
         let now = self.now();
         let mut leading = self.leading.lock();
@@ -163,7 +166,7 @@ impl Sessions {
         if is_heard { Ok(()) } else { Err(SessionError::NotRegistered) }
     }
 
-    /// Something of a node's session, if that is its newest.
+    /// Runs `look` on a node's session, provided that it is the current one.
     fn with_live<T>(
         &self,
         id: NodeId,
@@ -176,12 +179,12 @@ impl Sessions {
         live.map(look).ok_or(SessionError::NotRegistered)
     }
 
-    /// What a node's session is told; ends with it.
+    /// Subscribes to a session's updates. The channel closes when the session ends.
     pub fn of(&self, id: NodeId, session: ObjectId) -> Result<watch::Receiver<Told>, SessionError> {
         self.with_live(id, session, |live| live.told.subscribe())
     }
 
-    /// The way to tell a node of its tasks.
+    /// Returns the channel for a node's assignments.
     fn assigned(
         &self,
         id: NodeId,
@@ -190,7 +193,8 @@ impl Sessions {
         self.with_live(id, session, |live| Arc::clone(&live.assigned))
     }
 
-    /// Waits until a node may have more written: none fills the log by saying something new without end.
+    /// Waits until a node may cause another log write, so that no node can flood the log with
+    /// changes.
     pub async fn may_write(&self, id: NodeId, session: ObjectId) -> Result<(), SessionError> {
         let written = self.with_live(id, session, |live| Arc::clone(&live.written))?;
         let mut written = written.lock().await;
@@ -204,7 +208,7 @@ impl Sessions {
         Ok(())
     }
 
-    /// Whoever tells a node of its tasks: one for each session.
+    /// Registers the task that streams a node's assignments, aborting any previous one.
     pub fn telling(&self, id: NodeId, session: ObjectId, handle: AbortHandle) {
         let mut leading = self.leading.lock();
         let live = leading.as_mut().and_then(|leading| leading.live.get_mut(&id));
@@ -218,7 +222,7 @@ impl Sessions {
         }
     }
 
-    /// Tells each node that listens what its tasks are now.
+    /// Sends every listening node its current assignments.
     fn assign(&self, state: &State) {
         let listening: Vec<_> = {
             let leading = self.leading.lock();
@@ -233,17 +237,18 @@ impl Sessions {
         }
     }
 
-    /// How many nodes have a session.
+    /// Returns the number of nodes with a session.
     pub fn count(&self) -> usize {
         self.leading.lock().as_ref().map_or(0, |leading| leading.live.len())
     }
 
-    /// Nobody is heard here any more.
+    /// Closes all sessions.
     fn end_all(&self) {
         *self.leading.lock() = None;
     }
 
-    /// Tells those of whom something changed, and ends the sessions of nodes that went. Gives what is to be written.
+    /// Sends updates to nodes whose information changed, and closes the sessions of removed nodes.
+    /// Returns the status changes to record.
     fn look(&self, state: &State, standing: &Standing) -> Vec<(NodeId, NodeStatus)> {
         let now = self.now();
         let (managers, roots) = (peers(state), trust_bundle(state));
@@ -255,13 +260,13 @@ impl Sessions {
         leading.live.retain(|id, live| {
             let told = state.node(*id).map(|node| told(state, node, &managers, &roots));
             if told.is_none() {
-                // The last that it hears of here: it has nothing to do.
+                // Send the removed node an empty assignment list as its final message.
                 Assigned::of(state, *id).tell(&live.assigned);
             }
             told.is_some_and(|told| live.tell(told))
         });
         leading.presence.keep(|id| state.node(id).is_some());
-        // Raft's heartbeats show whether members are up. A promoted node is not one at first.
+        // Raft's heartbeats show whether members are up. A newly promoted node is not a member yet.
         let is_member = |node: &&Arc<Node>| {
             node.role == Role::Manager && standing.of_node(node.id.as_str()).is_some()
         };
@@ -273,7 +278,7 @@ impl Sessions {
     }
 }
 
-/// The managers that can be reached.
+/// Returns the managers that nodes can connect to.
 pub fn peers(state: &State) -> Arc<[Peer]> {
     let managers =
         state.managers().filter(|node| !node.addr.is_empty() && node.seat.peer_key.is_some());
@@ -292,14 +297,14 @@ fn told(state: &State, node: &Node, managers: &Arc<[Peer]>, roots: &Arc<str>) ->
     }
 }
 
-/// What nodes are to believe.
+/// Returns the roots that nodes should trust.
 fn trust_bundle(state: &State) -> Arc<str> {
     state.cluster().map_or_else(String::new, |cluster| cluster.bundle()).into()
 }
 
 impl Manager {
-    /// A node begins a session with this manager, which leads, and says what it is.
-    /// `trusted` is the bundle that it has.
+    /// Starts a node's session on the leader and records its description. `trusted` is the root
+    /// bundle that the node currently has.
     pub async fn begin_session(
         &self,
         id: NodeId,
@@ -309,7 +314,7 @@ impl Manager {
         if self.sessions().leading.lock().is_none() {
             return Err(SessionError::NotLeader);
         }
-        // No older view may speak for a node that was removed meanwhile.
+        // Use an up-to-date view, since the node may have just been removed.
         let view = self.read().await?;
         let node = view.state.node(id).ok_or_else(|| unknown(id))?;
         let session = ObjectId::from_entropy(entropy::random());
@@ -332,17 +337,17 @@ impl Manager {
         Ok(Begun { session, told: receiver })
     }
 
-    /// Has it written what a worker says of itself, if that is news.
+    /// Records a worker's description if it has changed.
     async fn describe(&self, node: &Node, said: Described) -> Result<(), CallError> {
         let is_known = node.status == NodeStatus::Ready && said.is_known_of(node);
         if node.role == Role::Manager || is_known {
             return Ok(());
         }
-        tracing::info!(node = %node.id, hostname = said.hostname, "a worker says what it is");
+        tracing::info!(node = %node.id, hostname = said.hostname, "recording a worker's description");
         self.act(Action::Node(NodeAction::Describe(node.id, Box::new(said)))).await.map(drop)
     }
 
-    /// A node is heard, and says what it is now.
+    /// Handles a heartbeat that carries the node's current description.
     pub async fn hear_description(
         &self,
         id: NodeId,
@@ -354,13 +359,13 @@ impl Manager {
         let view = self.consensus().view();
         let node = view.state.node(id).ok_or_else(|| unknown(id))?;
         if let Err(error) = self.describe(node, said).await {
-            // It says so again with its next beat.
-            tracing::debug!(%error, "what a worker says of itself waits");
+            // The node sends the description again with its next heartbeat.
+            tracing::debug!(%error, "cannot record a worker's description yet");
         }
         Ok(())
     }
 
-    /// What a node is to do, from now until its session ends.
+    /// Subscribes to a node's assignments for the rest of its session.
     pub fn assigned(
         &self,
         id: NodeId,
@@ -368,12 +373,12 @@ impl Manager {
     ) -> Result<watch::Receiver<Assigned>, SessionError> {
         let assigned = self.sessions().assigned(id, session)?;
         let listening = assigned.subscribe();
-        // From here on every later change is told; this is what came before.
+        // The subscription covers all later changes, so send the current assignments now.
         Assigned::of(&self.consensus().view().state, id).tell(&assigned);
         Ok(listening)
     }
 
-    /// A node says what it believes by now.
+    /// Handles a node's report of the roots that it trusts.
     pub async fn hear_trust(
         &self,
         id: NodeId,
@@ -384,18 +389,18 @@ impl Manager {
         Ok(self.acknowledge(&self.consensus().view(), id, trusted).await?)
     }
 
-    /// Has it written if that is what the node is to believe now.
+    /// Records an acknowledgment if the node trusts the expected bundle.
     async fn acknowledge(&self, view: &View, id: NodeId, trusted: &[u8]) -> Result<(), CallError> {
         let trust = view.state.told(id).filter(|told| told.bundle.as_bytes() == trusted);
         let Some(ack) = trust.and_then(|told| told.ack) else { return Ok(()) };
         match self.act(Action::Cluster(ClusterAction::Root(Step::Acknowledge(id, ack)))).await {
-            // The rotation went on meanwhile: the node is told again.
+            // The rotation has moved on, and the node will be sent a new bundle.
             Ok(_) | Err(CallError::Refused(Refusal::Root(_))) => Ok(()),
             Err(error) => Err(error),
         }
     }
 
-    /// A node says that it leaves the cluster: nobody waits for it any more.
+    /// Handles a node that is leaving the cluster, marking it as down so that nothing waits for it.
     pub async fn end_session(&self, id: NodeId, session: ObjectId) -> Result<(), SessionError> {
         self.sessions().beat(id, session)?;
         if let Some(leading) = self.sessions().leading.lock().as_mut() {
@@ -413,7 +418,7 @@ fn unknown(id: NodeId) -> CallError {
     CallError::Refused(refusal)
 }
 
-/// Has it written whom the leader hears. An error once consensus has ended.
+/// Records changes in node status. Fails only if consensus has stopped.
 async fn report(manager: &Manager, changed: Vec<(NodeId, NodeStatus)>) -> Result<(), ProposeError> {
     if changed.is_empty() {
         return Ok(());
@@ -423,13 +428,13 @@ async fn report(manager: &Manager, changed: Vec<(NodeId, NodeStatus)>) -> Result
     }
     match manager.act(Action::Node(NodeAction::Report(changed))).await {
         Err(CallError::Propose(ProposeError::Stopped)) => return Err(ProposeError::Stopped),
-        Err(error) => tracing::debug!(%error, "what is heard of workers waits"),
+        Err(error) => tracing::debug!(%error, "cannot record worker status changes yet"),
         Ok(_) => {}
     }
     Ok(())
 }
 
-/// Tells nodes of their tasks whenever something about these changed, until consensus ends.
+/// Sends nodes their assignments whenever they change, until consensus stops.
 pub async fn keep_assignments(manager: Arc<Manager>) {
     let mut views = manager.consensus().views();
     let moment = |state: &State| (state.workload_index(), state.delivery_index());
@@ -449,13 +454,14 @@ pub async fn keep_assignments(manager: Arc<Manager>) {
     }
 }
 
-/// Runs until consensus ends.
+/// Maintains node sessions until consensus stops.
 pub async fn keep_sessions(manager: Arc<Manager>) {
     let mut views = manager.consensus().views();
     let mut leads = manager.consensus().leads();
     loop {
         let view = views.borrow_and_update().clone();
-        // Who has lost the others is no leader to nodes: they find the one that there is by now.
+        // A leader that has lost its quorum drops its sessions, so that nodes can find the new
+        // leader.
         let standing = manager.consensus().standing();
         let has_office = !standing.has_lost_quorum();
         let is_leader = *leads.borrow_and_update() && has_office;

@@ -1,4 +1,4 @@
-//! A manager's own key and certificate: taken new, and other roots believed.
+//! Renews a manager's own key and certificate, and updates its trusted roots.
 
 use std::io;
 use std::sync::Arc;
@@ -19,12 +19,12 @@ use zeroize::Zeroizing;
 use crate::client::peers;
 use crate::manager::{AdmitError, CallError, Manager};
 
-/// Why a certificate was not renewed. The one that is in use stays.
+/// An error from renewing a certificate. The current one stays in use.
 #[derive(Debug, thiserror::Error)]
 pub enum RenewError {
     #[error("cannot write this manager's files")]
     Io(#[from] io::Error),
-    #[error("this manager's identity does not read")]
+    #[error("cannot parse this manager's identity")]
     File(#[from] FileError),
     #[error(transparent)]
     Call(#[from] CallError),
@@ -36,29 +36,30 @@ pub enum RenewError {
     Key(#[source] KeyError),
     #[error(transparent)]
     Tls(#[from] TlsError),
-    #[error("the certificate in use is not PEM")]
+    #[error("the current certificate is not valid PEM")]
     Pem(#[from] PemError),
-    #[error("the certificate in use does not read")]
+    #[error("cannot parse the current certificate")]
     Identity(#[from] IdentityError),
     #[error(
-        "it is due, and this node's clock is {0} s ahead of the other managers': set the clock"
+        "renewal is due, but this node's clock is {0} s ahead of the other managers': set the clock"
     )]
     ClockAhead(u64),
-    #[error("it is due, and the clocks of the other managers are not known yet")]
+    #[error("renewal is due, but the other managers' clocks have not been measured yet")]
     ClocksUnknown,
     #[error("stopped")]
     Stopped,
 }
 
-/// What the certificate says that this manager proves itself with.
+/// Returns the claims in this manager's current certificate.
 pub fn in_use(manager: &Manager) -> Result<Claim, RenewError> {
     let chain = pem_to_der(&manager.tls().chain())?;
     Ok(Claim::of(chain.first().map_or(&[], Vec::as_slice))?)
 }
 
-/// A new key and a certificate for it. A crash before the file is replaced leaves the old pair, which the record
-/// still knows, however often that happens: it keeps the key in use beside the newest one. Where the file cannot be
-/// written, the same pair is tried again.
+/// Renews this manager's key and certificate. A crash before the file is replaced leaves the old
+/// pair, which stays valid however often that happens, because the record keeps the key in use
+/// alongside the newest one. If the file cannot be written, the next attempt reuses the same new
+/// pair.
 pub async fn renew(manager: &Arc<Manager>) -> Result<(), RenewError> {
     let mut unwritten = manager.locking().renewing.lock().await;
     let credentials = match unwritten.take() {
@@ -71,7 +72,7 @@ pub async fn renew(manager: &Arc<Manager>) -> Result<(), RenewError> {
     Ok(())
 }
 
-/// A new key, and the certificate that the record has for it from now on.
+/// Generates a key and has a certificate for it issued and recorded.
 async fn issue(manager: &Manager) -> Result<Credentials, RenewError> {
     let own = Fresh::draw(&entropy::source())?;
     let id = manager.node_id();
@@ -100,7 +101,7 @@ async fn renew_through_peer(manager: &Manager, own: &Fresh, proven: KeyPin) -> b
     false
 }
 
-/// These roots are believed from now on, and no others: on the disk first. Connections that are there stay.
+/// Replaces the trusted roots, writing them to disk first. Existing connections stay open.
 pub(crate) async fn retrust(manager: &Arc<Manager>, roots: String) -> Result<(), RenewError> {
     let mut unwritten = manager.locking().renewing.lock().await;
     let with_roots = |of: &Credentials| {
@@ -115,7 +116,7 @@ pub(crate) async fn retrust(manager: &Arc<Manager>, roots: String) -> Result<(),
 async fn write(manager: &Arc<Manager>, credentials: Arc<Credentials>) -> Result<(), RenewError> {
     let manager = Arc::clone(manager);
     let written = simulation::blocking(move || {
-        // Refused here if certificate and key do not fit each other: the old ones stay then.
+        // Fails if the certificate and key do not match, in which case the old pair stays in use.
         Tls::new(&credentials)?;
         manager.locking().roll_over(manager.membership(), &credentials)?;
         manager.locking().write_identity(&credentials)?;

@@ -1,4 +1,4 @@
-//! This manager's peer keys on its disk.
+//! Stores this manager's peer keys on disk.
 
 use std::io;
 use std::sync::Arc;
@@ -39,7 +39,8 @@ impl Manager {
                 keys.next = Some(PeerKey::generate()?);
             }
             if wants_next {
-                // Also if it was there already: an earlier write may have failed before its flush.
+                // Write even if the key already existed, because an earlier write may have failed
+                // before its flush.
                 manager.write_peer_keys(&keys)?;
             }
             Ok((keys.current.pin(), keys.next.as_ref().map(PeerKey::pin)))
@@ -47,7 +48,7 @@ impl Manager {
         .await
     }
 
-    /// Switches to the key with this pin, which every voter must know. Can be repeated.
+    /// Switches to the key with this pin, which every voter must already know. This is idempotent.
     pub(crate) async fn use_peer_key(self: &Arc<Self>, pin: KeyPin) -> Result<(), PeerKeyError> {
         self.with_peer_keys(move |manager, mut keys| {
             if let Some(next) = keys.next.take_if(|next| next.pin() == pin) {

@@ -1,7 +1,7 @@
-//! Probes: the one call between managers that works whatever either of them has missed.
+//! Probes, the only call between managers that works no matter what either of them has missed.
 //!
 //! A probe announces this manager's address, and asks which managers were removed and where the
-//! others are. Nothing waits for a reply: Raft works without any.
+//! others are. Nothing depends on a reply, and Raft works without one.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
@@ -31,7 +31,7 @@ struct Shared {
     advertised: String,
     /// This manager's `--listen-addr`, if that names one address.
     listening: Option<SocketAddr>,
-    /// The addresses of `--manager-addr`.
+    /// The addresses given with `--manager-addr`.
     configured: Vec<SocketAddr>,
     /// The signatures that lead from this manager's earlier peer keys to the current one.
     rollovers: Vec<Rollover>,
@@ -67,7 +67,7 @@ impl Probes {
         self.0.lock().rollovers = rollovers;
     }
 
-    /// Whether a peer has reported that it dials this node at this address.
+    /// Returns whether a peer has reported that it dials this node at this address.
     pub(crate) fn is_dialed_at(&self, id: NodeId, addr: &str) -> bool {
         self.0.lock().hints.values().any(|hints| hints.get(&id).is_some_and(|at| at == addr))
     }
@@ -84,7 +84,7 @@ impl Manager {
         exclusion(&self.credible(replies))
     }
 
-    /// Drops the replies of unknown keys, and of managers that were reported as removed.
+    /// Drops replies from unknown keys and from managers that were reported as removed.
     pub fn credible(&self, mut replies: Vec<ProbeReply>) -> Vec<ProbeReply> {
         replies.retain(|reply| reply.peer.is_some_and(|id| self.dialer.is_credible(id)));
         replies
@@ -153,7 +153,8 @@ impl Manager {
         match &reply {
             Some(reply) if reply.peer.is_some() => drop(replies.insert(addr, reply.clone())),
             _ if has_leader => drop(replies.remove(&addr)),
-            // A manager that was left behind stays so when the others stop answering.
+            // Keep the last reply, so that an excluded manager still knows it when the others stop
+            // responding.
             _ => {}
         }
         reply
@@ -167,7 +168,8 @@ impl Manager {
         let (announced, rollovers) = (self.probed_address(), self.probes.rollovers());
         let probed = peers::probe(channel, own, announced, &rollovers, members).await;
         let probed = probed.ok().filter(|probed| probed.node != own.node)?;
-        // A manager of an earlier epoch was left behind itself, and knows nothing of use.
+        // A manager from an earlier recovery epoch was excluded itself, so its information is
+        // stale.
         if probed.recovery_epoch < own.recovery_epoch {
             return None;
         }
@@ -186,7 +188,7 @@ impl Manager {
         Some(reply.trusted_part())
     }
 
-    /// Returns the Raft ID of a peer, if the key that it proved is known or a successor of one.
+    /// Returns a peer's Raft ID if it authenticated with a known key or a successor of one.
     pub fn authenticate(&self, id: NodeId, chain: &[Rollover], key: KeyPin) -> Option<u64> {
         let peer = self.dialer.known_member(id)?;
         let digest = |pin: &KeyPin| KeyDigest::from_bytes(pin.0);
@@ -212,7 +214,8 @@ impl Manager {
         });
     }
 
-    /// Dials a node at the address that it announced, once its key has answered there.
+    /// Starts dialing a node at the address that it announced, after verifying that its key is
+    /// served there.
     pub fn verify_address(
         self: &Arc<Self>,
         (id, raft_id): (NodeId, u64),
@@ -234,7 +237,7 @@ impl Manager {
         });
     }
 
-    /// Returns the peer key that answers at an address.
+    /// Returns the peer key that is served at an address.
     pub async fn key_at(&self, addr: &str) -> Option<KeyPin> {
         let connected = timeout(PROBE_TIMEOUT, self.dialer.connect_any(addr)).await;
         connected.ok()?.ok().map(|(_, key)| key)

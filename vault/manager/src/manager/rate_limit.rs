@@ -1,5 +1,6 @@
-//! How often one person may read values, log in, and guess a value. The first two are records of the audit by themselves, and need
-//! next to no right: without a bound, anybody could push all other records out. A guess would tell a value without a read.
+//! Per-caller rate limits for reading values, logging in and guessing values. Reads and logins each
+//! create an audit record and need almost no rights, so without a limit anyone could push all other
+//! records out of the log. Unlimited guesses would reveal a value without a read.
 
 use std::collections::BTreeMap;
 
@@ -9,10 +10,10 @@ use coffer_core::node::connection_slots::LimitKey;
 use coffer_core::token_bucket::{Rate, TokenBucket};
 use parking_lot::Mutex;
 
-/// Buckets that are full again are forgotten past so many, once a second: each JWT has one.
+/// Above this many buckets, the full ones are pruned once a second. Every JWT has its own bucket.
 const KEPT: usize = 1_000;
 
-/// What is counted.
+/// A rate-limited operation.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Limited {
     Reads,
@@ -22,12 +23,12 @@ pub enum Limited {
 }
 
 impl Limited {
-    /// Those of a program, or those of a person.
+    /// Returns the login limit for a program or for a person.
     pub(super) fn logins(is_program: bool) -> Self {
         if is_program { Self::ProgramLogins } else { Self::Logins }
     }
 
-    /// How many are allowed.
+    /// Returns the allowed rate.
     pub fn rate(self) -> Rate {
         match self {
             Self::Reads => READS,
@@ -37,7 +38,7 @@ impl Limited {
         }
     }
 
-    /// What people call them.
+    /// Returns the operation's display name.
     pub fn words(self) -> &'static str {
         match self {
             Self::Reads => "reads of secrets",
@@ -47,7 +48,7 @@ impl Limited {
     }
 }
 
-/// What each caller has left, on this manager.
+/// Each caller's remaining allowance on this manager.
 #[derive(Default)]
 pub(super) struct RateLimits(Mutex<Buckets>);
 
@@ -58,7 +59,7 @@ struct Buckets {
 }
 
 impl RateLimits {
-    /// Counts one call, or refuses it.
+    /// Counts one call, or rejects it if the limit is reached.
     pub(super) fn take(
         &self,
         what: Limited,
@@ -75,21 +76,21 @@ impl RateLimits {
         if !bucket.has_tokens(now_secs) {
             let (burst, secs) = (rate.burst, rate.every_secs);
             return Err(RefusalKind::Full.because(format!(
-                "too many {word}: after {burst}, one is allowed every {secs} s. Try again then"
+                "too many {word}: after {burst}, one is allowed every {secs} s. Try again later"
             )));
         }
         bucket.take(1);
         Ok(())
     }
 
-    /// Takes back the count of one call.
+    /// Refunds one call.
     pub(super) fn give_back(&self, what: Limited, key: LimitKey) {
         if let Some(bucket) = self.0.lock().buckets.get_mut(&(what, key)) {
             bucket.give_back();
         }
     }
 
-    /// How many calls a caller may make at once.
+    /// Returns how many calls a caller can make right now.
     pub(super) fn left(&self, what: Limited, key: LimitKey, now_secs: u64) -> u64 {
         let bucket = self.0.lock().buckets.get(&(what, key)).copied();
         bucket.map_or_else(|| what.rate().burst.into(), |bucket| bucket.left(now_secs))
@@ -101,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whoever_reads_or_logs_in_without_end_is_slowed_and_nobody_else() {
+    fn rate_limits_apply_per_caller() {
         let limits = RateLimits::default();
         let all = [Limited::Reads, Limited::Logins, Limited::ProgramLogins, Limited::Guesses];
         for (what, rate) in all.map(|what| (what, what.rate())) {

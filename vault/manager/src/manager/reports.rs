@@ -1,6 +1,7 @@
-//! What the other managers know: the leader who is silent and who is behind, each one its own disk. It is asked for when
-//! somebody looks, so that `coffer status` and the metrics tell the same on every manager. With no leader, who does not
-//! answer here is who is missing.
+//! Collects status from the other managers. The leader knows which members are silent or lagging,
+//! and each manager knows about its own disk. Reports are fetched on demand, so that `coffer
+//! status` and the metrics agree on every manager. Without a leader, the managers that do not
+//! respond here count as missing.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,34 +16,34 @@ use tokio::time::{Instant, sleep, timeout};
 use super::Manager;
 use crate::client::peers::{self, Report};
 
-/// Between two looks for a leader.
+/// The polling interval while waiting for a leader.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
-/// What came of asking a manager.
+/// The result of requesting a manager's report.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Heard {
     Report(Report),
-    /// It answers a probe, but does not accept this manager as a member.
+    /// The peer responds to a probe but does not accept this manager as a member.
     Refusal,
     Silence,
 }
 
-/// What all of them say, by node ID.
+/// The results from all peers, by node ID.
 pub type Answers = BTreeMap<String, Heard>;
 
-/// Asks, and remembers for a moment.
+/// A short-lived cache of the other managers' reports.
 #[derive(Default)]
 pub struct Reports {
-    /// The latest answers, with their time and the Raft term in which they were requested.
+    /// The latest responses, with their time and the Raft term in which they were requested.
     newest: tokio::sync::Mutex<Option<(Instant, u64, Arc<Answers>)>>,
-    /// Whether it was waited for a leader in vain.
+    /// Whether the last wait for a leader timed out.
     is_leaderless: AtomicBool,
 }
 
 impl Reports {
-    /// What the other managers say now, or said within the last second.
+    /// Returns the other managers' reports, which are at most a second old.
     pub async fn ask(&self, manager: &Manager) -> Arc<Answers> {
-        // Whoever comes while they are asked waits for the same answers.
+        // Concurrent callers wait here and share the same responses.
         let mut newest = self.newest.lock().await;
         let term = manager.consensus().standing().term;
         if let Some((at, asked_in, answers)) = &*newest
@@ -56,8 +57,8 @@ impl Reports {
         answers
     }
 
-    /// Returns once somebody leads, or once nobody does for longer than an election takes. A manager that was just made is
-    /// given the same time for its first state: before that it has nothing to tell.
+    /// Waits until there is a leader, or for longer than an election should take. A new manager
+    /// gets the same time to receive its first state, since it has nothing to report before that.
     pub async fn leader_or_none(&self, manager: &Manager) {
         let has_leader = || {
             let consensus = manager.consensus();
@@ -90,7 +91,7 @@ pub fn leaders_report<'a>(standing: &Standing, answers: &'a Answers) -> Option<&
     }
 }
 
-/// Adds what only the leader knows: how far each member is, and when it last answered.
+/// Adds what only the leader knows: each member's replication progress and when it last responded.
 pub fn with_leaders_report(mut standing: Standing, answers: &Answers) -> Standing {
     let Some(leader) = leaders_report(&standing, answers) else { return standing };
     standing.last_index = standing.last_index.max(leader.last_index);
@@ -115,7 +116,7 @@ async fn ask(manager: &Manager, node_id: &str) -> Heard {
     if let Ok(report) = peers::report(manager.dialer(), node_id).await {
         return Heard::Report(report);
     }
-    // It may have removed this manager, or belong to a cluster that was forced since.
+    // The peer may have removed this manager, or may have forced a new cluster.
     let replies = manager.probe_all(manager.dialer().address_of(node_id), REPORT_PATIENCE).await;
     if replies.is_empty() { Heard::Silence } else { Heard::Refusal }
 }

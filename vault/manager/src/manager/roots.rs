@@ -1,4 +1,4 @@
-//! A rotation of the root, as operators ask for it, and its last step.
+//! Handles operator requests for root CA rotation, and performs a rotation's final step.
 
 use coffer_core::cluster::root::{Begin, EXTERNAL_MAX, RootRefusal, Step};
 use coffer_core::cluster::{Cluster, Signer};
@@ -23,32 +23,33 @@ use super::external::{self, ExternalError};
 use super::init::request;
 use super::{CallError, Changed, Manager, RequestContext, SEAL_TRIES, ValueError};
 
-/// What an operator wants of a rotation.
+/// The options for a root CA rotation.
 #[derive(Default)]
 pub struct RootWanted {
-    /// Otherwise one is made.
+    /// An operator-supplied root. If `None`, a new one is generated.
     pub brought: Option<Brought>,
-    /// Who signs by the root that is brought; nobody if the managers do.
+    /// The external CAs that sign with the supplied root. Empty if the managers sign.
     pub external: Vec<HttpsUrl>,
-    /// How long certificates live from now on, if that changes.
+    /// The new certificate lifetime, if it changes.
     pub lifetime_secs: Option<u64>,
-    /// Nodes that are down are waited for, too.
+    /// Whether to also wait for nodes that are down.
     pub is_for_all: bool,
-    /// Somebody has the old key.
+    /// Whether the old key has been compromised.
     pub is_compromised: bool,
 }
 
-/// A root of the operator's own, in PEM.
+/// An operator-supplied root CA, in PEM.
 pub struct Brought {
     pub certificate: String,
-    /// An external CA may keep it to itself.
+    /// `None` if only an external CA has the key.
     pub key: Option<Zeroizing<String>>,
 }
 
-/// What is brought and does not go together. Texts are Swarm's where Swarm has one.
+/// An error for an inconsistent set of root CA options. Messages match Swarm's where Swarm has an
+/// equivalent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BroughtError {
-    #[error("{0} external CAs are named, at most {EXTERNAL_MAX} are asked")]
+    #[error("too many external CAs: {0}, the limit is {EXTERNAL_MAX}")]
     TooManyCas(usize),
     #[error(transparent)]
     Url(#[from] UrlError),
@@ -57,13 +58,14 @@ pub enum BroughtError {
     #[error("if a signing CA key is provided, the signing CA cert must also be provided")]
     KeyAlone,
     #[error(
-        "a CA certificate without its key needs an external CA that signs by it: bring the key, or name that"
+        "a CA certificate without its key needs an external CA: provide either the key or an external CA"
     )]
     CertificateAlone,
 }
 
 impl Brought {
-    /// A root with its key or an external CA; `None` for nothing.
+    /// Checks that a root comes with its key or an external CA. Returns `None` if no root was
+    /// supplied.
     pub fn parse(
         certificate: String,
         key: Zeroizing<String>,
@@ -80,7 +82,7 @@ impl Brought {
     }
 }
 
-/// Where external CAs are asked, in this order.
+/// Parses the URLs of external CAs, which are tried in this order.
 pub fn parse_external_cas(urls: &[String]) -> Result<Vec<HttpsUrl>, BroughtError> {
     if urls.len() > EXTERNAL_MAX {
         return Err(BroughtError::TooManyCas(urls.len()));
@@ -88,19 +90,19 @@ pub fn parse_external_cas(urls: &[String]) -> Result<Vec<HttpsUrl>, BroughtError
     Ok(urls.iter().map(|url| HttpsUrl::parse(url)).collect::<Result<_, _>>()?)
 }
 
-/// Why no rotation begins, or ends.
+/// An error from starting or finishing a rotation.
 #[derive(Debug, thiserror::Error)]
 pub enum RootError {
     #[error(
-        "certificates cannot live for {asked_secs} s: {LIFETIME_MIN_SECS} s to {CERTIFICATE_LIFETIME_SECS_MAX} s can be asked for"
+        "invalid certificate lifetime of {asked_secs} s: expected {LIFETIME_MIN_SECS} s to {CERTIFICATE_LIFETIME_SECS_MAX} s"
     )]
     Lifetime { asked_secs: u64 },
     #[error(transparent)]
     Import(#[from] ImportError),
-    /// Swarm's text, and what it is about.
+    /// Swarm's message, followed by the cause.
     #[error("unable to generate a cross-signed certificate for root rotation: {0}")]
     Cross(#[from] CrossError),
-    #[error("the root's key does not read")]
+    #[error("cannot parse the root key")]
     Key(#[from] KeyError),
     #[error(transparent)]
     Root(#[from] coffer_pki::root::RootError),
@@ -138,7 +140,7 @@ impl Manager {
         self.act_for(context, Action::Node(NodeAction::RequestRenewal(id))).await
     }
 
-    /// Begins a rotation. The leader does the rest. Gives its ID.
+    /// Starts a rotation and returns its ID. The leader does the rest.
     pub async fn rotate_root(
         &self,
         context: RequestContext,
@@ -216,7 +218,8 @@ impl Manager {
         })
     }
 
-    /// Each of the two roots, signed by the other: nothing by one whose key an external CA alone has.
+    /// Cross-signs the old and new roots. A result is empty if only an external CA has the signing
+    /// key.
     fn cross(&self, cluster: &Cluster, new: &NewRoot) -> Result<(String, String), RootError> {
         let random = entropy::source();
         let (old_pem, new_pem) = (cluster.root_certificate.as_str(), new.certificate.as_str());
@@ -235,8 +238,8 @@ impl Manager {
         Ok((link, back_link))
     }
 
-    /// The new root, signed by an external CA's that is left. Nothing if that does not sign roots: then nodes have to be told
-    /// in time.
+    /// Asks the outgoing root's external CA to cross-sign the new root. Returns an empty string if
+    /// it will not, in which case nodes must learn of the new root before the old one is retired.
     async fn vouched(&self, cluster: &Cluster, new: &NewRoot) -> Result<String, RootError> {
         let own = Signer { external: &cluster.roots.external, ..cluster.signer() };
         let body = match &new.key {
@@ -253,7 +256,8 @@ impl Manager {
         Ok(vouched.unwrap_or_default())
     }
 
-    /// From now on these sign by the root in use; the managers again, if it is nobody and they have its key.
+    /// Sets the external CAs that sign with the current root. An empty list makes the managers sign
+    /// again, provided that they have the key.
     pub async fn sign_by(
         &self,
         context: RequestContext,
@@ -269,7 +273,8 @@ impl Manager {
             .await?)
     }
 
-    /// Has an external CA sign a certificate whose key is thrown away, before anything depends on it.
+    /// Tests an external CA before anything depends on it, by having it sign a certificate for a
+    /// throwaway key.
     async fn try_external(
         &self,
         certificate: &str,
@@ -287,7 +292,7 @@ impl Manager {
         Ok(())
     }
 
-    /// Takes the rotation back that goes on. Gives the ID under which that is done.
+    /// Aborts the rotation in progress and returns its ID.
     pub async fn abort_root(&self, context: RequestContext) -> Result<u64, CallError> {
         let view = self.read().await?;
         let cluster = view.state.cluster().ok_or(Refusal::NoCluster)?;
@@ -297,7 +302,8 @@ impl Manager {
         Ok(id)
     }
 
-    /// Ends a rotation: the old key goes from the state, and the tokens are other ones if the root is.
+    /// Finishes a rotation by removing the old key from the state. If the root changed, the join
+    /// tokens are rotated too.
     pub(crate) async fn finish_root(
         &self,
         id: u64,
@@ -321,7 +327,7 @@ impl Manager {
         }
     }
 
-    /// The standing tokens of workers and managers, under the new root.
+    /// Generates the default worker and manager tokens for the new root.
     fn new_tokens(&self, view: &View, cluster: &Cluster) -> [Sealed; 2] {
         [Kind::WorkerToken, Kind::ManagerToken].map(|kind| {
             let secret = TokenSecret::new(entropy::random());
@@ -374,7 +380,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_root_is_brought_with_its_key_or_an_external_ca() {
+    fn supplied_root_needs_its_key_or_an_external_ca() {
         for (certificate, key, is_external, expected) in [
             ("", "", false, Ok(None)),
             ("", "", true, Err(BroughtError::NoCertificate)),
@@ -393,7 +399,7 @@ mod tests {
     }
 
     #[test]
-    fn external_cas_are_few_and_asked_over_tls() {
+    fn external_cas_are_limited_and_require_https() {
         let url = |text: &str| text.to_owned();
         for (urls, expected) in [
             (vec![], Ok(0)),

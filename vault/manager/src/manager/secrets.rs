@@ -1,5 +1,5 @@
-//! Secrets and configs, as asked for: values are sealed here, and what was asked becomes one command.
-//! Functions named after secrets work on configs, too: `class` says which.
+//! Handles secret and config requests by sealing their values and turning each request into one
+//! command. Functions named after secrets also handle configs, depending on `class`.
 
 use coffer_core::id::{ENTROPY_BYTES, ObjectId};
 use coffer_core::keys::seal::{NONCE_BYTES, Plaintext, seal, wipe_stack};
@@ -22,18 +22,18 @@ pub struct NewSecret {
     pub name: SecretName,
     pub labels: Labels,
     pub limit: VersionLimit,
-    /// Whether its values are filled in for each task.
+    /// Whether the values are templates that are rendered for each task.
     pub is_template: bool,
-    /// Where its values come from, if not from people.
+    /// The plugin that supplies the values, if any.
     pub driver: Option<Driver>,
     pub value: Plaintext,
 }
 
-/// Who reads new versions at once.
+/// The tasks that receive a new version immediately.
 #[derive(Clone, Copy, Debug)]
 pub enum Readers {
     All,
-    /// So many tasks of each service, or nobody.
+    /// This many tasks of each service, possibly none.
     First(u8),
 }
 
@@ -44,13 +44,14 @@ pub struct NextVersion {
     pub expected: Option<u64>,
 }
 
-/// With a template that does not parse, no task could start. Wherever a value comes from, it is checked here.
+/// Rejects a template that does not parse, since no task could start with it. Values from every
+/// source pass through this check.
 fn check_template(is_template: bool, value: &Plaintext) -> Result<(), TemplateError> {
     if is_template { Template::parse(value.expose()).map(drop) } else { Ok(()) }
 }
 
 impl Manager {
-    /// Seals the values of new secrets or configs and has them made: all or none.
+    /// Seals the values of new secrets or configs and creates them atomically.
     pub async fn create_secrets(
         &self,
         context: RequestContext,
@@ -76,11 +77,11 @@ impl Manager {
     fn seal_first(&self, class: Class, drafts: &[NewSecret]) -> Vec<NewObject> {
         let ring = self.keys.ring();
         let key = ring.in_use(self.consensus.with_state(State::key_in_use));
-        // Drawn with one call of the kernel.
+        // Get all the randomness with a single system call.
         let mut drawn = vec![[0; ENTROPY_BYTES + NONCE_BYTES]; drafts.len()];
         entropy::fill(drawn.as_flattened_mut());
         let seal_one = |(draft, drawn): (&NewSecret, &[u8; ENTROPY_BYTES + NONCE_BYTES])| {
-            let (entropy, nonce) = drawn.split_first_chunk().expect("both were drawn");
+            let (entropy, nonce) = drawn.split_first_chunk().expect("the buffer holds an ID and a nonce");
             let id = ObjectId::from_entropy(*entropy);
             let seal_context = self.seal_context(class, id, 1);
             let nonce = nonce.try_into().expect("the rest is a nonce");
@@ -94,7 +95,7 @@ impl Manager {
         drafts.iter().zip(&drawn).map(seal_one).collect()
     }
 
-    /// Adds the next version of each: all or none.
+    /// Atomically adds a new version to each object.
     pub async fn rotate_secrets(
         &self,
         context: RequestContext,
@@ -106,7 +107,8 @@ impl Manager {
         for tries_left in (0..SEAL_TRIES).rev() {
             let view = self.read().await?;
             if let Some(known) = context.request.and_then(|id| view.state.requests().answer(id)) {
-                // It was done before, whatever became of what it names.
+                // This is a retry. Return the original outcome, even if the objects have changed
+                // since.
                 return Changed::of(view.state.index(), known.clone());
             }
             let sealed =
@@ -150,7 +152,7 @@ impl Manager {
         versions.iter().map(seal_one).collect()
     }
 
-    /// Whether a value is the one that tasks read now.
+    /// Returns whether a value equals the object's current version.
     pub fn is_current(
         &self,
         class: Class,
@@ -164,7 +166,7 @@ impl Manager {
         Ok(is_same)
     }
 
-    /// The IDs of the objects that references name, among those that the caller may see.
+    /// Resolves references to IDs, considering only the objects that the caller may see.
     async fn find_values(
         &self,
         context: &RequestContext,
@@ -182,10 +184,10 @@ impl Manager {
         class: Class,
         reference: &str,
     ) -> Result<ObjectId, CallError> {
-        Ok(self.find_values(context, class, &[reference]).await?.pop().expect("one was asked for"))
+        Ok(self.find_values(context, class, &[reference]).await?.pop().expect("one reference resolves to one ID"))
     }
 
-    /// Makes other versions current: all or none.
+    /// Atomically makes the given versions current.
     pub async fn activate_versions(
         &self,
         context: RequestContext,
@@ -198,7 +200,7 @@ impl Manager {
         self.change(context, objects, Action::Secret(SecretAction::Activate(class, targets))).await
     }
 
-    /// Makes the previous versions current again: all or none.
+    /// Atomically makes the previous versions current again.
     pub async fn rollback_secrets(
         &self,
         context: RequestContext,
@@ -210,7 +212,7 @@ impl Manager {
         self.change(context, ids.clone(), Action::Secret(SecretAction::Rollback(class, ids))).await
     }
 
-    /// Destroys one version; also from under the tasks that hold it, if it is forced.
+    /// Destroys one version. If forced, it does so even while tasks hold the version.
     pub async fn destroy_version(
         &self,
         context: RequestContext,
@@ -249,8 +251,9 @@ impl Manager {
     }
 }
 
-/// Compares digests, so that the time it takes says nothing of the values. Never a part of its caller, whose own frame `wipe_stack`
-/// does not reach: the end of each value is copied to the stack.
+/// Compares two values by digest, so that the timing reveals nothing about them. It must not be
+/// inlined: hashing copies the end of each value to the stack, and `wipe_stack` cannot reach the
+/// caller's own frame.
 #[inline(never)]
 fn have_one_digest(one: &[u8], other: &[u8]) -> bool {
     let digest = |bytes| digest::digest(&digest::SHA256, bytes);

@@ -1,4 +1,4 @@
-//! Services, as asked for: what was asked becomes one command.
+//! Handles service requests by turning each into one command.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -27,7 +27,7 @@ impl Manager {
         self.act_for(context, Action::Service(ServiceAction::Create(id, Box::new(spec)))).await
     }
 
-    /// Gives the service another specification, if it is as the caller has seen it.
+    /// Replaces a service's spec, provided that it has not changed since the caller saw it.
     pub async fn update_service(
         &self,
         context: RequestContext,
@@ -39,7 +39,7 @@ impl Manager {
         let service = self.find_service(&context, reference).await?;
         refuse_endless_job(&service, &spec)?;
         refuse_false_volume(Some(&service.spec), &spec)?;
-        // Only for those who may read its specification.
+        // Only run this check for callers who may read the service's spec.
         if self.rights_now(context.actor.as_ref()).may(
             Verb::Read,
             Kind::Service,
@@ -53,7 +53,7 @@ impl Manager {
             .await
     }
 
-    /// Gives the service its previous specification back.
+    /// Restores a service's previous spec.
     pub async fn rollback_service(
         &self,
         context: RequestContext,
@@ -70,7 +70,7 @@ impl Manager {
         .await
     }
 
-    /// Removes the service that the reference names. A volume that is in use has to be forced.
+    /// Removes a service. Removing a volume that is in use must be forced.
     pub async fn remove_service(
         &self,
         context: RequestContext,
@@ -86,8 +86,8 @@ impl Manager {
         self.change(context, vec![service.id.object()], action).await
     }
 
-    /// Kills the stopping tasks of a service. Returns how many, and the host names of the stock
-    /// engines that have more: those know no such order.
+    /// Kills a service's stopping tasks. Returns the number killed, and the hostnames of any stock
+    /// engines with remaining tasks, since engines do not support this.
     pub async fn kill_tasks(
         &self,
         context: RequestContext,
@@ -134,7 +134,8 @@ impl Manager {
         Ok(self.read().await?.state.restart_turns(node))
     }
 
-    /// The service as it is now. Whoever is let change it is held to that: root may make it its own meanwhile.
+    /// Returns the current service. Changes are made conditional on this version, because root
+    /// could make the service root-only in the meantime.
     async fn find_service(
         &self,
         context: &RequestContext,

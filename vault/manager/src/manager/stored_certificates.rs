@@ -1,5 +1,5 @@
-//! When the certificates end that people stored as secrets or configs, as `controllers::stored_certificates` found it out. Their
-//! values are not kept here.
+//! The expiry times of certificates stored in secrets and configs, as found by
+//! `controllers::stored_certificates`. The values themselves are not kept.
 
 use std::collections::BTreeMap;
 
@@ -10,12 +10,12 @@ use coffer_core::state::State;
 use coffer_pki::validity::Validity;
 use parking_lot::Mutex;
 
-/// Of each object whose current version has one.
+/// The validity period for each object whose current version contains a certificate.
 #[derive(Default)]
 pub struct StoredCertificates(Mutex<BTreeMap<(Class, ObjectId), Validity>>);
 
 impl StoredCertificates {
-    /// What was found in an object's current version.
+    /// Records the result of inspecting an object's current version.
     pub fn note(&self, class: Class, id: ObjectId, found: Option<Validity>) {
         let mut known = self.0.lock();
         match found {
@@ -24,12 +24,12 @@ impl StoredCertificates {
         };
     }
 
-    /// Forgets those of objects that were removed.
+    /// Drops the entries for removed objects.
     pub(crate) fn keep_those_in(&self, state: &State) {
         self.0.lock().retain(|(class, id), _| state.of_class(*class).get(*id).is_some());
     }
 
-    /// All of them, under the names that their objects have.
+    /// Returns all entries with their objects' names.
     pub fn named(&self, state: &State) -> Vec<StoredCertificate> {
         let known = self.0.lock();
         let named = known.iter().filter_map(|((class, id), validity)| {

@@ -1,4 +1,4 @@
-//! Join tokens beside the two standing ones, as operators ask for them.
+//! Handles operator requests for join tokens other than the two default ones.
 
 use coffer_core::cluster::join_token::{NewToken, TokenDigest};
 use coffer_core::id::{NodeId, TokenId};
@@ -11,43 +11,43 @@ use zeroize::Zeroizing;
 
 use super::{CallError, Changed, Manager, RequestContext};
 
-/// A token that is wanted.
+/// The options for a new join token.
 #[derive(Clone, Debug)]
 pub struct TokenWanted {
     pub role: Role,
     pub ttl_secs: Option<u64>,
     pub uses_max: Option<u32>,
-    /// The node that whoever shows it is again.
+    /// The existing node whose identity the token restores.
     pub returning: Option<NodeId>,
 }
 
-/// A node that may come back.
+/// The result of re-enrolling a node.
 pub struct Reenrolled {
     pub node: NodeId,
     pub until_secs: u64,
-    /// For a worker that lost its files.
+    /// A join token for a worker that has lost its files.
     pub token: Option<Zeroizing<String>>,
 }
 
-/// Why there is no new token.
+/// An error from creating a join token.
 #[derive(Debug, thiserror::Error)]
 pub enum TokenRefused {
     #[error(
-        "a token cannot live for {asked_secs} s: 1 s to {TOKEN_TTL_SECS_MAX} s can be asked for, or no end"
+        "invalid token lifetime of {asked_secs} s: expected 1 s to {TOKEN_TTL_SECS_MAX} s, or no expiry"
     )]
     Ttl { asked_secs: u64 },
     #[error(
-        "a node cannot be let back for {asked_secs} s: 1 s to {REENROLL_SECS_MAX} s can be asked for"
+        "invalid re-enrollment period of {asked_secs} s: expected 1 s to {REENROLL_SECS_MAX} s"
     )]
     Return { asked_secs: u64 },
-    #[error("a token of no uses lets nobody in")]
+    #[error("a token must allow at least one use")]
     Uses,
     #[error(transparent)]
     Call(#[from] CallError),
 }
 
 impl Manager {
-    /// Makes a token. Its text is nowhere else from then on.
+    /// Creates a join token. The returned text is the only copy.
     pub async fn create_token(
         &self,
         asked: RequestContext,
@@ -71,8 +71,8 @@ impl Manager {
         Ok((id, JoinToken { root, secret }.to_text()))
     }
 
-    /// Lets a node come back for a while, however long its certificate has ended; and a worker also without its files,
-    /// by a token that makes whoever shows it this node.
+    /// Allows a node to return for a limited time, however long ago its certificate expired. A
+    /// worker also gets a token with which it can reclaim its identity without its files.
     pub async fn reenroll(
         &self,
         asked: RequestContext,
@@ -87,7 +87,8 @@ impl Manager {
         let until_secs = self.now().secs().saturating_add(ttl_secs);
         self.act_for(asked, Action::Node(NodeAction::Reenroll(node.id, until_secs))).await?;
         let token = match node.role {
-            // What it had, it has on its disk: without that it is somebody new.
+            // A manager's identity lives on its disk. Without the disk it has to join as a new
+            // node.
             Role::Manager => None,
             Role::Worker => {
                 let (role, ttl_secs, uses_max) = (node.role, Some(ttl_secs), Some(1));
@@ -98,7 +99,7 @@ impl Manager {
         Ok(Reenrolled { node: node.id, until_secs, token })
     }
 
-    /// Ends the token that the reference names.
+    /// Revokes a join token.
     pub async fn revoke_token(
         &self,
         asked: RequestContext,

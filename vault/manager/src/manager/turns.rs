@@ -1,5 +1,5 @@
-//! Limits what one caller has in Raft's queue: one expensive command, or many cheap ones. So
-//! another caller's command waits for little, however many calls the first one makes.
+//! Limits each caller's share of Raft's queue to one expensive command or many cheap ones. Other
+//! callers therefore never wait long, no matter how many calls one caller makes.
 
 use std::time::Duration;
 
@@ -9,13 +9,14 @@ use coffer_os::per_key::PerKey;
 use tokio::runtime::Handle;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
-/// A command whose caller hung up may still be in the queue. It keeps its place for this long.
+/// How long a command keeps its slot after its caller disconnects, since it may still be in the
+/// queue.
 const ABANDONED_COUNTS: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub(super) struct Turns(PerKey<LimitKey, Semaphore>);
 
-/// A command's place in its caller's share of the queue.
+/// A command's slot in its caller's share of the queue.
 pub(super) struct Turn(Option<OwnedSemaphorePermit>);
 
 impl Turns {
@@ -27,7 +28,7 @@ impl Turns {
 }
 
 impl Turn {
-    /// Frees the place at once, because the command has its outcome.
+    /// Releases the slot immediately, because the command has finished.
     pub(super) fn finish(mut self) {
         self.0 = None;
     }
@@ -60,7 +61,7 @@ mod tests {
     use crate::testing;
 
     #[tokio::test]
-    async fn commands_that_wait_for_their_turn_count_against_the_memory_budget() {
+    async fn queued_commands_count_against_the_memory_budget() {
         let folder = coffer_testkit::folder();
         let manager = testing::manager(&folder).await;
         let actor = Actor { uid: 1_000, caller: Some(Caller::Operator), ..Actor::NOBODY };
@@ -84,7 +85,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn an_expensive_command_holds_back_its_caller_alone_even_if_it_hangs_up() {
+    async fn expensive_command_delays_only_its_caller_even_after_disconnect() {
         let turns = Turns::default();
         let take = |user, cost| turns.take(LimitKey::User(user), cost).now_or_never();
         take(1, COST_MAX).unwrap().finish();

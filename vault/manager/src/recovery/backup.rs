@@ -1,5 +1,6 @@
-//! Backups: a view of the cluster and its data keys in one file, sealed to age recipients or under a
-//! passphrase. Taken from a running manager, checked without restoring, restored into an empty node.
+//! Backups. A backup is one file with a view of the cluster and its data keys, encrypted to age
+//! recipients or with a passphrase. It is taken from a running manager, can be verified without
+//! restoring it, and is restored onto an empty node.
 
 mod contents;
 mod format;

@@ -1,7 +1,8 @@
-//! Forcing a new cluster out of what one manager holds, when the others are lost for good.
+//! Forces a new cluster from one manager's data when the other managers are permanently lost.
 //!
-//! Everything is made in a draft beside the cluster's folder; the two then change places in one step. The
-//! recovery epoch goes up with it: whoever comes back from before is refused by every call, for ever.
+//! The new cluster is built in a draft directory, which is then atomically swapped with the cluster
+//! directory. The recovery epoch increases, so every call from a manager of the old cluster is
+//! rejected from then on.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -26,22 +27,22 @@ use crate::manager::{
     ManagerError, remove_draft,
 };
 
-/// What was found before anything was changed.
+/// A summary of the state that was found before recovery.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RecoveredState {
     pub term: u64,
     pub last_index: u64,
     pub at: Timestamp,
-    /// The managers that there were, by their nodes' IDs.
+    /// The node IDs of the old cluster's managers.
     pub members: Vec<String>,
 }
 
-/// Why no new cluster was forced. The old one is as it was.
+/// An error from forcing a new cluster. The old cluster is unchanged.
 #[derive(Debug, thiserror::Error)]
 pub enum ForceNewClusterError {
-    #[error("this node holds no cluster")]
+    #[error("this node has no cluster data")]
     NoCluster,
-    #[error("cannot write the cluster's files anew")]
+    #[error("cannot rewrite the cluster's files")]
     Io(#[from] io::Error),
     #[error(transparent)]
     Key(#[from] coffer_pki::key::KeyError),
@@ -53,7 +54,8 @@ pub enum ForceNewClusterError {
     Call(#[from] CallError),
 }
 
-/// Makes a cluster of this manager alone, of all that its disk holds. Nothing else may have it open.
+/// Creates a single-manager cluster from everything on this manager's disk. Nothing else may have
+/// the files open.
 pub async fn force_new_cluster(
     state_dir: &Path,
     unlock: Option<&UnlockKey>,
@@ -68,12 +70,12 @@ pub async fn force_new_cluster(
     tracing::warn!(
         term = found.term,
         last_index = found.last_index,
-        "a new cluster is made of what this manager holds; the others are fenced off"
+        "forcing a new cluster from this manager's data; the other managers are fenced off"
     );
     let (new, old) = (state_dir.join(DRAFT), state_dir.join(CLUSTER));
     renameat_with(CWD, &new, CWD, &old, RenameFlags::EXCHANGE).map_err(io::Error::from)?;
     RealFolder::open(state_dir)?.flush()?;
-    // What has the draft's name now is the old cluster.
+    // After the swap, the draft directory holds the old cluster.
     remove_draft(state_dir)?;
     let manager = Manager::open_with(state_dir, unlock, limits).await?;
     let manager = manager.ok_or(ForceNewClusterError::NoCluster)?;
@@ -119,11 +121,11 @@ async fn make(
     Ok(found)
 }
 
-/// What the new cluster has from the old one as it is: the records of who called what, among others.
+/// Links the files that the new cluster inherits unchanged, including the audit log.
 fn keep_records(from: &Path, to: &Path) -> io::Result<()> {
     link_all(&from.join(AUDIT), &to.join(AUDIT))?;
     fs::hard_link(from.join(AUDIT_MARK), to.join(AUDIT_MARK))?;
-    // Workers that were away follow this manager's keys by them.
+    // Workers that were offline need the rollovers to verify this manager's current key.
     match fs::hard_link(from.join(rollovers::NAME), to.join(rollovers::NAME)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         Err(_) | Ok(()) => Ok(()),
@@ -144,7 +146,8 @@ fn link_all(from: &Path, to: &Path) -> io::Result<()> {
     Ok(())
 }
 
-/// The store in a folder. Its keys are its own copy, so that they go with it.
+/// Builds the store for a directory. It gets its own copy of the keys, so that they are dropped
+/// with it.
 fn store(files: &Files, own: Files, limits: &Limits) -> Result<Store, ForceNewClusterError> {
     let folder = &files.folder;
     let context = files.membership.context();

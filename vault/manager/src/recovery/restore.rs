@@ -1,6 +1,7 @@
-//! Bringing a cluster back from a backup, with this node as its only manager.
+//! Restores a cluster from a backup, with this node as its only manager.
 //!
-//! Everything is made in a draft folder, as when a cluster is founded: until that is renamed, nothing happened.
+//! As when creating a cluster, everything is written to a draft directory and only takes effect
+//! when that is renamed.
 
 use std::io;
 use std::path::Path;
@@ -29,16 +30,16 @@ use crate::manager::{
     ManagerError, RequestContext, SNAPSHOTS,
 };
 
-/// Why no cluster was brought back. Nothing of it is left.
+/// An error from restoring a cluster. No files are left behind.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
     #[error("cannot write the cluster's files")]
     Io(#[from] io::Error),
-    #[error("no memory for keys")]
+    #[error("cannot allocate memory for keys")]
     Memory(#[from] GuardError),
-    #[error("the backup holds no cluster")]
+    #[error("the backup does not contain a cluster")]
     NoCluster,
-    #[error("the root's key does not open")]
+    #[error("cannot decrypt the root key")]
     RootKey(#[from] OpenError),
     #[error(transparent)]
     Issue(#[from] IssueError),
@@ -46,17 +47,17 @@ pub enum RestoreError {
     Manager(#[from] ManagerError),
     #[error(transparent)]
     Call(#[from] CallError),
-    /// The cluster has no key that could sign it.
-    #[error("this node got no certificate")]
+    /// The cluster has no signing key, and the external CA failed.
+    #[error("cannot obtain a certificate for this node")]
     Certificate(#[source] AdmitError),
-    #[error("the join tokens were not made anew")]
+    #[error("cannot rotate the join tokens")]
     Tokens(#[from] AdmitError),
-    #[error("the unlock key was not made anew")]
+    #[error("cannot generate a new unlock key")]
     UnlockKey(#[from] LockingError),
 }
 
-/// Brings a cluster back from what was read and checked before.
-/// Returns a pending unlock key if the backup had autolock on.
+/// Restores a cluster from a backup that has already been read and verified. Returns a pending
+/// unlock key if the backup had autolock on.
 pub async fn restore(
     state_dir: &Path,
     contents: Contents,
@@ -83,7 +84,8 @@ async fn make(
     let membership = Membership {
         cluster: header.cluster,
         node: NodeId::from_entropy(entropy::random()),
-        // The entry that comes next is a new leader's own: no manager has its number, and none gets it.
+        // The next index is used by the new leader's first entry, so no other manager has or will
+        // get it as a Raft ID.
         raft_id: view.applied_index() + 1,
         recovery_epoch: next_epoch(header.recovery_epoch, clock::now().secs()),
     };
@@ -111,7 +113,7 @@ async fn make(
     files.write()?;
     let manager = Manager::start(files, limits).await?;
     manager.consensus().lead().await.map_err(CallError::from)?;
-    // Whoever knew them knew the cluster as it was.
+    // The old tokens may be known to anyone who had access to the old cluster.
     manager.rotate_token(RequestContext::default(), Role::Worker).await?;
     manager.rotate_token(RequestContext::default(), Role::Manager).await?;
     // The disk must not use the backup's unlock key, which may be lost or stolen. Autolock stays

@@ -1,4 +1,4 @@
-//! TCP as the machine has it, or as a simulation does.
+//! TCP connections and listeners, either real or simulated.
 
 use std::io;
 use std::net::SocketAddr;
@@ -11,20 +11,20 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::{Listener, Stream, simulation};
 
-/// One connection.
+/// A real or simulated connection.
 pub enum Wire {
     Tcp(TcpStream),
     Simulated(Box<dyn Stream>),
 }
 
-/// A port that is listened at.
+/// A real or simulated listening port.
 pub enum Port {
     Tcp(TcpListener),
     Simulated(Arc<dyn Listener>),
 }
 
 impl Wire {
-    /// Dials.
+    /// Opens a connection.
     pub async fn connect(addr: SocketAddr) -> io::Result<Self> {
         match simulation() {
             None => Ok(Self::Tcp(TcpStream::connect(addr).await?)),
@@ -32,7 +32,7 @@ impl Wire {
         }
     }
 
-    /// Nothing waits to be sent together with what comes later.
+    /// Disables Nagle's algorithm, so that data is sent immediately.
     pub fn set_nodelay(&self) -> io::Result<()> {
         match self {
             Self::Tcp(stream) => stream.set_nodelay(true),
@@ -42,7 +42,7 @@ impl Wire {
 }
 
 impl Port {
-    /// Takes the port.
+    /// Listens on an address.
     pub async fn bind(addr: SocketAddr) -> io::Result<Self> {
         match simulation() {
             None => Ok(Self::Tcp(TcpListener::bind(addr).await?)),
@@ -50,7 +50,7 @@ impl Port {
         }
     }
 
-    /// Where it listens.
+    /// Returns the listening address.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         match self {
             Self::Tcp(listener) => listener.local_addr(),
@@ -58,7 +58,7 @@ impl Port {
         }
     }
 
-    /// The next connection.
+    /// Accepts the next connection.
     pub async fn accept(&self) -> io::Result<(Wire, SocketAddr)> {
         match self {
             Self::Tcp(listener) => {

@@ -1,38 +1,39 @@
-//! What openraft needs of the crate `base2histogram`, without the tables: a histogram that keeps nothing.
+//! A no-op replacement for the parts of the `base2histogram` crate that openraft uses.
 //!
-//! The crate of that name fills tables for sixteen widths, about 25 MiB, at a node's first count. openraft
-//! counts in every build and shows the counts only with its feature `runtime-stats`, which is off here.
-//! With that feature on, openraft would not compile against this: what it asks for then is not here.
+//! The real crate builds lookup tables for sixteen widths, about 25 MiB, when a node records its
+//! first sample. openraft records samples in every build but only exposes them with its
+//! `runtime-stats` feature, which is off here. With that feature on, openraft would need APIs that
+//! this stub lacks and would not compile.
 
 use std::fmt;
 use std::marker::PhantomData;
 
-/// A histogram without a memory.
+/// A histogram that records nothing.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Histogram<T = ()>(PhantomData<T>);
 
 impl<T> Histogram<T> {
-    /// An empty one, which it stays.
+    /// Creates a histogram that is always empty.
     pub fn new() -> Self {
         Self(PhantomData)
     }
 
-    /// Takes a sample and forgets it.
-    #[expect(clippy::unused_self, reason = "who counts calls it so")]
+    /// Discards a sample.
+    #[expect(clippy::unused_self, reason = "matches the upstream signature")]
     pub fn record(&mut self, _sample: u64) {}
 
-    /// Takes a sample that came several times and forgets it.
-    #[expect(clippy::unused_self, reason = "who counts calls it so")]
+    /// Discards a repeated sample.
+    #[expect(clippy::unused_self, reason = "matches the upstream signature")]
     pub fn record_n(&mut self, _sample: u64, _times: u64) {}
 
-    /// What is known of the samples: nothing.
-    #[expect(clippy::unused_self, reason = "who counts calls it so")]
+    /// Returns empty statistics.
+    #[expect(clippy::unused_self, reason = "matches the upstream signature")]
     pub fn percentile_stats(&self) -> PercentileStats {
         PercentileStats::default()
     }
 }
 
-/// How many samples there were, and below which value so many of a thousand were.
+/// A sample count and percentiles.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PercentileStats {
     pub samples: u64,
@@ -48,17 +49,17 @@ impl fmt::Display for PercentileStats {
     }
 }
 
-/// A picture of several histograms, which nobody asks for.
+/// A stub for a chart of several histograms, which is never displayed.
 #[derive(Clone, Debug, Default)]
 pub struct AsciiChart;
 
 impl AsciiChart {
-    /// An empty picture, which it stays.
+    /// Creates a chart that is always empty.
     pub fn new() -> Self {
         Self
     }
 
-    /// Takes a histogram and forgets it.
+    /// Discards a histogram.
     #[must_use]
     pub fn add(self, _title: &str, _histogram: Histogram) -> Self {
         self

@@ -1,4 +1,4 @@
-//! Identities, groups and bindings, and the steps that change them.
+//! Encoding for identities, groups and bindings, and for changes to them.
 
 mod requests;
 mod trust;
@@ -208,7 +208,8 @@ pub(super) fn identity_from(identity: stored::Identity) -> Result<Identity, Code
     Ok(read)
 }
 
-/// A login by JWT may be long, and have thousands of sessions: they name it by its place.
+/// Encodes a session. A JWT login can be long and have thousands of sessions, so sessions refer to
+/// it by index.
 fn session_to(identity: &Identity, session: &Session) -> stored::Session {
     let (key, until) = (session.key.bytes().to_vec(), session.until.nanos());
     let groups = session.groups.iter().map(ToString::to_string).collect();
@@ -282,7 +283,7 @@ pub(super) fn api_root_from(root: Option<stored::ApiRoot>) -> Result<ApiRoot, Co
     })
 }
 
-/// Kinds of refusals, with their numbers on disk.
+/// The on-disk number for each kind of rejection.
 const REFUSALS: [(RefusalKind, u32); 5] = [
     (RefusalKind::Unauthenticated, 1),
     (RefusalKind::Denied, 2),
@@ -320,7 +321,8 @@ fn digest(bytes: &[u8]) -> Result<[u8; 32], CodecError> {
     bytes.try_into().map_err(|_| CodecError::Range { field: "digest" })
 }
 
-/// Stored one higher, so that 0 is no end, and an end at the start of 1970 stays one.
+/// Encodes an expiry time plus one, so that 0 means no expiry and an expiry at the Unix epoch can
+/// still be represented.
 fn end_to(until: Timestamp) -> u64 {
     until.nanos().wrapping_add(1)
 }

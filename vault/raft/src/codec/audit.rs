@@ -1,4 +1,4 @@
-//! The heads of the audit: in commands, and in the cluster's record.
+//! Encoding of the audit heads, in commands and in the cluster record.
 
 use coffer_core::audit::{Chain, Finding, Head, Heads, Log, Loss, Published, Report, Step};
 use coffer_core::id::NodeId;
@@ -115,7 +115,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn heads_read_as_they_were_written() {
+    fn audit_heads_round_trip() {
         let (node, at) = (NodeId::from_entropy([1; 17]), Timestamp::from_nanos(9));
         let head = Head { number: 5, digest: [2; 32] };
         let chain = Chain { first: 3, first_at: at, head, broken_at: 4 };
@@ -131,7 +131,7 @@ mod tests {
         assert_eq!(heads_from(stored).unwrap(), heads);
         let reports = Box::new([Report { chain, earlier: Head { number: 4, digest: [8; 32] } }; 3]);
         let step = Step::Publish { node, keep_secs: 7, reports };
-        let Stored::PublishAudit(stored) = step_to(&step) else { panic!("another command") };
+        let Stored::PublishAudit(stored) = step_to(&step) else { panic!("expected a PublishAudit command") };
         coffer_testkit::assert_golden("audit-publish", &stored.encode_to_vec());
         assert_eq!(publish_from(stored).unwrap(), step);
     }

@@ -1,4 +1,4 @@
-//! Scheduled backups, stored.
+//! Encoding of scheduled backups.
 
 use coffer_core::cluster::backups::{Asked, Backups, Failed, Made, Schedule, Step};
 use coffer_core::id::NodeId;
@@ -16,7 +16,7 @@ fn schedule_to(schedule: &Schedule) -> stored::BackupSchedule {
 fn schedule_from(schedule: stored::BackupSchedule) -> Result<Schedule, CodecError> {
     let stored::BackupSchedule { every_secs, keep, recipients, dir } = schedule;
     let schedule = Schedule { every_secs, keep, recipients, dir };
-    schedule.parse().map_err(|_| CodecError::Range { field: "schedule of backups" })
+    schedule.parse().map_err(|_| CodecError::Range { field: "backup schedule" })
 }
 
 fn asked_to(asked: Asked) -> stored::BackupAsked {
@@ -48,7 +48,8 @@ fn failed_from(failed: stored::BackupFailed) -> Result<Failed, CodecError> {
     Ok(Failed { node, at, reason, in_a_row })
 }
 
-/// Nothing where nobody ever asked for one: such a cluster is stored as it always was.
+/// Returns `None` if backups were never configured or requested, so that the encoding of such a
+/// cluster does not change.
 pub(super) fn backups_to(backups: &Backups) -> Option<stored::Backups> {
     (*backups != Backups::default()).then(|| stored::Backups {
         schedule: backups.schedule.as_ref().map(schedule_to),
@@ -100,11 +101,11 @@ pub(super) fn ask_from(node: &str) -> Result<Step, CodecError> {
 
 pub(crate) fn report_from(report: stored::ReportBackup) -> Result<Step, CodecError> {
     use stored::report_backup::Outcome;
-    let asked = report.asked.ok_or(CodecError::Missing { field: "which backup" })?;
+    let asked = report.asked.ok_or(CodecError::Missing { field: "backup request" })?;
     let outcome = match report.outcome {
         Some(Outcome::Made(made)) => Ok((made.index, made.bytes)),
         Some(Outcome::Failed(reason)) => Err(reason),
-        None => return Err(CodecError::Missing { field: "what came of a backup" }),
+        None => return Err(CodecError::Missing { field: "backup outcome" }),
     };
     Ok(Step::Report(asked_from(asked)?, outcome))
 }

@@ -1,4 +1,4 @@
-//! Commands: what the log holds.
+//! Encoding of the commands in the Raft log.
 
 use std::sync::Arc;
 
@@ -100,7 +100,7 @@ fn caller_to(caller: Option<Caller>) -> u32 {
     }
 }
 
-/// An unknown number has no rights.
+/// Decodes the kind of caller. An unknown number maps to `None`, which has no rights.
 fn caller_from(number: u32) -> Option<Caller> {
     match number {
         1 => Some(Caller::Operator),
@@ -278,13 +278,13 @@ fn autolock_to(key: Option<&Sealed>) -> stored::SetAutolock {
     stored::SetAutolock { unlock_key: key.map(sealed_to) }
 }
 
-/// Reads a command of which a program of level `known` has seen no later one.
+/// Decodes a command. Fails if it requires a feature level higher than `known`.
 pub(crate) fn from_stored(command: stored::Command, known: Level) -> Result<Command, CodecError> {
     let raised_by = match &command.action {
         Some(Stored::RaiseLevel(raise)) => raise.version.as_str(),
         _ => "",
     };
-    // Before anything else of it: what it means is only known from this level on.
+    // Check the level first, because the other fields may only make sense at that level.
     level_from(command.level, raised_by, known)?;
     Ok(Command {
         at: Timestamp::from_nanos(command.at),
@@ -412,7 +412,7 @@ fn destroy_from(one: stored::DestroyVersion) -> Result<Action, CodecError> {
     )))
 }
 
-/// Every one of them, or the first that does not read.
+/// Decodes every item, stopping at the first error.
 fn all<S, T>(
     stored: Vec<S>,
     read: impl Fn(S) -> Result<T, CodecError>,
@@ -576,7 +576,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_actor_keeps_the_certificate_of_a_caller() {
+    fn actor_round_trip_preserves_client_certificate() {
         for client in [Some(Holder::new("laptop", &[0x4a])), Some(Holder::new("", &[0])), None] {
             let actor = Actor { client: client.map(Arc::new), ..Actor::NOBODY };
             assert_eq!(actor_from(actor_to(&actor)).ok(), Some(actor));

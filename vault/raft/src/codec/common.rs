@@ -1,4 +1,4 @@
-//! What several of these messages have in common.
+//! Encoding of fields shared by several messages.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Canaries, rollbacks, and the nodes' reports of containers and units.
+//! Encoding of canaries, rollbacks, and node reports about containers and units.
 
 use coffer_core::id::{NodeId, ObjectId};
 use coffer_core::secret::canary::{CanaryOutcome, CanaryResult, Decision, Failure};
@@ -15,7 +15,7 @@ use prost::Message as _;
 use super::common::{class_from, class_to, held_from, held_to, versions_from, versions_to};
 use super::{CodecError, needed};
 
-/// The position in this list is stored.
+/// Each variant is stored as its index in this list.
 const REACTIONS: [OnRotation; 3] = [OnRotation::Nothing, OnRotation::Signal, OnRotation::Restart];
 
 pub(super) fn decision_to(decision: &Decision) -> stored::EndCanary {
@@ -93,7 +93,7 @@ pub fn encode_volume_report(report: &VolumeReport) -> Vec<u8> {
     report_to(report).encode_to_vec()
 }
 
-/// Decodes what a worker sent.
+/// Decodes a report received from a worker.
 pub fn decode_volume_report(bytes: &[u8]) -> Result<VolumeReport, CodecError> {
     report_from(bound::decode_stored(bytes)?)
 }

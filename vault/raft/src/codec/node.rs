@@ -1,4 +1,4 @@
-//! Nodes, and what happens to them.
+//! Encoding of nodes and node commands.
 
 use coffer_core::feature::Level;
 use coffer_core::id::{NodeId, TokenId};
@@ -49,7 +49,7 @@ fn status_from(number: u32) -> Result<NodeStatus, CodecError> {
     }
 }
 
-/// What another daemon knows may be more than what this one does.
+/// Decodes the level that another daemon advertises, which may be higher than this daemon supports.
 fn advertised(level: u32) -> Level {
     Level(level.max(Level::FIRST.0))
 }
@@ -96,7 +96,7 @@ pub(super) fn confirmation_to(id: NodeId, known: &Confirmed) -> stored::ConfirmN
 }
 
 pub(super) fn confirmation_from(one: stored::ConfirmNode) -> Result<Action, CodecError> {
-    let known = confirmed_from(needed("what is confirmed", one.known)?)?;
+    let known = confirmed_from(needed("confirmation", one.known)?)?;
     Ok(Action::Node(NodeAction::Confirm(NodeId::parse(&one.id)?, known)))
 }
 

@@ -1,4 +1,4 @@
-//! Objects: what snapshots hold, and parts of commands.
+//! Encoding of the objects that appear in snapshots and in commands.
 
 use std::sync::Arc;
 
@@ -34,7 +34,7 @@ use super::{
     needed, root, token,
 };
 
-/// The objects of a state, as records of a snapshot.
+/// Returns the objects in `state` as snapshot records.
 pub(crate) fn records_of(state: &State) -> impl Iterator<Item = Record> {
     let cluster = state.cluster().map(|cluster| Record::Cluster(cluster_to(cluster)));
     let nodes = state.nodes().map(|node| Record::Node(node_to(node)));
@@ -78,13 +78,13 @@ pub(crate) fn records_of(state: &State) -> impl Iterator<Item = Record> {
     all.chain(tasks).chain(requests).chain(access::records_of(state.policy()))
 }
 
-/// One record of a snapshot, from its bytes.
+/// Decodes one snapshot record.
 pub(crate) fn record_of(bytes: &[u8]) -> Result<Record, CodecError> {
     let record: stored::SnapshotRecord = bound::decode_stored(bytes)?;
     record.record.ok_or(CodecError::UnknownAction)
 }
 
-/// What a snapshot says first of a state.
+/// Builds the first record of a snapshot of `state`.
 pub(crate) fn start_of(state: &State) -> stored::SnapshotStart {
     let pending_actions = state.pending_actions();
     stored::SnapshotStart {
@@ -102,7 +102,7 @@ pub(crate) fn start_of(state: &State) -> stored::SnapshotStart {
     }
 }
 
-/// Puts one object back.
+/// Restores one record into the state.
 pub(crate) fn restore(record: Record, state: &mut Restoring) -> Result<(), CodecError> {
     match record {
         Record::Start(start) => restore_start(&start, state)?,
@@ -196,7 +196,7 @@ pub(super) fn cluster_to(cluster: &Cluster) -> stored::Cluster {
 }
 
 pub(super) fn cluster_from(cluster: stored::Cluster) -> Result<Cluster, CodecError> {
-    // First: what else stands in it may mean something that only a newer version knows.
+    // Check the level first, because the other fields may only make sense to a newer version.
     let level = level_from(cluster.level, &cluster.level_version, Level::known())?;
     let roots = cluster.roots.map(root::roots_from).transpose()?.unwrap_or_default();
     Ok(Cluster {

@@ -1,4 +1,4 @@
-//! Remembered answers: outcomes and refusals.
+//! Encoding of the cached results of commands: outcomes and refusals.
 
 use coffer_core::id::{NodeId, ObjectId, TokenId};
 use coffer_core::name::SecretName;
@@ -38,7 +38,7 @@ pub(crate) fn outcome_from(outcome: Option<stored::Outcome>) -> Result<Outcome, 
     })
 }
 
-/// Kinds of objects, with their numbers on disk.
+/// The on-disk number of each object kind.
 const KINDS: [(ObjectKind, u32); 6] = [
     (ObjectKind::Secret, 0),
     (ObjectKind::Service, 1),

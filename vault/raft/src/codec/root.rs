@@ -1,4 +1,4 @@
-//! The root and its rotation, stored.
+//! Encoding of the root CA and its rotation.
 
 use coffer_core::cluster::root::{Begin, Change, NodeTrust, RootRefusal, Roots, Step};
 use coffer_core::id::NodeId;
@@ -12,10 +12,10 @@ use coffer_proto::stored::root_step::Step as Stored;
 use super::common::{pin_from, sealed_from, sealed_to};
 use super::{CodecError, needed};
 
-/// What has a number on disk.
+/// Looks up the on-disk number of a variant.
 fn number<T: Copy + PartialEq>(all: &[(T, u32)], one: T) -> u32 {
     let found = all.iter().find(|(known, _)| *known == one);
-    found.expect("each has a number").1
+    found.expect("every variant has a number").1
 }
 
 fn numbered<T: Copy>(field: &'static str, all: &[(T, u32)], number: u32) -> Result<T, CodecError> {
@@ -63,7 +63,7 @@ fn external_from(external: &[String]) -> Result<Vec<HttpsUrl>, CodecError> {
     urls.collect::<Result<_, _>>().map_err(|_| CodecError::Range { field: "url" })
 }
 
-/// The key of a root. Only an external CA can stand in for it.
+/// Decodes a root CA's key, which may be absent only if an external CA is configured.
 pub(super) fn key_from(
     key: Option<stored::Sealed>,
     external: &[HttpsUrl],
@@ -82,7 +82,7 @@ fn ack_from(stored::RootAck { rotation, turn }: stored::RootAck) -> Ack {
     Ack { rotation, turn }
 }
 
-/// Nothing for a node that never was told of another root.
+/// Returns `None` for a node that has never been notified of a new root CA.
 pub(super) fn trust_to(trust: NodeTrust) -> Option<stored::NodeTrust> {
     let NodeTrust { issuer, asked_secs, ack, heard_secs, returns_until_secs } = trust;
     let ack = ack.map(ack_to);
@@ -144,7 +144,8 @@ fn change_from(change: stored::RootChange) -> Result<Change, CodecError> {
     })
 }
 
-/// Nothing where the root was never changed: such a cluster is stored as it always was.
+/// Returns `None` if the root CA was never changed, so that the encoding of such a cluster does not
+/// change.
 pub(super) fn roots_to(roots: &Roots) -> Option<stored::Roots> {
     (*roots != Roots::default()).then(|| stored::Roots {
         generation: roots.generation.0,

@@ -1,4 +1,4 @@
-//! The managers' seats, and changes to them.
+//! Encoding of managers' Raft seats and seat changes.
 
 use coffer_core::id::NodeId;
 use coffer_core::node::KeyPin;

@@ -1,4 +1,4 @@
-//! Services: what stands in commands and in snapshots. Their specifications are those of calls.
+//! Encoding of services in commands and snapshots. Specs use the same messages as the API.
 
 use std::sync::Arc;
 

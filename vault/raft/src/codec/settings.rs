@@ -1,4 +1,4 @@
-//! The settings of the cluster, stored.
+//! Encoding of the cluster settings.
 
 use coffer_core::cluster::settings::{Settings, SettingsChange};
 use coffer_core::labels::Labels;
@@ -6,7 +6,7 @@ use coffer_proto::stored;
 
 use super::CodecError;
 
-/// Nothing where nothing was ever set: such a cluster is stored as it always was.
+/// Returns `None` for default settings, so that the encoding of such a cluster does not change.
 pub(super) fn settings_to(settings: &Settings) -> Option<stored::Settings> {
     (*settings != Settings::default()).then(|| stored::Settings {
         task_history: settings.task_history,

@@ -1,4 +1,4 @@
-//! Every command and object: reads as it was written, and is written as it always was.
+//! Checks that every command and object round-trips, and that its encoding never changes.
 
 mod access;
 mod bounds;
@@ -145,7 +145,7 @@ fn status() -> TaskStatus {
     }
 }
 
-/// One of each, with the names of their golden bytes.
+/// Returns one action of each kind, with the name of its golden file.
 fn actions() -> Vec<(&'static str, Action)> {
     let (service, task) = (ServiceId::from_entropy([5; 17]), TaskId::from_entropy([6; 17]));
     let node = NodeId::from_entropy([2; 17]);
@@ -222,7 +222,7 @@ fn destroy(id: ObjectId, is_forced: bool) -> DestroyVersion {
     DestroyVersion { id, number: 3, is_forced }
 }
 
-/// Actions with optional fields.
+/// Returns actions that use optional fields.
 fn later_actions() -> Vec<(&'static str, Action)> {
     let (task, node) = (TaskId::from_entropy([6; 17]), NodeId::from_entropy([2; 17]));
     let id = ObjectId::from_entropy([4; 17]);
@@ -306,7 +306,7 @@ fn payload(action: Action) -> Payload {
 }
 
 #[test]
-fn every_payload_reads_as_it_was_written_and_is_written_as_it_always_was() {
+fn payloads_round_trip_and_match_golden_bytes() {
     let keys = vec![KeyPin([7; 32])];
     let member = Member { node_id: "n".into(), addr: "192.0.2.1:2377".into(), keys };
     let members = BTreeMap::from([(1, member)]);
@@ -329,20 +329,20 @@ fn every_payload_reads_as_it_was_written_and_is_written_as_it_always_was() {
 
 // Cases 40, 52.
 #[test]
-fn an_action_of_a_newer_version_stops_rather_than_being_skipped() {
-    // A command with an action of number 99, and an entry of an unknown kind.
+fn unknown_action_is_an_error() {
+    // A command with action number 99, and an entry of an unknown kind.
     let unknown_action = [0x12, 5, 0x08, 1, 0x9a, 0x06, 0];
     for bytes in [unknown_action.as_slice(), &[], &[0x7a, 0]] {
         assert!(matches!(decode_payload(bytes), Err(CodecError::UnknownAction)), "{bytes:?}");
     }
 }
 
-/// One above what this program knows.
+/// Returns the first feature level that this build does not support.
 fn next_level() -> Level {
     Level(Level::known().0 + 1)
 }
 
-/// A command as a program of a later level writes it.
+/// Encodes a command as a daemon at the given feature level would.
 fn newer(level: u32, action: Action) -> Vec<u8> {
     let Payload::Normal(Proposal(command)) = payload(action) else { unreachable!() };
     let command = stored::Command { level, ..command::to_stored(&command) };
@@ -352,23 +352,23 @@ fn newer(level: u32, action: Action) -> Vec<u8> {
 
 // Case 40.
 #[test]
-fn a_command_of_a_newer_level_stops_and_says_what_is_needed() {
+fn newer_command_error_names_required_level() {
     let (known, next) = (Level::known(), next_level());
     let bytes = newer(next.0, Action::Keys(KeysAction::UseEpoch(Epoch(2).into())));
     let said = decode_payload(&bytes[..]).unwrap_err().to_string();
-    let told = [format!("feature level {next};"), format!("knows {known}")];
+    let told = [format!("feature level {next},"), format!("supports level {known}")];
     assert!(told.iter().all(|text| said.contains(text)), "{said}");
     let next = decode_payload_up_to(next, &bytes[..]).unwrap();
     assert_eq!(
         next,
         payload(Action::Keys(KeysAction::UseEpoch(Epoch(2).into()))),
-        "a program that knows it goes on"
+        "a daemon that supports the level decodes the command"
     );
     decode_payload(&newer(1, Action::Keys(KeysAction::UseEpoch(Epoch(2).into())))[..]).unwrap();
 }
 
 #[test]
-fn a_step_up_that_a_program_cannot_follow_stops_it_and_names_the_version() {
+fn unsupported_level_raise_error_names_version() {
     let level = next_level();
     let raise =
         Action::Cluster(ClusterAction::RaiseLevel(RaiseLevel { level, version: "0.9.0".into() }));
@@ -380,7 +380,7 @@ fn a_step_up_that_a_program_cannot_follow_stops_it_and_names_the_version() {
 
 // Cases 40, 49.
 #[test]
-fn a_cluster_of_a_newer_level_is_not_taken_up_and_names_the_version() {
+fn newer_cluster_error_names_version() {
     let mut cluster = object::cluster_to(&create_cluster().cluster);
     assert_eq!(object::cluster_from(cluster.clone()).unwrap().level, Level::FIRST);
     (cluster.level, cluster.level_version) = (next_level().0, "0.9.0".into());
@@ -390,7 +390,7 @@ fn a_cluster_of_a_newer_level_is_not_taken_up_and_names_the_version() {
 
 // Case 52.
 #[test]
-fn bytes_out_of_range_are_refused_and_never_a_panic() {
+fn corrupted_payloads_never_panic() {
     let all = actions().into_iter().chain(later_actions()).chain(nodes::node_actions());
     for (name, action) in all.chain(root::actions()).chain(services::actions()) {
         let bytes = encode_payload(&payload(action));
@@ -398,8 +398,8 @@ fn bytes_out_of_range_are_refused_and_never_a_panic() {
             for flip in [1, 0x80, 0xff] {
                 let mut altered = bytes.clone();
                 altered[at] ^= flip;
-                // Most flips change a text or a number into another lawful one; the seal around the
-                // log is what refuses them. Here it must only never panic.
+                // Most flips turn a string or number into another valid one, which only the log's
+                // authenticated encryption can detect. The decoder just must not panic.
                 drop(decode_payload(&altered[..]));
             }
             drop(decode_payload(&bytes[..at]));
@@ -408,7 +408,7 @@ fn bytes_out_of_range_are_refused_and_never_a_panic() {
     }
 }
 
-/// A state with one object of each kind.
+/// Returns a state with one object of each kind.
 fn state() -> State {
     let mut state = State::default();
     for (index, (_, action)) in (1..).zip(actions()) {
@@ -424,7 +424,7 @@ fn state() -> State {
 
 // Case C21.
 #[test]
-fn a_state_comes_back_from_its_records() {
+fn state_is_restored_from_snapshot_records() {
     let state = state();
     let mut restoring = Restoring::default();
     let start = start_of(&state);
@@ -437,7 +437,7 @@ fn a_state_comes_back_from_its_records() {
         bytes.extend(record);
     }
     let restored = restoring.finish();
-    // What waits for changes looks at a state that came back as if all had just changed.
+    // Ignore the change indexes: to watchers, a restored state looks as if everything just changed.
     let shown = |state: &State| {
         let text = format!("{state:?}");
         let (before, rest) = text.split_once("workload_index").unwrap();
@@ -448,7 +448,7 @@ fn a_state_comes_back_from_its_records() {
 }
 
 #[test]
-fn a_task_comes_back_with_what_it_holds_and_a_record_may_hold_nothing() {
+fn task_is_restored_with_or_without_held_versions() {
     let mut state = state();
     let node = NodeId::from_entropy([2; 17]);
     let (service, id) = (ServiceId::from_entropy([5; 17]), TaskId::from_entropy([7; 17]));
@@ -474,7 +474,7 @@ fn a_task_comes_back_with_what_it_holds_and_a_record_may_hold_nothing() {
     assert_golden("snapshot-tasks-held", &bytes);
     for record in records_of(&state).filter(tasks) {
         let stored::snapshot_record::Record::Task(mut task) = record else { unreachable!() };
-        assert_eq!(task.seen, 0, "its node has said nothing since it was made");
+        assert_eq!(task.seen, 0, "the node has not reported since the task was created");
         task.held.clear();
         let mut restoring = Restoring::default();
         restore(stored::snapshot_record::Record::Task(task), &mut restoring).unwrap();
@@ -483,7 +483,7 @@ fn a_task_comes_back_with_what_it_holds_and_a_record_may_hold_nothing() {
 }
 
 #[test]
-fn every_outcome_reads_as_it_was_written() {
+fn outcomes_round_trip() {
     let kind = ObjectKind::Config;
     let refusals = [
         Refusal::ClusterExists,

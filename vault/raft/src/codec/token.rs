@@ -1,4 +1,4 @@
-//! Join tokens beside the standing ones, stored.
+//! Encoding of join tokens other than the default ones.
 
 use coffer_core::cluster::join_token::{NewToken, Standing, Token, TokenDigest};
 use coffer_core::id::{NodeId, TokenId};
@@ -74,7 +74,7 @@ pub(super) fn refusal_to(id: TokenId, standing: Standing) -> stored::TokenRefusa
 
 pub(super) fn standing_to(standing: Standing) -> u32 {
     let found = Standing::NUMBERS.into_iter().find(|(known, _)| *known == standing);
-    found.expect("every standing has a number").1
+    found.expect("every token status has a number").1
 }
 
 pub(super) fn standing_from(number: u32) -> Result<Standing, CodecError> {
@@ -99,7 +99,7 @@ mod tests {
     use crate::codec::{record_of, records_of, restore};
 
     #[test]
-    fn a_join_token_comes_back_as_it_was() {
+    fn join_token_round_trips() {
         let at = Timestamp::from_nanos(7);
         let fresh = Token {
             id: TokenId::from_entropy([9; 17]),

@@ -1,4 +1,4 @@
-//! Calls to other managers. A manager that cannot be reached is asked again after a moment, never at once.
+//! Outgoing Raft RPCs. Requests to an unreachable manager are always retried after a short delay.
 
 use std::error::Error;
 use std::io;
@@ -34,25 +34,26 @@ use crate::codec::{self, CodecError};
 use crate::machine::{Snapshot, SnapshotFile};
 use crate::types::{Member, Types, Vote};
 
-/// How long one waits who could not be reached, before the log is offered again.
+/// The delay before retrying replication to an unreachable manager.
 const AGAIN_AFTER: Duration = Duration::from_millis(100);
 
-/// The way to other managers.
+/// The shared state needed to call other managers.
 #[derive(Clone)]
 pub(crate) struct Peers {
     pub own: Envelope,
     pub dialer: Arc<Dialer>,
-    /// Sent ahead of entries and snapshots, so that a majority has the key of whatever is committed.
+    /// Sent ahead of entries and snapshots, so that a majority has the key for every committed
+    /// entry.
     pub keys: Arc<Keys>,
     pub late: Late,
 }
 
 type Appended = Result<StreamAppendResult<Types>, RPCError<Types>>;
 
-/// Makes Raft's connections.
+/// The factory for Raft's connections.
 pub(crate) struct Network(pub Peers);
 
-/// One manager, for one of Raft's purposes.
+/// A client for one manager on one lane.
 pub(crate) struct Peer {
     peers: Peers,
     target: u64,
@@ -60,12 +61,12 @@ pub(crate) struct Peer {
     lane: Lane,
 }
 
-/// Why a call that was handed on has no answer.
+/// An error from forwarding a request to the leader.
 #[derive(Debug)]
 pub(crate) enum ForwardError {
-    /// Nothing was done there: it may be asked again, or somebody else.
+    /// The request had no effect, so it is safe to retry on any manager.
     NotTaken,
-    /// It may have been done.
+    /// The request may have been applied.
     Unknown,
 }
 
@@ -79,7 +80,7 @@ impl Peers {
         Ok(client.max_encoding_message_size(PEER_MESSAGE_BYTES_MAX))
     }
 
-    /// Has the leader take a command.
+    /// Forwards a command to the leader.
     pub(crate) async fn propose(
         &self,
         target: u64,
@@ -96,7 +97,7 @@ impl Peers {
         Ok((answer.index, outcome))
     }
 
-    /// Asks the leader how far a view must have come.
+    /// Asks the leader which index a view must reach for a linearizable read.
     pub(crate) async fn read_index(
         &self,
         target: u64,
@@ -110,7 +111,7 @@ impl Peers {
     }
 }
 
-/// A status that the other manager gave before it did anything is told apart from a broken connection.
+/// Distinguishes a request that was rejected before it had any effect from a broken connection.
 fn forward_error(status: &Status) -> ForwardError {
     match status.code() {
         Code::FailedPrecondition | Code::PermissionDenied | Code::Unimplemented => {
@@ -121,7 +122,7 @@ fn forward_error(status: &Status) -> ForwardError {
     }
 }
 
-/// Whether no connection was made at all, so that nothing can have been sent.
+/// Returns whether the connection was never established, in which case nothing was sent.
 fn is_not_connected(status: &Status) -> bool {
     let mut cause = status.source();
     while let Some(error) = cause {
@@ -207,7 +208,7 @@ impl Peer {
     }
 }
 
-/// The answer to a call, unless it takes longer than Raft can wait.
+/// Waits for a response, up to Raft's RPC timeout.
 async fn in_time<T>(
     option: RPCOption,
     call: impl Future<Output = Result<tonic::Response<T>, Status>>,
@@ -229,7 +230,7 @@ impl RaftNetworkV2<Types> for Peer {
         Ok(self.append_one(request, option).await?.into())
     }
 
-    /// Not longer and longer: a manager that comes back is to be of use at once.
+    /// Uses a constant delay, so that a manager that comes back is contacted promptly.
     fn backoff(&self) -> Option<Backoff> {
         Some(Backoff::new(std::iter::repeat(AGAIN_AFTER)))
     }
@@ -245,13 +246,13 @@ impl RaftNetworkV2<Types> for Peer {
         let peer = &*self;
         Box::pin(async move {
             if matches!(peer.lane, Lane::Pulse) {
-                // A heartbeat comes by this way, too, as a stream of one. It is a call of its own, so that
-                // it neither waits behind entries nor opens a stream ten times a second.
+                // Heartbeats also arrive here, as one-item streams. Send them as unary calls, so
+                // that they neither queue behind entries nor open a stream ten times a second.
                 let beats = input.then(move |beat| peer.append_one(beat, option.clone()));
                 return Ok(beats.boxed());
             }
-            // Raft waits within its stream before it asks again whom it could not reach. A connection that is
-            // refused would not look into the stream at all, so the first request is taken out before.
+            // Raft applies its backoff inside the input stream. A refused connection would never
+            // poll the stream, so take the first request before connecting.
             let mut input = input;
             let Some(first) = input.next().await else {
                 return Ok(futures_util::stream::empty().boxed());
@@ -332,7 +333,7 @@ impl RaftNetworkV2<Types> for Peer {
     }
 }
 
-/// A snapshot as a stream: its head, then the file as it is, read piece by piece.
+/// Streams a snapshot as its header followed by the unmodified file in chunks.
 fn pieces(
     head: v1::RaftSnapshotHead,
     file: SnapshotFile,
@@ -340,7 +341,7 @@ fn pieces(
     use v1::raft_snapshot_piece::Piece;
     let head = v1::RaftSnapshotPiece { piece: Some(Piece::Head(head)) };
     let body = futures_util::stream::once(async move {
-        // A file that went meanwhile gives a snapshot that the other side finds incomplete.
+        // If the file has since been removed, the receiver rejects the snapshot as incomplete.
         let read = simulation::blocking(move || file.folder.read(&file.name));
         read.await.flatten().unwrap_or_default()
     });

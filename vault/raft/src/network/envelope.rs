@@ -1,5 +1,6 @@
-//! What every call between managers carries: the cluster, its recovery epoch, from whom, to whom. A log or a
-//! vote of another cluster, or of a time before a recovery, is found out before Raft sees it.
+//! The metadata on every RPC between managers: cluster ID, recovery epoch, sender and recipient.
+//! Entries and votes from another cluster, or from before a recovery, are rejected before Raft sees
+//! them.
 
 use coffer_core::id::ClusterId;
 use tonic::metadata::{AsciiMetadataValue, MetadataMap};
@@ -10,7 +11,7 @@ const EPOCH: &str = "coffer-epoch";
 const FROM: &str = "coffer-from";
 const TO: &str = "coffer-to";
 
-/// Who this manager is to others.
+/// The identity that this manager presents to its peers.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Envelope {
     pub cluster: ClusterId,
@@ -19,12 +20,12 @@ pub(crate) struct Envelope {
 }
 
 impl Envelope {
-    /// A request to another manager.
+    /// Builds a request addressed to another manager.
     pub(super) fn request<T>(self, to: u64, message: T) -> Request<T> {
         let mut request = Request::new(message);
         let metadata = request.metadata_mut();
         let id = self.cluster.to_string();
-        let id = AsciiMetadataValue::try_from(id).expect("IDs are digits and small letters");
+        let id = AsciiMetadataValue::try_from(id).expect("IDs contain only digits and lowercase letters");
         metadata.insert(CLUSTER, id);
         metadata.insert(EPOCH, self.recovery_epoch.into());
         metadata.insert(FROM, self.raft_id.into());
@@ -32,23 +33,23 @@ impl Envelope {
         request
     }
 
-    /// Takes a call that is meant for this manager. Returns from whom it is.
+    /// Checks that a request is addressed to this manager, and returns the sender's Raft ID.
     pub(super) fn open(self, metadata: &MetadataMap) -> Result<u64, Status> {
         let text = |key| metadata.get(key).and_then(|value| value.to_str().ok());
         let number = |key| text(key).and_then(|text| text.parse::<u64>().ok());
         if text(CLUSTER) != Some(self.cluster.to_string().as_str()) {
-            return Err(Status::failed_precondition("this manager is of another cluster"));
+            return Err(Status::failed_precondition("this manager belongs to another cluster"));
         }
         if number(EPOCH) != Some(u64::from(self.recovery_epoch)) {
-            let text = "this cluster was recovered since: one of the two managers is of before";
+            let text = "recovery epoch mismatch: one of the two managers predates a cluster recovery";
             return Err(Status::failed_precondition(text));
         }
         if number(TO) != Some(self.raft_id) {
-            return Err(Status::failed_precondition("this is another manager than the one meant"));
+            return Err(Status::failed_precondition("the request is addressed to a different manager"));
         }
         number(FROM)
             .filter(|from| *from != self.raft_id)
-            .ok_or_else(|| Status::failed_precondition("the call does not say from whom it is"))
+            .ok_or_else(|| Status::failed_precondition("the request does not identify its sender"))
     }
 }
 
@@ -58,7 +59,7 @@ mod tests {
 
     // Case 41.
     #[test]
-    fn only_calls_of_the_same_cluster_and_time_to_this_manager_are_taken() {
+    fn cluster_epoch_and_recipient_must_match() {
         let (here, there) = (ClusterId::from_entropy([1; 17]), ClusterId::from_entropy([2; 17]));
         let envelope =
             |cluster, recovery_epoch, raft_id| Envelope { cluster, recovery_epoch, raft_id };
@@ -74,6 +75,6 @@ mod tests {
             let request = sender.request(to, ());
             assert_eq!(receiver.open(request.metadata()).ok(), expected, "{sender:?} to {to}");
         }
-        assert!(receiver.open(&MetadataMap::new()).is_err(), "nothing said");
+        assert!(receiver.open(&MetadataMap::new()).is_err(), "empty metadata is rejected");
     }
 }

@@ -1,5 +1,6 @@
-//! Answers about the log that came late. Raft takes an answer for one to the newest question that it fits, so a late one
-//! could make a leader of the past believe that it still leads: who asked about that meanwhile has to ask again.
+//! Counts late append responses. Raft matches a response to the newest request that it fits, so a
+//! late response could convince a deposed leader that it is still the leader. A leadership check
+//! that overlaps a late response must be repeated.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -9,10 +10,11 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// Who answered a leader elects no other one for 350 ms. The rest is for clocks that run apart.
+/// A follower does not vote for another leader for 350 ms after responding. The remaining margin
+/// allows for clock drift.
 const IN_TIME: Duration = Duration::from_millis(300);
 
-/// How many of them came.
+/// A shared counter of late responses.
 #[derive(Clone, Default)]
 pub(crate) struct Late(Arc<AtomicU64>);
 
@@ -26,7 +28,7 @@ impl Late {
     }
 }
 
-/// When the questions of one stream were sent; they are answered in their order.
+/// The send times of one stream's outstanding requests. Responses arrive in the same order.
 #[derive(Clone)]
 pub(super) struct Sent {
     late: Late,
@@ -38,7 +40,7 @@ impl Sent {
         self.times.lock().push_back(Instant::now());
     }
 
-    /// Before Raft hears of it.
+    /// Records a response. Must be called before the response is passed to Raft.
     pub(super) fn answered(&self) {
         let sent = self.times.lock().pop_front();
         if sent.is_none_or(|sent| sent.elapsed() > IN_TIME) {
@@ -52,7 +54,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_answer_that_took_longer_than_a_leader_may_trust_is_counted() {
+    fn late_response_is_counted() {
         let late = Late::default();
         let stream = late.stream();
         stream.sent();
@@ -64,6 +66,6 @@ mod tests {
         stream.answered();
         assert_eq!(late.count(), 1);
         stream.answered();
-        assert_eq!(late.count(), 1, "the next one was in time");
+        assert_eq!(late.count(), 1, "the next response was on time");
     }
 }

@@ -1,4 +1,4 @@
-//! Raft's calls as they come in. The gate has already seen that a manager of this cluster calls.
+//! Incoming Raft RPCs. The gate has already checked that the caller is a manager of this cluster.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -36,10 +36,11 @@ use crate::codec::{self, CodecError};
 use crate::machine::{DRAFT_SUFFIX, Draft, Machine, Snapshot, SnapshotFile, View, read_view};
 use crate::types::{Proposal, Types, log_id};
 
-/// Appends of one stream that wait for Raft; the sender waits beyond.
+/// The number of appends per stream that can be queued for Raft before the sender has to wait.
 const APPENDS_WAITING: usize = 16;
 
-/// When something happened last (a leader was heard, say), in milliseconds since this was made.
+/// The time of a recurring event, such as contact with the leader, stored as milliseconds since
+/// this value was created.
 #[derive(Clone)]
 pub(crate) struct Heard(Arc<(Instant, AtomicU64)>);
 
@@ -56,27 +57,27 @@ impl Heard {
         self.0.1.store(self.millis(), Ordering::Relaxed);
     }
 
-    /// How long ago that is.
+    /// Returns the milliseconds since the event was last recorded.
     pub(crate) fn silence(&self) -> u64 {
         self.millis().saturating_sub(self.0.1.load(Ordering::Relaxed))
     }
 }
 
-/// Where Raft's calls come in.
+/// The handler for incoming Raft RPCs.
 #[derive(Clone)]
 pub struct Door {
     pub(crate) raft: Raft<Types, Machine>,
     pub(crate) own: Envelope,
-    /// Where a snapshot is put down while it comes in.
+    /// The directory that incoming snapshots are written to.
     pub(crate) snapshots: Arc<dyn Folder>,
     pub(crate) keys: Arc<Keys>,
-    /// The leader's time, for commands that were handed on.
+    /// The leader's timestamp source, for forwarded commands.
     pub(crate) stamps: Arc<Stamps>,
     pub(crate) views: watch::Receiver<View>,
-    /// When a leader was heard last.
+    /// The time of the last contact with a leader.
     pub(crate) heard: Heard,
     pub(crate) late: Late,
-    /// From whom calls are taken.
+    /// Tracks the peers whose calls are accepted.
     pub(crate) dialer: Arc<Dialer>,
 }
 
@@ -91,7 +92,7 @@ fn garbled(error: CodecError) -> Status {
     Status::invalid_argument(error.to_string())
 }
 
-/// Raft has ended here.
+/// Returns the status to report when the local Raft instance has stopped.
 fn ended(error: impl std::fmt::Display) -> Status {
     Status::unavailable(error.to_string())
 }
@@ -110,8 +111,8 @@ impl Door {
         Ok(sender)
     }
 
-    /// Returns the node ID of a sender. Streams ask again for each message, because a member may be
-    /// removed or change its key while they are open.
+    /// Returns a sender's node ID. Streams repeat this check for each message, because a member may
+    /// be removed or change its key while they are open.
     fn member(&self, sender: Sender) -> Result<Option<NodeId>, Status> {
         match self.dialer.peer_with(sender.key) {
             #[cfg(debug_assertions)]
@@ -133,7 +134,7 @@ impl Door {
             {
                 Ok(None)
             }
-            Some(_) => Err(Status::permission_denied("the peer key is another manager's")),
+            Some(_) => Err(Status::permission_denied("the peer key belongs to another manager")),
             None => Err(Status::permission_denied("the caller is not a member of Raft")),
         }
     }
@@ -149,7 +150,7 @@ impl Door {
         taken.map_err(ended)?.map_err(|error| Status::internal(chain(&error)))
     }
 
-    /// Checks one request of an append stream, and takes its keys.
+    /// Validates one request from an append stream, and stores its keys.
     async fn accept(
         &self,
         from: Sender,
@@ -164,23 +165,24 @@ impl Door {
         Ok(append)
     }
 
-    /// The same for a call that speaks for a vote. Nobody votes or leads in another's name.
+    /// Authenticates a request that carries a vote, so that no manager can vote or lead on behalf
+    /// of another.
     fn enter_as<T>(&self, request: &Request<T>, vote: Option<&v1::RaftVote>) -> Result<(), Status> {
         speaks_for(self.enter(request)?, vote)
     }
 }
 
-/// Whether a vote is that of the manager that shows it.
+/// Checks that a vote belongs to the manager that sent it.
 fn speaks_for(from: Sender, vote: Option<&v1::RaftVote>) -> Result<(), Status> {
     if vote.is_none_or(|vote| vote.node == from.raft_id) {
         Ok(())
     } else {
-        Err(Status::permission_denied("the vote is another manager's"))
+        Err(Status::permission_denied("the vote belongs to another manager"))
     }
 }
 
 impl Door {
-    /// Reads a snapshot that came in.
+    /// Reads a received snapshot in full.
     async fn read_whole(&self, name: &str) -> Result<View, Status> {
         let (folder, name) = (Arc::clone(&self.snapshots), name.to_owned());
         let (ring, cluster) = (self.keys.ring(), self.own.cluster);
@@ -223,7 +225,7 @@ impl RaftCalls for Door {
         let previous = append.prev_log_id;
         let last = append.entries.last().map(|entry| entry.log_id).or(previous);
         let answer = self.raft.append_entries(append).await.map_err(ended)?;
-        // Without an entry before, there is nothing to conflict with.
+        // Without a previous entry, there can be no conflict.
         let before = previous.unwrap_or_else(|| log_id(Position { term: 0, node: 0, index: 0 }));
         let result = answer.into_stream_result(Some(before), last);
         Ok(Response::new(wire::appended_to(&result)))
@@ -252,7 +254,7 @@ impl RaftCalls for Door {
         let mut pieces = request.into_inner();
         let first = pieces.message().await?.and_then(|piece| piece.piece);
         let Some(v1::raft_snapshot_piece::Piece::Head(mut head)) = first else {
-            return Err(Status::invalid_argument("a snapshot starts with its head"));
+            return Err(Status::invalid_argument("a snapshot must start with a header"));
         };
         speaks_for(from, head.vote.as_ref())?;
         let keys = std::mem::take(&mut head.keys);
@@ -260,10 +262,10 @@ impl RaftCalls for Door {
         self.take_keys(keys).await?;
         let incoming = Incoming::new(&self.snapshots);
         incoming.fill(&mut pieces).await?;
-        // All of it is read before Raft sees it: one that Raft cannot take up would end this manager.
+        // Validate the whole snapshot first. If Raft failed to install it, this manager would exit.
         let view = self.read_whole(incoming.0.name()).await?;
         if view.meta() != meta {
-            return Err(Status::invalid_argument("snapshot: not the one that its head announces"));
+            return Err(Status::invalid_argument("snapshot: the contents do not match the header"));
         }
         let (folder, name) = (Arc::clone(&self.snapshots), incoming.0.name().to_owned());
         let file =
@@ -318,7 +320,7 @@ impl RaftCalls for Door {
             _ => from,
         };
         if let Some(actor) = &mut command.actor {
-            // Who handed it on answers for the rest of what it says.
+            // Record the forwarding manager, which is accountable for the other actor fields.
             actor.node = from;
         }
         match self.raft.client_write(Proposal(Arc::new(command))).await {
@@ -327,7 +329,8 @@ impl RaftCalls for Door {
                 let outcome = Some(codec::outcome_to(&outcome));
                 Ok(Response::new(v1::ProposeResponse { index: written.log_id.index(), outcome }))
             }
-            // The office may have been lost with the command in the log: that is not for us to say.
+            // Leadership may have been lost after the command was appended, so the outcome is
+            // unknown.
             Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => {
                 Err(Status::aborted("this manager is not the leader"))
             }
@@ -341,7 +344,7 @@ fn not_the_leader() -> Status {
     Status::failed_precondition("this manager is not the leader")
 }
 
-/// Hands appends over until the stream ends or says something that does not read.
+/// Passes appends to Raft until the stream ends or a request is invalid.
 async fn read_appends(
     door: Door,
     from: Sender,
@@ -360,7 +363,7 @@ async fn read_appends(
                 return tracing::info!(
                     from = from.raft_id,
                     error = status.message(),
-                    "entries are refused"
+                    "rejected log entries"
                 );
             }
             Err(status) => {
@@ -374,7 +377,7 @@ async fn read_appends(
     }
 }
 
-/// A snapshot that comes in: a draft, removed if it is not taken up.
+/// An incoming snapshot, held in a temporary file that is removed unless it is installed.
 struct Incoming(Arc<Draft>, Arc<dyn Folder>);
 
 impl Incoming {
@@ -390,12 +393,12 @@ impl Incoming {
         let mut length = 0_u64;
         while let Some(piece) = pieces.message().await? {
             let Some(v1::raft_snapshot_piece::Piece::Bytes(bytes)) = piece.piece else {
-                return Err(Status::invalid_argument("a snapshot has one head"));
+                return Err(Status::invalid_argument("a snapshot must have only one header"));
             };
             let more = u64::try_from(bytes.len()).unwrap_or(u64::MAX);
             let next = length.saturating_add(more);
             if next > SNAPSHOT_FILE_BYTES_MAX {
-                return Err(Status::resource_exhausted("the snapshot is larger than any may be"));
+                return Err(Status::resource_exhausted("the snapshot exceeds the maximum size"));
             }
             let (file, at) = (Arc::clone(&file), length);
             let written = simulation::blocking(move || file.write_at(at, &bytes)).await;

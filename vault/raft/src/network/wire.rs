@@ -1,4 +1,4 @@
-//! Raft's messages: openraft's to protobuf and back. What is read is checked.
+//! Converts Raft messages between openraft's types and protobuf, validating incoming ones.
 
 use coffer_core::keys::seal::{Epoch, KEY_BYTES};
 use coffer_proto::{stored, v1};
@@ -25,7 +25,7 @@ pub fn carried_from(keys: Vec<v1::DataKey>) -> Result<Carried, Status> {
         let key: [u8; KEY_BYTES] = bytes.as_slice().try_into().ok()?;
         Some((Epoch(one.epoch), Zeroizing::new(key))).filter(|(epoch, _)| epoch.0 > 0)
     });
-    read.collect::<Option<Carried>>().ok_or_else(|| Status::invalid_argument("not data keys"))
+    read.collect::<Option<Carried>>().ok_or_else(|| Status::invalid_argument("invalid data keys"))
 }
 
 pub(super) fn id_to(id: &LogId) -> stored::LogId {
@@ -96,7 +96,8 @@ pub(super) fn append_to(request: &AppendEntriesRequest<Types>) -> v1::RaftAppend
     }
 }
 
-/// Entries must follow each other without a hole: what is handed to Raft is what the sender's log holds.
+/// Decodes an append request. Entries must be contiguous, so that Raft receives exactly what is in
+/// the sender's log.
 pub(super) fn append_from(
     request: v1::RaftAppendRequest,
 ) -> Result<AppendEntriesRequest<Types>, CodecError> {

@@ -1,5 +1,6 @@
-//! The control group of one task in one hierarchy. The task's helper makes and removes it, and the group of all tasks with the first
-//! and the last of them: so both outlive a daemon exactly if the task does.
+//! One task's control group in one hierarchy. The task's helper creates and removes it. The shared
+//! parent group is created with the first task and removed with the last, so both groups outlive
+//! the daemon only if a task does.
 
 use std::fmt::Display;
 use std::fs::{self, DirBuilder, File, OpenOptions};
@@ -10,32 +11,32 @@ use std::path::{Path, PathBuf};
 
 use coffer_memory::filters;
 
-/// Another helper may remove the group of all tasks between two steps of this one.
+/// Creation is retried because another helper may remove the parent group concurrently.
 const TRIES: usize = 100;
 const OPTIONAL: [&str; 2] = ["memory.swap.max", "memory.kmem.tcp.limit_in_bytes"];
 
-/// A group to be made.
+/// The description of a control group to create.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Group {
     pub(crate) path: PathBuf,
     pub(crate) is_v2: bool,
-    /// For the group above, which has all tasks.
+    /// Settings for the parent group, which contains all tasks.
     pub(crate) of_all: Vec<Setting>,
     pub(crate) of_task: Vec<Setting>,
-    /// Neither connected to nor listened on.
+    /// Ports that the task may neither connect to nor listen on.
     pub(crate) closed_ports: Vec<u16>,
-    /// Not listened on.
+    /// Ports that the task may not listen on.
     pub(crate) reserved_ports: Vec<u16>,
 }
 
-/// What is written to a file of a group.
+/// A value to write to a cgroup file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Setting {
     pub(crate) file: String,
     pub(crate) value: String,
 }
 
-/// What failed with a group.
+/// An error from setting up a control group.
 pub(crate) struct GroupError {
     pub(crate) subject: String,
     pub(crate) source: io::Error,
@@ -53,7 +54,7 @@ impl Setting {
     pub(super) fn write(&self, group: &Path) -> io::Result<()> {
         let file = OpenOptions::new().write(true).open(group.join(&self.file));
         match file.and_then(|mut file| file.write_all(self.value.as_bytes())) {
-            // A kernel without swap, or one that does not count sockets.
+            // The kernel has no swap support, or does not account for sockets.
             Err(error)
                 if error.kind() == ErrorKind::NotFound
                     && OPTIONAL.contains(&self.file.as_str()) =>
@@ -70,7 +71,7 @@ impl Group {
         self.path.parent().unwrap_or(&self.path)
     }
 
-    /// Makes it, without a process.
+    /// Creates and configures the group without adding any process.
     pub(crate) fn make(&self) -> Result<(), GroupError> {
         let mut tries = (0..TRIES).map(|_| DirBuilder::new().recursive(true).create(&self.path));
         let made = tries
@@ -86,31 +87,34 @@ impl Group {
         if taken.is_empty() {
             return Ok(());
         }
-        close_ports(&self.path, &taken, &self.closed_ports).map_err(at("closing the node port"))
+        close_ports(&self.path, &taken, &self.closed_ports).map_err(at("blocking the node port"))
     }
 
     fn set(&self, group: &Path, setting: &Setting) -> Result<(), GroupError> {
         match setting.write(group) {
-            // Version 1 lowers no limit below what is in use: the tasks of the daemon before keep theirs.
+            // cgroup v1 cannot lower a limit below current usage, so the previous daemon's tasks
+            // keep their limit.
             Err(error) if error.kind() == ErrorKind::ResourceBusy && !self.is_v2 => Ok(()),
             written => written.map_err(at(&setting.file)),
         }
     }
 
-    /// Moves the calling process, which has one thread, into it.
+    /// Moves the calling process, which must be single-threaded, into the group.
     pub(crate) fn join(&self) -> Result<(), GroupError> {
-        // A thread that moves itself waits for no other CPU; a process takes milliseconds.
+        // Moving the current thread needs no synchronization with other CPUs, while moving a
+        // process takes milliseconds.
         let file = if self.is_v2 { "cgroup.procs" } else { "tasks" };
         Setting::new(file, 0).write(&self.path).map_err(at(file))
     }
 
-    /// Whether the kernel killed a process of it for want of memory.
+    /// Returns whether the OOM killer has killed a process in the group.
     pub(crate) fn ran_out_of_memory(&self) -> bool {
         let file = if self.is_v2 { "memory.events" } else { "memory.oom_control" };
         self.has_counted(file, "oom_kill ")
     }
 
-    /// Whether its own limit on memory stood in its way. Version 1 also counts the times when caches could give way.
+    /// Returns whether the group has hit its own memory limit. cgroup v1 also counts hits that were
+    /// resolved by reclaiming caches.
     pub(crate) fn reached_own_memory_limit(&self) -> bool {
         if self.is_v2 {
             self.has_counted("memory.events", "oom ")
@@ -124,7 +128,7 @@ impl Group {
         counts.lines().any(|line| line.strip_prefix(prefix).is_some_and(|count| count != "0"))
     }
 
-    /// The kernel removes no group that is in use.
+    /// Removes the group and its parent. The kernel keeps any group that is still in use.
     pub fn remove(&self) {
         fs::remove_dir(&self.path).ok();
         fs::remove_dir(self.all()).ok();

@@ -1,15 +1,16 @@
-//! The hierarchies of control groups in which this daemon may make groups: the one of version 2, and those of version 1 that have a
-//! controller which it needs.
+//! Finds the cgroup hierarchies in which this daemon can create groups: the v2 hierarchy, and any
+//! v1 hierarchies with a controller that it needs.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::group::{Setting, close_ports};
 
-/// Version 2 lets no group have both processes and controllers for its children, so the daemon's processes move here.
+/// The child group that the daemon's processes move to. In cgroup v2, a group cannot both contain
+/// processes and enable controllers for its children.
 const DAEMON: &str = "coffer-daemon";
 
-/// What limits one thing.
+/// A cgroup controller, which limits one resource.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Controller {
     Memory,
@@ -20,7 +21,8 @@ pub(super) enum Controller {
 impl Controller {
     pub(super) const ALL: [Self; 3] = [Self::Memory, Self::Pids, Self::Cpu];
 
-    /// The kernel's word, and that behind `--limit-`.
+    /// Returns the kernel's name for the controller, which is also the suffix of its `--limit-`
+    /// flag.
     pub(super) fn word(self) -> &'static str {
         match self {
             Self::Memory => "memory",
@@ -45,19 +47,19 @@ pub(super) struct Hierarchy {
     pub(super) closes_ports: bool,
 }
 
-/// Those in which a group of this name can be made, and is of use.
+/// Returns the usable hierarchies in which a group with this name can be created.
 pub(super) fn find(name: &str) -> Vec<Hierarchy> {
     let read = |path| fs::read_to_string(path).unwrap_or_default();
     let all = parse(&read("/proc/self/cgroup"), &read("/proc/self/mountinfo"));
     all.into_iter().filter_map(|hierarchy| hierarchy.tried(name)).collect()
 }
 
-/// Of the process's groups and its mounts. The controllers of version 2 stand in neither.
+/// Parses `/proc/self/cgroup` and `/proc/self/mountinfo`. Neither lists the v2 controllers.
 fn parse(groups: &str, mounts: &str) -> Vec<Hierarchy> {
     let hierarchy = |line: &str| {
         let (words, own) = line.split_once(':')?.1.split_once(':')?;
         let (is_v2, controllers) = (words.is_empty(), Controller::among(words));
-        // The last one covers those before it.
+        // Later mounts hide earlier ones.
         let (mount, own) = mounts.lines().rev().find_map(|line| {
             let (place, kind) = line.split_once(" - ")?;
             let is_it = match kind.split(' ').collect::<Vec<_>>()[..] {
@@ -71,7 +73,7 @@ fn parse(groups: &str, mounts: &str) -> Vec<Hierarchy> {
             let own = Path::new(own).strip_prefix(place.next()?).ok()?;
             Some((PathBuf::from(place.next()?), own))
         })?;
-        // A supervisor that was moved starts the next daemon there.
+        // A supervisor that was moved into the child group starts the next daemon in that group.
         let base = mount.join(own.parent().filter(|_| own.ends_with(DAEMON)).unwrap_or(own));
         Some(Hierarchy { mount, base, is_v2, controllers, closes_ports: false })
     };
@@ -79,12 +81,13 @@ fn parse(groups: &str, mounts: &str) -> Vec<Hierarchy> {
 }
 
 impl Hierarchy {
-    /// With what works in it, if anything does.
+    /// Detects which features work in this hierarchy. Returns `None` if none do.
     fn tried(mut self, name: &str) -> Option<Self> {
-        // Only a group has this file: a mount may be covered.
+        // Check for a file that only cgroups have, because another mount may hide this one.
         fs::metadata(self.base.join("cgroup.procs")).ok()?;
         let (all, probe) = (self.base.join(name), self.base.join(name).join("probe"));
-        // What helpers left behind that were killed. The kernel removes no group that is in use.
+        // Remove groups left by helpers that were killed. The kernel keeps any that are still in
+        // use.
         for group in fs::read_dir(&all).into_iter().flatten().flatten() {
             fs::remove_dir(group.path()).ok();
         }
@@ -101,36 +104,38 @@ impl Hierarchy {
         Some(self).filter(|found| found.closes_ports || !found.controllers.is_empty())
     }
 
-    /// These ports, if they can be closed here.
+    /// Returns `ports` if this hierarchy can block ports, and an empty list otherwise.
     pub(super) fn closable(&self, ports: &[u16]) -> Vec<u16> {
         if self.closes_ports { ports.to_vec() } else { Vec::new() }
     }
 
-    /// What gives the controllers to a group's children, where that takes a step.
+    /// Returns the setting that enables the controllers for a group's children, if one is needed.
     pub(super) fn delegation(&self) -> Option<Setting> {
         let words: Vec<_> = self.controllers.iter().map(|one| format!("+{}", one.word())).collect();
         (self.is_v2 && !words.is_empty())
             .then(|| Setting::new("cgroup.subtree_control", words.join(" ")))
     }
 
-    /// Takes that step in the daemon's own group.
+    /// Enables the controllers for the children of the daemon's group.
     fn delegate(&self) -> Option<()> {
         let delegation = self.delegation()?;
-        // The root of all groups has no type, and may have processes.
+        // The root cgroup has no type, and is allowed to contain processes.
         if self.base.join("cgroup.type").exists() {
             let processes = fs::read_to_string(self.base.join("cgroup.procs")).ok()?;
             self.is_ours(&processes).then_some(())?;
             let daemon = self.base.join(DAEMON);
             fs::create_dir_all(&daemon).ok()?;
             for process in processes.lines() {
-                // It may have ended.
+                // The process may have exited.
                 Setting::new("cgroup.procs", process).write(&daemon).ok();
             }
         }
         delegation.write(&self.base).ok()
     }
 
-    /// systemd marks the groups that it leaves to their services. It could start no reload in another one that has children.
+    /// Returns whether the daemon may manage this group. systemd marks the groups that it delegates
+    /// to services. Adding children to any other group would stop systemd from running a reload in
+    /// it.
     fn is_ours(&self, processes: &str) -> bool {
         let has = |mark| rustix::fs::getxattr(&self.base, mark, &mut [0; 8]).is_ok();
         let is_cofferd = |process| {
@@ -143,7 +148,7 @@ impl Hierarchy {
             || !has_systemd && processes.lines().all(is_cofferd)
     }
 
-    /// The lowest limit of the daemon's group and of those above it.
+    /// Returns the lowest limit among the daemon's group and its ancestors.
     pub(super) fn bound(&self, controller: Controller) -> Option<u64> {
         let file = match (controller, self.is_v2) {
             (Controller::Memory, true) => "memory.max",
@@ -156,7 +161,7 @@ impl Hierarchy {
     }
 }
 
-/// Of a file of the kernel's that holds one.
+/// Reads a kernel file that contains a single number.
 pub(super) fn number(file: &Path) -> Option<u64> {
     fs::read_to_string(file).ok()?.trim().parse().ok()
 }
@@ -166,7 +171,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_daemons_groups_are_found_in_either_version_and_in_a_container() {
+    fn finds_daemon_cgroups_in_v1_v2_and_containers() {
         let v2 = "30 2 0:26 / /sys/fs/cgroup rw shared:4 - cgroup2 cgroup2 rw,nsdelegate";
         let v1 = "31 2 0:27 /docker/1f /c/cpu,cpuacct rw - cgroup cgroup rw,cpu,cpuacct\n\
                   32 2 0:28 / /c/cpuset rw - cgroup cgroup rw,cpuset\n\

@@ -1,4 +1,4 @@
-//! The local Docker Engine: what is asked of it. It decides nothing.
+//! A client for the local Docker Engine. It only sends requests and contains no policy.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -16,32 +16,32 @@ use super::replies::{Inspected, Listed, ListedPort, VolumeList};
 use crate::limits::UNPACK_MAX;
 
 const TAR: &str = "application/x-tar";
-/// Docker's labels of a task's container.
+/// The labels that Docker uses on a task's container.
 pub const NODE_LABEL: &str = "com.docker.swarm.node.id";
 pub const TASK_LABEL: &str = "com.docker.swarm.task.id";
-/// Waits before it asks again.
+/// The delay before retrying a request.
 pub(super) const AGAIN: Duration = Duration::from_millis(200);
 
 /// How long a container may take to stop and start, its own grace period included.
 const ORDER_TIMEOUT: Duration = Duration::from_mins(5);
 /// The label by which a container opts in: `restart`, or the name of a signal.
 const OPT_IN: &str = "coffer.on-rotation";
-/// Labels of a container that Docker Swarm runs.
+/// The label that marks a container run by Docker Swarm.
 const SWARM_SERVICE: &str = "com.docker.swarm.service.id";
 
-/// A container that has volumes of one driver.
+/// A container that uses volumes from a given driver.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VolumeUser {
     pub id: String,
     pub name: String,
     pub volumes: Vec<String>,
-    /// As the engine says it: `running`, `exited` and so on.
+    /// The state reported by the engine, such as `running` or `exited`.
     pub state: String,
     pub labels: BTreeMap<String, String>,
 }
 
 impl VolumeUser {
-    /// Returns whether it has processes, which may hold secrets.
+    /// Returns whether the container has processes, which may hold secrets.
     pub fn is_alive(&self) -> bool {
         ["running", "paused"].contains(&self.state.as_str())
     }
@@ -60,12 +60,12 @@ impl VolumeUser {
         Signal::parse(self.labels.get(OPT_IN)?).ok()
     }
 
-    /// Returns whether it has the label, with a value that means nothing.
+    /// Returns whether the container has the opt-in label with an invalid value.
     pub fn has_bad_label(&self) -> bool {
         self.labels.contains_key(OPT_IN) && self.on_rotation() == OnRotation::Nothing
     }
 
-    /// Returns the ID of its service, if Docker Swarm runs it.
+    /// Returns the service ID if Docker Swarm runs the container.
     pub fn swarm_service(&self) -> Option<&str> {
         self.labels.get(SWARM_SERVICE).map(String::as_str)
     }
@@ -75,7 +75,7 @@ impl VolumeUser {
     }
 }
 
-/// The way to it.
+/// A client for the Docker Engine's API.
 #[derive(Debug, Clone)]
 pub struct Engine {
     pub(super) local: Local,
@@ -86,26 +86,30 @@ impl Engine {
         Self { local: Local::at(socket) }
     }
 
-    /// Unpacks an archive into a container. Its bytes are text, as names and headers are.
+    /// Extracts a tar archive into a container. The archive is a string because it contains only
+    /// names and headers.
     pub(super) async fn unpack(&self, container: &str, archive: String) -> Result<(), LocalError> {
-        // Or a link would take the place of a directory, with all that is mounted below it by whichever path.
+        // Without this option, a link could replace a directory, including everything mounted below
+        // it by any path.
         let path = format!("/containers/{container}/archive?path=/&noOverwriteDirNonDir=1");
         self.local.answer(Method::PUT, &path, (TAR, archive), UNPACK_MAX).await.map(drop)
     }
 
-    /// Whether it answers at all, and soon.
+    /// Checks that the engine responds promptly.
     pub async fn ping(&self) -> Result<(), LocalError> {
         let nothing = (JSON, String::new());
         self.local.answer(Method::GET, "/_ping", nothing, ENGINE_ANSWER_MAX).await.map(drop)
     }
 
-    /// Sends a signal to the first process of a container. One that is over is not to be signalled.
+    /// Sends a signal to a container's init process. A container that has exited cannot be
+    /// signaled.
     pub async fn signal(&self, container: &str, signal: i32) -> Result<(), LocalError> {
         let path = format!("/containers/{container}/kill?signal={signal}");
         self.local.ask(Method::POST, &path, None).await.map(drop)
     }
 
-    /// Has the engine fetch the image. What it says meanwhile are lines of JSON; one with an error is the last.
+    /// Pulls an image. The engine reports progress as JSON lines, and stops after a line with an
+    /// error.
     pub async fn pull(
         &self,
         repository: &str,
@@ -128,7 +132,7 @@ impl Engine {
         Ok(())
     }
 
-    /// Returns the ID of an image that the engine has, without its `sha256:`.
+    /// Returns the ID of a local image, without the `sha256:` prefix.
     pub async fn image_id(
         &self,
         repository: &str,
@@ -140,10 +144,10 @@ impl Engine {
             image => image?,
         };
         let id = image["Id"].as_str().and_then(|id| id.rsplit(':').next());
-        Ok(Some(id.ok_or(LocalError::Missing("an image's ID"))?.to_owned()))
+        Ok(Some(id.ok_or(LocalError::Missing("an image ID"))?.to_owned()))
     }
 
-    /// The ports of the node that a running container has.
+    /// Returns the host ports that a running container publishes.
     pub async fn ports(&self, container: &str) -> Result<Vec<Port>, LocalError> {
         let port = |port: ListedPort| {
             let protocol = Protocol::parse_word(&port.r#type)?;
@@ -163,11 +167,11 @@ impl Engine {
         Ok(self.local.ask_for::<Option<_>>(Method::GET, &path, None).await?.unwrap_or_default())
     }
 
-    /// Ends a container, and removes it with all that is its own.
+    /// Kills a container, and removes it with its anonymous volumes.
     pub async fn remove(&self, container: &str) -> Result<(), LocalError> {
         let path = format!("/containers/{container}?force=1&v=1");
         match self.local.ask(Method::DELETE, &path, None).await {
-            // Somebody else may be at it.
+            // Another client may already be removing it.
             Err(error) if error.is_not_found() || error.is_conflict() => Ok(()),
             removed => removed.map(drop),
         }
@@ -184,10 +188,10 @@ impl Engine {
         self.local.answer(Method::POST, &path, (JSON, String::new()), ORDER_TIMEOUT).await.map(drop)
     }
 
-    /// Lists the containers, running or not, that have volumes of a driver.
+    /// Lists the containers, running or not, that use a driver's volumes.
     ///
-    /// Asking makes the engine load the driver, and Docker Swarm places containers with such
-    /// volumes only where it is loaded. `expected` names volumes that it may fail to list.
+    /// The request also makes the engine load the driver, which Docker Swarm requires before it
+    /// places such containers on a node. `expected` names volumes that the engine may fail to list.
     pub async fn users_of(
         &self,
         driver: &str,
@@ -204,7 +208,7 @@ impl Engine {
         Ok(users(self.list("all=1&", json!({"volume": names})).await?, driver))
     }
 
-    /// Removes the containers of a node's tasks that nobody has any more.
+    /// Removes a node's orphaned task containers.
     pub async fn sweep(
         &self,
         node_id: &str,
@@ -216,8 +220,8 @@ impl Engine {
             let task =
                 labels.as_ref().and_then(|all| all.get(TASK_LABEL)).map_or("", String::as_str);
             if !is_held(task) {
-                tracing::warn!(task, "an orphaned container is removed");
-                // One that cannot go keeps no other.
+                tracing::warn!(task, "removing an orphaned container");
+                // Keep going if one removal fails.
                 last = self.remove(&id).await.and(last);
             }
         }
@@ -225,10 +229,11 @@ impl Engine {
     }
 }
 
-/// Finds the containers in a list that have volumes of a driver.
+/// Selects the containers that use a driver's volumes.
 fn users(containers: Vec<Listed>, driver: &str) -> Vec<VolumeUser> {
     let user = |Listed { id, state, names, labels, mounts, .. }| {
-        // A link from another container is a second name, below that container's.
+        // A link from another container appears as a second name, prefixed with that container's
+        // name.
         let mut names = names.iter().flatten().filter_map(|name| name.strip_prefix('/'));
         let name = names.find(|name| !name.contains('/'))?.to_owned();
         let mounts = mounts?.into_iter().filter(|mount| mount.driver == driver);
@@ -262,7 +267,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn containers_are_found_by_the_driver_of_their_volumes() {
+    fn containers_are_found_by_volume_driver() {
         let ours = json!({"Type": "volume", "Name": "shop", "Driver": "coffer"});
         let other = json!({"Type": "volume", "Name": "data", "Driver": "local"});
         let bind = json!({"Type": "bind", "Source": "/srv"});

@@ -1,27 +1,29 @@
-//! What a container writes, as the engine tells it: pieces of two streams, each behind eight bytes that say which and how
-//! long.
+//! Decodes the engine's multiplexed container output. Each frame has an eight-byte header with the
+//! stream number and the length.
 
 const HEAD_BYTES: usize = 8;
-/// The number of standard error.
+/// The stream number of standard error.
 const STDERR: u8 = 2;
 
-/// Takes the pieces apart, however they were cut on the way.
+/// An incremental frame decoder that accepts input split at any point.
 #[derive(Default)]
 pub(super) struct Frames {
-    /// The beginning of a head that is not complete.
+    /// A partially received header.
     head: Vec<u8>,
-    /// What is still to come of the piece that has begun.
+    /// The bytes remaining in the current frame.
     left: usize,
     is_stderr: bool,
 }
 
 impl Frames {
-    /// A terminal's output has no heads: it is one piece without an end.
+    /// Creates a decoder for terminal output, which has no headers and is treated as one endless
+    /// frame.
     pub(super) fn of_terminal() -> Self {
         Self { left: usize::MAX, ..Self::default() }
     }
 
-    /// The next part of one stream, and whether that is standard error; none once all bytes are taken.
+    /// Returns the next chunk and whether it belongs to standard error, or `None` once all input is
+    /// consumed.
     pub(super) fn next<'a>(&mut self, bytes: &mut &'a [u8]) -> Option<(bool, &'a [u8])> {
         while self.left == 0 {
             let (byte, rest) = bytes.split_first()?;
@@ -34,7 +36,7 @@ impl Frames {
                 self.left = usize::try_from(u32::from_be_bytes(length)).unwrap_or(usize::MAX);
                 self.head.clear();
             }
-            debug_assert!(self.head.len() < HEAD_BYTES, "a head is taken once it is complete");
+            debug_assert!(self.head.len() < HEAD_BYTES, "a complete header is consumed immediately");
         }
         let (part, rest) = bytes.split_at(self.left.min(bytes.len()));
         (self.left, *bytes) = (self.left - part.len(), rest);
@@ -46,7 +48,7 @@ impl Frames {
 mod tests {
     use super::*;
 
-    /// Standard output and standard error, if all of it comes in pieces of this size.
+    /// Decodes the input in chunks of `size` bytes, and returns standard output and standard error.
     fn streams(all: &[u8], size: usize) -> [Vec<u8>; 2] {
         let (mut frames, mut streams) = (Frames::default(), [Vec::new(), Vec::new()]);
         for mut chunk in all.chunks(size) {
@@ -58,7 +60,7 @@ mod tests {
     }
 
     #[test]
-    fn two_streams_are_told_apart_wherever_they_are_cut() {
+    fn streams_are_separated_for_any_chunk_size() {
         let piece = |stream: u8, text: &str| {
             let length = u32::try_from(text.len()).unwrap().to_be_bytes();
             [&[stream, 0, 0, 0][..], &length, text.as_bytes()].concat()

@@ -1,5 +1,6 @@
-//! `cofferd launch container`: between the daemon and one container. It outlives neither: once nobody holds the other end
-//! of its socket, the container is removed. One thread, because it enters the engine's mount namespace.
+//! `cofferd launch container`, the helper between the daemon and one container. It outlives
+//! neither, and removes the container when the other end of its socket closes. It is
+//! single-threaded because it enters the engine's mount namespace.
 
 use std::io::{self, Read as _};
 use std::os::fd::AsFd;
@@ -26,7 +27,7 @@ use crate::task::TaskMounts;
 
 const KILL: i32 = 9;
 
-/// Why there is no container any more, or never was one.
+/// An error that prevented a container from starting or forced its removal.
 #[derive(Debug, thiserror::Error)]
 enum HelperError {
     #[error("the Docker Engine")]
@@ -37,13 +38,13 @@ enum HelperError {
         #[source]
         source: LocalError,
     },
-    #[error("cannot show the container its files")]
+    #[error("cannot mount the container's files")]
     Place(#[source] io::Error),
-    #[error("the container's helper was told something that it does not understand")]
+    #[error("the container helper received an invalid message")]
     Message,
 }
 
-/// Runs the helper. Its exit code says nothing: the daemon listens to its reports.
+/// Runs the helper. The daemon relies on its reports and ignores its exit code.
 pub(crate) fn run() -> ExitCode {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let Ok(runtime) = runtime else { return ExitCode::FAILURE };
@@ -52,7 +53,7 @@ pub(crate) fn run() -> ExitCode {
         let Some(line) = line.map(Arc::new) else { return ExitCode::FAILURE };
         let report = match live(&line).await {
             Ok(Some(end)) => Report::Ended(end),
-            // Nobody is left to be told.
+            // The daemon is gone, so there is nothing to report to.
             Ok(None) => return ExitCode::SUCCESS,
             Err(error) => Report::Refused(coffer_os::error_chain::chain(&error)),
         };
@@ -61,13 +62,13 @@ pub(crate) fn run() -> ExitCode {
     })
 }
 
-/// The container's life; none if nobody wants it any more.
+/// Runs the container until it exits. Returns `None` if the daemon abandons it first.
 async fn live(line: &Arc<Line>) -> Result<Option<TaskEnd>, HelperError> {
     let Ok(Some(begin)) = line.receive().await else { return Ok(None) };
     let (plan, registry, mounts) = begun(begin)?;
     let engine = Engine::at(plan.engine.clone());
     let ended = contain(line, &engine, &plan, registry, mounts).await;
-    // How it ended is known, whatever comes of this. What is left the daemon sweeps away.
+    // A failed removal does not change the outcome. The daemon cleans up leftover containers.
     engine.remove(&plan.name).await.ok();
     ended
 }
@@ -92,7 +93,7 @@ async fn contain(
 ) -> Result<Option<TaskEnd>, HelperError> {
     let Made { container, warnings, check, placed } = tokio::select! {
         made = make(engine, plan, registry, mounts) => made?,
-        // Nothing but the end is said meanwhile.
+        // No message is expected yet, so this means that the socket has closed.
         _ = line.receive() => return Ok(None),
     };
     let mut plan = plan.clone();
@@ -108,19 +109,19 @@ async fn contain(
     }
     let init_pid = tokio::select! {
         started = start(engine, &container, placed) => started?,
-        // Nobody waits for it any more.
+        // The daemon is no longer waiting for the container.
         _ = line.receive() => return Ok(None),
     };
     line.send(&Report::Ready { init_pid }.encode()).await.ok();
     watch(line, engine, &plan, container).await
 }
 
-/// A container that is not started.
+/// A container that has been created but not started.
 struct Made {
     container: String,
-    /// What the engine did not do of what it was asked for.
+    /// The engine's warnings about options that it ignored.
     warnings: String,
-    /// How its image says that it is asked whether it is well; nothing if that is not used.
+    /// The image's health check, or null if it is not used.
     check: Value,
     placed: Placed,
 }
@@ -143,14 +144,14 @@ async fn make(
     drop(registry);
     let check = image["Config"]["Healthcheck"].clone();
     let check = if plan.uses_own_test { check } else { Value::Null };
-    // One of the same name is of the same task, and nobody's.
+    // A container with the same name is an orphan from the same task.
     engine.remove(&plan.name).await?;
     let serving = engine.local.process().await?.ok_or(LocalError::Missing("a process"))?;
     let placed = Placed::new(serving, &plan.way, mounts).map_err(HelperError::Place)?;
     let body: Value = serde_json::from_str(&plan.body).map_err(LocalError::Json)?;
     let path = format!("/containers/create?name={}", quoted(&plan.name));
     let made = engine.local.ask(Method::POST, &path, Some(body)).await?;
-    let container = made["Id"].as_str().ok_or(LocalError::Missing("a container's ID"))?.to_owned();
+    let container = made["Id"].as_str().ok_or(LocalError::Missing("a container ID"))?.to_owned();
     if !plan.links.is_empty() {
         let links = links::archive(&plan.links).map_err(HelperError::Place)?;
         engine.unpack(&container, links).await?;
@@ -159,26 +160,26 @@ async fn make(
     let mut warnings = warnings.collect::<Vec<_>>();
     let is_short = check.to_string().len() <= CHECK_BYTES_MAX;
     if !is_short {
-        warnings.push("the health check of its image is too long to be used");
+        warnings.push("the image's health check is too long to be used");
     }
     let check = if is_short { check } else { Value::Null };
     Ok(Made { container, warnings: warnings.join("; "), check, placed })
 }
 
-/// Starts the container. Gives its first process, or 0 if that is over already.
+/// Starts the container. Returns its init PID, or 0 if it has already exited.
 async fn start(engine: &Engine, container: &str, placed: Placed) -> Result<u32, HelperError> {
     let path = format!("/containers/{container}/start");
     let started = engine.local.ask(Method::POST, &path, None).await;
-    // The container has them by now, or never will.
+    // By now the container either has the mounts or has failed to start.
     drop(placed);
     started?;
     let known =
         engine.local.ask(Method::GET, &format!("/containers/{container}/json"), None).await?;
     let pid = known["State"]["Pid"].as_u64().and_then(|pid| u32::try_from(pid).ok());
-    Ok(pid.ok_or(LocalError::Missing("a container's process"))?)
+    Ok(pid.ok_or(LocalError::Missing("a container PID"))?)
 }
 
-/// Carries messages until the container is over, or nobody wants it any more.
+/// Handles requests until the container exits or the daemon abandons it.
 async fn watch(
     line: &Arc<Line>,
     engine: &Engine,
@@ -193,14 +194,14 @@ async fn watch(
         tokio::select! {
             code = &mut ending => break code?,
             () = sleep_until(kill_at), if deadline.is_some() => {
-                // An engine that is away just now is asked again.
+                // Retry if the engine is temporarily unavailable.
                 let killed = engine.signal(&container, KILL).await;
                 deadline = killed.is_err().then(|| Instant::now() + AGAIN);
             }
             message = line.receive() => {
                 let Ok(Some(message)) = message else { return Ok(None) };
                 match Request::decode(&message.bytes).map_err(|_| HelperError::Message)? {
-                    // One that is over has an end to be told.
+                    // Ignore errors: if the container has exited, that is reported separately.
                     Request::Signal { signal } => {
                         engine.signal(&container, signal).await.ok();
                     }
@@ -225,12 +226,12 @@ async fn watch(
             }
         }
     };
-    // What it wrote last is still on its way.
+    // Wait for the remaining output.
     timeout(OUTPUT_END_MAX, output).await.ok();
     Ok(Some(TaskEnd::Exited(code)))
 }
 
-/// Waits for the end of the container, also while the engine is started anew.
+/// Waits for the container to exit, even across engine restarts.
 async fn end_of(engine: &Engine, container: &str) -> Result<i32, LocalError> {
     let path = format!("/containers/{container}/wait");
     let mut heard_at = Instant::now();
@@ -251,7 +252,7 @@ async fn end_of(engine: &Engine, container: &str) -> Result<i32, LocalError> {
                 return Err(LocalError::Refused { status, text });
             }
             Err(error) => {
-                // It answered until then.
+                // The engine was reachable until this request failed.
                 if begun.elapsed() > AGAIN {
                     heard_at = Instant::now();
                 }
@@ -265,7 +266,7 @@ async fn end_of(engine: &Engine, container: &str) -> Result<i32, LocalError> {
     }
 }
 
-/// Runs the test inside the container. Its end is told.
+/// Starts the health check inside the container, and reports the result when it exits.
 async fn begin_test(
     line: &Arc<Line>,
     engine: &Engine,
@@ -279,10 +280,10 @@ async fn begin_test(
     let test = match made.map(|made| made["Id"].as_str().map(str::to_owned)) {
         Ok(Some(test)) => test,
         failed => {
-            // The container ends, or the engine does: a test that did not begin went badly.
+            // The container or the engine is stopping. A check that cannot start counts as failed.
             let end = TaskEnd::Exited(125);
             line.send(&Report::Probed { number, end }.encode()).await.ok();
-            return Err(failed.err().unwrap_or(LocalError::Missing("a test's ID")));
+            return Err(failed.err().unwrap_or(LocalError::Missing("an exec ID")));
         }
     };
     let (line, engine, running) = (Arc::clone(line), engine.clone(), test.clone());
@@ -298,7 +299,7 @@ async fn end_of_test(engine: &Engine, test: &str) -> Result<i32, LocalError> {
     let body = json!({"Detach": false, "Tty": false}).to_string();
     let path = format!("/exec/{test}/start");
     let mut output = engine.local.open(Method::POST, &path, (JSON, body)).await?;
-    // Nobody reads what it says. With it ends the test.
+    // Discard the output. The stream ends when the check exits.
     while next(&mut output).await?.is_some() {}
     loop {
         let known = engine.local.ask(Method::GET, &format!("/exec/{test}/json"), None).await?;
@@ -310,7 +311,8 @@ async fn end_of_test(engine: &Engine, test: &str) -> Result<i32, LocalError> {
     }
 }
 
-/// Kills a test that takes too long. The engine cannot; so its process is, if it is still the container's.
+/// Kills a health check that has timed out. The engine cannot do this, so the process is killed
+/// directly, provided that it still belongs to the container.
 async fn end_test(engine: &Engine, container: &str, test: &str) -> Result<(), LocalError> {
     let known = engine.local.ask(Method::GET, &format!("/exec/{test}/json"), None).await?;
     let pid = known["Pid"].as_i64().and_then(|pid| i32::try_from(pid).ok());

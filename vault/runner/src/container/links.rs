@@ -1,11 +1,11 @@
-//! Files of a container that are not below `/run`: links to them, in an archive that the engine unpacks. A link goes on
-//! to what was rotated, which a mounted file would not.
+//! Provides container files outside `/run` as symlinks, in an archive that the engine extracts.
+//! Unlike a mounted file, a symlink follows rotations.
 
 use std::io;
 
 use tar::{Builder, EntryType, Header};
 
-/// An archive of links. Paths are text, and so is all of it.
+/// Builds a tar archive of symlinks. The paths are UTF-8, so the whole archive is too.
 pub(super) fn archive(links: &[(String, String)]) -> io::Result<String> {
     let mut archive = Builder::new(Vec::new());
     for (path, target) in links {
@@ -23,7 +23,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn links_are_packed_however_long_their_paths_are() {
+    fn archive_supports_long_link_paths() {
         let long = format!("/etc/{}/\u{e4}.conf", "x".repeat(200));
         let links = [("/etc/a.conf", "/run/configs/0-a.conf"), (&long, "/run/configs/1-b")];
         let links = links.map(|(path, target)| (path.to_owned(), target.to_owned()));

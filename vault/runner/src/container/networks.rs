@@ -1,4 +1,4 @@
-//! The bridges of the local engine that stand for networks with a name.
+//! Implements named networks as bridges on the local Docker Engine.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr};
@@ -12,22 +12,22 @@ use serde_json::{Value, json};
 
 use super::engine::Engine;
 
-/// The addresses of all bridges: a /16, of which each gets a /24. An engine's own pools have room for 30 bridges, and these would
-/// take the host's routes to most of 172.16.0.0/12 and 192.168.0.0/16.
+/// A /16 address range from which each bridge gets a /24. The engine's default pools only fit 30
+/// bridges, which would take over the host's routes to most of 172.16.0.0/12 and 192.168.0.0/16.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct NetworkPool([u8; 2]);
 
 impl NetworkPool {
-    /// Takes `10.213.0.0/16`.
+    /// Parses a range such as `10.213.0.0/16`.
     pub fn parse(text: &str) -> Result<Self, &'static str> {
         let first = text.strip_suffix("/16").and_then(|first| first.parse::<Ipv4Addr>().ok());
         match first.map(|first| first.octets()) {
             Some([a, b, 0, 0]) => Ok(Self([a, b])),
-            _ => Err("expected a network of 16 bits, such as 10.213.0.0/16"),
+            _ => Err("expected a /16 network, such as 10.213.0.0/16"),
         }
     }
 
-    /// The first /24 that is not in, and has none of, the subnets that are taken.
+    /// Returns the first /24 that does not overlap any subnet in `taken`.
     fn free(self, taken: &[String]) -> Option<String> {
         let Self([a, b]) = self;
         let is_free = |c: &u8| {
@@ -39,7 +39,7 @@ impl NetworkPool {
     }
 }
 
-/// The subnets that this host reaches without a gateway, from the text of `/proc/net/route`.
+/// Parses `/proc/net/route` for the subnets that this host reaches without a gateway.
 fn on_link(routes: &str) -> Vec<String> {
     let subnet = |line: &str| {
         let fields: Vec<_> = line.split_whitespace().collect();
@@ -51,11 +51,11 @@ fn on_link(routes: &str) -> Vec<String> {
     routes.lines().filter_map(subnet).collect()
 }
 
-/// Why a container is not in its network.
+/// An error from attaching a container to a network.
 #[derive(Debug, thiserror::Error)]
 pub enum BridgeError {
     #[error(
-        "this node's Docker Engine has a network {0} that Coffer did not make: remove it there, or give the service's network another name"
+        "this node's Docker Engine has a network {0} that Coffer did not create: remove that network, or rename the service's network"
     )]
     Foreign(String),
     #[error(
@@ -67,7 +67,8 @@ pub enum BridgeError {
 }
 
 impl Engine {
-    /// Makes a bridge, unless it is there. Two calls at once could make two of one name.
+    /// Creates a bridge unless it already exists. Concurrent calls could create two with the same
+    /// name.
     pub async fn make_bridge(
         &self,
         name: &str,
@@ -78,7 +79,8 @@ impl Engine {
         let known = self.networks(json!({})).await.map_err(failed)?;
         let same: Vec<_> = known.iter().filter(|network| network.name == name).collect();
         if !same.is_empty() {
-            // Nobody was asked whether tasks may reach the containers of another one.
+            // Never reuse a network created outside Coffer, because that would give tasks
+            // unapproved access to its containers.
             let is_ours = same.iter().all(|network| network.is_ours());
             return if is_ours { Ok(()) } else { Err(BridgeError::Foreign(name.to_owned())) };
         }
@@ -95,7 +97,7 @@ impl Engine {
         self.local.ask(Method::POST, "/networks/create", Some(body)).await.map(drop).map_err(failed)
     }
 
-    /// Puts a container that is not started into one more network.
+    /// Attaches a container to an additional network before it starts.
     pub async fn connect(
         &self,
         container: &str,
@@ -108,7 +110,8 @@ impl Engine {
         connected.map(drop).map_err(|source| BridgeError::Engine { name: name.to_owned(), source })
     }
 
-    /// Removes the bridges of a node that no task wants. The engine keeps those that still have a container.
+    /// Removes a node's bridges that no task needs. The engine keeps those that still have a
+    /// container.
     pub async fn sweep_bridges(
         &self,
         node_id: &str,
@@ -170,7 +173,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_bridge_gets_addresses_that_neither_the_host_nor_another_bridge_has() {
+    fn bridge_subnet_avoids_host_routes_and_other_bridges() {
         let pool = NetworkPool::parse("10.213.0.0/16").unwrap();
         let hex = |address: [u8; 4]| format!("{:08X}", u32::from_ne_bytes(address));
         let route = |first, gateway, mask| {

@@ -1,4 +1,4 @@
-//! What a container writes, from the engine to whoever keeps it.
+//! Copies a container's output from the engine to the process that stores it.
 
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
@@ -14,13 +14,13 @@ use tokio::time::sleep;
 use super::engine::{AGAIN, Engine};
 use super::frames::Frames;
 
-/// This process's own streams: behind them is the daemon, or a supervisor.
+/// This process's standard output and error, which the daemon or a supervisor reads.
 struct Pipes {
     out: pipe::Sender,
     err: pipe::Sender,
 }
 
-/// Hands it on to the end. After an end of the engine it goes on from there.
+/// Copies the output until it ends, resuming after an engine restart.
 pub(super) async fn copy(engine: Engine, container: String, has_tty: bool) {
     let Ok(mut pipes) = Pipes::own() else { return };
     let mut since = 0;
@@ -33,7 +33,7 @@ pub(super) async fn copy(engine: Engine, container: String, has_tty: bool) {
                 }
                 since = coffer_os::clock::now().secs();
             }
-            // The container is gone, or its logs go where nobody can read them.
+            // The container is gone, or its log driver does not support reading.
             Err(LocalError::Refused { .. }) => return,
             Err(_) => sleep(AGAIN).await,
         }
@@ -49,7 +49,7 @@ impl Pipes {
         })
     }
 
-    /// Whether that was all: nothing more comes, or nobody wants it.
+    /// Copies one response. Returns `true` if the output has ended or the reader is gone.
     async fn take(&mut self, mut answer: Incoming, has_tty: bool) -> bool {
         let mut frames = if has_tty { Frames::of_terminal() } else { Frames::default() };
         loop {

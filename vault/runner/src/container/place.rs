@@ -1,5 +1,5 @@
-//! A task's mounts where the engine finds them: in its mount namespace, below a directory that only root can enter, and
-//! only until the container has them.
+//! Stages a task's mounts for the Docker Engine. They are placed in the engine's mount namespace,
+//! in a directory that only root can enter, and removed once the container has them.
 
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::fs::DirBuilderExt as _;
@@ -14,10 +14,11 @@ use super::plan::Plan;
 use crate::task::TaskMounts;
 
 const INERT: MountFlags = MountFlags::NOSUID.union(MountFlags::NODEV).union(MountFlags::NOEXEC);
-/// Two directories.
+/// Options for a tmpfs that only has to hold two directories.
 const OPTIONS: &std::ffi::CStr = c"mode=0700,size=4k,nr_inodes=8";
 
-/// They are there until this goes. Only a process of one thread can have one.
+/// A guard that removes the staged mounts on drop. It can only be used in a single-threaded
+/// process.
 pub(super) struct Placed {
     way: PathBuf,
     theirs: OwnedFd,
@@ -25,7 +26,7 @@ pub(super) struct Placed {
 }
 
 impl Placed {
-    /// Puts them there. `engine` is the process that serves the engine's socket.
+    /// Stages the mounts. `engine` is the PID of the process that serves the engine's socket.
     pub(super) fn new(engine: i32, way: &Path, mounts: TaskMounts) -> io::Result<Self> {
         let namespace = |path: String| fs::File::open(path).map(OwnedFd::from);
         let own = namespace("/proc/self/ns/mnt".to_owned())?;
@@ -35,7 +36,7 @@ impl Placed {
         Ok(placed)
     }
 
-    /// Does something in the engine's namespace, and comes back.
+    /// Runs `work` in the engine's mount namespace, then switches back.
     fn inside<T>(&self, work: impl FnOnce() -> io::Result<T>) -> io::Result<T> {
         let enter = |namespace: &OwnedFd| {
             move_into_link_name_space(namespace.as_fd(), Some(LinkNameSpaceType::Mount))
@@ -53,7 +54,7 @@ impl Drop for Placed {
             rustix::mount::unmount(&self.way, UnmountFlags::DETACH)?;
             fs::remove_dir(&self.way)
         });
-        // What is left is an empty directory, and with it at worst a mount that nobody may read.
+        // A failure leaves an empty directory, or at worst a mount that no process may read.
         removed.ok();
     }
 }
@@ -61,7 +62,7 @@ impl Drop for Placed {
 fn put(way: &Path, TaskMounts { secrets, configs }: TaskMounts) -> io::Result<()> {
     fs::DirBuilder::new().recursive(true).mode(0o700).create(way)?;
     rustix::mount::mount("tmpfs", way, "tmpfs", INERT, OPTIONS)?;
-    // Or whoever gets what is mounted on this host would get the secrets, too.
+    // Otherwise the secrets would propagate to every namespace that receives this host's mounts.
     rustix::mount::mount_change(way, MountPropagationFlags::PRIVATE)?;
     for (mount, place) in [Some(secrets), configs].into_iter().zip(Plan::places(way)) {
         let Some(mount) = mount else { continue };

@@ -1,4 +1,4 @@
-//! What a helper is told of its container: all that it has to ask the engine for, ready to be sent.
+//! The container description sent to a helper, with the engine requests already prepared.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt as _;
@@ -13,7 +13,7 @@ use crate::limits::SPEC_BYTES_MAX;
 use crate::message::{self, DecodeError};
 use crate::spec::SpecError;
 
-/// Where a container finds its files.
+/// The paths of the secrets and configs inside a container.
 const SECRETS: &str = "/run/secrets";
 const CONFIGS: &str = "/run/configs";
 
@@ -23,7 +23,7 @@ pub(super) struct Plan {
     pub name: String,
     pub repository: String,
     pub tag: String,
-    /// What makes the container, as JSON.
+    /// The JSON body of the request that creates the container.
     pub body: String,
     pub way: PathBuf,
     pub links: Vec<(String, String)>,
@@ -52,7 +52,7 @@ impl Plan {
         if size > SPEC_BYTES_MAX { Err(SpecError::TooLarge { size }) } else { Ok(plan) }
     }
 
-    /// The image, as the engine is asked for it.
+    /// Returns the image name to use in engine requests.
     pub(super) fn image(&self) -> String {
         image_name(&self.repository, &self.tag)
     }
@@ -61,7 +61,8 @@ impl Plan {
         serde_json::from_str::<Value>(&self.body).is_ok_and(|body| body["Tty"] == true)
     }
 
-    /// `registry` belongs to it and is no part: a plan can be shown.
+    /// Encodes the plan with the registry credentials. They are not a field, so that a plan is safe
+    /// to print.
     pub(super) fn encode(&self, registry: &str) -> Vec<u8> {
         let Self { engine, name, repository, tag, body, way, links, test, uses_own_test } =
             self.clone();
@@ -97,13 +98,14 @@ impl Plan {
         Ok((plan, message.registry))
     }
 
-    /// Where its secrets are for the engine, and its configs.
+    /// Returns the paths at which the secrets and configs are staged for the engine.
     pub(super) fn places(way: &Path) -> [PathBuf; 2] {
         [way.join("secrets"), way.join("configs")]
     }
 }
 
-/// What makes the container. It is never restarted by the engine: whether another task comes, the cluster decides.
+/// Builds the request that creates the container. The engine's restart policy is disabled, because
+/// the cluster decides whether to replace a task.
 fn body(spec: &ContainerSpec, has_configs: bool) -> Value {
     let [secrets, configs] = Plan::places(&spec.way);
     let bind = |source: &Path, target: &str| {
@@ -130,9 +132,9 @@ fn body(spec: &ContainerSpec, has_configs: bool) -> Value {
     body.insert("Env".to_owned(), json!(spec.env));
     body.insert("Labels".to_owned(), json!(spec.labels));
     body.insert("User".to_owned(), json!(spec.user));
-    // How it does the task's own check says, if there is one.
+    // Disable the engine's health check. The task's own check, if any, is used instead.
     body.insert("Healthcheck".to_owned(), json!({"Test": ["NONE"]}));
-    // An empty one would take away what the image says.
+    // An empty list would clear the image's default.
     for (key, words) in [("Entrypoint", &spec.entrypoint), ("Cmd", &spec.arguments)] {
         if !words.is_empty() {
             body.insert(key.to_owned(), json!(words));
@@ -173,7 +175,7 @@ mod tests {
     }
 
     #[test]
-    fn a_container_is_made_of_what_was_said_and_of_nothing_else() {
+    fn create_request_contains_only_specified_settings() {
         let bind = |name: &str| {
             json!({
                 "Type": "bind", "Source": format!("/run/coffer/ways/x/{name}"),
@@ -198,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn a_plan_is_read_as_it_was_written() {
+    fn plan_round_trips() {
         let plan = Plan::of(&Engine::at("/run/docker.sock".into()), &spec(), true).unwrap();
         assert_eq!(Plan::decode(&plan.encode("shown")), Ok((plan, "shown".to_owned())));
     }

@@ -1,4 +1,5 @@
-//! The parts of a Docker Engine's replies that we read. It writes `null` for an empty list or map.
+//! The parts of the Docker Engine's responses that we use. The engine sends `null` for an empty
+//! list or map.
 
 use std::collections::BTreeMap;
 
@@ -54,7 +55,7 @@ pub struct ContainerState {
     pub status: String,
     pub running: bool,
     pub error: String,
-    /// It tells one run from the next.
+    /// The start time, which distinguishes one run from the next.
     pub started_at: String,
     pid: u64,
     health: Option<Health>,

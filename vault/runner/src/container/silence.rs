@@ -1,5 +1,5 @@
-//! Since when the local Docker Engine does not answer: it is asked all the time, so that the managers send containers
-//! elsewhere meanwhile.
+//! Pings the local Docker Engine continuously, so that the managers can schedule containers
+//! elsewhere while it is unresponsive.
 
 use std::time::Duration;
 
@@ -11,7 +11,8 @@ use tokio::time::{Instant, sleep};
 
 use super::Engine;
 
-/// Begins to ask. Without an engine nobody is silent. Ends once nobody listens.
+/// Returns a receiver for the time since which the engine has been unresponsive. The value is
+/// always `None` if there is no engine. Pinging stops when all receivers are dropped.
 pub fn watch_silence(engine: Option<Engine>) -> watch::Receiver<Option<Timestamp>> {
     let (silent, heard) = watch::channel(None);
     if let Some(engine) = engine {
@@ -31,14 +32,14 @@ async fn ask(engine: Engine, silent: watch::Sender<Option<Timestamp>>) {
         let was_silent = silent.borrow().is_some();
         match error {
             None if was_silent => {
-                tracing::info!("the Docker Engine answers: this node takes containers again");
+                tracing::info!("the Docker Engine is responding: this node accepts containers again");
                 silent.send_replace(None);
             }
             Some(error) if !was_silent && is_silent(passed) => {
                 let error = coffer_os::error_chain::chain(&error);
                 tracing::warn!(
                     error,
-                    "the Docker Engine does not answer: this node takes no containers until it does"
+                    "the Docker Engine is not responding: this node accepts no containers until it recovers"
                 );
                 let passed = passed.unwrap_or_default().as_nanos();
                 let passed_ns = u64::try_from(passed).unwrap_or(u64::MAX);
@@ -54,7 +55,8 @@ async fn ask(engine: Engine, silent: watch::Sender<Option<Timestamp>>) {
     }
 }
 
-/// By what passed since its last answer; one that never answered is not waited for.
+/// Returns whether the engine counts as unresponsive, given the time since its last response. An
+/// engine that has never responded gets no grace period.
 fn is_silent(passed: Option<Duration>) -> bool {
     passed.is_none_or(|passed| passed >= ENGINE_SILENT)
 }

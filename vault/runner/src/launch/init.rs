@@ -1,6 +1,6 @@
-//! The first process of a task's PID namespace. It sets the namespaces up, becomes the task's
-//! user for good, starts the command, and buries everything that dies; with its own end the kernel
-//! ends the rest.
+//! The init process of a task's PID namespace. It sets up the namespaces, permanently switches to
+//! the task's user, starts the command, and reaps children. When it exits, the kernel kills the
+//! remaining processes.
 
 use std::os::fd::{AsFd, OwnedFd};
 use std::os::unix::process::CommandExt;
@@ -24,17 +24,17 @@ use crate::spec::{CheckedSpec, TaskUser};
 
 const DEFAULT_PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 const DEFAULT_HOME: &str = "/";
-/// Files that a task may open unless it asks for more: what programs expect.
+/// A task's soft limit on open files, set to the value that programs expect.
 const FILES_OPEN: u64 = 1_024;
 
-/// Runs the first process; its exit code is the command's, or 128 and the signal.
+/// Runs the init process. Exits with the command's exit code, or 128 plus the signal number.
 pub(super) fn run() -> ExitCode {
     match set_up_and_start() {
         Ok(Some((spec, command))) => match Nurse::begin(&spec, command) {
             Ok(mut nurse) => nurse.serve(),
             Err(_) => ExitCode::FAILURE,
         },
-        // The helper was gone before it said to start.
+        // The helper exited before it sent the start request.
         Ok(None) => ExitCode::FAILURE,
         Err(failure) => {
             report(&Report::Failed(failure), &[]).ok();
@@ -62,16 +62,17 @@ fn set_up_and_start() -> Result<Option<(CheckedSpec, Pid)>, Failure> {
     tie_to_helper()?;
     let workdir = spec.workdir();
     std::env::set_current_dir(workdir).at(Step::WorkingDirectory, &workdir.to_string_lossy())?;
-    // The helper knows the number of this process; from inside it is always one.
+    // Inside the namespace, the PID is always 1. The helper substitutes the real one.
     report(&Report::Ready { init_pid: 1 }, &[])?;
     match next(upstream(), Wait::Yes)?.as_ref().map(request).transpose()? {
         Some(Request::Go) => start(&spec).map(|command| Some((spec, command))),
-        Some(_) => Err(Failure::new(Step::Message, "order of requests", Errno::PROTO)),
+        Some(_) => Err(Failure::new(Step::Message, "request out of order", Errno::PROTO)),
         None => Ok(None),
     }
 }
 
-/// Drops what a child inherits without being asked: signals, session, keyring, umask, core dumps.
+/// Resets the state inherited from the daemon: signals, session, keyring, umask and resource
+/// limits.
 fn forget_the_daemon() -> Result<(), Failure> {
     sys::default_signals().at(Step::Signals, "sigprocmask")?;
     rustix::process::setsid().at(Step::Session, "setsid")?;
@@ -85,7 +86,7 @@ fn forget_the_daemon() -> Result<(), Failure> {
     rustix::process::setrlimit(Resource::Core, none).at(Step::Session, "setrlimit")
 }
 
-/// Receives what to start, and the mounts of its secrets and of its configs, if there are any.
+/// Receives the task spec, the secrets mount, and the configs mount if there is one.
 fn described() -> Result<Option<(CheckedSpec, OwnedFd, Option<OwnedFd>)>, Failure> {
     let refused = |what, errno| Failure::new(Step::Message, what, errno);
     let Some(message) = next(upstream(), Wait::Yes)? else { return Ok(None) };
@@ -100,10 +101,10 @@ fn described() -> Result<Option<(CheckedSpec, OwnedFd, Option<OwnedFd>)>, Failur
     Ok(Some((spec, secrets, descriptors.next())))
 }
 
-/// Enters a user namespace if the user asks for one; false when the helper is gone.
+/// Enters a user namespace if the task's user needs one. Returns `false` if the helper is gone.
 ///
-/// It comes after the mounts, which so belong to the namespace above: not even a root with every
-/// capability in the new one can take them away.
+/// This happens after mounting, so the mounts belong to the parent user namespace. Even root with
+/// every capability in the new namespace cannot remove them.
 fn enter_user_namespace(user: TaskUser) -> Result<bool, Failure> {
     let (first, count) = match user {
         TaskUser::Dynamic { .. } => return Ok(true),
@@ -114,18 +115,18 @@ fn enter_user_namespace(user: TaskUser) -> Result<bool, Failure> {
     report(&Report::MapIds { first, count }, &[])?;
     match next(upstream(), Wait::Yes)?.as_ref().map(request).transpose()? {
         Some(Request::Mapped) => Ok(true),
-        Some(_) => Err(Failure::new(Step::Message, "order of requests", Errno::PROTO)),
+        Some(_) => Err(Failure::new(Step::Message, "request out of order", Errno::PROTO)),
         None => Ok(false),
     }
 }
 
-/// Makes sure that this process ends with the helper. A change of user clears the tie, hence so
-/// late; a helper that died before it is seen by its socket, which is read once more before the
+/// Ensures that this process dies with the helper. Must run after the user is changed, which clears
+/// the setting. If the helper has already died, that is detected when its socket is read before the
 /// command starts.
 fn tie_to_helper() -> Result<(), Failure> {
     rustix::process::set_parent_process_death_signal(Some(Signal::KILL))
-        .at(Step::Session, "parent's end")?;
-    // The task runs as the same user; without this it could trace its own first process.
+        .at(Step::Session, "parent death signal")?;
+    // The task runs as the same user, so it could otherwise trace its init process.
     rustix::process::set_dumpable_behavior(DumpableBehavior::NotDumpable)
         .at(Step::Session, "dumpable")
 }
@@ -134,7 +135,7 @@ fn start(spec: &CheckedSpec) -> Result<Pid, Failure> {
     let mut command = command(spec, spec.program());
     variables::add(&mut command, spec.secret_variables())?;
     let child = command.args(spec.arguments()).spawn().at(Step::Command, spec.program())?;
-    // It has copies of the secrets. What is freed is wiped.
+    // The command holds copies of the secrets, which are wiped when they are freed.
     drop(command);
     let command = Pid::from_child(&child);
     let process = rustix::process::pidfd_open(command, PidfdFlags::empty())
@@ -143,7 +144,7 @@ fn start(spec: &CheckedSpec) -> Result<Pid, Failure> {
     Ok(command)
 }
 
-/// A program as a task's processes begin.
+/// Builds a command with the task's environment.
 fn command(spec: &CheckedSpec, program: &str) -> Command {
     let mut command = Command::new(program);
     command
@@ -155,14 +156,15 @@ fn command(spec: &CheckedSpec, program: &str) -> Command {
     command
 }
 
-/// Buries every process that ends in the namespace, until the command does; and runs the task's test when it is asked to.
+/// The init process's main loop, which reaps processes until the command exits and runs the health
+/// check on request.
 struct Nurse<'a> {
     spec: &'a CheckedSpec,
     command: Pid,
-    /// Can be read once a child has ended.
+    /// Becomes readable when a child exits.
     ends: OwnedFd,
     test: Option<(u32, Pid)>,
-    /// One that was asked for while another one ran: that was for a daemon that is gone.
+    /// A health check requested while one started by a previous daemon was still running.
     next_test: Option<u32>,
 }
 
@@ -175,7 +177,7 @@ impl<'a> Nurse<'a> {
     fn serve(&mut self) -> ExitCode {
         let mut is_heard = true;
         let end = loop {
-            // First, for somebody may have ended before the signal was held.
+            // Reap before polling, because a child may have exited before SIGCHLD was blocked.
             if let Some(end) = self.bury() {
                 break end;
             }
@@ -189,7 +191,7 @@ impl<'a> Nurse<'a> {
             }
             let is_asked = polled.get(1).is_some_and(|fd| !fd.revents().is_empty());
             drop(polled);
-            // One record of the kernel's, which says nothing that is not asked for anyway.
+            // Discard one signal record. `wait` provides the same information.
             rustix::io::read(&self.ends, &mut [0; 128]).ok();
             if is_asked {
                 is_heard = self.hear();
@@ -204,7 +206,7 @@ impl<'a> Nurse<'a> {
         ExitCode::from(u8::try_from(code).unwrap_or(u8::MAX))
     }
 
-    /// Buries who has ended. Gives how the command did, if it was among them.
+    /// Reaps exited children. Returns the command's exit status if it was among them.
     fn bury(&mut self) -> Option<TaskEnd> {
         while let Ok(Some((pid, status))) = rustix::process::wait(WaitOptions::NOHANG) {
             if pid == self.command {
@@ -218,7 +220,7 @@ impl<'a> Nurse<'a> {
         None
     }
 
-    /// Takes one word of the helper; false once it says nothing any more.
+    /// Handles one request from the helper. Returns `false` once the socket is closed.
     fn hear(&mut self) -> bool {
         let Ok(Some(message)) = next(upstream(), Wait::No) else { return false };
         match request(&message) {
@@ -235,14 +237,14 @@ impl<'a> Nurse<'a> {
         }
     }
 
-    /// One at a time: a second one ends the first, and comes after it.
+    /// Starts a health check. If one is already running, kills it and queues the new one.
     fn run_test(&mut self, number: u32) {
         if self.test.is_some() {
             self.next_test = Some(number);
             return self.end_test();
         }
         let Some((program, arguments)) = self.spec.test() else { return };
-        // A child inherits what is held back.
+        // Unblock SIGCHLD while spawning, because the child inherits the signal mask.
         sys::hold_child_ends(false).ok();
         let mut test = command(self.spec, program);
         let test = test.args(arguments).stdout(Stdio::null()).stderr(Stdio::null());
@@ -250,7 +252,7 @@ impl<'a> Nurse<'a> {
         sys::hold_child_ends(true).ok();
         match spawned {
             Ok(child) => self.test = Some((number, Pid::from_child(&child))),
-            // As a shell has it.
+            // Use the same exit code as a shell.
             Err(_) => drop(report(&Report::Probed { number, end: TaskEnd::Exited(127) }, &[])),
         }
     }

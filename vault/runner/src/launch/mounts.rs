@@ -1,6 +1,6 @@
-//! The mount namespace of a task: what it must not find is covered, what it shares by accident on a
-//! host (sockets, scratch files, shared memory, terminals) is its own, and `/run` holds its secrets
-//! and configs alone.
+//! Sets up a task's mount namespace. Sensitive paths are hidden, resources that a host shares
+//! implicitly (sockets, scratch files, shared memory and terminals) are made private, and `/run`
+//! holds only the task's secrets and configs.
 
 use std::os::fd::{AsFd, OwnedFd};
 use std::path::{Path, PathBuf};
@@ -20,16 +20,16 @@ const RUN: &str = "/run";
 pub(super) const SECRETS: &str = "/run/secrets";
 const CONFIGS: &str = "/run/configs";
 const RESOLVER: &str = "/etc/resolv.conf";
-/// On most hosts a link to `/run`; where it is a directory of its own, sockets lie there.
+/// Usually a symlink to `/run`. On hosts where it is a real directory, it contains sockets.
 const OLD_RUN: &str = "/var/run";
-/// World-writable places where users of a host meet: sockets lie there, and files outlive a dynamic
-/// user whose number goes to somebody else.
+/// World-writable directories shared by all users of a host. They contain sockets, and files there
+/// would outlive a dynamic user whose UID is later reused.
 const SCRATCH: [&str; 3] = ["/tmp", "/var/tmp", "/dev/shm"];
 
 const INERT: MountFlags = MountFlags::NOSUID.union(MountFlags::NODEV).union(MountFlags::NOEXEC);
 const READ_ONLY: MountFlags = INERT.union(MountFlags::RDONLY);
 
-/// Sets up a mount namespace of the caller's own; all of it must succeed.
+/// Creates and sets up a mount namespace for the calling process. Every step must succeed.
 pub(super) fn set_up(
     hide: &[PathBuf],
     secrets: OwnedFd,
@@ -38,7 +38,7 @@ pub(super) fn set_up(
     sys::unshare_mounts().at(Step::MountNamespace, "unshare")?;
     let private = MountPropagationFlags::PRIVATE | MountPropagationFlags::REC;
     rustix::mount::mount_change("/", private).at(Step::MountNamespace, "private")?;
-    // Before anything else is covered: the paths are those of the host.
+    // Do this before mounting anything else, because these are host paths.
     for path in hide {
         cover(path)?;
     }
@@ -61,8 +61,8 @@ fn cover(path: &Path) -> Result<(), Failure> {
         .at(Step::Hide, &path.to_string_lossy())
 }
 
-/// Terminals and message queues of its own: those of the host belong to other users, or to this
-/// one.
+/// Gives the task private terminals and message queues. The host's belong to other processes,
+/// possibly of the same user.
 fn refresh_devices() -> Result<(), Failure> {
     let executes_nothing = MountFlags::NOSUID | MountFlags::NOEXEC;
     if is_directory("/dev/pts") {
@@ -77,8 +77,8 @@ fn refresh_devices() -> Result<(), Failure> {
     Ok(())
 }
 
-/// Puts a `/run` over the host's that holds the secrets and, where names are resolved through it,
-/// one file.
+/// Replaces `/run` with one that holds only the secrets, the configs and, if the host keeps it
+/// there, the resolver configuration.
 fn replace_run(secrets: OwnedFd, configs: Option<OwnedFd>) -> Result<(), Failure> {
     let resolver = kept_resolver()?;
     let run = empty_run().at(Step::Run, RUN)?;
@@ -102,13 +102,13 @@ fn replace_run(secrets: OwnedFd, configs: Option<OwnedFd>) -> Result<(), Failure
     seal(RUN, MountFlags::empty()).at(Step::Run, RUN)
 }
 
-/// The file below `/run` that tells where names are resolved, taken before `/run` is covered.
+/// The DNS resolver configuration under `/run`, opened before `/run` is replaced.
 struct Resolver {
     path: PathBuf,
     file: OwnedFd,
 }
 
-/// Keeps the one file, not its directory: there are sockets beside it.
+/// Opens only the resolver file, because its directory also contains sockets.
 fn kept_resolver() -> Result<Option<Resolver>, Failure> {
     let Ok(path) = std::fs::canonicalize(RESOLVER) else { return Ok(None) };
     if !path.starts_with(RUN) || !path.is_file() {
@@ -150,7 +150,7 @@ fn place_file(path: &Path) -> Result<(), Errno> {
     rustix::fs::open(path, flags, Mode::from_raw_mode(0o444)).map(drop)
 }
 
-/// Whether there is a directory of its own at the path; a link to one elsewhere is not.
+/// Returns whether the path is a directory, without following symlinks.
 fn is_directory(path: &str) -> bool {
     std::fs::symlink_metadata(path).is_ok_and(|found| found.is_dir())
 }

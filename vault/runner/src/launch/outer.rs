@@ -1,6 +1,5 @@
-//! The helper between the daemon and a task's namespace: it outlives neither. Its life is one loop
-//! over three descriptors: the daemon's socket, the first process's socket, and the first process
-//! itself.
+//! The helper between the daemon and a task's namespace. It outlives neither. It polls three
+//! descriptors: the daemon's socket, the init process's socket, and the init process's pidfd.
 
 use std::fs;
 use std::io::PipeWriter;
@@ -23,7 +22,7 @@ use crate::control::{Report, Request, TaskEnd};
 use crate::error::{At, Failure, Step};
 use crate::spec::CheckedSpec;
 
-/// Runs the helper. Its exit code says nothing: the daemon listens to its reports.
+/// Runs the helper. The daemon relies on its reports and ignores its exit code.
 pub(super) fn run() -> ExitCode {
     let end = described().and_then(|(begin, groups)| {
         let (relay, output) = Relay::start().at(Step::Init, "output")?;
@@ -42,14 +41,15 @@ pub(super) fn run() -> ExitCode {
         }
     });
     if let Err(failure) = end {
-        // The daemon may be the one that is gone; then nobody is left to be told.
+        // This fails if the daemon is gone, in which case there is nothing to report to.
         report(&Report::Failed(failure), &[]).ok();
         return ExitCode::FAILURE;
     }
     ExitCode::SUCCESS
 }
 
-/// Forgets the daemon, and waits for what to start: the message, and the control groups that it names.
+/// Resets the state inherited from the daemon, and waits for the `Begin` message. Returns the
+/// message and the control groups that it specifies.
 fn described() -> Result<(Message, Vec<Group>), Failure> {
     sys::close_on_exec_from(3).at(Step::Descriptors, "close_range")?;
     std::env::set_current_dir("/").at(Step::Session, "/")?;
@@ -64,15 +64,15 @@ fn described() -> Result<(Message, Vec<Group>), Failure> {
 
 struct Helper {
     init: Child,
-    /// The first process, as a descriptor: no signal can hit a later process of the same number.
+    /// The init process's pidfd, which prevents signaling another process that reuses the PID.
     init_process: OwnedFd,
-    /// Gone once the first process has closed its side.
+    /// `None` once the init process has closed its end.
     init_socket: Option<OwnedFd>,
-    /// The command itself, once it runs.
+    /// The command's pidfd, once it is running.
     command: Option<OwnedFd>,
-    /// When everything is killed.
+    /// The time at which to kill the task.
     deadline: Option<Instant>,
-    /// How the command ended, if the first process could still tell.
+    /// The command's exit status, if the init process reported it.
     end: Option<TaskEnd>,
     has_failed: bool,
 }
@@ -111,8 +111,8 @@ impl Helper {
         })
     }
 
-    /// Serves both sides until the first process is gone, and everything in its namespace with it. Gives how the command ended,
-    /// unless a failure was reported.
+    /// Relays messages until the init process, and with it the whole namespace, has exited. Returns
+    /// the command's exit status, unless a failure was reported.
     fn watch(mut self) -> Result<Option<TaskEnd>, Failure> {
         let mut daemon_lives = true;
         loop {
@@ -136,14 +136,13 @@ impl Helper {
 
     fn wait(&self, daemon_lives: bool) -> Result<Ready, Failure> {
         let left = self.deadline.map(|at| at.saturating_duration_since(Instant::now()));
-        // Rounded up: a wait that ends too early would only come back here.
+        // Round up, because waking early would only cause another wait.
         let left = left.map(|left| left.saturating_add(Duration::from_millis(1)));
         let left = left.and_then(|left| Timespec::try_from(left).ok());
         let upstream = upstream();
         let nothing = PollFlags::empty();
         let mut polled = vec![PollFd::new(&self.init_process, PollFlags::IN)];
-        // A descriptor that is not asked about stands as the process itself, with no events of its
-        // own.
+        // If the socket is closed, fill its slot with the pidfd and request no events.
         let init_socket = self.init_socket.as_ref().unwrap_or(&self.init_process);
         let wanted = if self.init_socket.is_some() { PollFlags::IN } else { nothing };
         polled.push(PollFd::new(init_socket, wanted));
@@ -162,7 +161,7 @@ impl Helper {
         })
     }
 
-    /// Takes one message of the first process.
+    /// Handles one message from the init process.
     fn hear_init(&mut self) -> Result<(), Failure> {
         let Some(socket) = &self.init_socket else { return Ok(()) };
         let Some(message) = next(socket, Wait::No)? else {
@@ -182,7 +181,8 @@ impl Helper {
                 self.end = Some(end);
                 Ok(())
             }
-            // Of those who make containers, and not of this one.
+            // These need no handling here. `Created` and `Refused` only come from container
+            // helpers.
             other @ (Report::Probed { .. }
             | Report::Made { .. }
             | Report::Refused(_)
@@ -190,7 +190,7 @@ impl Helper {
         }
     }
 
-    /// Takes one message of the daemon; false when the daemon is gone.
+    /// Handles one message from the daemon. Returns `false` if the daemon is gone.
     fn hear_daemon(&mut self) -> Result<bool, Failure> {
         let Some(message) = next(upstream(), Wait::No)? else { return Ok(false) };
         match request(&message)? {
@@ -203,7 +203,7 @@ impl Helper {
             }
             Request::Unknown => {}
             Request::Begin | Request::Mapped => {
-                return Err(Failure::new(Step::Message, "order of requests", Errno::PROTO));
+                return Err(Failure::new(Step::Message, "request out of order", Errno::PROTO));
             }
         }
         Ok(true)
@@ -217,8 +217,8 @@ impl Helper {
             .at(Step::Message, "downwards")
     }
 
-    /// Writes the map of the new user namespace: only a process of the one above may choose it
-    /// freely.
+    /// Writes the new user namespace's ID maps. Only a process in the parent namespace can set
+    /// arbitrary maps.
     fn map_ids(&mut self, first: u32, count: u32) -> Result<(), Failure> {
         let map = format!("0 {first} {count}\n");
         for file in ["uid_map", "gid_map"] {
@@ -237,14 +237,14 @@ impl Helper {
         report(&Report::Failed(failure), &[])
     }
 
-    /// Signals the command. One that is over, or a number that is no signal, changes nothing.
+    /// Signals the command. Does nothing if it has exited or the signal number is invalid.
     fn signal(&self, signal: i32) {
         if let Some(command) = &self.command {
             sys::signal_process(command.as_fd(), signal).ok();
         }
     }
 
-    /// Ends the first process; the kernel then ends all others of its namespace.
+    /// Kills the init process, which makes the kernel kill the rest of its namespace.
     fn kill(&self) {
         rustix::process::pidfd_send_signal(&self.init_process, Signal::KILL).ok();
     }
@@ -258,7 +258,7 @@ impl Helper {
         let killed = std::os::unix::process::ExitStatusExt::signal(&status);
         match self.end.or_else(|| killed.map(TaskEnd::Signalled)) {
             Some(end) => Ok(Some(end)),
-            None => Err(Failure::new(Step::Init, "ended without a word", Errno::CHILD)),
+            None => Err(Failure::new(Step::Init, "exited without a report", Errno::CHILD)),
         }
     }
 }

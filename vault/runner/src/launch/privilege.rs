@@ -1,5 +1,5 @@
-//! How the first process of a task becomes the task's user, for good: groups, numbers,
-//! capabilities, and no way to gain anything by an exec.
+//! Permanently switches a task's init process to the task's user. Sets its groups, IDs and
+//! capabilities, and prevents it from gaining privileges through exec.
 
 use rustix::io::Errno;
 use rustix::process::{Gid, Uid};
@@ -8,8 +8,8 @@ use rustix::thread::{CapabilitiesSecureBits, CapabilitySet, CapabilitySets};
 use crate::error::{At, Failure, Step};
 use crate::spec::TaskUser;
 
-/// What root of a user namespace keeps: powers over the users and files that its own map names.
-/// None of them reaches a mount, another namespace's process, a device or the network's settings.
+/// The capabilities that root keeps in a user namespace. They apply only to mapped users and their
+/// files, not to mounts, devices, network settings or processes in other namespaces.
 const NAMESPACED_ROOT: CapabilitySet = CapabilitySet::CHOWN
     .union(CapabilitySet::DAC_OVERRIDE)
     .union(CapabilitySet::FOWNER)
@@ -18,7 +18,7 @@ const NAMESPACED_ROOT: CapabilitySet = CapabilitySet::CHOWN
     .union(CapabilitySet::SETGID)
     .union(CapabilitySet::SETUID);
 
-/// Becomes the task's user. Nothing after this returns to what was before.
+/// Switches to the task's user. This cannot be undone.
 pub(super) fn give_up(user: TaskUser) -> Result<(), Failure> {
     let (uid, gid, kept) = match user {
         TaskUser::Dynamic { uid, gid } => (uid, gid, CapabilitySet::empty()),
@@ -29,7 +29,7 @@ pub(super) fn give_up(user: TaskUser) -> Result<(), Failure> {
     drop_groups(user)?;
     let gid = Gid::from_raw(gid);
     rustix::thread::set_thread_res_gid(gid, gid, gid).at(Step::User, "setresgid")?;
-    // Both need a capability that the change of user may take away.
+    // Both calls need a capability that changing the user may remove.
     bound_capabilities(kept)?;
     lock_secure_bits(kept)?;
     let uid = Uid::from_raw(uid);
@@ -41,14 +41,14 @@ pub(super) fn give_up(user: TaskUser) -> Result<(), Failure> {
 
 fn drop_groups(user: TaskUser) -> Result<(), Failure> {
     match rustix::thread::set_thread_groups(&[]) {
-        // A user namespace made without privilege may not drop groups, lest a group's denial be
-        // escaped.
+        // An unprivileged user namespace cannot drop groups, because that could bypass a group's
+        // deny rule.
         Err(Errno::PERM) if user == TaskUser::Rootless => Ok(()),
         other => other.at(Step::User, "setgroups"),
     }
 }
 
-/// Takes all but `kept` out of what any later exec could give, and out of the ambient set.
+/// Clears the ambient set, and removes everything except `kept` from the bounding set.
 fn bound_capabilities(kept: CapabilitySet) -> Result<(), Failure> {
     rustix::thread::clear_ambient_capability_set().at(Step::Capabilities, "ambient set")?;
     for number in 0..u64::BITS {
@@ -58,7 +58,7 @@ fn bound_capabilities(kept: CapabilitySet) -> Result<(), Failure> {
         }
         match rustix::thread::remove_capability_from_bounding_set(capability) {
             Ok(()) => {}
-            // The first number that this kernel does not know.
+            // This is past the last capability that the kernel supports.
             Err(Errno::INVAL) => break,
             Err(errno) => return Err(Failure::new(Step::Capabilities, "bounding set", errno)),
         }
@@ -66,7 +66,7 @@ fn bound_capabilities(kept: CapabilitySet) -> Result<(), Failure> {
     Ok(())
 }
 
-/// Makes the user number zero mean nothing to an exec, where no capability is kept anyway.
+/// Locks the securebits. If no capabilities are kept, UID 0 also stops gaining them on exec.
 fn lock_secure_bits(kept: CapabilitySet) -> Result<(), Failure> {
     let always = CapabilitiesSecureBits::NO_CAP_AMBIENT_RAISE
         | CapabilitiesSecureBits::NO_CAP_AMBIENT_RAISE_LOCKED;

@@ -1,5 +1,6 @@
-//! Secrets in the environment of a command: read from the task's own files and as its own user, right before the command starts.
-//! On the way there no message, argument or other environment has them.
+//! Puts secrets in a command's environment. They are read from the task's own files, as the task's
+//! user, just before the command starts, so they never pass through a message, an argument or
+//! another environment.
 
 use std::fs::File;
 use std::io::Read;
@@ -14,23 +15,24 @@ use super::mounts::SECRETS;
 use crate::error::{Failure, IntoErrno, Step};
 use crate::spec::SecretVariable;
 
-/// What the kernel takes as one variable, with its name, the `=` and the NUL at its end: 32 pages.
+/// The kernel's limit for one variable (32 pages), including the name, the `=` and the trailing
+/// NUL.
 const VARIABLE_BYTES_MAX: usize = 128 << 10;
 
-/// Why a secret is no environment variable.
+/// The reason that a secret cannot be used as an environment variable.
 #[derive(Debug, PartialEq, Eq, Error)]
 enum Unfit {
     #[error("its file cannot be read: {0}")]
     Unreadable(Errno),
-    #[error("it has a NUL byte")]
+    #[error("it contains a NUL byte")]
     Nul,
-    #[error("it is no UTF-8 text")]
+    #[error("it is not valid UTF-8")]
     NoText,
-    #[error("with its name it has {} KiB or more", VARIABLE_BYTES_MAX >> 10)]
+    #[error("its name and value together must be smaller than {} KiB", VARIABLE_BYTES_MAX >> 10)]
     TooLong,
 }
 
-/// Gives a command that has not started its secrets.
+/// Adds the secrets to a command's environment.
 pub(super) fn add(command: &mut Command, variables: &[SecretVariable]) -> Result<(), Failure> {
     for SecretVariable { name, secret, file } in variables {
         let added = read(file).and_then(|bytes| {
@@ -45,7 +47,7 @@ pub(super) fn add(command: &mut Command, variables: &[SecretVariable]) -> Result
     Ok(())
 }
 
-/// As much of a file as a variable could have.
+/// Reads a secret file, up to the maximum size of a variable.
 fn read(file: &str) -> Result<Zeroizing<Vec<u8>>, Unfit> {
     let most = u64::try_from(VARIABLE_BYTES_MAX).unwrap_or(u64::MAX);
     let mut bytes = Zeroizing::new(Vec::with_capacity(VARIABLE_BYTES_MAX));
@@ -55,7 +57,8 @@ fn read(file: &str) -> Result<Zeroizing<Vec<u8>>, Unfit> {
     Ok(bytes)
 }
 
-/// What a shell makes of the file by `$(cat FILE)`: all but the newlines at its end. Most that are there came by accident.
+/// Validates a value and strips trailing newlines, as `$(cat FILE)` does. Such newlines are usually
+/// accidental.
 fn value<'a>(name: &str, bytes: &'a [u8]) -> Result<&'a str, Unfit> {
     if name.len() + bytes.len() + 2 > VARIABLE_BYTES_MAX {
         return Err(Unfit::TooLong);
@@ -72,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_variable_has_the_text_of_a_file_without_its_last_newlines() {
+    fn variable_is_validated_and_trailing_newlines_are_stripped() {
         let longest = "x".repeat(VARIABLE_BYTES_MAX - 4);
         let too_long = format!("{longest}\n");
         for (bytes, expected) in [

@@ -1,4 +1,4 @@
-//! The ring's bound, its cutting of lines, and what a reader sees after losing some.
+//! Tests the output buffer's size limit, line splitting, and reading after lines were dropped.
 
 use super::*;
 
@@ -13,7 +13,7 @@ fn texts<'a>(lines: impl Iterator<Item = &'a Line>) -> Vec<String> {
 }
 
 #[test]
-fn lines_are_joined_however_the_reads_cut_them() {
+fn lines_are_reassembled_across_reads() {
     let text = b"first\n\nthird\nrest";
     for size in 1..=text.len() {
         let mut ring = ring(10, 100);
@@ -28,7 +28,7 @@ fn lines_are_joined_however_the_reads_cut_them() {
 }
 
 #[test]
-fn the_streams_do_not_mix() {
+fn streams_do_not_mix() {
     let mut ring = ring(10, 100);
     ring.push(Stream::Stdout, 1, b"out");
     ring.push(Stream::Stderr, 2, b"err\n");
@@ -39,7 +39,7 @@ fn the_streams_do_not_mix() {
 }
 
 #[test]
-fn a_long_line_is_kept_in_pieces() {
+fn long_line_is_split() {
     let mut ring = ring(10, 4);
     ring.push(Stream::Stdout, 1, b"abcdefgh\nijkl\nm\n");
     let seen: Vec<_> = ring.tail(9).map(|l| (l.bytes.to_vec(), l.is_partial)).collect();
@@ -48,7 +48,7 @@ fn a_long_line_is_kept_in_pieces() {
 }
 
 #[test]
-fn the_oldest_lines_are_dropped_and_counted() {
+fn oldest_lines_are_dropped_and_counted() {
     let mut ring = ring(3, 4);
     for text in ["aaaa\n", "bbbb\n", "cccc\n", "dddd\n", "eeee\n"] {
         ring.push(Stream::Stdout, 1, text.as_bytes());
@@ -60,7 +60,7 @@ fn the_oldest_lines_are_dropped_and_counted() {
 }
 
 #[test]
-fn a_reader_goes_on_where_it_was() {
+fn reader_resumes_from_its_position() {
     let mut ring = ring(3, 4);
     ring.push(Stream::Stdout, 1, b"a\nb\n");
     let position = ring.next_position();
@@ -74,7 +74,7 @@ fn a_reader_goes_on_where_it_was() {
 }
 
 #[test]
-fn floods_stay_within_the_bound() {
+fn output_floods_stay_within_the_limit() {
     let bytes_max = 4096;
     let floods = [(vec![b'\n'; 9999], 0), (vec![b'x'; 99_999], 99_999), (b"text\n".to_vec(), 4)];
     for (flood, letters) in floods {
@@ -92,7 +92,7 @@ fn floods_stay_within_the_bound() {
 }
 
 #[test]
-fn a_bound_of_nothing_still_keeps_the_last_piece() {
+fn zero_limit_still_keeps_the_last_piece() {
     let mut ring = OutputRing::new(RingLimits { bytes_max: 0, line_bytes_max: 0 });
     ring.push(Stream::Stdout, 1, b"abc\n");
     assert_eq!(texts(ring.tail(9)), ["c"]);

@@ -1,4 +1,4 @@
-//! What a described task may look like, and that its bytes are refused unless they are whole.
+//! Tests the validation and decoding of task specs.
 
 use super::*;
 
@@ -21,7 +21,7 @@ fn secret(name: &str, file: &str) -> SecretVariable {
 }
 
 #[test]
-fn a_described_task_survives_the_way() {
+fn spec_round_trips() {
     let users = [
         TaskUser::Dynamic { uid: 1, gid: 2 },
         TaskUser::NamespacedRoot { base: 1 << 20 },
@@ -35,7 +35,7 @@ fn a_described_task_survives_the_way() {
 }
 
 #[test]
-fn what_cannot_be_started_is_refused() {
+fn invalid_specs_are_rejected() {
     let rows: [(LaunchSpec, SpecError); 12] = [
         (LaunchSpec { command: vec![], ..plain() }, SpecError::NoCommand),
         (LaunchSpec { command: vec![String::new()], ..plain() }, SpecError::NoCommand),
@@ -65,7 +65,7 @@ fn what_cannot_be_started_is_refused() {
 }
 
 #[test]
-fn a_secret_for_the_environment_has_a_name_there_and_a_file_of_its_own() {
+fn environment_secret_needs_valid_name_and_file() {
     for (name, file) in [
         ("", "pw"),
         ("DB=x", "pw"),
@@ -85,7 +85,7 @@ fn a_secret_for_the_environment_has_a_name_there_and_a_file_of_its_own() {
 }
 
 #[test]
-fn a_huge_environment_is_refused() {
+fn oversized_environment_is_rejected() {
     let env = vec![format!("A={}", "x".repeat(SPEC_BYTES_MAX))];
     let refused = CheckedSpec::parse(LaunchSpec { env, ..plain() });
     assert!(matches!(refused, Err(SpecError::TooLarge { size }) if size > SPEC_BYTES_MAX));
@@ -94,13 +94,13 @@ fn a_huge_environment_is_refused() {
 }
 
 #[test]
-fn bytes_without_a_user_are_refused() {
+fn spec_without_user_is_rejected() {
     assert_eq!(CheckedSpec::decode(&[]), Err(SpecError::Unreadable(DecodeError)));
     assert_eq!(CheckedSpec::decode(&[9]), Err(SpecError::Unreadable(DecodeError)));
 }
 
 #[test]
-fn changed_bytes_never_panic() {
+fn corrupted_spec_never_panics() {
     let bytes = CheckedSpec::parse(plain()).map(|spec| spec.encode()).unwrap();
     for at in 0..bytes.len() {
         for flip in [1, 0x80, 0xff] {

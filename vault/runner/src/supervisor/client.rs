@@ -1,4 +1,5 @@
-//! The daemon's side of its supervisor: what has to outlive this process is left with it.
+//! The daemon's client for its supervisor, which holds the resources that must outlive this
+//! process.
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -11,20 +12,20 @@ use rustix::io::Errno;
 use super::messages::{Heard, Word, hear, say};
 use crate::channel::Wait;
 
-/// What is said in one moment is heard in the next.
+/// How long to retry sending. A healthy supervisor reads messages almost immediately.
 const PATIENCE: Duration = Duration::from_millis(500);
 
-/// The way to the supervisor, if there is one. Copies lead to the same one.
+/// The connection to the supervisor, if there is one. Clones share the connection.
 #[derive(Clone, Default)]
 pub struct SupervisorClient(Option<Arc<Way>>);
 
 struct Way {
     socket: OwnedFd,
-    /// The supervisor has died. The daemon goes on alone.
+    /// Set when the supervisor has died. The daemon continues without it.
     is_closed: AtomicBool,
 }
 
-/// Something that a daemon before this one left.
+/// Descriptors saved by a previous daemon.
 pub struct SavedDescriptors {
     pub key: String,
     pub note: Vec<u8>,
@@ -32,13 +33,14 @@ pub struct SavedDescriptors {
 }
 
 impl SupervisorClient {
-    /// Takes over from the daemon before this one. The supervisor's socket is standard input.
+    /// Receives the descriptors that the previous daemon saved. Standard input is the supervisor's
+    /// socket.
     pub fn take_over() -> io::Result<(Self, Vec<SavedDescriptors>)> {
         let socket = io::stdin().as_fd().try_clone_to_owned()?;
         let mut kept = Vec::new();
         loop {
             let heard = match hear(socket.as_fd(), Wait::Yes) {
-                // From another version of the daemon: what it is about cannot be taken up.
+                // Skip entries from another daemon version that cannot be decoded.
                 Err(Errno::BADMSG | Errno::MSGSIZE) => continue,
                 heard => heard?,
             };
@@ -60,7 +62,7 @@ impl SupervisorClient {
         self.0.as_ref().is_some_and(|way| !way.is_closed.load(Ordering::Relaxed))
     }
 
-    /// Leaves descriptors with the supervisor, in place of what it had under the same key.
+    /// Saves descriptors with the supervisor, replacing any with the same key.
     pub fn keep(&self, key: &str, note: &[u8], files: &[BorrowedFd<'_>]) -> io::Result<()> {
         let word = Word::Keep { key: key.to_owned(), note: note.to_vec() };
         Ok(self.say(&word, files)?)
@@ -70,18 +72,19 @@ impl SupervisorClient {
         self.tell(&Word::Forget { key: key.to_owned() });
     }
 
-    /// From now on somebody answers again.
+    /// Notifies the supervisor that this daemon is serving.
     pub fn serving(&self) {
         self.tell(&Word::Serving);
     }
 
     fn tell(&self, word: &Word) {
         if let Err(error) = self.say(word, &[]) {
-            tracing::warn!(%error, "the supervisor does not respond: tasks will stop with this daemon");
+            tracing::warn!(%error, "the supervisor is not responding: tasks will stop with this daemon");
         }
     }
 
-    /// Waits for a moment if much is said at once. A supervisor that stands still must not hold this process up.
+    /// Sends a message, retrying briefly if the socket is full. A stalled supervisor must not block
+    /// this process.
     fn say(&self, word: &Word, files: &[BorrowedFd<'_>]) -> Result<(), Errno> {
         let Some(way) = self.0.as_ref().filter(|_| self.is_there()) else { return Ok(()) };
         let until = Instant::now() + PATIENCE;

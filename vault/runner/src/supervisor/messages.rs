@@ -1,5 +1,5 @@
-//! What a supervisor and its daemon say to each other: small messages beside descriptors. A newer daemon may run under an
-//! older supervisor, and the other way round.
+//! The messages between a supervisor and its daemon, which are small and may carry descriptors.
+//! Either side may be a newer version than the other.
 
 use std::os::fd::{BorrowedFd, OwnedFd};
 
@@ -10,16 +10,17 @@ use rustix::io::Errno;
 use crate::channel::{self, Wait};
 use crate::{DecodeError, message};
 
-/// A word, either way.
+/// A message in either direction.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Word {
-    /// These descriptors stay when the daemon goes. Said again by the supervisor to the next one.
+    /// Keep these descriptors when the daemon exits. The supervisor replays this to the next
+    /// daemon.
     Keep { key: String, note: Vec<u8> },
-    /// They are needed no more.
+    /// Close the descriptors saved under this key.
     Forget { key: String },
-    /// The daemon serves.
+    /// The daemon has started serving.
     Serving,
-    /// That was all that was kept.
+    /// All saved entries have been sent.
     All,
 }
 
@@ -34,7 +35,7 @@ impl Word {
         message::encode(&wire::SupervisorMessage { said: Some(said) })
     }
 
-    /// Reads a word. One that only a later version knows is none.
+    /// Decodes a message. Fails for a message type that only a later version knows.
     pub fn decode(bytes: &[u8]) -> Result<Self, DecodeError> {
         let message: wire::SupervisorMessage = message::decode(bytes)?;
         let word = match message.said.ok_or(DecodeError)? {
@@ -47,7 +48,7 @@ impl Word {
     }
 }
 
-/// Says a word with its descriptors.
+/// Sends a message with its descriptors.
 pub(crate) fn say(
     socket: BorrowedFd<'_>,
     word: &Word,
@@ -57,13 +58,13 @@ pub(crate) fn say(
     channel::send(socket, &word.encode(), files, wait)
 }
 
-/// What was heard, with its descriptors.
+/// A received message and its descriptors.
 pub struct Heard {
     pub word: Word,
     pub files: Vec<OwnedFd>,
 }
 
-/// Hears the next one; nothing once the other side is gone.
+/// Receives the next message, or `None` once the peer is gone.
 pub(crate) fn hear(socket: BorrowedFd<'_>, wait: Wait) -> Result<Option<Heard>, Errno> {
     let Some(message) = channel::receive(socket, wait)? else { return Ok(None) };
     let word = Word::decode(&message.bytes).map_err(|_| Errno::BADMSG)?;
@@ -75,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_are_read_as_they_were_said_and_cut_ones_are_refused() {
+    fn messages_round_trip_and_truncated_ones_are_rejected() {
         let key = || "task-1".to_owned();
         for word in [
             Word::Keep { key: key(), note: vec![1, 2] },

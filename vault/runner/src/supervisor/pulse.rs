@@ -1,5 +1,5 @@
-//! Asks the file system of secrets, again and again, whether somebody serves it: as a task would, and in a thread, for an
-//! answer may never come.
+//! Periodically probes the secrets file system, as a task would, to check that it is being served.
+//! The probe has its own thread because it may block forever.
 
 use std::os::fd::OwnedFd;
 use std::sync::{Arc, Weak};
@@ -10,16 +10,16 @@ use rustix::fs::AtFlags;
 use rustix::io::Errno;
 use tokio::time::Instant;
 
-/// Between two questions.
+/// The interval between probes.
 const EVERY: Duration = Duration::from_secs(5);
-/// Without an answer for so long, the daemon hangs.
+/// The daemon is considered hung after this long without a response.
 const SILENCE: Duration = Duration::from_secs(20);
 
-/// When it answered last. The thread ends with this, once it is answered.
+/// The time of the last response. Dropping this stops the thread once its current probe returns.
 pub(super) struct Pulse(Arc<Mutex<Instant>>);
 
 impl Pulse {
-    /// Begins to ask by the root of the file system.
+    /// Starts probing through the file system's root descriptor.
     pub(super) fn start(root: &OwnedFd) -> Option<Self> {
         let root = root.try_clone().ok()?;
         let last = Arc::new(Mutex::new(Instant::now()));
@@ -35,12 +35,12 @@ impl Pulse {
         Some(Self(last))
     }
 
-    /// It serves again: its time begins anew.
+    /// Resets the timer, because a daemon is serving again.
     pub(super) fn heard(&self) {
         set(&self.0);
     }
 
-    /// When it will have been silent for too long.
+    /// Returns the time at which the daemon will be considered hung.
     pub(super) fn silent_at(&self) -> Instant {
         *self.0.lock() + SILENCE
     }
@@ -50,7 +50,8 @@ impl Pulse {
     }
 }
 
-/// Returns once there is an answer. An end of the connection is one, too: the daemon sees to that itself.
+/// Blocks until the file system responds. A closed connection counts as a response, because the
+/// daemon handles that case itself.
 fn is_answered(root: &OwnedFd) -> bool {
     let ends = [Errno::NOENT, Errno::NOTCONN, Errno::CONNABORTED, Errno::NODEV];
     let answer = rustix::fs::statat(root, "pulse", AtFlags::empty());

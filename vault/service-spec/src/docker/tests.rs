@@ -1,4 +1,4 @@
-//! What is shown reads as the same again, and what is not done is refused.
+//! Tests that specs round-trip through Docker's JSON, and that unsupported fields are rejected.
 
 use coffer_core::id::ObjectId;
 use coffer_core::service::{
@@ -12,7 +12,7 @@ fn texts(text: &str) -> Vec<String> {
     vec![text.to_owned()]
 }
 
-/// With something in every field.
+/// Returns container options with every field set.
 fn options() -> ContainerOptions {
     let pairs = || [("a".to_owned(), "b".to_owned())].into();
     let at = |target: &str, source| Mount { target: target.to_owned(), is_read_only: true, source };
@@ -54,7 +54,7 @@ fn options() -> ContainerOptions {
     }
 }
 
-/// With something in every field, what only Coffer has included.
+/// Returns a spec with every field set, including Coffer's extensions.
 fn whole() -> ServiceSpec {
     let id = ObjectId::from_entropy([1; 17]).to_string();
     let file = |version| GivenFile { target: "t", uid: "", gid: "7", mode: 0o400, version };
@@ -114,11 +114,11 @@ fn reread(shown: &Value, before: Option<&ServiceSpec>) -> Result<ServiceSpec, St
     read.map(|read| read.spec).map_err(|refused| refused.to_string())
 }
 
-/// As somebody who knows Docker's fields alone sends it back.
+/// Strips Coffer's extensions, as a client that only knows Docker's fields would.
 fn without_own(mut shown: Value) -> Value {
     let container = shown["TaskTemplate"]["ContainerSpec"].as_object_mut().unwrap();
     for name in ["SecretSignal", "RegistrySecret", "Isolation"] {
-        container.remove(name).unwrap_or_else(|| panic!("{name} is not shown"));
+        container.remove(name).unwrap_or_else(|| panic!("{name} is missing from the JSON"));
     }
     let secret = container["Secrets"][0].as_object_mut().unwrap();
     assert_eq!(secret.remove("SecretVersion"), Some("3".into()));
@@ -127,24 +127,24 @@ fn without_own(mut shown: Value) -> Value {
 }
 
 #[test]
-fn what_is_shown_reads_as_the_same_again() {
+fn spec_round_trips_through_docker_json() {
     let whole = whole();
     let shown = spec(&whole);
     assert_eq!(reread(&shown, Some(&whole)), Ok(whole.clone()), "{shown}");
     let plain = without_own(shown);
-    assert_eq!(reread(&plain, Some(&whole)), Ok(whole.clone()), "what is not said stays: {plain}");
+    assert_eq!(reread(&plain, Some(&whole)), Ok(whole.clone()), "omitted extensions keep their values: {plain}");
     let scaled = reread(&plain, None).unwrap();
     assert_eq!((scaled.task.delivery, scaled.task.registry()), (Delivery::Shared, None));
     let message = crate::message::spec_to(&whole);
     assert_eq!(
         crate::message::spec_from(message).unwrap(),
         whole,
-        "nor does a message lose any of it"
+        "the spec also round-trips through protobuf"
     );
 }
 
 #[test]
-fn a_service_is_inspected_with_swarms_fields() {
+fn inspect_output_uses_swarm_fields() {
     let mut task = TaskSpec { command: texts("true"), ..TaskSpec::default() };
     task.set_start(Start { user: "1000:50".to_owned(), ..Start::default() }).unwrap();
     let shown = spec(&ServiceSpec::of(ServiceName::parse("web").unwrap(), task));
@@ -162,7 +162,7 @@ fn a_service_is_inspected_with_swarms_fields() {
 }
 
 #[test]
-fn what_is_not_done_is_refused_by_name() {
+fn unsupported_fields_are_rejected_by_name() {
     for (container, expected) in [
         (
             json!({ "Image": "x", "Mounts": [{ "Target": "/x", "Subpath": "y" }] }),
@@ -187,7 +187,7 @@ fn what_is_not_done_is_refused_by_name() {
 }
 
 #[test]
-fn a_line_for_the_shell_is_given_to_one() {
+fn cmd_shell_health_check_runs_in_a_shell() {
     let health = json!({ "Test": ["CMD-SHELL", "true && true"] });
     let container = json!({ "Image": "x", "Healthcheck": health });
     let value = json!({ "Name": "x", "TaskTemplate": { "ContainerSpec": container } });
@@ -198,7 +198,7 @@ fn a_line_for_the_shell_is_given_to_one() {
 }
 
 #[test]
-fn a_job_reads_with_swarms_defaults_and_as_it_is_shown() {
+fn job_uses_swarm_defaults_and_round_trips() {
     let never = Err("a job with MaxConcurrent 0 would never run");
     for (mode, expected) in [
         (json!({ "ReplicatedJob": {} }), Ok((Mode::ReplicatedJob, 1, 1))),
@@ -219,11 +219,11 @@ fn a_job_reads_with_swarms_defaults_and_as_it_is_shown() {
 }
 
 #[test]
-fn a_command_is_taken_without_its_terminal_and_log_driver_and_that_is_said() {
+fn command_ignores_tty_and_log_driver_with_warning() {
     let task =
         json!({ "ContainerSpec": { "Args": ["x"], "TTY": true }, "LogDriver": { "Name": "none" } });
     let read =
         read(Given::of(&json!({ "Name": "x", "TaskTemplate": task })).unwrap(), None).unwrap();
     assert_eq!(read.spec.task.start(), Start::default());
-    assert!(read.warnings[0].starts_with("a command has no log driver"), "{:?}", read.warnings);
+    assert!(read.warnings[0].starts_with("log driver, terminal and stdin options do not apply"), "{:?}", read.warnings);
 }

@@ -1,4 +1,4 @@
-//! The gate by itself: what it does not know, and who it does not know, goes no further, and is recorded.
+//! Tests that the gate rejects and audits unknown calls and unknown callers.
 
 use std::future::ready;
 use std::sync::atomic::AtomicBool;
@@ -71,7 +71,7 @@ async fn meet_twice(meeting: Arc<tokio::sync::Barrier>) -> Result<Response<Body>
     Ok(Response::new(Body::empty()))
 }
 
-/// What a caller hears, and whether the call got behind the gate.
+/// Makes a call, and returns its status code and whether it passed the gate.
 async fn call(daemon: &Arc<Daemon>, path: &str, peer: Option<Peer>) -> (Code, bool) {
     let is_behind = Arc::new(AtomicBool::new(false));
     let behind = Arc::clone(&is_behind);
@@ -90,7 +90,7 @@ async fn call(daemon: &Arc<Daemon>, path: &str, peer: Option<Peer>) -> (Code, bo
 
 // Cases 8, 58, 70.
 #[tokio::test(flavor = "multi_thread")]
-async fn what_the_table_does_not_allow_goes_no_further_and_is_recorded() {
+async fn disallowed_calls_are_rejected_and_audited() {
     let (_folder, daemon) = daemon().await;
     let path = Call::SecretsCreate.path();
     let unknown = [
@@ -108,14 +108,14 @@ async fn what_the_table_does_not_allow_goes_no_further_and_is_recorded() {
         assert_eq!(call(&daemon, unknown, Some(PEER)).await, (Code::Unimplemented, false));
         records_wanted.push((1000, 77, 0, 12));
     }
-    // Without the kernel's word nobody knows who calls.
+    // Without peer credentials from the kernel, the caller is unknown.
     for (call_of, _, path, _) in coffer_core::access::CALLS {
         assert_eq!(call(&daemon, path, None).await, (Code::PermissionDenied, false), "{path}");
         records_wanted.push((u32::MAX, 0, call_of.number(), 7));
     }
     assert_eq!(call(&daemon, path, Some(PEER)).await, (Code::Ok, true));
     records_wanted.push((1000, 77, Call::SecretsCreate.number(), 0));
-    // The daemon's own user stands for root; the group of the socket does not.
+    // The daemon's own user counts as root, but members of the socket's group do not.
     let own = rustix::process::geteuid().as_raw();
     for (uid, expected) in
         [(own, (Code::Ok, true)), (own.wrapping_add(1), (Code::PermissionDenied, false))]
@@ -149,7 +149,7 @@ async fn what_the_table_does_not_allow_goes_no_further_and_is_recorded() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn an_abandoned_change_finishes_and_is_audited() {
+async fn abandoned_change_finishes_and_is_audited() {
     let (_folder, daemon) = daemon().await;
     let uid = rustix::process::geteuid().as_raw();
     let changes = [
@@ -167,7 +167,7 @@ async fn an_abandoned_change_finishes_and_is_audited() {
         Call::PolicyApply,
     ];
     for call in changes.into_iter().chain([Call::NodesList, Call::SecretsCreate]) {
-        // The handler and this test meet twice: when it has started, and when it may finish.
+        // The handler waits at the barrier twice: when it starts, and before it finishes.
         let meeting = Arc::new(tokio::sync::Barrier::new(2));
         let handler = Arc::clone(&meeting);
         let inner = service_fn(move |_: Request<Body>| meet_twice(Arc::clone(&handler)));
@@ -195,7 +195,7 @@ async fn an_abandoned_change_finishes_and_is_audited() {
 
 /// A task that outlived the daemon would panic on a timer of the main runtime.
 #[tokio::test(flavor = "multi_thread")]
-async fn ending_the_daemon_cancels_its_low_priority_tasks() {
+async fn shutdown_cancels_low_priority_tasks() {
     let (_folder, daemon) = daemon().await;
     let held = Arc::clone(&daemon);
     let connection = daemon.aside.spawn(async move {

@@ -1,5 +1,5 @@
-//! A worker's tasks, from the manager's side: what it is told, each time that something about it changes, and what it
-//! says of them.
+//! The manager's side of task assignment: streams changes to a worker, and validates the worker's
+//! status reports.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -32,7 +32,7 @@ use super::task_message::{task_to, wire_id};
 
 type Messages = mpsc::Sender<Result<AssignmentsMessage, Status>>;
 
-/// Tells a node what it is to do, from now until its session ends or it listens no more.
+/// Streams assignments to a node until its session ends or it disconnects.
 pub(in crate::api) async fn tell(
     manager: Arc<Manager>,
     node: NodeId,
@@ -40,7 +40,7 @@ pub(in crate::api) async fn tell(
     messages: Messages,
 ) {
     let view = manager.consensus().view();
-    // What a node is does not change.
+    // Whether a node is a Docker Engine never changes.
     let engine = view.state.node(node).filter(|node| node.engine.is_some()).map(|node| node.id);
     drop(view);
     let mut told = Told {
@@ -57,8 +57,9 @@ pub(in crate::api) async fn tell(
     loop {
         let now = Arc::clone(&assigned.borrow_and_update().assignments);
         if engine.is_some() && !told.is_begun {
-            // It ends whatever its first message does not name, which therefore is whole; and old ones take little in
-            // one. So that has the tasks that the engine knows, or may know, and the next ones have the others.
+            // An engine stops any task missing from the first message, so that message cannot be
+            // split, yet old engines have a low message size limit. Send the tasks that the engine
+            // may already know first, and the rest in later messages.
             let known = known_to(&manager, &now);
             if told.change(&manager, &before, &known).await.is_err() {
                 return;
@@ -76,7 +77,8 @@ pub(in crate::api) async fn tell(
     }
 }
 
-/// The tasks that an engine has spoken of; and others that it may have been told of before, as far as there is room.
+/// Returns the tasks that an engine has reported on, plus as many others as fit, since it may
+/// already have received them.
 fn known_to(manager: &Manager, now: &Assignments) -> Assignments {
     let view = manager.consensus().view();
     let bytes = |task: &Assignment| {
@@ -99,30 +101,32 @@ fn known_to(manager: &Manager, now: &Assignments) -> Assignments {
     known.map(|(id, task)| (*id, task.clone())).collect()
 }
 
-/// Nobody listens any more.
+/// An error indicating that the node is no longer listening.
 struct Gone;
 
-/// What was said, and what is about to be.
+/// The state of one assignment stream, including the changes not yet sent.
 struct Told {
     messages: Messages,
-    /// Set for a stock engine, which is told of tasks in its own words.
+    /// Set for a stock Docker Engine, which needs tasks in SwarmKit's format.
     engine: Option<NodeId>,
-    /// Numbers the messages.
+    /// The sequence number of the last message.
     count: u64,
     is_begun: bool,
-    /// Whether the last message announced another one.
+    /// Whether the last message indicated that more would follow.
     goes_on: bool,
     part: Vec<AssignmentChange>,
     bytes: usize,
-    /// The results of templates that an engine was given, for each task that is starting.
+    /// The rendered templates sent to an engine for each task that is starting.
     filled: BTreeMap<TaskId, Vec<(Class, String)>>,
 }
 
-/// A message to an engine is full with so much and one value more: old ones take 4 MiB.
+/// A message to an engine is sent once it exceeds this size, which it can do by one value. Old
+/// engines accept at most 4 MiB.
 const ENGINE_BYTES: usize = 2 << 20;
 
 impl Told {
-    /// What the node needs for its tasks. An engine copies values into the container and needs none for one that runs.
+    /// Returns the values that the node needs for its tasks. An engine copies values into the
+    /// container, so it needs none for a running task.
     fn values(&self, tasks: &Assignments) -> BTreeSet<ValueKey> {
         if self.engine.is_none() {
             return values(tasks);
@@ -131,7 +135,7 @@ impl Told {
         starting.flat_map(Assignment::files).collect()
     }
 
-    /// Says what differs.
+    /// Sends the differences between `before` and `now`.
     async fn change(
         &mut self,
         manager: &Arc<Manager>,
@@ -143,7 +147,7 @@ impl Told {
             if self.engine.is_some() && templates::is_template(manager, *key) {
                 continue;
             }
-            // One that is gone meanwhile is missed by the task, in words.
+            // If the value has since been removed, the task reports it as missing.
             if let Some((value, bytes)) = open(manager, *key) {
                 self.add(AssignmentAction::Update, value_item(key.class, value), bytes).await?;
             }
@@ -176,7 +180,8 @@ impl Told {
         if is_said && self.is_begun { Ok(()) } else { self.send(false).await }
     }
 
-    /// Describes a task to an engine, after the results of its templates. If those fail, a new task is rejected instead.
+    /// Sends a task's rendered templates to an engine, and returns the task's description. If
+    /// rendering fails for a new task, the task is rejected instead.
     async fn for_engine(
         &mut self,
         manager: &Arc<Manager>,
@@ -226,9 +231,9 @@ impl Told {
     ) -> Result<(), Gone> {
         let assignment = Some(swarmkit::Assignment { item: Some(item) });
         self.part.push(AssignmentChange { assignment, action: action.into() });
-        // Beside what is counted there are IDs and numbers.
+        // Allow for the overhead of IDs and numbers.
         self.bytes = self.bytes.saturating_add(bytes).saturating_add(256);
-        // An engine ends whatever its first message does not name.
+        // An engine stops any task missing from the first message, so never split that one.
         let may_be_cut = self.engine.is_none() || self.is_begun;
         let most = if self.engine.is_some() { ENGINE_BYTES } else { ASSIGNMENT_BYTES_MAX / 2 };
         let is_full = self.bytes >= most;
@@ -258,7 +263,7 @@ fn value_item(class: Class, value: AssignedValue) -> Item {
     }
 }
 
-/// One version in the clear, for the one node that needs it, and how long it is.
+/// Decrypts a version for the node that needs it, and returns it with its length.
 fn open(manager: &Manager, key: ValueKey) -> Option<(AssignedValue, usize)> {
     let view = manager.consensus().view();
     let of = view.state.of_class(key.class).get(key.object)?;
@@ -266,7 +271,7 @@ fn open(manager: &Manager, key: ValueKey) -> Option<(AssignedValue, usize)> {
     let opened = manager.open_version(key.class, key.object, found);
     let opened = opened.inspect_err(|error| {
         let (object, version) = (key.object, key.version);
-        tracing::error!(%object, version, %error, "a node cannot be sent what its task needs");
+        tracing::error!(%object, version, %error, "cannot send a node the value that its task needs");
     });
     // This buffer, and the transport's, are wiped when they are freed.
     let data = opened.ok()?.expose().to_vec();
@@ -282,7 +287,8 @@ fn open(manager: &Manager, key: ValueKey) -> Option<(AssignedValue, usize)> {
     Some((value, bytes))
 }
 
-/// What the image of an engine's task is fetched with. Without it the engine says why it gets none.
+/// Returns the registry credentials for an engine's task. If they are unavailable, the engine
+/// reports why the pull failed.
 fn registry(manager: &Manager, task: &Assignment) -> Option<String> {
     let key = task.registry()?;
     let image = task.spec.as_ref().and_then(|spec| spec.image.as_ref())?;
@@ -294,10 +300,11 @@ fn registry(manager: &Manager, task: &Assignment) -> Option<String> {
         image_credentials::header(&image.reference, value.expose())
             .map_err(|error| error.to_string())
     });
-    header.inspect_err(|error| tracing::error!(object = %key.object, error, "an image is fetched without credentials")).ok()
+    header.inspect_err(|error| tracing::error!(object = %key.object, error, "pulling an image without credentials")).ok()
 }
 
-/// What a node says of its tasks, bounded; of others, and of what has ended, nothing is taken.
+/// Validates a node's task status updates. Updates for other nodes' tasks and for finished tasks
+/// are ignored.
 pub(in crate::api) fn reports(
     state: &State,
     node: NodeId,
@@ -305,16 +312,16 @@ pub(in crate::api) fn reports(
 ) -> Result<Vec<TaskReport>, Status> {
     let held = updates.iter().map(|update| update.coffer_held.len()).sum::<usize>();
     if updates.len() > TASK_CHANGES_MAX || held > 2 * HELD_REPORTED_MAX {
-        return Err(Status::invalid_argument("too much is said of tasks in one call"));
+        return Err(Status::invalid_argument("too many task updates in one call"));
     }
-    // The last word on each counts.
+    // Keep only the last update for each task.
     let mut newest = BTreeMap::new();
     for update in updates {
         let id = TaskId::parse(&update.task_id);
-        let id = id.map_err(|_| Status::invalid_argument("not the ID of a task"))?;
+        let id = id.map_err(|_| Status::invalid_argument("invalid task ID"))?;
         let own = state.tasks().get(id).filter(|task| task.node == node);
         let Some(own) = own.filter(|task| !task.status.state.has_ended()) else { continue };
-        // What is known is not written again, however often it is said.
+        // Skip updates that change nothing, so that repeated reports cause no writes.
         newest.extend(state.news_of(own, report(id, update)?).map(|report| (id, report)));
     }
     Ok(newest.into_values().collect())
@@ -323,10 +330,10 @@ pub(in crate::api) fn reports(
 fn report(task: TaskId, update: swarmkit::TaskStatusUpdate) -> Result<TaskReport, Status> {
     let said = update.status.unwrap_or_default();
     let state = TaskState::from_number(said.state).filter(|state| *state <= TaskState::Rejected);
-    let state = state.ok_or_else(|| Status::invalid_argument("not the state of a task"))?;
+    let state = state.ok_or_else(|| Status::invalid_argument("invalid task state"))?;
     let held = update.coffer_held.into_iter().map(|held| {
         let object = ObjectId::parse(&held.object);
-        let object = object.map_err(|_| Status::invalid_argument("not the ID of a value"))?;
+        let object = object.map_err(|_| Status::invalid_argument("invalid secret or config ID"))?;
         Ok(Held { object, version: held.version })
     });
     let held = held.collect::<Result<BTreeSet<_>, Status>>()?;
@@ -336,7 +343,7 @@ fn report(task: TaskId, update: swarmkit::TaskStatusUpdate) -> Result<TaskReport
     let container = said.container.map(|container| {
         Arc::new(ContainerStatus { id: container.container_id, ports: ports.collect() })
     });
-    // It is shown on terminals.
+    // Replace control characters, because the error is printed to terminals.
     let cut = said.err.floor_char_boundary(TASK_ERROR_BYTES_MAX);
     let error = said.err.chars().map(|one| if one.is_control() { ' ' } else { one });
     let error = error.take(cut).collect();

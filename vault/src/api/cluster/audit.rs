@@ -1,4 +1,5 @@
-//! The audit between nodes: what a manager tells another of its records, and `AuditRelay`, by which workers tell of theirs.
+//! Audit queries between nodes. Managers serve their records to each other directly, and workers
+//! serve theirs through `AuditRelay`.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,7 +19,7 @@ use super::callers::caller;
 use crate::api::operator::audit_scan::scan;
 use crate::node::Daemon;
 
-/// A worker that takes longer for one page is asked nothing more in its session.
+/// The timeout for one page. A worker that exceeds it gets no more requests in its session.
 const ANSWER_MAX: Duration = Duration::from_mins(1);
 
 type Questions = mpsc::Sender<Result<v1::AuditPageRequest, Status>>;
@@ -47,13 +48,13 @@ async fn relay(
             question = questions.recv() => question?,
             () = worker.closed() => return None,
             unasked = pages.message() => {
-                let refusal = Status::invalid_argument("a page that nobody asked for");
+                let refusal = Status::invalid_argument("received an audit page that was not requested");
                 return worker.send(Err(unasked.transpose()?.err().unwrap_or(refusal))).await.ok();
             }
         };
         worker.send(Ok(asked)).await.ok()?;
         let page = timeout(ANSWER_MAX, pages.message()).await.ok()?.ok()??;
-        // Whoever asked may be gone.
+        // The requester may have disconnected.
         answer.send(page).ok();
     }
 }
@@ -65,7 +66,7 @@ impl Daemon {
         asked: v1::AuditPageRequest,
     ) -> Result<v1::AuditPage, Status> {
         let node = NodeId::parse(&asked.node)
-            .map_err(|_| Status::invalid_argument("not the ID of a node"))?;
+            .map_err(|_| Status::invalid_argument("invalid node ID"))?;
         if node != manager.node_id() {
             return self.relay.ask(node, asked).await;
         }
@@ -73,12 +74,13 @@ impl Daemon {
     }
 }
 
-/// Reads all of this manager's records, and says what stands at these numbers.
+/// Verifies all of this manager's audit records, and reports the chain heads at the given record
+/// numbers.
 pub(in crate::api) async fn check(
     manager: Arc<Manager>,
     numbers: Vec<u64>,
 ) -> Result<v1::CheckAuditResponse, Status> {
-    // Whoever was asked first has seen to it that few do this at once.
+    // The manager that received the original request has already limited concurrency.
     let reports = scan(true, move |is_wanted| manager.check_audit(&numbers, is_wanted)).await?;
     let reports =
         reports.map_err(|error| Status::data_loss(coffer_os::error_chain::chain(&error)))?;

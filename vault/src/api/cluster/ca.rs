@@ -1,4 +1,5 @@
-//! `CA` and `NodeCA`, as every Docker Engine speaks them: the root, and a node's certificate.
+//! SwarmKit's `CA` and `NodeCA` services, which provide the root CA certificate and issue node
+//! certificates.
 
 use coffer_core::feature::Level;
 use coffer_core::id::NodeId;
@@ -18,13 +19,13 @@ use crate::node::Daemon;
 
 #[tonic::async_trait]
 impl Ca for Daemon {
-    /// The exact bytes whose digest stands in the tokens.
+    /// Returns the exact bytes whose digest is in the join tokens.
     async fn get_root_ca_certificate(
         &self,
         _request: Request<swarmkit::GetRootCaCertificateRequest>,
     ) -> Result<Response<swarmkit::GetRootCaCertificateResponse>, Status> {
         let manager = self.manager()?;
-        // Whoever asks compares it with a token: while another root comes, it is the old one.
+        // The caller checks this against a join token, so return the old root during a rotation.
         let view = manager.consensus().view();
         let certificate = view.state.cluster().map_or_else(
             || manager.tls().roots().as_bytes().to_vec(),
@@ -51,7 +52,7 @@ impl NodeCa for Daemon {
             Ok(node_spec::Availability::Drain) => Availability::Drain,
             Err(_) => return Err(Status::invalid_argument("unknown availability")),
         };
-        // All that wait for one word of the leader go on in one moment.
+        // Take turns, because all calls waiting on the same leader response resume at once.
         let issuing = Box::pin(issue_to(&manager, proven, &asked, availability));
         let id = self.turns.take(issuing).await?;
         Ok(Response::new(swarmkit::IssueNodeCertificateResponse {
@@ -78,7 +79,7 @@ impl NodeCa for Daemon {
             status: Some(state()),
             certificate: Some(swarmkit::Certificate {
                 role: role.into(),
-                // A stock engine takes no certificate but for the request that it made.
+                // A stock engine only accepts a certificate that comes with its own CSR.
                 csr: node.engine.as_ref().map_or_else(Vec::new, |engine| engine.request.clone()),
                 status: Some(state()),
                 certificate: node.certificate.clone().into_bytes(),
@@ -88,7 +89,7 @@ impl NodeCa for Daemon {
     }
 }
 
-/// By its certificate, by its key, or by a token.
+/// Issues a certificate to a caller authenticated by its certificate, its key, or a join token.
 async fn issue_to(
     manager: &Manager,
     proven: Proven,
@@ -113,7 +114,7 @@ async fn issue_to(
 }
 
 fn node_of(claim: &Claim) -> Result<NodeId, Status> {
-    NodeId::parse(&claim.node).map_err(|_| Status::permission_denied("not a node's certificate"))
+    NodeId::parse(&claim.node).map_err(|_| Status::permission_denied("not a node certificate"))
 }
 
 pub(in crate::api) fn of_admit(error: &AdmitError) -> Status {

@@ -1,4 +1,4 @@
-//! Who calls at the node port, by what the connection proved.
+//! Identifies callers on the node port from their connection's authentication.
 
 use std::sync::Arc;
 
@@ -10,15 +10,15 @@ use coffer_pki::identity::Claim;
 use coffer_tls::peer::Proven;
 use tonic::{Request, Status};
 
-/// The node that calls, by what it proved.
+/// Returns the ID of the authenticated calling node.
 pub(in crate::api) fn caller<T>(request: &Request<T>) -> Result<NodeId, Status> {
     let claim = request.extensions().get::<Proven>().and_then(Proven::node);
-    let claim = claim.ok_or_else(|| Status::permission_denied("no certificate was shown"))?;
-    NodeId::parse(&claim.node).map_err(|_| Status::permission_denied("not a node's certificate"))
+    let claim = claim.ok_or_else(|| Status::permission_denied("no certificate was presented"))?;
+    NodeId::parse(&claim.node).map_err(|_| Status::permission_denied("not a node certificate"))
 }
 
-/// The record of the manager that calls. The key that it proved has to stand there: the gate lets in whoever may only be
-/// too new for what is known here, and a certificate alone gives nothing away.
+/// Returns the calling manager's record, which must list the key that it authenticated with. The
+/// gate admits callers whose records may not have arrived yet, so a certificate is not sufficient.
 pub(in crate::api) fn recorded<'a>(
     claim: Option<&Claim>,
     state: &'a State,
@@ -28,7 +28,7 @@ pub(in crate::api) fn recorded<'a>(
         let is_proven = node.is_proven_by(KeyPin(*claim.key.bytes()));
         (is_proven && node.role == Role::Manager).then_some(node)
     });
-    node.ok_or_else(|| Status::permission_denied("this node is no manager"))
+    node.ok_or_else(|| Status::permission_denied("this node is not a manager"))
 }
 
 /// Returns the member that calls on the peer link, unless this state has applied its removal.
@@ -42,7 +42,7 @@ pub(in crate::api) fn member<T>(
     member.ok_or_else(|| Status::permission_denied("the caller is not a member of Raft"))
 }
 
-/// What the caller proved that it is.
+/// Returns the identity in the caller's verified certificate.
 pub(in crate::api) fn claim_of<T>(request: &Request<T>) -> Option<Claim> {
     request.extensions().get::<Proven>().and_then(Proven::node).cloned()
 }

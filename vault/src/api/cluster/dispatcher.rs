@@ -1,5 +1,5 @@
-//! `Dispatcher`, as every Docker Engine speaks it: a node's session with the leader, its heartbeats, what it is to run
-//! and how that goes.
+//! SwarmKit's `Dispatcher` service: a node's session with the leader, heartbeats, task assignments
+//! and status updates.
 
 use std::pin::Pin;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ use super::callers::caller;
 use crate::api::errors;
 use crate::node::Daemon;
 
-/// What a manager weighs, where all are alike. Swarm's number.
+/// The load-balancing weight given to every manager. Swarm uses the same value.
 const WEIGHT: i64 = 10;
 
 type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
@@ -84,7 +84,7 @@ fn message(id: NodeId, session: ObjectId, told: &Told) -> swarmkit::SessionMessa
         membership: node_spec::Membership::Accepted.into(),
         availability: availability.into(),
     };
-    // Swarm's word for "take a new certificate now".
+    // In Swarm, `Rotate` tells the node to renew its certificate now.
     let state = if told.is_to_renew {
         swarmkit::issuance_status::State::Rotate
     } else {
@@ -117,7 +117,7 @@ fn message(id: NodeId, session: ObjectId, told: &Told) -> swarmkit::SessionMessa
     }
 }
 
-/// When a node is to be heard again: not all at one time.
+/// Returns the next heartbeat period, with jitter to spread the load.
 fn next_beat() -> swarmkit::Period {
     let spread = u64::try_from(WORKER_BEAT_SPREAD.as_millis()).unwrap_or(0);
     let draw = u64::from(u16::from_le_bytes(entropy::random())) % (2 * spread + 1);
@@ -180,7 +180,7 @@ impl Dispatcher for Daemon {
         manager.sessions().beat(id, session).map_err(|error| of_session(&error))?;
         if let Some(bytes) = said.coffer_volumes {
             let report = decode_volume_report(&bytes);
-            let report = report.map_err(|_| Status::invalid_argument("not a report of volumes"))?;
+            let report = report.map_err(|_| Status::invalid_argument("invalid volume report"))?;
             let news = manager.volume_news(id, report).await?;
             if news.is_some() {
                 let may = manager.sessions().may_write(id, session).await;
@@ -190,7 +190,8 @@ impl Dispatcher for Daemon {
             return Ok(Response::new(swarmkit::UpdateTaskStatusResponse { coffer_restart_turns }));
         }
         if said.updates.is_empty() {
-            // A worker's `status` asks in this way whether the managers have a majority.
+            // A worker's `status` sends an empty update to check whether the managers have a
+            // majority.
             manager.read().await?;
         }
         let reports = assignments::reports(&manager.consensus().view().state, id, said.updates)?;
@@ -202,7 +203,7 @@ impl Dispatcher for Daemon {
         Ok(Response::new(swarmkit::UpdateTaskStatusResponse::default()))
     }
 
-    /// All that the node is to run, and then each change of it. Ends with the session.
+    /// Streams the node's complete assignments, followed by changes, until the session ends.
     async fn assignments(
         &self,
         request: Request<swarmkit::AssignmentsRequest>,

@@ -1,4 +1,5 @@
-//! Tasks in the words of a stock Docker Engine, which knows nothing of ours.
+//! Converts tasks to the format of a stock Docker Engine, which does not understand Coffer's
+//! extensions.
 
 mod container;
 pub(super) mod templates;
@@ -12,8 +13,9 @@ use coffer_proto::swarmkit;
 
 use super::task_message::{task_to, wire_id};
 
-/// One task, as every swarm tells it. A version is an object of its own, for an engine takes values to never change.
-/// `registry` is what its image is fetched with, in the words of engines.
+/// Builds a standard SwarmKit task. Each version becomes a separate object, because an engine
+/// assumes that values never change. `registry` holds the image pull credentials in the engine's
+/// format.
 pub(in crate::api) fn task(
     id: TaskId,
     node: NodeId,
@@ -44,7 +46,8 @@ fn describe(
 ) -> swarmkit::ContainerSpec {
     let image = spec.image.as_ref();
     let of_class = |class: Class| {
-        // In the order of the grants; one without a version is named all the same, and missed in words.
+        // Keep the order of the grants. A grant without a version is still listed, so that the
+        // engine reports it as missing.
         let grants = spec.grants.iter().zip(&task.versions);
         let grants = grants.filter(move |(grant, _)| grant.is_file() && grant.class == class);
         grants.map(|(grant, version)| reference(grant, version.unwrap_or(0))).collect()
@@ -59,7 +62,7 @@ fn describe(
         stop_grace_period: Some(time_of(spec.stop.grace_ns)),
         secrets: of_class(Class::Secret),
         hostname: spec.hostname.as_ref().map_or_else(String::new, |name| name.as_str().to_owned()),
-        // Otherwise that of the image, if it has one.
+        // If this is unset, the engine uses the image's health check.
         healthcheck: match &spec.health {
             None if image.is_some_and(|image| image.options.has_no_health_check) => {
                 Some(no_check())

@@ -1,4 +1,5 @@
-//! Certificates that the cluster's root signed and its managers did not issue: whoever made them has the root's key.
+//! Detects certificates that are signed by the root CA but were not issued by a manager, which
+//! means that the root key has leaked.
 
 use std::time::Duration;
 
@@ -8,12 +9,13 @@ use coffer_pki::issued::Digest;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
-/// What another manager issued is mostly known here within this time.
+/// The time allowed for a certificate issued by another manager to be replicated here.
 const KNOWN_WITHIN: Duration = Duration::from_secs(5);
-/// Suspects at one time; whoever has more certificates is noticed by these.
+/// The maximum number of suspects tracked at once. This many is enough to detect an attacker who
+/// has more.
 const SUSPECTS_MAX: usize = 256;
 
-/// Those that were shown lately and do not stand in the log of certificates yet.
+/// Recently presented certificates that are not yet in the issuance log.
 #[derive(Default)]
 pub(in crate::api) struct Suspects(Mutex<Vec<Suspect>>);
 
@@ -25,7 +27,7 @@ struct Suspect {
 }
 
 impl Suspects {
-    /// Somebody showed this certificate, in DER.
+    /// Checks a DER certificate that a peer presented, and tracks it if it looks forged.
     pub(in crate::api) fn shown(&self, certificate: &[u8], claim: &Claim, state: &State) {
         let (certificate, made_secs) = (Digest::of(certificate), claim.made_secs());
         let is_ours = state.cluster().is_some_and(|own| own.id.as_str() == claim.cluster);
@@ -39,12 +41,12 @@ impl Suspects {
         }
     }
 
-    /// Whether somebody is suspect for long enough.
+    /// Returns whether any suspect's grace period has expired.
     pub(in crate::api) fn are_due(&self) -> bool {
         self.0.lock().iter().any(|one| one.since.elapsed() >= KNOWN_WITHIN)
     }
 
-    /// Gives the nodes in whose names certificates were forged. Each is told once.
+    /// Returns the nodes named in forged certificates. Each certificate is reported once.
     pub(in crate::api) fn found(&self, state: &State) -> Vec<String> {
         let mut all = self.0.lock();
         all.retain(|one| state.is_forged(one.certificate, one.made_secs, &one.node));

@@ -1,5 +1,6 @@
-//! Nodes' connections that are for whoever leads: a follower hands the bytes on, the TLS in them untouched. What a
-//! node asks for at first tells them apart: the name of a manager's role, and no node's ID.
+//! Forwards node connections to the leader. A follower proxies the bytes without terminating TLS.
+//! It recognizes these connections by their SNI, which names the manager role rather than a node
+//! ID.
 
 use std::io;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
@@ -23,58 +24,60 @@ use tokio_rustls::server::TlsStream;
 
 use crate::node::Daemon;
 
-/// Who asks for this wants the manager that leads.
+/// The TLS server name that requests the leader.
 const LEADER_NAME: &str = "swarm-manager";
-/// The first byte of a connection that was handed on: it is served where it comes to, whoever leads by then. TLS
-/// begins with another one. The address that the connection came from follows it.
+/// The first byte of a forwarded connection, followed by the original source address. TLS never
+/// starts with this byte. A forwarded connection is not forwarded again, even if the leader has
+/// changed.
 const HANDED_ON: u8 = 0xc0;
-/// How often is looked whether the same manager leads.
+/// How often to check whether the leader has changed.
 const LOOK_EVERY: Duration = Duration::from_secs(1);
 
-/// A connection whose way here is known, and nothing else.
+/// A new connection that has been identified as direct or forwarded.
 pub(in crate::api) struct Begun {
     wire: Wire,
-    /// What was read of TLS.
+    /// The first TLS byte, if it has already been read.
     ahead: Option<u8>,
     pub(in crate::api) route: Route,
 }
 
-/// A connection whose first bytes are kept, until it is known who answers them.
+/// A connection that records its first bytes until it is clear which manager will serve it.
 pub(in crate::api) struct Kept {
     wire: Wire,
-    /// What was read; none once nobody needs it.
+    /// The bytes read so far, or `None` once they are no longer needed.
     said: Option<Vec<u8>>,
-    /// What was read ahead, and is to be read again.
+    /// A byte that was read ahead and must be replayed.
     ahead: Option<u8>,
-    /// What the other side may still say; everything once its handshake is done.
+    /// How many more bytes the peer may send. `None` after the handshake, when there is no limit.
     bytes_left: Option<usize>,
 }
 
-/// A connection by what it asks for.
+/// A connection after routing by server name.
 pub(in crate::api) enum Asked {
-    /// It is this manager's.
+    /// This manager serves the connection.
     Here(Box<TlsStream<Kept>>),
-    /// It is for who leads.
+    /// The connection is forwarded to the leader.
     Leader(Spliced),
 }
 
-/// Two connections that are one.
+/// A node's connection, paired with a connection to the leader.
 pub(in crate::api) struct Spliced {
     node: Wire,
     leader: Wire,
-    /// What the leader is told first: where it comes from, and what the node said.
+    /// The bytes to send to the leader first: the source address, and what the node has sent so
+    /// far.
     said: Vec<u8>,
     leader_id: String,
 }
 
-/// Another manager that leads.
+/// The leader, when it is another manager.
 struct Leader {
     id: String,
     addr: SocketAddr,
 }
 
 impl Begun {
-    /// Reads how a connection came here.
+    /// Reads the start of a connection to determine whether it was forwarded.
     pub(in crate::api) async fn read(mut wire: Wire) -> io::Result<Self> {
         let first = wire.read_u8().await?;
         let route = match first {
@@ -88,7 +91,7 @@ impl Begun {
     }
 }
 
-/// Reads what a connection asks for, and shakes hands if this manager answers it.
+/// Reads the client hello, and either forwards the connection or completes the handshake locally.
 pub(in crate::api) async fn answer(
     begun: Begun,
     from: IpAddr,
@@ -105,7 +108,7 @@ pub(in crate::api) async fn answer(
         && let Some(to) = elsewhere(daemon)
     {
         let dialing = timeout(Duration::from_millis(DIAL_MS_MAX), Wire::connect(to.addr)).await;
-        // Who cannot be reached may lead no more. This manager says so.
+        // An unreachable leader may have been deposed. In that case, respond from this manager.
         if let Ok(Ok(leader)) = dialing {
             leader.set_nodelay()?;
             let (node, said) = (start.io.wire, [told(from), said].concat());
@@ -118,7 +121,7 @@ pub(in crate::api) async fn answer(
     Ok(Asked::Here(Box::new(stream)))
 }
 
-/// What the leader reads before the TLS of a connection that is handed on.
+/// Builds the header that precedes TLS on a forwarded connection.
 fn told(from: IpAddr) -> Vec<u8> {
     let address = match from {
         IpAddr::V4(address) => address.to_ipv6_mapped(),
@@ -127,7 +130,7 @@ fn told(from: IpAddr) -> Vec<u8> {
     [&[HANDED_ON][..], &address.octets()].concat()
 }
 
-/// Who leads, if that is another manager.
+/// Returns the leader, if it is another manager.
 fn elsewhere(daemon: &Weak<Daemon>) -> Option<Leader> {
     let manager = daemon.upgrade()?.manager().ok()?;
     let standing = manager.consensus().standing();
@@ -137,7 +140,7 @@ fn elsewhere(daemon: &Weak<Daemon>) -> Option<Leader> {
 }
 
 impl Spliced {
-    /// Carries bytes both ways, until either side ends or another manager leads.
+    /// Copies bytes in both directions until either side closes or the leader changes.
     pub(in crate::api) async fn carry(mut self, daemon: &Weak<Daemon>) -> io::Result<()> {
         self.leader.write_all(&self.said).await?;
         drop(self.said);
@@ -156,11 +159,12 @@ impl Spliced {
     }
 }
 
-/// Passes on what one side says, until it ends. It must take its part in the handshake in time.
+/// Copies one direction until end of file. The first bytes must arrive within the handshake
+/// timeout.
 async fn pass(from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) -> io::Result<()> {
     let mut from = BufReader::with_capacity(SPLICE_BYTES, from);
     timeout(Duration::from_millis(HANDSHAKE_MS_MAX), from.fill_buf()).await??;
-    // Whoever does not take what the other side says would not hear either that it has ended.
+    // Writes time out because a peer that never reads would also never see the connection close.
     loop {
         let said = from.fill_buf().await?;
         if said.is_empty() {
@@ -233,18 +237,18 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn the_leader_reads_from_where_a_connection_was_handed_on() {
+    async fn forwarded_connection_carries_source_address() {
         let from = IpAddr::from([10, 0, 0, 7]);
         let (mut follower, leader) = tokio::io::duplex(64);
         follower.write_all(&[&told(from)[..], b"TLS"].concat()).await.unwrap();
         let mut begun = Begun::read(Wire::Simulated(Box::new(leader))).await.unwrap();
-        assert!(matches!(begun.route, Route::HandedOn(told) if told.to_canonical() == from));
+        assert!(matches!(begun.route, Route::HandedOn(source) if source.to_canonical() == from));
         let mut rest = [0; 3];
         begun.wire.read_exact(&mut rest).await.unwrap();
         assert_eq!((&rest, begun.ahead), (b"TLS", None));
     }
     #[tokio::test(start_paused = true)]
-    async fn whoever_says_nothing_or_takes_nothing_is_let_go() {
+    async fn silent_or_stalled_peer_times_out() {
         let (silent, _there) = tokio::io::duplex(8);
         let (_unread, taker) = tokio::io::duplex(8);
         let begun = Instant::now();
@@ -258,7 +262,7 @@ mod tests {
         let passing = tokio::spawn(pass(says, taker));
         sleep(SPLICE_STALLS_MAX / 2).await;
         reads.read_exact(&mut [0; 8]).await.unwrap();
-        // It took something: its time begins anew.
+        // The partial read resets the timeout.
         let begun = Instant::now();
         let ended = passing.await.unwrap().unwrap_err();
         assert_eq!(ended.kind(), io::ErrorKind::TimedOut);

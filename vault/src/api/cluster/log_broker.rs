@@ -1,4 +1,5 @@
-//! `LogBroker`, as every Docker Engine speaks it: nodes hear which output is wanted, and say it.
+//! SwarmKit's `LogBroker` service, through which nodes receive log subscriptions and publish task
+//! output.
 
 use std::pin::Pin;
 
@@ -16,7 +17,7 @@ use tonic::{Request, Response, Status, Streaming};
 use super::callers::caller;
 use crate::node::Daemon;
 
-/// Bytes of one line: what our own nodes keep of one.
+/// The maximum size of a log line, which matches the limit on Coffer's own nodes.
 const LINE_BYTES_MAX: usize = 16 << 10;
 
 fn message(word: Word) -> swarmkit::SubscriptionMessage {
@@ -76,7 +77,7 @@ impl LogBroker for Daemon {
     ) -> Result<Response<swarmkit::PublishLogsResponse>, Status> {
         let node = caller(&request)?;
         let mut said = request.into_inner();
-        let unknown = || Status::not_found("nobody asked for that");
+        let unknown = || Status::not_found("no such log subscription");
         let first = said.message().await?.ok_or_else(unknown)?;
         let number = first.subscription_id.parse().map_err(|_| unknown())?;
         let answering = self.broker.answers(node, number).ok_or_else(unknown)?;
@@ -84,7 +85,7 @@ impl LogBroker for Daemon {
         while let Some(message) = next {
             for line in message.messages.into_iter().filter_map(line_from) {
                 if !answering.line(line).await {
-                    return Err(Status::cancelled("nobody listens any more"));
+                    return Err(Status::cancelled("the log subscriber has disconnected"));
                 }
             }
             next = said.message().await?;

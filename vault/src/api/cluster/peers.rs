@@ -1,4 +1,4 @@
-//! `Managers`: what a manager gives to another manager besides Raft, and asking for it.
+//! The `Managers` service: the calls between managers other than Raft's.
 
 use coffer_core::feature::Level;
 use coffer_core::id::ServiceId;
@@ -39,7 +39,8 @@ impl Managers for Daemon {
         }
         let admit = SeatChange::Admit { replaces: node.seat.peer_key, key };
         manager.act(Action::Node(NodeAction::ChangeSeat(node.id, raft_id, admit))).await?;
-        // In this order, so that a node whose demotion has finished gets no key made after it.
+        // Read the keys before the state, so that a demoted node cannot get a key created after its
+        // demotion.
         let keys = manager.keys().carried();
         let view = manager.read().await?;
         let cluster = view.state.cluster().filter(|_| !view.state.has_removed(node.id, raft_id));
@@ -56,7 +57,8 @@ impl Managers for Daemon {
         }))
     }
 
-    /// From what is known here, with or without a majority: whoever asks compares several answers.
+    /// Lists the managers from local state, even without a majority. The caller compares several
+    /// responses.
     async fn list(
         &self,
         request: Request<v1::ListManagersRequest>,
@@ -65,7 +67,7 @@ impl Managers for Daemon {
         let key = claim_of(&request).map(|claim| KeyPin(*claim.key.bytes()));
         let state = manager.consensus().view().state;
         if key.is_none_or(|key| state.node_with_key(key).is_none()) {
-            return Err(Status::permission_denied("this node's key is not known here"));
+            return Err(Status::permission_denied("this node's key is not recognized"));
         }
         let managers = state.managers().filter_map(|node| ListedManager::of(node));
         let managers = managers.map(|one| listed_to(&one)).collect();
@@ -78,8 +80,8 @@ impl Managers for Daemon {
         &self,
         request: Request<v1::KeyringRequest>,
     ) -> Result<Response<v1::KeyringResponse>, Status> {
-        // The keys first, and then a linearizable read: a manager that lags behind may have a key
-        // that was made after the caller's removal.
+        // Read the keys before the linearizable read, because a lagging manager may already have a
+        // key that was created after the caller's removal.
         let keys = self.manager()?.keys().carried();
         let (manager, view) = self.view().await?;
         let node = member(&request, &manager, &view.state)?;
@@ -141,9 +143,9 @@ impl Managers for Daemon {
         let peer = member(&request, &manager, &view.state)?;
         let asked = request.into_inner();
         let service = ServiceId::parse(&asked.reference);
-        let service = service.map_err(|_| Status::invalid_argument("not the ID of a service"))?;
+        let service = service.map_err(|_| Status::invalid_argument("invalid service ID"))?;
         let (lines, work) = logs::here(self.output(manager), service, logs::range_of(&asked));
-        // The manager asks for one of its callers, who may be any tenant.
+        // The manager is acting for one of its own callers, which may be any tenant.
         self.spawn_for(Some(LimitKey::Node(peer)), work);
         Ok(Response::new(lines))
     }
@@ -171,7 +173,7 @@ fn parse_place(request: &v1::AdmitRequest) -> Result<ManagerPlace, Status> {
         .map_err(|error| Status::invalid_argument(error.to_string()))?;
     if [&request.hostname, &request.engine_version].into_iter().any(|text| !is_one_word(text)) {
         return Err(Status::invalid_argument(format!(
-            "host name and version are printable ASCII of 1 to {HOST_BYTES_MAX} bytes"
+            "the hostname and version must be 1 to {HOST_BYTES_MAX} bytes of printable ASCII"
         )));
     }
     Ok(ManagerPlace {
@@ -199,13 +201,13 @@ async fn require_admissible(
     if view.members().members.iter().any(|member| member.raft_id == raft_id) {
         // It would return with an empty log under a Raft ID that has acknowledged entries.
         return Err(Status::failed_precondition(format!(
-            "node {0} is a manager already. If it lost its files, run on a manager: coffer node demote {0}",
+            "node {0} is already a manager. If it lost its files, run on a manager: coffer node demote {0}",
             node.id
         )));
     }
     if place.level < view.state.level() {
         return Err(Status::failed_precondition(format!(
-            "this cluster is at feature level {}, and cofferd {} knows {}: join with a newer cofferd",
+            "this cluster is at feature level {}, but cofferd {} only supports level {}: join with a newer cofferd",
             view.state.level(),
             place.engine_version,
             place.level

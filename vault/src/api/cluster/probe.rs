@@ -1,8 +1,8 @@
-//! `Peers.Probe`: answers any caller on the peer link, with or without a leader.
+//! `Peers.Probe`, which responds to any caller on the peer link, with or without a leader.
 //!
-//! Removed managers need an answer too, so every caller that names this cluster learns its recovery
-//! epoch, whether it has a leader, and which Raft IDs were removed. Only members and admitted nodes
-//! learn more.
+//! Removed managers need a response too, so every caller that names this cluster learns its
+//! recovery epoch, whether it has a leader, and which Raft IDs were removed. Only members and
+//! admitted nodes learn more.
 
 use coffer_core::id::NodeId;
 use coffer_core::limits::MANAGERS_TOLD_MAX;
@@ -40,7 +40,7 @@ impl Peers for Daemon {
             node.is_some_and(|node| node.seat.peer_key == Some(key))
         };
         let member = manager.dialer().peer_with(key);
-        // A manager without a vote may have missed both the caller's new key and its new address.
+        // A non-voting manager may have missed both the caller's new key and its new address.
         let successor = || {
             let is_voter = manager.consensus().standing().is_voter(own.raft_id);
             let id = NodeId::parse(&request.node_id).ok().filter(|_| !is_voter)?;

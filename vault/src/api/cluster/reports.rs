@@ -1,4 +1,4 @@
-//! `Managers.Report`: what one manager alone knows, for all the others.
+//! `Managers.Report`, which shares a manager's local status with the other managers.
 
 use coffer_core::health::own_warnings;
 use coffer_manager::Manager;
@@ -9,7 +9,7 @@ use crate::metrics::cluster_health::ClusterHealth;
 /// Returns this manager's report.
 pub(super) fn report(manager: &Manager) -> v1::ReportResponse {
     let ClusterHealth { standing, facts, .. } = ClusterHealth::of(manager);
-    // It counts itself among them: so all managers show one table.
+    // The leader includes itself, so that all managers show the same table.
     let followers = standing.members.iter().filter(|_| standing.is_leader);
     let followers = followers.map(|one| v1::FollowerState {
         node_id: one.node_id.clone(),

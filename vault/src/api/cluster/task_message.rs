@@ -1,4 +1,4 @@
-//! A task on its way to its node, in the words that Coffer's own nodes and Docker Engines share.
+//! Encodes the task message that is common to Coffer's nodes and Docker Engines.
 
 use coffer_core::id::TaskId;
 use coffer_core::service::assignment::{Assignment, Facts, ValueKey};

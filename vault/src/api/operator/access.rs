@@ -1,4 +1,4 @@
-//! `Access`: who there is, what they may do, and their logins.
+//! The `Access` service: identities, permissions and logins.
 
 use coffer_core::access::{Binding, IdentityChange, Kind, Need, Rights, Role, Step, Verb};
 use coffer_core::limits::{IDENTITIES_MAX, INVITATION_NS};
@@ -22,9 +22,9 @@ use crate::api::convert::{self, nanos, request_context};
 use crate::api::errors::OrStatus as _;
 use crate::node::Daemon;
 
-/// Of those who could give a right, so many are named.
+/// The maximum number of subjects listed as able to grant a permission.
 const GRANTERS_SHOWN: usize = 5;
-/// Holders of a right in one answer.
+/// The maximum number of permission holders in one response.
 const HOLDERS_MAX: usize = IDENTITIES_MAX / 2;
 
 type Changed = Result<Response<v1::AccessChanged>, Status>;
@@ -150,7 +150,7 @@ impl Access for Daemon {
         request: Request<v1::ListAccessRequest>,
     ) -> Result<Response<v1::ListAccessResponse>, Status> {
         let (manager, view, rights) = self.view_for(&request).await?;
-        // The groups of providers are not folded.
+        // Use the cursor as is, because provider group names are not case-folded.
         let (after, (_, limit)) =
             (&request.get_ref().after, convert::page(request.get_ref().limit, ""));
         let (state, now, mut page) = (&view.state, manager.now(), convert::Page::of(limit));
@@ -181,7 +181,7 @@ impl Access for Daemon {
         };
         let mut own = state.policy().bindings_of(binding.subject.as_str()).iter();
         let replaced = own.find(|one| one.is(&binding) && manager.now() < one.until);
-        // Whoever may give it sees all of these.
+        // A caller who may grant the binding may also see everything counted here.
         let mut answer = Response::new(v1::GrantResponse {
             index,
             replaced_until: replaced.map(|one| end_to(one.until)),
@@ -312,12 +312,13 @@ impl Access for Daemon {
     }
 }
 
-/// What it takes to ask who else has a right.
+/// Returns the permission required to ask who else has `need`.
 fn need_to_ask(need: &Need) -> Need {
     Need { verb: Verb::See, kind: Kind::Access, ..need.clone() }
 }
 
-/// Somebody else's binding. Of one over more names than the caller may see, the role alone.
+/// Converts another subject's binding. If it covers more names than the caller may see, only the
+/// role is shown.
 fn as_seen(rights: &Rights, binding: &Binding) -> v1::Binding {
     if rights.may(Verb::See, Kind::Access, binding.names.as_str()) {
         return binding_to(binding);

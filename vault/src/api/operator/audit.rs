@@ -1,5 +1,5 @@
-//! `Audit`: questions about the records of all nodes, and whether those are whole. `nodes` gets pages from wherever they are,
-//! `merge` makes one sequence of them, and `query` says which are wanted, and sends them.
+//! The `Audit` service, which queries and verifies the records of all nodes. `nodes` fetches pages,
+//! `merge` combines them into one sequence, and `query` parses the request and streams the results.
 
 mod merge;
 mod names;
@@ -26,7 +26,7 @@ use crate::node::Daemon;
 use nodes::Nodes;
 use query::Query;
 
-/// Answers that wait for a slow reader.
+/// The number of responses buffered for a slow reader.
 const WAITING_MAX: usize = 8;
 
 #[tonic::async_trait]
@@ -40,7 +40,7 @@ impl AuditService for Daemon {
         let (reader, is_root) = (Reader::of(self, &request), convert::is_owner(&request));
         let (payer, asked) = (convert::payer(&request), request.into_inner());
         let is_of_own_opens = asked.logs == [OPENS] && asked.node == nodes::SELF;
-        // A worker knows no bindings.
+        // A worker has no role bindings to check.
         let reader = if is_of_own_opens { reader.ok() } else { Some(reader?) };
         let audit =
             reader.as_ref().map_or_else(Audit::none, |reader| reader.manager.audit().clone());
@@ -86,7 +86,7 @@ impl AuditService for Daemon {
                 node: String::new(),
             }),
             Err(broken) => {
-                answer.problems.push(format!("the records of opens are not whole: {broken}"));
+                answer.problems.push(format!("the log of opens is damaged: {broken}"));
             }
         }
         Ok(Response::new(answer))

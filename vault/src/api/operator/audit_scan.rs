@@ -1,5 +1,5 @@
-//! Reading a whole audit: seconds of a processor and of the disk. All callers but root share one place for it, and it stops soon
-//! after its caller has gone.
+//! Limits full scans of the audit logs, which take seconds of CPU and disk time. All callers except
+//! root share one permit, and a scan stops soon after its caller disconnects.
 
 use std::sync::Arc;
 
@@ -7,10 +7,11 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use tokio::task::spawn_blocking;
 use tonic::Status;
 
-/// Root needs none: nobody else can keep it waiting.
+/// The permit shared by callers other than root. Root needs none, so others cannot block it.
 static OF_OTHERS: Semaphore = Semaphore::const_new(1);
 
-/// Reads on a thread of its own. `read` is given what tells whether its caller still waits.
+/// Runs `read` on a blocking thread, passing it a function that returns whether the caller is still
+/// waiting.
 pub(in crate::api) async fn scan<T: Send + 'static>(
     is_owner: bool,
     read: impl FnOnce(&dyn Fn() -> bool) -> T + Send + 'static,
@@ -18,13 +19,13 @@ pub(in crate::api) async fn scan<T: Send + 'static>(
     scan_in(&OF_OTHERS, is_owner, read).await
 }
 
-/// The same place, for a call that has other managers read.
+/// Acquires the scan permit, for a call that makes other managers scan their logs.
 pub(super) fn place(is_owner: bool) -> Result<Option<SemaphorePermit<'static>>, Status> {
     place_in(&OF_OTHERS, is_owner)
 }
 
 fn place_in(places: &Semaphore, is_owner: bool) -> Result<Option<SemaphorePermit<'_>>, Status> {
-    let busy = |_| Status::resource_exhausted("another audit is being read: try again later");
+    let busy = |_| Status::resource_exhausted("another audit scan is in progress: try again later");
     (!is_owner).then(|| places.try_acquire().map_err(busy)).transpose()
 }
 
@@ -34,7 +35,7 @@ async fn scan_in<T: Send + 'static>(
     read: impl FnOnce(&dyn Fn() -> bool) -> T + Send + 'static,
 ) -> Result<T, Status> {
     let place = place_in(places, is_owner)?;
-    // Dropped with this future, which ends with the call.
+    // Dropped with this future when the call ends or is canceled.
     let caller = Arc::new(());
     let waits = Arc::downgrade(&caller);
     let reading = spawn_blocking(move || {
@@ -62,7 +63,7 @@ mod tests {
 
     // Case 50.
     #[tokio::test]
-    async fn one_audit_is_read_at_a_time_but_for_root_and_none_for_a_caller_who_has_gone() {
+    async fn non_root_scans_are_exclusive_and_cancelable() {
         static PLACES: Semaphore = Semaphore::const_new(1);
         let (started, begun) = tokio::sync::oneshot::channel();
         let endless = tokio::spawn(scan_in(&PLACES, false, |is_wanted| {
@@ -74,7 +75,7 @@ mod tests {
         assert_eq!(refused.unwrap_err().code(), Code::ResourceExhausted);
         assert!(scan_in(&PLACES, true, |is_wanted| is_wanted()).await.unwrap());
         endless.abort();
-        // Its place is free once it has stopped.
+        // The permit is released once the scan stops.
         drop(PLACES.acquire().await.unwrap());
         scan_in(&PLACES, false, |_| ()).await.unwrap();
     }

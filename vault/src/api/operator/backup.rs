@@ -1,5 +1,5 @@
-//! `Backup`: saving, reading and restoring backups. Bytes stream through; sealing and opening are on threads of
-//! their own, since scrypt and large states take their time.
+//! The `Backup` service, which saves, inspects and restores backups as streams. Encryption and
+//! decryption run on separate threads, because scrypt and large states are slow.
 
 use std::io::{self, BufWriter, Read, Write};
 use std::pin::Pin;
@@ -26,18 +26,18 @@ use crate::api::convert::{self, request_context};
 use crate::api::errors;
 use crate::node::{Daemon, InitError};
 
-/// Pieces on their way between the socket and the thread that seals or opens.
+/// The number of chunks buffered between the socket and the thread that encrypts or decrypts.
 const PIECES_WAITING_MAX: usize = 4;
 const PIECE_PATIENCE: Duration = Duration::from_millis(BACKUP_PIECE_MS_MAX);
 
-/// Root has places of its own: nobody else can take them.
+/// Root has its own permits, so that other callers cannot exhaust them.
 static OF_ROOT: Semaphore = Semaphore::const_new(BACKUPS_AT_ONCE);
 static OF_OTHERS: Semaphore = Semaphore::const_new(BACKUPS_AT_ONCE);
 
 type Pieces = mpsc::Sender<Result<v1::SaveBackupResponse, Status>>;
 
 fn place(places: &'static Semaphore) -> Result<SemaphorePermit<'static>, Status> {
-    let busy = |_| Status::resource_exhausted("other backups are at work: try again later");
+    let busy = |_| Status::resource_exhausted("too many backups are in progress: try again later");
     places.try_acquire().map_err(busy)
 }
 
@@ -59,13 +59,13 @@ impl Backup for Daemon {
         let (header, view, ring) = saved.map_err(|error| errors::of_save(&error))?;
         let (sender, waiting) = mpsc::channel(PIECES_WAITING_MAX);
         let first = v1::SaveBackupResponse { header: Some(to_message(&header)), data: Vec::new() };
-        sender.try_send(Ok(first)).map_err(|_| Status::internal("nobody reads the answer"))?;
+        sender.try_send(Ok(first)).map_err(|_| Status::internal("the response stream is closed"))?;
         spawn_blocking(move || {
             let _place = place;
             let out = BufWriter::with_capacity(BACKUP_PIECE_BYTES, ToPeer(sender.clone()));
             if let Err(error) = backup::write(out, lock, header, &view, &ring) {
-                tracing::warn!(%error, "a backup was not written to its end");
-                // Nobody can be told who is gone.
+                tracing::warn!(%error, "cannot finish writing a backup");
+                // The client may have disconnected.
                 sender.blocking_send(Err(Status::internal(error.to_string()))).ok();
             }
         });
@@ -157,8 +157,8 @@ fn to_message(header: &Header) -> v1::BackupHeader {
     }
 }
 
-/// Reads a file that comes piece by piece, with the key that came with its first piece. Returns what the
-/// reading gave, and the address that came along.
+/// Runs `reading` on an uploaded backup, using the key in its first chunk. Returns the result and
+/// the advertise address from the request.
 async fn read<T: Send + 'static>(
     request: Request<Streaming<v1::BackupPiece>>,
     reading: impl FnOnce(FromPeer, Key) -> Result<T, Status> + Send + 'static,
@@ -170,7 +170,7 @@ async fn read<T: Send + 'static>(
     let v1::BackupPiece { identity, passphrase, advertise_addr, data } = first;
     let (identity, passphrase) = (Zeroizing::new(identity), Zeroizing::new(passphrase));
     if identity.len().max(passphrase.len()) > BACKUP_KEY_BYTES_MAX {
-        return Err(Status::invalid_argument("the key is longer than any key"));
+        return Err(Status::invalid_argument("the key is too long"));
     }
     let key = Key::new(&identity, &passphrase);
     let key = key.map_err(|error| Status::invalid_argument(error.to_string()))?;
@@ -185,11 +185,12 @@ async fn read<T: Send + 'static>(
     let mut failed = None;
     loop {
         match next(&mut pieces).await {
-            // A file that is refused early is still taken to its end: its sender hears why only then.
+            // Drain the upload even if the file was rejected early, because the client only sees
+            // the error afterward.
             Ok(Some(piece)) => drop(sender.send(Ok(piece.data)).await),
             Ok(None) => break,
             Err(status) => {
-                // The reading must not take this for the file's end.
+                // The reader must not mistake this for the end of the file.
                 sender.send(Err(io::ErrorKind::ConnectionAborted.into())).await.ok();
                 failed = Some(status);
                 break;
@@ -205,11 +206,11 @@ async fn read<T: Send + 'static>(
 }
 
 async fn next(pieces: &mut Streaming<v1::BackupPiece>) -> Result<Option<v1::BackupPiece>, Status> {
-    let late = |_| Status::deadline_exceeded("the next piece of the backup did not come in time");
+    let late = |_| Status::deadline_exceeded("timed out waiting for the next chunk of the backup");
     timeout(PIECE_PATIENCE, pieces.message()).await.map_err(late)?
 }
 
-/// What is written goes to whoever asked.
+/// A writer that streams bytes to the client.
 struct ToPeer(Pieces);
 
 impl Write for ToPeer {
@@ -225,7 +226,7 @@ impl Write for ToPeer {
     }
 }
 
-/// What comes from whoever called.
+/// A reader for the bytes that the client uploads.
 struct FromPeer {
     waiting: mpsc::Receiver<io::Result<Vec<u8>>>,
     piece: Vec<u8>,

@@ -1,4 +1,4 @@
-//! `Certificates`: what the root signed, and what of it was taken back.
+//! The `Certificates` service: the log of issued certificates, and the revocation list.
 
 use coffer_core::cluster::certificate_log::CertificateLog;
 use coffer_core::limits::{PAGE_DEFAULT, PAGE_MAX};
@@ -91,7 +91,7 @@ fn message(record: &Record, is_cross: bool) -> v1::Certificate {
     }
 }
 
-/// The newest records, and behind them what this manager's audit has.
+/// Combines the recent records in the state with older ones from this manager's audit log.
 async fn with_audit<'a>(
     manager: &Manager,
     issued: &'a Issued,

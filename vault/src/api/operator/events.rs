@@ -1,4 +1,4 @@
-//! `Events`: what happens to objects, as it happens.
+//! The `Events` service, which streams changes to objects.
 
 use coffer_core::access::{Kind, Verb};
 use coffer_core::state::event::{Change, Event, EventAction};
@@ -16,11 +16,12 @@ use crate::api::admission::{Answers, Reader};
 use crate::api::convert::payer;
 use crate::node::Daemon;
 
-/// Events that wait for a slow watcher, twice; the ring remembers the rest. One takes 4 KiB at most: together they fit what a
-/// call reserves.
+/// The size of both the batch and the queue for a slow watcher. Other events stay in the ring
+/// buffer. At up to 4 KiB per event, both fit in a call's memory reservation.
 const WAITING_MAX: usize = 8;
 
-/// Says beside the answer when the last event happened that may be missing, in nanoseconds since 1970.
+/// The response metadata key for the time of the last event that may be missing, in nanoseconds
+/// since the Unix epoch.
 const FORGOTTEN_UNTIL: &str = "coffer-forgotten-until";
 
 #[tonic::async_trait]
@@ -50,12 +51,12 @@ impl EventsService for Daemon {
         let sending = send(events, reader.clone(), first, until, sender);
         self.spawn_for(payer, async move {
             match rest.filter(|_| !only_past) {
-                // It is over then, whatever was still to come.
+                // End the stream at the requested time, even if events are pending.
                 Some(rest) => drop(timeout(rest, sending).await),
                 None => sending.await,
             }
         });
-        // Every role sees secrets: without that right there is nothing left to hear.
+        // Every role can see secrets, so a caller without that permission can see no events at all.
         let stream = reader.while_allowed(ReceiverStream::new(waiting), |rights| {
             rights.require_some(Verb::See, Kind::Secret)
         });
@@ -69,7 +70,8 @@ fn gone(error: EventsGone) -> Status {
     Status::out_of_range(error.to_string())
 }
 
-/// Sends up to an index, or until the watcher is gone, or so slow that what it has not seen is forgotten.
+/// Sends events until the index `until` is reached, the watcher disconnects, or it falls so far
+/// behind that events are evicted.
 async fn send(
     events: Events,
     reader: Reader,
@@ -80,7 +82,7 @@ async fn send(
     let mut applied = events.applied();
     loop {
         for event in batch {
-            // Judged once there is room for it, which may be much later.
+            // Check permissions only after a slot is free, which may be much later.
             let Ok(room) = watcher.reserve().await else { return };
             if reader.rights().sees(&event) {
                 room.send(Ok(message(event)));
@@ -97,7 +99,8 @@ async fn send(
         (batch, place) = match events.since(place, WAITING_MAX) {
             Ok(next) => next,
             Err(error) => {
-                // The watcher is told before it is let go; if it is gone already, nobody is.
+                // Report the error before closing the stream, unless the watcher has already
+                // disconnected.
                 watcher.send(Err(gone(error))).await.ok();
                 return;
             }

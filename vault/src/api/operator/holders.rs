@@ -1,4 +1,4 @@
-//! Describes who holds which version, as far as the caller may see.
+//! Describes the holders of each version, limited to what the caller may see.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -14,15 +14,15 @@ use coffer_proto::v1;
 
 use crate::api::convert::{HIDDEN, nanos};
 
-/// The most containers and units in one answer.
+/// The maximum number of containers and units in one response.
 const CONSUMERS_SHOWN_MAX: usize = 10_000;
-/// The most versions that are listed for all consumers or tasks of one answer.
+/// The maximum total number of held versions listed in one response.
 pub(super) const HELD_SHOWN_MAX: usize = 20_000;
 
-/// Adds all holders, the ones that lag, and the canary to the description of one object.
+/// Adds the holders, the lagging holders and the canary to an object's description.
 ///
-/// Holders in services that the caller may not see are counted without their names, because
-/// people disable an old password once no holder is left.
+/// Holders in services that the caller may not see are counted anonymously, because operators
+/// disable an old password once it has no holders left.
 pub(super) fn describe(state: &State, rights: &Rights, object: &Versioned, value: &mut v1::Value) {
     let holdings = state.holdings(object);
     let sees = |service: &str| rights.may(Verb::See, Kind::Service, service);
@@ -76,21 +76,21 @@ fn canary(state: &State, rights: &Rights, object: &Versioned) -> Option<v1::Cana
     }
     let last = state.canary_outcome(object.id)?;
     let reason = match &last.result {
-        // It may quote a command, or the output of a health check.
+        // The reason may quote a command or a health check's output.
         CanaryResult::Failed(failure)
             if failure.service.is_empty()
                 || rights.may(Verb::Read, Kind::Service, &failure.service) =>
         {
             failure.reason.clone()
         }
-        CanaryResult::Failed(_) => "a service that you may not read failed with it".to_owned(),
+        CanaryResult::Failed(_) => "it failed in a service that you may not read".to_owned(),
         CanaryResult::Passed | CanaryResult::Aborted => String::new(),
     };
     let (state, ended_at) = (last.result.word().to_owned(), nanos(last.ended_at));
     Some(v1::Canary { version: last.version, state, reason, ended_at })
 }
 
-/// Names versions, without the names of objects that the caller may not see.
+/// Lists held versions, omitting the names of objects that the caller may not see.
 pub(super) fn held_versions(state: &State, rights: &Rights, held: &[Held]) -> Vec<v1::HeldVersion> {
     let describe = |held: &Held| {
         let name = [Class::Secret, Class::Config].into_iter().find_map(|class| {

@@ -1,4 +1,5 @@
-//! Logging in by an SSH key, a JWT or a token, and the line that tells a laptop where, and whom to believe.
+//! Logins with an SSH key, a JWT or a token, and the login line that tells a client where to
+//! connect and which CA to trust.
 
 use std::net::SocketAddr;
 use std::sync::LazyLock;
@@ -24,11 +25,11 @@ use super::subjects::{invalid, issuer_name_from, name_from};
 use crate::api::convert::nanos;
 use crate::api::errors::OrStatus as _;
 
-/// Of this process alone, so that it need not remember its challenges.
+/// A per-process key that authenticates challenges, so that they do not have to be stored.
 static CHALLENGE_KEY: LazyLock<hmac::Key> =
     LazyLock::new(|| hmac::Key::new(hmac::HMAC_SHA256, &entropy::random::<32>()));
 
-/// The key that the caller proved.
+/// Returns the key that the caller authenticated with.
 pub(super) fn key_of(context: &RequestContext) -> Result<KeyDigest, Status> {
     let key = context.actor.as_ref().and_then(|actor| actor.key);
     key.ok_or_else(|| {
@@ -36,7 +37,7 @@ pub(super) fn key_of(context: &RequestContext) -> Result<KeyDigest, Status> {
     })
 }
 
-/// The time, and a tag over it and the key.
+/// Builds a challenge from the current time and an HMAC of that time and the key.
 pub(super) fn challenge(key: &KeyDigest, now_secs: u64) -> Vec<u8> {
     let at = now_secs.to_be_bytes();
     [&at, hmac::sign(&CHALLENGE_KEY, &[&at[..], key.bytes()].concat()).as_ref()].concat()
@@ -71,7 +72,7 @@ pub(super) async fn log_in(
     })
 }
 
-/// Returns the index of the login's entry.
+/// Verifies the credentials and creates a session. Returns the index of its log entry.
 async fn make_session(
     manager: &Manager,
     context: RequestContext,
@@ -115,7 +116,7 @@ fn others(state: &State, manager: &Manager, port: u16) -> Vec<String> {
     addrs.map(|addr| SocketAddr::new(addr.ip(), port).to_string()).collect()
 }
 
-/// Where people reach this manager, unless the caller knows better.
+/// Returns the address at which users reach this manager, unless the caller specified one.
 pub(super) fn addr_of(manager: &Manager, state: &State, asked: String) -> Result<String, Status> {
     if !asked.is_empty() {
         let wrong = || Status::invalid_argument("expected the address as HOST:PORT");
@@ -123,14 +124,14 @@ pub(super) fn addr_of(manager: &Manager, state: &State, asked: String) -> Result
     }
     let port = manager.meters().clients.port().ok_or_else(|| {
         Status::failed_precondition(
-            "logins from other machines are off on this manager. Add COFFERD_API_ADDR=0.0.0.0:2376 to /etc/default/coffer (or give cofferd --api-addr) and run 'systemctl restart coffer', which restarts this node's tasks, too. Then try again",
+            "logins from other machines are disabled on this manager. Add COFFERD_API_ADDR=0.0.0.0:2376 to /etc/default/coffer (or pass --api-addr to cofferd) and run 'systemctl restart coffer', which also restarts this node's tasks. Then try again",
         )
     })?;
     let own = state.node(manager.node_id()).map_or("", |node| node.addr.as_str());
     Ok(port.addr_for_people(own))
 }
 
-/// What `coffer login` is given.
+/// Builds the login line to pass to `coffer login`.
 pub(super) async fn line(
     manager: &Manager,
     addr: String,
@@ -145,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_challenge_holds_for_its_key_and_two_minutes() {
+    fn challenge_is_bound_to_its_key_and_expires() {
         let (key, other) = (KeyDigest::from_bytes([1; 32]), KeyDigest::from_bytes([2; 32]));
         let made = challenge(&key, 1_000);
         assert!(is_fresh(&made, &key, 1_120));

@@ -1,5 +1,5 @@
-//! What a service's tasks wrote, wherever they run. A manager has the output of its own node, and asks workers that have
-//! their sessions with it; the one that was asked by somebody asks the others.
+//! Collects a service's logs from all nodes. Each manager provides its own tasks' output and that
+//! of the workers connected to it. The manager that received the request queries the others.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,15 +24,15 @@ use tonic::{Status, Streaming};
 
 use crate::node::Output;
 
-/// Lines that wait for a slow reader in each of two queues; the rings keep the rest.
+/// The capacity of each of the two queues to a slow reader. Other lines stay in the ring buffers.
 const LINES_WAITING_MAX: usize = 32;
-/// What that takes at most.
+/// The maximum memory used by those queues.
 pub(in crate::api) const WAITING_KIB: usize = 2 * LINES_WAITING_MAX * LINE_KIB_MAX;
-/// How long one worker may take to say what there is.
+/// How long a worker may take to send its existing output.
 const ANSWER_MAX: Duration = Duration::from_mins(1);
-/// Between two looks for nodes that came back, and between two tries to reach a manager.
+/// The delay before checking for nodes that have reconnected, or retrying a manager.
 const AGAIN: Duration = Duration::from_secs(1);
-/// Between two scans of a service's tasks, however often the state changes.
+/// The minimum interval between scans of a service's tasks, however often the state changes.
 const SCAN_PAUSE: Duration = Duration::from_millis(100);
 
 pub(in crate::api) type Chunks = ReceiverStream<Result<LogsChunk, Status>>;
@@ -43,7 +43,7 @@ pub(in crate::api) fn range_of(asked: &LogsRequest) -> Range {
     Range { tail: asked.tail, since, follow: asked.follow }
 }
 
-/// Returns the output of all nodes, and the work that gathers it.
+/// Returns a stream of output from all nodes, and the future that feeds it.
 pub(in crate::api) fn everywhere(
     output: Output,
     service: ServiceId,
@@ -73,7 +73,8 @@ pub(in crate::api) fn everywhere(
     (ReceiverStream::new(waiting), work)
 }
 
-/// The same for this node, and for workers that have their sessions here.
+/// Returns a stream of output from this node and its connected workers, and the future that feeds
+/// it.
 pub(in crate::api) fn here(
     output: Output,
     service: ServiceId,
@@ -90,19 +91,20 @@ pub(in crate::api) fn here(
     (ReceiverStream::new(waiting), work)
 }
 
-/// Half of an answer must not look like all of it.
+/// Ends the stream with an error if any nodes are missing, so that partial output does not look
+/// complete.
 async fn say_missing(missing: BTreeSet<String>, chunks: &Sender) {
     if !missing.is_empty() {
         let nodes = missing.into_iter().collect::<Vec<_>>().join(", ");
         let told =
-            format!("what tasks wrote on these nodes is missing, for they do not answer: {nodes}");
-        // Whoever asked may be gone.
+            format!("logs from these nodes are missing because they are unreachable: {nodes}");
+        // The client may have disconnected.
         chunks.send(Err(Status::unavailable(told))).await.ok();
     }
 }
 
-/// The managers to be asked: those with tasks of the service, and the one that workers have their sessions with. Any of
-/// them may be either later.
+/// Returns the other managers to query: those that run the service's tasks, and the leader if
+/// workers do. When following, all are queried, because that may change.
 fn others(
     state: &State,
     own: NodeId,
@@ -119,7 +121,7 @@ fn others(
     state.managers().filter(|node| node.id != own).filter(is_needed).cloned().collect()
 }
 
-/// What another manager has. Gives the nodes that are missing.
+/// Streams the logs from another manager. Returns the nodes whose logs are missing.
 async fn distant(
     manager: Arc<Manager>,
     node: Arc<Node>,
@@ -137,7 +139,7 @@ async fn distant(
         let asking = peers::logs(manager.dialer(), node.id.as_str(), asked);
         let answered = timeout(WORKER_CALL_MAX, asking).await;
         let answered =
-            answered.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer in time")));
+            answered.unwrap_or_else(|_| Err(Status::deadline_exceeded("the request timed out")));
         let failed = match answered {
             Ok(stream) => relay(stream, &mut range, &chunks).await.err(),
             Err(status) => Some(status),
@@ -161,7 +163,7 @@ async fn distant(
     }
 }
 
-/// Hands on what another manager says, and remembers how far it came.
+/// Forwards another manager's log stream, advancing `range` so that a retry can resume.
 async fn relay(
     mut stream: Streaming<LogsChunk>,
     range: &mut Range,
@@ -206,7 +208,7 @@ async fn pass(manager: &Manager, mut lines: mpsc::Receiver<LogLine>, chunks: &Se
     }
 }
 
-/// Says one line. `false`: nobody listens.
+/// Sends one line. Returns `false` if the client has disconnected.
 async fn say(manager: &Manager, line: LogLine, chunks: &Sender) -> bool {
     let view = manager.consensus().view();
     let Some(task) = view.state.tasks().get(line.task) else { return true };
@@ -217,7 +219,7 @@ async fn say(manager: &Manager, line: LogLine, chunks: &Sender) -> bool {
     chunks.send(Ok(chunk)).await.is_ok()
 }
 
-/// A line, without what is known of its task.
+/// Converts a line to a chunk, without the task's slot and hostname.
 pub(in crate::api) fn chunk(line: LogLine) -> LogsChunk {
     let stream = match line.stream {
         TaskStream::Stdout => LogStream::Stdout,
@@ -232,7 +234,8 @@ pub(in crate::api) fn chunk(line: LogLine) -> LogsChunk {
     }
 }
 
-/// Asks workers for what their tasks of the service wrote, and later ones for theirs. Gives those that are missing.
+/// Requests the service's logs from workers, including those that get tasks later. Returns the
+/// workers whose logs are missing.
 async fn workers(
     manager: &Arc<Manager>,
     broker: &Arc<Broker>,
@@ -262,7 +265,7 @@ async fn workers(
             } else if let Some(node) = view.state.node(node).filter(|_| leads) {
                 missing.insert(node.hostname.clone());
             } else {
-                // Another manager hears it until now.
+                // Until now, another manager has been receiving this worker's output.
                 gathering.since.extend(tasks.into_iter().map(|task| (task, asked_at)));
             }
         }
@@ -291,24 +294,24 @@ async fn workers(
     }
 }
 
-/// What was asked of workers.
+/// The log requests that have been sent to workers.
 #[derive(Default)]
 struct Gathering {
     asked: BTreeSet<TaskId>,
-    /// From when on tasks are asked again whose node went away meanwhile.
+    /// The time to resume from, for tasks whose node disconnected.
     since: BTreeMap<TaskId, u64>,
     answers: JoinSet<Heard>,
 }
 
 struct Heard {
     tasks: Vec<TaskId>,
-    /// When the last line was written.
+    /// The timestamp of the last line.
     last: u64,
     is_whole: bool,
 }
 
 impl Gathering {
-    /// Tasks on workers that nobody was asked about, by node and by the moment from which on.
+    /// Returns the worker tasks whose logs have not been requested, grouped by node and start time.
     fn unasked(
         &self,
         state: &State,
@@ -325,7 +328,8 @@ impl Gathering {
         unasked
     }
 
-    /// A node went away, or has not heard of a task yet: it is asked again.
+    /// Handles a finished request. If the node disconnected or did not know a task yet, the task is
+    /// requested again.
     fn ended(&mut self, heard: Option<Heard>, state: &State) {
         let is_over = |task: &&TaskId| {
             let task = state.tasks().get(**task);
@@ -356,7 +360,7 @@ async fn listen(
         let next = if range.follow { Ok(next.await) } else { timeout_at(patience, next).await };
         let Ok(Some(line)) = next else {
             if range.follow {
-                // Whoever has nothing to say is not asked again at once.
+                // Avoid a tight retry loop when the worker has no output.
                 sleep(AGAIN).await;
             }
             return Heard { tasks, last, is_whole: answer.is_whole() };

@@ -1,4 +1,4 @@
-//! `Nodes`: the nodes of the cluster.
+//! The `Nodes` service, which manages the cluster's nodes.
 
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use super::tokens;
 use crate::api::{convert, errors};
 use crate::node::{Daemon, NodeChange};
 
-/// The node that a reference names.
+/// Resolves a reference to a node.
 pub(in crate::api) fn find<'a>(view: &'a View, reference: &str) -> Result<&'a Arc<Node>, Status> {
     view.state.find_node(reference).map_err(|refusal| errors::of_refusal(&refusal))
 }

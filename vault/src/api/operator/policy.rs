@@ -1,4 +1,5 @@
-//! `Policy`: access as a file. The core reads the file and makes the plan.
+//! The `Policy` service, which manages access as a file. The core parses the file and computes the
+//! plan.
 
 use coffer_core::access::{Names, PolicyFile, Step};
 use coffer_core::id::ObjectId;
@@ -25,7 +26,7 @@ impl Policy for Daemon {
         let (manager, view, rights) = self.view_for(&request).await?;
         let v1::ExportPolicyRequest { scope, after } = request.into_inner();
         if scope.len() > SUBJECT_BINDINGS_MAX {
-            return Err(invalid(format_args!("a scope has at most {SUBJECT_BINDINGS_MAX} names")));
+            return Err(invalid(format_args!("a scope may have at most {SUBJECT_BINDINGS_MAX} names")));
         }
         let scope = scope.iter().map(|names| Names::parse(names)).collect::<Result<_, _>>();
         let exported = view.state.export_policy(&rights, scope.map_err(invalid)?, manager.now());

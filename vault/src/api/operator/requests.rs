@@ -1,4 +1,4 @@
-//! `Requests`: asking for a role, and deciding about it.
+//! The `Requests` service, for requesting roles and approving or denying those requests.
 
 use coffer_core::access::{
     AccessRequest, Decision, Names, RequestStep, Rights, Role, Step, Verdict, Wanted,
@@ -20,7 +20,7 @@ use crate::api::convert::{self, nanos, request_context};
 use crate::api::errors::OrStatus as _;
 use crate::node::Daemon;
 
-/// Of those who could approve a request, so many are named.
+/// The maximum number of possible approvers listed for a request.
 const APPROVERS_SHOWN: usize = 5;
 
 type Closed = Result<Response<v1::AccessRequest>, Status>;
@@ -37,7 +37,7 @@ impl Requests for Daemon {
         let rights = manager.rights(&view.state, &context);
         let identity = rights.identity().ok_or_else(|| {
             Status::failed_precondition(
-                "only an identity can ask for a role, and this caller has none. See: coffer whoami",
+                "only an identity can request a role, and this caller has none. See: coffer whoami",
             )
         })?;
         let wanted = Wanted {
@@ -99,7 +99,8 @@ impl Daemon {
     }
 }
 
-/// Tries the step on a view first: asking needs no right, so what would be refused must not get into the log.
+/// Checks the change against a view before proposing it. Making a request needs no permission, so
+/// rejected ones must be kept out of the log.
 async fn propose(
     manager: &Manager,
     context: RequestContext,
@@ -112,7 +113,7 @@ async fn propose(
     state.judge(&rights, &action, now).or_status()?;
     let next = state.policy().after(&step, now).or_status()?;
     Box::pin(manager.act_for(context, action)).await?;
-    let request = next.requests().find(|one| one.id == id).expect("the step made or closed it");
+    let request = next.requests().find(|one| one.id == id).expect("the step created or closed this request");
     Ok(request_to(state, &rights, request, now))
 }
 

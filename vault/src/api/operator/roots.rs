@@ -1,4 +1,4 @@
-//! `Roots`: the cluster's root, and its rotation.
+//! The `Roots` service, which manages the root CA and its rotation.
 
 use coffer_core::access::Kind;
 use coffer_core::cluster::Cluster;
@@ -19,7 +19,7 @@ use crate::api::admission::{Answers, Reader};
 use crate::api::{convert, errors};
 use crate::node::Daemon;
 
-/// Nodes that are named of those that a rotation waits for.
+/// The maximum number of nodes listed as holding up a rotation.
 const MISSING_TOLD_MAX: usize = 10;
 
 #[tonic::async_trait]
@@ -31,7 +31,7 @@ impl Roots for Daemon {
         request: Request<v1::RotateRootRequest>,
     ) -> Result<Response<v1::RotateRootResponse>, Status> {
         let context = convert::request_context(&request, &[]);
-        // Taken over first: from here on the key is wiped whatever happens.
+        // Take ownership of the key first, so that it is wiped on every path.
         let wire = request.into_inner();
         let key = String::from_utf8(wire.key).map_err(|error| {
             drop(Zeroizing::new(error.into_bytes()));
@@ -174,7 +174,7 @@ fn of_root(error: &RootError) -> Status {
             let mut said = error.to_string();
             let mut cause = std::error::Error::source(error);
             while let Some(next) = cause {
-                // A transparent error says the same as its source.
+                // A transparent error repeats its source's message.
                 let next_said = next.to_string();
                 if !said.ends_with(&next_said) {
                     said = format!("{said}: {next_said}");

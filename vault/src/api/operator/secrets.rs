@@ -1,5 +1,5 @@
-//! Secrets and configs: `Secrets` and `Configs` are the same calls on two classes.
-//! Functions named after secrets work on configs, too: `class` says which.
+//! The `Secrets` and `Configs` services, which share an implementation. Functions named after
+//! secrets also handle configs, depending on `class`.
 
 use coffer_core::access::{Need, Rights, Verb};
 use coffer_core::keys::seal::Plaintext;
@@ -24,8 +24,8 @@ use crate::api::errors::OrStatus as _;
 use crate::api::request_error::RequestError;
 use crate::node::Daemon;
 
-/// The answer of a call that only changes something.
-type Answer = Result<Response<v1::ChangeResponse>, Status>;
+/// The result of a call that makes a change and returns no data.
+type ChangeResult = Result<Response<v1::ChangeResponse>, Status>;
 
 fn answer(changed: Changed) -> Response<v1::ChangeResponse> {
     let Changed { index, objects, .. } = changed;
@@ -49,7 +49,7 @@ pub(in crate::api) async fn create_secrets(
     let has_driver =
         |value: &v1::NewValue| value.spec.as_ref().is_some_and(|spec| !spec.driver.is_empty());
     if request.get_ref().values.iter().any(has_driver) {
-        // Before any plugin is asked.
+        // Check the permission before calling any plugin.
         daemon.view_for(&request).await?.2.require(&Need::to_ask_drivers()).or_status()?;
     }
     let mut values = request.into_inner().values;
@@ -58,7 +58,7 @@ pub(in crate::api) async fn create_secrets(
     }
     let draft = |value: v1::NewValue| {
         let v1::NewValue { spec, value, version_limit } = value;
-        // Taken over first: from here on the value is wiped whatever happens.
+        // Wrap the value first, so that it is wiped on every path.
         let value = Plaintext::new(value);
         let spec = needed("spec", spec)?;
         let is_template = template::is_wanted(&spec.template_driver)?;
@@ -80,14 +80,14 @@ pub(in crate::api) async fn create_secrets(
     Ok(convert::touching(v1::CreateValuesResponse { ids, index }, objects))
 }
 
-/// The plugin that a new secret is to have its values from.
+/// Returns the plugin that supplies a new secret's values, if any.
 fn driver_of(spec: &v1::ValueSpec) -> Result<Option<Driver>, RequestError> {
     let name = Some(&spec.driver).filter(|name| !name.is_empty());
     let name = name.map(|name| DriverName::parse(name)).transpose()?;
     Ok(name.map(|name| Driver { name, refresh_secs: spec.driver_refresh }))
 }
 
-/// Asks its plugin for the first value of a secret that has one.
+/// Fetches a secret's first value from its plugin, if it has one.
 async fn fetch_first(
     daemon: &Daemon,
     class: Class,
@@ -114,13 +114,14 @@ async fn fetch(
     labels: &Labels,
 ) -> Result<Vec<u8>, Status> {
     let fetched = secret_drivers::fetch(daemon.plugins(), driver, name, labels).await;
-    // It is taken over again, and wiped there.
+    // The caller wraps this copy in `Plaintext`, which wipes it.
     fetched
         .map(|value| value.expose().to_vec())
         .map_err(|error| Status::unknown(coffer_os::error_chain::chain(&error)))
 }
 
-/// What a reference names, if the caller may write it. Asked before a plugin is, and before a value is compared.
+/// Resolves a reference and checks for write permission. Must be called before a plugin is queried
+/// or a value is compared.
 fn writable<'a>(
     state: &'a State,
     rights: &Rights,
@@ -132,7 +133,7 @@ fn writable<'a>(
     Ok(object)
 }
 
-/// A version without a value is to come from the secret's plugin.
+/// Fetches the value of a new version from the secret's plugin.
 async fn fetch_next(
     daemon: &Daemon,
     state: &State,
@@ -145,7 +146,8 @@ async fn fetch_next(
     Ok(())
 }
 
-/// Notes which objects a read asks for, so that a refusal is found by their names in the audit.
+/// Records which objects a read requests, so that a denial can be found by object name in the
+/// audit.
 fn note_wanted<'a>(
     daemon: &Daemon,
     context: &RequestContext,
@@ -206,7 +208,7 @@ pub(in crate::api) async fn list_secrets(
         let mut value = convert::value(&view.state, &rights, object);
         if class == Class::Config {
             value.data = convert::data(&manager, &rights, object)?;
-            // Others get their turn between two values.
+            // Let other tasks run between values.
             yield_now().await;
         }
         if !page.push_taking(object.name.as_str(), value, object.labels.memory_bytes()) {
@@ -242,7 +244,7 @@ pub(in crate::api) async fn remove_secret(
     daemon: &Daemon,
     class: Class,
     request: Request<v1::RemoveValueRequest>,
-) -> Answer {
+) -> ChangeResult {
     let context = request_context(&request, &[])?;
     let manager = daemon.manager()?;
     Ok(answer(manager.remove_secret(context, class, &request.into_inner().reference).await?))
@@ -260,7 +262,7 @@ pub(in crate::api) async fn rotate_secrets(
     let seen = if is_looked_at { Some(daemon.view_for(&request).await?) } else { None };
     let v1::RotateValuesRequest { mut versions, keep_pending, label, canary, only_changed, .. } =
         request.into_inner();
-    // Before anything is looked up for each of them.
+    // Check the batch size before doing any per-version lookups.
     versions = bounded(versions)?;
     if let Some((_, view, rights)) = &seen {
         for version in versions.iter_mut().filter(|version| has_driver(version)) {
@@ -310,7 +312,7 @@ pub(in crate::api) async fn activate_versions(
     daemon: &Daemon,
     class: Class,
     request: Request<v1::ActivateValuesRequest>,
-) -> Answer {
+) -> ChangeResult {
     let context = request_context(&request, &[]);
     let target = |one: v1::ActivateValue| {
         let version = match one.version.as_str() {
@@ -346,7 +348,7 @@ pub(in crate::api) async fn destroy_version(
     daemon: &Daemon,
     class: Class,
     request: Request<v1::DestroyVersionRequest>,
-) -> Answer {
+) -> ChangeResult {
     let context = request_context(&request, &[])?;
     let manager = daemon.manager()?;
     let v1::DestroyVersionRequest { reference, number, force } = request.into_inner();
@@ -357,13 +359,13 @@ pub(in crate::api) async fn update_secret(
     daemon: &Daemon,
     class: Class,
     request: Request<v1::UpdateValueRequest>,
-) -> Answer {
+) -> ChangeResult {
     let context = request_context(&request, &[]);
     let viewing = daemon.view_for(&request);
     let v1::UpdateValueRequest { reference, expected, labels, version_limit, same } =
         request.into_inner();
     if let Some(same) = same {
-        // Docker's clients send the whole object back, and mean its labels.
+        // Docker's clients send back the whole object, but may only change its labels.
         let value = Plaintext::new(same.value);
         let (manager, view, rights) = viewing.await?;
         let object = writable(&view.state, &rights, class, &reference)?;
@@ -388,7 +390,7 @@ pub(in crate::api) async fn update_secret(
     Ok(answer(manager.update_secret(context, class, &reference, change).await?))
 }
 
-/// Serves one class under its own name.
+/// Implements the gRPC service for one class.
 macro_rules! serve {
     ($service:path, $class:expr, $($more:tt)*) => {
         #[tonic::async_trait]
@@ -416,7 +418,7 @@ macro_rules! serve {
                 inspect_secret(self, $class, request).await
             }
 
-            async fn remove(&self, request: Request<v1::RemoveValueRequest>) -> Answer {
+            async fn remove(&self, request: Request<v1::RemoveValueRequest>) -> ChangeResult {
                 remove_secret(self, $class, request).await
             }
 
@@ -427,7 +429,7 @@ macro_rules! serve {
                 rotate_secrets(self, $class, request).await
             }
 
-            async fn activate(&self, request: Request<v1::ActivateValuesRequest>) -> Answer {
+            async fn activate(&self, request: Request<v1::ActivateValuesRequest>) -> ChangeResult {
                 activate_versions(self, $class, request).await
             }
 
@@ -435,11 +437,11 @@ macro_rules! serve {
                 rollback_secrets(self, $class, request).await
             }
 
-            async fn destroy(&self, request: Request<v1::DestroyVersionRequest>) -> Answer {
+            async fn destroy(&self, request: Request<v1::DestroyVersionRequest>) -> ChangeResult {
                 destroy_version(self, $class, request).await
             }
 
-            async fn update(&self, request: Request<v1::UpdateValueRequest>) -> Answer {
+            async fn update(&self, request: Request<v1::UpdateValueRequest>) -> ChangeResult {
                 update_secret(self, $class, request).await
             }
         }

@@ -1,4 +1,4 @@
-//! `Services`: made, listed, looked at, removed, and what their tasks do and write.
+//! The `Services` service, which manages services and reports their tasks and logs.
 
 use std::cmp::Reverse;
 use std::sync::Arc;
@@ -28,7 +28,7 @@ fn changed_answer(changed: Result<Changed, CallError>) -> Result<Response<Change
     Ok(convert::touching(ChangeResponse { index }, objects))
 }
 
-/// By slot, the newest first.
+/// Converts tasks to messages, sorted by slot and then newest first.
 fn as_shown<'a>(
     state: &State,
     rights: &Rights,

@@ -1,4 +1,4 @@
-//! Services, as calls say them.
+//! Converts services to and from API messages.
 
 use std::sync::Arc;
 
@@ -44,7 +44,8 @@ pub(super) fn service(state: &State, rights: &Rights, service: &Service) -> v1::
     }
 }
 
-/// For those who may see a service and not read it: of its tasks, the image alone.
+/// Redacts a spec for callers who may see a service but not read it. Only the image remains of the
+/// task spec.
 fn outline(spec: &ServiceSpec) -> ServiceSpec {
     let image = spec.task.image.as_ref().map(|image| Image {
         reference: image.reference.clone(),

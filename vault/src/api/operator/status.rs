@@ -1,5 +1,5 @@
-//! What `coffer status` shows: what all managers know that answer, so that each shows the same. It answers without a
-//! majority, too.
+//! The data for `coffer status`. It combines reports from all reachable managers, so that each
+//! shows the same status. It also works without a majority.
 
 use coffer_agent::worker::Worker;
 use coffer_core::access::{Kind, Verb};
@@ -19,7 +19,7 @@ use crate::api::admission::Reader;
 use crate::api::convert::HIDDEN;
 use crate::metrics::cluster_health::{ClusterHealth, Seen};
 
-/// The screen of a locked manager: who it is stands on the disk that is locked.
+/// Returns the status of a locked manager, which cannot read its own identity from disk.
 pub(in crate::api) fn locked() -> v1::StatusResponse {
     v1::StatusResponse {
         version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -29,7 +29,7 @@ pub(in crate::api) fn locked() -> v1::StatusResponse {
     }
 }
 
-/// The screen of a worker: what it knows of itself, and through whom it is in touch.
+/// Returns a worker's status, including the manager that it is connected to.
 pub(in crate::api) async fn working(worker: &Worker) -> v1::StatusResponse {
     let has_read = worker.seen().through.is_some() && worker.can_read().await;
     let no_majority = v1::Warning {
@@ -51,12 +51,12 @@ pub(in crate::api) async fn working(worker: &Worker) -> v1::StatusResponse {
     }
 }
 
-/// A warning on the wire.
+/// Converts a warning to its API message.
 pub(in crate::api) fn warning(one: Warning) -> v1::Warning {
     v1::Warning { text: one.text, cure: one.cure, urgent: one.is_urgent }
 }
 
-/// The screen.
+/// Returns the cluster status as seen from a serving manager.
 pub(in crate::api) async fn screen(reader: &Reader) -> v1::StatusResponse {
     let manager = &*reader.manager;
     let ClusterHealth { view, standing, managers, mut facts } = ClusterHealth::ask(manager).await;
@@ -64,7 +64,7 @@ pub(in crate::api) async fn screen(reader: &Reader) -> v1::StatusResponse {
     rights.hide_from(&mut facts);
     let mut controllers: Vec<_> = manager.controllers().all().into_iter().map(controller).collect();
     if !rights.may(Verb::See, Kind::Secret, "*") {
-        // It may name a secret.
+        // The failure message may name a secret.
         controllers
             .iter_mut()
             .filter(|one| !one.failure.is_empty())
@@ -106,7 +106,7 @@ pub(in crate::api) async fn screen(reader: &Reader) -> v1::StatusResponse {
     }
 }
 
-/// All settings, also those that nobody named.
+/// Returns all settings, including those left at their defaults.
 pub(in crate::api) fn settings(cluster: &Cluster) -> v1::SwarmSettings {
     v1::SwarmSettings {
         task_history_limit: i64::try_from(cluster.settings.tasks_kept()).ok(),
@@ -116,7 +116,8 @@ pub(in crate::api) fn settings(cluster: &Cluster) -> v1::SwarmSettings {
     }
 }
 
-/// As this manager's record says it, or the certificate itself while there is no record here yet.
+/// Returns the expiry time from this manager's node record, or from the certificate if the record
+/// has not arrived yet.
 fn certificate_end_secs(manager: &Manager, state: &State) -> u64 {
     let in_use = || own_certificate::in_use(manager).map_or(0, |claim| claim.not_after_secs);
     state.node(manager.node_id()).map_or_else(in_use, |node| node.certificate_end_secs)
@@ -157,7 +158,7 @@ fn backups(backups: &Backups) -> v1::BackupState {
     state
 }
 
-/// How long this manager's disk has not answered; 0 while it does.
+/// Returns how long this manager's disk has been unresponsive, or 0 if it is responding.
 pub(in crate::api) fn disk_hangs_ms(manager: &Manager) -> u64 {
     match manager.consensus().disk().state() {
         DiskState::Answers => 0,

@@ -1,4 +1,4 @@
-//! Identities, groups and bindings, as calls say them.
+//! Converts identities, groups and bindings to and from API messages.
 
 use std::fmt::Display;
 
@@ -43,22 +43,22 @@ pub(super) fn token_to(token: &Token) -> v1::AccessToken {
     }
 }
 
-/// A token of an identity, by its ID.
+/// Looks up one of an identity's tokens by ID.
 pub(super) fn token_from(state: &State, name: &SubjectName, id: &str) -> TokenDigest {
     let tokens = state.policy().identity(name.as_str()).into_iter().flat_map(|one| &one.tokens);
-    // That there is none is said once the caller's right has been judged.
+    // A missing token is reported later, after the caller's permission has been checked.
     let found = tokens.map(|token| token.digest).find(|digest| digest.to_string() == id);
     found.unwrap_or(TokenDigest([0; 32]))
 }
 
 pub(super) fn members_from(texts: &[String]) -> Result<Vec<SubjectName>, Status> {
     if texts.len() > GROUP_CHANGE_MAX {
-        return Err(invalid(format_args!("name at most {GROUP_CHANGE_MAX} members at a time")));
+        return Err(invalid(format_args!("specify at most {GROUP_CHANGE_MAX} members at a time")));
     }
     texts.iter().map(|text| name_from(text)).collect()
 }
 
-/// What lies before 1970 is past, and never no end.
+/// Parses an expiry time. Zero means never, and a time before 1970 counts as already expired.
 pub(super) fn end_from(nanos: i64) -> Timestamp {
     if nanos == 0 { FOREVER } else { Timestamp::from_nanos(nanos.try_into().unwrap_or(1)) }
 }
@@ -86,7 +86,7 @@ pub(super) fn binding_to(binding: &Binding) -> v1::Binding {
     }
 }
 
-/// A question about a right. Without a name it is about all names.
+/// Parses a permission to check. An empty name means all names.
 pub(super) fn need_from(verb: &str, kind: &str, name: &str) -> Result<Need, Status> {
     let (verb, kind) = (Verb::parse(verb).map_err(invalid)?, Kind::parse(kind).map_err(invalid)?);
     if Role::with(verb, kind).next().is_none() {
@@ -100,13 +100,13 @@ pub(super) fn need_from(verb: &str, kind: &str, name: &str) -> Result<Need, Stat
     Ok(Need::new(verb, kind, Names::parse(name).map_err(invalid)?.as_str()))
 }
 
-/// `HOST:UID`.
+/// Parses a local user given as `HOST:UID`.
 pub(super) fn user_from(state: &State, text: &str) -> Result<Login, Status> {
     let (host, uid) = split_user(text)?;
     state.user_login(host, uid).or_status()
 }
 
-/// As `login_to` says it, also of a node that is gone.
+/// Parses the format produced by `login_to`, even if the node has been removed.
 pub(super) fn login_from(state: &State, text: &str) -> Result<Login, Status> {
     if let Some(key) = Fingerprint::parse(text) {
         return Ok(Login::SshKey(key));
@@ -135,7 +135,8 @@ fn login_to(state: &State, login: &Login) -> String {
     }
 }
 
-/// An identity or a group as the caller sees it. A team's lead sees those who are bound within the team's names, and no more of them.
+/// Describes an identity or group as the caller may see it. A team lead sees only subjects with
+/// bindings within the team's names, and only those bindings.
 pub(super) fn subject_to(
     state: &State,
     rights: &Rights,

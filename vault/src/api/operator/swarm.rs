@@ -1,4 +1,4 @@
-//! `Swarm`: founding a cluster, and what it is.
+//! The `Swarm` service, which creates, joins, inspects and configures a cluster.
 
 use std::sync::Arc;
 
@@ -29,14 +29,13 @@ use crate::api::{convert, read_consistency};
 use crate::node::port::Addresses;
 use crate::node::{Asked, CallError, Daemon, Prospect};
 
-/// Stands in place of the managers' token unless root asks.
+/// The message returned instead of the manager join token to callers other than root.
 const MANAGER_WITHHELD: &str =
     "only root may see the managers' join token: run 'coffer swarm join-token manager' as root";
-const KEEPS_SETTINGS: &str = "--force-new-cluster keeps the settings of the swarm: leave out --autolock, --cert-expiry and \
-    --task-history-limit, and change them afterwards with 'swarm update'";
+const KEEPS_SETTINGS: &str = "--force-new-cluster keeps the swarm's settings: omit --autolock, --cert-expiry and --task-history-limit, and change them afterward with 'swarm update'";
 
 impl Daemon {
-    /// Checks a request to turn the volume driver on, before anything else is done.
+    /// Validates a request to enable the volume driver, before any change is made.
     fn volumes_to_enable(
         &self,
         is_wanted: bool,
@@ -44,17 +43,17 @@ impl Daemon {
     ) -> Result<Option<&Arc<Volumes>>, Status> {
         match self.volumes() {
             _ if !is_wanted => Ok(None),
-            None => Err(Status::failed_precondition("--volumes needs a cofferd that runs as root")),
+            None => Err(Status::failed_precondition("--volumes requires cofferd to run as root")),
             Some(_) if !is_owner => {
-                Err(Status::permission_denied("only root may use --volumes. Repeat this as root"))
+                Err(Status::permission_denied("only root may use --volumes. Retry as root"))
             }
             volumes => Ok(volumes),
         }
     }
 }
 
-/// The node is in the cluster by now, so a failure must not hide the answer. `coffer volume ls`
-/// names the nodes without the driver.
+/// Enables the volume driver. The node has already joined, so a failure is logged rather than
+/// returned. `coffer volume ls` lists the nodes without the driver.
 fn enable(volumes: Option<&Arc<Volumes>>) {
     if let Some(Err(error)) = volumes.map(Volumes::enable) {
         tracing::error!(%error, "cannot serve volumes to Docker");
@@ -76,7 +75,7 @@ impl Swarm for Daemon {
         let is_roots = force_new_cluster || only_ask || autolock;
         if (is_roots || settings.cert_expiry_secs.is_some()) && !is_owner {
             return Err(Status::permission_denied(
-                "only root may force a new cluster, turn autolock on or set --cert-expiry. Repeat this as root",
+                "only root may force a new cluster, turn autolock on or set --cert-expiry. Retry as root",
             ));
         }
         if force_new_cluster && (autolock || !settings.is_empty()) {
@@ -221,7 +220,7 @@ impl Swarm for Daemon {
         let rights = manager.rights(&view.state, &context);
         Need::to_add_workers().iter().try_for_each(|need| rights.require(need)).or_status()?;
         let tokens = self.join_tokens().await?;
-        // With this token any machine becomes a manager, and gets every secret.
+        // This token lets any machine become a manager and obtain every secret.
         let is_shown = rights.may(Verb::Write, Kind::Cluster, "");
         Ok(Response::new(JoinTokensResponse {
             worker: tokens.worker.to_string(),
@@ -241,7 +240,7 @@ impl Swarm for Daemon {
         let UpdateSwarmRequest { autolock, settings, dry_run } = request.into_inner();
         let settings = parse_settings(settings)?;
         if autolock.is_none() && settings.is_empty() {
-            return Err(Status::invalid_argument("nothing is to be changed"));
+            return Err(Status::invalid_argument("no changes were specified"));
         }
         if dry_run {
             if settings.is_empty() {
@@ -250,7 +249,7 @@ impl Swarm for Daemon {
             return would_change(&manager, &context, Some("change the settings of the swarm"))
                 .await;
         }
-        // Whoever may change these may change autolock.
+        // Both changes require the same permission.
         if !settings.is_empty() {
             manager
                 .act_for(context.clone(), Action::Cluster(ClusterAction::Configure(settings)))
@@ -353,7 +352,7 @@ impl Swarm for Daemon {
     }
 }
 
-/// The answer to a dry run. `roots` is what of it only root may do.
+/// Handles a dry run. `roots` describes the part of the change that only root may make.
 pub(in crate::api) async fn would_change<T: Default>(
     manager: &Manager,
     context: &coffer_manager::RequestContext,
@@ -364,7 +363,7 @@ pub(in crate::api) async fn would_change<T: Default>(
     let is_root = rights.may(Verb::Write, Kind::Cluster, "");
     match roots.filter(|_| !is_root) {
         Some(what) => {
-            Err(Status::permission_denied(format!("only root may {what}. Repeat this as root")))
+            Err(Status::permission_denied(format!("only root may {what}. Retry as root")))
         }
         None => Ok(Response::new(T::default())),
     }

@@ -1,4 +1,4 @@
-//! `Tokens`: join tokens beside the two standing ones.
+//! The `Tokens` service, which manages join tokens other than the two default ones.
 
 use coffer_core::cluster::join_token::{Standing, Token};
 use coffer_core::node::Role;
@@ -46,7 +46,8 @@ impl Tokens for Daemon {
         request: Request<v1::ListTokensRequest>,
     ) -> Result<Response<v1::ListTokensResponse>, Status> {
         let (manager, view, _) = self.view_for(&request).await?;
-        // Nothing may have been written since one of them ended.
+        // The state's clock only advances on writes, so a token may have expired since the last
+        // one.
         let now = view.state.clock().max(manager.now());
         let tokens = view.state.tokens().iter().map(|token| listed(token, now)).collect();
         Ok(Response::new(v1::ListTokensResponse { tokens, index: view.state.index() }))

@@ -1,4 +1,4 @@
-//! Issuers, and new logins of programs, as calls say them.
+//! Handles the API messages for issuers and for adding program logins.
 
 use std::sync::Arc;
 
@@ -27,7 +27,7 @@ pub(super) fn issuer_from(request: v1::SetIssuerRequest) -> Result<Issuer, Statu
     let v1::SetIssuerRequest { issuer, keys } = request;
     let issuer = issuer.unwrap_or_default();
     if keys.as_ref().is_some_and(|keys| keys.len() > ISSUER_ANSWER_BYTES_MAX) {
-        return Err(invalid(format_args!("the keys have at most {ISSUER_ANSWER_BYTES_MAX} bytes")));
+        return Err(invalid(format_args!("the key set must be at most {ISSUER_ANSWER_BYTES_MAX} bytes")));
     }
     let v1::Issuer { client_id: id, scopes, groups_claim, .. } = issuer;
     Ok(Issuer {
@@ -41,14 +41,15 @@ pub(super) fn issuer_from(request: v1::SetIssuerRequest) -> Result<Issuer, Statu
     })
 }
 
-/// Certificates and nothing else: strangers are sent those of a provider, and a file may have a key in it, too.
+/// Checks that the PEM contains only certificates. A provider's CA is sent to unauthenticated
+/// callers, and the file could also contain a private key.
 fn ca_from(pem: &str) -> Result<String, Status> {
     let is_usable = pem.len() <= ISSUER_CA_BYTES_MAX
         && coffer_pki::pem::pem_to_der(pem).is_ok()
         && to_issuer(Some(pem)).is_ok();
     is_usable.then(|| pem.to_owned()).ok_or_else(|| {
         invalid(format_args!(
-            "expected the CA as certificates in PEM and nothing else, with at most {ISSUER_CA_BYTES_MAX} bytes"
+            "the CA must contain only PEM certificates and be at most {ISSUER_CA_BYTES_MAX} bytes"
         ))
     })
 }
@@ -75,7 +76,8 @@ pub(super) fn listed(manager: &Manager, policy: &Policy) -> Vec<v1::ListedIssuer
     policy.issuers().map(one).collect()
 }
 
-/// The provider of OIDC with this name, or else the only one. Anybody may ask: it stands in the address of each login page.
+/// Returns the named OIDC provider, or the only one if no name is given. This is public, because
+/// the details appear in every login page's URL.
 pub(super) fn provider(policy: &Policy, name: &str) -> Result<v1::Issuer, Status> {
     let all: Vec<_> = policy.issuers().filter(|one| one.client.is_some()).collect();
     let is_meant = |one: &&&Arc<Issuer>| {
@@ -101,7 +103,8 @@ fn new_token(wanted: &v1::AccessToken, now: Timestamp) -> Result<(AccessToken, T
     Ok((secret, Token { digest, until, from, used_at: None }))
 }
 
-/// Gives a program a way to log in, and a binding if one is named; and tells all that it needs for that.
+/// Adds a login method for a program, plus a binding if requested. Returns everything the program
+/// needs to log in.
 pub(super) async fn add_login(
     manager: &Manager,
     context: RequestContext,
@@ -111,7 +114,7 @@ pub(super) async fn add_login(
     let grant = binding.map(|one| binding_from(Some(v1::Binding { subject: name.clone(), ..one })));
     let mut change = IdentityChange { grant: grant.transpose()?, ..change_of(&name)? };
     let mut secret = None;
-    match way.ok_or_else(|| invalid("expected a login by JWT, or a token"))? {
+    match way.ok_or_else(|| invalid("expected a JWT login or a token"))? {
         Way::Jwt(text) => {
             change.add_login = Some(Login::Jwt(JwtLogin::parse(&text).map_err(invalid)?));
         }

@@ -1,5 +1,5 @@
-//! What a manager proves itself with at `--api-addr`: a certificate of the cluster's API root, whose key never leaves memory; to
-//! Docker's clients that of `--tls-cert` instead, if there is one.
+//! The server certificate for `--api-addr`. It is issued by the cluster's API root, and its key
+//! never leaves memory. Docker's clients get the `--tls-cert` certificate instead, if it is set.
 
 use std::fmt;
 use std::sync::Arc;
@@ -17,7 +17,7 @@ use rustls::sign::CertifiedKey;
 
 use crate::node::Daemon;
 
-/// The certificates of this manager.
+/// This manager's server certificates.
 pub(super) struct Certificates {
     daemon: Arc<Daemon>,
     brought: Mutex<Option<Arc<CertifiedKey>>>,
@@ -36,12 +36,13 @@ impl Certificates {
         Self { daemon, brought: Mutex::default(), own: Mutex::default() }
     }
 
-    /// Docker's clients are shown this from now on.
+    /// Sets the certificate presented to Docker's clients.
     pub(super) fn bring(&self, pair: Arc<CertifiedKey>) {
         *self.brought.lock() = Some(pair);
     }
 
-    /// None on a worker, on a locked manager, and before the first invitation.
+    /// Returns the cluster-issued certificate. There is none on a worker, on a locked manager, or
+    /// before the first invitation.
     fn own(&self) -> Option<Arc<CertifiedKey>> {
         let manager = self.daemon.manager().ok()?;
         let view = manager.consensus().view();
@@ -62,7 +63,8 @@ impl Certificates {
     }
 }
 
-/// With the root behind it: a first login has only its digest.
+/// Issues a certificate chain that includes the root, because a client only knows the root's digest
+/// at its first login.
 fn issue(
     manager: &Manager,
     cluster: &Cluster,
@@ -71,7 +73,7 @@ fn issue(
 ) -> Option<Arc<CertifiedKey>> {
     let issued = manager.api_certificate(cluster, names);
     let said = |error: &AccessError| {
-        tracing::error!(error = chain(error), "cannot make the certificate for --api-addr");
+        tracing::error!(error = chain(error), "cannot issue the certificate for --api-addr");
     };
     let (key, own) = issued.inspect_err(said).ok()?;
     let all = [own].into_iter().chain(pem_to_der(root).ok()?).map(CertificateDer::from).collect();

@@ -1,5 +1,5 @@
-//! One client of Docker's API over TLS, and how long it may stay: as long as the files that are there now let it in, and none
-//! of its certificates has ended.
+//! A TLS client of Docker's API. It stays connected only while the current TLS files accept it and
+//! none of its certificates has expired.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,33 +13,33 @@ use tokio::time::timeout;
 
 use super::files::Present;
 
-/// Between two looks at the files, and at the time.
+/// How often to check for changed files and expired certificates.
 pub(super) const LOOK_EVERY: Duration = Duration::from_millis(500);
 
-/// Why a client is not let in, or not any more.
+/// The reason that a client is rejected or disconnected.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Refused {
-    #[error("it showed no certificate that reads")]
+    #[error("the client's certificate is missing or cannot be parsed")]
     Unreadable,
-    #[error("--tls-ca lets nobody in")]
+    #[error("--tls-ca has no usable certificates")]
     Closed,
-    #[error("--tls-ca does not let its certificate in")]
+    #[error("the client's certificate is not trusted by --tls-ca")]
     Certificate(#[source] rustls::Error),
-    #[error("a manager serves with its key, and that is no client's")]
+    #[error("the client's key is a manager's server key")]
     Server,
-    #[error("its certificate is a node's, and no client's")]
+    #[error("a node certificate cannot be used as a client certificate")]
     Node,
-    #[error("this daemon ends")]
+    #[error("this daemon is shutting down")]
     Ending,
 }
 
-/// A client that proved its key.
+/// A client that has proved possession of its key.
 pub(super) struct Client {
     chain: Vec<CertificateDer<'static>>,
     pub(super) certificate: ClientCertificate,
     present: watch::Receiver<Option<Arc<Present>>>,
     meters: Arc<Meters>,
-    /// Until then nothing ends of what it showed.
+    /// The earliest expiry time in the client's chain.
     good_until_secs: u64,
 }
 
@@ -55,10 +55,12 @@ impl Client {
         Ok(Self { chain, certificate, present, meters, good_until_secs: 0 })
     }
 
-    /// Judges it by the files that are there now, if these or the time may say something new.
+    /// Checks the client, verifying its chain again if the files have changed or a certificate has
+    /// expired.
     pub(super) fn judge(&mut self) -> Result<(), Refused> {
         let now_secs = clock::now().secs();
-        // First: anybody can show a certificate, and none but the CA's are worth a warning.
+        // Verify the chain first. Anyone can present a certificate, and only those from the CA
+        // deserve a warning.
         if now_secs > self.good_until_secs {
             let present = self.present.borrow_and_update().clone().ok_or(Refused::Closed)?;
             let (own, others) = self.chain.split_first().ok_or(Refused::Unreadable)?;
@@ -71,7 +73,8 @@ impl Client {
         if self.meters.clients.is_servers(&certificate.key) {
             return Err(Refused::Server);
         }
-        // Those of a swarm have both purposes: its root in --tls-ca would let every worker in.
+        // Node certificates are valid for both server and client use, so a swarm root in `--tls-ca`
+        // would otherwise admit every worker.
         if certificate.is_of_node {
             return Err(Refused::Node);
         }
@@ -87,7 +90,7 @@ impl Client {
         ends.min().unwrap_or(now_secs)
     }
 
-    /// Done once it may not stay any longer.
+    /// Completes when the client is no longer allowed.
     pub(super) async fn refused(&mut self) -> Refused {
         loop {
             if let Err(refused) = self.judge() {

@@ -1,6 +1,6 @@
-//! The files of Docker's API over TLS: whose certificates let clients in, and what this manager proves itself with. They
-//! may be replaced in any order and by any means. The CA counts as it stands there now: without one nobody is let in. The
-//! certificate and its key are taken up once they belong together.
+//! The TLS files for Docker's API: the client CA, and this manager's certificate and key. They may
+//! be replaced in any order and by any method. CA changes apply immediately, and all clients are
+//! rejected while there is no CA. A new certificate and key apply once they match.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
@@ -18,56 +18,56 @@ use rustls::sign::CertifiedKey;
 
 use super::RemoteError;
 
-/// A file may be written twice within one tick of its file system's clock, the slowest of which has two seconds. So it is
-/// read once more after that.
+/// The coarsest file timestamp resolution. A file can be written twice within one tick, so it is
+/// read again after this delay.
 const TICK: Duration = Duration::from_secs(2);
 
-/// Files in PEM.
+/// The paths of the PEM files.
 #[derive(Clone, Debug)]
 pub(crate) struct TlsFiles {
-    /// Whose certificates let clients in.
+    /// The CA that client certificates must chain to.
     pub(crate) ca: PathBuf,
     pub(crate) certificate: PathBuf,
     pub(crate) key: PathBuf,
 }
 
-/// What tells one state of a file from another.
+/// The file metadata used to detect changes.
 type Stamp = (u64, u64, i64, i64, u64);
 
-/// The certificates of the CA, and who is let in by them.
+/// A client verifier built from the CA's certificates.
 struct Ca {
     verifier: Arc<dyn ClientCertVerifier>,
-    /// When the first of them ends.
+    /// The earliest expiry time of those certificates.
     end_secs: u64,
 }
 
-/// Who is let in by the files of one moment.
+/// The client verifier for the current CA file.
 pub(super) struct Present {
     pub(super) verifier: Arc<dyn ClientCertVerifier>,
 }
 
-/// The files, as they were read last.
+/// The TLS files as last read.
 pub(super) struct Files {
     paths: TlsFiles,
     stamps: [Stamp; 3],
     read_again_at: Option<Instant>,
-    /// When a certificate of the CA ends.
+    /// The earliest expiry time of the CA's certificates.
     ca_end_secs: u64,
     pair: Arc<CertifiedKey>,
 }
 
-/// What was found when the files were read.
+/// The result of reading the files.
 pub(super) struct Found {
-    /// Nothing while nobody can be let in.
+    /// `None` while there is no usable CA.
     pub(super) present: Option<Arc<Present>>,
-    /// Why the files cannot be used as they are.
+    /// The problem with the files, if any.
     pub(super) trouble: Option<RemoteError>,
 }
 
 impl TlsFiles {
     fn stamps(&self) -> [Stamp; 3] {
         [&self.ca, &self.certificate, &self.key].map(|path| {
-            // Behind links: these may be switched.
+            // Follow symlinks, which may be repointed.
             let known = fs::metadata(path).ok();
             known.map_or_else(Default::default, |one| {
                 (one.dev(), one.ino(), one.ctime(), one.ctime_nsec(), one.size())
@@ -78,11 +78,11 @@ impl TlsFiles {
     fn read_ca(&self, now_secs: u64) -> Result<Ca, RemoteError> {
         let (mut roots, mut end_secs) = (RootCertStore::empty(), u64::MAX);
         for root in certificates(&self.ca)? {
-            // rustls does not look at the dates of a root.
+            // rustls does not check a root's validity period.
             let root_end_secs =
                 ClientCertificate::read(&root).map_or(u64::MAX, |read| read.not_after_secs);
             if root_end_secs >= now_secs {
-                roots.add(root).map_err(|_| wrong(&self.ca, "a CA's certificates"))?;
+                roots.add(root).map_err(|_| wrong(&self.ca, "CA certificates"))?;
                 end_secs = end_secs.min(root_end_secs);
             }
         }
@@ -95,7 +95,7 @@ impl TlsFiles {
         Ok(Ca { verifier, end_secs })
     }
 
-    /// The certificate and its key, if they belong together.
+    /// Reads the certificate and key, and checks that they match.
     fn read_pair(&self) -> Result<Arc<CertifiedKey>, RemoteError> {
         let chain = certificates(&self.certificate)?;
         let key = PrivateKeyDer::from_pem_file(&self.key).map_err(|_| wrong(&self.key, "a key"))?;
@@ -115,8 +115,8 @@ fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, RemoteError
 }
 
 impl Files {
-    /// Reads the files for the first time: what is wrong with them is said at the start. A CA that has ended is no reason not
-    /// to start.
+    /// Reads the files for the first time, so that problems are reported at startup. An expired CA
+    /// does not prevent startup.
     pub(super) fn open(paths: TlsFiles, now_secs: u64) -> Result<(Self, Found), RemoteError> {
         let stamps = paths.stamps();
         let read_again_at = Some(Instant::now() + TICK);
@@ -129,7 +129,7 @@ impl Files {
         }
     }
 
-    /// Looks whether the files are as they were, and reads them if not.
+    /// Reloads the files if they may have changed.
     pub(super) fn look(&mut self, now_secs: u64) -> Option<Found> {
         let stamps = self.paths.stamps();
         let is_other = stamps != self.stamps;
@@ -154,12 +154,12 @@ impl Files {
         }
     }
 
-    /// The certificate with its key.
+    /// Returns the server certificate and its key.
     pub(super) fn pair(&self) -> Arc<CertifiedKey> {
         Arc::clone(&self.pair)
     }
 
-    /// The certificate that this manager proves itself with.
+    /// Returns this manager's parsed server certificate.
     pub(super) fn own(&self) -> Option<ClientCertificate> {
         self.pair.cert.first().and_then(|own| ClientCertificate::read(own))
     }

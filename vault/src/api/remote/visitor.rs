@@ -1,4 +1,5 @@
-//! Who is at the other end of a connection to `--api-addr`, and how long they may stay. What they may do is judged with each call.
+//! Identifies the peer of an `--api-addr` connection, and decides how long it may stay connected.
+//! Permissions are checked separately on each call.
 
 use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
@@ -18,22 +19,22 @@ use super::files::Present;
 use crate::api::listener::Proof;
 use crate::node::Daemon;
 
-/// A session that was just made on another manager is waited for so long.
+/// How long to wait for a session that was just created on another manager.
 const NEWS_PATIENCE: Duration = Duration::from_secs(2);
-/// For the last answers of a session that has ended: they say why.
+/// The grace period after a session ends, so that the errors explaining why can be delivered.
 const LAST_WORDS: Duration = Duration::from_millis(500);
 
-/// Somebody who proved a key.
+/// A peer that has proved possession of a key.
 pub(super) enum Visitor {
-    /// With a certificate of `--tls-ca`.
+    /// A client with a certificate issued by `--tls-ca`.
     Client(Box<Client>),
     Session(KeyDigest, LimitKey),
-    /// May log in, and nothing else.
+    /// An unknown key, which may only log in.
     Stranger(KeyDigest),
 }
 
 impl Visitor {
-    /// By the certificates that it showed; nothing if they do not read.
+    /// Identifies a peer from its certificates. Returns `None` if they cannot be parsed.
     pub(super) async fn of(
         shown: &[CertificateDer<'_>],
         from: SocketAddr,
@@ -49,14 +50,14 @@ impl Visitor {
             Ok(()) => {
                 let holder = &client.certificate.holder;
                 let (name, serial) = (holder.name(), holder.serial_text());
-                tracing::info!(%from, name, serial, "a client of Docker's API connected");
+                tracing::info!(%from, name, serial, "a Docker API client connected");
                 return Some(Self::Client(Box::new(client)));
             }
             Err(refused @ (Refused::Server | Refused::Node)) => {
-                tracing::warn!(%from, reason = chain(&refused), "a client of Docker's API was refused");
+                tracing::warn!(%from, reason = chain(&refused), "a Docker API client was refused");
             }
-            // So is every login.
-            Err(refused) => tracing::debug!(%from, reason = chain(&refused), "a key is not known"),
+            // Every login starts with an unknown key, so this is normal.
+            Err(refused) => tracing::debug!(%from, reason = chain(&refused), "unknown client key"),
         }
         if let Ok(manager) = daemon.manager() {
             timeout(NEWS_PATIENCE, manager.consensus().read()).await.ok();
@@ -70,7 +71,7 @@ impl Visitor {
         Some(Self::Session(key, LimitKey::Identity(identity.id)))
     }
 
-    /// What it proved, and whom it is counted for.
+    /// Returns the peer's credential, and the key that its usage is charged to.
     pub(super) fn proof(&self, from: SocketAddr) -> (Proof, LimitKey) {
         match self {
             Self::Client(client) => {
@@ -82,7 +83,7 @@ impl Visitor {
         }
     }
 
-    /// Why a key is no session.
+    /// Returns the reason that a key has no valid session.
     pub(super) fn why_unknown(daemon: &Daemon, key: &KeyDigest, from: IpAddr) -> String {
         rights_of(daemon, key)
             .require_login_from(from)
@@ -90,14 +91,14 @@ impl Visitor {
             .map_or_else(String::new, |refused| refused.text)
     }
 
-    /// Done once it may not stay any longer. A stranger has `patience`.
+    /// Completes when the connection must close. An unknown key gets `login_timeout`.
     pub(super) async fn ended(&mut self, daemon: &Daemon, patience: Duration) {
         match self {
             Self::Client(client) => {
                 let reason = chain(&client.refused().await);
                 let holder = &client.certificate.holder;
                 let (name, serial) = (holder.name(), holder.serial_text());
-                tracing::info!(name, serial, reason, "a connection of Docker's API was closed");
+                tracing::info!(name, serial, reason, "a Docker API connection was closed");
             }
             Self::Session(key, _) => {
                 while rights_of(daemon, key).require_login().is_ok() {

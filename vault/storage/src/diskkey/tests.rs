@@ -1,4 +1,4 @@
-//! The disk key's file, clear and locked.
+//! Tests the disk key file, both plaintext and locked.
 
 use static_assertions::assert_not_impl_any;
 
@@ -24,7 +24,7 @@ fn locked(n: u8) -> DiskKey {
 
 // Case 27.
 #[test]
-fn any_flipped_or_missing_byte_of_the_file_is_refused() {
+fn corrupted_or_truncated_file_is_rejected() {
     let key = DiskKey::filled(|bytes| bytes.fill(7)).unwrap();
     let file = key.to_file(&mut nonces());
     coffer_testkit::assert_golden("disk-key", &file);
@@ -34,16 +34,16 @@ fn any_flipped_or_missing_byte_of_the_file_is_refused() {
         altered[at] ^= 1;
         let refused = DiskKey::parse(&altered).err().unwrap();
         assert!(refused.to_string().starts_with("disk.key: "), "byte {at}: {refused}");
-        assert!(DiskKey::parse(&file[..at]).is_err(), "cut at {at}");
+        assert!(DiskKey::parse(&file[..at]).is_err(), "truncated at {at}");
     }
 }
 
 // Case 34.
 #[test]
-fn a_locked_file_opens_with_its_unlock_key_alone() {
+fn locked_file_opens_only_with_its_unlock_key() {
     let file = locked(1).to_file(&mut nonces());
     coffer_testkit::assert_golden("disk-key-locked", &file);
-    assert!(!file.windows(8).any(|part| part == [7; 8]), "the key is not to be seen");
+    assert!(!file.windows(8).any(|part| part == [7; 8]), "the key must not appear in plaintext");
     let read = DiskKey::parse_locked(&file, &unlock_key(1)).ok().unwrap();
     assert_eq!(read.expose(), &[7; 32]);
     assert!(read.is_locked_under(&unlock_key(1)) && !read.is_locked_under(&unlock_key(2)));
@@ -56,7 +56,7 @@ fn a_locked_file_opens_with_its_unlock_key_alone() {
     assert!(matches!(refused, Err(DiskKeyError::NotLocked)));
 }
 
-/// Puts the right digest behind bytes that were changed.
+/// Recomputes the digest of a modified file.
 fn with_digest(mut file: Vec<u8>) -> Vec<u8> {
     file.truncate(file.len() - DIGEST_BYTES);
     let digest = digest::digest(&digest::SHA256, &file);
@@ -66,7 +66,7 @@ fn with_digest(mut file: Vec<u8>) -> Vec<u8> {
 
 // Case 34.
 #[test]
-fn a_slot_that_was_edited_does_not_open_whoever_made_the_digest() {
+fn tampered_slot_is_rejected_despite_valid_digest() {
     let file = locked(1).to_file(&mut nonces());
     for at in HEAD_BYTES..HEAD_BYTES + SLOT_BYTES {
         let mut altered = file.to_vec();
@@ -75,7 +75,7 @@ fn a_slot_that_was_edited_does_not_open_whoever_made_the_digest() {
         assert!(DiskKey::parse_locked(&altered, &unlock_key(1)).is_err(), "byte {at}");
         assert!(DiskKey::parse(&altered).is_err(), "byte {at}");
     }
-    // A locked slot and a clear one in one file.
+    // Mix a locked slot and a plaintext slot in one file.
     let clear = DiskKey::filled(|bytes| bytes.fill(7)).unwrap().to_file(&mut nonces());
     let mut mixed = file[..HEAD_BYTES + SLOT_BYTES].to_vec();
     mixed[10] = 2;
@@ -85,11 +85,11 @@ fn a_slot_that_was_edited_does_not_open_whoever_made_the_digest() {
 }
 
 #[test]
-fn a_newer_key_comes_behind_and_older_ones_go_when_told() {
+fn new_keys_are_appended_and_old_ones_removable() {
     let key = DiskKey::filled(|bytes| bytes.fill(1)).unwrap();
     let fill = |bytes: &mut [u8]| bytes.fill(2);
     let change = key.change(Some((&unlock_key(9), 1)), Some(&fill), &mut nonces()).unwrap();
-    assert_eq!((key.expose(), key.is_locked()), (&[1; 32], false), "nothing before it is written");
+    assert_eq!((key.expose(), key.is_locked()), (&[1; 32], false), "nothing changes until the change is applied");
     let file = change.file.clone();
     key.take(change);
     let read = DiskKey::parse_locked(&file, &unlock_key(9)).ok().unwrap();
@@ -110,7 +110,7 @@ fn a_newer_key_comes_behind_and_older_ones_go_when_told() {
 }
 
 #[test]
-fn there_are_no_more_keys_than_the_file_takes() {
+fn key_count_is_capped() {
     let key = DiskKey::filled(|bytes| bytes.fill(0)).unwrap();
     let fill = |bytes: &mut [u8]| bytes.fill(1);
     for _ in 0..2 * DISK_KEYS_MAX {

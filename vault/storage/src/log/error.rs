@@ -1,8 +1,8 @@
-//! A log that cannot be used.
+//! Errors from opening or reading the log.
 
 use std::io;
 
-/// A log that cannot be used. Says which file, and where in it.
+/// An error that makes the log unusable, with the file and offset where applicable.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
     #[error("log: {call} {file} failed")]
@@ -12,19 +12,19 @@ pub enum LogError {
         #[source]
         source: io::Error,
     },
-    #[error("log/{file}: offset {offset}: damaged, or of another node")]
+    #[error("log/{file}: offset {offset}: damaged, or belongs to another node")]
     Damaged { file: String, offset: usize },
-    #[error("log/{file}: offset 8: written in version {found}, this program reads version 1")]
+    #[error("log/{file}: offset 8: format version {found} is not supported; this program reads version 1")]
     Version { file: String, found: u16 },
     #[error("log: segment {number} is missing")]
     SegmentMissing { number: u64 },
     #[error("log: entries before index {first} are missing")]
     EntriesMissing { first: u64 },
-    #[error("log/{file} is missing, or the log is an older copy: this segment was the newest")]
+    #[error("log/{file} is missing, or the log is an older copy: this should be the newest segment")]
     NewestMissing { file: String },
-    #[error("{file}: offset {offset}: damaged, or of another node")]
+    #[error("{file}: offset {offset}: damaged, or belongs to another node")]
     Mark { file: String, offset: usize },
-    #[error("log: reading was cancelled")]
+    #[error("log: reading was canceled")]
     Cancelled,
 }
 

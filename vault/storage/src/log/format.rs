@@ -1,4 +1,4 @@
-//! Segments and batches as bytes. Numbers are little-endian.
+//! The binary format of segments and batches. Numbers are little-endian.
 //!
 //! ```text
 //! segment: header block 4096 | batch | batch ...
@@ -6,8 +6,8 @@
 //! batch:   magic u32 | body length u32 | counter u64 | previous tag 16 | tag 16 | reserved 16
 //!          | body | zeros up to the next multiple of 4096
 //! ```
-//! The segment's key comes from the disk key, the salt, the node and the number. Its nonces count:
-//! 0 seals the header, n the n-th batch.
+//! A segment's key is derived from the disk key, the salt, the node and the segment number. Nonces
+//! are counters: 0 seals the header, and n seals the nth batch.
 
 use std::sync::Arc;
 
@@ -18,31 +18,32 @@ use zeroize::Zeroizing;
 use crate::diskkey::DiskKey;
 use crate::seal::array;
 
-/// First part of the name of a file that may become a segment.
+/// The name prefix of spare files, which can become segments.
 pub(super) const SPARE: &str = "spare.";
 
-/// A segment's file name.
+/// Returns a segment's file name.
 pub(super) fn segment_name(number: u64) -> String {
     format!("{number:016x}.seg")
 }
 
-/// Batches start at multiples of this, so that no flush rewrites a block that holds an acknowledged one.
+/// Batches are aligned to this size, so that a flush never rewrites a block that holds an
+/// acknowledged batch.
 pub const BATCH_ALIGN: usize = 4096;
-/// Bytes of a segment's header.
+/// The size of a segment header.
 pub(super) const SEGMENT_HEAD: usize = 4096;
-/// Bytes before a batch's body.
+/// The size of a batch header.
 pub(super) const BATCH_HEAD: usize = 64;
 pub(super) const TAG: usize = 16;
 const SEGMENT_MAGIC: &[u8; 8] = b"COFFLOG1";
 const BATCH_MAGIC: u32 = u32::from_le_bytes(*b"CBT1");
 const VERSION: u16 = 1;
-/// Where a batch's own tag stands in its head.
+/// The offset of a batch's own tag in its header.
 const TAG_AT: usize = 32;
 
-/// What the keys of all segments come from. Copies share the disk key.
+/// The material that segment keys are derived from. Clones share the disk key.
 #[derive(Clone)]
 pub struct LogKey {
-    /// Cluster and node.
+    /// The cluster and node IDs.
     pub context: Vec<u8>,
     pub disk_key: Arc<DiskKey>,
 }
@@ -54,30 +55,31 @@ pub(super) struct SegmentKey {
 }
 
 impl LogKey {
-    /// The key of a segment under one of the disk keys; of an unknown one nothing opens.
+    /// Derives a segment's key from a disk key generation. An unknown generation yields a key that
+    /// opens nothing.
     pub(super) fn segment(&self, number: u64, salt: &[u8; 32], generation: usize) -> SegmentKey {
         let disk_key = self.disk_key.generation(generation);
         let prk = Salt::new(HKDF_SHA256, salt).extract(disk_key.unwrap_or(&[0; 32]));
         let number_bytes = number.to_le_bytes();
         let info = [b"coffer log v1\0".as_slice(), &self.context, &number_bytes];
         let expanded = prk.expand(&info, &CHACHA20_POLY1305);
-        let key = expanded.map(UnboundKey::from).expect("32 bytes can be expanded");
+        let key = expanded.map(UnboundKey::from).expect("HKDF can produce 32 bytes");
         SegmentKey { key: LessSafeKey::new(key), number }
     }
 }
 
-/// Why bytes are not the segment or batch that they should be.
+/// An error from parsing a segment header or a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Broken {
-    /// Nothing of the kind stands here.
+    /// There is no header or batch at this position.
     Absent,
-    /// Something stands here that does not open.
+    /// The data is malformed or fails authentication.
     Damaged,
     /// Written by a newer program.
     Version(u16),
 }
 
-/// What a segment's header says.
+/// The fields of a segment header.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct SegmentHead {
     pub number: u64,
@@ -85,7 +87,7 @@ pub(super) struct SegmentHead {
     pub salt: [u8; 32],
 }
 
-/// A sealed header block, under the newest disk key.
+/// Builds a header block, sealed under the given disk key generation.
 pub(super) fn encode_segment(
     key: &LogKey,
     head: SegmentHead,
@@ -103,7 +105,7 @@ pub(super) fn encode_segment(
     (block, segment)
 }
 
-/// Reads and checks a header block. Also says which of the disk keys it is under.
+/// Parses and authenticates a header block. Also returns its disk key generation.
 pub(super) fn parse_segment(
     key: &LogKey,
     file: &[u8],
@@ -131,7 +133,7 @@ pub(super) fn parse_segment(
     Ok((head, segment, generation))
 }
 
-/// One batch that opened.
+/// A decrypted batch.
 pub(super) struct Batch {
     pub counter: u64,
     pub previous_tag: [u8; TAG],
@@ -142,14 +144,14 @@ pub(super) struct Batch {
 }
 
 impl Batch {
-    /// Stands where a batch was taken from.
+    /// Returns an empty placeholder.
     pub(super) fn none() -> Self {
         let (previous_tag, tag, body) = ([0; TAG], [0; TAG], Zeroizing::default());
         Self { counter: 0, previous_tag, tag, body, length: 0 }
     }
 }
 
-/// Room for a batch's head, to be followed by its records and `finish_batch`.
+/// Reserves space for a batch header. Append the records, then call `finish_batch`.
 pub(super) fn start_batch(out: &mut Vec<u8>) {
     out.clear();
     out.resize(BATCH_HEAD, 0);
@@ -174,8 +176,8 @@ pub(super) fn finish_batch(
     tag
 }
 
-/// How many bytes the batch with this head takes, as far as the head can be trusted; the head alone where
-/// no batch starts.
+/// Returns a batch's length according to its unauthenticated header, or the header size if no batch
+/// starts here.
 pub(super) fn batch_length(head: &[u8]) -> usize {
     if head.len() < BATCH_HEAD || u32::from_le_bytes(array(head, 0)) != BATCH_MAGIC {
         return BATCH_HEAD;
@@ -184,7 +186,7 @@ pub(super) fn batch_length(head: &[u8]) -> usize {
     body.saturating_add(BATCH_HEAD).checked_next_multiple_of(BATCH_ALIGN).unwrap_or(usize::MAX)
 }
 
-/// Reads and opens the batch at the start of `bytes`, by itself: the chain is the caller's to check.
+/// Parses and decrypts the batch at the start of `bytes`. The caller must check the chain.
 pub(super) fn parse_batch(key: &SegmentKey, bytes: &[u8]) -> Result<Batch, Broken> {
     let head = bytes.get(..BATCH_HEAD).ok_or(Broken::Absent)?;
     if head.iter().all(|byte| *byte == 0) {
@@ -216,8 +218,8 @@ pub(super) fn parse_batch(key: &SegmentKey, bytes: &[u8]) -> Result<Batch, Broke
 }
 
 impl SegmentKey {
-    /// A counter is used once in a segment, and every start has a segment of its own: no nonce ever
-    /// meets two texts.
+    /// Builds the nonce for a counter. Nonces are never reused, because each counter is used once
+    /// per segment and every start opens a new segment.
     fn nonce(counter: u64) -> Nonce {
         let mut nonce = [0; 12];
         nonce[4..].copy_from_slice(&counter.to_le_bytes());

@@ -1,4 +1,4 @@
-//! Where the entries of the log stand, so that those which are no longer in memory can be read again.
+//! An index of where entries are on disk, so that entries no longer in memory can be read back.
 
 use std::collections::VecDeque;
 use std::io;
@@ -13,63 +13,64 @@ use super::record::{Position, Record, decode};
 use super::window::{SINGLE, Window};
 use crate::folder::Folder;
 
-/// For each segment, oldest first, which entry each of its batches starts with.
+/// The first entry of every batch, grouped by segment, oldest first.
 #[derive(Clone, Default)]
 pub(super) struct Index(Arc<Mutex<VecDeque<Stretch>>>);
 
 struct Stretch {
     number: u64,
     salt: [u8; 32],
-    /// Which of the disk keys it is under.
+    /// The segment's disk key generation.
     generation: usize,
-    /// What it takes of the disk.
+    /// The segment's disk usage.
     bytes: u64,
-    /// Index of the first entry, and the batch's place in blocks. Only batches that hold an entry; rising.
+    /// The first entry index and the block offset of each batch that has entries, in ascending
+    /// order.
     batches: Vec<(u64, u32)>,
 }
 
-/// Where an entry stands.
+/// The location of the batch that holds an entry.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Place {
     number: u64,
     salt: [u8; 32],
     generation: usize,
     block: u32,
-    /// The first entry that stands in a later batch.
+    /// The first entry in a later batch.
     next: u64,
 }
 
 impl Index {
-    /// From here on entries stand in this segment.
+    /// Starts a new segment, which receives all subsequent entries.
     pub(super) fn segment(&self, number: u64, salt: [u8; 32], generation: usize, bytes: u64) {
         self.0.lock().push_back(Stretch { number, salt, generation, bytes, batches: Vec::new() });
     }
 
-    /// The newest segment ends here: nothing else will come into it.
+    /// Records the final size of the newest segment.
     pub(super) fn ends_at(&self, bytes: u64) {
         if let Some(newest) = self.0.lock().back_mut() {
             newest.bytes = bytes;
         }
     }
 
-    /// The segments, oldest first, and what each takes of the disk.
+    /// Returns each segment's number and disk usage, oldest first.
     pub(super) fn sizes(&self) -> Vec<(u64, u64)> {
         self.0.lock().iter().map(|stretch| (stretch.number, stretch.bytes)).collect()
     }
 
-    /// Which of the disk keys a segment is under, and what it takes of the disk.
+    /// Returns a segment's disk key generation and disk usage.
     pub(super) fn kind(&self, number: u64) -> Option<(usize, u64)> {
         let stretches = self.0.lock();
         let found = stretches.iter().find(|stretch| stretch.number == number);
         found.map(|stretch| (stretch.generation, stretch.bytes))
     }
 
-    /// The oldest disk key that a segment is under.
+    /// Returns the oldest disk key generation that any segment uses.
     fn oldest_generation(&self) -> Option<usize> {
         self.0.lock().iter().map(|stretch| stretch.generation).min()
     }
 
-    /// An entry stands in the newest segment, in the batch at this place.
+    /// Records that an entry is in the newest segment, in the batch at `offset`.
     pub(super) fn entry(&self, index: u64, offset: usize) {
         let block = u32::try_from(offset / BATCH_ALIGN).expect("a segment is at most 1 GiB long");
         let mut stretches = self.0.lock();
@@ -79,7 +80,7 @@ impl Index {
         }
     }
 
-    /// Entries behind an index are void.
+    /// Forgets the entries after the given index.
     pub(super) fn truncate(&self, after: Option<u64>) {
         for stretch in self.0.lock().iter_mut().rev() {
             let kept = stretch.batches.partition_point(|(first, _)| Some(*first) <= after);
@@ -87,12 +88,13 @@ impl Index {
         }
     }
 
-    /// A segment holds nothing any more.
+    /// Removes a segment from the index.
     pub(super) fn release(&self, number: u64) {
         self.0.lock().retain(|stretch| stretch.number != number);
     }
 
-    /// The entry that so many bytes of the log start with; nothing if there are fewer.
+    /// Returns the first entry in the last `bytes` bytes of the log, or `None` if the log is
+    /// shorter.
     fn first_of_last(&self, bytes: u64) -> Option<u64> {
         let block = u64::try_from(BATCH_ALIGN).expect("sizes fit in 64 bits");
         let stretches = self.0.lock();
@@ -101,7 +103,8 @@ impl Index {
         });
         let (mut seen, mut behind) = (0_u64, None::<(u64, u32)>);
         for (number, first, start) in batches {
-            // The last batch of a segment counts as one block: its end is not known here.
+            // A segment's last batch counts as one block, because the index does not record its
+            // end.
             let end = behind.filter(|(other, _)| *other == number);
             let blocks = end.map_or(1, |(_, end)| end.saturating_sub(start));
             seen = seen.saturating_add(u64::from(blocks).saturating_mul(block));
@@ -113,7 +116,7 @@ impl Index {
         None
     }
 
-    /// The last entry of the segments that so many bytes have no room for beside the newer ones.
+    /// Returns the last entry to purge so that the remaining segments fit in `bytes`.
     fn last_beyond(&self, bytes: u64) -> Option<u64> {
         let (mut taken, mut next) = (0_u64, None::<u64>);
         for stretch in self.0.lock().iter().rev() {
@@ -142,8 +145,8 @@ impl Index {
 }
 
 impl Index {
-    /// Entries of a range of indexes that were flushed, in order: up to so many bytes, but for a single
-    /// larger one. Those that were purged meanwhile are left out.
+    /// Reads the flushed entries in `range`, in order. Returns at most `bytes_max` bytes, unless a
+    /// single entry is larger. Entries that were purged concurrently are omitted.
     pub(super) fn read(
         &self,
         folder: &dyn Folder,
@@ -157,7 +160,7 @@ impl Index {
             let Some(place) = self.find(next) else { break };
             let batch = match entries_at(folder, key, &place) {
                 Ok(batch) => batch,
-                // The segment was released, and may have been used again.
+                // The segment was released, and its file may have been reused.
                 Err(_) if self.find(next) != Some(place) => break,
                 Err(error) => return Err(error),
             };
@@ -172,7 +175,7 @@ impl Index {
     }
 }
 
-/// Entries up to a number of bytes.
+/// A size-limited collection of entries.
 struct Taken {
     entries: Vec<(Position, Vec<u8>)>,
     bytes: usize,
@@ -180,7 +183,8 @@ struct Taken {
 }
 
 impl Taken {
-    /// Takes what fits. Gives the index of the last one; nothing if there was none, or not all fitted.
+    /// Adds as many entries as fit. Returns the last index, or `None` if the batch was empty or did
+    /// not fit completely.
     fn take(&mut self, batch: impl Iterator<Item = (Position, Vec<u8>)>) -> Option<u64> {
         let mut last = None;
         for (position, payload) in batch {
@@ -196,7 +200,7 @@ impl Taken {
     }
 }
 
-/// The entries that one batch leaves.
+/// Reads a batch's entries, applying any truncations within the batch.
 fn entries_at(
     folder: &dyn Folder,
     key: &LogKey,
@@ -225,7 +229,7 @@ fn entries_at(
     Ok(entries)
 }
 
-/// Reads entries back from the disk, while the log is being written.
+/// A reader for entries on disk, which can be used while the log is being written.
 #[derive(Clone)]
 pub struct LogReader {
     folder: Arc<dyn Folder>,
@@ -238,8 +242,8 @@ impl LogReader {
         Self { folder, key, index }
     }
 
-    /// Entries of a range of indexes that were flushed, in order: up to so many bytes, but for a single
-    /// larger one. Those that were purged meanwhile are left out.
+    /// Reads the flushed entries in `range`, in order. Returns at most `bytes_max` bytes, unless a
+    /// single entry is larger. Entries that were purged concurrently are omitted.
     pub fn read(
         &self,
         range: Range<u64>,
@@ -248,17 +252,19 @@ impl LogReader {
         self.index.read(self.folder.as_ref(), &self.key, range, bytes_max)
     }
 
-    /// The oldest disk key that any of the log is under.
+    /// Returns the oldest disk key generation that the log still uses.
     pub fn oldest_generation(&self) -> Option<usize> {
         self.index.oldest_generation()
     }
 
-    /// The last entry that must go so that the log takes no more of the disk than this; nothing if none must.
+    /// Returns the last entry to purge so that the log fits in `bytes`, or `None` if no purge is
+    /// needed.
     pub fn last_beyond(&self, bytes: u64) -> Option<u64> {
         self.index.last_beyond(bytes)
     }
 
-    /// The entry behind which so many bytes of the log stand; nothing if there are fewer.
+    /// Returns the entry just before the last `bytes` bytes of the log, or `None` if the log is
+    /// shorter.
     pub fn before_last(&self, bytes: u64) -> Option<u64> {
         self.index.first_of_last(bytes)?.checked_sub(1)
     }

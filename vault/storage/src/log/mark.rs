@@ -1,12 +1,12 @@
-//! The mark: which segment is the newest, kept apart from the segments. A log whose newest segment is gone
-//! is then not taken for an older log.
+//! The mark file, which records the newest segment's number separately from the segments. It
+//! prevents a log that has lost its newest segment from passing as a valid, older log.
 //!
 //! ```text
-//! two slots of 4096 bytes, of segments with even and odd numbers
+//! two slots of 4096 bytes, for even and odd segment numbers
 //! slot: a small sealed file (magic "COFFMRK1", version 1; body: number u64) | zeros
 //! ```
-//! A slot is written once its segment is on the disk, and before anything in that segment is
-//! acknowledged. Slots take turns, so that one that was written in part leaves the other.
+//! A slot is written after its segment is on disk, and before anything in that segment is
+//! acknowledged. The slots alternate, so a torn write leaves the other one intact.
 
 use std::io;
 use std::sync::Arc;
@@ -19,19 +19,19 @@ use crate::seal::{FileError, Form, array, open_file, seal_file};
 
 const FORM: Form = Form { magic: b"COFFMRK1", version: 1 };
 const SLOT: usize = 4096;
-/// Head, nonce, number, tag: as in every small sealed file.
+/// The size of the sealed data: header, nonce, number and tag, as in every small sealed file.
 const SEALED: usize = 16 + 24 + 8 + 16;
-/// For errors: they name the file by the log's own name.
+/// A placeholder name for internal errors. Reported errors use the actual file name.
 const NAME: &str = "mark";
 
-/// Where the mark is kept.
+/// The location of the mark file.
 #[derive(Clone)]
 pub struct MarkFile {
     pub folder: Arc<dyn Folder>,
     pub name: String,
 }
 
-/// A mark that is there.
+/// An open mark file.
 pub(super) struct Mark {
     file: Arc<dyn StoredFile>,
     place: MarkFile,
@@ -45,13 +45,13 @@ fn slot(key: &LogKey, number: u64, random: [u8; 32]) -> Vec<u8> {
     slot
 }
 
-/// The number in a slot; nothing if the slot does not open or was not written whole.
+/// Returns the segment number in a slot. Fails if the slot is torn or cannot be opened.
 fn number_in(key: &LogKey, slot: &[u8]) -> Result<u64, FileError> {
     let torn = FileError::DoesNotOpen { file: NAME, offset: 0 };
     let (sealed, rest) = slot.split_at_checked(SEALED).ok_or_else(|| torn.clone())?;
     let open = |disk_key| open_file(NAME, FORM, disk_key, &key.context, sealed);
     let older = key.disk_key.all().into_iter().skip(1);
-    // Before a start is complete, a slot may be under an older key.
+    // Until startup completes, a slot may be sealed under an older key.
     let body = older.fold(open(key.disk_key.expose()), |opened, (_, disk_key)| {
         opened.or_else(|refused| open(disk_key).map_err(|_| refused))
     })?;
@@ -62,12 +62,12 @@ fn number_in(key: &LogKey, slot: &[u8]) -> Result<u64, FileError> {
 }
 
 impl MarkFile {
-    /// Compares the mark with the newest segment that is there. Gives a refusal for a segment that is
-    /// missing and for a mark that is damaged.
+    /// Checks the mark against the newest segment on disk. Fails if a segment is missing or the
+    /// mark is damaged.
     pub(super) fn check(&self, key: &LogKey, newest: u64) -> Result<(), LogError> {
         let file = match self.folder.read(&self.name) {
             Ok(file) => file,
-            // The first segment is named before the mark is.
+            // The first segment may exist before the mark does.
             Err(error) if error.kind() == io::ErrorKind::NotFound && newest <= 1 => return Ok(()),
             Err(source) => return Err(io_error("reading", &self.name, source)),
         };
@@ -83,7 +83,8 @@ impl MarkFile {
         }
         let marked = match slots {
             [Ok(even), Ok(odd)] => even.max(odd),
-            // A slot that was being written: its segment was there before, and is newer than the other's.
+            // A torn slot is acceptable if a segment newer than the intact slot exists, because the
+            // segment is written first.
             [Ok(whole), Err(_)] | [Err(_), Ok(whole)] if newest > whole => whole,
             [Err(_), _] => return Err(damaged(0)),
             [Ok(_), Err(_)] => return Err(damaged(SLOT)),
@@ -94,7 +95,7 @@ impl MarkFile {
         Ok(())
     }
 
-    /// Puts a mark in place that says what was checked.
+    /// Atomically writes a new mark file with `newest` in both slots.
     pub(super) fn renew(&self, key: &LogKey, newest: u64, random: [u8; 32]) -> io::Result<Mark> {
         let slot = slot(key, newest, random);
         replace(self.folder.as_ref(), &self.name, &[slot.as_slice(), &slot].concat())?;
@@ -103,7 +104,8 @@ impl MarkFile {
 }
 
 impl Mark {
-    /// Says that a segment is the newest. It must be on the disk, its name too.
+    /// Records a segment as the newest. The segment and its directory entry must already be on
+    /// disk.
     pub(super) fn set(&self, key: &LogKey, number: u64, random: [u8; 32]) -> io::Result<()> {
         let offset = (number % 2) * u64::try_from(SLOT).expect("sizes fit in 64 bits");
         self.file.write_at(offset, &slot(key, number, random))?;
@@ -116,7 +118,7 @@ impl Mark {
         Ok(())
     }
 
-    /// The file's name, for errors.
+    /// Returns the file name, for error messages.
     pub(super) fn name(&self) -> &str {
         &self.place.name
     }

@@ -1,6 +1,6 @@
-//! Records: what the log says, below the seal. `kind u8 | length u32 | body`, little-endian.
+//! The plaintext records inside a batch. Each is `kind u8 | length u32 | body`, little-endian.
 
-/// An entry's place: the term and node of the leader that made it, and its index.
+/// An entry's position: its index, and the term and node ID of the leader that created it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Position {
     pub term: u64,
@@ -8,7 +8,7 @@ pub struct Position {
     pub index: u64,
 }
 
-/// A vote of this node.
+/// This node's Raft vote.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Vote {
     pub term: u64,
@@ -16,32 +16,33 @@ pub struct Vote {
     pub committed: bool,
 }
 
-/// One record.
+/// A log record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Record {
     /// The next entry.
     Entry(Position, Vec<u8>),
-    /// This node's vote, from now on.
+    /// Replaces this node's vote.
     Vote(Vote),
-    /// Entries behind this index are void; `None` voids all.
+    /// Discards the entries after this index, or all entries if it is `None`.
     Truncate(Option<u64>),
     /// Entries up to this one are no longer needed.
     Purge(Position),
-    /// Entries up to this one were committed, as far as was known.
+    /// Entries up to this one are known to be committed.
     Committed(Position),
-    /// First in each segment: where the segment before ended, and what holds at this point.
+    /// The first record of each segment, with the end of the previous segment and the state at that
+    /// point.
     Open(Opening),
-    /// Covers the batch before it. Written when nothing else is, not flushed, and overwritten by the next
-    /// batch.
+    /// Confirms that the previous batch is complete. It is written when the log is idle, is not
+    /// flushed, and is overwritten by the next batch.
     Seal,
 }
 
-/// What a segment starts with.
+/// The contents of a segment's first record.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Opening {
-    /// Number of the segment before; 0 for none.
+    /// The previous segment's number, or 0 if there is none.
     pub previous: u64,
-    /// Counter of that segment's last batch, seals not counted.
+    /// The counter of the previous segment's last batch, ignoring seals.
     pub previous_counter: u64,
     /// That batch's tag.
     pub previous_tag: [u8; 16],
@@ -60,7 +61,7 @@ const COMMITTED: u8 = 5;
 const OPEN: u8 = 6;
 const SEAL: u8 = 7;
 
-/// Bytes before a record's body.
+/// The size of a record header.
 pub(super) const HEAD_BYTES: usize = 5;
 
 /// Appends a record's bytes.
@@ -129,7 +130,7 @@ fn put_option<T>(value: Option<T>, put: impl Fn(T, &mut Vec<u8>), out: &mut Vec<
     }
 }
 
-/// Reads the records of one batch; `None` if the bytes are anything else.
+/// Decodes the records in a batch. Returns `None` if the bytes are malformed.
 pub(super) fn decode(mut bytes: &[u8]) -> Option<Vec<Record>> {
     let mut records = Vec::new();
     while !bytes.is_empty() {
@@ -165,7 +166,7 @@ fn decode_one(kind: u8, body: &[u8]) -> Option<Record> {
     body.0.is_empty().then_some(record)
 }
 
-/// A value that may have been left out.
+/// An optional field, as distinct from the `Option` that signals a parse failure.
 type Maybe<T> = Option<T>;
 
 struct Reader<'a>(&'a [u8]);
@@ -197,7 +198,7 @@ impl Reader<'_> {
         Some(Vote { term: self.number()?, node: self.number()?, committed: self.flag()? })
     }
 
-    /// What may be left out, if `value` is there at all.
+    /// Reads a presence flag, followed by the value if the flag is set.
     fn option<T>(&mut self, read: impl Fn(&mut Self) -> Option<T>) -> Option<Maybe<T>> {
         if self.flag()? { read(self).map(Some) } else { Some(None) }
     }
@@ -231,7 +232,7 @@ mod tests {
     }
 
     #[test]
-    fn records_read_as_they_were_written() {
+    fn records_round_trip() {
         let mut bytes = Vec::new();
         for record in all() {
             encode(&record, &mut bytes);
@@ -241,12 +242,12 @@ mod tests {
 
     // Case 31.
     #[test]
-    fn bytes_that_are_no_records_are_refused() {
+    fn malformed_records_are_rejected() {
         for record in all() {
             let mut bytes = Vec::new();
             encode(&record, &mut bytes);
             for cut in 1..bytes.len() {
-                assert_eq!(decode(&bytes[..cut]), None, "{record:?} cut at {cut}");
+                assert_eq!(decode(&bytes[..cut]), None, "{record:?} truncated at {cut}");
             }
         }
         for bytes in [&[99, 0, 0, 0, 0][..], &[1, 255, 255, 255, 255], &[7, 1, 0, 0, 0, 0]] {

@@ -1,8 +1,9 @@
-//! Reading a log back: every batch opened, every chain checked, a torn tail told from damage.
+//! Log recovery, which decrypts every batch, verifies the chain, and distinguishes a torn tail from
+//! corruption.
 //!
-//! The rule: a batch that does not open is a torn tail only if it is the very last thing in the newest
-//! segment and nothing behind it opens. It was then never acknowledged, and is cut. Anything else is
-//! damage, and the log is refused.
+//! An invalid batch is a torn tail only if it is at the end of the newest segment and no valid
+//! batch follows it. Such a batch was never acknowledged, and is discarded. Anything else is
+//! corruption, and the log is rejected.
 
 use std::collections::VecDeque;
 
@@ -17,28 +18,28 @@ use super::window::{WHOLE, Window};
 use super::{Place, Visit};
 use crate::folder::Folder;
 
-/// A last batch that was cut because it was written in part, and so never acknowledged.
+/// A partially written final batch, which was never acknowledged and has been discarded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TornTail {
     pub file: String,
     pub offset: usize,
 }
 
-/// What a log holds.
+/// The state recovered from a log.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct Recovered {
     pub vote: Option<Vote>,
     pub committed: Option<Position>,
     pub purged: Option<Position>,
-    /// The first entry behind `purged`, if there is any.
+    /// The first entry after `purged`, if any.
     pub first: Option<u64>,
-    /// The newest entries, without holes: as many as were to be kept, and the last one.
+    /// The newest entries, with no gaps, up to the size limit. Always includes the last entry.
     pub entries: VecDeque<(Position, Vec<u8>)>,
-    /// Set when a torn tail was cut.
+    /// Set if a torn tail was discarded.
     pub torn: Option<TornTail>,
 }
 
-/// Where the log ends, and which segments there are.
+/// The end position of the log, and its list of segments.
 #[derive(Default)]
 pub(super) struct Tail {
     pub last_number: u64,
@@ -50,17 +51,17 @@ pub(super) struct Tail {
     pub last: Option<u64>,
     /// Number and highest entry of each segment, oldest first.
     pub segments: Vec<(u64, u64)>,
-    /// Segments that hold nothing any more and may be used again.
+    /// Files that are no longer needed and can be reused as segments.
     pub free: Vec<String>,
-    /// What the newest segment starts with, if nothing was written to it.
+    /// The newest segment's opening record, if nothing else was written to it.
     unused: Option<Opening>,
-    /// Where the entries stand.
+    /// The locations of the entries.
     pub index: Index,
 }
 
 impl Tail {
-    /// The next segment takes the place of one that nothing was written to: a daemon that dies at each start would
-    /// leave one every time, and push out what counts.
+    /// Makes the next segment replace an unused one. Otherwise, a daemon in a crash loop would add
+    /// a segment on every start and push out useful data.
     fn replace_unused(&mut self) {
         let Some(opening) = self.unused.take() else { return };
         self.segments.pop();
@@ -70,14 +71,14 @@ impl Tail {
     }
 }
 
-/// A log that was read and checked.
+/// A log that has been read and verified.
 pub(super) struct Read {
     pub recovered: Recovered,
     tail: Tail,
     last_batch: LastBatch,
 }
 
-/// Reads a log and checks all of it. Keeps the newest entries, up to so many bytes.
+/// Reads and verifies a whole log, keeping up to `keep_bytes` of the newest entries in memory.
 pub(super) fn read(
     folder: &dyn Folder,
     key: &LogKey,
@@ -88,8 +89,8 @@ pub(super) fn read(
     let names = folder.names().map_err(|source| io_error("listing", "log", source))?;
     let mut numbers: Vec<u64> = names.iter().filter_map(|name| number_of(name)).collect();
     numbers.sort_unstable();
-    // Of segments that are released together, an outage may bring back any. What stands before a gap is
-    // not needed, or else its entries will be missed below.
+    // A power failure can resurrect any subset of segments that were released together, so ignore
+    // those before a gap. If their entries are needed after all, that is detected below.
     let gap = numbers.windows(2).rposition(|pair| pair[0].checked_add(1) != Some(pair[1]));
     let (released, numbers) = numbers.split_at(gap.map_or(0, |at| at + 1));
     let mut reading = Reading::new(keep_bytes, visit);
@@ -103,7 +104,7 @@ pub(super) fn read(
     reading.tail.free.extend(released.iter().map(|number| segment_name(*number)));
     let last_batch = std::mem::take(&mut reading.last_batch);
     let (mut recovered, tail) = reading.finish(released.last().copied())?;
-    // What was kept may all have become void.
+    // All the entries kept in memory may have been truncated.
     if let (None, Some(last)) =
         (recovered.entries.back(), tail.last.filter(|_| recovered.first.is_some()))
     {
@@ -112,7 +113,7 @@ pub(super) fn read(
     Ok(Read { recovered, tail, last_batch })
 }
 
-/// Reads a log that is to be gone on with.
+/// Reads a log and prepares it for further writing.
 pub(super) fn recover(
     place: &Place,
     key: &LogKey,
@@ -127,10 +128,10 @@ pub(super) fn recover(
     Ok((recovered, tail))
 }
 
-/// What was read may still be in the page cache alone; from here on it counts as stored. The last batch is
-/// written again, with the same bytes: after a flush that failed, the cache shows what the disk never got,
-/// and takes it for written. The names count too: a free file must not get a new life while the disk still
-/// has it under its old name.
+/// Makes the recovered data durable, since it may exist only in the page cache. The last batch is
+/// rewritten because, after a failed flush, the kernel treats pages as clean that never reached the
+/// disk. The directory is flushed too, so that a free file is not reused while it still has its old
+/// name on disk.
 fn store(folder: &dyn Folder, number: u64, last_batch: &LastBatch) -> Result<(), LogError> {
     if number != 0 {
         let name = segment_name(number);
@@ -156,20 +157,20 @@ fn number_of(name: &str) -> Option<u64> {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Stop {
-    /// Nothing: the segment ends here.
+    /// The segment ends cleanly.
     Clean,
-    /// Something that does not open, and nothing behind it opens either.
+    /// An invalid batch with no valid batch after it.
     Torn,
-    /// Something that does not open, or nothing, and behind it a later batch that does.
+    /// An invalid or missing batch, followed by a valid later one.
     Damaged,
 }
 
-/// A segment whose header and opening were read.
+/// A segment whose header and opening record have been read.
 struct Segment<'a> {
     name: &'a str,
     number: u64,
     salt: [u8; 32],
-    /// Which of the disk keys it is under.
+    /// The segment's disk key generation.
     generation: usize,
     key: SegmentKey,
     window: Window<'a>,
@@ -177,7 +178,7 @@ struct Segment<'a> {
     first: Batch,
 }
 
-/// What the next batch has to follow.
+/// The previous batch, which the next one must chain to.
 #[derive(Clone, Copy)]
 struct Before {
     counter: u64,
@@ -187,14 +188,15 @@ struct Before {
 
 enum Following {
     Batch(Batch),
-    /// Something else stands there, or nothing.
+    /// There is no batch here, or it does not continue the chain.
     End {
         is_absent: bool,
     },
 }
 
 impl Segment<'_> {
-    /// The batch at a place, if it follows the one before. Without one before, the opening is meant.
+    /// Reads the batch at `at`, if it chains to `before`. Returns the opening batch if `before` is
+    /// `None`.
     fn following(&mut self, at: usize, before: Option<Before>) -> Result<Following, LogError> {
         let Some(before) = before else {
             let opening = std::mem::replace(&mut self.first, Batch::none());
@@ -202,7 +204,7 @@ impl Segment<'_> {
         };
         let batch = self.window.batch(&self.key, at);
         Ok(match batch.map_err(|source| io_error("reading", self.name, source))? {
-            // A counter may be missing: that of a seal whose place the batch has taken.
+            // A counter is skipped when a batch overwrites a seal.
             Ok(batch) if batch.counter > before.counter && batch.previous_tag == before.tag => {
                 Following::Batch(batch)
             }
@@ -231,13 +233,14 @@ fn open_segment<'a>(
     if head.number != number {
         return Err(damaged(16));
     }
-    // A segment gets its name only after all of it was flushed: a shorter one was cut.
+    // A segment is renamed into place only after it is fully flushed, so a short one was truncated.
     if usize::try_from(head.size).map_or(true, |size| window.length() < size) {
         return Err(damaged(window.length()));
     }
     let first = window.batch(&segment_key, SEGMENT_HEAD).map_err(io)?;
     let first = first.ok().filter(|batch| batch.counter == 1);
-    // A segment gets its name only after its opening was flushed, so this is never a torn tail.
+    // A segment is renamed into place only after its opening is flushed, so this cannot be a torn
+    // tail.
     let first = first.ok_or_else(|| damaged(SEGMENT_HEAD))?;
     let opening = match decode(&first.body).as_deref() {
         Some([Record::Open(opening)]) if opening.previous_tag == first.previous_tag => *opening,
@@ -251,7 +254,7 @@ fn is_seal(batch: &Batch) -> bool {
     decode(&batch.body).as_deref() == Some(&[Record::Seal])
 }
 
-/// What it means that nothing more was read at `end`.
+/// Determines why the chain of batches stops at `end`.
 fn stop(segment: &mut Segment<'_>, end: usize, last: u64, is_end: bool) -> Result<Stop, LogError> {
     #[cfg(debug_assertions)]
     if coffer_core::planted::on(coffer_core::planted::Bug::DamageTakenForTornTail) {
@@ -269,7 +272,7 @@ fn stop(segment: &mut Segment<'_>, end: usize, last: u64, is_end: bool) -> Resul
     Ok(if is_end { Stop::Clean } else { Stop::Torn })
 }
 
-/// The entry at an index of a log that was read.
+/// Reads a single entry by index.
 fn one_entry(
     folder: &dyn Folder,
     key: &LogKey,
@@ -283,16 +286,16 @@ fn one_entry(
 
 struct Reading<'a> {
     visit: Visit<'a>,
-    /// Bytes of entries that are kept at most, and those that are.
+    /// The limit on the size of the entries kept in memory, and their current size.
     keep_bytes: usize,
     kept_bytes: usize,
     recovered: Recovered,
     tail: Tail,
     last_batch: LastBatch,
-    /// Where the newest segment read so far stopped.
+    /// The end offset of the most recently read segment.
     end: usize,
     stop: Option<Stop>,
-    /// Entries up to here stood in segments that are gone: they must have been purged.
+    /// The last entry in segments that no longer exist. All entries up to it must have been purged.
     gone: Option<u64>,
     last: Option<u64>,
     /// Index of the last entry, if any is left.
@@ -335,7 +338,7 @@ impl<'a> Reading<'a> {
                 Following::End { is_absent } => break is_absent,
             };
             let is_seal = is_seal(&batch);
-            // A seal may be there or not; nothing refers to it.
+            // Seals are optional, so nothing chains to them.
             if !is_seal {
                 (self.tail.last_counter, self.tail.last_tag) = (batch.counter, batch.tag);
                 last = (end, batch.length);
@@ -346,7 +349,7 @@ impl<'a> Reading<'a> {
             end += batch.length;
         };
         if let Some(before) = before.filter(|_| is_newest) {
-            // Behind a seal there is nothing but what an earlier life of the file left.
+            // Any data after a seal is left over from the file's previous use.
             let is_end = is_absent || before.is_seal;
             self.stop = Some(stop(&mut segment, end, before.counter, is_end)?);
         }
@@ -365,7 +368,8 @@ impl<'a> Reading<'a> {
         Ok(())
     }
 
-    /// What the first segment says of those before it; later ones must say what was read.
+    /// Takes the initial state from the first segment's opening. For later segments, checks that
+    /// the opening matches the end of the previous one.
     fn opening(&mut self, opening: &Opening) -> Result<(), LogError> {
         if self.tail.last_number == 0 {
             self.recovered.vote = opening.vote;
@@ -384,7 +388,7 @@ impl<'a> Reading<'a> {
         Ok(())
     }
 
-    /// `None` for a batch that holds something else than records that fit.
+    /// Replays a batch's records. Returns `None` if they are malformed or out of sequence.
     fn records(&mut self, batch: &Batch, offset: usize, highest: &mut u64) -> Option<()> {
         for record in decode(&batch.body)? {
             self.record(record, offset, highest)?;
@@ -392,12 +396,12 @@ impl<'a> Reading<'a> {
         Some(())
     }
 
-    /// `None` for a record that does not fit what stands before it.
+    /// Replays a record. Returns `None` if it is out of sequence.
     fn record(&mut self, record: Record, offset: usize, highest: &mut u64) -> Option<()> {
         match record {
             Record::Entry(position, payload) => {
                 let next = self.last.map_or(0, |last| last.saturating_add(1));
-                // The first entry of all may have any index behind a snapshot that was installed.
+                // After a snapshot is installed, the first entry follows it and may have any index.
                 let starts = self.last_entry.is_none()
                     && self
                         .recovered
@@ -435,7 +439,7 @@ impl<'a> Reading<'a> {
         Some(())
     }
 
-    /// The newest entries stay in memory, the last one in any case.
+    /// Keeps an entry in memory, evicting older ones beyond the size limit.
     fn keep(&mut self, position: Position, payload: Vec<u8>) {
         (self.last, self.last_entry) = (Some(position.index), Some(position.index));
         self.recovered.first = self.recovered.first.or(Some(position.index));
@@ -465,7 +469,8 @@ impl<'a> Reading<'a> {
         }
         let purged = self.recovered.purged.map(|position| position.index);
         let first = self.recovered.first;
-        // Entries of segments that are gone, and any hole behind what was purged, must not be missed.
+        // Fail if a removed segment had unpurged entries, or if there is a gap after the purged
+        // ones.
         let missed =
             first.filter(|first| *first > purged.map_or(0, |index| index.saturating_add(1)));
         let gone = self.gone.filter(|gone| purged < Some(*gone));

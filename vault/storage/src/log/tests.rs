@@ -1,4 +1,4 @@
-//! The log over a folder in memory: what comes back, what is cut, what is refused.
+//! Tests log recovery, truncation and validation on an in-memory directory.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,7 +12,7 @@ use crate::folder::StoredFile;
 
 type Bytes = Arc<Mutex<Vec<u8>>>;
 
-/// A folder in memory.
+/// An in-memory directory.
 #[derive(Clone, Default)]
 struct Memory(Arc<Mutex<BTreeMap<String, Bytes>>>);
 
@@ -39,7 +39,7 @@ impl Memory {
         self.0.lock().get(name).cloned().ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
-    /// A copy whose files change no more.
+    /// Returns an independent copy of the files.
     fn frozen(&self) -> Self {
         let files = self.0.lock();
         let copy = files
@@ -101,7 +101,7 @@ fn open_memory(folder: &Memory) -> Result<(Recovered, LogWriter), LogError> {
 }
 
 fn recovered(folder: &Memory) -> Result<Recovered, LogError> {
-    // On a copy: opening starts a segment.
+    // Use a copy, because opening a log starts a new segment.
     open_memory(&folder.frozen()).map(|(recovered, _)| recovered)
 }
 
@@ -125,7 +125,7 @@ fn indexes(recovered: &Recovered) -> Vec<u64> {
     recovered.entries.iter().map(|(position, _)| position.index).collect()
 }
 
-/// Three acknowledged batches and the seal behind them, in one segment.
+/// Returns a one-segment log with three acknowledged batches and a seal.
 fn small_log() -> Memory {
     let folder = Memory::default();
     let (_, writer) = open_memory(&folder).unwrap();
@@ -136,7 +136,7 @@ fn small_log() -> Memory {
 }
 
 #[test]
-fn a_log_is_written_as_it_always_was() {
+fn segment_matches_golden_bytes() {
     let folder = Memory::default();
     let fault = Box::new(|fault: Fault| panic!("{fault}"));
     let opened = open(Arc::new(folder.clone()), key(), OPTIONS, Box::new(|| [7; 32]), fault);
@@ -144,12 +144,12 @@ fn a_log_is_written_as_it_always_was() {
     write(&writer, vec![Record::Vote(Vote { term: 1, node: 1, committed: true }), entry(0, 10)]);
     drop(writer);
     let bytes = folder.read("0000000000000001.seg").unwrap();
-    // Header, opening, one batch, the seal that an ending writer leaves.
+    // The header, the opening, one batch, and the seal written at shutdown.
     coffer_testkit::assert_golden("log-segment", &bytes[..4096 * 4]);
 }
 
 #[test]
-fn what_was_acknowledged_comes_back_after_every_restart() {
+fn acknowledged_records_survive_restarts() {
     let folder = small_log();
     for _ in 0..3 {
         let (recovered, _writer) = open_memory(&folder).unwrap();
@@ -161,7 +161,7 @@ fn what_was_acknowledged_comes_back_after_every_restart() {
 }
 
 #[test]
-fn a_log_of_many_segments_comes_back_and_purged_segments_are_used_again() {
+fn multi_segment_log_recovers_and_reuses_purged_segments() {
     let folder = Memory::default();
     let (_, writer) = open_memory(&folder).unwrap();
     for index in 0..100 {
@@ -181,7 +181,7 @@ fn a_log_of_many_segments_comes_back_and_purged_segments_are_used_again() {
 }
 
 #[test]
-fn entries_that_are_not_kept_in_memory_are_read_back_from_the_disk() {
+fn uncached_entries_are_read_from_disk() {
     let folder = Memory::default();
     let (_, writer) = open_memory(&folder).unwrap();
     for index in 0..60 {
@@ -201,12 +201,12 @@ fn entries_that_are_not_kept_in_memory_are_read_back_from_the_disk() {
     let old = (30..50).map(|index| (index, 2000));
     assert_eq!(sizes, old.chain([(50, 7), (51, 8), (52, 9)]).collect::<Vec<_>>());
     let some = writer.reader().read(30..100, 5000).unwrap();
-    assert_eq!(some.len(), 2, "a bounded answer");
+    assert_eq!(some.len(), 2, "the read stops at the size limit");
     assert!(writer.reader().before_last(8 << 10).is_some_and(|index| index > 40));
 }
 
 #[test]
-fn truncated_entries_do_not_come_back() {
+fn truncated_entries_are_not_recovered() {
     let folder = small_log();
     let (_, writer) = open_memory(&folder).unwrap();
     write(&writer, vec![Record::Truncate(Some(0)), entry(1, 30)]);
@@ -217,7 +217,7 @@ fn truncated_entries_do_not_come_back() {
 }
 
 #[test]
-fn a_torn_last_batch_is_cut_and_reported() {
+fn torn_last_batch_is_discarded_and_reported() {
     let folder = small_log();
     {
         let (_, writer) = open_memory(&folder).unwrap();
@@ -225,7 +225,8 @@ fn a_torn_last_batch_is_cut_and_reported() {
         drop(writer);
     }
     let name = "0000000000000002.seg";
-    // Batches: opening, entry 3, seal. Without the seal, the entry is not covered.
+    // The batches are the opening, entry 3 and a seal. Remove the seal, so that the entry looks
+    // torn.
     let file = folder.file(name).unwrap();
     file.lock()[4096 * 3..4096 * 4].fill(0);
     file.lock()[4096 * 2 + 80] ^= 1;
@@ -235,7 +236,7 @@ fn a_torn_last_batch_is_cut_and_reported() {
 }
 
 #[test]
-fn starts_that_write_nothing_leave_nothing_and_others_little() {
+fn restart_without_writes_adds_no_segment() {
     let folder = small_log();
     let names = |folder: &Memory| {
         let names = folder.names().unwrap().into_iter();
@@ -246,7 +247,7 @@ fn starts_that_write_nothing_leave_nothing_and_others_little() {
     for _ in 0..5 {
         let (recovered, _writer) = open_memory(&folder).unwrap();
         assert_eq!(indexes(&recovered), [0, 1, 2]);
-        assert_eq!(names(&folder).len(), 2, "the one that is written to, and the one before");
+        assert_eq!(names(&folder).len(), 2, "the current segment and the previous one");
     }
     for index in 3..6 {
         let (_, writer) = open_memory(&folder).unwrap();
@@ -257,7 +258,7 @@ fn starts_that_write_nothing_leave_nothing_and_others_little() {
 }
 
 #[test]
-fn a_log_that_is_held_to_so_many_bytes_says_what_must_go() {
+fn size_limit_determines_entries_to_purge() {
     let folder = small_log();
     for index in 3..6 {
         let (_, writer) = open_memory(&folder).unwrap();
@@ -265,22 +266,23 @@ fn a_log_that_is_held_to_so_many_bytes_says_what_must_go() {
     }
     let (_, writer) = open_memory(&folder).unwrap();
     write(&writer, vec![entry(6, 10)]);
-    // The newest has its whole size, those of former starts four blocks: head, opening, entry, seal.
+    // The newest segment counts at full size. Those from earlier starts take four blocks: header,
+    // opening, entry and seal.
     let (whole, start) = (OPTIONS.segment_bytes, 4 * 4096);
     let beyond = |bytes| writer.reader().last_beyond(bytes);
     assert_eq!(beyond(whole + 5 * start), None);
     assert_eq!(beyond(whole + 3 * start), Some(2));
     assert_eq!(beyond(whole + 2 * start), Some(3));
     assert_eq!(beyond(whole), Some(5));
-    assert_eq!(beyond(0), None, "the one that is written to stays");
+    assert_eq!(beyond(0), None, "the current segment is always kept");
     write(&writer, vec![Record::Purge(at(3))]);
-    // Files are released behind the answer, and before the next one.
+    // Files are released after the purge is acknowledged, and before the next write is.
     write(&writer, vec![entry(7, 10)]);
     assert_eq!(beyond(whole + 2 * start), None);
 }
 
 #[test]
-fn a_renewed_log_opens_without_the_old_disk_key() {
+fn renewed_log_opens_without_old_disk_key() {
     let (folder, key) = (Memory::default(), key());
     let disk_key = Arc::clone(&key.disk_key);
     let start = |folder: Memory, key| {

@@ -1,23 +1,23 @@
-//! A segment's file, seen through a window: read in large pieces, never whole.
+//! A buffered reader that reads a segment file in large chunks instead of all at once.
 
 use std::io;
 
 use super::format::{BATCH_HEAD, Batch, Broken, SegmentKey, batch_length, parse_batch};
 use crate::folder::Folder;
 
-/// Bytes read with one call while a whole segment is read.
+/// The read size when scanning a whole segment.
 pub(super) const WHOLE: usize = 1 << 20;
-/// Bytes read with one call for a batch that is wanted alone.
+/// The read size when fetching a single batch.
 pub(super) const SINGLE: usize = 16 << 10;
 
-/// A file that is read from front to back.
+/// A buffer for reading a file sequentially.
 pub(super) struct Window<'a> {
     folder: &'a dyn Folder,
     name: &'a str,
     length: usize,
-    /// Bytes read with one call, but for a single larger batch.
+    /// The size of each read, unless a single batch is larger.
     chunk: usize,
-    /// Where the bytes stand in the file.
+    /// The file offset of the buffered bytes.
     start: usize,
     bytes: Vec<u8>,
 }
@@ -28,12 +28,12 @@ impl<'a> Window<'a> {
         Ok(Self { folder, name, length, chunk, start: 0, bytes: Vec::new() })
     }
 
-    /// Bytes of the file.
+    /// Returns the file's size.
     pub(super) fn length(&self) -> usize {
         self.length
     }
 
-    /// The bytes from a place on: as many as asked for, fewer at the file's end.
+    /// Returns `count` bytes at `offset`, or fewer at the end of the file.
     pub(super) fn at(&mut self, offset: usize, count: usize) -> io::Result<&[u8]> {
         let rest = self.length.saturating_sub(offset);
         let count = count.min(rest);
@@ -49,7 +49,7 @@ impl<'a> Window<'a> {
         Ok(&self.bytes[from..self.bytes.len().min(from + count)])
     }
 
-    /// The batch at a place, by itself.
+    /// Reads the batch at `offset`, without checking the chain.
     pub(super) fn batch(
         &mut self,
         key: &SegmentKey,

@@ -1,5 +1,5 @@
-//! The one thread that writes the log: takes all that waits, seals it as one batch, writes and flushes
-//! once, and only then tells those who waited.
+//! The log's writer thread. It seals all pending records as one batch, writes and flushes it, and
+//! only then acknowledges them.
 
 mod simulated;
 
@@ -30,16 +30,17 @@ use crate::folder::{Folder, StoredFile};
 use crate::pace::Pace;
 use crate::watch::Pulse;
 
-/// How long the log may be idle before its last batch is covered by a seal.
+/// How long the log must be idle before a seal is written after the last batch.
 const IDLE: Duration = Duration::from_millis(10);
-/// Segments kept to be used again: one that is being filled up soon, one in reserve.
+/// The number of segment files kept for reuse: the next one, and one in reserve.
 const FREE_MAX: usize = 2;
-/// Bytes zeroed with one call, so that the zeroing thread never holds the disk for long.
+/// The size of each write when zeroing a file, so that zeroing never occupies the disk for long.
 const ZERO_CHUNK: usize = 1 << 20;
-/// Zeros are written no faster. Half a segment takes longer to be filled at the highest rate measured.
+/// The rate limit for zeroing. Even at the highest measured write rate, zeroing finishes before
+/// half a segment fills.
 const ZERO_BYTES_PER_SECOND: u64 = 400_000_000;
 
-/// The disk failed: what was written last may or may not be stored, and no later write can mend that.
+/// A disk failure. The last write may or may not be durable, and no later write can fix that.
 #[derive(Debug, thiserror::Error)]
 #[error("log: {call} {file} failed")]
 pub struct Fault {
@@ -49,19 +50,20 @@ pub struct Fault {
     source: io::Error,
 }
 
-/// Records that belong together. They are written in order, with others before and behind them.
+/// A group of records that are written in order, possibly in a batch with other submissions.
 pub struct Submission {
     pub records: Vec<Record>,
-    /// Called once the records are on the disk, or never will be. Nobody may be told before.
+    /// Called once the records are on disk or have failed. They must not be acknowledged earlier.
     pub done: Option<Done>,
 }
 
-/// The way to the writer's thread. Dropping it ends the thread once all is written.
+/// A handle to the writer thread. Dropping it stops the thread after all pending records are
+/// written.
 pub struct LogWriter {
     queue: Option<Queue>,
     reader: LogReader,
     pulse: Pulse,
-    /// How many segments hold something.
+    /// The number of segments in use.
     segments: Arc<AtomicUsize>,
     renewal: Renewal,
     thread: Option<JoinHandle<()>>,
@@ -72,21 +74,21 @@ enum Queue {
     Simulated(UnboundedSender<Submission>),
 }
 
-/// Called once records are on the disk, or never will be.
+/// A callback that runs once records are on disk or have failed.
 type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
 
-/// Has the writer leave what is under an older disk key behind.
+/// A handle that switches the writer to the newest disk key.
 #[derive(Clone, Default)]
 pub struct Renewal(Arc<AtomicBool>);
 
 impl Renewal {
-    /// What is written from now on stands in a new segment, under the newest disk key.
+    /// Makes the next write start a new segment under the newest disk key.
     pub fn order(&self) {
         self.0.store(true, Ordering::Release);
     }
 }
 
-/// All that the writer starts with.
+/// The parameters for starting the writer.
 pub(super) struct Start {
     pub folder: Arc<dyn Folder>,
     pub key: LogKey,
@@ -131,7 +133,8 @@ impl LogWriter {
             pulse: pulse.clone(),
             buffer: Vec::new(),
         };
-        // A segment of its own for every start: a torn batch of the last run has used its counter.
+        // Always start a new segment, because a torn batch from the previous run may have used the
+        // next nonce.
         let started = writer.forget_old_keys().and_then(|()| writer.next_segment());
         let started = started.and_then(|()| writer.free_unused_room());
         started.map_err(|Fault { call, file, source }| LogError::Io { call, file, source })?;
@@ -145,14 +148,14 @@ impl LogWriter {
             writer.end_spare();
             let Err(failed) = ended else { return };
             fault(failed);
-            // Who waits, and who still comes, is told, until the log is dropped.
+            // Fail all pending and future submissions until the log is dropped.
             for submission in submissions {
                 submission.refuse();
             }
         };
         let spawned = std::thread::Builder::new().name("log".into()).spawn(run);
         let thread = spawned.map_err(|source| LogError::Io {
-            call: "starting the writer of",
+            call: "starting the writer for",
             file: "log".into(),
             source,
         })?;
@@ -161,27 +164,27 @@ impl LogWriter {
         Ok(Self { queue, reader, pulse, segments: count, renewal, thread })
     }
 
-    /// Reads entries back.
+    /// Returns a reader for this log.
     pub fn reader(&self) -> LogReader {
         self.reader.clone()
     }
 
-    /// Whether the writer is at the disk.
+    /// Returns the handle that shows whether the writer is waiting on the disk.
     pub fn pulse(&self) -> Pulse {
         self.pulse.clone()
     }
 
-    /// How many segments hold something. Each start adds one; purging gives them back.
+    /// Returns the number of segments in use. Each start adds one, and purging releases them.
     pub fn segments(&self) -> usize {
         self.segments.load(Ordering::Relaxed)
     }
 
-    /// The way to have a new segment started.
+    /// Returns the handle that requests a new segment under the newest disk key.
     pub fn renewal(&self) -> Renewal {
         self.renewal.clone()
     }
 
-    /// Queues records. After a fault they are refused, through `done`.
+    /// Queues records for writing. After a fault, `done` is called with an error.
     pub fn submit(&self, submission: Submission) {
         let refused = match &self.queue {
             None => return,
@@ -206,7 +209,7 @@ impl Drop for LogWriter {
     fn drop(&mut self) {
         drop(self.queue.take());
         if let Some(thread) = self.thread.take() {
-            // A panic there was reported where it happened.
+            // A panic in that thread has already been reported.
             thread.join().ok();
         }
     }
@@ -216,19 +219,19 @@ struct Segment {
     file: Arc<dyn StoredFile>,
     name: String,
     key: SegmentKey,
-    /// Where the next batch goes; a seal may stand there until then.
+    /// The offset of the next batch. A seal may occupy it until then.
     offset: u64,
-    /// The highest counter that was used, be it for a seal.
+    /// The highest counter used so far, including by seals.
     counter: u64,
-    /// Counter and tag of the last batch that was flushed: what comes next refers to it.
+    /// The counter and tag of the last flushed batch, which the next batch chains to.
     last_counter: u64,
     tag: [u8; 16],
-    /// Nothing was written since the last seal, or since the segment's start.
+    /// Whether nothing has been written since the last seal or the start of the segment.
     is_sealed: bool,
 }
 
 impl Segment {
-    /// Seals a batch with the next counter and writes it where the next one goes. Returns its tag.
+    /// Seals a batch with the next counter and writes it at the current offset. Returns its tag.
     fn write(&mut self, batch: &mut Vec<u8>) -> Result<[u8; 16], Fault> {
         self.counter += 1;
         let tag = finish_batch(&self.key, self.counter, &self.tag, batch);
@@ -247,17 +250,17 @@ struct Writer {
     segments: VecDeque<(u64, u64)>,
     /// Files that may become segments.
     free: VecDeque<String>,
-    /// What the next segment will start with.
+    /// The opening record for the next segment.
     state: Opening,
     current: Option<Segment>,
-    /// Zeroes a file for the next segment.
+    /// The thread that is zeroing a file for the next segment.
     spare: Option<JoinHandle<Result<String, Fault>>>,
-    /// The number of segments, for whoever decides when to purge.
+    /// The number of segments, shared with the code that decides when to purge.
     count: Arc<AtomicUsize>,
     renewal: Renewal,
     index: Index,
     mark: Mark,
-    /// Beats while something is under way at the disk.
+    /// Shows the disk monitor when an operation is in progress.
     pulse: Pulse,
     buffer: Vec<u8>,
 }
@@ -280,14 +283,14 @@ impl Writer {
         }
     }
 
-    /// Does something at the disk, under the eyes of whoever watches it.
+    /// Runs a disk operation under the disk monitor.
     fn beating(&mut self, work: impl FnOnce(&mut Self) -> Result<(), Fault>) -> Result<(), Fault> {
         let pulse = self.pulse.clone();
         let _busy = pulse.begin();
         work(self)
     }
 
-    /// One batch of everything that waits, up to the bound; one flush; then the answers.
+    /// Writes pending submissions as one size-limited batch, flushes it, and acknowledges them.
     fn write_all_waiting(
         &mut self,
         first: Submission,
@@ -299,7 +302,8 @@ impl Writer {
         self.answer(put, waiting, purged_before)
     }
 
-    /// Takes all that waits into the buffer, up to the bound. Returns the records, and who waits for them.
+    /// Encodes pending submissions into the buffer, up to the size limit. Returns their records and
+    /// callbacks.
     fn gather(
         &mut self,
         first: Submission,
@@ -323,7 +327,7 @@ impl Writer {
         (records, waiting)
     }
 
-    /// Flushes what was put there, and only then tells those who wait for it.
+    /// Flushes the written batch, and only then runs the callbacks.
     fn answer(
         &mut self,
         put: Result<[u8; 16], Fault>,
@@ -352,7 +356,7 @@ impl Writer {
         current.write(&mut self.buffer)
     }
 
-    /// Keeps what the next segment will have to start with.
+    /// Updates the index and the state for the next segment's opening record.
     fn note(&mut self, record: &Record) {
         match record {
             Record::Entry(position, _) => {
@@ -377,12 +381,12 @@ impl Writer {
         }
     }
 
-    /// Starts a new segment if what stands in the buffer does not fit the current one. Comes before the
-    /// records are noted: a segment's opening says what held before them.
+    /// Starts a new segment if the buffer does not fit in the current one. Must run before the
+    /// records update the state, because the opening describes the state before them.
     fn make_room(&mut self) -> Result<(), Fault> {
         let length = as_u64(self.buffer.len().next_multiple_of(BATCH_ALIGN));
         let current = self.current.as_ref().expect("there is a segment after start");
-        // One block stays free for the seal: the last batch of a full segment must be covered too.
+        // Reserve one block, so that the last batch of a full segment can still get a seal.
         let is_full = current.offset + length + as_u64(BATCH_ALIGN) > self.options.segment_bytes;
         let is_renewed = self.renewal.0.swap(false, Ordering::Acquire);
         if is_full || is_renewed {
@@ -401,7 +405,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Flushes what was written last from the buffer.
+    /// Flushes the batch that was just written.
     fn settle(&mut self, tag: [u8; 16]) -> Result<(), Fault> {
         let current = self.current.as_mut().expect("there is a segment after start");
         let begun = Instant::now();
@@ -416,9 +420,10 @@ impl Writer {
         Ok(())
     }
 
-    /// Covers the last batch, so that damage to it can be told from a torn tail. Needs no flush: if it is
-    /// lost, the batch is merely not covered. For the same reason the next batch takes its place and does
-    /// not refer to it: a seal that was lost must not look like a hole between two batches.
+    /// Writes a seal after the last batch, so that damage to that batch can be distinguished from a
+    /// torn tail. The seal is not flushed, because losing it only loses that distinction. The next
+    /// batch overwrites the seal instead of chaining to it, so that a lost seal does not look like
+    /// a gap.
     fn seal_when_idle(&mut self) -> Result<(), Fault> {
         let current = self.current.as_mut().expect("there is a segment after start");
         let fits = current.offset + as_u64(BATCH_ALIGN) <= self.options.segment_bytes;
@@ -432,7 +437,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Starts a segment: header and opening are on the disk before it gets its name.
+    /// Starts a new segment. Its header and opening are flushed before it is renamed into place.
     fn next_segment(&mut self) -> Result<(), Fault> {
         if let Some(current) = self.current.take() {
             self.state.previous = self.segments.back().map_or(0, |(number, _)| *number);
@@ -455,7 +460,7 @@ impl Writer {
         file.flush().map_err(|source| fault("flushing", &draft, source))?;
         let renamed = self.folder.rename(&draft, &name).and_then(|()| self.folder.flush());
         renamed.map_err(|source| fault("naming", &name, source))?;
-        // Nothing in it is acknowledged before this.
+        // Nothing in the segment is acknowledged until the mark is updated.
         let marked = self.mark.set(&self.key, number, (self.entropy)());
         marked.map_err(|source| fault("marking", self.mark.name(), source))?;
         let offset = as_u64(SEGMENT_HEAD + self.buffer.len());
@@ -468,7 +473,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Gives back what former starts left unused in their segments: otherwise each start would keep one of full size.
+    /// Frees the unused space in segments from earlier starts. Otherwise, each start would occupy a
+    /// full-size segment.
     fn free_unused_room(&self) -> Result<(), Fault> {
         let sizes = self.index.sizes();
         for (number, bytes) in sizes.iter().take(sizes.len().saturating_sub(1)) {
@@ -490,10 +496,11 @@ impl Writer {
         self.folder.flush().map_err(|source| fault("flushing", "log", source))
     }
 
-    /// A file for the next segment: one that is free, the spare, or a new one.
+    /// Returns a file for the next segment: a free one, the spare, or a new one.
     fn draft(&mut self, number: u64) -> Result<String, Fault> {
         if let Some(free) = self.free.pop_front() {
-            // It may have been left half zeroed, or be of a smaller log; a segment has its whole size.
+            // Extend the file to full size, because it may be partly zeroed or from a smaller
+            // segment size.
             let end = self.options.segment_bytes.saturating_sub(as_u64(BATCH_ALIGN));
             let file = self.folder.open(&free).map_err(|source| fault("opening", &free, source))?;
             let written = file.write_at(end, &[0; BATCH_ALIGN]);
@@ -508,7 +515,7 @@ impl Writer {
         }
     }
 
-    /// Zeroes a file for the next segment beside the writing, so that no commit waits for it.
+    /// Zeroes a file for the next segment in the background, so that commits do not wait for it.
     fn start_spare(&mut self) {
         if self.spare.is_some() || !self.free.is_empty() || simulation::simulation().is_some() {
             return;
@@ -517,19 +524,19 @@ impl Writer {
         let (folder, bytes) = (Arc::clone(&self.folder), self.options.segment_bytes);
         let pace = Pace::new(ZERO_BYTES_PER_SECOND);
         let zero = move || zeroed(folder.as_ref(), number, bytes, Some(pace));
-        // Without a thread the next segment is zeroed when it is needed: slower, nothing worse.
+        // If the thread cannot start, the next segment is zeroed on demand, which is only slower.
         self.spare = std::thread::Builder::new().name("log-spare".into()).spawn(zero).ok();
     }
 
-    /// Waits for the thread that zeroes a file: whoever opens the log next may use that file.
+    /// Waits for the zeroing thread, because the next writer to open the log may use its file.
     fn end_spare(&mut self) {
         if let Some(spare) = self.spare.take() {
-            // A file that could not be zeroed is missed by nobody now.
+            // A failure no longer matters, because the writer is stopping.
             spare.join().ok();
         }
     }
 
-    /// Segments whose entries were all purged are kept to be used again, or removed.
+    /// Recycles or removes the segments whose entries have all been purged.
     fn release_purged(&mut self) -> Result<(), Fault> {
         let Some(purged) = self.state.purged else { return Ok(()) };
         while self.segments.len() > 1 {
@@ -538,8 +545,8 @@ impl Writer {
                 break;
             }
             let name = segment_name(number);
-            // Not one under an older disk key, nor one of a former start, which has given its unused room back: each
-            // flush would have to find room again.
+            // Do not reuse a segment that has an older disk key. Nor reuse one from an earlier
+            // start, whose unused space was freed and would have to be reallocated on each flush.
             let usable = (self.key.disk_key.newest(), self.options.segment_bytes);
             let is_usable = self.index.kind(number) == Some(usable);
             self.index.release(number);
@@ -559,11 +566,11 @@ impl Writer {
     }
 }
 
-/// Makes a file of zeros: its blocks are all written, so that a flush never has to change metadata. Its
-/// name differs from that of a segment of this number that was released.
+/// Creates a zero-filled file. Every block is written, so that later flushes never change metadata.
+/// Its name differs from that of a released segment with the same number.
 ///
-/// With a pace it is done beside the writing, and flushed piece by piece: the log's own flush must not wait
-/// behind all of it.
+/// In the background, `pace` is set and the file is flushed chunk by chunk, so that the log's own
+/// flushes do not wait behind the whole file.
 fn zeroed(
     folder: &dyn Folder,
     number: u64,

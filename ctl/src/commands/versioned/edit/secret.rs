@@ -1,4 +1,5 @@
-//! `coffer secret edit`: as for a config, but the file is in memory or nowhere, and is never kept.
+//! `coffer secret edit`. Works like `config edit`, except that the file must be in memory and is
+//! always deleted.
 
 use std::num::NonZeroU64;
 use std::path::{Path, PathBuf};
@@ -15,22 +16,22 @@ use crate::plaintext::Plaintext;
 use crate::signals::Signals;
 use crate::{context, out};
 
-/// tmpfs and ramfs, as statfs(2) names them.
+/// The statfs(2) magic numbers for tmpfs and ramfs.
 const MEMORY_FILE_SYSTEMS: [u32; 2] = [0x0102_1994, 0x8584_58f6];
 
-/// Has a secret edited, and prints the number of its new version.
+/// Edits a secret and prints its new version number.
 pub(super) async fn edit(host: &Host, reference: &str) -> Result<(), Failure> {
     let places = context::named_folder("XDG_RUNTIME_DIR").into_iter().chain([MEMORY.into()]);
     let memory: PathBuf = first_in_memory(places).ok_or(EditError::NoMemory)?;
     let before = Client::connect(host).await?.read_secret(reference).await?;
     let name = before.name.as_str();
-    // From here on Ctrl-C is for the editor: it would end this program, and leave the file behind.
+    // Leave Ctrl-C to the editor. Otherwise it would kill this process and leave the file behind.
     Signals::listen().map_err(Failure::to_start)?;
     let draft = Draft::create(&memory, name, before.value.expose())?;
     run_editor(&draft, Class::Secret)?;
     let mut value = Plaintext::obtain(Class::Secret, name, Some(&draft.file))?;
     drop(draft);
-    // Editors end the last line, which would make it another password.
+    // Editors add a trailing newline, which would change a password.
     if !before.value.expose().ends_with(b"\n") {
         value.trim_newline();
     }
@@ -42,8 +43,8 @@ pub(super) async fn edit(host: &Host, reference: &str) -> Result<(), Failure> {
     Ok(out::text(rotate::line(name, number))?)
 }
 
-/// Keeps an editor's swap files and history off the disk, as far as editors can be told. Vim would write deleted lines to
-/// `~/.viminfo`.
+/// Keeps the editor's swap files and history off the disk where possible. By default, Vim writes
+/// deleted lines to `~/.viminfo`.
 pub(super) fn keep_traces_in(folder: &Path, editor: &str, command: &mut Command) {
     command.env("TMPDIR", folder).env("XDG_STATE_HOME", folder);
     if is_vim(editor) {
@@ -59,7 +60,7 @@ pub(super) fn keep_traces_in(folder: &Path, editor: &str, command: &mut Command)
     }
 }
 
-/// Also under another name: `vi` and `editor` are often links to it.
+/// Returns whether the editor is Vim. Follows symlinks, since `vi` and `editor` often point to it.
 fn is_vim(editor: &str) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let program = editor.split_whitespace().next().unwrap_or_default();
@@ -83,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn another_file_system_is_no_place_for_a_value() {
+    fn only_memory_file_systems_are_used() {
         let places = ["/nowhere", "/proc", MEMORY].map(PathBuf::from);
         assert_eq!(first_in_memory(places), Some(MEMORY.into()));
     }

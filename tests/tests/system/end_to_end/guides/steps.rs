@@ -1,30 +1,31 @@
-//! A guide as it is typed: its blocks for a shell, and comments that no reader sees. CONTRIBUTING.md tells what they may say.
+//! Parses a guide into shell blocks and hidden comment directives. CONTRIBUTING.md documents the
+//! directives.
 
 use std::mem::take;
 
-/// What is done of a guide, in its order.
+/// One step of a guide.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Step {
-    /// A file that is shown, with its name in the first line.
+    /// A file listing, with the file name on its first line.
     File { name: String, text: String },
-    /// What its reader has or does without being told.
+    /// Hidden setup that the guide assumes the reader has done.
     Before(Typed),
-    /// A block, and whether the cluster is to be healthy behind it.
+    /// A shell block, and whether the cluster should be healthy after it.
     Block { typed: Typed, is_healthy: bool },
     /// A block that is not run.
     NotRun { line: usize, why: String },
 }
 
-/// Lines for the shell of a host.
+/// Shell commands for one host.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Typed {
     pub(crate) host: usize,
-    /// Where they stand in the guide.
+    /// The line number in the guide.
     pub(crate) line: usize,
     pub(crate) text: String,
 }
 
-/// What comments say of the next block.
+/// The directives that apply to the next block.
 #[derive(Default)]
 struct Marks {
     host: Option<usize>,
@@ -33,7 +34,7 @@ struct Marks {
 }
 
 impl Step {
-    /// What is typed.
+    /// Returns the step's script, if it has one.
     pub(crate) fn typed(&self) -> Option<&Typed> {
         match self {
             Self::Before(typed) | Self::Block { typed, .. } => Some(typed),
@@ -42,7 +43,7 @@ impl Step {
     }
 }
 
-/// Takes a guide apart.
+/// Parses a guide.
 pub(crate) fn read(text: &str) -> Vec<Step> {
     let (mut steps, mut marks) = (Vec::new(), Marks::default());
     let mut lines = (1..).zip(text.lines());
@@ -90,17 +91,17 @@ impl Marks {
     }
 }
 
-/// Their numbers: `on host-2 host-3`.
+/// Parses the host numbers from a directive such as `on host-2 host-3`.
 fn hosts(mark: &str) -> Vec<usize> {
     let names = mark.strip_prefix("on ").unwrap_or_default().split(' ');
     let numbers = names.map(|name| name.strip_prefix("host-")?.parse::<usize>().ok());
     numbers.collect::<Option<_>>().unwrap_or_else(|| {
-        panic!("a comment is 'on host-N', 'not run: WHY' or 'not healthy: WHY', not '{mark}'")
+        panic!("expected 'on host-N', 'not run: WHY' or 'not healthy: WHY' in a comment, not '{mark}'")
     })
 }
 
 #[test]
-fn a_guide_is_read_as_its_comments_say() {
+fn guide_directives_are_parsed() {
     let guide = "<!-- on host-2 host-3\ncoffer a\n-->\n```sh\ncoffer b\n```\n```yaml\n# x.yml\na: 1\n```\n\
                  ```\nno shell\n```\n<!-- on host-2 -->\n<!-- not healthy: it is cut off -->\n```sh\ncoffer c\n```\n\
                  <!-- not run: it is the moon -->\n```sh\ncoffer d\n```\n";

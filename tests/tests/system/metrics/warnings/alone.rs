@@ -1,4 +1,5 @@
-//! What a lone manager warns of, and two. States that take weeks are made by a moved clock.
+//! Tests the warnings of clusters with one or two managers. A shifted clock stands in for
+//! conditions that take weeks to arise.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -13,7 +14,8 @@ use super::{Watched, cured, form, told};
 
 const DAY: i64 = 86_400;
 
-/// Nodes whose clocks can be moved. `None`, said aloud, where that cannot be.
+/// Returns nodes whose clocks the test can set. Reports a skip and returns `None` if that is not
+/// possible.
 pub(super) fn with_clocks<const COUNT: usize>() -> Option<[Node; COUNT]> {
     let nodes = nodes::<COUNT>()?;
     if faketime::library().is_none() {
@@ -21,40 +23,40 @@ pub(super) fn with_clocks<const COUNT: usize>() -> Option<[Node; COUNT]> {
         return None;
     }
     Some(nodes.map(|node| {
-        let environment = faketime::environment(&node).expect("the library is there");
+        let environment = faketime::environment(&node).expect("libfaketime is installed");
         node.with_environment(environment)
     }))
 }
 
 #[test]
-fn two_managers_tell_that_they_are_two_and_how_far_their_clocks_are_apart() {
+fn two_managers_warn_about_their_count_and_clock_skew() {
     let Some(nodes) = with_clocks::<2>() else { return };
     let all = form(&nodes, &[]);
     let watched = [&all[0], &all[1]];
     told("two managers are no safer than one", &watched);
     faketime::step(&nodes[1], 20);
     told("the clocks of managers", &watched);
-    // They look for their age once an hour.
+    // Managers check their certificate's age only once an hour.
     nodes.iter().for_each(|node| faketime::step(node, 80 * DAY));
     cured("the clocks of managers", &watched);
-    told("the certificate of manager {name} ends in {} days", &watched);
+    told("the certificate of manager {name} expires in {} days", &watched);
 }
 
 #[test]
-fn a_lone_manager_tells_of_its_memory_and_of_a_new_data_key() {
+fn single_manager_warns_about_memory_and_key_rotation() {
     let Some([node]) = nodes::<1>() else { return };
     let one = Watched::start(&node, &["--memory-budget", "100000"]);
     node.coffer(&["swarm", "init"]).said();
 
     node.secret("large", &[b'v'; 90_000]);
-    told("secrets, configs and services take {} % of the memory budget", &[&one]);
+    told("secrets, configs and services use {}% of the memory budget", &[&one]);
     one.end();
     one.again(&["--memory-budget", "50000"]);
     told("secrets, configs and services fill the memory budget", &[&one]);
     node.coffer(&["secret", "rm", "large"]).said();
     cured("secrets, configs and services fill the memory budget", &[&one]);
 
-    // A new key cannot be kept while something is in the way of its file.
+    // A directory in place of the temporary file keeps the new key from being stored.
     let in_the_way = node.state_dir().join("cluster/keyring.new");
     fs::create_dir(&in_the_way).unwrap();
     node.secret("small", b"value");
@@ -65,7 +67,7 @@ fn a_lone_manager_tells_of_its_memory_and_of_a_new_data_key() {
 }
 
 #[test]
-fn a_lone_manager_tells_of_its_backups_and_of_its_root() {
+fn single_manager_warns_about_backups_and_root_expiry() {
     let Some([node]) = with_clocks::<1>() else { return };
     let one = Watched::start(&node, &[]);
     node.coffer(&["swarm", "init"]).said();
@@ -85,16 +87,16 @@ fn a_lone_manager_tells_of_its_backups_and_of_its_root() {
     cured("the next backup is {} minutes late", &[&one]);
     cured("the last backup failed on {host}", &[&one]);
 
-    // None that ends within a year is taken.
+    // A root CA that expires within a year would be rejected.
     bring_root_that_ends_in(&node, 400);
     faketime::step(&node, 100 * DAY);
-    told("the root certificate ends in {} days", &[&one]);
+    told("the root certificate expires in {} days", &[&one]);
     faketime::step(&node, 450 * DAY);
-    told("the root certificate has ended", &[&one]);
-    told("the certificate of manager {name} has ended", &[&one]);
+    told("the root certificate has expired", &[&one]);
+    told("the certificate of manager {name} has expired", &[&one]);
 }
 
-/// Has the cluster go over to a root of ours.
+/// Rotates the cluster to a test root CA that expires in `days`.
 #[track_caller]
 fn bring_root_that_ends_in(node: &Node, days: u64) {
     let random = coffer_os::entropy::source();
@@ -114,7 +116,7 @@ fn bring_root_that_ends_in(node: &Node, days: u64) {
 }
 
 #[test]
-fn a_manager_that_starts_again_and_again_and_a_locked_one_raise_their_alerts() {
+fn crash_looping_and_locked_managers_raise_alerts() {
     let Some([node]) = nodes::<1>() else { return };
     let one = Watched::start(&node, &[]);
     node.coffer(&["swarm", "init"]).said();
@@ -123,8 +125,8 @@ fn a_manager_that_starts_again_and_again_and_a_locked_one_raise_their_alerts() {
         one.kill();
         one.again(&[]);
     }
-    wait_until("many elections", || one.alerts().contains(&"CofferElections".to_owned()));
-    // What the daemon adds stands on standard error.
+    wait_until("the election alert fires", || one.alerts().contains(&"CofferElections".to_owned()));
+    // Check only the exit code, because the daemon's notes go to stderr.
     assert_eq!(node.coffer(&["swarm", "update", "--autolock=true"]).code, Some(0));
     one.end();
     one.again(&[]);

@@ -1,4 +1,5 @@
-//! A year of audit records by a moved clock, and root of one manager who wants an act of his forgotten. And sinks that fail.
+//! Simulates a year of audit records, after which root on one manager tries to cover up an action.
+//! Also tests failing audit sinks.
 
 use std::fs;
 use std::path::Path;
@@ -35,14 +36,14 @@ fn copy(from: &Path, to: &Path) {
     assert!(Command::new("cp").arg("-aT").args([from, to]).status().unwrap().success());
 }
 
-/// Starts all managers again so many days from now.
+/// Restarts all managers with their clocks `day` days ahead.
 fn go_to_day(all: &[Watched<'_>], day: i64) {
     all.iter().for_each(Watched::kill);
     all.iter().for_each(|one| faketime::step(one.node, day * 86_400));
     all.iter().for_each(|one| one.again(&[]));
 }
 
-/// The audit of a manager that does not run, by its disk key.
+/// Opens a stopped manager's audit log with its disk key.
 fn as_root(node: &Node, keep_secs: u64) -> Audit {
     let files = Files::read(&node.state_dir().join("cluster"), None).unwrap();
     let key = LogKey { context: files.membership.context(), disk_key: Arc::new(files.disk_key) };
@@ -50,8 +51,8 @@ fn as_root(node: &Node, keep_secs: u64) -> Audit {
         .unwrap()
 }
 
-/// Writes the changes anew, as a chain that is whole, with every removal blamed on somebody else. Puts older reads back, and
-/// deletes the other calls.
+/// Rewrites the change log as a valid chain that blames every removal on another user. Also rolls
+/// back the read log and deletes the log of other calls.
 fn tamper(node: &Node, older: &Path) {
     let span = Span { from: 0, is_backwards: false, limit: usize::MAX };
     let page = as_root(node, 999 * DAY_SECS)
@@ -74,12 +75,12 @@ fn tamper(node: &Node, older: &Path) {
 
 // Case 55.
 #[test]
-fn what_root_of_one_manager_hides_in_a_year_of_records_is_found_and_named_by_the_others() {
+fn audit_tampering_on_one_manager_is_detected_by_others() {
     let Some(nodes) = with_clocks::<3>() else { return };
     let (all, [honest, other, taken]) = (form(&nodes, &[]), &nodes);
     let (cursor, older) = (honest.scratch().path("cursor"), taken.scratch().path("older"));
     let follow = format!("audit --changes --node self --cursor-file {}", cursor.display());
-    // No certificate has to be renewed meanwhile.
+    // Use long-lived certificates, so that none needs renewal during the test.
     coffer(honest, "swarm ca --rotate -q --cert-expiry 26280h").said();
     coffer(honest, &follow).said();
     (0..3).for_each(|number| create(honest, &format!("first-{number}")));
@@ -89,7 +90,7 @@ fn what_root_of_one_manager_hides_in_a_year_of_records_is_found_and_named_by_the
         wait_until("the heads are published", || coffer(other, "audit checkpoint").code == Some(0));
     }
     let verified = coffer(other, "audit verify").said();
-    assert!(verified.contains("were dropped") && !verified.contains("NOT WHOLE"), "{verified}");
+    assert!(verified.contains("were dropped") && !verified.contains("CHAIN BROKEN"), "{verified}");
     let late = coffer(honest, &follow);
     assert!(
         late.code == Some(1) && late.stderr.contains("dropped before they were read"),
@@ -131,7 +132,7 @@ fn what_root_of_one_manager_hides_in_a_year_of_records_is_found_and_named_by_the
             "{verified:?}"
         );
     }
-    // The forgery stands beside the truth, which is shown once.
+    // The forged record appears next to the real one, which is shown only once.
     let shown = coffer(
         honest,
         "audit --since 365d --object day-75 --format {{.Call}},{{.UID}},{{.ObjectName}}",
@@ -142,10 +143,10 @@ fn what_root_of_one_manager_hides_in_a_year_of_records_is_found_and_named_by_the
         .map(|one| format!("/coffer.v1.Secrets/{one},day-75"));
     assert_eq!(shown, expected);
 
-    // After a week it is history, but not to whoever kept a checkpoint.
+    // The warning clears after a week, but a saved checkpoint still reveals the tampering.
     go_to_day(&all, 383);
     cured(LOSS, &[&all[0]]);
-    wait_until("all answer", || coffer(honest, "audit verify").code == Some(0));
+    wait_until("all managers respond", || coffer(honest, "audit verify").code == Some(0));
     let verified = honest.coffer(&["audit", "verify", "--since", &checkpoint]);
     let is_told =
         |line: &str| line.starts_with("the audit log 'changes'") && line.contains("was rewritten");
@@ -153,7 +154,7 @@ fn what_root_of_one_manager_hides_in_a_year_of_records_is_found_and_named_by_the
 }
 
 #[test]
-fn a_sink_that_cannot_be_written_is_told_of_and_catches_up() {
+fn unwritable_audit_sink_is_reported_and_catches_up() {
     let Some(node) = Node::for_test() else { return };
     let file = node.scratch().path("later/audit.jsonl");
     let one = Watched::start(&node, &["--audit-file", file.to_str().unwrap()]);
@@ -163,7 +164,7 @@ fn a_sink_that_cannot_be_written_is_told_of_and_catches_up() {
     fs::create_dir(file.parent().unwrap()).unwrap();
     cured(SINK, &[&one]);
     let checkpoint = coffer(&node, "audit checkpoint").word();
-    wait_until("it has the record and the checkpoint", || {
+    wait_until("the sink has the record and the checkpoint", || {
         fs::read_to_string(&file)
             .is_ok_and(|text| text.contains(&secret) && text.contains(&checkpoint))
     });

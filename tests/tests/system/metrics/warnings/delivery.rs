@@ -5,7 +5,7 @@ use coffer_tests::{cluster, wait_until};
 use super::{Watched, told};
 
 #[test]
-fn a_dead_worker_and_the_holders_on_it_are_reported() {
+fn dead_worker_and_its_secret_holders_are_reported() {
     let Some([manager, worker]) = cluster::nodes() else { return };
     let watched = Watched::start(&manager, &[]);
     manager.coffer(&["swarm", "init"]).said();
@@ -24,7 +24,7 @@ fn a_dead_worker_and_the_holders_on_it_are_reported() {
     told("old versions are still in use", &[&watched]);
 
     daemon.signal(rustix::process::Signal::CONT);
-    wait_until("both warnings end", || {
+    wait_until("both warnings clear", || {
         let warnings = watched.warnings();
         !warnings.iter().any(|(text, _)| text.contains("are down") || text.contains("old versions"))
     });

@@ -1,4 +1,5 @@
-//! The disk of one of three managers: only that one can look at it, and all tell of it.
+//! Tests disk problems on one of three managers. Only that manager can observe them, but all must
+//! report them.
 
 use std::fs;
 use std::process::Command;
@@ -9,20 +10,21 @@ use coffer_tests::{BadDisk, wait_until};
 use super::{cured, form, told};
 
 #[test]
-fn the_disk_of_one_manager_is_told_of_by_all() {
+fn disk_problems_are_reported_by_all_managers() {
     let Some(nodes) = nodes::<3>() else { return };
     let Some(disk) = BadDisk::under(&nodes[2]) else { return };
     let small = nodes[1].state_dir();
-    let small = small.to_str().expect("paths of tests are text");
+    let small = small.to_str().expect("test paths are UTF-8");
     fs::create_dir_all(small).unwrap();
     let mount = ["-t", "tmpfs", "-o", "size=300m,mode=700", "tmpfs", small];
     assert!(Command::new("mount").args(mount).status().unwrap().success());
     let all = form(&nodes, &[]);
-    // It goes first: nobody ends while the disk owes him an answer.
+    // Rebind the disk so that it is dropped first. A daemon cannot exit while it is blocked on the
+    // disk.
     let disk = disk;
     let watched = [&all[0], &all[1], &all[2]];
 
-    // What was counted before.
+    // Take a baseline scrape.
     all[2].alerts();
     disk.set(|trouble| trouble.flush_ms = 150);
     for number in 0..5 {
@@ -35,9 +37,9 @@ fn the_disk_of_one_manager_is_told_of_by_all() {
 
     disk.set(|trouble| trouble.hangs = true);
     nodes[0].secret("hangs", b"value");
-    told("the disk of manager {name} does not answer", &watched);
+    told("the disk of manager {name} is not responding", &watched);
     disk.set(|trouble| trouble.hangs = false);
-    cured("the disk of manager {name} does not answer", &watched);
+    cured("the disk of manager {name} is not responding", &watched);
 
     let ballast = nodes[1].state_dir().join("ballast");
     fs::write(&ballast, vec![1_u8; 180 << 20]).unwrap();
@@ -45,7 +47,7 @@ fn the_disk_of_one_manager_is_told_of_by_all() {
     fs::remove_file(&ballast).unwrap();
     cured("nearly full", &watched);
 
-    // A daemon that ends is asked whether it left mounts behind, and this one is ours.
+    // Unmount first, or the check for leftover mounts would blame the daemon for this one.
     assert!(Command::new("umount").args(["--lazy", small]).status().unwrap().success());
     all.iter().for_each(super::Watched::kill);
     drop(disk);

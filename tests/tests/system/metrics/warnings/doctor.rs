@@ -1,4 +1,5 @@
-//! `coffer doctor` on machines with something wrong: each made for one command, in namespaces of its own, where no daemon is seen.
+//! Runs `coffer doctor` on misconfigured machines. Each is set up for one command in separate
+//! namespaces, where no daemon is visible.
 
 use std::fs;
 use std::net::TcpListener;
@@ -11,43 +12,44 @@ use coffer_tests::warnings::{FINDINGS, Finding};
 use coffer_tests::{BadDisk, Node, Run, Scratch, binaries, skipped};
 use serde_json::Value;
 
-/// Runs what follows as somebody who is not root.
+/// A command prefix that switches to a non-root user.
 const AS_USER: &str = "setpriv --reuid 61239 --regid 61239 --clear-groups";
 
-/// What shell commands do to a machine before the doctor comes; the last one runs it. `$D` is a directory, `$S` the daemon's.
+/// Each expected finding, with a script that breaks the machine and then runs the doctor. `$D` is a
+/// scratch directory and `$S` is the state directory.
 const MACHINES: &[(&str, &str)] = &[
     ("tasks may not start", "exec setarch --uname-2.6 \"$@\""),
     (
-        "/dev/fuse does not open for this user",
+        "this user cannot open /dev/fuse",
         "touch $D/fuse; chmod 600 $D/fuse; mount --bind $D/fuse /dev/fuse; exec $U \"$@\"",
     ),
-    ("there is no /dev/fuse", "mount -t tmpfs tmpfs /dev; exec \"$@\""),
-    ("/dev/fuse does not open: ", "mount -t tmpfs tmpfs /dev; mkdir /dev/fuse; exec \"$@\""),
+    ("/dev/fuse is missing", "mount -t tmpfs tmpfs /dev; exec \"$@\""),
+    ("cannot open /dev/fuse: ", "mount -t tmpfs tmpfs /dev; mkdir /dev/fuse; exec \"$@\""),
     (
-        "this user may not make user namespaces",
+        "this user cannot create user namespaces",
         "echo 0 >$D/none; mount --bind $D/none /proc/sys/user/max_user_namespaces; exec $U \"$@\"",
     ),
-    ("what does not fit might be swapped", "exec prlimit --memlock=65536:65536 $U \"$@\""),
-    ("fewer than connections may come", "exec prlimit --nofile=1024:1024 \"$@\""),
+    ("anything beyond that may be swapped", "exec prlimit --memlock=65536:65536 $U \"$@\""),
+    ("too few for the maximum number of connections", "exec prlimit --nofile=1024:1024 \"$@\""),
     (
-        "keys are locked, what libraries copy is not",
+        "copies made by libraries can be swapped",
         "printf 'Filename\\n/dev/sda2 partition\\n' >$D/swaps; mount --bind $D/swaps /proc/swaps; exec \"$@\"",
     ),
     ("writes are refused", "mkdir $S; mount -t tmpfs -o size=100m tmpfs $S; exec \"$@\""),
     ("MiB free", "mkdir $S; mount -t tmpfs -o size=500m tmpfs $S; exec \"$@\""),
-    ("it forgets everything at a restart", "mkdir $S; mount -t tmpfs tmpfs $S; exec \"$@\""),
+    ("all data is lost on reboot", "mkdir $S; mount -t tmpfs tmpfs $S; exec \"$@\""),
     (
-        "a container's layer goes with the container",
+        "data is lost when the container is removed",
         "mkdir $S; mount -t tmpfs tmpfs $D; mkdir $D/low $D/up $D/work; \
          mount -t overlay -o lowerdir=$D/low,upperdir=$D/up,workdir=$D/work overlay $S; exec \"$@\"",
     ),
-    ("nothing can listen at", "exec \"$@\" --listen-addr 203.0.113.1:2377"),
-    ("is open to others", "mkdir -m 755 $S; exec \"$@\""),
+    ("cannot listen on", "exec \"$@\" --listen-addr 203.0.113.1:2377"),
+    ("is accessible to other users", "mkdir -m 755 $S; exec \"$@\""),
     ("belongs to user", "mkdir -m 700 $S; chown 61239 $S; exec \"$@\""),
-    ("is a link", "ln -s $D $S; exec \"$@\""),
+    ("is a symlink", "ln -s $D $S; exec \"$@\""),
 ];
 
-/// Has the doctor look at a node's machine, after some shell commands.
+/// Runs the doctor for a node after the given shell commands.
 #[track_caller]
 fn finds(coffer: &Path, node: &Node, text: &str, commands: &str) -> bool {
     let mut command = clean("unshare".as_ref());
@@ -55,13 +57,13 @@ fn finds(coffer: &Path, node: &Node, text: &str, commands: &str) -> bool {
     command.arg(coffer).arg("-H").arg(format!("unix://{}", node.socket().display()));
     command.args(["doctor", "--format", "json", "--state-dir"]).arg(node.state_dir());
     if !commands.contains("--listen-addr") {
-        command.args(["--listen-addr", node.address().expect("it has one")]);
+        command.args(["--listen-addr", node.address().expect("the node has an address")]);
     }
     command.env("D", node.scratch().path("machine")).env("S", node.state_dir()).env("U", AS_USER);
     judged(&Run::of(&mut command, b""), text)
 }
 
-/// Asserts that the doctor found this. Returns whether that is bad.
+/// Asserts that the doctor reported this finding. Returns whether it is graded as bad.
 #[track_caller]
 fn judged(run: &Run, text: &str) -> bool {
     let said: Value = serde_json::from_str(&run.stdout).unwrap_or_else(|_| panic!("{run:?}"));
@@ -85,9 +87,9 @@ fn machine() -> Node {
 }
 
 #[test]
-fn the_doctor_finds_what_is_wrong_with_a_machine() {
+fn doctor_finds_machine_problems() {
     if !is_root() {
-        skipped("needs root: machines are made of mounts and limits");
+        skipped("needs root to set up mounts and limits");
         return;
     }
     let programs = Scratch::new();
@@ -98,32 +100,32 @@ fn the_doctor_finds_what_is_wrong_with_a_machine() {
 
     let (node, run) = (machine(), "exec \"$@\"");
     let taken = TcpListener::bind(node.address().unwrap()).unwrap();
-    finds(&coffer, &node, "is taken, and no cofferd runs", run);
-    // Among the processes of this machine, where daemons of other tests may run.
+    finds(&coffer, &node, "is in use, but cofferd is not running", run);
+    // This run sees all of the machine's processes, which may include other tests' daemons.
     let (state_dir, address) = (node.state_dir(), node.address().unwrap());
     let args = ["doctor", "--format", "json", "--state-dir", state_dir.to_str().unwrap()];
-    judged(&node.coffer(&[&args[..], &["--listen-addr", address]].concat()), "is taken by");
+    judged(&node.coffer(&[&args[..], &["--listen-addr", address]].concat()), "is in use by");
     drop(taken);
     fs::create_dir(node.run_dir()).unwrap();
     drop(UnixListener::bind(node.socket()).unwrap());
     let mode = |mode| fs::set_permissions(node.socket(), PermissionsExt::from_mode(mode)).unwrap();
     mode(0o660);
-    finds(&coffer, &node, "nobody answers at", run);
+    finds(&coffer, &node, "cannot connect to", run);
     mode(0o666);
-    finds(&coffer, &node, "everybody may use", run);
+    finds(&coffer, &node, "any user can connect to", run);
 
     let node = machine();
     let Some(disk) = BadDisk::under(&node) else { return };
-    finds(&coffer, &node, "whether a flush reaches a disk", run);
+    finds(&coffer, &node, "flushes are not guaranteed to reach a disk", run);
     for (flush_ms, is_bad) in [(40, false), (700, true)] {
         disk.set(|trouble| trouble.flush_ms = flush_ms);
-        assert_eq!(finds(&coffer, &node, "half of them take", run), is_bad);
+        assert_eq!(finds(&coffer, &node, "median latency", run), is_bad);
     }
-    // A process that waits for this disk stays until it answers, and the namespace of its numbers with it.
+    // Skip the PID namespace here. A process that is blocked on this disk would keep it alive.
     disk.set(|trouble| trouble.hangs = true);
     let state_dir = node.state_dir();
     let args = ["doctor", "--format", "json", "--state-dir", state_dir.to_str().unwrap()];
-    judged(&node.coffer(&args), "the disk hangs");
+    judged(&node.coffer(&args), "the disk is not responding");
     disk.set(|trouble| trouble.hangs = false);
     let left: Vec<_> = fs::read_dir(node.state_dir()).unwrap().collect();
     assert!(left.is_empty(), "{left:?}");

@@ -1,4 +1,5 @@
-//! A new cluster is forced although most managers live, and later without them: nobody is told to force another one.
+//! Forces a new cluster while most managers are still alive. None of those left behind may be
+//! advised to force another one.
 
 use coffer_tests::Run;
 use coffer_tests::cluster::{id, join, leader, nodes, token};
@@ -7,14 +8,14 @@ use rustix::process::Signal;
 use super::{cured, form, told};
 
 #[test]
-fn managers_that_a_forced_cluster_left_behind_say_so_and_make_no_second_one() {
+fn managers_left_behind_report_it_and_refuse_to_force() {
     let Some(nodes) = nodes::<3>() else { return };
     let all = form(&nodes, &[]);
     let leads = leader(&nodes.each_ref());
     let (forced, left) = (&all[(leads + 1) % 3], [&all[leads], &all[(leads + 2) % 3]]);
     let force = ["swarm", "init", "--force-new-cluster"];
 
-    // While the others have a leader, nothing is lost.
+    // The command is rejected while the others have a leader.
     for args in [&force[..], &[&force[..], &["--yes"]].concat()] {
         let run = forced.node.coffer(args);
         assert!(run.code == Some(1) && run.stderr.contains("the cluster is not lost"), "{run:?}");
@@ -25,40 +26,40 @@ fn managers_that_a_forced_cluster_left_behind_say_so_and_make_no_second_one() {
     told("there are two clusters with this ID", &left);
 
     left[0].kill();
-    told("the other managers went on without this one", &[left[1]]);
+    told("the other managers continued without this one", &[left[1]]);
     let behind = left[1].node;
     let doctor = behind.coffer(&["doctor", "--format", "json"]).stdout;
-    assert!(doctor.contains("the other managers went on without this one"), "{doctor}");
+    assert!(doctor.contains("the other managers continued without this one"), "{doctor}");
     let refused = |run: Run| {
-        let text = "a new cluster was made of this one already, without this manager";
+        let text = "a new cluster has already been forced without this manager";
         assert!(run.code == Some(1) && run.stderr.contains(text), "{run:?}");
         assert!(run.stderr.contains("coffer swarm leave --force"), "{run:?}");
     };
     refused(behind.coffer(&force));
     refused(behind.coffer(&[&force[..], &["--yes"]].concat()));
 
-    // Also once nobody has a record of it any more.
+    // The same holds after the manager's record is removed.
     forced.node.coffer(&["node", "rm", &id(behind)]).said();
     left[1].kill();
     left[1].again(&[]);
-    told("the other managers went on without this one", &[left[1]]);
+    told("the other managers continued without this one", &[left[1]]);
     refused(behind.coffer(&[&force[..], &["--yes"]].concat()));
-    let log = left[1].daemon.borrow().as_ref().expect("it runs").log();
+    let log = left[1].daemon.borrow().as_ref().expect("the daemon is running").log();
     assert!(log.contains("this cluster was recovered without this manager"), "{log}");
 
-    // It says so, too, when nobody of the others answers any more.
+    // The warning persists even when no other manager responds.
     forced.end();
-    told("the other managers went on without this one", &[left[1]]);
+    told("the other managers continued without this one", &[left[1]]);
     let alone = behind.coffer(&force);
     assert!(
-        alone.stdout.contains("does not answer") && alone.stderr.contains("give -y"),
+        alone.stdout.contains("unreachable") && alone.stderr.contains("pass --yes"),
         "{alone:?}"
     );
     forced.again(&[]);
 
-    // The cure that was told.
+    // Apply the suggested fix.
     behind.coffer(&["swarm", "leave", "--force"]).said();
     join(behind, forced.node, &token(forced.node, "manager")).said();
-    cured("the other managers went on without this one", &[forced, left[1]]);
+    cured("the other managers continued without this one", &[forced, left[1]]);
     cured("changes fail", &[forced, left[1]]);
 }

@@ -1,4 +1,5 @@
-//! Managers that are lost, and clocks that are wrong. First of all: a cluster to which nothing happened.
+//! Tests the warnings for lost managers and wrong clocks, after checking that a healthy cluster
+//! raises none.
 
 use std::time::Duration;
 
@@ -8,7 +9,7 @@ use coffer_tests::{faketime, skipped, wait_until};
 use super::{Watched, cured, form, told};
 
 #[test]
-fn managers_that_are_lost_are_told_of_by_all_that_are_left() {
+fn lost_managers_are_reported_by_all_survivors() {
     let Some(nodes) = nodes::<4>() else { return };
     let has_clocks = faketime::library().is_some();
     let nodes = nodes.map(|node| match faketime::environment(&node) {
@@ -19,14 +20,14 @@ fn managers_that_are_lost_are_told_of_by_all_that_are_left() {
     let all = form(managers, &[]);
     let worker = Watched::start(worker, &[]);
     join(worker.node, &managers[0], &token(&managers[0], "worker")).said();
-    // Nobody cries wolf: ten seconds after its start each says that all is well.
+    // There must be no false alarms. Every node reports healthy ten seconds after startup.
     let everybody: Vec<_> = all.iter().chain([&worker]).collect();
     let is_calm = |one: &Watched<'_>| {
         let is_urgent = one.warnings().iter().any(|(_, is_urgent)| *is_urgent);
         !is_urgent && one.alerts_of_ours().is_empty()
     };
     let is_over = || worker.since.elapsed() > Duration::from_secs(10);
-    wait_until("all is well, and not at first alone", || {
+    wait_until("all nodes are healthy after ten seconds", || {
         is_over() && everybody.iter().all(|one| is_calm(one))
     });
     for one in &everybody {
@@ -47,20 +48,20 @@ fn managers_that_are_lost_are_told_of_by_all_that_are_left() {
     let leads = leader(&[&managers[0], &managers[1], &managers[2]]);
     let (gone, left) = (&all[(leads + 1) % 3], [&all[leads], &all[(leads + 2) % 3]]);
     gone.kill();
-    told("manager {name} does not answer", &left);
+    told("manager {name} is unreachable", &left);
     assert!(gone.alerts().contains(&"CofferDown".to_owned()));
 
     left[0].kill();
     told("changes fail", &[left[1]]);
     let said = left[1].node.coffer(&["status"]).stdout;
-    assert!(said.contains(" do not answer: changes fail"), "{said}");
-    // Whoever reads there is told so in the end.
+    assert!(said.contains(" are unreachable: changes fail"), "{said}");
+    // A read on this manager eventually fails for the same reason.
     let read = left[1].node.coffer(&["secret", "ls"]);
     assert!(read.code == Some(1) && read.stderr.contains("leader"), "{read:?}");
     assert!(left[1].alerts().contains(&"CofferReadsFail".to_owned()));
-    wait_until("the worker is out of touch", || !worker.warnings().is_empty());
+    wait_until("the worker reports a warning", || !worker.warnings().is_empty());
     left[0].again(&[]);
     cured("changes fail", &left);
-    // A new leader never heard of the one that went before it led.
-    told("manager {name} does not answer", &left);
+    // A new leader must also report a manager that went down before its term.
+    told("manager {name} is unreachable", &left);
 }

@@ -1,4 +1,5 @@
-//! Changes of the managers that wait for one that is down, and a manager that missed its removal.
+//! Tests membership changes that wait for a manager that is down, and a manager that missed its
+//! removal.
 
 use coffer_tests::cluster::{demote, id, join, nodes, token, voters, wait_listed};
 use coffer_tests::wait_until;
@@ -11,7 +12,7 @@ const UNSEEN: &str = "manager {name} has not seen the removal of another manager
 const REMOVED: &str = "this manager was removed from the cluster";
 
 #[test]
-fn changes_that_wait_for_a_manager_are_reported_until_it_returns() {
+fn changes_blocked_by_an_offline_manager_are_reported() {
     let Some(nodes) = nodes::<5>() else { return };
     let all = form(&nodes[..4], &[]);
     let (first, down, gone, joining) = (&nodes[0], &all[2], &all[3], &nodes[4]);
@@ -38,9 +39,9 @@ fn changes_that_wait_for_a_manager_are_reported_until_it_returns() {
     }
 }
 
-/// The report of one peer is no reason to erase anything.
+/// A single peer's report is not enough to erase anything.
 #[test]
-fn a_manager_that_one_peer_reports_as_removed_says_so_and_keeps_its_files() {
+fn removal_reported_by_one_peer_warns_but_keeps_files() {
     let Some(nodes) = nodes::<3>() else { return };
     let all = form(&nodes, &[]);
     let (gone, gone_id) = (&all[2], id(&nodes[2]));

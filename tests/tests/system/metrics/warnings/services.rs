@@ -1,15 +1,15 @@
-//! Services that do not run as they should. The minute that they are given passes by a moved clock.
+//! Tests the warnings for unhealthy services. A shifted clock skips their one-minute grace period.
 
 use coffer_tests::{faketime, wait_until};
 
 use super::alone::with_clocks;
 use super::{cured, form, told};
 
-const CRASHING: &str = "tasks of these services fail again and again";
+const CRASHING: &str = "tasks of these services keep failing";
 const SHORT: &str = "these services have had too few running tasks";
 
 #[test]
-fn services_that_crash_or_lack_tasks_are_told_of_by_all() {
+fn crashing_and_underreplicated_services_are_reported() {
     let Some(nodes) = with_clocks::<3>() else { return };
     let all = form(&nodes, &[]);
     let watched = [&all[0], &all[1], &all[2]];
@@ -31,7 +31,7 @@ fn services_that_crash_or_lack_tasks_are_told_of_by_all() {
 
     nodes.iter().for_each(|node| faketime::step(node, 70));
     told(SHORT, &watched);
-    wait_until("no other is named", || names(SHORT).as_deref() == Some("nowhere"));
+    wait_until("only the unschedulable service is listed", || names(SHORT).as_deref() == Some("nowhere"));
     coffer("service update -d --constraint-rm node.labels.tier==none nowhere");
     cured(SHORT, &watched);
 }

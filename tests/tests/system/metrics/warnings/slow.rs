@@ -1,4 +1,5 @@
-//! A link that is too slow for the log of one manager, and fast enough for all else.
+//! Tests a link that is too slow to replicate one manager's log, but fast enough for everything
+//! else.
 
 use std::thread;
 
@@ -11,13 +12,14 @@ use prost::Message;
 
 use super::{Watched, cured, told, unite};
 
-/// What a manager misses takes this link more than a minute, and is more entries than it may be behind for most of that.
+/// At this rate, catching up takes over a minute, and the lag stays above the warning threshold for
+/// most of it.
 const KIB_PER_SEC: u64 = 250;
 const VALUE_BYTES: usize = 8 << 10;
 const VALUES: usize = 3_000;
 
 #[test]
-fn a_manager_behind_a_slow_link_is_told_of_by_all() {
+fn lagging_manager_is_reported_by_all_managers() {
     // The proxies tell the managers apart by their descriptors.
     if !crate::can_inspect_daemons() {
         return;
@@ -25,7 +27,7 @@ fn a_manager_behind_a_slow_link_is_told_of_by_all() {
     let Some(nodes) = nodes::<3>() else { return };
     let nodes = nodes.map(|node| node.behind(&own_address()));
     let door = |node: &Node| {
-        let text = |address: Option<&str>| address.expect("it has one").to_owned();
+        let text = |address: Option<&str>| address.expect("the node has an address").to_owned();
         (text(node.advertised()), text(node.address()))
     };
     let proxies = Proxies::start(&nodes.each_ref().map(door));
@@ -53,14 +55,14 @@ fn a_manager_behind_a_slow_link_is_told_of_by_all() {
     cured("manager {name} is {behind} entries behind", &watched);
 }
 
-/// Makes secrets, some at a time.
+/// Creates many secrets from several threads.
 fn write_many(node: &Node) {
     let wire = Wire::of(node);
     let create = |number: usize| {
         let spec = Some(ValueSpec { name: format!("s{number}") });
         let value = NewValue { spec, value: vec![b'v'; VALUE_BYTES], version_limit: 0 };
         let request = CreateValuesRequest { values: vec![value], request_id: Vec::new() };
-        wire.call("/coffer.v1.Secrets/Create", request.encode_to_vec()).expect("it is made");
+        wire.call("/coffer.v1.Secrets/Create", request.encode_to_vec()).expect("the secret is created");
     };
     thread::scope(|scope| {
         for first in 0..8 {

@@ -1,4 +1,5 @@
-//! Certificates that people store as secrets: made here, so that no clock has to be moved.
+//! Tests expiry warnings for certificates stored as secrets. The test generates them, so it does
+//! not need to shift a clock.
 
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use super::{cured, form, told};
 
 const DAY: Duration = Duration::from_hours(24);
 
-/// A server's certificate of a year, in PEM behind its key, with so much time left.
+/// Returns a PEM key followed by a one-year server certificate that expires after `left`.
 fn with_left(left: Duration) -> String {
     let now = Duration::from_secs(coffer_os::clock::now().secs());
     let moment = |after: Duration| rcgen::date_time_ymd(1970, 1, 1) + after;
@@ -20,8 +21,8 @@ fn with_left(left: Duration) -> String {
 }
 
 #[test]
-fn a_stored_certificate_that_ends_soon_is_told_of_by_all_until_it_is_replaced() {
-    const TEXT: &str = "certificates in secrets or configs end soon, or have ended";
+fn expiring_stored_certificate_is_reported_until_replaced() {
+    const TEXT: &str = "certificates in secrets or configs expire soon or have expired";
     let Some(nodes) = nodes::<3>() else { return };
     let all = form(&nodes, &[]);
     let watched = [&all[0], &all[1], &all[2]];

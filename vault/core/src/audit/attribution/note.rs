@@ -1,17 +1,18 @@
-//! Foreign text, made fit for an audit record.
+//! Sanitizes untrusted text for audit records.
 
-/// Bytes of a note, escapes included.
+/// The maximum length of a note in bytes, including escapes.
 const NOTE_BYTES_MAX: usize = 255;
 
-/// Text of somebody else's choosing in an audit record: the claims of a login, the reason of a request. It is short, and
-/// printable ASCII.
+/// Untrusted text in an audit record, such as a login's claims or the reason for a request. It is
+/// short and contains only printable ASCII.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Note(String);
 
 impl Note {
     pub const NONE: Self = Self(String::new());
 
-    /// Escapes all but printable ASCII, as in `\n` and `\u{202e}`, and cuts the rest off. A note's own text stays as it is.
+    /// Escapes everything except printable ASCII, as in `\n` and `\u{202e}`, and truncates the
+    /// result. This is idempotent.
     pub fn new(text: &str) -> Self {
         let mut note = String::new();
         for letter in text.chars() {
@@ -39,7 +40,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_note_is_short_and_printable_whatever_it_is_made_of() {
+    fn note_is_escaped_and_truncated() {
         let (long, cut) = ("a".repeat(254) + "\nb", "a".repeat(254));
         for (text, expected) in [
             ("sub=\"repo:a/b\"", "sub=\"repo:a/b\""),
@@ -47,7 +48,7 @@ mod tests {
             (&long, &cut),
         ] {
             assert_eq!(Note::new(text).as_str(), expected);
-            assert_eq!(Note::new(expected).as_str(), expected, "read back");
+            assert_eq!(Note::new(expected).as_str(), expected, "sanitizing is idempotent");
         }
     }
 }

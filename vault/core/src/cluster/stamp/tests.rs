@@ -1,4 +1,4 @@
-//! Stamps as runs of readings, and as what holds whatever the clocks do.
+//! Example and property tests for timestamps under misbehaving clocks.
 
 use proptest::prelude::*;
 
@@ -15,8 +15,9 @@ fn alone(steady_secs: u64, wall_secs: u64) -> Readings<'static> {
     Readings { steady_ns: steady_secs * SEC, wall: at(wall_secs), managers: 1, others: &[] }
 }
 
-/// Seconds behind noon at which a stamper of a lone manager stamped, with its verdict and whether the clock
-/// is followed, for readings of both clocks in seconds.
+/// Feeds pairs of monotonic and wall clock readings, in seconds, to a single manager's stamper.
+/// Returns each timestamp in seconds after noon, the clock status, and whether the clock was
+/// followed.
 fn run(readings: &[(u64, u64)]) -> Vec<(u64, Verdict, bool)> {
     let mut stamper = Stamper::default();
     let stamped = readings.iter().map(|(steady, wall)| {
@@ -35,19 +36,19 @@ fn behind(secs: u64) -> Verdict {
 }
 
 #[test]
-fn a_clock_that_keeps_its_course_is_followed() {
+fn steady_clock_is_followed() {
     let readings = [(0, 0), (1, 1), (100, 100), (101, 104), (102, 102), (104, 104)];
     let stamps: Vec<_> = run(&readings).into_iter().map(|(at, ..)| at).collect();
-    assert_eq!(stamps, [0, 1, 100, 104, 104, 105], "never back, and half as fast while it waits");
+    assert_eq!(stamps, [0, 1, 100, 104, 104, 105], "timestamps slow to half speed instead of going backward");
     assert!(run(&readings).iter().all(|(_, clock, followed)| *clock == Verdict::Fine && *followed));
 }
 
 #[test]
-fn a_clock_that_is_off_by_the_bound_itself_is_followed() {
+fn clock_off_by_exactly_the_limit_is_followed() {
     for (readings, expected) in [
         ([(0, 0), (1, 6)], 6),
         ([(10, 10), (11, 6)], 10),
-        // One that stands still is waited with, not run away from.
+        // If the clock stops, timestamps stop too rather than running ahead.
         ([(0, 0), (2, 0)], 0),
     ] {
         assert_eq!(run(&readings)[1], (expected, Verdict::Fine, true), "{readings:?}");
@@ -55,14 +56,14 @@ fn a_clock_that_is_off_by_the_bound_itself_is_followed() {
 }
 
 #[test]
-fn from_one_side_of_the_course_to_the_other_is_more_than_one_step() {
+fn swing_from_behind_to_ahead_takes_several_steps() {
     let stamps: Vec<_> =
         run(&[(0, 0), (10, 5), (11, 16), (12, 17)]).into_iter().map(|(at, ..)| at).collect();
     assert_eq!(stamps, [0, 5, 11, 17]);
 }
 
 #[test]
-fn a_stamp_that_is_heard_of_again_later_takes_no_time_away() {
+fn observing_an_old_stamp_does_not_lose_elapsed_time() {
     let mut stamper = Stamper::default();
     stamper.stamp(alone(0, NOON));
     stamper.observe(10 * SEC, at(NOON));
@@ -70,7 +71,7 @@ fn a_stamp_that_is_heard_of_again_later_takes_no_time_away() {
 }
 
 #[test]
-fn a_jump_ahead_is_followed_only_once_it_holds() {
+fn forward_jump_is_followed_only_after_it_persists() {
     assert_eq!(
         run(&[(0, 0), (1, 3601), (5, 3605), (11, 3611), (12, 3612)]),
         [
@@ -84,7 +85,7 @@ fn a_jump_ahead_is_followed_only_once_it_holds() {
 }
 
 #[test]
-fn a_jump_that_is_taken_back_leaves_no_trace() {
+fn reverted_jump_has_no_effect() {
     assert_eq!(
         run(&[(0, 0), (1, 3601), (8, 8), (9, 9), (20, 3620)]),
         [
@@ -98,13 +99,14 @@ fn a_jump_that_is_taken_back_leaves_no_trace() {
 }
 
 #[test]
-fn a_clock_that_was_put_back_is_waited_for() {
+fn stamps_slow_down_after_a_backward_jump() {
     assert_eq!(
         run(&[(1000, 1000), (1010, 410), (1020, 420), (1030, 430), (3000, 2400)]),
         [
             (1000, Verdict::Fine, true),
             (1010, behind(600), false),
-            // It held: from here on stamps go half as fast, until the clock has caught up.
+            // The jump has persisted, so timestamps advance at half speed until the clock catches
+            // up.
             (1015, behind(600), true),
             (1020, behind(585), true),
             (2400, Verdict::Fine, true),
@@ -113,7 +115,7 @@ fn a_clock_that_was_put_back_is_waited_for() {
 }
 
 #[test]
-fn at_a_start_the_clock_is_believed_and_a_strange_one_is_named() {
+fn startup_trusts_the_clock_but_reports_large_offsets() {
     let year = CLOCK_AWAY_NS / SEC;
     for (wall, expected, clock) in [
         (NOON, NOON, Verdict::Fine),
@@ -130,11 +132,11 @@ fn at_a_start_the_clock_is_believed_and_a_strange_one_is_named() {
         assert_eq!((stamped.at, stamped.clock), (at(expected), clock), "wall {wall}");
     }
     let first = Stamper::default().stamp(alone(7, NOON));
-    assert_eq!((first.at, first.clock), (at(NOON), Verdict::Fine), "a cluster without a stamp");
+    assert_eq!((first.at, first.clock), (at(NOON), Verdict::Fine), "the cluster has no earlier timestamp");
 }
 
 #[test]
-fn among_several_managers_the_majority_decides_at_once() {
+fn majority_of_managers_accepts_a_jump_immediately() {
     let hour = NOON + 3600;
     for (managers, others, is_followed) in [
         (3, &[hour + 1, NOON][..], true),
@@ -160,7 +162,7 @@ fn among_several_managers_the_majority_decides_at_once() {
 }
 
 #[test]
-fn a_start_without_a_majority_goes_on_from_the_last_stamp() {
+fn startup_without_majority_continues_from_the_last_stamp() {
     let mut stamper = Stamper::default();
     stamper.observe(0, at(NOON));
     let others = [at(NOON), at(NOON)];
@@ -174,9 +176,9 @@ fn a_start_without_a_majority_goes_on_from_the_last_stamp() {
 proptest! {
     #![proptest_config(ProptestConfig { cases: 500, ..ProptestConfig::default() })]
 
-    /// Steady clocks go on; the clock of the day does what it likes.
+    /// The monotonic clock always advances, while the wall clock is arbitrary.
     #[test]
-    fn stamps_never_go_back_and_each_step_ahead_has_its_bound_or_a_majority(
+    fn stamps_are_monotonic_and_jumps_need_a_majority(
         steps in prop::collection::vec((0..30 * SEC, 0..100_000 * SEC, any::<bool>()), 1..60),
         managers in 1..4_usize,
     ) {
@@ -197,10 +199,10 @@ proptest! {
         }
     }
 
-    /// A clock that nobody agrees with, or that never stays where it jumped to, gains no more than the bound
-    /// in all: steps that are small each do not add up.
+    /// If no other clock agrees, or the jumps never persist, the total gain stays within the limit.
+    /// Small steps must not accumulate.
     #[test]
-    fn without_agreement_the_bound_holds_over_all_stamps_together(
+    fn total_drift_is_bounded_without_agreement(
         steps in prop::collection::vec((1..SEC, 0..1_000_u64), 1..200),
         is_alone in any::<bool>(),
     ) {
@@ -213,7 +215,8 @@ proptest! {
         let mut steady_ns = 0;
         for (number, (passed, off)) in (0_u64..).zip(steps) {
             steady_ns += passed;
-            // Alone, each jump goes elsewhere; among others, the clock may stay or creep.
+            // A single manager's clock jumps somewhere new each time. With several managers, it may
+            // also hold still or drift.
             let off = if is_alone { off % 6 + 11 * (number % 2) * (number + 1) } else { off };
             let wall = at(NOON + off).plus(steady_ns);
             let stamped = stamper.stamp(Readings { steady_ns, wall, managers, others });

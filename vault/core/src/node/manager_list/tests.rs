@@ -1,4 +1,4 @@
-//! Who is believed after some managers came and went, and one of them lies.
+//! Tests of which managers are trusted after membership changes, when one of them lies.
 
 use super::*;
 
@@ -15,7 +15,8 @@ fn all(numbers: &[u8]) -> Vec<ListedManager> {
     numbers.iter().copied().map(listed).collect()
 }
 
-/// A name, who is known, who says what, and what is expected: managers by numbers.
+/// A test case: its name, the known managers, each manager's statement, and the expected result.
+/// Managers are identified by number.
 type Case<T> = (&'static str, &'static [u8], &'static [(u8, &'static [u8])], T);
 
 fn says(from: u8, managers: &[u8]) -> Statement {
@@ -29,7 +30,7 @@ fn sorted(managers: &[ListedManager]) -> Vec<u64> {
 }
 
 #[test]
-fn what_a_manager_proves_of_itself_goes_before_what_others_say_of_it() {
+fn managers_own_entry_takes_precedence() {
     let newer = ListedManager { keys: vec![KeyPin([20; 32])], ..listed(2) };
     let of_itself = Statement { from: id(2), managers: vec![listed(1), newer.clone()] };
     let known = BTreeSet::from([id(1), id(2), id(3)]);
@@ -37,27 +38,27 @@ fn what_a_manager_proves_of_itself_goes_before_what_others_say_of_it() {
     assert!(found.contains(&newer), "{found:?}");
 }
 
-/// 9 was removed while the worker was off, and has its old key.
+/// Manager 9 was removed while the worker was offline, and still has its old key.
 // Cases 13, 47.
 #[test]
-fn a_worker_obeys_whom_the_managers_confirm_and_no_single_word_replaces_them_all() {
+fn single_manager_cannot_replace_the_trusted_list() {
     let cases: &[Case<[&[u8]; 2]>] = &[
-        ("nobody answers", &[2, 3], &[], [&[2, 3], &[2, 3]]),
-        ("one joined", &[2, 3], &[(2, &[2, 3, 4]), (3, &[2, 3, 4])], [&[2, 3, 4], &[2, 3, 4]]),
-        ("the first names the others", &[2], &[(2, &[2, 3, 4])], [&[2, 3, 4], &[2, 3, 4]]),
-        ("one was removed", &[2, 3, 9], &[(2, &[2, 3]), (9, &[2, 3, 9])], [&[2, 3], &[2, 3]]),
+        ("no manager responds", &[2, 3], &[], [&[2, 3], &[2, 3]]),
+        ("a manager joined", &[2, 3], &[(2, &[2, 3, 4]), (3, &[2, 3, 4])], [&[2, 3, 4], &[2, 3, 4]]),
+        ("the first manager lists the others", &[2], &[(2, &[2, 3, 4])], [&[2, 3, 4], &[2, 3, 4]]),
+        ("a manager was removed", &[2, 3, 9], &[(2, &[2, 3]), (9, &[2, 3, 9])], [&[2, 3], &[2, 3]]),
         (
-            "who was removed denies the others",
+            "the removed manager denies the others",
             &[2, 3, 9],
             &[(2, &[2, 3]), (3, &[2, 3]), (9, &[9, 7, 8])],
             [&[2, 3], &[2, 3]],
         ),
-        // Nobody contradicts it. But the others are asked again, and count.
-        ("who was removed is alone", &[2, 3, 9], &[(9, &[9, 7, 8])], [&[7, 8, 9], &[2, 3, 9]]),
-        // One of them lies, and nobody can tell which.
+        // Nothing contradicts it for now, but the others remain electors and will be asked again.
+        ("only the removed manager responds", &[2, 3, 9], &[(9, &[9, 7, 8])], [&[7, 8, 9], &[2, 3, 9]]),
+        // One of them is lying, and there is no way to tell which.
         ("two contradict each other", &[2, 9], &[(2, &[2]), (9, &[9])], [&[], &[2, 9]]),
-        // The new cluster is obeyed, and whoever was lost is remembered.
-        ("one forced a new cluster", &[2, 3, 4], &[(2, &[2])], [&[2], &[2, 3, 4]]),
+        // The worker follows the new cluster, but remembers the lost managers.
+        ("a manager forced a new cluster", &[2, 3, 4], &[(2, &[2])], [&[2], &[2, 3, 4]]),
     ];
     for (case, known, said, [managers, electors]) in cases {
         let said: Vec<_> = said.iter().map(|(from, list)| says(*from, list)).collect();
@@ -69,7 +70,7 @@ fn a_worker_obeys_whom_the_managers_confirm_and_no_single_word_replaces_them_all
 }
 
 #[test]
-fn a_removed_managers_friends_have_no_vote_once_the_others_are_back() {
+fn fake_managers_are_dropped_once_honest_ones_return() {
     let known = Remembered { managers: all(&[2, 3, 9]), electors: all(&[2, 3, 9]) };
     let misled = known.after(&[says(9, &[9, 6, 7, 8])]);
     let friends = [6, 7, 8, 9].map(|from| says(from, &[9, 6, 7, 8]));
@@ -78,16 +79,16 @@ fn a_removed_managers_friends_have_no_vote_once_the_others_are_back() {
     assert_eq!(sorted(&after.managers), [2, 3]);
 }
 
-/// 9 was removed. It names the others, with keys of its own for them.
+/// Manager 9 was removed. It lists the other managers with its own key in place of theirs.
 // Cases 13, 47.
 #[test]
-fn a_removed_manager_names_no_keys_for_the_others() {
+fn removed_manager_cannot_supply_keys_for_others() {
     let as_nine = |n: u8| ListedManager { keys: vec![KeyPin([9; 32])], ..listed(n) };
     let lie = Statement { from: id(9), managers: [1, 2, 3].map(as_nine).to_vec() };
     let known = BTreeSet::from([1, 2, 3, 9].map(id));
     let confirmed = confirmed(&known, &[lie.clone(), says(3, &[1, 2, 3])]);
-    assert!(confirmed.contains(&listed(2)), "2 does not answer: {confirmed:?}");
-    // A worker that heard nobody else goes on asking those whom it knew.
+    assert!(confirmed.contains(&listed(2)), "2 keeps its key even though it did not respond: {confirmed:?}");
+    // A worker that heard only the lie keeps querying the managers it knew before.
     let known = all(&[2, 3, 9]);
     let misled = Remembered { managers: known.clone(), electors: known.clone() }.after(&[lie]);
     assert_eq!(misled.known()[..].iter().filter(|one| known.contains(one)).count(), 3);

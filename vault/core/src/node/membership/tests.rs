@@ -1,4 +1,4 @@
-//! The steps and obstacles for each state of a promotion, demotion and key change.
+//! Tests of the steps and obstacles at each stage of a promotion, demotion and key change.
 
 use super::MembershipStep::{
     AddLearner, ChangeSeat, HandOver, RemoveLearner, SetVoters, UpdateMember,
@@ -7,7 +7,7 @@ use super::*;
 
 const LAST: u64 = 10_000;
 
-/// Healthy voters numbered from 1. The first one leads.
+/// Returns a view with healthy voters numbered from 1. The first is the leader.
 fn view(voters: u8) -> MembershipView {
     let record = |n: u8| Recorded {
         raft_id: n.into(),
@@ -36,7 +36,7 @@ fn view(voters: u8) -> MembershipView {
     }
 }
 
-/// The member went down just before the newest membership.
+/// Marks a member as having gone down just before the newest membership.
 fn stop(member: &mut Member) {
     (member.is_responsive, member.matched) = (false, Some(LAST - 1));
 }
@@ -57,12 +57,12 @@ fn a_settled_cluster_needs_no_step() {
 }
 
 #[test]
-fn a_new_manager_learns_and_catches_up_before_voting() {
+fn new_manager_catches_up_before_voting() {
     let mut view = view(2);
     let learner = Member { is_voter: false, ..view.members.pop().unwrap() };
     assert_eq!(view.steps(), [AddLearner(view.records[1].clone())]);
     view.members.push(Member { matched: Some(LAST - 1), ..learner.clone() });
-    assert_eq!(view.steps(), [], "it has not flushed the entry that names it");
+    assert_eq!(view.steps(), [], "it has not flushed the entry that adds it");
     assert_eq!(view.role_obstacle(&view.records[1]), Some(Obstacle::Behind(1)));
     view.members[1] = learner;
     assert_eq!(view.steps(), [SetVoters([1, 2].into())]);
@@ -78,7 +78,7 @@ fn a_node_without_a_peer_key_is_not_added() {
 }
 
 #[test]
-fn a_promotion_waits_for_every_voter_but_a_removal_does_not() {
+fn only_promotion_waits_for_every_voter() {
     let mut view = view(4);
     view.members[3].is_voter = false;
     stop(&mut view.members[2]);
@@ -111,7 +111,7 @@ fn a_demotion_waits_while_the_rest_lack_a_majority() {
 }
 
 #[test]
-fn the_leader_hands_over_only_to_a_voter_that_stays() {
+fn leader_hands_over_only_to_a_remaining_voter() {
     let mut view = view(2);
     view.records[0].seat.demotion = Some(Demotion::Requested);
     assert_eq!(view.steps(), [HandOver]);
@@ -130,7 +130,7 @@ fn a_joint_membership_is_completed_first() {
 }
 
 #[test]
-fn a_new_key_is_confirmed_once_every_voter_flushed_it() {
+fn new_key_is_confirmed_after_all_voters_flush() {
     let (mut view, next) = (view(3), KeyPin([9; 32]));
     view.records[1].seat.next_key = Some(next);
     assert_eq!(view.steps(), [UpdateMember(view.records[1].clone())]);

@@ -1,4 +1,4 @@
-//! Which keys are accepted, and when a manager accepts its own removal.
+//! Tests of which keys are accepted, and of when a manager accepts its own removal.
 
 use super::*;
 use crate::id::NodeId;
@@ -48,11 +48,11 @@ fn an_offer_adds_members_until_the_log_catches_up() {
 }
 
 #[test]
-fn a_removed_managers_offer_ends_with_its_removal() {
+fn offer_is_dropped_when_its_author_is_removed() {
     let mut poisoned = PeerSet::default();
     poisoned.set_joined(list(5, &[1, 2, 3]));
     poisoned.offer(3, list(u64::MAX, &[3, 8, 9]));
-    // The members that it made up can neither keep each other in nor accuse anyone.
+    // The fake members can neither vouch for each other nor accuse anyone.
     poisoned.offer(8, list(u64::MAX, &[8, 9]));
     poisoned.report_removals(9, [1, 2].into());
     assert_eq!(accepted(&poisoned), [1, 2, 3, 8, 9]);
@@ -83,7 +83,7 @@ fn a_removed_manager_is_shunned_whatever_it_reports() {
     peers.report_removals(2, [4].into());
     assert_eq!((accepted(&peers), peers.dispute()), (vec![1, 2, 3], None));
     peers.report_removals(4, [2, 3].into());
-    assert_eq!(accepted(&peers), [1], "one word against another");
+    assert_eq!(accepted(&peers), [1], "conflicting reports exclude both sides");
     assert!(peers.dispute().is_some());
 }
 
@@ -109,7 +109,7 @@ fn reports_expire_with_their_authors_membership() {
 }
 
 #[test]
-fn one_peers_word_never_erases_the_store() {
+fn single_peer_report_never_erases_the_store() {
     for (witnesses, has_own_evidence, other_voters, expected) in [
         (&[][..], true, 1, false),
         (&[None], true, 1, false),

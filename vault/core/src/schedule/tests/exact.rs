@@ -1,4 +1,4 @@
-//! Plans where two things happen at once, and at the edges of times.
+//! Tests of concurrent changes and timing edge cases.
 
 use super::rolling::{renamed, replicated};
 use super::*;
@@ -6,7 +6,7 @@ use crate::service::{Progress, RestartCondition, RestartPolicy, UpdateRules};
 use crate::state::command::ServiceAction;
 
 #[test]
-fn an_update_that_overtakes_another_leaves_no_gap_and_waits_for_nobody() {
+fn overlapping_updates_cause_no_gap_or_delay() {
     use TaskState::{Running, Shutdown};
     for (has_run, expected) in
         [(true, [Shutdown, Running, Running]), (false, [Running, Shutdown, Running])]
@@ -30,7 +30,7 @@ fn an_update_that_overtakes_another_leaves_no_gap_and_waits_for_nobody() {
 }
 
 #[test]
-fn two_leaders_fill_no_slot_twice() {
+fn two_leaders_cannot_fill_a_slot_twice() {
     for (is_global, slot, other, expected) in [(false, 1, 1, 1), (true, 0, 1, 2), (true, 0, 0, 1)] {
         let mut bench =
             Bench::with(2, ServiceSpec { mode: Mode::of(is_global, false), ..replicated(1) });
@@ -47,7 +47,7 @@ fn two_leaders_fill_no_slot_twice() {
 }
 
 #[test]
-fn the_time_at_which_a_task_began_to_run_is_kept() {
+fn task_start_time_is_preserved() {
     use TaskState::{Failed, Preparing, Running};
     let mut bench = Bench::with(1, replicated(1));
     bench.settle(0);
@@ -59,7 +59,7 @@ fn the_time_at_which_a_task_began_to_run_is_kept() {
 }
 
 #[test]
-fn a_task_goes_where_those_of_other_services_are_few() {
+fn placement_prefers_the_least_loaded_node() {
     let mut bench = Bench::with(2, replicated(1));
     bench.calm(0);
     let other = ServiceId::from_entropy([8; 17]);
@@ -69,7 +69,7 @@ fn a_task_goes_where_those_of_other_services_are_few() {
 }
 
 #[test]
-fn a_service_that_becomes_global_keeps_none_of_its_numbered_tasks() {
+fn switching_to_global_drops_replicated_tasks() {
     use Availability::{Active, Pause};
     let mut bench = Bench::with(2, replicated(2));
     for (is_global, availability, expected) in
@@ -87,7 +87,7 @@ fn a_service_that_becomes_global_keeps_none_of_its_numbered_tasks() {
 }
 
 #[test]
-fn a_new_task_is_watched_from_its_own_start_on() {
+fn monitoring_period_starts_when_the_task_does() {
     let mut bench = Bench::with(1, replicated(1));
     bench.calm(0);
     bench.update(SECOND, |spec| renamed(spec, "other"));
@@ -102,7 +102,7 @@ fn a_new_task_is_watched_from_its_own_start_on() {
 }
 
 #[test]
-fn a_new_task_that_is_done_at_once_has_failed_where_it_should_run_on() {
+fn early_completion_fails_an_update_with_restart_always() {
     use RestartCondition::{Always, Never, OnFailure};
     for (condition, progress) in
         [(Always, Progress::Paused), (OnFailure, Progress::Going), (Never, Progress::Going)]
@@ -120,9 +120,9 @@ fn a_new_task_that_is_done_at_once_has_failed_where_it_should_run_on() {
     }
 }
 
-/// It was planned before there was anything to be watched.
+/// The task was planned before the update began.
 #[test]
-fn a_task_that_is_made_by_the_entry_that_begins_a_replacement_is_not_watched_for_it() {
+fn task_created_as_an_update_begins_is_not_monitored() {
     for (state, progress) in
         [(TaskState::Failed, Progress::Going), (TaskState::Running, Progress::Done)]
     {

@@ -1,4 +1,4 @@
-//! Jobs: what has completed is not run again, unless the job is updated.
+//! Tests of jobs. Completed work is not run again unless the job is updated.
 
 use super::*;
 use crate::service::{RestartCondition, RestartPolicy, SpecError, UpdateRules};
@@ -11,7 +11,7 @@ fn job(replicas: u64, max_concurrent: u64) -> ServiceSpec {
 }
 
 impl Bench {
-    /// The tasks that have not ended, by their slots.
+    /// Returns the tasks that have not exited, ordered by slot.
     fn running(&self) -> Vec<(u64, TaskId)> {
         let live = self.state.tasks().iter().filter(|task| !task.status.state.has_ended());
         let mut live: Vec<_> = live.map(|task| (task.slot, task.id)).collect();
@@ -34,7 +34,7 @@ impl Bench {
         self.state.services().get(Self::service().object()).unwrap()
     }
 
-    /// Wanted, completed, failed.
+    /// Returns the numbers of wanted, completed and failed slots.
     fn counts(&self) -> [u64; 3] {
         let JobProgress { wanted, completed, failed } = JobProgress::of(&self.state, self.job());
         [wanted, completed, failed]
@@ -42,7 +42,7 @@ impl Bench {
 }
 
 #[test]
-fn a_job_runs_so_many_tasks_at_once_and_each_slot_until_it_has_completed() {
+fn job_completes_every_slot_within_its_concurrency_limit() {
     let mut bench = Bench::with(2, job(5, 2));
     bench.settle(0);
     for (slots, completed) in [(&[1, 2][..], 0), (&[3, 4], 2), (&[5], 4), (&[], 5)] {
@@ -57,7 +57,7 @@ fn a_job_runs_so_many_tasks_at_once_and_each_slot_until_it_has_completed() {
 }
 
 #[test]
-fn a_failed_task_keeps_its_turn_until_the_rules_for_restarts_give_it_up() {
+fn failed_slot_counts_as_running_until_retries_run_out() {
     let restart = RestartPolicy { attempts_max: 1, ..RestartPolicy::default() };
     let mut bench = Bench::with(1, ServiceSpec { restart, ..job(2, 1) });
     bench.settle(0);
@@ -70,7 +70,7 @@ fn a_failed_task_keeps_its_turn_until_the_rules_for_restarts_give_it_up() {
 }
 
 #[test]
-fn an_update_stops_a_job_and_runs_it_again_even_if_nothing_changed() {
+fn update_reruns_a_job_even_without_changes() {
     let mut bench = Bench::with(1, job(2, 1));
     bench.settle(0);
     bench.end_all(0, TaskState::Complete);
@@ -83,7 +83,7 @@ fn an_update_stops_a_job_and_runs_it_again_even_if_nothing_changed() {
 }
 
 #[test]
-fn a_global_job_does_not_run_again_on_a_node_that_was_away() {
+fn global_job_does_not_rerun_on_a_returning_node() {
     let mut bench = Bench::with(2, ServiceSpec { mode: Mode::GlobalJob, ..job(0, 0) });
     bench.settle(0);
     assert_eq!(bench.running_slots(), [0, 0]);
@@ -96,7 +96,7 @@ fn a_global_job_does_not_run_again_on_a_node_that_was_away() {
 }
 
 #[test]
-fn a_task_of_a_job_that_its_node_lets_go_is_run_elsewhere_whatever_the_rules_say() {
+fn drained_job_task_moves_despite_restart_never() {
     let restart = RestartPolicy { condition: RestartCondition::Never, ..RestartPolicy::default() };
     let mut bench = Bench::with(2, ServiceSpec { restart, ..job(2, 0) });
     bench.calm(0);
@@ -106,7 +106,7 @@ fn a_task_of_a_job_that_its_node_lets_go_is_run_elsewhere_whatever_the_rules_say
 }
 
 #[test]
-fn a_job_that_has_completed_does_not_run_again_after_a_restore() {
+fn completed_slots_do_not_rerun_after_a_restore() {
     let mut bench = Bench::with(1, job(2, 1));
     bench.settle(0);
     bench.end_all(0, TaskState::Complete);
@@ -117,7 +117,7 @@ fn a_job_that_has_completed_does_not_run_again_after_a_restore() {
 }
 
 #[test]
-fn a_job_that_is_over_waits_for_no_node() {
+fn finished_job_reports_no_obstacle() {
     let mut bench = Bench::with(1, job(2, 1));
     bench.settle(0);
     let id = bench.state.nodes().next().unwrap().id;
@@ -138,7 +138,7 @@ fn a_job_that_is_over_waits_for_no_node() {
 }
 
 #[test]
-fn settings_that_do_not_fit_the_mode_are_refused() {
+fn settings_invalid_for_the_mode_are_rejected() {
     let update = UpdateRules { parallelism: 2, ..UpdateRules::default() };
     assert_eq!(ServiceSpec { update, ..job(1, 0) }.checked(), Err(SpecError::JobRollout));
     let endless = ServiceSpec { mode: Mode::Replicated, ..job(2, 1) };

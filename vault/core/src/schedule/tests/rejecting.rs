@@ -1,4 +1,4 @@
-//! Nodes that reject containers, and nodes whose Docker Engine does not answer.
+//! Tests of nodes that reject containers or whose Docker Engine is not responding.
 
 use super::rolling::placed;
 use super::*;
@@ -7,14 +7,14 @@ use crate::state::command::{NodeAction, ServiceAction};
 const NODES: u8 = 3;
 
 impl Bench {
-    /// Nodes with a Docker Engine each, and a service of containers.
+    /// Creates a cluster with a Docker Engine on each node, and a container service.
     pub(super) fn with_engines(nodes: u8, spec: ServiceSpec) -> Self {
         let mut bench = Self::with(nodes, spec);
         (0..nodes).for_each(|n| bench.engine(n, None));
         bench
     }
 
-    /// A node has an engine. Since then it does not answer, if it does not.
+    /// Gives a node an engine, optionally one that has been unresponsive since the given time.
     fn engine(&mut self, n: u8, engine_silent_since: Option<Timestamp>) {
         let Node { id, addr, hostname, engine_version, .. } =
             Node::clone(self.state.node(node_id(n)).unwrap());
@@ -24,7 +24,7 @@ impl Bench {
         self.apply(0, Action::Node(NodeAction::PlaceManager(id, place)));
     }
 
-    /// The node that a task of the service was given to last, by its number.
+    /// Returns the service's newest task and the number of its node.
     fn newest(&self) -> (TaskId, u8) {
         let tasks = self.state.tasks().of_service(Self::service());
         let task = tasks.max_by_key(|task| (task.created_index, task.id)).unwrap();
@@ -37,7 +37,8 @@ impl Bench {
     }
 }
 
-/// Each try is rejected at once. Gives the nodes that were tried, and after how many seconds each.
+/// Rejects every attempt immediately. Returns each attempt's node and the delay before it in
+/// seconds.
 fn tries(mut bench: Bench, count: usize) -> Vec<(u8, u64)> {
     let (mut now, mut passed, mut tries) = (0, 0, Vec::new());
     for _ in 0..count {
@@ -52,7 +53,7 @@ fn tries(mut bench: Bench, count: usize) -> Vec<(u8, u64)> {
 }
 
 #[test]
-fn a_rejected_task_is_tried_on_every_other_node_that_fits_and_ever_more_rarely() {
+fn rejected_task_tries_other_nodes_with_backoff() {
     let only =
         |constraints: &[&str]| ServiceSpec { placement: placed(constraints, &[]), ..image() };
     for (nodes, spec, expected) in [
@@ -62,7 +63,7 @@ fn a_rejected_task_is_tried_on_every_other_node_that_fits_and_ever_more_rarely()
         (3, only(&["node.hostname!=host-1"]), &[(0, 0), (2, 5), (0, 10)]),
     ] {
         let mut found = tries(Bench::with_engines(nodes, spec.clone()), expected.len());
-        // Which of several that are alike comes first is not what this is about.
+        // The order among equivalent nodes does not matter here.
         let order: Vec<_> = found.iter().map(|(node, _)| *node).collect();
         if nodes > 1 && spec.placement.constraints.is_empty() {
             for (node, _) in &mut found {
@@ -74,7 +75,7 @@ fn a_rejected_task_is_tried_on_every_other_node_that_fits_and_ever_more_rarely()
 }
 
 #[test]
-fn a_node_that_rejected_several_containers_in_a_row_is_avoided_for_a_while() {
+fn repeatedly_rejecting_node_is_temporarily_avoided() {
     for (rejected, started_since, waits_secs, is_avoided) in
         [(2, false, 0, false), (3, false, 0, true), (3, true, 0, false), (3, false, 301, false)]
     {
@@ -90,7 +91,7 @@ fn a_node_that_rejected_several_containers_in_a_row_is_avoided_for_a_while() {
             bench.settle(10 * SECOND);
             bench.report(11 * SECOND, bench.newest().0, TaskState::Running);
         }
-        // The other node has more to do.
+        // Make the other node busier.
         let name = |name| ServiceName::parse(name).unwrap();
         let next = ServiceSpec { name: name("next"), replicas: 1, ..image() };
         let busy = ServiceSpec {
@@ -112,21 +113,21 @@ fn a_node_that_rejected_several_containers_in_a_row_is_avoided_for_a_while() {
 }
 
 #[test]
-fn a_node_whose_engine_does_not_answer_keeps_its_containers_and_gets_no_others() {
+fn unresponsive_engine_keeps_containers_but_gets_no_more() {
     let since = Some(Timestamp::from_nanos(SECOND));
     let mut bench = Bench::with_engines(2, ServiceSpec { replicas: 2, ..image() });
     bench.calm(0);
     assert_eq!(bench.spread(2), [1, 1]);
     bench.engine(0, since);
     bench.calm(2 * SECOND);
-    assert_eq!((bench.spread(2), bench.obstacle()), (vec![1, 1], None), "nothing is taken away");
+    assert_eq!((bench.spread(2), bench.obstacle()), (vec![1, 1], None), "existing containers are kept");
     bench.update(3 * SECOND, |spec| ServiceSpec { replicas: 4, ..spec });
     bench.calm(3 * SECOND);
     assert_eq!(bench.spread(2), [1, 3]);
     bench.engine(1, since);
     bench.update(4 * SECOND, |spec| ServiceSpec { replicas: 5, ..spec });
     bench.calm(4 * SECOND);
-    let why = "no suitable node (the Docker Engine does not answer on 2 nodes)";
+    let why = "no suitable node (the Docker Engine is not responding on 2 nodes)";
     assert_eq!(bench.obstacle().as_deref(), Some(why));
     // Commands need no engine.
     let id = ServiceId::from_entropy([8; 17]);
@@ -140,19 +141,19 @@ fn a_node_whose_engine_does_not_answer_keeps_its_containers_and_gets_no_others()
 }
 
 #[test]
-fn a_global_service_waits_for_each_engine_and_says_so() {
+fn global_service_reports_waiting_for_an_engine() {
     let mut bench = Bench::with_engines(NODES, ServiceSpec { mode: Mode::Global, ..image() });
     bench.calm(0);
     assert_eq!((bench.spread(NODES), bench.obstacle()), (vec![1, 1, 1], None));
     bench.engine(1, Some(Timestamp::from_nanos(SECOND)));
-    assert_eq!(bench.obstacle(), None, "it runs there as it did");
+    assert_eq!(bench.obstacle(), None, "the existing task keeps running");
     let task = bench.state.tasks().on_node(node_id(1)).next().unwrap().id;
     bench.report(2 * SECOND, task, TaskState::Failed);
     bench.calm(60 * SECOND);
     assert_eq!(bench.spread(NODES), [1, 0, 1]);
     let service = bench.state.services().get(Bench::service().object()).unwrap();
     assert_eq!(wanted_tasks(&bench.state, service), 3);
-    let why = "no suitable node (the Docker Engine does not answer on 1 node)";
+    let why = "no suitable node (the Docker Engine is not responding on 1 node)";
     assert_eq!(bench.obstacle().as_deref(), Some(why));
     bench.engine(1, None);
     bench.calm(61 * SECOND);

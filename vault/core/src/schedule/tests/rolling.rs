@@ -1,4 +1,4 @@
-//! Tasks over several nodes: where they go, and how they are replaced.
+//! Tests of task placement and rolling updates across several nodes.
 
 use super::*;
 use crate::id::ObjectId;
@@ -11,9 +11,9 @@ use crate::state::command::{
     DestroyVersion, NodeAction, NodeUpdate, SecretAction, ServiceAction, UpdateService,
 };
 
-/// Nodes do what they are told.
+/// Helpers that simulate nodes carrying out their assignments.
 impl Bench {
-    /// Every node that is heard of starts and ends what it is told to; then the scheduler looks.
+    /// Has every reachable node start and stop its tasks as assigned, then runs the scheduler.
     pub(super) fn turn(&mut self, ns: u64) -> Plan {
         let heard = |task: &&Arc<Task>| {
             self.state.node(task.node).is_some_and(|node| node.status == NodeStatus::Ready)
@@ -30,7 +30,7 @@ impl Bench {
         self.settle(ns)
     }
 
-    /// Until nothing moves any more at this moment.
+    /// Repeats `turn` without advancing time until the state stops changing.
     pub(super) fn calm(&mut self, ns: u64) -> Plan {
         for _ in 0..200 {
             let before = self.index;
@@ -39,7 +39,7 @@ impl Bench {
                 return plan;
             }
         }
-        panic!("it never comes to rest");
+        panic!("the cluster does not converge");
     }
 
     pub(super) fn update(&mut self, ns: u64, change: impl FnOnce(ServiceSpec) -> ServiceSpec) {
@@ -68,14 +68,14 @@ impl Bench {
         self.apply(ns, Action::Node(NodeAction::Report(vec![(node_id(n), status)])));
     }
 
-    /// How many tasks run on each of the nodes.
+    /// Returns the number of running tasks on each node.
     pub(super) fn spread(&self, nodes: u8) -> Vec<usize> {
         let running = |task: &&Arc<Task>| task.status.state == TaskState::Running;
         let on = |n| self.state.tasks().on_node(node_id(n)).filter(running).count();
         (0..nodes).map(on).collect()
     }
 
-    /// Tasks that run: by the specification of now, and by an earlier one.
+    /// Returns the numbers of running tasks with the current spec and with an older one.
     fn versions(&self) -> (usize, usize) {
         let now = self.state.services().get(Self::service().object()).unwrap().spec_index;
         let running = self.state.tasks().iter().filter(|t| t.status.state == TaskState::Running);
@@ -104,25 +104,25 @@ pub(super) fn renamed(spec: ServiceSpec, command: &str) -> ServiceSpec {
 }
 
 #[test]
-fn tasks_are_spread_over_the_nodes_that_are_open_to_them() {
+fn tasks_spread_across_available_nodes() {
     let mut bench = Bench::with(3, replicated(6));
     bench.calm(0);
     assert_eq!(bench.spread(3), [2, 2, 2]);
     bench.node(0, Availability::Pause);
     bench.update(1, |spec| ServiceSpec { replicas: 8, ..spec });
     bench.calm(1);
-    assert_eq!(bench.spread(3), [2, 3, 3], "a paused node keeps what it has");
+    assert_eq!(bench.spread(3), [2, 3, 3], "a paused node keeps its tasks");
     bench.node(1, Availability::Drain);
     bench.calm(2);
-    assert_eq!(bench.spread(3), [2, 0, 6], "a drained one lets go of all");
+    assert_eq!(bench.spread(3), [2, 0, 6], "a drained node loses all its tasks");
     bench.node(0, Availability::Active);
     bench.node(1, Availability::Active);
     bench.calm(3);
-    assert_eq!(bench.spread(3), [2, 0, 6], "nothing is moved without need");
+    assert_eq!(bench.spread(3), [2, 0, 6], "tasks are not moved unnecessarily");
 }
 
 #[test]
-fn constraints_and_preferences_say_where_tasks_go() {
+fn placement_follows_constraints_and_preferences() {
     let mut bench = Bench::with(4, replicated(0));
     for (n, rack) in [(0, "a"), (1, "a"), (2, "a"), (3, "b")] {
         bench.label(n, "rack", rack);
@@ -130,20 +130,20 @@ fn constraints_and_preferences_say_where_tasks_go() {
     let preferred = placed(&[], &["spread=node.labels.rack"]);
     bench.update(0, |spec| ServiceSpec { replicas: 6, placement: preferred, ..spec });
     bench.calm(0);
-    assert_eq!(bench.spread(4), [1, 1, 1, 3], "as many in each rack");
+    assert_eq!(bench.spread(4), [1, 1, 1, 3], "each rack has the same number of tasks");
     let constrained = placed(&["node.labels.rack!=b"], &[]);
     bench.update(1, |spec| ServiceSpec { placement: constrained, ..spec });
     bench.calm(1);
-    assert_eq!(bench.spread(4), [2, 2, 2, 0], "who does not fit any more lets go");
-    assert_eq!(bench.versions(), (6, 0), "and the others were not touched");
+    assert_eq!(bench.spread(4), [2, 2, 2, 0], "a node that no longer matches loses its tasks");
+    assert_eq!(bench.versions(), (6, 0), "the other tasks are untouched");
     bench.update(2, |spec| ServiceSpec { placement: placed(&["node.id==x"], &[]), ..spec });
     bench.calm(2);
     let left: usize = bench.spread(4).iter().sum();
-    assert_eq!(left, 5, "without a node that fits, one slot waits and the others go on");
+    assert_eq!(left, 5, "with no suitable node, one slot waits and the others keep running");
 }
 
 #[test]
-fn a_node_takes_no_more_tasks_than_its_service_says() {
+fn max_replicas_per_node_is_enforced() {
     let placement = Placement { max_per_node: 1, ..Placement::default() };
     let mut bench = Bench::with(2, ServiceSpec { placement, ..replicated(3) });
     bench.calm(0);
@@ -158,17 +158,17 @@ fn a_node_takes_no_more_tasks_than_its_service_says() {
 }
 
 #[test]
-fn tasks_of_a_lost_node_come_up_elsewhere_and_end_there_when_it_is_back() {
+fn lost_nodes_tasks_are_replaced_and_later_stopped() {
     let mut bench = Bench::with(3, replicated(3));
     bench.calm(0);
     bench.hears(SECOND, 1, NodeStatus::Down);
     bench.calm(SECOND);
-    assert_eq!(bench.spread(3).iter().sum::<usize>(), 4, "it may still run there");
+    assert_eq!(bench.spread(3).iter().sum::<usize>(), 4, "the lost node's task may still be running");
     assert_eq!(bench.live().len(), 3);
     bench.hears(2 * SECOND, 1, NodeStatus::Ready);
     bench.calm(2 * SECOND);
     assert_eq!((bench.spread(3)[1], bench.live().len()), (0, 3));
-    // One that is never heard of again is given up after a day.
+    // A node that never comes back is abandoned after a day.
     bench.hears(3 * SECOND, 0, NodeStatus::Down);
     bench.calm(3 * SECOND);
     let lost = |bench: &Bench| {
@@ -181,7 +181,7 @@ fn tasks_of_a_lost_node_come_up_elsewhere_and_end_there_when_it_is_back() {
 }
 
 #[test]
-fn a_global_service_has_one_task_on_each_node_that_fits() {
+fn global_service_runs_one_task_per_suitable_node() {
     let placement = placed(&["node.hostname!=host-2"], &[]);
     let mut bench = Bench::with(4, ServiceSpec { mode: Mode::Global, placement, ..replicated(0) });
     bench.calm(0);
@@ -203,7 +203,7 @@ fn a_global_service_has_one_task_on_each_node_that_fits() {
     assert_eq!((bench.spread(4), bench.progress().0), (vec![1, 1, 0, 1], Progress::Done));
 }
 
-/// So many run by the new and the old specification after each turn.
+/// Returns the numbers of new and old running tasks after each turn.
 fn turns(bench: &mut Bench, ns: u64) -> Vec<(usize, usize)> {
     let mut seen = Vec::new();
     loop {
@@ -217,7 +217,7 @@ fn turns(bench: &mut Bench, ns: u64) -> Vec<(usize, usize)> {
 }
 
 #[test]
-fn an_update_changes_as_many_slots_at_one_time_as_it_may() {
+fn update_respects_parallelism_and_order() {
     for (parallelism, order, expected) in [
         (1, Order::StopFirst, &[(0, 2), (1, 2), (1, 1), (2, 1), (2, 0), (3, 0)][..]),
         (2, Order::StopFirst, &[(0, 1), (2, 1), (2, 0), (3, 0)]),
@@ -233,14 +233,14 @@ fn an_update_changes_as_many_slots_at_one_time_as_it_may() {
         let mut seen = turns(&mut bench, 2);
         seen.dedup();
         assert_eq!(seen, expected, "{parallelism} {order:?}");
-        assert_eq!(bench.progress().0, Progress::Going, "the last ones are still watched");
+        assert_eq!(bench.progress().0, Progress::Going, "the last tasks are still being monitored");
         bench.calm(10 * SECOND);
         assert_eq!(bench.progress(), (Progress::Done, "update completed".to_owned()));
     }
 }
 
 #[test]
-fn between_two_slots_an_update_waits_for_its_delay() {
+fn update_waits_for_its_delay_between_slots() {
     let update = UpdateRules { delay_ns: 10 * SECOND, ..UpdateRules::default() };
     let mut bench = Bench::with(1, ServiceSpec { update, ..replicated(2) });
     bench.calm(0);
@@ -253,7 +253,7 @@ fn between_two_slots_an_update_waits_for_its_delay() {
 }
 
 #[test]
-fn new_tasks_that_fail_end_an_update_as_its_rules_say() {
+fn failed_task_triggers_the_update_failure_action() {
     use FailureAction::{Continue, Pause, Rollback};
     let paused = "update paused due to failure or early termination of task ";
     let back = "update rolled back due to failure or early termination of task ";
@@ -287,7 +287,7 @@ fn new_tasks_that_fail_end_an_update_as_its_rules_say() {
 }
 
 #[test]
-fn an_update_is_watched_though_nothing_runs_and_though_the_service_is_scaled_meanwhile() {
+fn update_stays_monitored_without_tasks_and_while_scaling() {
     let mut bench = Bench::with(1, replicated(1));
     bench.settle(0);
     let first = bench.live()[0];
@@ -296,7 +296,7 @@ fn an_update_is_watched_though_nothing_runs_and_though_the_service_is_scaled_mea
     assert_eq!(bench.progress().0, Progress::Going);
     bench.calm(2 * SECOND);
     bench.update(3 * SECOND, |spec| ServiceSpec { replicas: 2, ..spec });
-    assert_eq!(bench.progress().0, Progress::Going, "the last ones are still watched");
+    assert_eq!(bench.progress().0, Progress::Going, "the last tasks are still being monitored");
     bench.calm(3 * SECOND);
     let newest = bench.state.tasks().iter().max_by_key(|task| task.created_index).unwrap().id;
     bench.report(4 * SECOND, newest, TaskState::Failed);
@@ -308,7 +308,7 @@ fn an_update_is_watched_though_nothing_runs_and_though_the_service_is_scaled_mea
 }
 
 #[test]
-fn a_later_version_begins_a_paused_replacement_again() {
+fn new_secret_version_resumes_a_paused_update() {
     use crate::state::tests::{create_secret, new_version, rotate};
     let mut bench = Bench::with(1, replicated(2));
     bench.apply(0, create_secret(5, "a"));
@@ -339,7 +339,7 @@ fn a_later_version_begins_a_paused_replacement_again() {
 }
 
 #[test]
-fn a_rollback_by_hand_goes_back_and_forth_and_touches_no_task_without_need() {
+fn manual_rollback_toggles_specs_without_needless_restarts() {
     let mut bench = Bench::with(1, replicated(2));
     bench.calm(0);
     let first = bench.live();
@@ -350,7 +350,7 @@ fn a_rollback_by_hand_goes_back_and_forth_and_touches_no_task_without_need() {
     bench.update(1, |spec| renamed(spec, "other"));
     assert_eq!(bench.apply(2, back()), Outcome::Done);
     bench.calm(3);
-    assert_eq!(bench.live(), first, "they run by what is wanted again");
+    assert_eq!(bench.live(), first, "the tasks already match the restored spec");
     bench.apply(4, back());
     bench.calm(5);
     bench.calm(20 * SECOND);
@@ -364,7 +364,7 @@ fn a_rollback_by_hand_goes_back_and_forth_and_touches_no_task_without_need() {
 }
 
 #[test]
-fn an_update_that_is_said_twice_leaves_the_way_back() {
+fn repeated_update_preserves_the_previous_spec() {
     let mut bench = Bench::with(1, replicated(1));
     let command = |bench: &Bench| {
         let service = bench.state.services().get(Bench::service().object()).unwrap();
@@ -379,7 +379,7 @@ fn an_update_that_is_said_twice_leaves_the_way_back() {
 }
 
 #[test]
-fn a_new_value_replaces_tasks_on_stock_engines_and_no_others() {
+fn rotation_replaces_only_tasks_on_stock_engines() {
     use crate::state::tests::{create_secret, new_version, rotate};
     let mut bench = Bench::with(1, replicated(1));
     let first = Node::clone(bench.state.nodes().next().unwrap());
@@ -416,18 +416,19 @@ fn a_new_value_replaces_tasks_on_stock_engines_and_no_others() {
         (on_engine, own, engines[0].held[0].version)
     };
     let before = tasks(&bench);
-    assert!(is_about_values(&bench.state), "the scheduler is to look at them");
+    assert!(is_about_values(&bench.state), "the scheduler must react to new values");
     bench.apply(11 * SECOND, rotate(vec![new_version(5, 2)]));
-    // To the engine its task's version is the same as ever.
+    // The engine's existing task is still assigned the old version.
     let told = &bench.state.assignments(node_id(7))[&before.0.0];
     assert_eq!(told.versions, [Some(1)]);
     bench.calm(11 * SECOND);
     bench.calm(20 * SECOND);
     let after = tasks(&bench);
     assert_eq!((before.2, after.2), (1, 2));
-    assert_ne!(before.0, after.0, "the engine's task is another one");
-    assert_eq!(before.1, after.1, "ours reads the new value as it is");
-    // What no task on an engine was made for is with none of them, whatever labels pointed to it meanwhile.
+    assert_ne!(before.0, after.0, "the engine's task was replaced");
+    assert_eq!(before.1, after.1, "our own task gets the new value in place");
+    // An engine's task holds only the version it was created with, even if a label briefly pointed
+    // to another.
     bench.apply(21 * SECOND, rotate(vec![new_version(5, 3)]));
     let object = ObjectId::from_entropy([5; 17]);
     let back = Action::Secret(SecretAction::Rollback(Class::Secret, vec![object]));

@@ -1,4 +1,5 @@
-//! Anything may happen to nodes, tasks and services: then it comes to rest, and is what was asked for.
+//! Property test: after any sequence of node, task and service events, the cluster converges to the
+//! desired state.
 
 use proptest::prelude::*;
 
@@ -16,7 +17,7 @@ enum Event {
     Rules(u8, bool, u8),
     Availability(u8, u8),
     Heard(u8, bool),
-    /// Some task ends by itself.
+    /// A task exits on its own.
     End(u8, bool),
     Turn,
     Wait(u8),
@@ -94,8 +95,8 @@ fn invariant_the_history_is_bounded(bench: &Bench) {
     assert!(slots.values().all(|count| *count <= TASK_HISTORY), "{slots:?}");
 }
 
-/// At rest, with every node there: as many tasks as were asked for, each in a slot of its own, and all of
-/// them by one specification unless the update was paused.
+/// Checks the converged state with all nodes up. There must be one running task per replica, each
+/// in its own slot, and all must use the current spec unless the update is paused.
 fn invariant_what_runs_is_what_was_asked_for(bench: &Bench) {
     let service = bench.state.services().get(Bench::service().object()).unwrap();
     let running = bench.state.tasks().iter().filter(|t| t.status.state == TaskState::Running);
@@ -113,7 +114,7 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 200, ..ProptestConfig::default() })]
 
     #[test]
-    fn whatever_happens_services_come_to_what_was_asked_for(
+    fn services_converge_after_any_events(
         events in prop::collection::vec(event(), 1..40),
     ) {
         let mut bench = Bench::with(NODES, ServiceSpec { replicas: 3, ..spec("web") });
@@ -129,7 +130,7 @@ proptest! {
             bench.hears(now, n, NodeStatus::Ready);
             bench.node(n, Availability::Active);
         }
-        // A restart waits for 5 s, and an update watches its last tasks as long.
+        // The restart delay and the update monitoring period are both 5 s.
         for _ in 0..20 {
             now += 6 * SECOND;
             bench.calm(now);

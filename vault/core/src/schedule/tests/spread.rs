@@ -1,4 +1,4 @@
-//! Neither a worker that claims a rack nor a large service gets more than its part.
+//! Tests that neither a worker that claims a rack nor a large service gets more than its share.
 
 use super::rolling::placed;
 use super::*;
@@ -14,7 +14,7 @@ fn reading(spec: ServiceSpec) -> ServiceSpec {
     with(spec, |task| task.grants = vec![grant(ObjectId::from_entropy([5; 17]), "a", "x")])
 }
 
-/// A manager without an engine in rack `b`, a worker that claims this, and a service.
+/// Sets up a manager without an engine in rack `b`, a worker that reports `claimed`, and a service.
 fn bench(claimed: Machine, service: ServiceSpec) -> (Bench, NodeId) {
     let mut bench = Bench::with(1, spec("other"));
     bench.apply(0, crate::state::tests::create_secret(5, "a"));
@@ -38,7 +38,7 @@ fn web(n: u8) -> ServiceId {
 }
 
 #[test]
-fn a_rack_that_is_a_workers_own_word_gets_it_no_more_secrets_than_any_other() {
+fn self_reported_rack_gains_a_worker_no_extra_secrets() {
     let spread = placed(&[], &["spread=engine.labels.rack"]);
     let service = reading(ServiceSpec { placement: spread, ..spec("web") });
     let won = |rack: &str| {
@@ -52,12 +52,12 @@ fn a_rack_that_is_a_workers_own_word_gets_it_no_more_secrets_than_any_other() {
         assert_eq!(bench.live().len(), 8);
         bench.state.tasks().on_node(worker).count()
     };
-    // `a` comes before the manager's rack, and `c` after it.
+    // `a` sorts before the manager's rack, and `c` after it.
     assert_eq!(["a", "b", "c"].map(won), [4; 3]);
 }
 
 #[test]
-fn a_service_that_fills_every_plan_does_not_keep_another_from_starting() {
+fn large_service_does_not_starve_another() {
     let mut bench = Bench::with_replicas(10_000);
     let late = ServiceSpec { name: ServiceName::parse("worker").unwrap(), ..spec("web") };
     bench.apply(0, Action::Service(ServiceAction::Create(web(0), Box::new(late))));
@@ -70,7 +70,7 @@ fn a_service_that_fills_every_plan_does_not_keep_another_from_starting() {
 }
 
 #[test]
-fn a_removed_task_that_does_not_stop_closes_its_node_to_nobody() {
+fn stuck_removed_task_does_not_block_its_node() {
     let mut bench = Bench::with_replicas(1);
     bench.settle(0);
     bench.apply(0, Action::Service(ServiceAction::Remove(Bench::service())));
@@ -81,9 +81,9 @@ fn a_removed_task_that_does_not_stop_closes_its_node_to_nobody() {
     assert_eq!(Taken::of(&bench.state).lack(node, &reserving.task), None);
 }
 
-/// It took minutes while each grant of each task walked all tasks.
+/// Regression test: this took minutes when every grant of every task iterated over all tasks.
 #[test]
-fn a_canary_does_not_make_the_assignments_of_a_large_service_slow() {
+fn canary_does_not_slow_down_assignments_of_large_service() {
     let object = ObjectId::from_entropy([5; 17]);
     let mut bench = Bench::with_replicas(0);
     bench.apply(0, crate::state::tests::create_secret(5, "a"));
@@ -102,8 +102,8 @@ fn a_canary_does_not_make_the_assignments_of_a_large_service_slow() {
 }
 
 #[test]
-#[expect(clippy::disallowed_methods, reason = "two durations are compared")]
-fn the_cost_of_deciding_canaries_adds_up_with_grants_and_does_not_multiply() {
+#[expect(clippy::disallowed_methods, reason = "the test compares two durations")]
+fn canary_decision_cost_is_additive_in_canaries_and_grants() {
     use crate::secret::Class;
     use crate::state::command::{NewObject, NewVersion};
     use crate::state::tests::{new_secret, new_version};
@@ -142,5 +142,5 @@ fn the_cost_of_deciding_canaries_adds_up_with_grants_and_does_not_multiply() {
         (0..5).map(once).min().unwrap()
     };
     let (apart, together) = (time(2_000, 0) + time(1, 8), time(2_000, 8));
-    assert!(together < 10 * apart, "{together:?} against {apart:?}");
+    assert!(together < 10 * apart, "{together:?} combined, {apart:?} separately");
 }

@@ -1,4 +1,4 @@
-//! Which services are warned of, and which are not.
+//! Tests for which services trigger a warning.
 
 use super::rolling::placed;
 use super::*;
@@ -20,7 +20,7 @@ impl Bench {
         }
     }
 
-    /// The next task runs from then on.
+    /// Starts the next task at second `secs`.
     fn start(&mut self, secs: u64) -> TaskId {
         self.settle(secs * SECOND);
         let task = self.live()[0];
@@ -28,7 +28,8 @@ impl Bench {
         task
     }
 
-    /// So many tasks in a row run for a time and end. Gives the second at which the next one is due.
+    /// Runs `count` tasks in a row, each for `run_secs`. Returns the second at which the next task
+    /// is due.
     fn runs(&mut self, count: usize, run_secs: u64, end: TaskState) -> u64 {
         (0..count).fold(0, |secs, _| {
             let task = self.start(secs);
@@ -43,7 +44,7 @@ fn with_another_command(spec: ServiceSpec) -> ServiceSpec {
 }
 
 #[test]
-fn three_quick_failures_in_a_row_are_a_crash_loop() {
+fn three_consecutive_quick_failures_are_a_crash_loop() {
     for (count, run_secs, end, expected) in [
         (2, 1, TaskState::Failed, FINE),
         (3, 1, TaskState::Failed, CRASHING),
@@ -54,12 +55,12 @@ fn three_quick_failures_in_a_row_are_a_crash_loop() {
     ] {
         let mut bench = Bench::with_replicas(1);
         let secs = bench.runs(count, run_secs, end);
-        assert_eq!(bench.trouble(secs), expected, "{count} of {run_secs} s, {end:?}");
+        assert_eq!(bench.trouble(secs), expected, "{count} runs of {run_secs} s, {end:?}");
     }
 }
 
 #[test]
-fn a_crash_loop_is_over_once_a_task_has_run_for_a_minute_or_the_service_is_changed() {
+fn crash_loop_clears_after_stable_minute_or_update() {
     let mut bench = Bench::with_replicas(1);
     let secs = bench.runs(3, 1, TaskState::Failed);
     bench.start(secs);
@@ -69,7 +70,7 @@ fn a_crash_loop_is_over_once_a_task_has_run_for_a_minute_or_the_service_is_chang
 }
 
 #[test]
-fn a_task_that_no_node_takes_is_missed_sooner_than_one_that_is_starting() {
+fn unschedulable_task_is_reported_sooner_than_starting_task() {
     let nowhere = ServiceSpec { placement: placed(&["node.hostname==none"], &[]), ..spec("web") };
     for (service, expected) in [
         (nowhere, [FINE, SHORT, SHORT]),
@@ -84,7 +85,7 @@ fn a_task_that_no_node_takes_is_missed_sooner_than_one_that_is_starting() {
 }
 
 #[test]
-fn a_task_that_was_meant_to_end_is_not_missed() {
+fn expected_exit_is_not_reported_as_missing() {
     use RestartCondition::{Always, Never, OnFailure};
     let usual = RestartPolicy::default();
     for (restart, end, expected) in [
@@ -105,22 +106,22 @@ fn a_task_that_was_meant_to_end_is_not_missed() {
 }
 
 #[test]
-fn no_step_of_a_slow_update_is_trouble() {
+fn slow_update_triggers_no_warning() {
     let mut bench = Bench::with_replicas(1);
     let old = bench.start(0);
     bench.update(1_000 * SECOND, with_another_command);
     bench.settle(2_000 * SECOND);
     assert_eq!((bench.live(), bench.trouble(2_001)), (vec![], FINE), "the old task is stopping");
     bench.report(2_010 * SECOND, old, TaskState::Shutdown);
-    assert_eq!(bench.trouble(2_011), FINE, "it has stopped");
+    assert_eq!(bench.trouble(2_011), FINE, "the old task has stopped");
     bench.settle(2_011 * SECOND);
-    assert_eq!(bench.trouble(2_300), FINE, "the new one is starting");
+    assert_eq!(bench.trouble(2_300), FINE, "the new task is starting");
     bench.start(2_300);
-    assert_eq!(bench.trouble(9_000), FINE, "it runs");
+    assert_eq!(bench.trouble(9_000), FINE, "the new task is running");
 }
 
 #[test]
-fn a_task_on_a_lost_node_is_missed_a_minute_after_the_node() {
+fn task_on_lost_node_is_reported_after_a_minute() {
     let mut bench = Bench::with_replicas(1);
     bench.start(0);
     bench.apply(

@@ -18,7 +18,7 @@ use crate::service::task::TaskState;
 use crate::service::volume::VolumeReport;
 use crate::{access, audit};
 
-/// Everything that changes the state. Values are sealed and IDs chosen before it is proposed.
+/// A change to the state. Values are sealed and IDs are chosen before an action is proposed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     Secret(SecretAction),
@@ -26,128 +26,134 @@ pub enum Action {
     Node(NodeAction),
     Keys(KeysAction),
     Cluster(ClusterAction),
-    /// The heads of a manager's audit, or the key that signs them.
+    /// Publishes a manager's audit heads, or sets the key that signs them.
     Audit(audit::Step),
-    /// A change of who there is, or of what they may do.
+    /// A change to identities or their permissions.
     Access(access::Step),
 }
 
-/// A change of secrets or configs, or a read that the log records.
+/// A change to secrets or configs, or a read that is recorded in the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum SecretAction {
-    /// All or none.
+    /// Creates the objects atomically.
     Create(Class, Vec<NewObject>),
     Remove(Class, ObjectId),
-    /// All or none: tasks see all of the new versions, or all of the old ones.
+    /// Adds the versions atomically, so tasks see either all new versions or all old ones.
     Rotate(Class, Vec<NewVersion>),
-    /// All or none.
+    /// Activates the versions atomically.
     Activate(Class, Vec<(ObjectId, VersionRef)>),
-    /// Aborts each object's canary, or else makes its `previous` version current. All or none.
+    /// Atomically aborts each object's canary or, if there is none, makes its `previous` version
+    /// current.
     Rollback(Class, Vec<ObjectId>),
     /// The leader's verdict on a canary.
     EndCanary(Box<Decision>),
     DestroyVersion(Class, DestroyVersion),
     Update(Class, UpdateObject),
-    /// These versions of secrets are given to the caller, once this is applied.
+    /// Records a read. The caller receives these secret versions once the entry is applied.
     Read(Vec<(ObjectId, u32)>),
 }
 
-/// A change of services, their tasks, or volumes.
+/// A change to services, tasks or volumes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ServiceAction {
     Create(ServiceId, Box<ServiceSpec>),
     Update(UpdateService),
-    /// Back to the previous specification, if the service is as the caller has seen it.
+    /// Restores the previous spec, provided that the service has not changed since the caller saw
+    /// it.
     Rollback(ServiceId, Option<u64>),
     Remove(ServiceId),
-    /// Decisions of the scheduler.
+    /// Applies the scheduler's decisions.
     ChangeTasks(Vec<TaskChange>),
-    /// What a node says of its tasks.
+    /// Records a node's reports on its tasks.
     ReportTasks(NodeId, Vec<TaskReport>),
     /// Replaces a node's report of its containers and units.
     ReportVolumes(NodeId, Box<VolumeReport>),
 }
 
-/// A change of a node's record.
+/// A change to a node's record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NodeAction {
-    /// A node joined. Times, the version index and its number in Raft are set when it is applied.
+    /// Adds a node. Its timestamps, version index and Raft ID are set when the action is applied.
     Admit(Box<Node>),
-    /// A node was given a certificate again, having proved itself with this key.
+    /// Records a renewed certificate and the key that the node authenticated with.
     Renew(NodeId, Issued, Option<KeyPin>),
-    /// What a manager says of itself when it comes to take part.
+    /// Records the description that a manager sends when it starts to participate.
     PlaceManager(NodeId, ManagerPlace),
-    /// What a worker says of itself when it comes. It is heard of from then on.
+    /// Records the description that a worker sends when it connects, and marks it as reachable.
     Describe(NodeId, Box<Described>),
-    /// A node proved its newest key, which is this one: those before it end.
+    /// Retires a node's older keys after it has authenticated with this one, its newest.
     EndFormerKeys(NodeId, KeyPin),
-    /// A node may come back until then, however long its certificate has ended: seconds since 1970.
+    /// Allows a node to return until this Unix time, however long ago its certificate expired.
     Reenroll(NodeId, u64),
     /// Asks a node to rotate its key and certificate, now or when it returns.
     RequestRenewal(NodeId),
     /// Changes the seat of the manager with this Raft ID.
     ChangeSeat(NodeId, u64, SeatChange),
     Update(NodeUpdate),
-    /// An operator knows that the node is what it says.
+    /// Records an operator's confirmation of a node's self-reported attributes.
     Confirm(NodeId, Confirmed),
-    /// Refused for a node that is heard of, unless forced.
+    /// Removes a node. Removing a reachable node must be forced.
     Remove(NodeId, bool),
-    /// Which nodes the leader hears of, and which not.
+    /// Records which nodes the leader can and cannot reach.
     Report(Vec<(NodeId, NodeStatus)>),
 }
 
-/// A change of the data key or the unlock key.
+/// A change to the data key or the unlock key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum KeysAction {
-    /// A newer data key is wanted than this epoch's: the leader makes it.
+    /// Asks the leader to generate a data key newer than this epoch's.
     WantEpochAfter(Epoch),
-    /// From now on values are sealed under this epoch.
+    /// Starts sealing values under this epoch.
     UseEpoch(UseEpoch),
-    /// Nothing is sealed under an older epoch any more: every manager destroys the older keys.
+    /// Declares that nothing is sealed under an older epoch, so every manager can destroy the older
+    /// keys.
     DropEpochsBefore(Epoch),
-    /// The same values under a newer data key. Those that changed meanwhile are passed over.
+    /// Stores values re-encrypted under a newer data key. Values that have since changed are
+    /// skipped.
     Reseal(Vec<Resealed>),
     /// Sets a pending unlock key unless autolock is already on; `None` turns autolock off.
     SetAutolock(Option<Sealed>),
-    /// Sets a pending unlock key. Refused if there is neither an active nor a pending one.
+    /// Sets a pending unlock key. Rejected if there is no active or pending key.
     RotateUnlockKey(Sealed),
-    /// Activates the pending unlock key. Refused if that key has another version.
+    /// Activates the pending unlock key. Rejected if that key has a different version.
     ActivateUnlockKey(VersionedUnlockKey),
 }
 
-/// A change of the cluster's own record, or of its join tokens.
+/// A change to the cluster's record or its join tokens.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClusterAction {
-    /// The first entry of a cluster. Times and version indexes in it are set when it is applied.
+    /// Creates the cluster. Timestamps and version indexes are set when the action is applied.
     Create(Box<CreateCluster>),
-    /// Every member can follow: newer commands may be proposed from now on.
+    /// Raises the feature level once every member supports it, which allows newer commands to be
+    /// proposed.
     RaiseLevel(RaiseLevel),
-    /// The other managers are lost for good: this one is left. What they prove themselves with is worth
-    /// nothing any more.
+    /// Makes this the only manager after the others are permanently lost, and invalidates their
+    /// credentials.
     ForceNewCluster(NodeId),
-    /// A standing join token is another one from now on.
+    /// Rotates a default join token.
     RotateToken(Role, Sealed),
-    /// A join token beside the standing ones.
+    /// Creates a join token in addition to the default ones.
     CreateToken(NewToken),
-    /// It lets nobody in from now on.
+    /// Revokes a join token so that it admits no more nodes.
     RevokeToken(TokenId),
-    /// Changes settings of the cluster.
+    /// Changes cluster settings.
     Configure(SettingsChange),
-    /// A step of scheduled backups.
+    /// Configures, requests or records a scheduled backup.
     Backup(backups::Step),
-    /// A step of a rotation of the root.
+    /// Advances a root CA rotation.
     Root(root::Step),
-    /// The first API root; or, if it says so, another one in place of the present.
+    /// Sets the first API root, or replaces the current one if the flag is set.
     SetApiRoot(ApiRoot, bool),
 }
 
 impl Action {
-    /// Returns the version of each of its [objects](Self::objects), if it names them by number.
+    /// Returns the version of each of the action's [objects](Self::objects), if it refers to them
+    /// by number.
     pub fn versions(&self) -> Vec<u32> {
         if let Self::Secret(action) = self { action.versions() } else { Vec::new() }
     }
 
-    /// Returns the objects that it names, including those that it creates.
+    /// Returns the objects that the action refers to, including those that it creates.
     pub fn objects(&self) -> Vec<ObjectId> {
         match self {
             Self::Secret(action) => action.objects(),

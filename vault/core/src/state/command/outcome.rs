@@ -11,21 +11,22 @@ use crate::state::event::Event;
 use crate::state::object_kind::ObjectKind;
 use crate::state::table::LookupError;
 
-/// What applying a command gave.
+/// The result of applying a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Applied {
     pub outcome: Outcome,
     pub events: Vec<Event>,
-    /// What the audit keeps of its author, as things stood before it.
+    /// The audit details of the command's author, taken from the state before the command was
+    /// applied.
     pub attribution: Option<Attribution>,
 }
 
-/// What came of a command. Equal on all managers.
+/// The outcome of a command, which is identical on all managers.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
     Done,
     Created(Vec<ObjectId>),
-    /// What got a version, and its number, in the order of the command.
+    /// The rotated objects and their new version numbers, in command order.
     Rotated(Vec<(ObjectId, u32)>),
     RolledBack(Vec<RolledBack>),
     Refused(Refusal),
@@ -41,7 +42,7 @@ pub struct RolledBack {
     pub was_canary: bool,
 }
 
-/// A lawful no. The texts are Swarm's where Swarm has one.
+/// The reason that a command was rejected. Messages match Swarm's where Swarm has an equivalent.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Refusal {
     #[error(
@@ -56,8 +57,9 @@ pub enum Refusal {
     NotFound { kind: ObjectKind, reference: String },
     #[error("{kind} {reference} is ambiguous ({matches} matches found)")]
     Ambiguous { kind: ObjectKind, reference: String, matches: usize },
-    /// A host name is a node's own word: one that is like another node's name or ID must not be taken for it.
-    #[error("node {reference} is ambiguous: it fits {}. Use the ID of the one that is meant", .nodes.join(" and "))]
+    /// Hostnames are self-reported, so a node whose hostname resembles another node's name or ID
+    /// must not be mistaken for that node.
+    #[error("node {reference} is ambiguous: it matches {}. Use the node's ID instead", .nodes.join(" and "))]
     NodesAlike { reference: String, nodes: Vec<String> },
     #[error("only root may {what}")]
     RootOnly { what: String },
@@ -73,21 +75,22 @@ pub enum Refusal {
     NoPreviousSpec { name: String },
     #[error("update out of sequence")]
     OutOfSequence,
-    /// Sealed before the data key was rotated. The manager seals again; nobody else sees this.
-    #[error("the data key was rotated meanwhile")]
+    /// The value was sealed before the data key was rotated. The manager seals it again, so callers
+    /// do not see this.
+    #[error("the data key was rotated during the request")]
     OldKey,
-    /// Another rotation took the number that a version was sealed for. As above, unless the caller wanted
-    /// to be told.
-    #[error("another version came first, again and again: try it later")]
+    /// A concurrent rotation took the version number that the value was sealed for. Retried like
+    /// `OldKey`, unless the caller asked to be told about conflicts.
+    #[error("too many concurrent rotations: try again later")]
     NumberTaken,
     #[error("{kind} '{name}' has no version {version}; see: coffer {kind} versions {name}")]
     NoVersion { kind: ObjectKind, name: SecretName, version: VersionRef },
-    #[error("{kind} '{name}' has no previous version to go back to")]
+    #[error("{kind} '{name}' has no previous version to roll back to")]
     NoPrevious { kind: ObjectKind, name: SecretName },
     #[error("version {number} of {kind} '{name}' is {why}")]
     VersionNeeded { kind: ObjectKind, name: SecretName, number: u32, why: String },
     #[error(
-        "version {number} of {kind} '{name}' is held by {}. Wait until they have switched, or destroy it with --force: they keep what they have",
+        "version {number} of {kind} '{name}' is held by {}. Wait until they have switched, or destroy it with --force (they keep their copy)",
         holders_words(.holders, *.others)
     )]
     VersionHeld {
@@ -95,10 +98,10 @@ pub enum Refusal {
         name: SecretName,
         number: u32,
         holders: Vec<HolderName>,
-        /// Services that are not named here.
+        /// The number of additional services that are not listed.
         others: u64,
     },
-    #[error("{kind} '{name}' has as many version labels as are kept")]
+    #[error("{kind} '{name}' already has the maximum number of version labels")]
     LabelsTooMany { kind: ObjectKind, name: SecretName },
     #[error("{kind} '{name}' is named twice in one request")]
     NamedTwice { kind: ObjectKind, name: SecretName },
@@ -119,30 +122,30 @@ pub enum Refusal {
     #[error("node {id} is not down and can't be removed")]
     NodeIsNotDown { id: NodeId },
     #[error(
-        "node {id} is a Docker Engine, which is a worker here and nothing else: a manager runs cofferd, and joins with the token that 'coffer swarm join-token manager' shows"
+        "node {id} is a Docker Engine and can only be a worker: a manager must run cofferd and join with the token from 'coffer swarm join-token manager'"
     )]
     NodeIsEngine { id: NodeId },
     #[error(
-        "no place for another node: at most {max} are admitted for this role. Remove nodes that are gone: coffer node rm. If you do not know them, rotate the token first: coffer swarm join-token --rotate worker"
+        "too many nodes: the limit for this role is {max}. Remove unused nodes with 'coffer node rm'. If you do not recognize them, rotate the token first: coffer swarm join-token --rotate worker"
     )]
     NodesTooMany { max: usize },
-    /// The node's role was changed while its certificate was made: it asks again.
-    #[error("the role of node {id} changed meanwhile")]
+    /// The node's role changed while its certificate was being issued. The node retries.
+    #[error("the role of node {id} changed during the request")]
     RoleChanged { id: NodeId },
-    /// A renewal with a newer key came first: the node asks again with the key that it has now.
+    /// A renewal with a newer key was applied first. The node retries with its current key.
     #[error(
-        "the key that node {id} proved itself with is not in its record any more. If its files are an older copy: coffer swarm leave --force there, then join again (coffer node reenroll {id})"
+        "node {id} authenticated with a key that is no longer in its record. If its files were restored from an older copy, run 'coffer swarm leave --force' on it and join again (coffer node reenroll {id})"
     )]
     KeyEnded { id: NodeId },
-    #[error("the key of the certificate request is another node's")]
+    #[error("the key in the certificate request belongs to another node")]
     KeyTaken,
-    /// Whoever shows it is told no more than of a token that never was.
+    /// A caller that presents such a token gets the same response as for an unknown token.
     #[error("join token {id} is {standing}")]
     TokenWorthless { id: TokenId, standing: Standing },
-    #[error("the swarm has as many join tokens as it may have: {max}; revoke some")]
+    #[error("the swarm already has the maximum of {max} join tokens: revoke some first")]
     TokensTooMany { max: usize },
     #[error(
-        "the managers' join token is being changed, because a manager went: see \"coffer swarm join-token manager\" for the new one"
+        "the manager join token is being rotated because a manager left: run \"coffer swarm join-token manager\" to get the new one"
     )]
     TokenChanges,
     #[error(transparent)]
@@ -151,10 +154,10 @@ pub enum Refusal {
     Access(#[from] AccessRefusal),
 }
 
-/// A service of which tasks hold a version, and how many do.
+/// A service whose tasks hold a version, with the number of such tasks.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HolderName {
-    /// Its ID once it has no name any more.
+    /// The service's name, or its ID if it has been removed.
     pub service: String,
     pub tasks: u64,
 }
@@ -163,7 +166,7 @@ fn services_word(services: &[String]) -> &'static str {
     if services.len() == 1 { "service" } else { "services" }
 }
 
-/// `3 tasks: api (1), web (2)`.
+/// Formats holders as, for example, `3 tasks: api (1), web (2)`.
 fn holders_words(holders: &[HolderName], others: u64) -> String {
     let tasks = holders.iter().map(|holder| holder.tasks).fold(0, u64::saturating_add);
     let named = holders.iter().map(|HolderName { service, tasks }| format!("{service} ({tasks})"));
@@ -171,17 +174,18 @@ fn holders_words(holders: &[HolderName], others: u64) -> String {
     match (tasks, others) {
         (1, 0) => format!("1 task: {named}"),
         (_, 0) => format!("{tasks} tasks: {named}"),
-        (_, others) => format!("{tasks} tasks of {named}, and by {others} services more"),
+        (_, others) => format!("{tasks} tasks of {named}, and by {others} more services"),
     }
 }
 
 impl Refusal {
-    /// Whether the same request is sealed and sent again: it has no answer yet.
+    /// Returns whether the request should be sealed and proposed again, meaning that this outcome
+    /// is not final.
     pub fn is_sealed_too_late(&self) -> bool {
         matches!(self, Self::OldKey | Self::NumberTaken)
     }
 
-    /// A reference that names no single object.
+    /// Builds the error for a reference that matches no object or more than one.
     pub fn lookup(kind: impl Into<ObjectKind>, reference: &str, failed: LookupError) -> Self {
         let (kind, reference) = (kind.into(), reference.to_owned());
         match failed {

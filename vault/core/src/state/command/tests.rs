@@ -1,4 +1,4 @@
-//! What commands name, and the words of refusals.
+//! Tests for the objects that actions refer to, and for rejection messages.
 
 use super::*;
 use crate::id::TokenId;
@@ -10,7 +10,7 @@ use crate::state::table::LookupError;
 use crate::state::tests::create_cluster;
 
 #[test]
-fn refusals_speak_swarms_words() {
+fn rejection_messages_match_swarm() {
     let name = SecretName::parse("N").unwrap();
     let kind = ObjectKind::Secret;
     let in_use = |services: &[&str]| Refusal::InUse {
@@ -43,13 +43,11 @@ fn refusals_speak_swarms_words() {
         (Refusal::OutOfSequence, "update out of sequence"),
         (
             held(&[("web", 1)], 0),
-            "version 2 of secret 'N' is held by 1 task: web (1). Wait until they have switched, \
-             or destroy it with --force: they keep what they have",
+            "version 2 of secret 'N' is held by 1 task: web (1). Wait until they have switched, or destroy it with --force (they keep their copy)",
         ),
         (
             held(&[("a", 1), ("b", 2)], 7),
-            "version 2 of secret 'N' is held by 3 tasks of a (1), b (2), and by 7 services more. \
-             Wait until they have switched, or destroy it with --force: they keep what they have",
+            "version 2 of secret 'N' is held by 3 tasks of a (1), b (2), and by 7 more services. Wait until they have switched, or destroy it with --force (they keep their copy)",
         ),
     ] {
         assert_eq!(refusal.to_string(), text);
@@ -84,7 +82,7 @@ fn new_version(n: u8) -> NewVersion {
 }
 
 #[test]
-fn an_action_names_what_it_acts_on_for_the_audit() {
+fn actions_list_their_objects_for_the_audit() {
     let node = NodeId::from(id(1));
     let destroyed = DestroyVersion { id: id(1), number: 1, is_forced: false };
     let updated = UpdateObject { id: id(1), expected: None, labels: None, limit: None };

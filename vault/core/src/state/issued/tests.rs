@@ -1,4 +1,4 @@
-//! What the state keeps of certificates: of which, for how long, and which are taken back.
+//! Tests for how the state records, retains and revokes certificates.
 
 use coffer_pki::issued::{self, ChainError};
 use coffer_pki::key::{KeyDocument, SigningKey};
@@ -18,7 +18,7 @@ use crate::state::tests::{at, create_cluster, entropy};
 const NOW_SECS: u64 = 1_800_000_000;
 const DAY_SECS: u64 = 24 * 3_600;
 
-/// A root that signs whatever it is asked for.
+/// A root CA that signs any request.
 struct Root {
     pem: String,
     key: KeyDocument,
@@ -81,7 +81,7 @@ fn admit(root: &mut Root, n: u8, role: Role) -> Action {
     })))
 }
 
-/// A cluster of one manager, 2, and a manager and a worker that joined, 3 and 4.
+/// Returns a cluster with its first manager (2), a second manager (3) and a worker (4).
 fn three() -> (State, Root) {
     let CreateCluster { mut cluster, mut node } = first();
     let mut root = Root::of(cluster.id.as_str());
@@ -100,7 +100,7 @@ fn verified(issued: &Issued) -> Result<Option<u64>, ChainError> {
 }
 
 #[test]
-fn every_certificate_is_recorded_the_root_first() {
+fn every_certificate_is_recorded_starting_with_the_root() {
     let (mut state, mut root) = three();
     let again = root.leaf(node_id(4), leaf::Role::Worker);
     let renewal = IssuedCommand {
@@ -130,14 +130,14 @@ fn every_certificate_is_recorded_the_root_first() {
     assert!(
         !state.issued().knows(Facts::of(&root.leaf(node_id(4), leaf::Role::Worker)).certificate)
     );
-    // Who asks again is told what it has: what was signed for that is given to nobody.
+    // A repeated join returns the existing certificate. The newly signed one is never handed out.
     let count = state.issued().count();
     state.run(5, at_secs(NOW_SECS + 61, admit(&mut root, 4, Role::Worker)));
     assert_eq!(state.issued().count(), count);
 }
 
 #[test]
-fn the_newest_are_kept_and_the_chain_still_holds() {
+fn chain_verifies_after_old_records_are_dropped() {
     let mut issued = Issued::default();
     let over = u64::try_from(ISSUED_KEPT).unwrap() + 5;
     for number in 0..over {
@@ -154,14 +154,14 @@ fn the_newest_are_kept_and_the_chain_still_holds() {
 }
 
 #[test]
-fn a_certificate_is_missed_that_is_younger_than_what_is_kept_and_not_among_it() {
+fn recent_unrecorded_certificate_is_detected() {
     let mut whole = Issued::default();
     let is_missed = |issued: &Issued, text: &str, made_secs| {
         issued.misses(Facts::of(text).certificate, made_secs)
     };
-    assert!(!is_missed(&whole, "other", NOW_SECS), "of no time everything is kept");
+    assert!(!is_missed(&whole, "other", NOW_SECS), "an empty log covers no time range");
     whole.push(Timestamp::from_nanos(1_000 * 1_000_000_000), "first");
-    // As if there had been an earlier one.
+    // Simulate an earlier record that has been dropped.
     let cut = Issued { count: whole.count + 1, ..whole.clone() };
     for (issued, text, made_secs, expected) in [
         (&whole, "first", 1_001, false),
@@ -175,7 +175,7 @@ fn a_certificate_is_missed_that_is_younger_than_what_is_kept_and_not_among_it() 
 }
 
 #[test]
-fn what_a_node_had_is_taken_back_when_it_goes_and_forgotten_after_its_end() {
+fn certificates_are_revoked_on_removal_and_pruned_after_expiry() {
     let (mut state, _) = three();
     let serials = |state: &State| {
         state.issued().revoked().map(|(serial, _)| serial.to_vec()).collect::<Vec<_>>()
@@ -192,7 +192,7 @@ fn what_a_node_had_is_taken_back_when_it_goes_and_forgotten_after_its_end() {
     for (now_secs, count) in [(end_secs - 1, 2), (end_secs, 1)] {
         let mut late = state.clone();
         late.run(6, at_secs(now_secs, Action::Node(NodeAction::Remove(node_id(4), true))));
-        assert_eq!(serials(&late).len(), count, "what has ended needs no word");
+        assert_eq!(serials(&late).len(), count, "expired certificates need no revocation");
     }
     state.run(6, at_secs(NOW_SECS + 3, Action::Node(NodeAction::Remove(node_id(4), true))));
     let mut both = vec![manager.clone(), worker];
@@ -206,7 +206,7 @@ fn what_a_node_had_is_taken_back_when_it_goes_and_forgotten_after_its_end() {
 }
 
 #[test]
-fn a_manager_that_brings_a_state_back_alone_takes_back_what_the_others_had() {
+fn restoring_alone_revokes_the_other_nodes_certificates() {
     let (state, mut root) = three();
     let own = state.node(node_id(2)).unwrap();
     let certificate = root.leaf(node_id(2), leaf::Role::Manager);
@@ -217,7 +217,7 @@ fn a_manager_that_brings_a_state_back_alone_takes_back_what_the_others_had() {
 }
 
 #[test]
-fn of_what_was_taken_back_the_last_to_end_are_known_up_to_a_bound() {
+fn full_revocation_list_keeps_the_latest_expiries() {
     let mut issued = Issued::default();
     for end_secs in 1..=u64::try_from(REVOKED_KEPT).unwrap() + 2 {
         let serial = end_secs.to_be_bytes().to_vec();

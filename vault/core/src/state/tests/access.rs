@@ -1,4 +1,5 @@
-//! Rights of people, judged where commands are applied: the holes that other vaults had, and what is worth more than it looks.
+//! Tests for authorization at apply time. They cover vulnerabilities found in other vaults, and
+//! rights that are more powerful than they look.
 
 mod files;
 mod logins;
@@ -26,7 +27,7 @@ use crate::state::command::{
 
 const SECOND: u64 = 1_000_000_000;
 
-/// A cluster, and the time there.
+/// A cluster's state and its current time.
 #[derive(Clone)]
 struct World {
     state: State,
@@ -37,14 +38,14 @@ fn subject(name: &str) -> SubjectName {
     SubjectName::parse(name).unwrap()
 }
 
-/// Of `alice admin shop-*`.
+/// Parses a binding such as `alice admin shop-*`.
 fn binding(text: &str, until: Timestamp) -> Binding {
     let [name, role, names] = text.split(' ').collect::<Vec<_>>()[..] else { panic!("{text}") };
     let (role, names) = (Bound::parse(role).unwrap(), Names::parse(names).unwrap());
     Binding { subject: subject(name), role, names, until }
 }
 
-/// Digests and IDs are made of names, so that a test needs to know nothing but those.
+/// Derives bytes for a digest or ID from a name, so that tests only need to deal in names.
 fn bytes_of<const N: usize>(name: &str) -> [u8; N] {
     std::array::from_fn(|at| name.as_bytes().get(at).copied().unwrap_or(0))
 }
@@ -117,7 +118,8 @@ fn update(spec: ServiceSpec) -> Action {
 }
 
 impl World {
-    /// Whoever a binding names is logged in, with a session and an SSH key of that name.
+    /// Creates a cluster with these bindings. Each subject is logged in, with a session and an SSH
+    /// key named after it.
     fn of(bindings: &[&str]) -> Self {
         let mut world = Self { state: cluster(), now: Timestamp::from_nanos(SECOND) };
         for text in bindings {
@@ -146,7 +148,8 @@ impl World {
         self.apply(Some(actor(session)), action)
     }
 
-    /// The refusal's text, or nothing. Nothing changes.
+    /// Tries an action on a copy of the state. Returns the error message, or an empty string on
+    /// success.
     fn asked(&self, session: &str, action: Action) -> String {
         self.clone()
             .by(session, action)
@@ -195,7 +198,7 @@ fn token(role: Role) -> Action {
 }
 
 #[test]
-fn each_role_does_what_it_may_and_is_refused_the_rest() {
+fn each_role_allows_exactly_its_actions() {
     let world = shop();
     let read = |name| Action::Secret(SecretAction::Read(vec![(id_of(name), 1)]));
     let scaled = ServiceSpec { replicas: 3, ..reading("shop-pay", &["bank-db"]) };
@@ -255,7 +258,7 @@ fn each_role_does_what_it_may_and_is_refused_the_rest() {
 }
 
 #[test]
-fn a_registrys_credential_needs_use_and_the_labels_of_a_plugins_secret_need_all_names() {
+fn registry_credentials_and_plugin_labels_require_extra_rights() {
     let mut world = shop();
     let pulling = |name| {
         with(reading("shop-x", &[name]), |task| {
@@ -276,11 +279,11 @@ fn a_registrys_credential_needs_use_and_the_labels_of_a_plugins_secret_need_all_
         ))
     };
     assert_eq!(world.asked("dev", relabel(id_of("shop-db"))), "");
-    assert!(world.asked("dev", relabel(id(9))).contains("what a plugin is asked"));
+    assert!(world.asked("dev", relabel(id(9))).contains("what is requested from a plugin"));
 }
 
 #[test]
-fn a_rollback_needs_use_of_what_it_brings_back() {
+fn rollback_requires_use_of_restored_grants() {
     let mut world = shop();
     world.root([update(reading("shop-pay", &[]))]);
     let back = || Action::Service(ServiceAction::Rollback(id_of("shop-pay").into(), None));
@@ -289,7 +292,7 @@ fn a_rollback_needs_use_of_what_it_brings_back() {
 }
 
 #[test]
-fn a_refusal_names_the_missing_right_and_nothing_that_is_hidden() {
+fn denial_names_missing_right_but_no_hidden_objects() {
     let world = shop();
     let (hidden, remove) =
         (id_of("bank-db"), |name| Action::Secret(SecretAction::Remove(Class::Secret, id_of(name))));
@@ -299,22 +302,22 @@ fn a_refusal_names_the_missing_right_and_nothing_that_is_hidden() {
             remove("shop-db"),
             "ci may not remove secret/shop-db. To see who can help: coffer can-i remove secret/shop-db --explain. To ask for it: coffer access request developer 'shop-db' --for 1h --reason TEXT",
         ),
-        ("dev", remove("bank-db"), &format!("secret {hidden} not found, or not for dev")),
+        ("dev", remove("bank-db"), &format!("secret {hidden} not found, or not visible to dev")),
         (
             "dev",
             remove("shop-key"),
-            "secret 'shop-key' is in use by the following service: (not for you to see)",
+            "secret 'shop-key' is in use by the following service: (hidden from you)",
         ),
-        ("stranger", secret("a"), "you are not logged in, or your login was ended: coffer login"),
+        ("stranger", secret("a"), "you are not logged in, or your login was revoked: coffer login"),
     ] {
         assert_eq!(world.asked(session, action), expected);
     }
     let granting = |name| world.asked("dev", create(reading("shop-x", &[name]))).replace(name, "");
-    assert_eq!(granting("bank-db"), granting("bank-none"), "what is hidden, and what is not there");
+    assert_eq!(granting("bank-db"), granting("bank-none"), "hidden and missing objects must look the same");
 }
 
 #[test]
-fn nobody_gives_for_longer_than_they_have() {
+fn granted_rights_cannot_outlast_the_granters() {
     let mut world = World::of(&["temp", "bob developer *", "eve"]);
     let (hour, more) = (world.later(3_600), world.later(3_601));
     world.root([give("temp admin *", hour), join("ops", "bob"), give("ops operator *", FOREVER)]);
@@ -337,7 +340,7 @@ fn nobody_gives_for_longer_than_they_have() {
 }
 
 #[test]
-fn bindings_go_with_their_subject_and_a_new_one_of_its_name_has_none() {
+fn removing_a_subject_removes_its_bindings() {
     let mut world = World::of(&["bob developer *"]);
     world.root([join("team", "bob"), give("team admin *", FOREVER)]);
     world.root(["team", "bob"].map(|name| Action::Access(Step::Remove(subject(name)))));
@@ -352,7 +355,7 @@ fn bindings_go_with_their_subject_and_a_new_one_of_its_name_has_none() {
 }
 
 #[test]
-fn groups_hold_no_groups_and_nobody_joins_a_built_in_one() {
+fn nested_groups_and_joining_built_in_groups_are_rejected() {
     let mut world = World::of(&["bob"]);
     world.root([join("team", "bob")]);
     for action in [
@@ -371,7 +374,7 @@ fn groups_hold_no_groups_and_nobody_joins_a_built_in_one() {
 }
 
 #[test]
-fn a_new_cluster_gives_rights_to_the_socket_group_and_none_to_tls_ca() {
+fn default_policy_binds_only_the_socket_group() {
     let bound =
         |state: &State| state.policy().bindings().map(ToString::to_string).collect::<Vec<_>>();
     let socket = ["local:coffer developer *", "local:coffer operator *"];
@@ -386,7 +389,7 @@ fn a_new_cluster_gives_rights_to_the_socket_group_and_none_to_tls_ca() {
 }
 
 #[test]
-fn the_audit_is_told_who_by_which_login_and_by_which_binding() {
+fn attribution_includes_identity_login_and_binding() {
     let mut world = shop();
     world.root([join("bank", "dev"), give("bank admin bank-*", FOREVER)]);
     let told =
@@ -399,7 +402,7 @@ fn the_audit_is_told_who_by_which_login_and_by_which_binding() {
 }
 
 #[test]
-fn one_binding_past_a_subjects_bound_is_refused_until_another_has_ended() {
+fn binding_limit_ignores_expired_bindings() {
     let mut world = World::of(&["bob"]);
     let end = world.later(1);
     world.root(
@@ -414,7 +417,7 @@ fn one_binding_past_a_subjects_bound_is_refused_until_another_has_ended() {
 }
 
 #[test]
-fn a_template_is_changed_only_by_those_who_may_use_all_that_it_can_read() {
+fn changing_a_template_requires_use_of_reachable_secrets() {
     let mut world = shop();
     let template =
         NewObject { id: id_of("shop-conf"), is_template: true, ..new_secret(0, "shop-conf") };
@@ -453,7 +456,7 @@ fn a_template_is_changed_only_by_those_who_may_use_all_that_it_can_read() {
 }
 
 #[test]
-fn no_task_gets_a_secret_back_by_failing() {
+fn failing_task_cannot_regain_a_removed_secret() {
     for (after, expected) in [(&["shop-key"][..], "bank-db"), (&[], "")] {
         let (mut world, id) = (shop(), id_of("shop-pay"));
         world.root([update(reading("shop-pay", after))]);
@@ -469,20 +472,20 @@ fn no_task_gets_a_secret_back_by_failing() {
 }
 
 #[test]
-fn no_team_takes_the_last_room_for_bindings() {
+fn team_cannot_use_the_last_binding_slots() {
     let mut world = shop();
     let bound = (0..200)
         .take_while(|n| world.by("lead", give(&format!("app reader shop-{n}"), FOREVER)).is_ok());
-    assert_eq!(bound.count(), 89, "beside the one that it had");
+    assert_eq!(bound.count(), 89, "in addition to its existing binding");
     assert_eq!(world.asked("boss", give("app reader bank-db", FOREVER)), "");
 }
 
 #[test]
-fn whoever_may_write_a_value_is_told_which_services_read_it() {
+fn writer_can_see_which_services_read_a_value() {
     let world = shop();
     for (session, verb, name, expected) in [
         ("dev", Verb::Write, "shop-db", "shop-web"),
-        ("dev", Verb::Write, "shop-key", "(not for you to see)"),
+        ("dev", Verb::Write, "shop-key", "(hidden from you)"),
         ("boss", Verb::Write, "shop-key", "bank-web"),
         ("dev", Verb::Write, "bank-db", ""),
         ("dev", Verb::Read, "shop-db", ""),
@@ -494,7 +497,7 @@ fn whoever_may_write_a_value_is_told_which_services_read_it() {
 }
 
 #[test]
-fn a_session_makes_no_other_credential_not_even_for_its_own_identity() {
+fn session_cannot_create_more_credentials_for_itself() {
     let world = shop();
     let ssh_key = crate::access::Login::SshKey(Fingerprint(bytes_of("another")));
     for action in [
@@ -507,7 +510,7 @@ fn a_session_makes_no_other_credential_not_even_for_its_own_identity() {
 }
 
 #[test]
-fn events_say_what_root_did() {
+fn events_flag_changes_made_by_root() {
     let mut state = shop().state;
     let root = Actor { caller: Some(Caller::Root), ..Actor::NOBODY };
     for (name, actor, expected) in

@@ -1,4 +1,4 @@
-//! New versions that some tasks read first.
+//! Tests for canaries, in which a few tasks read a new version first.
 
 use super::held::{held, node, service, task, with_tasks};
 use super::*;
@@ -10,7 +10,7 @@ fn moment(ns: u64) -> Timestamp {
     Timestamp::from_nanos(ns)
 }
 
-/// The first task of each service tries version 2, from nanosecond 100 on.
+/// Returns a state in which each service's first task tries version 2, starting at nanosecond 100.
 pub(super) fn trying() -> State {
     let mut state = with_tasks();
     let version = NewVersion { activate: false, canary: 1, ..new_version(5, 2) };
@@ -60,7 +60,7 @@ pub(super) fn end(state: &mut State) -> CanaryResult {
 }
 
 #[test]
-fn the_first_tasks_try_a_version_and_all_get_it_once_they_have_done_well() {
+fn healthy_canary_rolls_out_to_all_tasks() {
     let mut state = trying();
     assert_eq!(versions(&state), [(30, Some(2)), (31, Some(1)), (32, Some(2))]);
     let destroy = DestroyVersion { id: id(5), number: 2, is_forced: true };
@@ -72,9 +72,9 @@ fn the_first_tasks_try_a_version_and_all_get_it_once_they_have_done_well() {
     let end = start.plus(monitor);
     let mut decide = |state: &State, now| decide(state, now, &mut watched);
     report(&mut state, 30, TaskState::Running, 2);
-    assert_eq!(decide(&state, start), [], "one of them does not have it yet");
+    assert_eq!(decide(&state, start), [], "one canary task does not have the version yet");
     report(&mut state, 32, TaskState::Running, 2);
-    assert_eq!(decide(&state, start), [], "from now on they are watched");
+    assert_eq!(decide(&state, start), [], "the monitor period starts now");
     assert_eq!(decide(&state, moment(end.nanos() - 1)), []);
     let passed = Decision { class: Class::Secret, targets: vec![(id(5), 2)], failure: None };
     assert_eq!(decide(&state, end), std::slice::from_ref(&passed));
@@ -86,11 +86,11 @@ fn the_first_tasks_try_a_version_and_all_get_it_once_they_have_done_well() {
 }
 
 #[test]
-fn if_one_of_them_fails_all_go_back_and_the_version_stays_until_nobody_can_have_it() {
+fn failed_canary_rolls_back_and_keeps_held_version() {
     let mut state = trying();
     report(&mut state, 30, TaskState::Running, 2);
     report(&mut state, 32, TaskState::Failed, 2);
-    let CanaryResult::Failed(failure) = end(&mut state) else { panic!("it did not fail") };
+    let CanaryResult::Failed(failure) = end(&mut state) else { panic!("the canary did not fail") };
     assert!(failure.reason.starts_with("task api.1 on "), "{failure:?}");
     assert_eq!(state.delivery_troubles(moment(110)).failed_canaries.len(), 1);
     assert_eq!(versions(&state)[..2], [(30, Some(1)), (31, Some(1))]);
@@ -134,7 +134,7 @@ fn a_rollback_after_a_failed_canary_is_refused() {
     let mut state = trying_a_third();
     report(&mut state, 32, TaskState::Failed, 3);
     end(&mut state);
-    let Outcome::Refused(refusal) = rollback(&mut state) else { panic!("it went back to 1") };
+    let Outcome::Refused(refusal) = rollback(&mut state) else { panic!("unexpectedly rolled back to version 1") };
     assert!(refusal.to_string().contains("version 3 was already rolled back"), "{refusal}");
 }
 
@@ -144,6 +144,6 @@ fn a_second_rollback_does_not_roll_forward() {
     state.run(5, at(90, rotate(vec![new_version(5, 2)])));
     let back = RolledBack { id: id(5), from: 2, to: 1, was_canary: false };
     assert_eq!(rollback(&mut state), Outcome::RolledBack(vec![back]));
-    let Outcome::Refused(refusal) = rollback(&mut state) else { panic!("it went forward") };
+    let Outcome::Refused(refusal) = rollback(&mut state) else { panic!("unexpectedly rolled forward") };
     assert!(refusal.to_string().ends_with("@2"), "{refusal}");
 }

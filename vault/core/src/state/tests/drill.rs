@@ -1,4 +1,4 @@
-//! The root changes while nodes come, go and change their roles; and who signs by it.
+//! Tests for root CA rotation while nodes join, leave and change roles, and for external signers.
 
 use coffer_pki::rotation::{Generation, Manner, Options, Phase, Step as Next};
 use coffer_pki::url::HttpsUrl;
@@ -9,10 +9,10 @@ use crate::cluster::root::{Begin, RootRefusal, Step};
 use crate::state::command::{ClusterAction, Issued, NodeAction};
 
 const PHASES: [Phase; 4] = [Phase::Prepared, Phase::Trusting, Phase::Reissuing, Phase::Retiring];
-/// More than any rotation of a few nodes takes.
+/// More steps than a rotation needs in a small cluster.
 const STEPS_MAX: usize = 100;
 
-/// A cluster whose nodes do as they are told, and whose leader drives a rotation.
+/// A simulated cluster whose leader drives a rotation and whose nodes follow its instructions.
 struct Drill {
     state: State,
     index: u64,
@@ -56,7 +56,7 @@ impl Drill {
         change.map(|change| change.rotation.phase)
     }
 
-    /// Each node does what it is told, then the leader takes its next step.
+    /// Has each node follow its instructions, and then has the leader take its next step.
     fn step(&mut self) {
         let nodes: Vec<_> = self.state.nodes().map(|node| (node.id, node.role)).collect();
         for (n, (id, role)) in (100..).zip(nodes) {
@@ -106,7 +106,8 @@ impl Drill {
         panic!("stuck in {:?} on the way to {phase:?}", self.phase());
     }
 
-    /// The end: everybody has a certificate of the new root, and trusts it alone.
+    /// Completes the rotation, and checks that every node has a certificate from the new root and
+    /// trusts only that root.
     #[track_caller]
     fn finish(&mut self) {
         self.reach(None);
@@ -120,7 +121,7 @@ impl Drill {
 
 // Case C57.
 #[test]
-fn a_node_joins_in_each_phase_of_a_rotation() {
+fn node_can_join_in_every_rotation_phase() {
     for phase in PHASES {
         let mut drill = Drill::new();
         drill.begin();
@@ -138,7 +139,7 @@ fn a_node_joins_in_each_phase_of_a_rotation() {
 
 // Case C58.
 #[test]
-fn nodes_are_promoted_and_demoted_in_each_phase_of_a_rotation() {
+fn roles_can_change_in_every_rotation_phase() {
     for phase in PHASES {
         let mut drill = Drill::new();
         drill.act(admit_by(9, Role::Worker, Generation(1)));
@@ -155,7 +156,7 @@ fn nodes_are_promoted_and_demoted_in_each_phase_of_a_rotation() {
 }
 
 #[test]
-fn an_external_ca_signs_by_a_root_whose_key_may_be_here_or_not() {
+fn external_ca_works_with_or_without_local_root_key() {
     let mut drill = Drill::new();
     let sign_by = |external| Action::Cluster(ClusterAction::Root(Step::SignBy(external)));
     assert_eq!(drill.act(sign_by(external())), Outcome::Done);
@@ -188,7 +189,7 @@ fn an_external_ca_signs_by_a_root_whose_key_may_be_here_or_not() {
     assert_eq!((cluster.root_certificate.as_str(), &cluster.root_key), ("outside", &None));
     assert!(
         cluster.own().all(|(_, place, _)| place.kind != Kind::RootKey),
-        "there is none to seal"
+        "there is no root key to seal"
     );
     let refused = drill.act(sign_by(Vec::new()));
     assert_eq!(refused, Outcome::Refused(RootRefusal::NoKey.into()));

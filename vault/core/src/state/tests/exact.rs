@@ -1,4 +1,4 @@
-//! The exact edges of the rules: bounds reached and passed by one, what is carried over, what is ignored.
+//! Edge cases: exact limits, fields that must be preserved, and commands that must be ignored.
 
 use super::*;
 use crate::cluster::join_token::{NewToken, Token, TokenDigest};
@@ -18,7 +18,7 @@ fn node() -> NodeId {
     NodeId::from_entropy(entropy(2))
 }
 
-/// A cluster with a service of two replicas, whose first task is on the node.
+/// Returns a cluster with a two-replica service whose first task is assigned.
 fn with_task() -> State {
     let mut state = cluster();
     let service = ServiceSpec { replicas: 2, ..spec("web") };
@@ -37,7 +37,7 @@ fn create_task(n: u8, slot: u64, node: NodeId) -> TaskChange {
 }
 
 #[test]
-fn a_secret_keeps_the_labels_and_the_limit_that_it_was_made_with() {
+fn secret_keeps_its_initial_labels_and_limit() {
     let mut state = cluster();
     let labels = Labels::parse([("env".to_owned(), "test".to_owned())].into()).unwrap();
     let limit = VersionLimit::parse(7).unwrap();
@@ -48,7 +48,7 @@ fn a_secret_keeps_the_labels_and_the_limit_that_it_was_made_with() {
 }
 
 #[test]
-fn a_cluster_and_its_node_carry_the_index_and_time_of_their_entry() {
+fn cluster_and_first_node_record_entry_index_and_time() {
     let state = cluster();
     let stamped = Meta {
         version_index: 1,
@@ -61,9 +61,10 @@ fn a_cluster_and_its_node_carry_the_index_and_time_of_their_entry() {
 }
 
 #[test]
-fn labels_of_versions_reach_their_bound_and_not_past_it() {
+fn version_label_limit_is_exact() {
     let mut state = with_secret();
-    // The first rotation adds `previous` to `current`; each one brings a label of its own.
+    // The first rotation adds `previous` next to `current`, and every rotation adds one custom
+    // label.
     let least = u32::try_from(VERSION_LABELS_MAX).unwrap();
     let mut outcomes = Vec::new();
     for count in 0..least {
@@ -81,7 +82,7 @@ fn labels_of_versions_reach_their_bound_and_not_past_it() {
 }
 
 #[test]
-fn a_value_under_the_same_key_is_not_replaced() {
+fn reseal_under_the_same_key_is_ignored() {
     let mut state = with_secret();
     let other = || Sealed { nonce: [7; 24], ..sealed() };
     let version = SealedAt::Version(Class::Secret, id(5), 1);
@@ -97,7 +98,7 @@ fn a_value_under_the_same_key_is_not_replaced() {
 }
 
 #[test]
-fn tasks_are_made_once_on_nodes_that_are_there_in_slots_that_are_there() {
+fn task_creation_requires_new_id_valid_node_and_slot() {
     let mut state = with_task();
     let stranger = NodeId::from_entropy(entropy(3));
     let unfit = [create_task(2, 0, node()), create_task(3, 3, node()), create_task(4, 1, stranger)];
@@ -105,7 +106,7 @@ fn tasks_are_made_once_on_nodes_that_are_there_in_slots_that_are_there() {
         state.run(4, at(40, Action::Service(ServiceAction::ChangeTasks(vec![change]))));
         assert_eq!((state.tasks().len(), state.workload_index()), (1, 3));
     }
-    // The same task once more, elsewhere: it stays as it was.
+    // Creating the same task again in another slot has no effect.
     state.run(
         5,
         at(50, Action::Service(ServiceAction::ChangeTasks(vec![create_task(1, 2, node())]))),
@@ -118,14 +119,14 @@ fn tasks_are_made_once_on_nodes_that_are_there_in_slots_that_are_there() {
 }
 
 #[test]
-fn what_is_desired_of_a_task_and_what_it_reports_only_grow() {
+fn desired_and_reported_task_states_only_advance() {
     let mut state = with_task();
     let workload = |state: &State| state.workload_index();
     let desire = |desired| {
         Action::Service(ServiceAction::ChangeTasks(vec![TaskChange::Desire(task(1), desired)]))
     };
     state.run(4, at(40, desire(TaskState::Running)));
-    assert_eq!(workload(&state), 3, "as it was");
+    assert_eq!(workload(&state), 3, "nothing changed");
     state.run(5, at(50, desire(TaskState::Shutdown)));
     assert_eq!(state.tasks().get(task(1)).unwrap().desired, TaskState::Shutdown);
     state.run(6, at(60, desire(TaskState::Running)));
@@ -133,7 +134,7 @@ fn what_is_desired_of_a_task_and_what_it_reports_only_grow() {
     assert_eq!(workload(&state), 5);
 
     let report = |ns, state, error: &str| {
-        // The time is the entry's, whatever the node says.
+        // The entry's timestamp is used, regardless of the time that the node reports.
         let at = Timestamp::from_nanos(ns);
         let status =
             TaskStatus { state, at, error: error.to_owned(), exit_code: None, container: None };
@@ -147,7 +148,7 @@ fn what_is_desired_of_a_task_and_what_it_reports_only_grow() {
     let status = &state.tasks().get(task(1)).unwrap().status;
     assert_eq!((status.at, status.error.as_str()), (Timestamp::from_nanos(70), "first"));
     assert_eq!(workload(&state), 7);
-    // What runs is not forgotten; what has ended is.
+    // A task can only be deleted after it has exited.
     let forget = || Action::Service(ServiceAction::ChangeTasks(vec![TaskChange::Forget(task(1))]));
     state.run(9, at(90, forget()));
     assert_eq!(state.tasks().len(), 1);
@@ -157,22 +158,22 @@ fn what_is_desired_of_a_task_and_what_it_reports_only_grow() {
 }
 
 #[test]
-fn a_state_tells_which_entry_changed_what_last() {
+fn change_indexes_track_the_last_relevant_entry() {
     let mut state = with_secret();
     let before = state.workload_index();
     let version = new_version(5, 2);
     state.run(8, at(30, rotate(vec![version])));
     assert_eq!((state.index(), state.delivery_index()), (8, 8));
     state.run(9, at(40, create_secret(6, "b")));
-    assert_eq!((state.index(), state.delivery_index()), (9, 8), "nobody reads a new secret yet");
+    assert_eq!((state.index(), state.delivery_index()), (9, 8), "a new secret has no readers yet");
     assert_eq!(state.workload_index(), before);
     assert_eq!(state.of_class(Class::Secret).len(), 2);
     assert_eq!(state.of_class(Class::Config).len(), state.configs().len());
 }
 
-/// The scheduler sees two nodes, which no command makes yet.
+/// The second node is inserted directly rather than through a command.
 #[test]
-fn a_task_goes_where_fewest_run_whatever_has_ended_there() {
+fn placement_ignores_exited_tasks() {
     let (mut state, idle) = (with_task(), NodeId::from_entropy(entropy(3)));
     let other = Node { id: idle, ..Node::clone(state.node(node()).unwrap()) };
     state.nodes.insert(other);
@@ -202,7 +203,7 @@ fn a_task_goes_where_fewest_run_whatever_has_ended_there() {
     assert_eq!(made, Some((2, idle)));
 }
 
-/// Something of all that a state is made of.
+/// Returns a state that contains every kind of record.
 fn with_all() -> State {
     let mut state = with_task();
     let asked = |ns, action| Command { request: Some(RequestId([1; 16])), ..at(ns, action) };
@@ -230,7 +231,7 @@ fn with_all() -> State {
 }
 
 #[test]
-fn a_state_put_together_from_its_parts_is_the_same() {
+fn restored_state_equals_the_original() {
     let mut state = with_all();
     let mut parts = Restoring::default();
     parts.clock(state.index(), state.clock(), state.epoch());
@@ -250,7 +251,7 @@ fn a_state_put_together_from_its_parts_is_the_same() {
     state.tasks().iter().for_each(|task| parts.task(Task::clone(task)));
     state.requests().iter().for_each(|(id, outcome)| parts.request(id, outcome.clone()));
     let restored = parts.finish();
-    // But for this: whoever waits for a change looks once at what came back.
+    // The only difference: the change indexes advance so that watchers examine the restored state.
     assert_eq!((restored.workload_index(), restored.delivery_index()), (7, 7));
     state.workload_index = 7;
     state.delivery_index = 7;
@@ -258,9 +259,10 @@ fn a_state_put_together_from_its_parts_is_the_same() {
     assert_eq!(format!("{restored:?}"), format!("{state:?}"));
 }
 
-/// Or a service would be granted what it never named, and a value would be gone.
+/// Otherwise a value would be overwritten, and a service would be granted a secret that it never
+/// asked for.
 #[test]
-fn an_id_that_is_taken_makes_no_second_object() {
+fn duplicate_id_is_rejected() {
     let mut state = with_task();
     state.run(4, at(40, create_secret(5, "a")));
     state.run(5, at(50, rotate(vec![new_version(5, 2)])));
@@ -279,9 +281,9 @@ fn an_id_that_is_taken_makes_no_second_object() {
     assert_eq!(state.services().get(web.object()).unwrap().spec.name.as_str(), "web");
 }
 
-/// A leader that was frozen decides, too, once it wakes, and what it decided reaches the log.
+/// A leader that was paused keeps scheduling when it resumes, and its decisions reach the log.
 #[test]
-fn two_that_believe_to_lead_fill_a_slot_once() {
+fn competing_leaders_fill_a_slot_only_once() {
     let mut state = with_task();
     state.run(
         4,
@@ -292,7 +294,7 @@ fn two_that_believe_to_lead_fill_a_slot_once() {
         5,
         at(32, Action::Service(ServiceAction::ChangeTasks(vec![create_task(3, 2, node())]))),
     );
-    assert!(state.tasks().get(task(3)).is_some(), "the other one has none");
+    assert!(state.tasks().get(task(3)).is_some(), "the other slot is empty");
     let ended = TaskStatus {
         state: TaskState::Failed,
         at: Timestamp::default(),
@@ -306,11 +308,11 @@ fn two_that_believe_to_lead_fill_a_slot_once() {
         7,
         at(34, Action::Service(ServiceAction::ChangeTasks(vec![create_task(4, 1, node())]))),
     );
-    assert!(state.tasks().get(task(4)).is_some(), "its task has ended");
+    assert!(state.tasks().get(task(4)).is_some(), "the slot's task has exited");
 }
 
 #[test]
-fn what_came_of_a_backup_is_an_event_and_whoever_makes_one_looks_again() {
+fn backup_steps_emit_events_and_wake_watchers() {
     use crate::cluster::backups::{Asked, Schedule, Step};
     let schedule =
         Schedule { every_secs: 600, keep: 1, recipients: vec![], dir: "/backups".into() };

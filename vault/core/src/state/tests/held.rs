@@ -1,4 +1,4 @@
-//! What tasks hold: who is shown, what is not destroyed, and when it is let go.
+//! Tests for held versions: how holders are listed, what they protect, and when they are released.
 
 use super::*;
 use crate::node::Engine;
@@ -21,12 +21,12 @@ pub(super) fn held(n: u8, version: u32) -> Held {
     Held { object: id(n), version }
 }
 
-/// Of a node that had seen nothing new.
+/// Builds a report from a node that has seen no value changes.
 fn report(n: u8, state: TaskState, held: Option<Vec<Held>>) -> Action {
     report_at(0, n, state, held)
 }
 
-/// Of a node that had seen the changes up to an index.
+/// Builds a report from a node that has seen all changes up to index `seen`.
 fn report_at(seen: u64, n: u8, state: TaskState, held: Option<Vec<Held>>) -> Action {
     let at = Timestamp::default();
     let status = TaskStatus { state, at, error: String::new(), exit_code: None, container: None };
@@ -36,7 +36,8 @@ fn report_at(seen: u64, n: u8, state: TaskState, held: Option<Vec<Held>>) -> Act
     ))
 }
 
-/// The secret 5 at version 1, and the services "web" with the tasks 30 and 31 and "api" with 32.
+/// Returns a state with secret 5 at version 1, service "web" with tasks 30 and 31, and service
+/// "api" with task 32.
 pub(super) fn with_tasks() -> State {
     let mut state = with_secret();
     for (n, name, slots) in [(20, "web", &[30_u8, 31][..]), (21, "api", &[32])] {
@@ -53,7 +54,7 @@ pub(super) fn with_tasks() -> State {
     state
 }
 
-/// Version, service and number of tasks.
+/// Returns each holder's version, service name and task count.
 fn holders(state: &State) -> Vec<(u32, String, u64)> {
     let holders = state.holders(id(5));
     let mut holders: Vec<_> =
@@ -67,7 +68,7 @@ fn held_by(version: u32, service: &str, tasks: u64) -> (u32, String, u64) {
 }
 
 #[test]
-fn a_task_holds_what_it_is_going_to_get_until_its_node_says_otherwise() {
+fn task_holds_assigned_version_until_its_node_reports() {
     let mut state = with_tasks();
     assert_eq!(holders(&state), [held_by(1, "api", 1), held_by(1, "web", 2)]);
     state.run(5, at(30, rotate(vec![new_version(5, 2)])));
@@ -75,14 +76,14 @@ fn a_task_holds_what_it_is_going_to_get_until_its_node_says_otherwise() {
     state.run(6, at(30, report(30, TaskState::Running, Some(vec![held(5, 2)]))));
     state.run(7, at(30, report(32, TaskState::Running, None)));
     let now = [held_by(1, "api", 1), held_by(1, "web", 1), held_by(2, "web", 1)];
-    assert_eq!(holders(&state), now, "a report that says nothing of it changes nothing");
+    assert_eq!(holders(&state), now, "a report without held versions leaves them unchanged");
     let seen = state.workload_index();
     state.run(8, at(30, report(32, TaskState::Running, Some(vec![held(5, 2)]))));
     assert_eq!(state.workload_index(), seen, "the scheduler is not woken");
     state.run(9, at(30, report(32, TaskState::Assigned, Some(vec![held(5, 1)]))));
-    assert_eq!(holders(&state)[1..], [held_by(2, "api", 1), held_by(2, "web", 1)], "too late");
+    assert_eq!(holders(&state)[1..], [held_by(2, "api", 1), held_by(2, "web", 1)], "a stale report is ignored");
     state.run(10, at(30, report(31, TaskState::Rejected, Some(vec![held(5, 1)]))));
-    assert_eq!(holders(&state), [held_by(2, "api", 1), held_by(2, "web", 1)], "it has ended");
+    assert_eq!(holders(&state), [held_by(2, "api", 1), held_by(2, "web", 1)], "an exited task holds nothing");
     state.run(
         11,
         at(30, Action::Service(ServiceAction::ChangeTasks(vec![TaskChange::Forget(task(31))]))),
@@ -91,7 +92,7 @@ fn a_task_holds_what_it_is_going_to_get_until_its_node_says_otherwise() {
 }
 
 #[test]
-fn a_version_that_tasks_hold_is_destroyed_only_by_force() {
+fn destroying_a_held_version_requires_force() {
     let mut state = with_tasks();
     state.run(5, at(30, rotate(vec![new_version(5, 2)])));
     let holder = |service: &str, tasks| HolderName { service: service.to_owned(), tasks };
@@ -112,11 +113,11 @@ fn a_version_that_tasks_hold_is_destroyed_only_by_force() {
     for n in [30, 31, 32] {
         state.run(9, at(30, report(n, TaskState::Shutdown, None)));
     }
-    assert_eq!(state.run(10, at(30, destroy(1))), Outcome::Done, "nobody holds it any more");
+    assert_eq!(state.run(10, at(30, destroy(1))), Outcome::Done, "the version is no longer held");
 }
 
 #[test]
-fn a_task_whose_node_is_gone_for_good_holds_nothing() {
+fn orphaned_task_holds_nothing() {
     let mut state = with_tasks();
     state.run(
         5,
@@ -126,7 +127,7 @@ fn a_task_whose_node_is_gone_for_good_holds_nothing() {
 }
 
 #[test]
-fn what_tasks_read_is_not_destroyed_by_force_either() {
+fn current_version_cannot_be_destroyed_even_by_force() {
     let mut state = with_tasks();
     let one = DestroyVersion { id: id(5), number: 1, is_forced: true };
     let refused =
@@ -135,27 +136,27 @@ fn what_tasks_read_is_not_destroyed_by_force_either() {
 }
 
 #[test]
-fn the_limit_drops_no_version_that_tasks_hold() {
+fn pruning_keeps_held_versions() {
     let mut state = with_tasks();
     for number in 2..=9 {
         state.run(u64::from(number) + 5, at(30, rotate(vec![new_version(5, number)])));
     }
-    assert_eq!(numbers(&state, 5), [1, 2, 3, 4, 5, 6, 7, 8, 9], "none of their nodes said a word");
+    assert_eq!(numbers(&state, 5), [1, 2, 3, 4, 5, 6, 7, 8, 9], "no node has reported yet");
     for n in [30, 31, 32] {
         state.run(15, at(30, report_at(14, n, TaskState::Running, Some(vec![held(5, 9)]))));
     }
     state.run(16, at(30, rotate(vec![new_version(5, 10)])));
-    assert_eq!(numbers(&state, 5), [6, 7, 8, 9, 10], "let go, and dropped with the next");
+    assert_eq!(numbers(&state, 5), [6, 7, 8, 9, 10], "released versions are dropped by the next rotation");
 }
 
 #[test]
-fn a_node_says_nothing_of_what_was_not_granted_or_of_other_nodes_tasks() {
+fn reports_of_ungranted_objects_or_foreign_tasks_are_ignored() {
     let mut state = with_tasks();
     state.run(5, at(30, create_secret(6, "b")));
     let claim = vec![held(6, 1), held(5, 1), held(5, 7), held(5, 8)];
     state.run(6, at(30, report(30, TaskState::Running, Some(claim))));
     assert_eq!(state.holders(id(6)).count(), 0);
-    assert_eq!(state.tasks().get(task(30)).unwrap().held, [held(5, 1)], "as many as grants");
+    assert_eq!(state.tasks().get(task(30)).unwrap().held, [held(5, 1)], "at most one version per grant");
     let status = TaskStatus {
         state: TaskState::Running,
         at: Timestamp::default(),
@@ -171,7 +172,7 @@ fn a_node_says_nothing_of_what_was_not_granted_or_of_other_nodes_tasks() {
 
 // Case 50.
 #[test]
-fn a_report_that_changes_nothing_is_no_news_whatever_it_claims() {
+fn report_that_changes_nothing_is_filtered_out() {
     let mut state = with_tasks();
     state.run(5, at(30, report(30, TaskState::Running, Some(vec![held(5, 1)]))));
     let news = |state: &State, seen, task_state, held| {
@@ -201,17 +202,17 @@ fn a_report_that_changes_nothing_is_no_news_whatever_it_claims() {
     let node = Node::clone(state.node(node()).unwrap());
     on_engine.nodes.insert(Node { engine: Some(Engine::default()), ..node });
     let says = Some(vec![held(5, 2)]);
-    assert_eq!(news(&on_engine, 0, TaskState::Running, says), None, "an engine says nothing");
+    assert_eq!(news(&on_engine, 0, TaskState::Running, says), None, "held versions reported by an engine are ignored");
     state.run(6, at(30, rotate(vec![new_version(5, 2)])));
     let is_told = |state: &State| news(state, 6, TaskState::Running, Some(vec![granted])).is_some();
-    assert!(is_told(&state), "the node has seen the change, and shows what it showed before");
+    assert!(is_told(&state), "the node has seen the change but still holds the old version");
     state.run(7, at(30, report_at(6, 30, TaskState::Running, Some(vec![granted]))));
     assert!(!is_told(&state));
     state.run(8, at(30, Action::Service(ServiceAction::Remove(service(20)))));
-    assert_eq!(news(&state, 9, TaskState::Running, Some(vec![held(5, 9)])), None, "of no service");
+    assert_eq!(news(&state, 9, TaskState::Running, Some(vec![held(5, 9)])), None, "the service was removed");
 }
 
-/// Who may hold the version 2 of the secret, as a refusal to destroy it says.
+/// Returns the possible holders of version 2, taken from the error when destroying it.
 fn holders_of_2(state: &State) -> Vec<(String, u64)> {
     match state.clone().run(90, at(90, destroy(2))) {
         Outcome::Refused(Refusal::VersionHeld { holders, number: 2, .. }) => {
@@ -223,32 +224,32 @@ fn holders_of_2(state: &State) -> Vec<(String, u64)> {
 }
 
 #[test]
-fn a_version_that_was_on_its_way_is_held_until_nodes_have_seen_what_came_after() {
+fn in_transit_version_is_held_until_nodes_catch_up() {
     let mut state = with_tasks();
     state.run(5, at(30, rotate(vec![new_version(5, 2)])));
     state.run(6, at(30, rotate(vec![new_version(5, 3)])));
-    // The record knows of the version 1 alone, but any of them may have the version 2 by now.
+    // Only version 1 is recorded, but any task may have received version 2 by now.
     assert_eq!(holders(&state), [held_by(1, "api", 1), held_by(1, "web", 2)]);
     let (api, web) = (|tasks| ("api".to_owned(), tasks), |tasks| ("web".to_owned(), tasks));
     assert_eq!(holders_of_2(&state), [api(1), web(2)]);
-    // A report from before says nothing of what came after it.
+    // An older report proves nothing about later changes.
     state.run(7, at(30, report_at(4, 30, TaskState::Running, Some(vec![held(5, 1)]))));
     state.run(8, at(30, report_at(5, 31, TaskState::Running, Some(vec![held(5, 2)]))));
     assert_eq!(holders_of_2(&state), [api(1), web(2)]);
     state.run(9, at(30, report_at(6, 30, TaskState::Running, Some(vec![held(5, 3)]))));
     assert_eq!(holders_of_2(&state), [api(1), web(1)]);
-    // One that came late takes nothing back.
+    // A delayed report does not undo a newer one.
     state.run(10, at(30, report_at(5, 30, TaskState::Running, Some(vec![held(5, 3)]))));
     assert_eq!(holders_of_2(&state), [api(1), web(1)]);
-    // Files that stay as they are: the node has seen the change, and shows what it showed before.
+    // The node has seen the change, but this task keeps its old files.
     state.run(11, at(30, report_at(6, 31, TaskState::Running, Some(vec![held(5, 1)]))));
     assert_eq!(holders_of_2(&state), [api(1)]);
     state.run(12, at(30, report(32, TaskState::Shutdown, None)));
-    assert_eq!(holders_of_2(&state), [], "it has ended");
+    assert_eq!(holders_of_2(&state), [], "the last holder has exited");
 }
 
 #[test]
-fn a_rollback_leaves_the_version_between_with_those_who_have_not_seen_it() {
+fn rolled_back_version_is_held_until_nodes_catch_up() {
     let mut state = with_tasks();
     state.run(5, at(30, rotate(vec![new_version(5, 2)])));
     state.run(6, at(30, Action::Secret(SecretAction::Rollback(Class::Secret, vec![id(5)]))));
@@ -260,7 +261,7 @@ fn a_rollback_leaves_the_version_between_with_those_who_have_not_seen_it() {
 }
 
 #[test]
-fn the_limit_drops_no_version_that_may_be_on_its_way() {
+fn pruning_keeps_versions_that_may_be_in_transit() {
     let mut state = with_tasks();
     let limit = Some(VersionLimit::parse(1).unwrap());
     let update = UpdateObject { id: id(5), expected: None, labels: None, limit };
@@ -273,11 +274,11 @@ fn the_limit_drops_no_version_that_may_be_on_its_way() {
         state.run(9, at(30, report_at(7, n, TaskState::Running, Some(vec![held(5, 3)]))));
     }
     state.run(10, at(30, rotate(vec![new_version(5, 5)])));
-    assert_eq!(numbers(&state, 5), [3, 4, 5], "what they had let go of went");
+    assert_eq!(numbers(&state, 5), [3, 4, 5], "released versions are dropped");
 }
 
 #[test]
-fn how_labels_left_a_version_is_forgotten_with_it() {
+fn label_moves_are_dropped_with_their_version() {
     let mut state = with_secret();
     for number in [2, 3] {
         state.run(number.into(), at(30, rotate(vec![new_version(5, number)])));
@@ -292,17 +293,17 @@ fn how_labels_left_a_version_is_forgotten_with_it() {
 }
 
 #[test]
-fn a_node_that_says_nothing_keeps_no_more_versions_than_may_be_kept() {
+fn silent_node_retains_at_most_the_maximum_versions() {
     let mut state = with_tasks();
     for number in 2..=150 {
         state.run(u64::from(number) + 4, at(30, rotate(vec![new_version(5, number)])));
     }
     let kept = numbers(&state, 5);
-    assert_eq!((kept.len(), kept[0], kept[1]), (100, 1, 52), "what is recorded stays");
+    assert_eq!((kept.len(), kept[0], kept[1]), (100, 1, 52), "the reported version is kept");
 }
 
 #[test]
-fn only_a_label_that_a_service_follows_keeps_a_version_for_it() {
+fn only_followed_labels_protect_a_version() {
     let mut state = with_secret();
     let blue = VersionLabel::parse("blue").unwrap();
     let label = |number| NewVersion { label: Some(blue.clone()), ..new_version(5, number) };
@@ -318,18 +319,18 @@ fn only_a_label_that_a_service_follows_keeps_a_version_for_it() {
             TaskChange::Create(NewTask { id, service, slot: 1, node, attempt: 0, beside: vec![] });
         state.run(5, at(30, Action::Service(ServiceAction::ChangeTasks(vec![create]))));
     }
-    // The version 3 is current and without the label: then the label moves on to 4.
+    // Version 3 becomes current without the label, which then moves to version 4.
     state.run(6, at(30, rotate(vec![new_version(5, 3)])));
     state.run(7, at(30, rotate(vec![label(4)])));
     state.run(8, at(30, rotate(vec![new_version(5, 5)])));
-    assert_eq!(state.clone().run(9, at(30, destroy(3))), Outcome::Done, "nobody followed it there");
+    assert_eq!(state.clone().run(9, at(30, destroy(3))), Outcome::Done, "no followed label pointed to version 3");
     assert_eq!(holders_of_2(&state), [("blue".to_owned(), 1)]);
-    // Of a service that is gone it is not known which label its tasks follow.
+    // Once a service is removed, the labels that its tasks follow are unknown.
     state.run(9, at(30, Action::Service(ServiceAction::Remove(service(20)))));
     let refused = state.clone().run(10, at(30, destroy(3)));
     assert!(matches!(refused, Outcome::Refused(Refusal::VersionHeld { .. })), "{refused:?}");
     state.run(11, at(30, report_at(11, 20, TaskState::Running, Some(vec![held(5, 5)]))));
-    assert_eq!(holders_of_2(&state).len(), 1, "nor is it believed what they hold");
+    assert_eq!(holders_of_2(&state).len(), 1, "reports for a removed service are not trusted");
     state.run(12, at(30, report(20, TaskState::Shutdown, None)));
     assert_eq!(state.run(13, at(30, destroy(3))), Outcome::Done);
 }

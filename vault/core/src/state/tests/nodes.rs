@@ -1,4 +1,4 @@
-//! Nodes: joining, certificates, roles, going.
+//! Tests for node joins, certificates, role changes and removals.
 
 use std::time::{Duration, Instant};
 
@@ -37,7 +37,7 @@ pub(super) fn admit(n: u8, role: Role) -> Action {
     Action::Node(NodeAction::Admit(Box::new(node(n, role))))
 }
 
-/// The same with a certificate of some root.
+/// Like `admit`, but with a certificate from the given root.
 pub(super) fn admit_by(n: u8, role: Role, issuer: Generation) -> Action {
     let trust = NodeTrust { issuer, ..NodeTrust::default() };
     Action::Node(NodeAction::Admit(Box::new(Node { trust, ..node(n, role) })))
@@ -67,7 +67,7 @@ pub(in crate::state) fn demote(state: &mut State, index: u64, id: NodeId) {
     }
 }
 
-/// A cluster of so many managers, the first with the number 2, all heard of.
+/// Returns a cluster of `count` ready managers, numbered from 2.
 pub(super) fn managers(count: u8) -> State {
     let mut state = cluster();
     for n in 3..count + 2 {
@@ -79,7 +79,7 @@ pub(super) fn managers(count: u8) -> State {
 }
 
 #[test]
-fn a_manager_gets_the_index_of_its_entry_as_its_number_and_a_worker_gets_none() {
+fn only_managers_get_their_entry_index_as_raft_id() {
     let mut state = cluster();
     state.run(7, at(20, admit(3, Role::Manager)));
     state.run(8, at(20, admit(4, Role::Worker)));
@@ -93,7 +93,7 @@ fn a_node_is_admitted_once() {
     let mut state = cluster();
     state.run(7, at(20, admit(3, Role::Manager)));
     let again = state.run(8, at(20, admit(3, Role::Manager)));
-    assert_eq!(again, Outcome::Created(vec![node_id(3).object()]), "with its key it is the same");
+    assert_eq!(again, Outcome::Created(vec![node_id(3).object()]), "the same key identifies the same node");
     let other = Node { pins: vec![KeyPin([9; 32])], ..node(3, Role::Manager) };
     let taken = state.run(9, at(20, Action::Node(NodeAction::Admit(Box::new(other)))));
     assert!(matches!(taken, Outcome::Refused(Refusal::NameTaken { .. })), "{taken:?}");
@@ -101,7 +101,7 @@ fn a_node_is_admitted_once() {
 }
 
 #[test]
-fn a_number_in_raft_is_never_used_twice_not_even_by_the_same_node() {
+fn raft_id_is_never_reused() {
     let mut state = managers(3);
     demote(&mut state, 60, node_id(3));
     assert_eq!(state.node(node_id(3)).unwrap().raft_id, None);
@@ -110,7 +110,7 @@ fn a_number_in_raft_is_never_used_twice_not_even_by_the_same_node() {
 }
 
 #[test]
-fn workers_are_not_told_of_a_manager_until_it_is_admitted() {
+fn manager_is_listed_to_workers_only_once_admitted() {
     let mut state = managers(2);
     let listed = |state: &State| ListedManager::of(state.node(node_id(3)).unwrap());
     assert_eq!(listed(&state), None);
@@ -120,7 +120,7 @@ fn workers_are_not_told_of_a_manager_until_it_is_admitted() {
 }
 
 #[test]
-fn the_last_manager_is_not_demoted() {
+fn last_manager_cannot_be_demoted() {
     let demote = |n| at(30, Action::Node(NodeAction::Update(change(n, Role::Worker))));
     assert_eq!(cluster().run(60, demote(2)), Outcome::Refused(Refusal::LastManager));
     let mut two = managers(2);
@@ -129,13 +129,13 @@ fn the_last_manager_is_not_demoted() {
 }
 
 #[test]
-fn a_node_stays_a_manager_until_its_demotion_has_finished() {
+fn node_stays_a_manager_until_demotion_finishes() {
     let (mut state, id) = (managers(3), node_id(3));
     let role = |role| at(30, Action::Node(NodeAction::Update(change(3, role))));
     let [start, finish] = [SeatChange::StartDemotion, SeatChange::FinishDemotion]
         .map(|step| at(30, seat_change(&state, id, step)));
     state.run(60, role(Role::Worker));
-    assert_eq!(state.run(61, role(Role::Manager)), Outcome::Done, "it can still be cancelled");
+    assert_eq!(state.run(61, role(Role::Manager)), Outcome::Done, "the demotion can still be canceled");
     assert_eq!(state.run(62, start.clone()), Outcome::Refused(Refusal::OutOfSequence));
     state.run(63, role(Role::Worker));
     assert_eq!(state.run(64, start), Outcome::Done);
@@ -150,7 +150,7 @@ fn a_node_stays_a_manager_until_its_demotion_has_finished() {
 }
 
 #[test]
-fn what_an_operator_says_of_a_node_is_in_its_record_and_the_rest_stays() {
+fn node_update_changes_only_the_given_fields() {
     let mut state = managers(2);
     let before = state.node(node_id(3)).unwrap().as_ref().clone();
     let labels = Labels::parse([("rack".to_owned(), "b".to_owned())].into()).unwrap();
@@ -167,11 +167,11 @@ fn what_an_operator_says_of_a_node_is_in_its_record_and_the_rest_stays() {
     let meta = Meta { version_index: 61, updated_at: Timestamp::from_nanos(31), ..before.meta };
     let expected = Node { meta, availability: Availability::Drain, labels, ..before };
     assert_eq!(state.node(node_id(3)).unwrap().as_ref(), &expected);
-    assert_eq!(state.workload_index(), 61, "the scheduler looks again");
+    assert_eq!(state.workload_index(), 61, "the scheduler is woken");
 }
 
 #[test]
-fn a_manager_is_demoted_before_it_is_removed_and_a_ready_node_goes_only_by_force() {
+fn removal_requires_demotion_and_force_for_ready_nodes() {
     let mut state = managers(3);
     let remove = |force| Action::Node(NodeAction::Remove(node_id(3), force));
     let refused = state.run(60, at(30, remove(true)));
@@ -182,11 +182,11 @@ fn a_manager_is_demoted_before_it_is_removed_and_a_ready_node_goes_only_by_force
     assert_eq!(state.run(63, at(33, remove(true))), Outcome::Done);
     assert!(state.node(node_id(3)).is_none() && state.was_removed(node_id(3)));
     let again = state.run(64, at(34, admit(3, Role::Worker)));
-    assert!(matches!(again, Outcome::Refused(_)), "a removed node never comes back as itself");
+    assert!(matches!(again, Outcome::Refused(_)), "a removed node cannot rejoin with the same ID");
 }
 
 #[test]
-fn removed_nodes_are_forgotten_once_their_certificates_are_long_ended() {
+fn removed_nodes_are_pruned_after_their_certificates_expire() {
     let mut state = managers(3);
     let secs = |secs: u64| secs * 1_000_000_000;
     for n in [3, 4] {
@@ -201,11 +201,11 @@ fn removed_nodes_are_forgotten_once_their_certificates_are_long_ended() {
     assert!(!state.was_removed(node_id(13)));
 }
 
-/// So many had joined in one hour, and their certificates ended in one hour.
+/// Models many nodes that joined within an hour, so that their certificates expire together.
 // Case 54.
-#[expect(clippy::disallowed_methods, reason = "a test may ask how long it takes")]
+#[expect(clippy::disallowed_methods, reason = "the test measures elapsed time")]
 #[test]
-fn very_many_removed_nodes_are_forgotten_at_one_instant_in_bounded_time() {
+fn pruning_many_removed_nodes_is_fast() {
     let removed = 20_000_u32;
     let mut parts = Restoring::default();
     parts.cluster(Cluster::clone(cluster().cluster().unwrap()));
@@ -226,7 +226,7 @@ fn very_many_removed_nodes_are_forgotten_at_one_instant_in_bounded_time() {
     };
     let known = usize::try_from(removed).unwrap();
     assert_eq!(remove_one(10, 3, end - 1), known + 1);
-    assert_eq!(remove_one(20, 4, end), 1, "the one that goes now, and not the one of before");
+    assert_eq!(remove_one(20, 4, end), 1, "only the node that was just removed remains");
 }
 
 fn numbered(n: u32) -> NodeId {
@@ -235,7 +235,7 @@ fn numbered(n: u32) -> NodeId {
     NodeId::from_entropy(entropy)
 }
 
-/// A cluster of so many workers that nobody ever heard of.
+/// Returns a cluster of `count` workers that have never connected.
 fn crowded(count: usize) -> State {
     let mut parts = Restoring::default();
     parts.cluster(Cluster::clone(cluster().cluster().unwrap()));
@@ -246,7 +246,7 @@ fn crowded(count: usize) -> State {
 }
 
 #[test]
-fn workers_take_no_place_that_is_kept_for_managers() {
+fn workers_cannot_use_slots_reserved_for_managers() {
     let open = NODES_MAX - NODES_FOR_MANAGERS;
     for (count, worker, manager) in [
         (open - 1, Ok(()), Ok(())),
@@ -260,7 +260,7 @@ fn workers_take_no_place_that_is_kept_for_managers() {
 }
 
 #[test]
-fn a_cluster_has_as_many_nodes_as_it_may_have_and_no_more() {
+fn node_limit_is_exact() {
     let mut state = crowded(NODES_MAX - 1);
     assert!(matches!(state.run(10, at(20, admit(3, Role::Worker))), Outcome::Created(_)));
     let refused = state.run(11, at(20, admit(4, Role::Worker)));
@@ -268,7 +268,7 @@ fn a_cluster_has_as_many_nodes_as_it_may_have_and_no_more() {
 }
 
 #[test]
-fn a_node_is_found_by_id_host_or_unique_prefix() {
+fn node_is_found_by_id_hostname_or_unique_prefix() {
     let state = managers(3);
     let id = node_id(3).to_string();
     assert_eq!(state.find_node(&id).unwrap().id, node_id(3));
@@ -278,7 +278,7 @@ fn a_node_is_found_by_id_host_or_unique_prefix() {
 }
 
 #[test]
-fn what_a_manager_says_of_itself_is_in_its_record() {
+fn manager_description_is_recorded() {
     let mut state = managers(3);
     let machine = Machine { runs_images: true, ..Machine::default() };
     let place = ManagerPlace {
@@ -303,7 +303,7 @@ fn what_a_manager_says_of_itself_is_in_its_record() {
     }
     assert_eq!((node.addr.as_str(), node.hostname.as_str()), ("192.0.2.9:1", "new"));
     assert_eq!((node.engine_version.as_str(), node.level), ("9", Level(2)));
-    // What changes by itself does not get in the way of what an operator changes.
+    // Automatic updates must not conflict with an operator's update.
     let index = node.meta.version_index;
     let place = ManagerPlace { machine: Some(machine), ..place };
     state.run(61, at(31, Action::Node(NodeAction::PlaceManager(node_id(3), place.clone()))));
@@ -313,7 +313,7 @@ fn what_a_manager_says_of_itself_is_in_its_record() {
 }
 
 #[test]
-fn hearing_of_a_node_does_not_make_an_operators_change_stale() {
+fn status_report_does_not_make_an_update_stale() {
     let mut state = managers(3);
     let seen = state.node(node_id(3)).unwrap().meta.version_index;
     state.run(60, at(30, Action::Node(NodeAction::Report(vec![(node_id(3), NodeStatus::Down)]))));
@@ -327,7 +327,7 @@ fn hearing_of_a_node_does_not_make_an_operators_change_stale() {
 }
 
 #[test]
-fn a_token_is_not_exchanged_for_one_under_an_old_key() {
+fn token_sealed_under_an_old_key_is_rejected() {
     let mut state = cluster();
     state.run(5, at(20, Action::Keys(KeysAction::UseEpoch(Epoch(2).into()))));
     let refused =
@@ -342,12 +342,12 @@ fn a_token_is_not_exchanged_for_one_under_an_old_key() {
 }
 
 #[test]
-fn a_rotation_is_wanted_once_and_old_epochs_go_when_nothing_needs_them() {
+fn key_rotation_runs_once_and_drops_unused_epochs() {
     let mut state = cluster();
     for index in [5, 6] {
         state.run(index, at(20, Action::Keys(KeysAction::WantEpochAfter(Epoch(1)))));
     }
-    assert_eq!(state.wanted_epoch(), Epoch(2), "asked twice, wanted once");
+    assert_eq!(state.wanted_epoch(), Epoch(2), "two requests start one rotation");
     state.run(7, at(21, Action::Keys(KeysAction::UseEpoch(Epoch(2).into()))));
     state.run(8, at(22, Action::Keys(KeysAction::WantEpochAfter(Epoch(2)))));
     assert_eq!(state.wanted_epoch(), Epoch(2), "one at a time");
@@ -361,7 +361,7 @@ fn a_rotation_is_wanted_once_and_old_epochs_go_when_nothing_needs_them() {
 }
 
 #[test]
-fn whoever_is_left_alone_is_the_only_manager_and_the_others_prove_nothing_any_more() {
+fn force_new_cluster_demotes_and_fences_other_managers() {
     let mut state = managers(3);
     state.run(60, at(30, Action::Cluster(ClusterAction::ForceNewCluster(node_id(3)))));
     let managers: Vec<_> = state.managers().map(|node| node.id).collect();
@@ -369,13 +369,13 @@ fn whoever_is_left_alone_is_the_only_manager_and_the_others_prove_nothing_any_mo
     for n in [2, 4] {
         let node = state.node(node_id(n)).unwrap();
         assert_eq!((node.role, node.raft_id, node.status), (Role::Worker, None, NodeStatus::Down));
-        assert!(node.pins.is_empty(), "its certificate opens nothing");
+        assert!(node.pins.is_empty(), "its certificate is no longer accepted");
     }
-    assert_eq!(state.node(node_id(3)).unwrap().raft_id, Some(3), "it keeps its number");
+    assert_eq!(state.node(node_id(3)).unwrap().raft_id, Some(3), "the survivor keeps its Raft ID");
 }
 
 #[test]
-fn a_node_that_brings_the_cluster_back_is_alone_and_the_others_count_as_removed() {
+fn restoring_alone_marks_other_nodes_as_removed() {
     let before = managers(3);
     let index = before.index();
     let alone = before.alone(Node { raft_id: Some(99), ..node(9, Role::Manager) });
@@ -399,21 +399,23 @@ fn use_epoch(epoch: u32, fulfils: &[u64]) -> Action {
     }))
 }
 
-/// Whoever leads by then has to do it: it stands in the state until the very command that does it.
+/// Any later leader may have to do the rotation, so it stays pending in the state until the command
+/// that performs it.
 #[test]
-fn what_a_manager_knew_is_exchanged_after_it_went_or_is_still_to_be() {
+fn rotations_stay_pending_after_a_demotion_until_done() {
     let mut state = managers(3);
     assert_eq!(state.pending_actions(), PendingActions::default());
     demote(&mut state, 60, node_id(3));
     let root = PendingActions { root_rotation: Some(1), ..PendingActions::default() };
     let both = PendingActions { key_after_loss: Some(60), manager_token: Some(60), ..root };
     assert_eq!(state.pending_actions(), both);
-    // A token that the one that went can open, and a rotation that was under way before it went.
+    // Neither counts: the former manager can decrypt this token, and this rotation started before
+    // it left.
     state.run(61, at(31, Action::Cluster(ClusterAction::RotateToken(Role::Manager, sealed()))));
     state.run(62, at(32, use_epoch(2, &[])));
     assert_eq!((state.pending_actions(), state.epoch()), (both, Epoch(2)));
     let refused = state.run(63, at(33, admit(9, Role::Manager)));
-    assert_eq!(refused, Outcome::Refused(Refusal::TokenChanges), "by the token that it knew");
+    assert_eq!(refused, Outcome::Refused(Refusal::TokenChanges), "the former manager still knows the token");
     assert!(matches!(state.run(64, at(33, admit(8, Role::Worker))), Outcome::Created(_)));
     state.run(65, at(34, use_epoch(4, &[60])));
     assert_eq!(state.key_in_use().1, Some(KeyDigest([7; 32])));
@@ -426,7 +428,7 @@ fn what_a_manager_knew_is_exchanged_after_it_went_or_is_still_to_be() {
         67,
         at(36, Action::Cluster(ClusterAction::RotateToken(Role::Manager, sealed_under(4)))),
     );
-    assert_eq!(state.pending_actions(), root, "the root's key is an operator's to change");
+    assert_eq!(state.pending_actions(), root, "only an operator rotates the root CA");
     assert!(matches!(state.run(68, at(37, admit(9, Role::Manager))), Outcome::Created(_)));
 }
 
@@ -435,7 +437,7 @@ fn sealed_under(epoch: u32) -> Sealed {
 }
 
 #[test]
-fn a_key_of_a_number_that_is_in_use_already_is_another_leaders_and_changes_nothing() {
+fn competing_key_for_the_current_epoch_is_ignored() {
     let mut state = managers(3);
     state.run(60, at(30, use_epoch(2, &[])));
     demote(&mut state, 61, node_id(3));
@@ -446,7 +448,7 @@ fn a_key_of_a_number_that_is_in_use_already_is_another_leaders_and_changes_nothi
 }
 
 #[test]
-fn whoever_comes_back_alone_exchanges_what_others_may_know() {
+fn recovery_schedules_key_and_token_rotation() {
     let mut state = managers(3);
     state.run(60, at(30, Action::Cluster(ClusterAction::ForceNewCluster(node_id(3)))));
     assert_eq!(state.pending_actions().key_after_loss, Some(60));
@@ -460,12 +462,12 @@ fn engine(n: u8) -> Node {
 }
 
 #[test]
-fn a_docker_engine_is_a_worker_for_good() {
+fn docker_engine_cannot_become_a_manager() {
     let mut state = managers(2);
     let manager = Node { role: Role::Manager, ..engine(5) };
     let refused = Outcome::Refused(Refusal::NodeIsEngine { id: node_id(5) });
     assert_eq!(state.run(60, at(22, Action::Node(NodeAction::Admit(Box::new(manager))))), refused);
-    assert!(state.node(node_id(5)).is_none(), "and there is no record of it");
+    assert!(state.node(node_id(5)).is_none(), "no record was created");
     state.run(61, at(22, Action::Node(NodeAction::Admit(Box::new(engine(5))))));
     let promoted = Action::Node(NodeAction::Update(change(5, Role::Manager)));
     assert_eq!(state.run(62, at(23, promoted)), refused);
@@ -473,7 +475,7 @@ fn a_docker_engine_is_a_worker_for_good() {
 }
 
 #[test]
-fn an_engines_record_has_its_latest_request_and_that_of_no_other_node_has_one() {
+fn only_engines_store_their_latest_certificate_request() {
     let mut state = managers(2);
     state.run(60, at(22, Action::Node(NodeAction::Admit(Box::new(engine(5))))));
     state.run(61, at(22, admit(6, Role::Worker)));
@@ -488,7 +490,7 @@ fn an_engines_record_has_its_latest_request_and_that_of_no_other_node_has_one() 
 }
 
 #[test]
-fn a_worker_is_ready_once_it_said_what_it_is_and_says_it_again_only_if_it_changed() {
+fn description_marks_worker_ready_and_repeats_are_ignored() {
     let mut state = managers(2);
     state.run(60, at(22, admit(5, Role::Worker)));
     let machine = Machine { os: "linux".into(), ..Machine::default() };
@@ -503,10 +505,10 @@ fn a_worker_is_ready_once_it_said_what_it_is_and_says_it_again_only_if_it_change
     let node = state.node(node_id(5)).unwrap();
     assert_eq!((node.hostname.as_str(), node.status), ("worker", NodeStatus::Ready));
     assert_eq!((&node.machine, node.level), (&machine, Level(2)));
-    assert_eq!(node.meta.version_index, index, "no operator's change fails because it came");
+    assert_eq!(node.meta.version_index, index, "connecting must not make an operator's update stale");
     assert_eq!(state.apply(62, at(24, said("1"))).events, []);
     assert_eq!(state.apply(63, at(24, said("2"))).events.len(), 1);
-    // A manager speaks in another way.
+    // Managers describe themselves with a different action.
     let said =
         Described { hostname: "x".into(), engine_version: "x".into(), level: Level(1), machine };
     state.run(64, at(25, Action::Node(NodeAction::Describe(node_id(3), Box::new(said)))));

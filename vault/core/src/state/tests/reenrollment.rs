@@ -1,4 +1,4 @@
-//! Nodes that were away: the same again without their files, and a cluster that slept.
+//! Tests for returning nodes: workers that lost their files, and clusters that were powered off.
 
 use super::nodes::{change, node, node_id};
 use super::*;
@@ -8,7 +8,7 @@ use crate::id::TokenId;
 use crate::node::{Engine, Node};
 use crate::state::command::{ClusterAction, Issued, NodeAction, NodeUpdate};
 
-/// A cluster with a worker of the number 3 whose certificate ends at that second.
+/// Returns a cluster with worker 3, whose certificate expires at `end_secs`.
 fn with_worker(end_secs: u64) -> State {
     let mut state = cluster();
     let worker = Node { certificate_end_secs: end_secs, ..node(3, Role::Worker) };
@@ -31,7 +31,7 @@ fn bound_token(n: u8) -> Action {
 }
 
 #[test]
-fn a_worker_that_lost_its_files_is_the_same_node_again_by_its_token() {
+fn reenrollment_token_restores_a_workers_identity() {
     let mut state = with_worker(100);
     let missing = state.run(7, at(21, bound_token(9)));
     assert!(matches!(missing, Outcome::Refused(Refusal::NotFound { .. })), "{missing:?}");
@@ -46,7 +46,7 @@ fn a_worker_that_lost_its_files_is_the_same_node_again_by_its_token() {
     };
     for index in [10, 11] {
         let joined = state.run(index, at(23, again()));
-        assert_eq!(joined, Outcome::Created(vec![node_id(3).object()]), "asked again, the same");
+        assert_eq!(joined, Outcome::Created(vec![node_id(3).object()]), "a retry returns the same node");
     }
     let back = state.node(node_id(3)).unwrap();
     assert_eq!((&back.labels, back.pins.as_slice()), (&labels, &[KeyPin([99; 32])][..]));
@@ -54,7 +54,7 @@ fn a_worker_that_lost_its_files_is_the_same_node_again_by_its_token() {
     let other = Node { pins: vec![KeyPin([98; 32])], token, ..node(8, Role::Worker) };
     let used_up = state.run(12, at(24, Action::Node(NodeAction::Admit(Box::new(other)))));
     assert!(matches!(used_up, Outcome::Refused(Refusal::TokenWorthless { .. })), "{used_up:?}");
-    // Made a manager meanwhile, it is none by a token.
+    // If the node has since been promoted, the token cannot claim its identity.
     let mut state = with_worker(100);
     state.run(8, at(21, bound_token(3)));
     state.run(9, at(22, Action::Node(NodeAction::Update(change(3, Role::Manager)))));
@@ -63,7 +63,7 @@ fn a_worker_that_lost_its_files_is_the_same_node_again_by_its_token() {
 }
 
 #[test]
-fn a_worker_that_comes_back_by_its_token_is_known_by_what_it_brings() {
+fn reenrolled_worker_gets_its_new_credentials_recorded() {
     let mut state = with_worker(100);
     state.run(8, at(21, bound_token(3)));
     state.run(9, at(22, Action::Node(NodeAction::Report(vec![(node_id(3), NodeStatus::Ready)]))));
@@ -103,7 +103,7 @@ fn renew(n: u8, key: u8, role: Role) -> Action {
 }
 
 #[test]
-fn a_cluster_that_slept_past_all_certificates_notices_it_once() {
+fn downtime_past_certificate_expiry_is_detected_once() {
     let woke = |state: &State| state.cluster().unwrap().roots.woke_secs;
     let woken = 400 * DAY;
     let mut state = with_worker(90 * DAY);
@@ -113,13 +113,13 @@ fn a_cluster_that_slept_past_all_certificates_notices_it_once() {
         state.run(index, Command { at, ..super::at(0, action) })
     };
     run(&mut state, 8, late(399), renew(3, 30, Role::Worker));
-    assert_eq!(woke(&state), 0, "a worker alone says nothing of the cluster");
+    assert_eq!(woke(&state), 0, "an expired worker does not imply cluster downtime");
     run(&mut state, 9, late(400), renew(4, 40, Role::Manager));
     assert_eq!(woke(&state), woken);
-    // Who renews again, or later, slept no more.
+    // Later renewals do not count as another downtime.
     run(&mut state, 10, late(401), renew(4, 41, Role::Manager));
     assert_eq!(woke(&state), woken);
-    // It was let back: the others were there all the time.
+    // This manager was re-enrolled, so the others were running all along.
     let mut state = with_worker(90 * DAY);
     let second = Node { certificate_end_secs: 90 * DAY, ..node(4, Role::Manager) };
     state.run(7, at(20, Action::Node(NodeAction::Admit(Box::new(second)))));

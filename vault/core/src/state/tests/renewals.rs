@@ -1,4 +1,4 @@
-//! Which keys prove a node while its certificate is renewed.
+//! Tests for which keys authenticate a node during certificate renewal.
 
 use coffer_pki::rotation::Generation;
 
@@ -7,7 +7,7 @@ use super::*;
 use crate::state::command::{Issued, NodeAction};
 
 #[test]
-fn the_record_allows_the_key_last_seen_and_the_one_issued_after_it() {
+fn record_pins_the_two_newest_keys() {
     let mut state = cluster();
     state.run(7, at(20, admit(3, Role::Worker)));
     let renew = |n, role| {
@@ -28,15 +28,16 @@ fn the_record_allows_the_key_last_seen_and_the_one_issued_after_it() {
     let known = state.node(node_id(3)).unwrap();
     assert_eq!(known.pins, [KeyPin([10; 32]), KeyPin([11; 32])]);
     assert_eq!((known.certificate.as_str(), known.certificate_end_secs), ("pem 11", 9));
-    assert!(state.node_with_key(KeyPin([3; 32])).is_none(), "the oldest key proves nothing");
+    assert!(state.node_with_key(KeyPin([3; 32])).is_none(), "the oldest key is no longer accepted");
     assert_eq!(state.node_with_key(KeyPin([10; 32])).unwrap().id, node_id(3));
     let refused = state.run(9, at(20, renew(12, Role::Manager)));
     assert_eq!(refused, Outcome::Refused(Refusal::RoleChanged { id: node_id(3) }));
 }
 
-/// A crash between the commit of a renewal and the file on disk leaves a node with the key that it had.
+/// If a node crashes after a renewal commits but before the file is written, it only has its old
+/// key.
 #[test]
-fn the_key_that_a_node_proves_itself_with_outlives_renewals_that_it_never_took_up() {
+fn key_in_use_survives_unfinished_renewals() {
     let mut state = cluster();
     state.run(7, at(20, admit(3, Role::Worker)));
     let pins = |state: &State| state.node(node_id(3)).unwrap().pins.clone();
@@ -57,12 +58,12 @@ fn the_key_that_a_node_proves_itself_with_outlives_renewals_that_it_never_took_u
         assert_eq!(pins(&state), [KeyPin([3; 32]), KeyPin([n; 32])]);
     }
     let ended = Outcome::Refused(Refusal::KeyEnded { id: node_id(3) });
-    assert_eq!(state.run(9, at(20, renew(11, 13))), ended, "nobody took that one up");
+    assert_eq!(state.run(9, at(20, renew(11, 13))), ended, "that key was replaced before it was used");
     assert_eq!(state.run(9, at(20, renew(12, 14))), Outcome::Done);
     assert_eq!(
         pins(&state),
         [KeyPin([12; 32]), KeyPin([14; 32])],
-        "its first use ends the old one"
+        "using the new key retires the old one"
     );
     assert_eq!(state.run(9, at(20, renew(3, 15))), ended);
     assert_eq!(state.run(9, at(20, renew(14, 14))), Outcome::Done);
@@ -71,7 +72,7 @@ fn the_key_that_a_node_proves_itself_with_outlives_renewals_that_it_never_took_u
     assert_eq!(state.run(9, at(20, renew(14, 15))), Outcome::Done);
     let used = |n| Action::Node(NodeAction::EndFormerKeys(node_id(3), KeyPin([n; 32])));
     assert_eq!(state.run(10, at(20, used(14))), Outcome::Done);
-    assert_eq!(pins(&state), [KeyPin([14; 32]), KeyPin([15; 32])], "that is not its newest one");
+    assert_eq!(pins(&state), [KeyPin([14; 32]), KeyPin([15; 32])], "key 14 is not the newest");
     assert_eq!(state.run(10, at(20, used(15))), Outcome::Done);
-    assert_eq!(pins(&state), [KeyPin([15; 32])], "a copy of the old key is worth nothing now");
+    assert_eq!(pins(&state), [KeyPin([15; 32])], "the old key is no longer accepted");
 }

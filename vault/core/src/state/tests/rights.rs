@@ -1,4 +1,4 @@
-//! What only root may do, and which nodes are what they say.
+//! Tests for root-only actions and node confirmation.
 
 use super::nodes::{admit, change, managers, node_id};
 use super::*;
@@ -44,8 +44,8 @@ fn place(state: &State, is_rootless: bool) -> ManagerPlace {
     }
 }
 
-/// Each action, and whether only root may ask for it. The cluster has the managers 2 and 3 and the worker 4, the service 8
-/// that runs as a user and the service 9 that does not.
+/// Returns each action and whether it requires root. The cluster has managers 2 and 3, worker 4,
+/// service 8, which runs as a host user, and service 9, which does not.
 fn asked_for() -> Vec<(Action, bool)> {
     let id = |n| ServiceId::from_entropy(entropy(n));
     let as_user = || with(spec("api"), |task| task.user = Some(RunAs { uid: 0, gid: 0 }));
@@ -116,7 +116,7 @@ fn is_for_root(outcome: &Outcome) -> bool {
 }
 
 #[test]
-fn what_makes_a_manager_or_is_as_good_as_root_is_refused_to_operators_where_it_is_applied() {
+fn root_only_actions_are_denied_to_operators_on_apply() {
     let state = with_services(managers(2));
     for (action, is_roots) in asked_for() {
         for (caller, expected) in [(Caller::Operator, is_roots), (Caller::Root, false)] {
@@ -134,14 +134,14 @@ fn what_makes_a_manager_or_is_as_good_as_root_is_refused_to_operators_where_it_i
 }
 
 #[test]
-fn whoever_runs_a_daemon_without_root_is_root_only_where_no_manager_has_it() {
+fn rootless_owner_is_root_only_without_root_managers() {
     let place_as = |state: &mut State, index, n, is_rootless| {
         let place = place(state, is_rootless);
         state.run(index, at(30, Action::Node(NodeAction::PlaceManager(node_id(n), place))));
     };
     let mut state = managers(2);
     let is_root = |state: &State| state.is_root(Some(Caller::Owner));
-    assert!(is_root(&state), "nobody said yet how it runs");
+    assert!(is_root(&state), "no manager has reported how it runs");
     place_as(&mut state, 60, 2, true);
     assert!(is_root(&state));
     place_as(&mut state, 61, 3, false);
@@ -160,21 +160,21 @@ fn described(hostname: &str, zone: Option<&str>) -> Action {
     Action::Node(NodeAction::Describe(node_id(4), Box::new(said)))
 }
 
-/// Whether host name, the label `zone` and everything of the worker 4 are confirmed.
+/// Returns whether worker 4's hostname, its `zone` label, and the node as a whole are confirmed.
 fn confirmed(state: &State) -> [bool; 3] {
     let node = state.node(node_id(4)).unwrap();
     [node.has_confirmed_hostname(), node.has_confirmed_label("zone"), node.is_confirmed()]
 }
 
 #[test]
-fn a_workers_name_counts_once_an_operator_confirmed_it_and_as_long_as_it_stays() {
+fn worker_hostname_stays_confirmed_only_while_unchanged() {
     let mut state = managers(1);
     state.run(60, at(30, admit(4, Role::Worker)));
-    assert_eq!(confirmed(&state), [false; 3], "nobody knows it");
+    assert_eq!(confirmed(&state), [false; 3], "the node has not described itself");
     state.run(61, at(31, described("db-1", None)));
-    assert_eq!(confirmed(&state), [false; 3], "it says so itself");
+    assert_eq!(confirmed(&state), [false; 3], "the name is only self-reported");
     let seen = state.node(node_id(4)).unwrap().said();
-    // It calls itself something else while the operator looks.
+    // The node renames itself while the operator is reviewing it.
     state.run(62, at(32, described("db-2", None)));
     state.run(63, by(Caller::Operator, Action::Node(NodeAction::Confirm(node_id(4), seen))));
     assert_eq!(confirmed(&state), [false, true, false], "nobody confirmed db-2");
@@ -194,7 +194,7 @@ fn a_workers_name_counts_once_an_operator_confirmed_it_and_as_long_as_it_stays()
 }
 
 #[test]
-fn a_former_manager_is_trusted_as_long_as_it_says_the_same() {
+fn former_manager_is_trusted_while_its_description_is_unchanged() {
     let mut state = managers(1);
     state.run(60, at(30, admit(4, Role::Worker)));
     state.run(61, at(31, described("db-1", Some("a"))));
@@ -211,15 +211,15 @@ fn a_former_manager_is_trusted_as_long_as_it_says_the_same() {
 }
 
 #[test]
-fn a_reference_that_fits_two_nodes_is_refused_and_names_both() {
+fn ambiguous_node_reference_lists_both_matches() {
     let mut state = managers(2);
     let (first, second) = (node_id(2), node_id(3));
     state.run(60, at(30, admit(4, Role::Worker)));
     let start = first.as_str().split_at(9).0.to_owned();
     for (hostname, reference, fits) in [
-        // Like the beginning of another node's ID.
+        // The hostname is a prefix of another node's ID.
         (start.as_str(), start.as_str(), vec![first, node_id(4)]),
-        // Like another node's host name.
+        // The hostname equals another node's.
         ("host-3", "host-3", vec![second, node_id(4)]),
         ("host-4", "host-4", vec![node_id(4)]),
         (first.as_str(), first.as_str(), vec![first]),

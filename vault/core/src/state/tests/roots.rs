@@ -1,4 +1,5 @@
-//! The rotation of the root: which step is taken when, what nodes are told of it, and what stands afterwards.
+//! Tests for root CA rotation: the order of steps, the instructions sent to nodes, and the final
+//! state.
 
 use coffer_pki::key::{KeyDocument, SigningKey};
 use coffer_pki::root::{RootPlan, issue_root, key_digest};
@@ -17,7 +18,7 @@ fn key(n: u8) -> Sealed {
     Sealed { nonce: [n; 24], ..sealed() }
 }
 
-/// The end of a rotation that changed the root, with new tokens.
+/// Builds the final step of a rotation that changed the root, with new join tokens.
 fn finish(id: u64, phase: Phase) -> Step {
     Step::Finish(id, phase, Some(Box::new([key(5), key(6)])))
 }
@@ -41,7 +42,7 @@ fn begun(id: u64, to: u32) -> Step {
     Step::Begin(Box::new(begin(id, to)))
 }
 
-/// Takes a step at a second.
+/// Applies a step at time `secs`.
 fn take(state: &mut State, secs: u64, step: Step) -> Outcome {
     state.run(secs, at(secs * 1_000_000_000, Action::Cluster(ClusterAction::Root(step))))
 }
@@ -50,7 +51,7 @@ fn refused(refusal: RootRefusal) -> Outcome {
     Outcome::Refused(refusal.into())
 }
 
-/// A cluster of two managers, 2 and 3, and a worker, 5, whose root changes and has come to a phase.
+/// Returns a cluster with managers 2 and 3 and worker 5, whose root rotation has reached `phase`.
 fn rotating(phase: Phase) -> State {
     let mut state = managers(2);
     state.run(59, at(59, admit(5, Role::Worker)));
@@ -64,7 +65,7 @@ fn rotating(phase: Phase) -> State {
 }
 
 #[test]
-fn a_step_that_does_not_fit_where_the_rotation_is_changes_nothing() {
+fn out_of_order_rotation_step_changes_nothing() {
     use Phase::{Reissuing, Retiring, Trusting};
     use RootRefusal::{Nothing, OutOfStep, Running, TooLate};
     let mut state = managers(2);
@@ -99,26 +100,26 @@ fn a_step_that_does_not_fit_where_the_rotation_is_changes_nothing() {
     assert_eq!(cluster.roots, roots);
     assert_eq!((cluster.root_certificate.as_str(), &cluster.root_key), ("new", &Some(key(9))));
     assert_eq!((&cluster.worker_token, &cluster.manager_token), (&key(5), &key(6)));
-    assert_eq!(state.wanted_epoch(), Epoch(2), "whatever the old root's key was sealed under goes");
+    assert_eq!(state.wanted_epoch(), Epoch(2), "the data key that sealed the old root key is rotated");
 }
 
 #[test]
-fn a_rotation_records_the_new_root_and_what_vouches_for_it() {
+fn rotation_records_the_new_root_and_its_links() {
     let mut state = managers(2);
     let before = state.issued().count();
     let first = Begin { link: String::new(), lifetime_secs: Some(3_600), ..begin(1, 2) };
     assert_eq!(take(&mut state, 60, Step::Begin(Box::new(first))), Outcome::Done);
-    assert_eq!(state.issued().count(), before + 2, "and nothing of what is not there");
+    assert_eq!(state.issued().count(), before + 2, "the empty link is not recorded");
     take(&mut state, 61, Step::Abort(1));
     take(&mut state, 62, begun(2, 3));
-    assert_eq!(state.cluster().unwrap().roots.lifetime_secs, Some(3_600), "as it was said last");
+    assert_eq!(state.cluster().unwrap().roots.lifetime_secs, Some(3_600), "the last configured lifetime is kept");
     state.run(63, at(63, Action::Keys(KeysAction::UseEpoch(Epoch(2).into()))));
     take(&mut state, 64, Step::Abort(2));
     assert_eq!(take(&mut state, 65, begun(3, 4)), Outcome::Refused(Refusal::OldKey));
 }
 
 #[test]
-fn nodes_are_told_whom_to_trust_until_they_say_that_they_do() {
+fn nodes_are_asked_to_acknowledge_until_they_do() {
     let told = |state: &State, n| state.told(node_id(n)).unwrap();
     let quiet = |bundle: &str| Told { bundle: bundle.into(), ack: None, is_to_renew: false };
     assert_eq!(told(&rotating(Phase::Prepared), 3), quiet("pem"));
@@ -137,12 +138,12 @@ fn nodes_are_told_whom_to_trust_until_they_say_that_they_do() {
     assert_eq!(told(&state, 3).ack, Some(ack(1, 2)));
     for said in [ack(1, 2), ack(1, 1)] {
         assert_eq!(take(&mut state, 66, Step::Acknowledge(node_id(3), said)), Outcome::Done);
-        assert_eq!(told(&state, 3).ack, None, "what comes late takes nothing back");
+        assert_eq!(told(&state, 3).ack, None, "a late acknowledgment does not undo a newer one");
     }
 }
 
 #[test]
-fn a_node_renews_when_it_is_asked_to_or_nobody_trusts_what_it_has() {
+fn node_renews_when_asked_or_its_issuer_is_untrusted() {
     let renews =
         |state: &State| [2, 3].map(|n| state.told(node_id(n)).is_some_and(|told| told.is_to_renew));
     let mut state = rotating(Phase::Reissuing);
@@ -156,7 +157,7 @@ fn a_node_renews_when_it_is_asked_to_or_nobody_trusts_what_it_has() {
         Action::Node(NodeAction::Renew(node_id(3), issued, None))
     };
     let by_old = state.run(63, at(63, renew(OLD)));
-    assert_eq!(by_old, refused(RootRefusal::Signer), "that one signs no more");
+    assert_eq!(by_old, refused(RootRefusal::Signer), "the old root no longer signs");
     assert_eq!(state.run(64, at(64, renew(NEW))), Outcome::Done);
     assert_eq!(renews(&state), [false, false]);
     take(&mut state, 65, Step::Enter(1, Phase::Retiring));
@@ -164,7 +165,7 @@ fn a_node_renews_when_it_is_asked_to_or_nobody_trusts_what_it_has() {
 }
 
 #[test]
-fn whoever_leads_is_asked_last_and_who_is_silent_is_not_waited_for() {
+fn leader_renews_last_and_silent_nodes_are_skipped() {
     let mut state = rotating(Phase::Reissuing);
     let heard = |n, status| Action::Node(NodeAction::Report(vec![(node_id(n), status)]));
     state.run(62, at(62, heard(5, NodeStatus::Ready)));
@@ -179,13 +180,13 @@ fn whoever_leads_is_asked_last_and_who_is_silent_is_not_waited_for() {
     for n in [2, 5] {
         state.run(100, at(100 * 1_000_000_000, heard(n, NodeStatus::Down)));
     }
-    assert_eq!(next(&state, None, 130), (renew(&[2, 3, 5]), vec![]), "it may come back");
+    assert_eq!(next(&state, None, 130), (renew(&[2, 3, 5]), vec![]), "still within the grace period");
     assert_eq!(next(&state, None, 131), (renew(&[3]), vec![node_id(2), node_id(5)]));
-    assert_eq!(next(&state, Some(2), 131), (renew(&[3]), vec![node_id(5)]), "who leads is here");
+    assert_eq!(next(&state, Some(2), 131), (renew(&[3]), vec![node_id(5)]), "the leader always counts as reachable");
     assert!(managers(2).root_outlook(None, 100).is_none());
 }
 
-/// A root certificate, and what its key is known by.
+/// Returns a root certificate and the pin for its key.
 fn root(generation: u32) -> (String, KeyPin) {
     let random = SystemRandom::new();
     let document = KeyDocument::generate(&random).unwrap();
@@ -197,7 +198,7 @@ fn root(generation: u32) -> (String, KeyPin) {
 }
 
 #[test]
-fn a_root_that_was_taken_back_or_given_away_is_refused_for_ever() {
+fn aborted_or_compromised_root_is_denied_permanently() {
     use Phase::{Reissuing, Retiring, Trusting, Withdrawing};
     let ((old, old_pin), (new, new_pin)) = (root(1), root(2));
     let enter = Step::Enter;
@@ -232,7 +233,7 @@ fn a_root_that_was_taken_back_or_given_away_is_refused_for_ever() {
 }
 
 #[test]
-fn the_phases_of_a_rotation_leave_the_clusters_version_alone() {
+fn rotation_phases_keep_the_cluster_version() {
     let mut state = rotating(Phase::Prepared);
     let before = state.cluster().unwrap().meta.version_index;
     assert_eq!(take(&mut state, 62, Step::Enter(1, Phase::Trusting)), Outcome::Done);

@@ -1,4 +1,4 @@
-//! Services that are changed, and changed back: what is refused, and what stays as it was.
+//! Tests for service updates and rollbacks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +21,7 @@ fn service(state: &State) -> &Service {
     state.services().get(service_id().object()).unwrap()
 }
 
-/// The service "web", whose one task has the secret 5.
+/// Returns a state with the service "web", whose only task is granted secret 5.
 fn with_service(follow: Follow) -> State {
     let mut state = with_secret();
     let spec = granting("web", vec![grant(id(5), "a", "x")]);
@@ -43,7 +43,7 @@ fn update(expected: Option<u64>, spec: ServiceSpec) -> Action {
 }
 
 #[test]
-fn a_change_that_does_not_fit_is_refused_and_changes_nothing() {
+fn invalid_update_is_rejected_and_changes_nothing() {
     let mut state = with_service(Follow::default());
     let spec = || service(&state).spec.clone();
     let other = grant(id(6), "b", "y");
@@ -73,13 +73,13 @@ fn a_change_that_does_not_fit_is_refused_and_changes_nothing() {
 }
 
 #[test]
-fn a_rollback_that_needs_what_is_gone_is_refused_and_the_service_can_still_be_changed() {
+fn rollback_to_removed_secret_fails_without_blocking_updates() {
     let mut state = with_service(Follow::default());
     let bare = with(service(&state).spec.clone(), |task| task.grants.clear());
     state.run(5, at(40, update(None, bare.clone())));
     let held = Held { object: id(5), version: 1 };
     let task = state.tasks().iter().next().unwrap();
-    assert_eq!(state.task_spec(task).unwrap().grants.len(), 1, "it runs by what it was made for");
+    assert_eq!(state.task_spec(task).unwrap().grants.len(), 1, "the task keeps its original spec");
     assert_eq!(task.held, [held]);
     assert_eq!(
         state.run(6, at(40, Action::Secret(SecretAction::Remove(Class::Secret, id(5))))),
@@ -96,7 +96,7 @@ fn a_rollback_that_needs_what_is_gone_is_refused_and_the_service_can_still_be_ch
 }
 
 #[test]
-fn a_task_gets_new_versions_while_it_is_to_run_and_its_service_grants_them() {
+fn task_gets_new_versions_only_while_wanted_and_granted() {
     let task = TaskId::from_entropy(entropy(30));
     let versions = |state: &State| {
         let node = state.tasks().get(task).unwrap().node;
@@ -113,7 +113,8 @@ fn a_task_gets_new_versions_while_it_is_to_run_and_its_service_grants_them() {
             state.run(5, at(40, rotate(vec![new_version(5, 2)])));
             let expected = if is_running { followed } else { Some(2) };
             assert_eq!(versions(&state), (vec![expected], 5), "{follow:?} {is_running}");
-            // What runs keeps what it has, and what does not run yet begins with what it was made for.
+            // A running task keeps its version, and one that has not started gets the version it
+            // was created with.
             let (kept, begun) = ((vec![None], 5), (vec![Some(1).filter(|_| !is_running)], 5));
             let mut stopped = state.clone();
             let stop = TaskChange::Desire(task, TaskState::Shutdown);
@@ -121,13 +122,13 @@ fn a_task_gets_new_versions_while_it_is_to_run_and_its_service_grants_them() {
             assert_eq!(versions(&stopped), kept, "it is being stopped");
             let bare = with(service(&state).spec.clone(), |task| task.grants.clear());
             state.run(6, at(40, update(None, bare)));
-            assert_eq!(versions(&state), begun, "it was taken from the service");
+            assert_eq!(versions(&state), begun, "the grant was removed from the service");
         }
     }
 }
 
 #[test]
-fn a_node_is_told_of_its_own_tasks_and_of_what_they_need_alone() {
+fn node_is_sent_only_its_own_tasks_and_values() {
     let mut state = with_service(Follow::default());
     let (task, other) = (TaskId::from_entropy(entropy(30)), NodeId::from_entropy(entropy(9)));
     let node = state.tasks().get(task).unwrap().node;
@@ -137,12 +138,12 @@ fn a_node_is_told_of_its_own_tasks_and_of_what_they_need_alone() {
     assert_eq!(assignment::values(&told), BTreeSet::from([needed]));
     state.run(4, at(40, running(task)));
     let now = state.assignments(node);
-    assert!(now != told && now[&task].is_told_by(&told[&task]), "that is the node's own word");
+    assert!(now != told && now[&task].is_told_by(&told[&task]), "only the node's own report changed");
     let status = TaskStatus { state: TaskState::Complete, ..TaskStatus::clone(&ran(&state, task)) };
     let ended = TaskReport { task, status, held: None, seen: 0 };
     state.run(5, at(40, Action::Service(ServiceAction::ReportTasks(node, vec![ended]))));
     let ended = &state.assignments(node)[&task];
-    assert_eq!((&ended.spec, ended.values().count()), (&None, 0), "it needs nothing any more");
+    assert_eq!((&ended.spec, ended.values().count()), (&None, 0), "an exited task needs no values");
     assert!(!ended.is_told_by(&told[&task]));
 }
 
@@ -161,14 +162,14 @@ fn running(task: TaskId) -> Action {
 }
 
 #[test]
-fn who_has_not_seen_that_the_managers_went_back_is_refused() {
+fn update_that_predates_automatic_rollback_is_rejected() {
     let mut state = with_service(Follow::default());
     let broken = with(service(&state).spec.clone(), |task| task.command = vec!["false".into()]);
     state.run(5, at(40, update(None, broken.clone())));
     let back = TaskChange::Turn(service_id(), 5, Turn::GoBack(TaskId::from_entropy(entropy(30))));
     state.run(6, at(50, Action::Service(ServiceAction::ChangeTasks(vec![back]))));
     assert_eq!(service(&state).spec.task.command, ["true"]);
-    assert_eq!(service(&state).previous, None, "they go back once");
+    assert_eq!(service(&state).previous, None, "an automatic rollback happens only once");
     let stale = state.run(7, at(60, update(Some(5), broken.clone())));
     assert_eq!(stale, Outcome::Refused(Refusal::OutOfSequence));
     assert_eq!(service(&state).meta.created_at, Timestamp::from_nanos(30));
@@ -176,21 +177,21 @@ fn who_has_not_seen_that_the_managers_went_back_is_refused() {
 }
 
 #[test]
-fn a_pinned_service_reads_what_was_current_when_it_was_told() {
+fn pinned_service_keeps_the_version_it_was_granted() {
     let mut state = with_service(Follow::Pinned);
     state.run(5, at(40, rotate(vec![new_version(5, 2)])));
     let pinned = |state: &State| service(state).spec.task.grants[0].version.clone();
     assert_eq!(pinned(&state), VersionRef::Number(1));
     let spec = service(&state).spec.clone();
     state.run(6, at(40, update(None, ServiceSpec { replicas: 2, ..spec.clone() })));
-    assert_eq!(pinned(&state), VersionRef::Number(1), "another change moves nothing");
+    assert_eq!(pinned(&state), VersionRef::Number(1), "an unrelated update keeps the pin");
     let again = with(spec, |task| task.grants = vec![grant(id(5), "a", "x")]);
     state.run(7, at(40, update(None, again)));
     assert_eq!(pinned(&state), VersionRef::Number(2));
 }
 
 #[test]
-fn a_rollback_by_hand_is_a_change_like_any_other() {
+fn manual_rollback_bumps_the_version_index() {
     let mut state = with_service(Follow::default());
     let bare = with(service(&state).spec.clone(), |task| task.grants.clear());
     state.run(5, at(40, update(None, bare)));
@@ -204,7 +205,7 @@ fn called(spec: &ServiceSpec, command: impl ToString) -> ServiceSpec {
 }
 
 #[test]
-fn what_tasks_were_is_known_while_one_runs_by_it_or_it_was_the_last() {
+fn old_specs_are_kept_while_in_use_or_previous() {
     let mut state = with_service(Follow::default());
     let first = service(&state).spec.clone();
     for (index, spec, expected) in [
@@ -220,7 +221,7 @@ fn what_tasks_were_is_known_while_one_runs_by_it_or_it_was_the_last() {
 }
 
 #[test]
-fn of_what_tasks_were_the_newest_are_known_up_to_a_bound() {
+fn only_the_newest_old_specs_are_kept() {
     let mut state = with_service(Follow::default());
     let spec = ServiceSpec { replicas: 100, ..service(&state).spec.clone() };
     for n in 1..=u8::try_from(FORMER_SPECS_MAX + 2).unwrap() {

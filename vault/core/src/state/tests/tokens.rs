@@ -1,4 +1,4 @@
-//! Join tokens beside the standing ones: whom they let in, and when no more.
+//! Tests for additional join tokens: which nodes they admit, and when they stop working.
 
 use proptest::prelude::*;
 
@@ -46,7 +46,7 @@ fn node(n: u16, role: Role) -> Node {
     Node { id: NodeId::from_entropy(drawn), role, pins: vec![KeyPin(pin)], ..first.node }
 }
 
-/// That node joins with that token.
+/// Builds the action with which node `n` joins using `token`.
 fn join(n: u16, role: Role, token: u16) -> Action {
     Action::Node(NodeAction::Admit(Box::new(Node {
         token: Some(token_id(token)),
@@ -63,10 +63,10 @@ fn worthless(n: u16, standing: Standing) -> Outcome {
 }
 
 fn token(state: &State, n: u16) -> &Token {
-    state.tokens().get(token_id(n)).expect("it is remembered")
+    state.tokens().get(token_id(n)).expect("the token should exist")
 }
 
-/// A cluster with the token 1 for managers.
+/// Returns a cluster in which token 1 admits managers.
 fn with_token(ttl_secs: Option<u64>, uses_max: Option<u32>) -> State {
     let mut state = cluster();
     let made = state.run(2, at(20, new(1, Role::Manager, ttl_secs, uses_max)));
@@ -75,13 +75,13 @@ fn with_token(ttl_secs: Option<u64>, uses_max: Option<u32>) -> State {
 }
 
 #[test]
-fn a_token_lets_in_until_its_end_by_the_time_of_the_entries() {
+fn token_expires_according_to_log_time() {
     let mut state = with_token(Some(10), None);
     assert_eq!(token(&state, 1).ends_at, Some(Timestamp::from_nanos(10 * SECOND + 20)));
     assert_eq!(state.run(3, at(10 * SECOND + 19, join(1, Role::Manager, 1))), joined(1));
     let late = state.run(4, at(10 * SECOND + 20, join(2, Role::Manager, 1)));
     assert_eq!(late, worthless(1, Standing::Expired));
-    // A stamp from before, of a leader whose clock is late: time never runs backwards.
+    // A leader with a slow clock stamps an earlier time, but cluster time never goes backward.
     let early = state.run(5, at(20, join(3, Role::Manager, 1)));
     assert_eq!(early, worthless(1, Standing::Expired));
     assert_eq!((token(&state, 1).uses, state.nodes().count()), (1, 2));
@@ -89,7 +89,7 @@ fn a_token_lets_in_until_its_end_by_the_time_of_the_entries() {
 
 // Case C50.
 #[test]
-fn of_a_thousand_that_join_with_a_token_of_ten_uses_ten_come_in() {
+fn token_admits_no_more_nodes_than_its_use_limit() {
     let mut state = with_token(None, Some(10));
     let outcomes: Vec<_> =
         (0..1_000).map(|n| state.run(3, at(30, join(n, Role::Manager, 1)))).collect();
@@ -103,10 +103,10 @@ fn of_a_thousand_that_join_with_a_token_of_ten_uses_ten_come_in() {
 
 // Case C49.
 #[test]
-fn the_same_key_with_the_same_token_is_the_same_node_and_one_use() {
+fn retried_join_returns_same_node_and_counts_once() {
     let mut state = with_token(None, Some(1));
     assert_eq!(state.run(3, at(30, join(1, Role::Manager, 1))), joined(1));
-    // It drew another ID when it asked again, or asked two managers at one time.
+    // The node got a different ID because it retried, or contacted two managers at once.
     let again = Node {
         id: NodeId::from_entropy([8; 17]),
         token: Some(token_id(1)),
@@ -120,7 +120,7 @@ fn the_same_key_with_the_same_token_is_the_same_node_and_one_use() {
 
 // Cases C12, C13.
 #[test]
-fn a_key_of_another_node_joins_with_no_other_token_and_renews_nobody() {
+fn another_nodes_key_cannot_join_or_renew() {
     let mut state = with_token(None, None);
     state.run(3, at(30, new(2, Role::Manager, None, None)));
     assert_eq!(state.run(4, at(30, join(1, Role::Manager, 1))), joined(1));
@@ -148,7 +148,7 @@ fn a_key_of_another_node_joins_with_no_other_token_and_renews_nobody() {
 
 // Case C45.
 #[test]
-fn a_token_lets_nobody_in_as_something_else() {
+fn token_admits_only_its_own_role() {
     let mut state = with_token(None, None);
     let not_found =
         Refusal::NotFound { kind: ObjectKind::Token, reference: token_id(1).to_string() };
@@ -158,12 +158,12 @@ fn a_token_lets_nobody_in_as_something_else() {
 }
 
 #[test]
-fn a_token_that_is_revoked_lets_nobody_in_and_whom_it_let_in_stays() {
+fn revoking_a_token_blocks_joins_but_keeps_nodes() {
     let mut state = with_token(None, None);
     state.run(3, at(30, join(1, Role::Manager, 1)));
     let applied = state.apply(4, at(40, Action::Cluster(ClusterAction::RevokeToken(token_id(1)))));
     assert_eq!((applied.outcome, applied.events.len()), (Outcome::Done, 1));
-    assert_eq!(applied.events[0].name.as_ref(), "manager", "what it let in");
+    assert_eq!(applied.events[0].name.as_ref(), "manager", "the event names the token's role");
     let refused = state.run(5, at(50, join(2, Role::Manager, 1)));
     assert_eq!(refused, worthless(1, Standing::Revoked));
     assert!(state.node(node(1, Role::Manager).id).is_some());
@@ -177,7 +177,7 @@ fn a_token_that_is_revoked_lets_nobody_in_and_whom_it_let_in_stays() {
 }
 
 #[test]
-fn whoever_knew_the_tokens_of_managers_cannot_come_back_by_them() {
+fn losing_a_manager_revokes_manager_tokens() {
     let revoked = |state: &State| [1, 2].map(|n| token(state, n).revoked_at.is_some());
     let mut state = with_token(None, None);
     state.run(3, at(30, new(2, Role::Worker, None, None)));
@@ -193,11 +193,11 @@ fn whoever_knew_the_tokens_of_managers_cannot_come_back_by_them() {
     );
     assert_eq!(revoked(&alone), [true, false], "a forced cluster");
     let own = state.node(id).unwrap().as_ref().clone();
-    assert_eq!(revoked(&state.alone(own)), [true, true], "what was restored");
+    assert_eq!(revoked(&state.alone(own)), [true, true], "a restore");
 }
 
 #[test]
-fn a_refused_join_spends_nothing() {
+fn rejected_join_does_not_use_up_the_token() {
     let mut state = with_token(None, Some(1));
     let taken = Node {
         id: NodeId::from_entropy(entropy(2)),
@@ -210,7 +210,7 @@ fn a_refused_join_spends_nothing() {
 }
 
 #[test]
-fn tokens_are_bounded_and_those_that_ended_make_room() {
+fn token_limit_evicts_expired_tokens() {
     let mut state = cluster();
     let max = u16::try_from(TOKENS_MAX).unwrap();
     for n in 0..max {
@@ -222,7 +222,7 @@ fn tokens_are_bounded_and_those_that_ended_make_room() {
     }
     let full = Outcome::Refused(Refusal::TokensTooMany { max: TOKENS_MAX });
     assert_eq!(state.run(3, at(30, new(max, Role::Worker, None, None))), full);
-    // The one that ended first goes first, and no more than are needed.
+    // The earliest expired token is evicted first, and only as many as necessary.
     let made = state.run(4, at(12 * SECOND, new(max, Role::Worker, None, None)));
     assert!(matches!(made, Outcome::Created(_)), "{made:?}");
     let is_kept = |state: &State, n| state.tokens().get(token_id(n)).is_some();
@@ -233,12 +233,12 @@ fn tokens_are_bounded_and_those_that_ended_make_room() {
     assert_eq!(
         [1, 2, 3].map(|n| is_kept(&state, n)),
         [false, false, true],
-        "all that ended long ago"
+        "all long-expired tokens are pruned"
     );
 }
 
 #[test]
-fn a_token_is_made_once_and_found_by_its_id_or_how_that_begins() {
+fn tokens_are_unique_and_found_by_id_or_prefix() {
     let mut state = with_token(None, None);
     for again in [new(1, Role::Manager, None, None), {
         let (id, digest) = (token_id(2), digest(1));
@@ -271,16 +271,16 @@ fn a_token_is_made_once_and_found_by_its_id_or_how_that_begins() {
     assert_eq!(found(""), Err(LookupError::NotFound));
     let with = |n| state.tokens().with_digest(&digest(n)).map(|token| token.id);
     assert_eq!([with(1), with(2), with(3)], [Some(first), Some(second), None]);
-    assert_eq!(with(0x100), None, "two differences that are alike are two");
+    assert_eq!(with(0x100), None, "equal byte differences must not cancel out");
 }
 
 #[derive(Clone, Debug)]
 enum Step {
     Create(u16, bool, Option<u8>, Option<u8>),
     Revoke(u16),
-    /// A node, with a key, by a token or a standing one.
+    /// A node joins with a key, using the given token or a default one.
     Join(u16, u8, Option<u16>),
-    /// A node takes a key, having proved another.
+    /// A node authenticates with one key and renews to another.
     Renew(u16, u8, u8),
     Remove(u16),
     Demote(u16),
@@ -344,14 +344,14 @@ fn action(state: &State, step: &Step) -> Action {
     }
 }
 
-/// One node for each key, which is found by it; and by no other.
+/// Checks that each key belongs to exactly one node, and that the key index agrees.
 fn invariant_a_key_is_one_nodes(state: &State) {
     let mut seen = Vec::new();
     for node in state.nodes() {
         assert!(node.pins.len() <= 2, "{node:?}");
         for pin in &node.pins {
             assert_eq!(state.node_with_key(*pin).map(|found| found.id), Some(node.id));
-            assert!(!seen.contains(pin), "{pin:?} is of two nodes");
+            assert!(!seen.contains(pin), "{pin:?} belongs to two nodes");
             seen.push(*pin);
         }
     }
@@ -366,7 +366,7 @@ proptest! {
 
     // Cases C21, C49, C50.
     #[test]
-    fn whatever_is_asked_a_use_is_a_node_and_a_key_is_one_nodes(
+    fn token_uses_and_key_ownership_stay_consistent(
         steps in prop::collection::vec(step(), 1..60),
     ) {
         let mut state = cluster();
@@ -378,7 +378,7 @@ proptest! {
             let applied = state.apply(index, command.clone());
             prop_assert_eq!(&applied, &again.apply(index, command));
             if matches!(applied.outcome, Outcome::Refused(_)) {
-                prop_assert!(applied.events.is_empty(), "a refusal does nothing: {:?}", applied);
+                prop_assert!(applied.events.is_empty(), "a rejected command emitted events: {:?}", applied);
             }
             let new = state.nodes().filter(|node| !known.contains(&node.id));
             admitted.extend(new.filter_map(|node| Some((node.token?, node.id))));

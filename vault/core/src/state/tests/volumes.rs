@@ -1,4 +1,4 @@
-//! Containers and units as holders, and their turns to restart.
+//! Tests for containers and units that hold versions, and for their rolling restarts.
 
 use super::held::{held, service, task};
 use super::nodes::{managers, node_id};
@@ -50,7 +50,7 @@ fn lags(state: &State) -> Vec<Option<Lag>> {
 }
 
 #[test]
-fn one_node_restarts_at_a_time_and_only_with_the_newest_versions() {
+fn nodes_restart_one_at_a_time_with_newest_versions() {
     let state = &mut rotated();
     assert!(!report(state, 2, 1, Restart::Wanted));
     assert!(report(state, 2, 2, Restart::Wanted));
@@ -60,7 +60,7 @@ fn one_node_restarts_at_a_time_and_only_with_the_newest_versions() {
 }
 
 #[test]
-fn a_dead_node_loses_its_turn_but_still_holds_its_versions() {
+fn down_node_loses_its_turn_but_keeps_its_versions() {
     let state = &mut rotated();
     assert!(report(state, 3, 2, Restart::Wanted));
     run(state, Action::Node(NodeAction::Report(vec![(node_id(3), NodeStatus::Down)])));
@@ -79,7 +79,7 @@ fn a_failure_stops_restarts_until_the_next_version() {
 }
 
 #[test]
-fn a_node_cannot_report_a_volume_that_it_never_had() {
+fn node_cannot_report_a_volume_it_never_had() {
     let state = &mut rotated();
     report(state, 4, 2, Restart::Failed("forged".into()));
     assert_eq!(lags(state), []);
@@ -96,7 +96,7 @@ fn a_volume_with_a_consumer_is_in_use() {
 }
 
 #[test]
-fn a_volume_lags_until_its_node_has_listed_its_containers() {
+fn volume_lags_until_its_node_lists_its_containers() {
     let state = &mut rotated();
     let status = TaskStatus {
         state: TaskState::Running,
@@ -118,7 +118,7 @@ fn a_volume_lags_until_its_node_has_listed_its_containers() {
 }
 
 #[test]
-fn a_silent_engine_matters_only_for_what_was_mounted_on_its_node() {
+fn unresponsive_engine_affects_only_its_mounted_volumes() {
     let state = &mut rotated();
     let (volume, shown) = ("shop".to_owned(), vec![held(5, 2)]);
     let volumes = vec![VolumeUse { volume, shown, ..VolumeUse::default() }];
@@ -129,7 +129,7 @@ fn a_silent_engine_matters_only_for_what_was_mounted_on_its_node() {
 }
 
 #[test]
-fn a_canary_goes_to_a_running_node_with_a_consumer() {
+fn canary_prefers_a_running_node_with_a_consumer() {
     let state = &mut rotated();
     let first = |state: &State| Vec::from_iter(state.first_nodes(service(20), 1));
     let (least, other) = if node_id(2) < node_id(3) { (2, 3) } else { (3, 2) };

@@ -1,4 +1,5 @@
-//! A backup as a whole: written from a view and its keys, and read back, every sealed value in it tried.
+//! Writes a backup from a view and its keys, and reads one back while checking that every sealed
+//! value decrypts.
 
 use std::io::{self, Read, Write};
 use std::time::Duration;
@@ -16,11 +17,12 @@ use super::format::{FormatError, Header, Reader, Writer};
 use super::lock::{Key, Lock, UnlockError};
 use crate::manager::{CallError, Manager};
 
-/// While a data key is on its way to this manager, its keyring is behind the state for a moment.
+/// Retry settings for the short time in which the keyring lags behind the state because a data key
+/// is still in transit.
 const KEYS_TRIES: u32 = 50;
 const KEYS_WAIT: Duration = Duration::from_millis(100);
 
-/// Why there is nothing to be saved.
+/// An error from preparing a backup.
 #[derive(Debug, thiserror::Error)]
 pub enum SaveError {
     #[error(transparent)]
@@ -33,41 +35,41 @@ pub enum SaveError {
     NoCluster,
 }
 
-/// Why a backup is refused. Nothing was changed.
+/// An error from opening a backup. Nothing has been changed.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    #[error("the backup is refused: {0}")]
+    #[error("cannot open the backup: {0}")]
     Unlock(#[from] UnlockError),
-    #[error("the backup is refused: {0}")]
+    #[error("cannot open the backup: {0}")]
     Format(#[from] FormatError),
-    #[error("the backup is refused: its keys do not read")]
+    #[error("cannot open the backup: its keys cannot be parsed")]
     Keyring(#[from] KeyringError),
-    #[error("the backup is refused: offset {offset}: a record does not read: {source}")]
+    #[error("cannot open the backup: offset {offset}: invalid record: {source}")]
     Record {
         offset: u64,
         #[source]
         source: CodecError,
     },
-    #[error("the backup is refused: {0}")]
+    #[error("cannot open the backup: {0}")]
     Incomplete(#[from] IncompleteError),
-    #[error("the backup is refused: its header does not fit what stands in it")]
+    #[error("cannot open the backup: its header does not match its contents")]
     Header,
     #[error(
-        "the backup is refused: a value under epoch {epoch} does not open with the keys that stand in it"
+        "cannot open the backup: a value sealed under epoch {epoch} cannot be decrypted with the backup's keys"
     )]
     Value { epoch: u32 },
 }
 
-/// All that a backup holds.
+/// The contents of a backup.
 pub struct Contents {
     pub header: Header,
     pub keyring: Keyring,
     pub view: View,
-    /// Sealed values that were opened to try their keys.
+    /// The number of sealed values that were decrypted to verify the keys.
     pub values: u64,
 }
 
-/// A view of this manager, and the keys that open it.
+/// Returns a backup header, a view of the state, and the keys that decrypt it.
 pub async fn save(
     manager: &Manager,
     is_stale: bool,
@@ -75,7 +77,7 @@ pub async fn save(
     for _ in 0..KEYS_TRIES {
         let view = if is_stale { manager.consensus().view() } else { manager.read().await? };
         let ring = manager.keys().ring();
-        // The view came first: a key that was destroyed since is missed here.
+        // The view was taken first, so this detects a key that has been destroyed since.
         let epochs = [view.state.oldest_epoch(), view.state.epoch()];
         if epochs.into_iter().all(|epoch| ring.key(epoch).is_some()) {
             let cluster = view.state.cluster().ok_or(SaveError::NoCluster)?;
@@ -92,7 +94,7 @@ pub async fn save(
     Err(SaveError::KeysMissing)
 }
 
-/// What a header says of a state; who took it and when is not in the state.
+/// Builds the header fields that derive from the state. The caller fills in the node and the time.
 fn header_of(cluster: &Cluster, state: &State) -> Header {
     let count = |count: usize| u64::try_from(count).unwrap_or(u64::MAX);
     Header {
@@ -121,12 +123,12 @@ pub fn write(
     writer.finish()?.finish()?.flush()
 }
 
-/// Reads the header alone: the rest may be damaged or not be there.
+/// Reads only the header. The rest of the file may be damaged or missing.
 pub fn read_header(file: impl Read, key: Key) -> Result<Header, OpenError> {
     Ok(Reader::start(key.open(file)?)?.1)
 }
 
-/// Reads all of a backup and opens every value in it.
+/// Reads a whole backup and decrypts every value in it.
 pub fn open(file: impl Read, key: Key) -> Result<Contents, OpenError> {
     let (mut reader, header) = Reader::start(key.open(file)?)?;
     let keyring = Keyring::from_body(&reader.keyring()?)?;
@@ -147,7 +149,7 @@ pub fn open(file: impl Read, key: Key) -> Result<Contents, OpenError> {
     Ok(Contents { header, keyring, view, values })
 }
 
-/// Opens every sealed value once. Returns how many there are.
+/// Decrypts every sealed value once and returns the count.
 fn open_all(cluster: &Cluster, state: &State, keyring: &Keyring) -> Result<u64, OpenError> {
     let mut values = 0;
     let mut open = |context: &SealContext, sealed: &Sealed| {

@@ -1,4 +1,5 @@
-//! What stands below the seal of a backup: a head, then parts of which the last one counts the others.
+//! The plaintext format of a backup: a head, followed by parts. The last part summarizes the
+//! others.
 //!
 //! ```text
 //! head:  magic "COFFBAK1" | version u16 | reserved u16 = 0
@@ -6,7 +7,8 @@
 //! parts: header, keyring, record ..., end
 //! end:   number of records u64 | bytes before this part u64 | SHA-256 of all of them 32
 //! ```
-//! The seal finds what was changed, cut or moved; the end finds what was sealed so by mistake.
+//! The encryption detects modified, truncated or reordered data. The end part detects data that was
+//! already wrong when it was encrypted.
 
 use std::io::{self, Read, Write};
 
@@ -28,14 +30,14 @@ const KEYRING: u8 = 2;
 const RECORD: u8 = 3;
 const END: u8 = 4;
 
-/// What a backup says of itself.
+/// A backup's metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
     pub cluster: ClusterId,
-    /// The manager that it was taken from.
+    /// The manager that the backup was taken from.
     pub node: NodeId,
     pub recovery_epoch: u32,
-    /// The log index that it reflects.
+    /// The log index that the backup reflects.
     pub index: u64,
     pub taken_at: Timestamp,
     pub secrets: u64,
@@ -44,28 +46,28 @@ pub struct Header {
     pub nodes: u64,
 }
 
-/// Opened bytes that are no backup, or not a whole one. Offsets are of what stands below the seal.
+/// An error for decrypted data that is not a complete backup. Offsets refer to the plaintext.
 #[derive(Debug, thiserror::Error)]
 pub enum FormatError {
-    #[error("it opens, but it is no backup of Coffer")]
+    #[error("the file decrypts, but it is not a Coffer backup")]
     NotABackup,
     #[error(
-        "written in version {found}, this program reads version {VERSION}: use a newer cofferd"
+        "the format version is {found}, but this program reads version {VERSION}: use a newer cofferd"
     )]
     Version { found: u16 },
-    #[error("offset {offset}: the parts are not those of a backup, or not in their order")]
+    #[error("offset {offset}: unexpected or out-of-order section")]
     Order { offset: u64 },
     #[error("offset {offset}: {reason}")]
     Content { offset: u64, reason: &'static str },
-    #[error("offset {offset}: it ends in the middle: it was cut short")]
+    #[error("offset {offset}: the file is truncated")]
     Cut { offset: u64 },
-    #[error("offset {offset}: damaged, or cut short")]
+    #[error("offset {offset}: the file is damaged or truncated")]
     Damaged {
         offset: u64,
         #[source]
         source: io::Error,
     },
-    #[error("the backup cannot be read further")]
+    #[error("cannot read the rest of the backup")]
     Io(#[source] io::Error),
 }
 
@@ -108,7 +110,7 @@ impl Header {
     }
 }
 
-/// Writes the parts in their order.
+/// A writer that emits a backup's parts in order.
 pub(super) struct Writer<W> {
     out: W,
     digest: Context,
@@ -117,7 +119,7 @@ pub(super) struct Writer<W> {
 }
 
 impl<W: Write> Writer<W> {
-    /// Writes head, header and keyring.
+    /// Writes the head, the header and the keyring.
     pub(super) fn start(out: W, header: Header, keyring: &[u8]) -> io::Result<Self> {
         let mut writer = Self { out, digest: Context::new(&SHA256), bytes: 0, records: 0 };
         writer.put(MAGIC)?;
@@ -134,7 +136,7 @@ impl<W: Write> Writer<W> {
         self.part(RECORD, record)
     }
 
-    /// Writes the end, and gives back what was written to.
+    /// Writes the end part and returns the underlying writer.
     pub(super) fn finish(mut self) -> io::Result<W> {
         let mut end = Vec::with_capacity(END_BYTES);
         end.extend_from_slice(&self.records.to_le_bytes());
@@ -158,7 +160,7 @@ impl<W: Write> Writer<W> {
     }
 }
 
-/// Reads the parts in their order.
+/// A reader that consumes a backup's parts in order.
 pub(super) struct Reader<R> {
     input: R,
     digest: Context,
@@ -187,14 +189,15 @@ impl<R: Read> Reader<R> {
         Ok((reader, header.ok_or(FormatError::Order { offset })?))
     }
 
-    /// Reads the keyring's bytes, which stand behind the header.
+    /// Reads the keyring, which follows the header.
     pub(super) fn keyring(&mut self) -> Result<Zeroizing<Vec<u8>>, FormatError> {
         let offset = self.bytes;
         let (kind, bytes) = self.part()?;
         if kind == KEYRING { Ok(bytes) } else { Err(FormatError::Order { offset }) }
     }
 
-    /// Reads the next record; nothing once the end was read and checked, and nothing stands behind it.
+    /// Reads the next record. Returns `None` after verifying the end part and that no data follows
+    /// it.
     pub(super) fn record(&mut self) -> Result<Option<Zeroizing<Vec<u8>>>, FormatError> {
         let offset = self.bytes;
         let before = self.digest.clone();
@@ -210,12 +213,12 @@ impl<R: Read> Reader<R> {
                     && u64::from_le_bytes(array(&bytes, 8)) == offset
                     && bytes[16..] == *before.finish().as_ref();
                 if !fits {
-                    let reason = "the end does not fit what stands before it";
+                    let reason = "the end marker does not match the preceding data";
                     return Err(FormatError::Content { offset, reason });
                 }
                 let offset = self.bytes;
                 if self.take(1, &mut Zeroizing::new(Vec::new()))? {
-                    return Err(FormatError::Content { offset, reason: "bytes behind the end" });
+                    return Err(FormatError::Content { offset, reason: "unexpected data after the end marker" });
                 }
                 Ok(None)
             }
@@ -223,7 +226,7 @@ impl<R: Read> Reader<R> {
         }
     }
 
-    /// How many bytes were read so far.
+    /// Returns the number of bytes read so far.
     pub(super) fn offset(&self) -> u64 {
         self.bytes
     }
@@ -243,7 +246,8 @@ impl<R: Read> Reader<R> {
         Ok((head[0], bytes))
     }
 
-    /// Reads so many bytes. False if there are fewer: no memory is taken for bytes that are not there.
+    /// Reads `count` bytes, and returns `false` if there are fewer. Memory is only allocated for
+    /// bytes that actually arrive.
     fn take(&mut self, count: usize, into: &mut Vec<u8>) -> Result<bool, FormatError> {
         let read = self.input.by_ref().take(as_u64(count)).read_to_end(into);
         let offset = self.bytes;

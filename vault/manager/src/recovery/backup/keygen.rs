@@ -1,15 +1,16 @@
-//! `cofferd keygen`: a key pair for backups, where no other program makes one. The private key goes to standard output, to be sent to a
-//! file; the public key to standard error. Neither is kept.
+//! `cofferd keygen`, which generates a backup key pair without needing another tool. The private
+//! key goes to standard output, for redirecting to a file, and the public key goes to standard
+//! error. Neither is stored.
 
 use std::io::{self, Write};
 use std::process::ExitCode;
 
 use super::lock;
 
-/// The first argument of the command line.
+/// The subcommand's name.
 pub const NAME: &str = "keygen";
 
-/// Makes one pair.
+/// Generates one key pair.
 pub fn main() -> ExitCode {
     coffer_memory::harden();
     let (identity, recipient) = lock::new_identity();

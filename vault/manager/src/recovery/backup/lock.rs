@@ -1,4 +1,5 @@
-//! The seal around a backup: the age format, to recipients or under a passphrase. Nothing else knows age.
+//! Backup encryption in the age format, to recipients or with a passphrase. This is the only module
+//! that uses the age library.
 
 use std::cell::Cell;
 use std::io::{self, BufReader, Read, Write};
@@ -10,84 +11,87 @@ use age::{DecryptError, Decryptor, Encryptor, Identity, IdentityFile, Recipient}
 use coffer_core::limits::{BACKUP_RECIPIENTS_MAX, PASSPHRASE_BYTES_MIN};
 use zeroize::Zeroizing;
 
-/// scrypt's cost as a power of two: age's own choice, about a second and 256 MiB.
+/// The scrypt cost as a power of two. This is age's default, which takes about a second and 256
+/// MiB.
 const WORK_FACTOR: u8 = 18;
-/// A file that asks for more work than this to try a passphrase is refused: four times as much.
+/// The highest scrypt cost accepted from a file, which is four times the default.
 const WORK_FACTOR_MAX: u8 = 20;
 
-/// Bytes of a file's start, which names whom it is sealed for: a hundred recipients and half as many again. Past them
-/// nothing is read to find its end.
+/// The maximum size of the age header, which lists the recipients. It is enough for about 150 of
+/// them, and parsing stops there.
 const START_BYTES_MAX: u64 = 16 << 10;
 
-/// A file that is opened: what is read from it is what was sealed.
+/// A reader that yields a file's plaintext.
 pub(super) type Opened<R> = age::stream::StreamReader<BufReader<Bounded<R>>>;
 
-/// Whom a backup is sealed for. Has no Debug, Clone or comparison, on purpose.
+/// The recipients or passphrase that a backup is encrypted to. It deliberately has no `Debug`,
+/// `Clone` or comparison.
 pub enum Lock {
     Recipients(Vec<Box<dyn Recipient + Send>>),
     Passphrase(SecretString),
 }
 
-/// What a backup is opened with. Has no Debug, Clone or comparison, on purpose.
+/// The identities or passphrase that decrypt a backup. It deliberately has no `Debug`, `Clone` or
+/// comparison.
 pub enum Key {
     Identities(Vec<Box<dyn Identity + Send + Sync>>),
     Passphrase(SecretString),
 }
 
-/// What cannot be sealed for.
+/// An error for invalid recipients or an invalid passphrase.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LockError {
     #[error("a backup needs recipients or a passphrase")]
     Nothing,
-    #[error("a backup is sealed to recipients or under a passphrase, not both")]
+    #[error("a backup can be encrypted to recipients or with a passphrase, but not both")]
     Both,
-    #[error("recipient {number} is no public key of age (age1...)")]
+    #[error("recipient {number} is not an age public key (age1...)")]
     Recipient { number: usize },
-    #[error("{count} recipients, at most {BACKUP_RECIPIENTS_MAX} are taken")]
+    #[error("too many recipients: {count}, the limit is {BACKUP_RECIPIENTS_MAX}")]
     TooMany { count: usize },
     #[error(
-        "the passphrase has fewer than {PASSPHRASE_BYTES_MIN} bytes: it keeps all that the cluster keeps"
+        "the passphrase must be at least {PASSPHRASE_BYTES_MIN} bytes long, because it protects every secret in the cluster"
     )]
     Short,
     #[error("the passphrase is not UTF-8")]
     NotText,
-    #[error("these recipients do not go together")]
+    #[error("these recipients cannot be combined")]
     Together,
 }
 
-/// What cannot be opened with.
+/// An error for an invalid identity or passphrase.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
-    #[error("a backup is opened with an age identity or a passphrase")]
+    #[error("an age identity or a passphrase is required to open a backup")]
     Nothing,
-    #[error("a backup is opened with an age identity or a passphrase, not both")]
+    #[error("use either an age identity or a passphrase to open a backup, not both")]
     Both,
-    #[error("the identity does not read: lines of AGE-SECRET-KEY-1... are expected")]
+    #[error("cannot parse the identity: expected lines of the form AGE-SECRET-KEY-1...")]
     Identity,
     #[error("the passphrase is not UTF-8")]
     NotText,
 }
 
-/// Why the seal does not open. Nothing of the file was believed.
+/// An error from decrypting a backup. None of its contents have been used.
 #[derive(Debug, thiserror::Error)]
 pub enum UnlockError {
-    #[error("this is no file of age, or its start is damaged")]
+    #[error("it is not an age file, or its header is damaged")]
     NotAge,
-    #[error("this key does not open it: another recipient's, or another passphrase")]
+    #[error("wrong identity or passphrase")]
     OtherKey,
-    #[error("it is sealed under a passphrase; an identity was given")]
+    #[error("it is encrypted with a passphrase, but an identity was given")]
     NeedsPassphrase,
-    #[error("it is sealed to recipients; a passphrase was given")]
+    #[error("it is encrypted to recipients, but a passphrase was given")]
     NeedsIdentity,
     #[error(
-        "its passphrase asks for too much work to try (2^{asked}, at most 2^{WORK_FACTOR_MAX})"
+        "its scrypt work factor is too high (2^{asked}, the limit is 2^{WORK_FACTOR_MAX})"
     )]
     Work { asked: u8 },
     #[error("the backup cannot be read")]
     Io(#[source] io::Error),
 }
 
-/// Makes a key pair: the lines of an identity file, and the public key that it opens backups for.
+/// Generates a key pair, and returns the identity file's contents and the public key.
 pub(super) fn new_identity() -> (Zeroizing<Vec<u8>>, String) {
     let identity = age::x25519::Identity::generate();
     let recipient = identity.to_public().to_string();
@@ -101,7 +105,7 @@ fn passphrase(bytes: &[u8]) -> Option<SecretString> {
 }
 
 impl Lock {
-    /// Recipients by their public keys, or a passphrase: one of them.
+    /// Accepts either recipient public keys or a passphrase, but not both.
     pub fn new(recipients: &[String], typed: &Zeroizing<Vec<u8>>) -> Result<Self, LockError> {
         match (recipients.len(), typed.len()) {
             (0, 0) => Err(LockError::Nothing),
@@ -118,7 +122,7 @@ impl Lock {
         }
     }
 
-    /// Starts a file: what is written from here on is sealed.
+    /// Returns a writer that encrypts everything written to it.
     pub(super) fn seal<W: Write>(self, out: W) -> io::Result<age::stream::StreamWriter<W>> {
         let encryptor = match self {
             Self::Recipients(recipients) => {
@@ -144,7 +148,7 @@ fn recipient(text: &str) -> Option<Box<dyn Recipient + Send>> {
 }
 
 impl Key {
-    /// The lines of an identity file, or a passphrase: one of them.
+    /// Accepts either an identity file's contents or a passphrase, but not both.
     pub fn new(
         identity: &Zeroizing<Vec<u8>>,
         typed: &Zeroizing<Vec<u8>>,
@@ -162,7 +166,7 @@ impl Key {
         }
     }
 
-    /// Opens the seal: what is read from there on is what was sealed.
+    /// Returns a reader that decrypts the file.
     pub(super) fn open<R: Read>(self, file: R) -> Result<Opened<R>, UnlockError> {
         let left = Rc::new(Cell::new(START_BYTES_MAX));
         let file = BufReader::new(Bounded { file, left: Rc::clone(&left) });
@@ -189,7 +193,7 @@ impl Key {
     }
 }
 
-/// A file of which so many bytes are read at most.
+/// A reader with a byte limit.
 pub(super) struct Bounded<R> {
     file: R,
     left: Rc<Cell<u64>>,
@@ -206,7 +210,8 @@ impl<R: Read> Read for Bounded<R> {
     }
 }
 
-/// age's own words are not ours to show; its list may grow.
+/// Maps age's errors to ours, so that its messages are not shown to users. The library may add more
+/// variants.
 fn unlock_error(error: &DecryptError) -> UnlockError {
     match error {
         DecryptError::NoMatchingKeys

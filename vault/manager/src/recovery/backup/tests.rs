@@ -1,4 +1,5 @@
-//! What is refused: every cut, every change, every other key; and that nothing else is.
+//! Tests that truncated or modified backups and wrong keys are rejected, and that valid ones are
+//! accepted.
 
 use std::io::{Read, Write};
 
@@ -36,10 +37,10 @@ fn plain(records: &[Vec<u8>]) -> Vec<u8> {
     writer.finish().unwrap()
 }
 
-/// Header, keyring, records.
+/// A backup's header, keyring and records.
 type All = (Header, Vec<u8>, Vec<Vec<u8>>);
 
-/// A piece of age's, sealed.
+/// The size of one encrypted age chunk.
 const PIECE: usize = (64 << 10) + 16;
 
 fn read(file: impl Read) -> Result<All, FormatError> {
@@ -69,7 +70,7 @@ fn sealed(recipient: &str, text: &[u8]) -> Vec<u8> {
     out.finish().unwrap()
 }
 
-/// Three pieces of age's, and some bytes.
+/// Returns records that fill slightly more than three age chunks.
 fn three_pieces() -> Vec<Vec<u8>> {
     (0..3_u8).map(|n| vec![n; 70_000]).collect()
 }
@@ -81,7 +82,7 @@ fn open(key: &Zeroizing<Vec<u8>>, file: &[u8]) -> Result<(), String> {
 }
 
 #[test]
-fn a_new_identity_opens_what_is_sealed_for_it_alone() {
+fn only_the_matching_identity_opens_a_backup() {
     let (key, recipient) = new_identity();
     let file = sealed(&recipient, &plain(&[b"one".to_vec()]));
     open(&key, &file).unwrap();
@@ -89,7 +90,7 @@ fn a_new_identity_opens_what_is_sealed_for_it_alone() {
 }
 
 #[test]
-fn parts_come_back_and_bytes_are_these() {
+fn format_round_trips_and_matches_golden_file() {
     let records = vec![b"one".to_vec(), Vec::new(), b"three".to_vec()];
     let bytes = plain(&records);
     coffer_testkit::assert_golden("backup", &bytes);
@@ -99,7 +100,7 @@ fn parts_come_back_and_bytes_are_these() {
 
 // Case 70.
 #[test]
-fn below_the_seal_every_flipped_missing_or_added_byte_is_refused_too() {
+fn corrupted_plaintext_is_rejected() {
     let bytes = plain(&[b"one".to_vec(), b"two".to_vec()]);
     for at in 0..bytes.len() {
         let mut altered = bytes.clone();
@@ -113,7 +114,7 @@ fn below_the_seal_every_flipped_missing_or_added_byte_is_refused_too() {
 
 // Case 70.
 #[test]
-fn records_in_another_order_or_left_out_are_refused() {
+fn reordered_or_missing_records_are_rejected() {
     let (one, two) = (plain(&[b"one".to_vec(), b"two".to_vec()]), plain(&[b"one".to_vec()]));
     let swapped = plain(&[b"two".to_vec(), b"one".to_vec()]);
     let end = one.len() - 53;
@@ -124,7 +125,7 @@ fn records_in_another_order_or_left_out_are_refused() {
 }
 
 #[test]
-fn another_version_and_another_file_are_named() {
+fn unknown_version_and_foreign_file_have_distinct_errors() {
     let mut newer = plain(&[]);
     newer[8] = 9;
     assert!(matches!(read(newer.as_slice()), Err(FormatError::Version { found: 9 })));
@@ -135,7 +136,7 @@ fn another_version_and_another_file_are_named() {
 
 // Case 70.
 #[test]
-fn a_sealed_backup_that_is_cut_anywhere_is_refused() {
+fn truncated_backup_is_rejected() {
     let (key, recipient) = identity();
     let file = sealed(&recipient, &plain(&three_pieces()));
     assert_eq!(open(&key, &file), Ok(()));
@@ -149,7 +150,7 @@ fn a_sealed_backup_that_is_cut_anywhere_is_refused() {
 
 // Case 70.
 #[test]
-fn pieces_that_are_changed_moved_doubled_or_added_are_refused() {
+fn tampered_chunks_are_rejected() {
     let (key, recipient) = identity();
     let text = plain(&three_pieces());
     let file = sealed(&recipient, &text);
@@ -162,8 +163,8 @@ fn pieces_that_are_changed_moved_doubled_or_added_are_refused() {
         ("swapped", [&file[..body], piece(1), piece(0), piece(2), rest].concat()),
         ("left out", [&file[..body], piece(0), piece(2), rest].concat()),
         ("doubled", [&file[..body], piece(0), piece(0), piece(1), piece(2), rest].concat()),
-        ("a byte more", [file.as_slice(), &[0]].concat()),
-        ("a file behind", [file.as_slice(), file.as_slice()].concat()),
+        ("one extra byte", [file.as_slice(), &[0]].concat()),
+        ("a second file appended", [file.as_slice(), file.as_slice()].concat()),
     ] {
         assert!(open(&key, &altered).is_err(), "{what}");
     }
@@ -176,7 +177,7 @@ fn pieces_that_are_changed_moved_doubled_or_added_are_refused() {
 
 // Case 70.
 #[test]
-fn other_keys_and_foreign_files_are_refused_in_words() {
+fn wrong_keys_and_foreign_files_give_specific_errors() {
     let (key, recipient) = identity();
     let (other, _) = identity();
     let file = sealed(&recipient, &plain(&[]));
@@ -189,13 +190,13 @@ fn other_keys_and_foreign_files_are_refused_in_words() {
     let typed = Key::new(&none(), &typed).ok().unwrap();
     assert!(matches!(opened(typed, &file), Some(UnlockError::NeedsIdentity)));
     let foreign = sealed(&recipient, b"another text that was sealed for the same key");
-    assert_eq!(open(&key, &foreign), Err("it opens, but it is no backup of Coffer".to_owned()));
+    assert_eq!(open(&key, &foreign), Err("the file decrypts, but it is not a Coffer backup".to_owned()));
     let endless = [b"age-encryption.org/v1\n-> x ".as_slice(), &b"y".repeat(1 << 20)].concat();
     assert!(matches!(opened(with(&key), &endless), Some(UnlockError::NotAge)));
 }
 
 #[test]
-fn a_passphrase_opens_what_it_sealed_and_no_other_does() {
+fn only_the_matching_passphrase_opens_a_backup() {
     let typed = |text: &str| Zeroizing::new(text.as_bytes().to_vec());
     let lock = Lock::new(&[], &typed("a long passphrase")).ok().unwrap();
     let mut out = lock.seal(Vec::new()).unwrap();
@@ -207,7 +208,7 @@ fn a_passphrase_opens_what_it_sealed_and_no_other_does() {
     let (key, _) = identity();
     let identity = Key::new(&key, &none()).ok().unwrap();
     assert!(matches!(identity.open(file.as_slice()).err(), Some(UnlockError::NeedsPassphrase)));
-    // The cost stands in the first stanza, before anything is tried.
+    // The work factor is in the first stanza, and is checked before any decryption.
     let at = file.windows(4).position(|four| four == b" 18\n").unwrap();
     let mut costly = file.clone();
     costly[at + 1..at + 3].copy_from_slice(b"30");
@@ -217,7 +218,7 @@ fn a_passphrase_opens_what_it_sealed_and_no_other_does() {
 }
 
 #[test]
-fn a_lock_is_recipients_or_a_passphrase() {
+fn lock_requires_either_recipients_or_a_passphrase() {
     let (_, recipient) = identity();
     let text = |text: &str| Zeroizing::new(text.as_bytes().to_vec());
     for (recipients, passphrase, expected) in [
@@ -235,7 +236,7 @@ fn a_lock_is_recipients_or_a_passphrase() {
 }
 
 #[test]
-fn a_key_is_an_identity_or_a_passphrase() {
+fn key_requires_either_an_identity_or_a_passphrase() {
     let (key, _) = identity();
     let typed = Zeroizing::new(b"a long passphrase".to_vec());
     assert_eq!(Key::new(&none(), &none()).err(), Some(KeyError::Nothing));

@@ -1,4 +1,4 @@
-//! Requests for a role, and their steps.
+//! Encoding for access requests and changes to them.
 
 use coffer_core::access::{AccessRequest, Decision, Names, RequestStep, Role, Verdict, Wanted};
 use coffer_core::audit::attribution::Note;
@@ -9,7 +9,7 @@ use coffer_proto::stored::{self, access_request_step};
 use super::subject_from;
 use crate::codec::{CodecError, needed};
 
-/// Verdicts, with their numbers on disk.
+/// The on-disk number for each verdict.
 const VERDICTS: [(Verdict, u32); 3] =
     [(Verdict::Approved, 1), (Verdict::Denied, 2), (Verdict::Withdrawn, 3)];
 

@@ -1,4 +1,4 @@
-//! Issuers, tokens, and the logins and sessions of programs.
+//! Encoding of issuers, tokens, JWT logins and program sessions.
 
 use std::sync::Arc;
 

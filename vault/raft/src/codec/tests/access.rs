@@ -1,4 +1,4 @@
-//! Identities, bindings and logins, in the log and in snapshots.
+//! Tests the encoding of identities, bindings and logins in the log and in snapshots.
 
 use coffer_core::access::{
     AccessRequest, Batch, Binding, Caller, CodeDigest, Decision, FOREVER, IdentityChange, Login,
@@ -56,7 +56,7 @@ fn steps() -> Vec<(&'static str, Action)> {
 }
 
 #[test]
-fn every_step_reads_as_it_was_written_and_is_written_as_it_always_was() {
+fn access_commands_round_trip_and_match_golden_bytes() {
     for (name, action) in steps() {
         let key = Some(SessionKey::from_bytes([5; 32]));
         let actor = Some(Actor { caller: Some(Caller::Remote), key, ..Actor::NOBODY });
@@ -69,9 +69,9 @@ fn every_step_reads_as_it_was_written_and_is_written_as_it_always_was() {
     assert_eq!(outcome_from(Some(outcome_to(&refused))).unwrap(), refused);
 }
 
-/// Above all, a binding of a built-in group that was taken away does not come back.
+/// In particular, a revoked binding of a built-in group must not reappear.
 #[test]
-fn a_policy_comes_back_from_a_snapshot_as_it_was() {
+fn policy_is_restored_from_snapshot() {
     let mut state = State::default();
     let created = Action::Cluster(ClusterAction::Create(Box::new(create_cluster())));
     for (index, action) in
@@ -97,7 +97,7 @@ fn a_policy_comes_back_from_a_snapshot_as_it_was() {
 }
 
 #[test]
-fn requests_and_applied_files_read_as_they_were_written_in_the_log_and_in_snapshots() {
+fn access_requests_and_batches_round_trip() {
     let [alice, bob] = ["alice", "bob"].map(|name| SubjectName::parse(name).unwrap());
     let [id, requester] = [1, 2].map(|byte| ObjectId::from_entropy([byte; 17]));
     let (role, names, reason) = (Role::Reader, Names::all(), Note::new("why"));

@@ -1,11 +1,11 @@
-//! What is too much to be read.
+//! Tests the size limits on decoding.
 
 use super::*;
 
 // Cases 52, 55.
 #[test]
-fn an_entry_or_a_record_of_a_million_parts_is_refused() {
-    // Two bytes for each empty value, name and version.
+fn entry_or_record_with_millions_of_fields_is_rejected() {
+    // Each empty value, name or version takes two bytes.
     let field = |number: u8, bytes: &[u8]| {
         let mut field = vec![number << 3 | 2];
         prost::encoding::encode_varint(u64::try_from(bytes.len()).unwrap(), &mut field);

@@ -1,11 +1,11 @@
-//! Who asked for a command, as the log keeps it.
+//! Tests how the log stores a command's caller.
 
 use coffer_core::state::command::KeysAction;
 
 use super::*;
 
 #[test]
-fn what_a_caller_is_goes_with_the_command_and_who_is_not_known_is_nobody() {
+fn caller_kind_round_trips_or_decodes_as_none() {
     let callers = [Caller::Operator, Caller::Root, Caller::Owner].map(Some);
     for (caller, expected) in callers
         .into_iter()

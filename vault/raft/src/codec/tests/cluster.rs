@@ -1,4 +1,4 @@
-//! What came to clusters after their first form.
+//! Tests the fields that were added to the original cluster record.
 
 use coffer_core::cluster::settings::SettingsChange;
 use coffer_core::node::seat::{Demotion, SeatChange};
@@ -12,14 +12,14 @@ pub(super) fn settings() -> SettingsChange {
 }
 
 #[test]
-fn a_cluster_with_settings_reads_as_it_was_written() {
+fn cluster_settings_round_trip() {
     let mut cluster = create_cluster().cluster;
     cluster.configure(settings());
     assert_eq!(object::cluster_from(object::cluster_to(&cluster)).unwrap(), cluster);
 }
 
 #[test]
-fn a_cluster_with_scheduled_backups_reads_as_it_was_written() {
+fn backup_schedule_round_trips() {
     let Asked { node, at } = asked();
     let failed = Failed { node, at, reason: "no room".into(), in_a_row: 3 };
     let backups = Backups {
@@ -34,7 +34,7 @@ fn a_cluster_with_scheduled_backups_reads_as_it_was_written() {
 }
 
 #[test]
-fn a_locked_cluster_reads_as_it_was_written() {
+fn locked_cluster_round_trips() {
     let pending_unlock_key = Some(VersionedUnlockKey { version: 4, key: sealed(15) });
     let cluster = Cluster {
         unlock_key: Some(sealed(14)),
@@ -46,7 +46,7 @@ fn a_locked_cluster_reads_as_it_was_written() {
 }
 
 #[test]
-fn a_certificate_that_was_taken_back_stays_so() {
+fn certificate_revocation_survives_snapshot() {
     let revoked = stored::Revoked { serial: vec![7; 20], at_secs: 5, end_secs: 9 };
     let record = stored::snapshot_record::Record::Revoked(revoked);
     let mut restoring = Restoring::default();
@@ -58,7 +58,7 @@ fn a_certificate_that_was_taken_back_stays_so() {
 }
 
 #[test]
-fn what_is_to_be_done_and_which_key_is_in_use_come_back() {
+fn pending_actions_and_active_key_are_restored() {
     let mut state = state();
     let epoch = Epoch(9);
     let key = Sealed { epoch, ..sealed(12) };

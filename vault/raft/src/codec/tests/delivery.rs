@@ -1,4 +1,4 @@
-//! The commands that end canaries and report volumes.
+//! Sample commands that end canaries and report volumes.
 
 use coffer_core::secret::canary::{Decision, Failure};
 use coffer_core::service::volume::{

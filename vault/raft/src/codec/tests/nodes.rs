@@ -1,8 +1,8 @@
-//! Actions on nodes, keys and the cluster.
+//! Sample actions on nodes, keys and the cluster.
 
 use super::*;
 
-/// What came with several managers.
+/// Returns the actions that were added for clusters with several managers.
 pub(super) fn node_actions() -> Vec<(&'static str, Action)> {
     let node = NodeId::from_entropy([2; 17]);
     vec![

@@ -1,4 +1,4 @@
-//! The root's rotation: its commands, and what stands of it in clusters and nodes.
+//! Tests the encoding of root CA rotation: its commands, and its state in cluster and node records.
 
 use coffer_core::cluster::root::{Begin, Change, RootRefusal, Step};
 use coffer_core::state::command::{ClusterAction, KeysAction, NodeAction};
@@ -57,7 +57,7 @@ pub(super) fn actions() -> Vec<(&'static str, Action)> {
 }
 
 #[test]
-fn a_cluster_whose_root_changes_reads_as_it_was_written() {
+fn cluster_round_trips_during_root_rotation() {
     let (id, from, to) = (7, Generation(3), Generation(4));
     let rotation =
         Rotation { id, from, to, manner: Manner::Reversed, phase: Phase::Reissuing, since_secs: 9 };
@@ -78,23 +78,23 @@ fn a_cluster_whose_root_changes_reads_as_it_was_written() {
     };
     let cluster = Cluster { roots, root_key: None, ..create_cluster().cluster };
     assert_eq!(object::cluster_from(object::cluster_to(&cluster)).unwrap(), cluster);
-    assert!(object::cluster_to(&create_cluster().cluster).roots.is_none(), "as it always was");
+    assert!(object::cluster_to(&create_cluster().cluster).roots.is_none(), "the default is not stored");
     let keyless = Cluster { root_key: None, ..create_cluster().cluster };
-    assert!(object::cluster_from(object::cluster_to(&keyless)).is_err(), "somebody has to sign");
+    assert!(object::cluster_from(object::cluster_to(&keyless)).is_err(), "a root CA needs a key or an external CA");
 }
 
 #[test]
-fn what_a_node_trusts_reads_as_it_was_written() {
+fn node_trust_round_trips() {
     let (issuer, ack) = (Generation(2), Some(ACK));
     let (asked_secs, heard_secs, returns_until_secs) = (Some(5), 6, 7);
     let trust = NodeTrust { issuer, asked_secs, ack, heard_secs, returns_until_secs };
     let node = Node { trust, ..whole_node() };
     assert_eq!(node::node_from(node::node_to(&node)).unwrap(), node);
-    assert!(node::node_to(&whole_node()).trust.is_none(), "as it always was");
+    assert!(node::node_to(&whole_node()).trust.is_none(), "the default is not stored");
 }
 
 #[test]
-fn refusals_of_rotations_read_as_they_were_written() {
+fn root_rotation_refusals_round_trip() {
     use RootRefusal::{
         Compromised, Exhausted, NoKey, Nothing, OutOfStep, Running, Signer, TakenBack, TooLate,
     };

@@ -1,4 +1,4 @@
-//! Services.
+//! Tests the encoding of services.
 
 use coffer_core::limits::{COMMAND_BYTES_MAX, FORMER_SPECS_MAX, GRANTS_MAX, SERVICE_ENTRIES_MAX};
 use coffer_core::name::{Target, VariableName};
@@ -13,7 +13,7 @@ use coffer_core::state::command::{ServiceAction, Turn, UpdateService};
 
 use super::*;
 
-/// Everything that can be said of a service.
+/// Returns a spec with all the basic service options set.
 fn whole_spec() -> ServiceSpec {
     let spec = spec();
     let secret = spec.task.grants[0].clone();
@@ -50,7 +50,7 @@ fn whole_spec() -> ServiceSpec {
     ServiceSpec { task: Arc::new(task), placement, restart, update, rollback, ..spec }
 }
 
-/// The same with a health check and strict delivery.
+/// Returns the full spec, plus a health check and strict delivery.
 fn newest_spec() -> ServiceSpec {
     let spec = whole_spec();
     let health = Health {
@@ -66,7 +66,7 @@ fn newest_spec() -> ServiceSpec {
     ServiceSpec { task: Arc::new(task), ..spec }
 }
 
-/// A command with a secret in its environment.
+/// Returns a command spec with a secret in an environment variable.
 fn variable_spec() -> ServiceSpec {
     let spec = spec();
     let variable = Some(VariableName::parse("DB_PASSWORD").unwrap());
@@ -75,7 +75,7 @@ fn variable_spec() -> ServiceSpec {
     ServiceSpec { task: Arc::new(task), ..spec }
 }
 
-/// A secret in a directory.
+/// Returns a spec with a secret in a subdirectory.
 fn directory_spec() -> ServiceSpec {
     let spec = spec();
     let target = Target::parse("tls/key").unwrap();
@@ -83,14 +83,14 @@ fn directory_spec() -> ServiceSpec {
     ServiceSpec { task: Arc::new(TaskSpec { grants, ..TaskSpec::clone(&spec.task) }), ..spec }
 }
 
-/// A command with limits.
+/// Returns a command spec with resource limits.
 fn limited_spec() -> ServiceSpec {
     let spec = spec();
     let limits = Limits { nano_cpus: 2_000_000, memory_bytes: 8 << 20, pids: 9 };
     ServiceSpec { task: Arc::new(TaskSpec { limits, ..TaskSpec::clone(&spec.task) }), ..spec }
 }
 
-/// A container.
+/// Returns a spec that runs a container image.
 fn image_spec() -> ServiceSpec {
     let spec = spec();
     let image = Image {
@@ -103,7 +103,7 @@ fn image_spec() -> ServiceSpec {
     ServiceSpec { task: Arc::new(task), ..spec }
 }
 
-/// The same with all that an engine does for it.
+/// Returns an image spec with the container engine's options set.
 fn spec_with_options() -> ServiceSpec {
     let texts = |text: &str| vec![text.to_owned()];
     let pairs = |key: &str| BTreeMap::from([(key.to_owned(), "b".to_owned())]);
@@ -152,7 +152,7 @@ fn spec_with_options() -> ServiceSpec {
     ServiceSpec { task: Arc::new(task), placement, ..spec }
 }
 
-/// Networks, a log driver and platforms.
+/// Returns an image spec with networks, a log driver and platforms.
 fn networked_spec() -> ServiceSpec {
     let mut spec = image_spec();
     let options = &mut Arc::make_mut(&mut spec.task).image.as_mut().unwrap().options;
@@ -219,7 +219,7 @@ pub(super) fn actions() -> Vec<(&'static str, Action)> {
 }
 
 #[test]
-fn a_service_that_was_changed_comes_back_with_what_it_was() {
+fn updated_service_round_trips_with_its_history() {
     let meta = create_cluster().node.meta;
     let pinned = TaskSpec { follow: Follow::Pinned, ..TaskSpec::clone(&spec().task) };
     let service = Service {
@@ -243,9 +243,9 @@ fn a_service_that_was_changed_comes_back_with_what_it_was() {
     assert_eq!(service::service_from(stored).unwrap(), service);
 }
 
-/// A record that was written and cannot be read is the end of a snapshot.
+/// A record that can be written but not read back would make the whole snapshot unusable.
 #[test]
-fn the_largest_service_that_is_taken_comes_back() {
+fn largest_valid_service_round_trips() {
     let whole = whole_spec();
     let grant = |n: usize| Grant {
         target: Target::parse(&n.to_string()).unwrap(),
@@ -277,7 +277,7 @@ fn the_largest_service_that_is_taken_comes_back() {
 }
 
 #[test]
-fn a_task_comes_back_with_what_its_node_had_seen() {
+fn task_seen_index_is_restored() {
     let task = |seen| Task {
         id: TaskId::from_entropy([7; 17]),
         service: ServiceId::from_entropy([5; 17]),
@@ -313,7 +313,7 @@ fn a_task_comes_back_with_what_its_node_had_seen() {
 }
 
 #[test]
-fn the_author_of_a_canary_comes_back() {
+fn canary_author_is_restored() {
     let (id, subject) = (ObjectId::from_entropy([7; 17]).to_string(), "alice".to_owned());
     let record =
         stored::snapshot_record::Record::CanaryAuthor(stored::CanaryAuthor { id, subject });

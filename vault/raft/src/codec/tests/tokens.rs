@@ -1,4 +1,4 @@
-//! Join tokens.
+//! Sample join tokens.
 
 use super::*;
 

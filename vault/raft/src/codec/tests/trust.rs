@@ -1,4 +1,5 @@
-//! Issuers, tokens, and the logins and sessions of programs, in the log and in snapshots.
+//! Tests the encoding of issuers, tokens, JWT logins and program sessions in the log and in
+//! snapshots.
 
 use coffer_core::access::{
     self, Binding, CodeDigest, FOREVER, IdentityChange, Issuer, IssuerKind, IssuerName, JwtEntry,
@@ -24,7 +25,7 @@ fn issuer() -> Issuer {
     }
 }
 
-/// The first so many of them make the policy of the snapshot.
+/// The number of steps applied to build the policy in the golden snapshot.
 const KEPT: usize = 7;
 
 fn steps() -> [(&'static str, Step); 9] {
@@ -93,7 +94,7 @@ fn steps() -> [(&'static str, Step); 9] {
 }
 
 #[test]
-fn every_step_and_its_policy_read_as_they_were_written_and_are_written_as_they_always_were() {
+fn trust_commands_round_trip_and_match_golden_bytes() {
     let (mut policy, at) = (Policy::empty(), Timestamp::from_nanos(9));
     for (count, (name, step)) in (1..).zip(steps()) {
         policy = policy.after(&step, at).unwrap();

@@ -1,4 +1,4 @@
-//! What came later with secrets and configs: templates, and versions that some tasks read first.
+//! Tests the encoding of later additions to secrets and configs: templates and canary versions.
 
 use coffer_core::secret::driver::{Driver, DriverName};
 use coffer_core::state::command::{ClusterAction, SecretAction};
@@ -39,7 +39,7 @@ pub(super) fn create() -> Action {
     Action::Secret(SecretAction::Create(Class::Config, vec![template()]))
 }
 
-/// A secret that a plugin gives.
+/// Returns an action that creates a secret provided by a plugin.
 pub(super) fn create_by_driver() -> Action {
     let driver = Driver { name: DriverName::parse("safe").unwrap(), refresh_secs: 60 };
     let object = NewObject { is_template: false, driver: Some(driver), ..template() };
@@ -47,7 +47,7 @@ pub(super) fn create_by_driver() -> Action {
 }
 
 #[test]
-fn a_driver_stays_until_its_secret_goes() {
+fn driver_is_kept_until_its_secret_is_removed() {
     let mut state = State::default();
     let created = Action::Cluster(ClusterAction::Create(Box::new(create_cluster())));
     let apply = |state: &mut State, index, action| {
@@ -70,7 +70,7 @@ pub(super) fn rotate() -> Action {
 }
 
 #[test]
-fn a_template_stays_one_and_a_canary_is_still_out() {
+fn template_flag_and_running_canary_are_restored() {
     let mut state = State::default();
     let created = Action::Cluster(ClusterAction::Create(Box::new(create_cluster())));
     for (index, action) in (1..).zip([created, create(), rotate()]) {

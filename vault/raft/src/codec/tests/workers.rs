@@ -1,4 +1,4 @@
-//! What nodes say of themselves in the log.
+//! Sample node descriptions, as stored in the log.
 
 use coffer_core::feature::Level;
 use coffer_core::node::{Confirmed, Described, Engine, Machine, Node, Role};

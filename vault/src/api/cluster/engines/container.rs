@@ -1,4 +1,4 @@
-//! What is asked for around a container, in the words of a stock engine.
+//! Converts container options to the format of a stock Docker Engine.
 
 use coffer_core::service::{self, ContainerOptions, Source};
 use coffer_manager::client::wire::port_to;
@@ -8,7 +8,7 @@ use coffer_proto::swarmkit::{
     VolumeOptions,
 };
 
-/// Docker's numbers for how mounts of the node come to a container.
+/// Mount propagation modes, indexed by Docker's enum values.
 const PROPAGATIONS: [&str; 6] = ["rprivate", "private", "rshared", "shared", "rslave", "slave"];
 /// Marks a network that every engine has.
 const PREDEFINED: &str = "com.docker.swarm.predefined";
@@ -17,15 +17,15 @@ fn number(size: u64) -> i64 {
     i64::try_from(size).unwrap_or(i64::MAX)
 }
 
-/// Adds it to what is said of the container itself.
+/// Adds the options to a container spec.
 pub(super) fn add_options(container: ContainerSpec, options: &ContainerOptions) -> ContainerSpec {
-    // Each of them by name, so that the compiler misses a new one.
+    // List every field, so that adding one causes a compile error here.
     let ContainerOptions {
         labels,
         mounts,
-        // A stock engine would make the bridge, but give the container no names in it.
+        // A stock engine would create the bridge but not give the container its aliases.
         networks: _,
-        // These four stand beside the container.
+        // These four belong to the task rather than the container spec.
         log: _,
         network: _,
         ports: _,
@@ -37,7 +37,7 @@ pub(super) fn add_options(container: ContainerSpec, options: &ContainerOptions) 
         ulimits,
         is_read_only,
         init,
-        // That is said with the health check.
+        // Handled with the health check.
         has_no_health_check: _,
         oom_score_adj,
         has_tty,
@@ -47,7 +47,7 @@ pub(super) fn add_options(container: ContainerSpec, options: &ContainerOptions) 
         let service::Ulimit { name, soft, hard } = ulimit.clone();
         EngineUlimit { name, soft, hard }
     };
-    // An engine has them the other way round.
+    // An engine expects the address before the name.
     let host = |host: &String| {
         let (name, address) = host.split_once(':').unwrap_or((host, ""));
         format!("{address} {name}")
@@ -106,7 +106,7 @@ fn mount(mount: &service::Mount) -> Mount {
     told
 }
 
-/// What is said beside the container: the most that it gets, and what is kept for it.
+/// Returns the task's resource limits and reservations.
 pub(super) fn resources(options: &ContainerOptions) -> ResourceRequirements {
     let of = |nano_cpus, memory_bytes| {
         let (nano_cpus, memory_bytes) = (number(nano_cpus), number(memory_bytes));
@@ -123,7 +123,7 @@ pub(super) fn log_driver(options: &ContainerOptions) -> Option<Driver> {
     Some(Driver { name, options }).filter(|driver| *driver != Driver::default())
 }
 
-/// One of the networks that every engine has, if the task wants none of its own.
+/// Returns an attachment to the predefined `host` or `none` network, if the task uses one.
 pub(super) fn networks(options: &ContainerOptions) -> Vec<NetworkAttachment> {
     let name = match options.network {
         service::Network::Runner => return Vec::new(),

@@ -1,7 +1,8 @@
-//! Fills in the templates of a stock engine's task on the manager.
+//! Renders the templates of a stock engine's task on the manager.
 //!
-//! The engine would run them without any bound. So it gets only their results: secrets and configs
-//! as plain values of this one task, and texts in a form that its own template pass leaves as it is.
+//! The engine would evaluate them without any limits, so it only receives the results. Secrets and
+//! configs become plain values specific to the task, and strings are escaped so that the engine's
+//! own template pass leaves them unchanged.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -18,17 +19,18 @@ use coffer_proto::swarmkit::{ContainerSpec, ValueReference};
 
 use crate::api::cluster::task_message::wire_id;
 
-/// The results of a task's templated secrets and configs, by their class and ID.
+/// A task's rendered secrets and configs, by class and ID.
 pub(in crate::api) type Filled = BTreeMap<(Class, String), Value>;
 
-/// Returns whether a value is a template, which an engine must not get as it is.
+/// Returns whether a value is a template, which must be rendered before it is sent to an engine.
 pub(in crate::api) fn is_template(manager: &Manager, key: ValueKey) -> bool {
     manager.consensus().with_state(|state| {
         state.of_class(key.class).get(key.object).is_some_and(|object| object.is_template)
     })
 }
 
-/// Replaces the templates in a task's container. After a failure, the container has no texts that could be templates.
+/// Renders the templates in a task's container spec. On failure, every string that could be a
+/// template is left empty.
 pub(in crate::api) async fn fill(
     manager: &Arc<Manager>,
     id: TaskId,
@@ -50,7 +52,7 @@ pub(in crate::api) async fn fill(
         return Ok(Filled::new());
     }
     texts(container).for_each(|(text, _)| text.clear());
-    let recipient = recipient(manager, id, node, task).ok_or("its node or service is gone")?;
+    let recipient = recipient(manager, id, node, task).ok_or("the task's node or service no longer exists")?;
     let (values, task) = (open(manager, task.files().filter(|_| needs_values))?, task.clone());
     let filled = recipient.fill(move |filler| {
         let texts = originals
@@ -71,7 +73,7 @@ fn own_id(key: ValueKey, task: TaskId) -> String {
     format!("{}.{task}", wire_id(key))
 }
 
-/// Returns every text that an engine treats as a template, and whether it is `NAME=VALUE`.
+/// Returns every string that an engine treats as a template, and whether it is a `NAME=VALUE` pair.
 fn texts(container: &mut ContainerSpec) -> impl Iterator<Item = (&mut String, bool)> {
     let mounts = container.mounts.iter_mut().flat_map(|mount| {
         let options = mount.volume_options.iter_mut().flat_map(|volume| {
@@ -85,7 +87,7 @@ fn texts(container: &mut ContainerSpec) -> impl Iterator<Item = (&mut String, bo
     plain.chain(container.env.iter_mut().map(|entry| (entry, true)))
 }
 
-/// Fills in a text, and quotes whatever in the result would begin an action.
+/// Renders a string, and escapes anything in the result that would start a template action.
 fn literal(filler: &Filler<'_>, text: &str, is_variable: bool) -> Result<String, FillError> {
     let name_end = text.find('=').filter(|_| is_variable).map_or(0, |at| at + 1);
     let (name, template) = text.split_at(name_end);

@@ -1,5 +1,6 @@
-//! One sequence of records, by their time, from many logs that are each read by number. Every manager has every change: equal
-//! copies come out once, and a copy that differs comes out beside the others.
+//! Merges many logs, each read in record order, into one sequence ordered by time. Every manager
+//! records every change, so identical copies are emitted once. A copy that differs is emitted as
+//! well.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::hash::{BuildHasher as _, RandomState};
@@ -16,30 +17,34 @@ use tokio::time::Instant;
 
 use super::nodes::{Holder, Nodes};
 
-/// Records that wait in all logs together, unless there are very many logs.
+/// The total number of records buffered across all logs. It is exceeded if there are very many
+/// logs.
 const BUFFERED: u32 = 4_096;
 const PAGE_RECORDS_LEAST: u32 = 8;
-/// Changes that are remembered as shown. A manager that is further behind the others repeats them.
+/// The number of recent changes remembered for deduplication. A manager that lags further behind
+/// produces duplicates.
 const SEEN_MAX: usize = 16_384;
 
-/// One log of one node, and how far it was read.
+/// One log on one node, and the read position in it.
 pub(super) struct Source {
     pub holder: Holder,
     pub log: &'static str,
     filter: v1::AuditFilter,
-    /// The number to ask for next; none for the oldest record, or backwards for the newest.
+    /// The next record number to request. `None` means the oldest, or the newest when reading
+    /// backward.
     next: Option<u64>,
-    /// The last record when this round began: a busy log does not keep a round from ending.
+    /// The last record at the start of this round, so that a busy log cannot prolong the round
+    /// forever.
     end: Option<u64>,
     buffer: VecDeque<v1::AuditRecord>,
     is_done: bool,
-    /// Set while it does not answer: when a follower asks again.
+    /// While the node is unreachable, the time at which a `--follow` query retries it.
     retry_at: Option<Instant>,
     has_answered: bool,
 }
 
 impl Source {
-    /// Reads behind a number, if one is given.
+    /// Creates a source that starts after record `after`, if given.
     pub(super) fn new(
         holder: Holder,
         log: &'static str,
@@ -60,7 +65,7 @@ impl Source {
         }
     }
 
-    /// For a look that need not see the last second.
+    /// Skips the initial sync, for lookups that can miss the last second of records.
     pub(super) fn without_sync(self) -> Self {
         Self { has_answered: true, ..self }
     }
@@ -69,18 +74,19 @@ impl Source {
         format!("{}/{log}", holder.name())
     }
 
-    /// Whether it has rescued records and is read to its end. What is rescued later was in the
-    /// reader's other logs, and must not be shown again.
+    /// Returns whether this is a log of rescued records that has been fully read. Records rescued
+    /// later already appeared in the reader's other logs, and must not be shown again.
     fn is_used_up(&self) -> bool {
         Log::parse_rescued(self.log).is_some() && self.is_done && self.buffer.is_empty()
     }
 
-    /// The number of the next record that comes out of it.
+    /// Returns the number of the next record that this source will emit.
     fn position(&self) -> Option<u64> {
         self.buffer.front().map(|record| record.number).or(self.next)
     }
 
-    /// Asks until it has a record, or none is left. Gives what the reader should be told.
+    /// Fetches pages until a record is buffered or the log is exhausted. Returns any notices for
+    /// the reader.
     async fn fill(&mut self, nodes: &Nodes, backwards: bool, limit: u32) -> Vec<Answer> {
         let mut told = Vec::new();
         while self.buffer.is_empty() && !self.is_done {
@@ -104,9 +110,9 @@ impl Source {
                 }
                 Err(reason) => {
                     let text =
-                        format!("the records of {} are missing: {reason}", self.holder.hostname);
+                        format!("records from {} are missing: {reason}", self.holder.hostname);
                     told.extend(self.retry_at.is_none().then_some(Answer::Missing(text)));
-                    // One that hangs holds the others up for a quarter of the time at most.
+                    // Back off so that a hung node delays the others at most a quarter of the time.
                     let pause = Duration::from_secs(1) + 3 * begun.elapsed();
                     (self.retry_at, self.is_done) = (Some(Instant::now() + pause), true);
                 }
@@ -120,7 +126,7 @@ impl Source {
         let Some(next) = self.next else {
             let since = Timestamp::from_nanos(page.first_at).to_second();
             let text =
-                format!("{name} keeps '{log}' only since {since}: older records were dropped");
+                format!("'{log}' on {name} only goes back to {since}: older records were dropped");
             return (page.first > 1 && page.first_at > self.filter.since)
                 .then_some(Answer::Notice(text));
         };
@@ -131,7 +137,7 @@ impl Source {
             )
         } else if next > page.last.saturating_add(1) {
             format!(
-                "'{log}' on {name} had reached record {}, and now ends at {}: run coffer audit verify",
+                "'{log}' on {name} had reached record {}, but now ends at {}: run coffer audit verify",
                 next - 1,
                 page.last
             )
@@ -143,7 +149,7 @@ impl Source {
 
     fn take(&mut self, page: v1::AuditPage, backwards: bool) {
         let end = *self.end.get_or_insert(page.last);
-        // A node that gets nowhere is not asked again in this round.
+        // A node that makes no progress is not queried again in this round.
         let from = self.next.filter(|from| (page.first..=page.last).contains(from));
         let is_stuck =
             from.is_some_and(|from| if backwards { page.next >= from } else { page.next <= from });
@@ -155,12 +161,12 @@ impl Source {
     }
 }
 
-/// All sources of one question.
+/// All the sources of one query.
 #[derive(Default)]
 pub(super) struct Merge {
     pub sources: Vec<Source>,
     pub is_backwards: bool,
-    /// What the reader is still to be told.
+    /// Notices that have not yet been sent to the reader.
     pub told: Vec<Answer>,
     hasher: RandomState,
     seen: BTreeSet<u64>,
@@ -168,12 +174,12 @@ pub(super) struct Merge {
 }
 
 impl Merge {
-    /// From the newest record back.
+    /// Creates a merge that reads backward from the newest record.
     pub(super) fn backwards(sources: Vec<Source>) -> Self {
         Self { sources, is_backwards: true, ..Self::default() }
     }
 
-    /// The next record of this round.
+    /// Returns the next record in this round.
     pub(super) async fn next(&mut self, nodes: &Nodes) -> Option<v1::AuditRecord> {
         let place = self.peek(nodes).await?;
         let source = self.sources.get_mut(place)?;
@@ -189,7 +195,7 @@ impl Merge {
         Some(v1::AuditRecord { source, log, ..record })
     }
 
-    /// Passes over copies of what was shown. Gives the source of the next record.
+    /// Skips duplicates, and returns the index of the source with the next record.
     pub(super) async fn peek(&mut self, nodes: &Nodes) -> Option<usize> {
         loop {
             self.fill(nodes).await;
@@ -206,13 +212,15 @@ impl Merge {
         }
     }
 
-    /// Of a record that every manager has, whatever its number there.
+    /// Hashes a replicated record, ignoring its manager-specific number. Returns `None` for other
+    /// records.
     fn digest(&self, record: &v1::AuditRecord) -> Option<u64> {
         let bytes = || v1::AuditRecord { number: 0, ..record.clone() }.encode_to_vec();
         (record.index != 0).then(|| self.hasher.hash_one(bytes()))
     }
 
-    /// Each manager counts refused changes together in its own way. The one that took the call speaks for them.
+    /// Returns whether this is a copy of a rejected change that another manager handled. Managers
+    /// aggregate rejections differently, so only the one that received the call reports them.
     fn is_anothers_refusal(&self, place: usize, record: &v1::AuditRecord) -> bool {
         let is_taker = |source: &Source| {
             source.log == Log::Calls.name()
@@ -236,14 +244,15 @@ impl Merge {
             filling.push(source.fill(nodes, backwards, limit));
         }
         for answer in join_all(filling).await.into_iter().flatten() {
-            // A node that does not answer has several logs.
+            // An unreachable node produces the same notice for each of its logs.
             if !self.told.contains(&answer) {
                 self.told.push(answer);
             }
         }
     }
 
-    /// Goes forwards from where reading backwards has come. A source that did not answer begins at a time instead.
+    /// Switches from backward to forward reading at the current position. Sources that did not
+    /// respond start at `since` instead.
     pub(super) fn turn(&mut self, since: u64) {
         for source in &mut self.sources {
             source.next = source.position().map(|number| number.saturating_add(1));
@@ -256,7 +265,7 @@ impl Merge {
         (self.is_backwards, self.seen, self.seen_in_order) = Default::default();
     }
 
-    /// Looks for what came since the last round.
+    /// Starts a new round, to pick up records added since the last one.
     pub(super) fn begin_round(&mut self) {
         for source in &mut self.sources {
             (source.end, source.is_done) =
@@ -264,7 +273,7 @@ impl Merge {
         }
     }
 
-    /// Where to go on from.
+    /// Returns a cursor from which the query can be resumed.
     pub(super) fn cursor(&self) -> v1::AuditCursor {
         let number = |source: &Source| {
             Some((Source::key(&source.holder, source.log), source.position()?.saturating_sub(1)))

@@ -1,5 +1,6 @@
-//! Names for the IDs in records, and IDs for the names in questions: from the state, and for what was removed from the record of
-//! its removal, on any manager. A reader gets only names that they may see.
+//! Resolves IDs in records to names, and names in queries to IDs. Existing objects are found in the
+//! state, and removed ones in any manager's record of the removal. A reader only gets names that
+//! they may see.
 
 use std::collections::BTreeMap;
 
@@ -13,16 +14,16 @@ use coffer_proto::v1;
 use super::merge::{Merge, Source};
 use super::nodes::{Holder, Nodes};
 
-/// Removed objects whose names one answer remembers.
+/// The number of removed objects whose names are cached per query.
 const KNOWN_MAX: usize = 4_096;
-/// Of the objects that had one name, so many of the last ones are found by it.
+/// The maximum number of removed objects that one name resolves to, newest first.
 const NAMESAKES_MAX: usize = 1_000;
 
 #[derive(Default)]
 pub(super) struct Names {
-    /// By ID; none for what was looked for and not found.
+    /// Removed objects by ID. `None` caches a failed lookup.
     removed: BTreeMap<String, Option<v1::AuditObject>>,
-    /// Managers that did not answer: a name is not worth waiting for them again.
+    /// Managers that did not respond. They are not retried just to resolve a name.
     silent: Vec<Holder>,
 }
 
@@ -44,7 +45,7 @@ fn living(state: &State, text: &str) -> Option<v1::AuditObject> {
 }
 
 impl Names {
-    /// All that has or had this name.
+    /// Returns all objects that have or had this name.
     pub(super) async fn find(&mut self, nodes: &Nodes, name: &str) -> Vec<v1::AuditObject> {
         let mut found = self.removals(nodes, &name.to_ascii_lowercase(), NAMESAKES_MAX).await;
         let (state, folded) = (nodes.state(), Folded::of(name));
@@ -61,7 +62,7 @@ impl Names {
         found
     }
 
-    /// Puts names into a record, and takes out those that are not for this reader.
+    /// Adds names to a record, and removes those that the reader may not see.
     pub(super) async fn fill(&mut self, nodes: &Nodes, record: &mut v1::AuditRecord) {
         let state = nodes.state();
         let node = if record.open.is_some() { &record.source } else { &record.node };
@@ -98,7 +99,7 @@ impl Names {
         self.removed.entry(id.to_owned()).or_insert(found).clone()
     }
 
-    /// The last objects with this name or ID that were removed.
+    /// Returns the most recently removed objects with this name or ID.
     async fn removals(
         &mut self,
         nodes: &Nodes,

@@ -1,4 +1,5 @@
-//! Where a page of records comes from: this node's disk, another manager, or a worker by way of the leader.
+//! Fetches pages of audit records from the local disk, from another manager, or from a worker
+//! through the leader.
 
 use std::future::pending;
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use tonic::Status;
 
 use crate::api::admission::Reader;
 
-/// Names the node that is asked.
+/// The name for the node that received the query.
 pub(super) const SELF: &str = "self";
 /// How long a node may take for one page.
 const PAGE_PATIENCE: Duration = Duration::from_secs(10);
@@ -24,22 +25,22 @@ const PAGE_PATIENCE: Duration = Duration::from_secs(10);
 /// A node that has records.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct Holder {
-    /// None for this node where it is no manager.
+    /// `None` for the local node if it is not a manager.
     pub id: Option<NodeId>,
     pub hostname: String,
     pub is_manager: bool,
 }
 
 impl Holder {
-    /// As records and cursors name it.
+    /// Returns the node's name in records and cursors.
     pub(super) fn name(&self) -> &str {
         self.id.as_ref().map_or(SELF, NodeId::as_str)
     }
 }
 
-/// The way to all nodes, for one reader.
+/// One reader's access to the records of all nodes.
 pub(super) struct Nodes {
-    /// None where this node is no manager.
+    /// `None` if this node is not a manager.
     pub reader: Option<Reader>,
     pub files: Files,
     pub relay: Arc<Relay>,
@@ -51,12 +52,12 @@ impl Nodes {
         Some(&self.reader.as_ref()?.manager)
     }
 
-    /// As this manager knows it: records are read without a majority, too.
+    /// Returns this manager's local state, so that records can be read without a majority.
     pub(super) fn state(&self) -> State {
         self.manager().map(|manager| manager.consensus().view().state).unwrap_or_default()
     }
 
-    /// This one first. Stock Docker Engines keep no records.
+    /// Lists the nodes with records, starting with this one. Stock Docker Engines keep none.
     pub(super) fn all(&self) -> Vec<Holder> {
         let (id, state) = (self.manager().map(Manager::node_id), self.state());
         let hostname = id
@@ -71,7 +72,7 @@ impl Nodes {
         [Holder { id, hostname, is_manager: id.is_some() }].into_iter().chain(others).collect()
     }
 
-    /// Done once this manager has left its cluster, or ends.
+    /// Completes when this manager leaves its cluster or stops.
     pub(super) fn ended(&self) -> impl Future<Output = ()> + use<> {
         let leads = self.manager().map(|manager| manager.consensus().leads());
         async move {
@@ -80,7 +81,7 @@ impl Nodes {
         }
     }
 
-    /// The error is the reason, in words.
+    /// Fetches one page. The error is a message for the user.
     pub(super) async fn page(
         &self,
         holder: &Holder,
@@ -89,7 +90,7 @@ impl Nodes {
         let (is_of_opens, limit) = (asked.log == OPENS, usize::try_from(asked.limit).unwrap_or(0));
         let page = timeout(PAGE_PATIENCE, self.ask(holder, asked)).await;
         let mut page =
-            page.map_err(|_| "no answer in time".to_owned())?.map_err(|status| reason(&status))?;
+            page.map_err(|_| "the request timed out".to_owned())?.map_err(|status| reason(&status))?;
         if !page.error.is_empty() {
             return Err(peers::line(&page.error));
         }
@@ -134,7 +135,7 @@ impl Nodes {
     }
 }
 
-/// Why another node gave no answer.
+/// Formats another node's error as a single line.
 pub(super) fn reason(status: &Status) -> String {
     peers::line(status.message())
 }

@@ -1,4 +1,4 @@
-//! One question about the records: what it asks for, and the sending of its answer.
+//! Parses an audit query and streams its results.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -22,12 +22,12 @@ use super::merge::{Merge, Source};
 use super::names::{Names, rights};
 use super::nodes::{Holder, Nodes, SELF};
 
-/// Between two looks for new records.
+/// The polling interval for new records.
 const FOLLOW_EVERY: Duration = Duration::from_millis(500);
-/// Values of each of `--who`, `--object` and `--call`.
+/// The maximum number of values for each of `--who`, `--object` and `--call`.
 const VALUES_MAX: usize = 16;
 const VALUE_BYTES_MAX: usize = 255;
-/// A long answer says after so many records how far it has come.
+/// A long response includes a cursor after this many records.
 const CURSOR_EVERY: usize = 1_000;
 
 type Sender = mpsc::Sender<Result<v1::AuditAnswer, Status>>;
@@ -36,7 +36,7 @@ pub(super) struct Query {
     nodes: Nodes,
     names: Names,
     merge: Merge,
-    /// The one node that is asked, if not all are.
+    /// The node to query, or `None` for all nodes.
     only: Option<Holder>,
     logs: Vec<&'static str>,
     filter: v1::AuditFilter,
@@ -52,7 +52,7 @@ impl Query {
         };
         if lists.iter().any(is_long) {
             let text =
-                format!("a filter takes {VALUES_MAX} values of {VALUE_BYTES_MAX} bytes at most");
+                format!("a filter accepts at most {VALUES_MAX} values of up to {VALUE_BYTES_MAX} bytes each");
             return Err(Status::invalid_argument(text));
         }
         let is_backwards = asked.since.is_none() && asked.after.is_none();
@@ -74,7 +74,8 @@ impl Query {
         Ok(query)
     }
 
-    /// Returns the present readers of the requested objects whose opens are not recorded.
+    /// Returns notices about services that currently read the requested objects without their opens
+    /// being recorded.
     fn blind_spots(&self) -> BTreeSet<String> {
         let state = self.nodes.state();
         let rights = rights(&self.nodes, &state);
@@ -92,7 +93,7 @@ impl Query {
         readers.flat_map(explain).collect()
     }
 
-    /// Takes up nodes that joined, and lets go of those that left.
+    /// Adds sources for nodes that have joined, and drops those of nodes that have left.
     fn find_sources(&mut self, after: &BTreeMap<String, u64>) {
         let mut known: BTreeMap<_, _> = self
             .merge
@@ -112,8 +113,8 @@ impl Query {
         }
     }
 
-    /// Adds the rescued records of each log, for the first round alone. A cursor names them for as
-    /// long as some are left to read.
+    /// Adds each log's rescued records, for the first round only. A cursor includes them until they
+    /// have all been read.
     fn add_rescued(&mut self, after: &BTreeMap<String, u64>) {
         let rescued = |source: &Source| {
             let log = Log::parse(source.log)?.rescued_name();
@@ -125,7 +126,8 @@ impl Query {
         self.merge.sources.extend(sources);
     }
 
-    /// Stops reading once the reader has gone. A slow one does not keep a manager from ending.
+    /// Streams the results until the reader disconnects. A slow reader does not delay the manager's
+    /// shutdown.
     pub(super) async fn answer(mut self, reader: Sender) {
         let ended = self.nodes.ended();
         tokio::select! {
@@ -135,7 +137,7 @@ impl Query {
         }
         // The reader may be gone.
         reader
-            .send(Err(Status::unavailable("this manager has stopped: ask another one")))
+            .send(Err(Status::unavailable("this manager has stopped: try another one")))
             .await
             .ok();
     }
@@ -168,7 +170,8 @@ impl Query {
         }
     }
 
-    /// Finds where the last records begin. They are read again from there, so that none has to be held.
+    /// Seeks back to the start of the last `limit` records. They are then read again, so none have
+    /// to be buffered.
     async fn go_back(&mut self) {
         let mut since = clock::now().nanos();
         for _ in 0..std::mem::replace(&mut self.limit, usize::MAX) {
@@ -184,14 +187,14 @@ impl Query {
         reader: &Sender,
         last: &mut Option<v1::AuditCursor>,
     ) -> Option<()> {
-        // Other managers' copies of the last record are passed over first.
+        // First skip other managers' copies of the last record.
         self.merge.peek(&self.nodes).await;
         let cursor = self.merge.cursor();
         let is_new = last.replace(cursor.clone()).as_ref() != Some(&cursor);
         self.send(reader, is_new.then_some(Answer::Cursor(cursor))).await
     }
 
-    /// Behind what is to be told first.
+    /// Sends any pending notices, followed by the given item.
     async fn send(&mut self, reader: &Sender, answer: Option<Answer>) -> Option<()> {
         for answer in std::mem::take(&mut self.merge.told).into_iter().chain(answer) {
             reader.send(Ok(v1::AuditAnswer { answer: Some(answer) })).await.ok()?;
@@ -210,7 +213,7 @@ fn parse_node(text: &str, nodes: &Nodes) -> Result<Option<Holder>, Status> {
     match (all.pop(), all.len()) {
         (Some(one), 0) => Ok(Some(one)),
         (Some(_), _) => Err(Status::invalid_argument(
-            "several nodes match --node: give an ID from coffer node ls",
+            "several nodes match --node: use an ID from coffer node ls",
         )),
         (None, _) => {
             Err(Status::not_found("no node with records matches --node: see coffer node ls"))
@@ -218,11 +221,11 @@ fn parse_node(text: &str, nodes: &Nodes) -> Result<Option<Holder>, Status> {
     }
 }
 
-/// The logs to be read.
+/// Parses the names of the logs to read.
 fn parse_logs(asked: &[String]) -> Result<Vec<&'static str>, Status> {
     let all = Log::ALL.map(Log::name).into_iter().chain([OPENS]);
     if asked.is_empty() || !asked.iter().all(|log| all.clone().any(|known| known == log)) {
-        return Err(Status::invalid_argument("expected the logs changes, reads, calls or opens"));
+        return Err(Status::invalid_argument("expected one or more of these logs: changes, reads, calls, opens"));
     }
     Ok(all.filter(|log| asked.iter().any(|one| one == log)).collect())
 }
@@ -253,7 +256,7 @@ async fn parse_filter(
         ids.extend(ObjectId::parse(reference).ok().map(|id| id.to_string()));
         if ids.is_empty() {
             let text = format!(
-                "no secret, config, service or node is or was called {}: try its full ID",
+                "no current or removed secret, config, service or node is named {}: try its full ID",
                 line(reference)
             );
             return Err(Status::not_found(text));
@@ -263,7 +266,8 @@ async fn parse_filter(
     Ok(filter)
 }
 
-/// Takes `Secrets/Remove`, all calls of `Secrets`, or every `Remove`, in any case.
+/// Resolves a case-insensitive call filter: one call (`Secrets/Remove`), a service (`Secrets`) or a
+/// method (`Remove`).
 fn parse_call(text: &str) -> Result<Vec<u16>, Status> {
     let is_meant = |path: &str| {
         let name = path.strip_prefix("/coffer.v1.").unwrap_or_default();
@@ -281,7 +285,7 @@ fn parse_call(text: &str) -> Result<Vec<u16>, Status> {
     };
     let unknown = || {
         format!(
-            "there is no call {}: expected one like Secrets/Remove, Secrets or Remove",
+            "unknown call {}: expected a name such as Secrets/Remove, Secrets or Remove",
             line(text)
         )
     };

@@ -1,5 +1,5 @@
-//! Whether the managers' records are whole: each reads its own, and this one compares what they find with the heads in the state
-//! and with checkpoints. And the making of checkpoints.
+//! Verifies the managers' audit logs and creates checkpoints. Each manager checks its own logs, and
+//! this one compares the results with the heads in the state and with any checkpoints.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,15 +23,15 @@ use super::nodes::reason;
 use crate::api::cluster::audit::check;
 use crate::api::convert::nanos;
 
-/// Lines of one call.
+/// The maximum number of checkpoints in one call.
 const CHECKPOINTS_MAX: usize = 1_000;
-/// Some gigabytes at the pace of a slow disk.
+/// Long enough to read several gigabytes from a slow disk.
 const CHECK_PATIENCE: Duration = Duration::from_mins(9);
 const PUBLISH_PATIENCE: Duration = Duration::from_secs(15);
-/// After it the heads are taken as this manager knows them.
+/// How long to wait for a majority before using this manager's local copy of the heads.
 const MAJORITY_PATIENCE: Duration = Duration::from_secs(2);
 
-/// How a manager's chains stood at one time.
+/// A manager's chains at a point in time.
 type Known = ([Chain; 3], Timestamp);
 
 pub(super) async fn managers(
@@ -52,7 +52,7 @@ pub(super) async fn managers(
     }
     for gone in checkpoints.iter().filter(|one| !state.managers().any(|node| node.id == one.node)) {
         answer.problems.push(format!(
-            "node {} is no manager any more: its checkpoints cannot be checked",
+            "node {} is no longer a manager: its checkpoints cannot be checked",
             gone.node
         ));
     }
@@ -76,7 +76,7 @@ fn parse_checkpoints(
 ) -> Result<Vec<Checkpoint>, Status> {
     if lines.len() > CHECKPOINTS_MAX {
         return Err(Status::invalid_argument(format!(
-            "{CHECKPOINTS_MAX} checkpoints are checked at once at most"
+            "at most {CHECKPOINTS_MAX} checkpoints can be checked at once"
         )));
     }
     let cluster = state.cluster().filter(|_| !lines.is_empty());
@@ -96,7 +96,7 @@ async fn verify_one(
     node: &Node,
     checkpoints: &[Checkpoint],
 ) -> v1::VerifyAuditResponse {
-    // A link that is broken is told again, however long it has been known.
+    // Report a broken link every time, even if it is already known.
     let own = published(state, node.id).unwrap_or_default();
     let first = |chain: Chain| if own.raft_id == 0 { u64::MAX } else { chain.first };
     let mut known: Vec<Known> = vec![(
@@ -167,11 +167,11 @@ async fn reports(
     let reports: Option<Vec<Report>> = answer.reports.iter().map(audit_report_from).collect();
     reports
         .filter(|all| all.len() == count)
-        .ok_or_else(|| Status::internal("its answer is not understood"))
+        .ok_or_else(|| Status::internal("its response is invalid"))
 }
 
 fn late() -> Status {
-    Status::deadline_exceeded("no answer in time")
+    Status::deadline_exceeded("the request timed out")
 }
 
 pub(super) async fn checkpoints(manager: &Arc<Manager>) -> Result<v1::CheckpointResponse, Status> {
@@ -188,7 +188,7 @@ pub(super) async fn checkpoints(manager: &Arc<Manager>) -> Result<v1::Checkpoint
     Ok(v1::CheckpointResponse { lines, problems })
 }
 
-/// Gives the problem, if there is one.
+/// Asks a manager to publish its audit heads. Returns a description of the problem if that fails.
 async fn publish(manager: &Manager, node: &Node) -> Option<String> {
     let failed = if node.id == manager.node_id() {
         chain(&manager.publish_audit().await.err()?)
@@ -198,5 +198,5 @@ async fn publish(manager: &Manager, node: &Node) -> Option<String> {
             timeout(PUBLISH_PATIENCE, client.publish_audit(v1::PublishAuditRequest {})).await;
         reason(&answer.unwrap_or_else(|_| Err(late())).err()?)
     };
-    Some(format!("the checkpoint of {} is an older one, or missing: {failed}", node.hostname))
+    Some(format!("the checkpoint for {} is outdated or missing: {failed}", node.hostname))
 }

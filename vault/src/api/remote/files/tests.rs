@@ -1,4 +1,4 @@
-//! Files that are replaced one after the other, by any means.
+//! Tests replacing the TLS files one at a time, by various methods.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -8,7 +8,7 @@ use coffer_testkit::TestFolder;
 
 use super::*;
 
-/// As editors and scripts do it, and never the same file again.
+/// Replaces a file by renaming a new one over it, as editors and scripts do.
 fn put(folder: &TestFolder, name: &str, text: &str) {
     let draft = folder.path().join("draft");
     fs::write(&draft, text).unwrap();
@@ -26,7 +26,7 @@ fn key_of(credentials: &Credentials) -> coffer_pki::public::KeyDigest {
 }
 
 #[test]
-fn the_ca_counts_at_once_and_the_certificate_once_it_has_its_key() {
+fn ca_reloads_immediately_and_certificate_waits_for_key() {
     let (folder, now_secs) = (coffer_testkit::folder(), clock::now().secs());
     let (old, new) = (coffer_testkit::credentials("old"), coffer_testkit::credentials("new"));
     let [ca, certificate, key] = ["ca", "cert", "key"].map(|name| folder.path().join(name));
@@ -37,15 +37,15 @@ fn the_ca_counts_at_once_and_the_certificate_once_it_has_its_key() {
     let (mut files, found) = Files::open(paths.clone(), now_secs).unwrap();
     assert!(found.present.is_some() && found.trouble.is_none());
     let mut look = || {
-        let found = files.look(now_secs).expect("a file is another one");
+        let found = files.look(now_secs).expect("a file has changed");
         (found.present.is_some(), found.trouble.is_none(), files.own().unwrap().key)
     };
-    // Half of a pair is not served with, and keeps nobody out.
+    // A certificate without its key is not used, and does not lock clients out.
     put(&folder, "cert", &new.chain);
     assert_eq!(look(), (true, false, key_of(&old)));
     put(&folder, "key", &key_pem(&new));
     assert_eq!(look(), (true, true, key_of(&new)));
-    // Without a CA nobody is let in, and with one again somebody is.
+    // All clients are rejected while the CA is missing, and accepted again once it is back.
     fs::remove_file(folder.path().join("ca")).unwrap();
     assert_eq!(look(), (false, false, key_of(&new)));
     put(&folder, "other-ca", &new.roots);
@@ -53,11 +53,11 @@ fn the_ca_counts_at_once_and_the_certificate_once_it_has_its_key() {
     assert_eq!(look(), (true, true, key_of(&new)));
     put(&folder, "other-ca", "-----BEGIN CERTIFICATE-----\nhalf of");
     assert_eq!(look(), (false, false, key_of(&new)));
-    assert!(Files::open(paths, now_secs).is_err(), "at a start it is said");
+    assert!(Files::open(paths, now_secs).is_err(), "an invalid CA is an error at startup");
 }
 
 #[test]
-fn a_ca_that_has_ended_lets_nobody_in() {
+fn expired_ca_rejects_all_clients() {
     let (folder, now_secs) = (coffer_testkit::folder(), clock::now().secs());
     let own = coffer_testkit::credentials("own");
     let [ca, certificate, key] = ["ca", "cert", "key"].map(|name| folder.path().join(name));
@@ -69,7 +69,7 @@ fn a_ca_that_has_ended_lets_nobody_in() {
     let end_secs = files.ca_end_secs;
     assert!(files.look(end_secs).is_none_or(|found| found.present.is_some()));
     assert!(files.look(end_secs + 1).unwrap().present.is_none());
-    // A daemon starts all the same: its tasks do not need it.
+    // The daemon still starts, because its tasks do not need the CA.
     let (_, found) = Files::open(paths, end_secs + 1).unwrap();
     assert!(found.present.is_none());
 }

@@ -1,5 +1,5 @@
-//! The writer as a task instead of a thread: in a simulation everything happens in one thread, and a flush
-//! takes as long as the simulated disk says. Others go on meanwhile, and a crash may come in between.
+//! Runs the writer as an async task for the single-threaded simulation. A flush takes simulated
+//! time, during which other tasks run and a crash may occur.
 
 use coffer_os::simulation::Simulation;
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
@@ -7,7 +7,7 @@ use tokio::time::{sleep, timeout};
 
 use super::{Fault, IDLE, Submission, Writer};
 
-/// Starts it. It ends with the sender.
+/// Starts the writer task, which stops when the sender is dropped.
 pub(super) fn start(
     mut writer: Writer,
     fault: Box<dyn FnOnce(Fault) + Send>,

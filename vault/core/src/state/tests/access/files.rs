@@ -1,4 +1,4 @@
-//! Policy files: their lines, their tests, their plans, and applying these.
+//! Tests for policy files: parsing, assertions, planning and applying.
 
 use super::requests::asking;
 use super::*;
@@ -9,7 +9,7 @@ use crate::access::{
 use crate::limits::{PLAN_CHANGES_MAX, POLICY_FILE_BYTES_MAX};
 
 impl World {
-    /// As a session sees it, or as root.
+    /// Exports the policy as seen by a session, or by root if there is none.
     pub(super) fn export(&self, session: Option<&str>) -> String {
         let rights = session.map_or_else(Rights::root, |session| self.rights(session));
         let (scope, lines) = self.state.export_policy(&rights, Vec::new(), self.now).unwrap();
@@ -29,20 +29,20 @@ impl World {
 }
 
 #[test]
-fn what_is_wrong_with_a_file_is_said_with_its_line_and_without_its_text() {
+fn parse_errors_give_line_number_without_echoing_content() {
     let long = "#".repeat(POLICY_FILE_BYTES_MAX);
     for (last, expected) in [
         ("PASSWORD=hunter2", "expected a line that begins with"),
-        ("grant ann reader", "expected 'grant SUBJECT ROLE NAMES [until MOMENT]'"),
+        ("grant ann reader", "expected 'grant SUBJECT ROLE NAMES [until TIME]'"),
         ("grant ann hunter2 a", "unknown role"),
-        ("grant ann reader a*", "names are '*'"),
+        ("grant ann reader a*", "expected '*', a single name"),
         ("grant ann reader a until 2027-02-30", "expected the end of the line"),
-        ("grant ann reader a # why", "lines of their own"),
+        ("grant ann reader a # why", "on their own lines"),
         ("grant anne reader a", "no identity or group anne"),
         ("identity team", "line 2: team is a group"),
         ("group red team", "team is a group"),
         ("group tls-ca ann", "built-in group"),
-        ("identity ann until 2030-01-01", "line 1 says the same with another end"),
+        ("identity ann until 2030-01-01", "this repeats line 1 with a different expiry"),
         ("login ann token hunter2", "Tokens are secrets"),
         ("login ann ssh hunter2", "ssh-keygen -lf"),
         ("login ann jwt github ref=main", "repository_id"),
@@ -54,7 +54,7 @@ fn what_is_wrong_with_a_file_is_said_with_its_line_and_without_its_text() {
         let said = error.to_string();
         assert!(error.line == 2 && said.contains(expected) && !said.contains("hunter2"), "{said}");
     }
-    for (last, expected) in [("grant a reader b", "outside the scope"), ("group a", "grants only")]
+    for (last, expected) in [("grant a reader b", "outside the scope"), ("group a", "only grants")]
     {
         assert!(
             PolicyFile::parse(&format!("scope a-*\n{last}")).unwrap_err().text.contains(expected)
@@ -63,16 +63,16 @@ fn what_is_wrong_with_a_file_is_said_with_its_line_and_without_its_text() {
 }
 
 #[test]
-fn can_is_about_all_of_the_names_and_cannot_about_each() {
+fn can_requires_all_names_and_cannot_requires_none() {
     let facts = "group team ann\ngrant team reader a-b-*\ngrant ann admin * until 1970-01-02\n";
     for (line, expected) in [
         ("can ann read secret/a-b-*", ""),
-        ("can ann read secret/a-*", "ann cannot read 'secret/a-*': no grant gives that"),
+        ("can ann read secret/a-*", "ann cannot read 'secret/a-*': no grant allows it"),
         ("cannot ann read secret/b-*", ""),
-        ("cannot ann read secret", "ann can read 'secret/a-b-*', by: grant team reader a-b-*"),
+        ("cannot ann read secret", "ann can read 'secret/a-b-*', because of: grant team reader a-b-*"),
         (
             "cannot team read secret/A-B-c",
-            "team can read secret/a-b-c, by: grant team reader a-b-*",
+            "team can read secret/a-b-c, because of: grant team reader a-b-*",
         ),
         ("cannot ann write cluster", ""),
         ("cannot anne read secret", "the file has no identity or group anne"),
@@ -88,7 +88,7 @@ fn can_is_about_all_of_the_names_and_cannot_about_each() {
 }
 
 #[test]
-fn each_kind_of_fact_is_applied_exported_and_removed() {
+fn every_fact_kind_can_be_applied_exported_and_removed() {
     let mut world = World::of(&[]);
     let host = world.state.nodes().next().unwrap().hostname.clone();
     let file = format!(
@@ -105,7 +105,7 @@ fn each_kind_of_fact_is_applied_exported_and_removed() {
     assert_eq!(world.export(None), next);
     for (file, expected) in [
         ("# Nothing.", "the file has no facts"),
-        ("\nlogin a user nowhere:1000", "line 2: its host is no node"),
+        ("\nlogin a user nowhere:1000", "line 2: the host does not match exactly one node"),
         (&format!("login a user {host}:0"), "line 1: user 0 is root"),
         ("login a jwt corp sub=1", "line 1: "),
     ] {
@@ -114,7 +114,7 @@ fn each_kind_of_fact_is_applied_exported_and_removed() {
 }
 
 #[test]
-fn an_export_plans_no_change_and_an_ended_grant_is_none() {
+fn exported_file_and_expired_grants_plan_no_changes() {
     let mut world = shop();
     world.root([
         give("ci reader a", world.later(9).plus(5)),
@@ -125,11 +125,11 @@ fn an_export_plans_no_change_and_an_ended_grant_is_none() {
     world.now = world.later(10);
     let file = file.replace("until 1970-01-01T00:00:10Z", "until 1970-01-01T00:00:09Z");
     let plan = world.plan(None, &file).unwrap();
-    assert!(plan.changes.is_empty() && plan.notes[0].contains("has ended"), "{plan:?}");
+    assert!(plan.changes.is_empty() && plan.notes[0].contains("has expired"), "{plan:?}");
 }
 
 #[test]
-fn a_plan_is_refused_once_access_has_changed_but_not_for_sessions_and_secrets() {
+fn only_access_changes_invalidate_a_plan() {
     let mut world = shop();
     let plan = world.plan(None, "scope shop-db\n").unwrap();
     let apply = || Action::Access(Step::Apply(plan.batch.clone()));
@@ -141,7 +141,7 @@ fn a_plan_is_refused_once_access_has_changed_but_not_for_sessions_and_secrets() 
 }
 
 #[test]
-fn a_lead_applies_within_the_teams_names_and_nothing_else_changes() {
+fn team_lead_applies_only_within_their_scope() {
     let mut world = shop();
     let (all, own) = (world.export(None), world.export(Some("lead")));
     assert!(
@@ -162,7 +162,7 @@ fn a_lead_applies_within_the_teams_names_and_nothing_else_changes() {
 }
 
 #[test]
-fn all_steps_are_judged_by_the_rights_of_before_and_happen_together() {
+fn batch_is_atomic_and_authorized_by_prior_rights() {
     let mut world = shop();
     let handover = "scope shop-*\ngrant dev admin shop-*\n";
     assert!(
@@ -181,7 +181,7 @@ fn all_steps_are_judged_by_the_rights_of_before_and_happen_together() {
 }
 
 #[test]
-fn tokens_and_suspensions_stay_and_a_plan_names_the_tokens_that_it_ends() {
+fn apply_keeps_tokens_and_suspensions_or_warns() {
     let mut world = shop();
     let token = Token {
         digest: AccessToken([0xab; 32]),
@@ -203,13 +203,13 @@ fn tokens_and_suspensions_stay_and_a_plan_names_the_tokens_that_it_ends() {
     let plan = world.plan(None, &file.replace("identity bot", "")).unwrap();
     assert!(
         plan.changes[0].takes_away
-            && plan.notes[0].contains("ends its tokens for good: abababababab"),
+            && plan.notes[0].contains("permanently revokes its tokens: abababababab"),
         "{plan:?}"
     );
 }
 
 #[test]
-fn people_of_a_provider_stay_unless_named_and_lose_what_the_file_does_not_say() {
+fn unlisted_oidc_users_keep_identity_but_lose_grants() {
     let mut world = World::of(&[]);
     let url = coffer_pki::url::HttpsUrl::parse("https://login.example.com").unwrap();
     let client = Some(OidcClient {
@@ -233,7 +233,8 @@ fn people_of_a_provider_stay_unless_named_and_lose_what_the_file_does_not_say() 
         assert_eq!(world.plan(None, file).unwrap().changes, []);
     }
     assert_eq!(world.state.policy().identity("ann").map(|one| one.logins.len()), Some(1));
-    // Also with another login, if she is suspended: the provider would let her in again under a new name.
+    // A suspended user is kept even if she has another login. Otherwise the provider would let her
+    // back in under a new name.
     world.root([change("ann", |ann| {
         ann.add_login = Some(crate::access::Login::SshKey(Fingerprint(bytes_of("ann"))));
         ann.is_suspended = Some(true);
@@ -242,7 +243,7 @@ fn people_of_a_provider_stay_unless_named_and_lose_what_the_file_does_not_say() 
 }
 
 #[test]
-fn a_plan_names_the_objects_and_leaves_out_what_is_there_already() {
+fn plan_lists_affected_objects_and_omits_existing_rights() {
     let world = shop();
     let file = world.export(Some("lead")) + "grant app reader shop-*\ngrant dev reader shop-*\n";
     let effects = world.plan(Some("lead"), &file).unwrap().effects.listed;
@@ -253,7 +254,7 @@ fn a_plan_names_the_objects_and_leaves_out_what_is_there_already() {
 }
 
 #[test]
-fn one_apply_has_no_more_changes_than_the_audit_holds() {
+fn apply_size_is_limited_to_fit_the_audit() {
     let world = World::of(&[]);
     let file = |count, width| {
         world.export(None)
@@ -269,9 +270,9 @@ fn one_apply_has_no_more_changes_than_the_audit_holds() {
 }
 
 #[test]
-fn a_plan_says_what_the_holder_of_a_new_login_becomes() {
+fn plan_warns_about_rights_of_a_new_login() {
     let world = shop();
     let login = format!("login boss ssh {}", Fingerprint(bytes_of("another")));
     let plan = world.plan(None, &format!("{login}\n{}", world.export(None))).unwrap();
-    assert_eq!(plan.notes, ["Whoever has the login in line 1 becomes boss: admin over *."]);
+    assert_eq!(plan.notes, ["Anyone with the login on line 1 can act as boss: admin over *."]);
 }

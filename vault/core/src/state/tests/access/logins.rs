@@ -1,4 +1,4 @@
-//! Invitations, sessions and users of a manager: how each begins and ends.
+//! Tests for the lifecycle of invitations, sessions and local user logins.
 
 use super::*;
 use crate::access::Login;
@@ -11,7 +11,7 @@ pub(super) fn is_in(world: &World, session: &str) -> bool {
 }
 
 #[test]
-fn an_invitation_registers_one_key_within_a_quarter_of_an_hour() {
+fn invitation_registers_one_key_within_15_minutes() {
     let mut world = World::of(&[]);
     world.root([invite("alice", "code")]);
     let mut late = World { now: world.now.plus(INVITATION_NS), ..world.clone() };
@@ -19,13 +19,13 @@ fn an_invitation_registers_one_key_within_a_quarter_of_an_hour() {
     assert!(world.by("a", log_in("a", "key", Some("guess"))).is_err());
     assert_eq!(world.by("a", log_in("a", "key", Some("code"))), Ok(()));
     assert!(world.by("b", log_in("b", "thief", Some("code"))).is_err());
-    // The answer was lost, and the line is typed again.
+    // The response was lost, so the user runs the command again.
     assert_eq!(world.by("c", log_in("c", "key", Some("code"))), Ok(()));
     assert_eq!(["a", "b", "c"].map(|session| is_in(&world, session)), [true, false, true]);
 }
 
 #[test]
-fn neither_an_ssh_key_nor_a_session_changes_hands() {
+fn ssh_keys_and_sessions_cannot_change_owner() {
     let mut world = World::of(&["alice admin *"]);
     world.root([invite("eve", "code")]);
     assert!(world.by("e", log_in("e", "alice", Some("code"))).is_err());
@@ -34,7 +34,7 @@ fn neither_an_ssh_key_nor_a_session_changes_hands() {
 }
 
 #[test]
-fn a_session_ends_in_each_way_that_it_should() {
+fn session_ends_on_logout_revocation_or_expiry() {
     let root = ApiRoot { certificate: "pem".into(), key: sealed(), is_known_to_former: false };
     let key = Login::SshKey(Fingerprint(bytes_of("bob")));
     let suspend = change("bob", |bob| bob.is_suspended = Some(true));
@@ -55,12 +55,12 @@ fn a_session_ends_in_each_way_that_it_should() {
     world.now = world.now.plus(SESSION_NS);
     assert_eq!(
         world.asked("bob", secret("a")),
-        "your login ended at 1970-01-01T12:00:01Z: coffer login"
+        "your login expired at 1970-01-01T12:00:01Z: coffer login"
     );
 }
 
 #[test]
-fn who_is_suspended_neither_logs_in_nor_has_the_rights_of_the_sockets_group() {
+fn suspension_blocks_login_and_socket_group_rights() {
     let (mut world, node) = (World::of(&["bob"]), NodeId::from_entropy(entropy(2)));
     let user = |node| {
         Some(Actor { uid: 1000, node: Some(node), caller: Some(Caller::Operator), ..Actor::NOBODY })
@@ -78,7 +78,7 @@ fn who_is_suspended_neither_logs_in_nor_has_the_rights_of_the_sockets_group() {
 }
 
 #[test]
-fn a_login_that_is_sent_again_after_its_logout_is_refused() {
+fn login_replayed_after_logout_is_rejected() {
     let mut world = World::of(&["bob developer *"]);
     world.root([Action::Access(Step::Logout(key_of("bob"))), log_in("other", "bob", None)]);
     assert!(world.by("bob", log_in("bob", "bob", None)).is_err());

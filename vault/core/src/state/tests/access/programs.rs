@@ -1,4 +1,5 @@
-//! Issuers, JWTs and tokens: who gets in by them, for how long, and who may set them up.
+//! Tests for issuers, JWTs and access tokens: who can log in with them, for how long, and who may
+//! configure them.
 
 use coffer_pki::url::HttpsUrl;
 
@@ -15,7 +16,7 @@ use crate::state::command::ClusterAction;
 const CI: &str = "jwt github repository_id=1 environment=production";
 const HOUR: u64 = 3_600 * SECOND;
 
-/// The pipeline `ci` is a developer, and `corp` is a provider of OIDC.
+/// Returns a cluster in which the pipeline `ci` is a developer and `corp` is an OIDC provider.
 fn world_of(bindings: &[&str]) -> World {
     let mut world = World::of(bindings);
     world.root([trust("ci", CI), give("ci developer *", FOREVER), set(corp())]);
@@ -59,7 +60,7 @@ fn job(session: &str) -> Action {
     enter(session, CI, |_| {})
 }
 
-/// For the network 10.0.0.0/8.
+/// Adds a token that is restricted to the network 10.0.0.0/8.
 fn token(name: &str, secret: &str, until_ns: u64) -> Action {
     let (digest, from) =
         (AccessDigest(bytes_of(secret)), vec![Network::parse("10.0.0.0/8").unwrap()]);
@@ -73,7 +74,7 @@ fn show(session: &str, secret: &str, from: &str) -> Action {
 }
 
 #[test]
-fn the_session_of_a_pipeline_ends_in_each_way_that_it_should() {
+fn pipeline_session_ends_on_logout_revocation_or_expiry() {
     let root = ApiRoot { certificate: "pem".into(), key: sealed(), is_known_to_former: false };
     let suspend = |is| change("ci", |ci| ci.is_suspended = Some(is));
     for ending in [
@@ -96,22 +97,22 @@ fn the_session_of_a_pipeline_ends_in_each_way_that_it_should() {
 }
 
 #[test]
-fn many_jobs_of_one_pipeline_end_neither_each_other_nor_a_person() {
+fn many_pipeline_jobs_do_not_evict_other_sessions() {
     let mut world = world_of(&["bob"]);
     world.root((0..1_000).map(|n| job(&n.to_string())));
     assert!(is_in(&world, "0") && is_in(&world, "999") && is_in(&world, "bob"));
     for taken in ["0", "bob"] {
-        assert!(world.by(taken, job(taken)).is_err(), "a session does not change hands");
+        assert!(world.by(taken, job(taken)).is_err(), "a session cannot change owner");
     }
     assert!(world.by("0", log_in("0", "bob", None)).is_err());
 }
 
 #[test]
-fn a_login_is_refused_if_it_is_unsafe_taken_or_of_no_issuer() {
+fn unsafe_duplicate_or_unknown_issuer_login_is_rejected() {
     let mut world = world_of(&[]);
     for (text, why) in [
         ("jwt github repository_id=1", "needs environment=NAME"),
-        (CI, "is the login of another identity"),
+        (CI, "already belongs to another identity"),
         ("jwt other sub=a", "there is no issuer other"),
     ] {
         let refusal = world.apply(None, trust("new", text)).unwrap_err().to_string();
@@ -120,7 +121,7 @@ fn a_login_is_refused_if_it_is_unsafe_taken_or_of_no_issuer() {
 }
 
 #[test]
-fn an_issuer_in_use_neither_becomes_another_nor_goes_unasked() {
+fn issuer_in_use_cannot_be_replaced_or_silently_removed() {
     let mut world = world_of(&[]);
     for action in [
         set(Issuer { url: corp().url, ..github() }),
@@ -131,11 +132,11 @@ fn an_issuer_in_use_neither_becomes_another_nor_goes_unasked() {
         assert!(world.apply(None, action.clone()).is_err(), "{action:?}");
     }
     world.root([set(Issuer { is_private: true, ..github() }), unset(github(), true)]);
-    assert!(world.by("job", job("job")).is_err(), "a login that was on its way");
+    assert!(world.by("job", job("job")).is_err(), "an in-flight login must fail");
 }
 
 #[test]
-fn nobody_gets_more_or_for_longer_by_an_issuer_a_login_or_a_token() {
+fn issuers_logins_and_tokens_allow_no_privilege_escalation() {
     let mut world = world_of(&["lead admin shop-*", "temp", "boss admin *"]);
     world.root([
         give("temp admin *", Timestamp::from_nanos(HOUR)),
@@ -150,10 +151,10 @@ fn nobody_gets_more_or_for_longer_by_an_issuer_a_login_or_a_token() {
 }
 
 #[test]
-fn a_token_holds_from_its_networks_until_it_ends_or_is_removed() {
+fn token_works_from_its_networks_until_expired_or_removed() {
     let mut world = world_of(&[]);
     world.root([token("ci", "short", HOUR / 2), token("ci", "long", 48 * HOUR)]);
-    assert!(world.asked("a", show("a", "guess", "10.0.0.1")).contains("is not known here"));
+    assert!(world.asked("a", show("a", "guess", "10.0.0.1")).contains("is not registered"));
     assert!(
         world.asked("a", show("a", "long", "11.0.0.1")).ends_with("may not be used from 11.0.0.1")
     );
@@ -179,7 +180,7 @@ fn a_token_holds_from_its_networks_until_it_ends_or_is_removed() {
 }
 
 #[test]
-fn a_token_must_end_and_is_never_a_persons() {
+fn tokens_must_expire_and_cannot_belong_to_people() {
     let mut world = world_of(&["bob"]);
     world.root([
         token("bot", "bot", HOUR),
@@ -200,7 +201,7 @@ fn a_token_must_end_and_is_never_a_persons() {
 }
 
 #[test]
-fn a_person_of_a_provider_gets_in_by_an_invitation_or_by_a_group_that_has_a_role() {
+fn oidc_user_needs_an_invitation_or_a_bound_group() {
     let mut world = world_of(&[]);
     let newcomer = |session: &str, group: &str| {
         enter(session, "jwt corp sub=n", |entry| {
@@ -213,7 +214,7 @@ fn a_person_of_a_provider_gets_in_by_an_invitation_or_by_a_group_that_has_a_role
     world.root([newcomer("n", "corp:Ops"), enter("later", "jwt corp sub=n", |_| {})]);
     assert_eq!(world.rights("n").session().unwrap().until, world.now.plus(SESSION_NS));
     assert_eq!(world.by("n", secret("a")), Ok(()));
-    assert!(world.by("later", secret("b")).is_err(), "groups are those of the login");
+    assert!(world.by("later", secret("b")).is_err(), "groups apply only to the login that presented them");
     let invited = |sub| {
         enter(sub, &format!("jwt corp sub={sub}"), |it| {
             it.code = Some(CodeDigest(bytes_of("code")))
@@ -227,7 +228,7 @@ fn a_person_of_a_provider_gets_in_by_an_invitation_or_by_a_group_that_has_a_role
 }
 
 #[test]
-fn nobody_is_put_into_a_group_of_a_provider_or_called_like_one() {
+fn provider_group_names_are_reserved() {
     let mut world = world_of(&["bob"]);
     for name in ["corp:ops", "later:ops", "github:ops"] {
         for action in [join(name, "bob"), invite(name, "code"), token(name, "t", HOUR)] {
@@ -241,7 +242,7 @@ fn nobody_is_put_into_a_group_of_a_provider_or_called_like_one() {
 }
 
 #[test]
-fn an_admin_for_an_hour_leaves_no_token_and_no_issuer_behind_for_rights_that_come_later() {
+fn temporary_admin_cannot_leave_lasting_tokens_or_issuers() {
     let mut world = world_of(&["temp"]);
     let hour = world.later(3_600);
     world.root([give("temp admin *", hour)]);

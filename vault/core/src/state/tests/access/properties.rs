@@ -1,4 +1,5 @@
-//! What holds after every history of grants, joins and logins; and that these checks find the bugs that are planted for them.
+//! Property tests over random histories of grants, group changes and logins. They also verify that
+//! each property detects its planted bug.
 
 use proptest::prelude::*;
 use proptest::sample::select;
@@ -15,7 +16,7 @@ const GROUPS: [&str; 2] = ["red", "blue"];
 const PATTERNS: [&str; 6] = ["*", "a-*", "a-b-*", "a-x", "b-*", "b"];
 const SECRETS: [&str; 6] = ["a-x", "A-b-y", "a-z", "ab", "b", "B-z"];
 const SERVICES_HERE: [&str; 2] = ["a-web", "b-web"];
-/// Seconds at which things end. Histories happen before the first, and sessions outlast the last.
+/// Expiry times in seconds. Histories run before the first one, and sessions outlast the last.
 const ENDS: [u64; 3] = [100, 200, u64::MAX];
 
 type Verdict = Result<(), TestCaseError>;
@@ -43,7 +44,7 @@ fn access_action() -> impl Strategy<Value = Action> {
     ]
 }
 
-/// A cluster that root has set up at random, with all secrets and services.
+/// Generates a cluster with a random policy and all the test secrets and services.
 fn world() -> impl Strategy<Value = World> {
     let mut start = World::of(&[&PEOPLE_HERE[..], &["nobody"]].concat());
     start.root(GROUPS.map(|group| join(group, "nobody")).into_iter().chain(SECRETS.map(secret)));
@@ -72,7 +73,8 @@ impl std::fmt::Debug for World {
     }
 }
 
-/// All that a session may do, now and behind each end: as the specification says it, and not as `Rights` computes it.
+/// Returns everything that a session may do, now and after each expiry time. This follows the
+/// specification, independently of `Rights`.
 fn expected(world: &World, session: &str) -> Vec<(Timestamp, Verb, Of, &'static str)> {
     let rights = world.rights(session);
     let Some(identity) = rights.identity().filter(|one| !one.is_suspended) else {
@@ -113,11 +115,11 @@ fn questions() -> impl Iterator<Item = (Verb, Of, &'static str)> {
     named.chain([(Verb::See, Of::Node, ""), (Verb::Write, Of::Cluster, "")])
 }
 
-/// What one of those who work together tries.
+/// An action that one of the colluding users attempts.
 #[derive(Clone, Debug)]
 enum Attempt {
     Single(Action),
-    /// Asks for a role until an end, and each of them tries to approve it.
+    /// Requests a temporary role, which each of the users then tries to approve.
     Request(Binding),
     Batch(Vec<Action>),
 }
@@ -159,7 +161,7 @@ impl World {
                 for other in all {
                     let by = name(self, other);
                     let approved = self.by(other, closing(&id, Closed::Approved, Some(&by)));
-                    assert!(approved.is_err() || by != requester, "{requester} approved their own");
+                    assert!(approved.is_err() || by != requester, "{requester} approved their own request");
                 }
                 Ok(())
             }
@@ -167,7 +169,8 @@ impl World {
     }
 }
 
-/// Ann and Ben work together, and log in with every invitation that they make.
+/// Checks that Ann and Ben gain no rights by colluding, even if they log in with every invitation
+/// that they create.
 fn closed(bug: Option<Bug>, attempts: BoxedStrategy<Attempt>) -> Result<(), String> {
     let history = prop::collection::vec((any::<prop::sample::Index>(), attempts), 1..12);
     check(bug, (world(), history), |(mut world, history)| {
@@ -175,7 +178,7 @@ fn closed(bug: Option<Bug>, attempts: BoxedStrategy<Attempt>) -> Result<(), Stri
         let all = |world: &World, sessions: &[String]| {
             sessions.iter().flat_map(|one| expected(world, one)).collect::<Vec<_>>()
         };
-        // Root's own invitations are not theirs.
+        // Invalidate root's invitations, which the two users would not know.
         world.root([invite("nobody", "stolen"), invite("nobody", "nobody")]);
         let before = all(&world, &sessions);
         for (who, attempt) in history {
@@ -191,7 +194,8 @@ fn closed(bug: Option<Bug>, attempts: BoxedStrategy<Attempt>) -> Result<(), Stri
     })
 }
 
-/// The decision, the binding that explains it, and what a command does are one.
+/// Checks that the access decision, the binding that explains it and the command's outcome all
+/// agree.
 fn honest(bug: Option<Bug>) -> Result<(), String> {
     check(bug, world(), |world| {
         let (rights, expected) = (world.rights("ann"), expected(&world, "ann"));
@@ -212,7 +216,7 @@ fn honest(bug: Option<Bug>) -> Result<(), String> {
     })
 }
 
-/// Whoever chose what a service runs may use all that it reads, and read before.
+/// Checks that a caller who changes a service's command may use all of its old and new secrets.
 fn used(bug: Option<Bug>) -> Result<(), String> {
     let wanted = (select(&SERVICES_HERE[..]), prop::sample::subsequence(&SECRETS[..], 0..3));
     check(bug, (world(), wanted), |(world, (service, secrets))| {
@@ -226,7 +230,8 @@ fn used(bug: Option<Bug>) -> Result<(), String> {
     })
 }
 
-/// A command that passed the door is refused if its right goes before it is applied.
+/// Checks that a command that the API authorized is rejected if the right is revoked before it is
+/// applied.
 fn prompt(bug: Option<Bug>) -> Result<(), String> {
     check(bug, (world(), select(&SECRETS[..])), |(mut world, name)| {
         let read = Action::Secret(SecretAction::Read(vec![(id_of(name), 1)]));
@@ -241,7 +246,7 @@ fn prompt(bug: Option<Bug>) -> Result<(), String> {
     })
 }
 
-/// The same cases in every run, unless `PROPTEST_CASES` asks for more.
+/// Runs a property on the same cases every time. Set `PROPTEST_CASES` to run more.
 fn check<S: Strategy>(
     bug: Option<Bug>,
     cases: S,
@@ -260,7 +265,7 @@ fn check<S: Strategy>(
 }
 
 #[test]
-fn people_who_work_together_never_gain_what_none_of_them_had() {
+fn colluding_users_cannot_gain_new_rights() {
     let mixed = prop_oneof![2 => singles(), 1 => requests(), 1 => batches()];
     assert_eq!(closed(None, mixed.boxed()), Ok(()));
     for (way, attempts) in
@@ -272,7 +277,7 @@ fn people_who_work_together_never_gain_what_none_of_them_had() {
 }
 
 #[test]
-fn applying_an_export_makes_one_policy_of_another_and_its_plan_names_each_gain_and_loss() {
+fn applied_export_reproduces_policy_and_plan_lists_all_effects() {
     let checked = check(None, (world(), world()), |(mut world, mut other)| {
         for one in [&mut world, &mut other] {
             one.root(PEOPLE_HERE.map(|name| change(name, |it| it.is_suspended = Some(false))));
@@ -302,9 +307,9 @@ fn applying_an_export_makes_one_policy_of_another_and_its_plan_names_each_gain_a
                 })
             };
             let (was, is) = (may(&before), may(&world));
-            prop_assert!(was == is || is_told(is), "{} {}/{} is not told", verb, kind, name);
-            prop_assert!(is || !is_told(true), "{} {}/{} is not gained", verb, kind, name);
-            prop_assert!(was || !is_told(false), "{} {}/{} is not lost", verb, kind, name);
+            prop_assert!(was == is || is_told(is), "the plan omits {} {}/{}", verb, kind, name);
+            prop_assert!(is || !is_told(true), "the plan wrongly lists {} {}/{} as gained", verb, kind, name);
+            prop_assert!(was || !is_told(false), "the plan wrongly lists {} {}/{} as lost", verb, kind, name);
         }
         Ok(())
     });
@@ -312,7 +317,7 @@ fn applying_an_export_makes_one_policy_of_another_and_its_plan_names_each_gain_a
 }
 
 #[test]
-fn the_tests_of_a_file_answer_as_the_cluster_does() {
+fn policy_file_assertions_agree_with_the_cluster() {
     let checked = check(None, world(), |mut world| {
         world.root([change("ann", |one| one.is_suspended = Some(false))]);
         let rights = world.state.policy().rights_of_subject(&subject("ann"), world.now);
@@ -332,25 +337,25 @@ fn the_tests_of_a_file_answer_as_the_cluster_does() {
 }
 
 #[test]
-fn a_right_is_explained_exactly_when_the_command_succeeds() {
+fn right_is_explained_exactly_when_the_command_succeeds() {
     assert_eq!(honest(None), Ok(()));
     assert!(honest(Some(Bug::FoldForgotten)).is_err());
 }
 
 #[test]
-fn nobody_changes_a_service_that_reads_what_they_may_not_use() {
+fn changing_a_service_requires_use_of_its_secrets() {
     assert_eq!(used(None), Ok(()));
     assert!(used(Some(Bug::UseOfNewGrantsAlone)).is_err());
 }
 
 #[test]
-fn a_right_that_goes_between_the_door_and_the_log_is_gone() {
+fn right_revoked_before_apply_is_enforced() {
     assert_eq!(prompt(None), Ok(()));
     assert!(prompt(Some(Bug::RightsJudgedAtTheDoorAlone)).is_err());
 }
 
 #[test]
-fn one_more_binding_takes_nothing_away_and_order_means_nothing() {
+fn bindings_are_additive_and_order_independent() {
     let lasting = prop::collection::vec(
         some_binding().prop_map(|one| Binding { until: FOREVER, ..one }),
         1..5,
@@ -375,7 +380,7 @@ fn one_more_binding_takes_nothing_away_and_order_means_nothing() {
 }
 
 #[test]
-fn lists_and_lookups_are_as_if_what_is_hidden_were_not_there() {
+fn lists_and_lookups_treat_hidden_objects_as_missing() {
     let checked = check(None, world(), |world| {
         let (rights, state) = (world.rights("ann"), &world.state);
         let mut without = world.clone();

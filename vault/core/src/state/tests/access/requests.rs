@@ -1,4 +1,4 @@
-//! Requests for a role: who may close them, and what an approval gives.
+//! Tests for access requests: who may close them, and what an approval grants.
 
 use super::*;
 use crate::access::{Decision, Login, RequestStep, Verdict, Wanted};
@@ -24,7 +24,7 @@ fn approving(by: &str) -> Action {
     closing("r", Verdict::Approved, Some(by))
 }
 
-/// `ci` has asked to read the shop's secrets for ten minutes.
+/// Returns a cluster in which `ci` has requested read access to the shop's secrets for ten minutes.
 fn waiting() -> World {
     let mut world = shop();
     world.by("ci", asking("r", "ci reader shop-*", 600)).unwrap();
@@ -40,7 +40,7 @@ fn assert_says(refusal: &str, expected: &str) {
 }
 
 #[test]
-fn an_approval_gives_what_was_asked_for_from_then_on_and_once() {
+fn approval_grants_the_requested_role_once_starting_now() {
     let mut world = waiting();
     let reads = |world: &World| world.rights("ci").may(Verb::Read, Of::Secret, "shop-db");
     world.now = world.later(3_000);
@@ -57,17 +57,17 @@ fn an_approval_gives_what_was_asked_for_from_then_on_and_once() {
 }
 
 #[test]
-fn a_request_is_closed_by_those_who_may_and_in_their_own_name() {
+fn only_authorized_callers_close_a_request_as_themselves() {
     use Verdict::{Approved, Denied, Withdrawn};
     let mut world = waiting();
     world.root([give("app admin shop-*", world.later(60)), give("ops admin bank-*", FOREVER)]);
     for (session, verdict, by, expected) in [
         ("boss", Approved, "boss", ""),
         ("ci", Approved, "ci", "cannot approve your own"),
-        ("ci", Approved, "lead", "in the name of another"),
-        ("app", Approved, "app", "cannot give anything that lasts longer"),
+        ("ci", Approved, "lead", "on behalf of another identity"),
+        ("app", Approved, "app", "cannot grant anything that lasts longer"),
         ("audit", Approved, "audit", "may not write"),
-        ("ops", Approved, "ops", "not found, or not for you"),
+        ("ops", Approved, "ops", "not found, or not visible to you"),
         ("stranger", Approved, "lead", "not logged in"),
         ("app", Denied, "app", ""),
         ("audit", Denied, "audit", "may not write"),
@@ -83,7 +83,7 @@ fn a_request_is_closed_by_those_who_may_and_in_their_own_name() {
 }
 
 #[test]
-fn nobody_approves_their_own_request_as_root_by_a_group_or_by_another_login() {
+fn self_approval_is_rejected_through_any_route() {
     let node = NodeId::from_entropy([9; 17]);
     let local =
         |caller| Some(Actor { caller: Some(caller), uid: 1000, node: Some(node), ..Actor::NOBODY });
@@ -92,31 +92,31 @@ fn nobody_approves_their_own_request_as_root_by_a_group_or_by_another_login() {
     for caller in [Caller::Root, Caller::Operator] {
         let refusal =
             world.apply(local(caller), closing("r", Verdict::Approved, None)).unwrap_err();
-        assert_says(&refusal.to_string(), "cannot approve: ci might be behind them");
+        assert_says(&refusal.to_string(), "cannot approve requests, because ci could be acting through them");
     }
     world.root([change("ci", |one| one.add_login = Some(Login::User(node, 1000)))]);
     let refusal = world.apply(local(Caller::Operator), approving("ci")).unwrap_err();
     assert_says(&refusal.to_string(), "cannot approve your own");
-    assert_says(&world.asked("lead", approving("lead")), "might log in as the approver");
+    assert_says(&world.asked("lead", approving("lead")), "could log in as the approver");
 
     let mut world = waiting();
     world.root([join("admins", "ci"), give("admins admin *", FOREVER)]);
     assert_says(&world.asked("ci", approving("ci")), "cannot approve your own");
     world.by("ci", invite("lead", "code")).unwrap();
     world.by("puppet", log_in("puppet", "puppet", Some("code"))).unwrap();
-    assert_says(&world.asked("puppet", approving("lead")), "might log in as the approver");
-    assert_says(&world.asked("ci", asking("s", "ci reader bank-*", 60)), "you need no approval");
+    assert_says(&world.asked("puppet", approving("lead")), "could log in as the approver");
+    assert_says(&world.asked("ci", asking("s", "ci reader bank-*", 60)), "you do not need approval");
 }
 
 #[test]
-fn a_request_ends_after_an_hour_and_with_its_identity() {
+fn request_expires_after_an_hour_or_with_its_identity() {
     let gone = |change: fn(&mut World), expected| {
         let mut world = waiting();
         change(&mut world);
         assert_says(&world.asked("lead", approving("lead")), expected);
     };
     gone(|world| world.now = world.later(3_599), "");
-    gone(|world| world.now = world.later(3_600), "ends after an hour");
+    gone(|world| world.now = world.later(3_600), "expire after an hour");
     gone(|world| world.root([change("ci", |one| one.is_suspended = Some(true))]), "is suspended");
     gone(|world| world.root([closing("r", Verdict::Denied, None)]), "was denied already");
     gone(
@@ -131,7 +131,7 @@ fn a_request_ends_after_an_hour_and_with_its_identity() {
 }
 
 #[test]
-fn a_request_is_for_oneself_cannot_be_changed_and_is_bounded() {
+fn requests_are_personal_immutable_and_limited() {
     let mut world = waiting();
     for (action, expected) in [
         (asking("r", "ci admin *", 600), "cannot be changed"),
@@ -156,7 +156,7 @@ fn a_request_is_for_oneself_cannot_be_changed_and_is_bounded() {
 }
 
 #[test]
-fn an_approval_shortens_no_binding() {
+fn approval_does_not_shorten_an_existing_binding() {
     let mut world = waiting();
     world.root([give("ci reader shop-*", FOREVER)]);
     world.by("lead", approving("lead")).unwrap();

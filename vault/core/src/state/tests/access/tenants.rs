@@ -1,4 +1,4 @@
-//! One team cannot take what all teams share, or act later on a right that it has lost.
+//! Tests that a team cannot exhaust shared resources, or keep acting on a right that it has lost.
 
 use super::*;
 use crate::secret::rollout::{Watched, decide};
@@ -7,7 +7,7 @@ use crate::state::command::{SecretAction, ServiceAction};
 use crate::state::growth::{Growth, NoRoom};
 
 #[test]
-fn an_automatic_rollback_needs_the_right_that_its_author_had() {
+fn automatic_rollback_requires_the_authors_rights() {
     for (is_revoked, expected) in [(false, "shop-db"), (true, "shop-key")] {
         let (mut world, id) = (shop(), id_of("shop-web"));
         world.by("ci", update(reading("shop-web", &["shop-key"]))).unwrap();
@@ -29,18 +29,18 @@ fn an_automatic_rollback_needs_the_right_that_its_author_had() {
 #[test]
 fn a_team_lead_cannot_admit_a_providers_group() {
     let refusal = shop().asked("lead", give("corp:everyone reader shop-db", FOREVER));
-    assert!(refusal.contains("that admits all its members"), "{refusal}");
+    assert!(refusal.contains("that lets all its members log in"), "{refusal}");
 }
 
 #[test]
-fn a_share_belongs_to_the_widest_prefix_and_includes_what_is_under_way() {
+fn share_covers_broadest_prefix_and_in_flight_changes() {
     let mut world = shop();
     world.root([invite("sub", "sub"), log_in("sub", "sub", Some("sub"))]);
     world.by("lead", give("sub developer shop-a-*", FOREVER)).unwrap();
     let action = create(ServiceSpec { replicas: 5, ..reading("shop-a-web", &[]) });
     let prefixes = |who| world.state.charged_prefixes(&world.rights(who), &action, world.now);
     assert_eq!(prefixes("boss"), []);
-    let [prefix] = &prefixes("sub")[..] else { panic!("one binding allows it") };
+    let [prefix] = &prefixes("sub")[..] else { panic!("expected exactly one charged prefix") };
     let own = world.state.growth(&action);
     let judge = |other: &str, tasks| {
         let under_way = [(prefix.clone(), own), (Names::parse(other).unwrap(), own)];
@@ -52,12 +52,12 @@ fn a_share_belongs_to_the_widest_prefix_and_includes_what_is_under_way() {
 }
 
 #[test]
-fn a_canary_fails_once_its_author_has_lost_the_right_to_rotate() {
+fn canary_fails_when_its_author_loses_write_access() {
     let (mut world, id) = (shop(), id_of("shop-db"));
     let version = NewVersion { id, activate: false, canary: 1, ..new_version(0, 2) };
     world.by("dev", Action::Secret(SecretAction::Rotate(Class::Secret, vec![version]))).unwrap();
     let decisions = |world: &World| decide(&world.state, world.now, &mut Watched::default());
-    assert_eq!(decisions(&world), [], "it waits for the tasks of shop-web");
+    assert_eq!(decisions(&world), [], "the canary waits for shop-web's tasks");
     world.root([change("dev", |change| change.is_suspended = Some(true))]);
     let decision = decisions(&world).remove(0);
     assert!(decision.failure.as_ref().unwrap().reason.starts_with("dev started it"));
@@ -67,7 +67,7 @@ fn a_canary_fails_once_its_author_has_lost_the_right_to_rotate() {
 }
 
 #[test]
-fn a_task_with_many_grants_counts_as_several_and_a_service_without_tasks_as_one() {
+fn task_count_is_weighted_by_spec_size() {
     let tasks = |replicas, grants| {
         let spec = ServiceSpec { replicas, ..reading("shop-big", &vec!["shop-db"; grants]) };
         shop().state.growth(&create(spec)).tasks
@@ -77,7 +77,7 @@ fn a_task_with_many_grants_counts_as_several_and_a_service_without_tasks_as_one(
 }
 
 #[test]
-fn a_change_costs_more_with_its_objects_and_with_those_who_hold_them() {
+fn cost_grows_with_objects_and_holders() {
     let state = shop().state;
     let rotate = |name| {
         Action::Secret(SecretAction::Rotate(
@@ -92,7 +92,7 @@ fn a_change_costs_more_with_its_objects_and_with_those_who_hold_them() {
 }
 
 #[test]
-fn the_room_for_an_automatic_rollback_stays_taken_until_the_update_is_over() {
+fn rollback_capacity_stays_reserved_until_update_finishes() {
     let (mut world, id) = (shop(), id_of("shop-web"));
     world.root([update(ServiceSpec { replicas: 10_000, ..reading("shop-web", &["shop-db"]) })]);
     let mut small = reading("shop-web", &["shop-key"]);
