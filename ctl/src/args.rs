@@ -17,13 +17,13 @@ mod moment;
 mod node;
 mod policy;
 mod reading;
-mod refused;
 mod root;
 mod service;
 mod settings;
 mod stack;
 mod stream;
 mod token;
+mod unsupported;
 mod value;
 mod volume;
 mod word;
@@ -37,12 +37,12 @@ use clap::parser::ValueSource;
 use clap::{ArgMatches, Args, CommandFactory, FromArgMatches, Parser, Subcommand, ValueEnum};
 
 use self::external::parse_external;
-use crate::host::{self, Choice, Reading, Said};
+use crate::host::{self, FlagValue, HostSelection, ReadConsistency};
 use crate::limits::PASSWORD_CHARACTERS;
 pub(crate) use access::{
     AccessCommand, BindingArgs, GroupCommand, InviteArgs, RightArgs, UpdateIdentityArgs, trust,
 };
-pub(crate) use amount::{parse_bytes, parse_cpus, parse_share};
+pub(crate) use amount::{parse_bytes, parse_cpus, parse_ratio};
 pub(crate) use audit::{AuditArgs, AuditCommand, QueryArgs};
 use backup::parse_time;
 pub(crate) use backup::{
@@ -267,7 +267,9 @@ pub(crate) enum SwarmCommand {
         rotate: bool,
     },
     /// Unlock this manager
-    #[command(after_help = "Prompts for the unlock key, or reads it from standard input.\n\nExample:\n  coffer swarm unlock")]
+    #[command(
+        after_help = "Prompts for the unlock key, or reads it from standard input.\n\nExample:\n  coffer swarm unlock"
+    )]
     Unlock,
     /// Manage the root CA and list its certificates
     #[command(
@@ -326,7 +328,7 @@ pub(crate) struct ReadArgs {
     pub(crate) at_least: Option<u64>,
 }
 
-impl From<ReadArgs> for Reading {
+impl From<ReadArgs> for ReadConsistency {
     fn from(args: ReadArgs) -> Self {
         match (args.stale, args.at_least) {
             (true, _) => Self::Stale,
@@ -337,9 +339,7 @@ impl From<ReadArgs> for Reading {
 }
 
 #[derive(Debug, Args)]
-#[command(
-    after_help = "Examples:\n  coffer dev\n  coffer dev --exit      # exit after the demo"
-)]
+#[command(after_help = "Examples:\n  coffer dev\n  coffer dev --exit      # exit after the demo")]
 pub(crate) struct DevArgs {
     /// Exit after the demo instead of running until Ctrl-C
     #[arg(long, visible_alias = "once")]
@@ -364,7 +364,7 @@ pub(crate) struct DoctorArgs {
 
 /// An error from parsing a command-line value.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum FormError {
+pub(crate) enum ParseArgError {
     #[error("bad format of filter (expected name=value)")]
     Filter,
     #[error("invalid label '': the key is missing")]
@@ -398,32 +398,32 @@ pub(crate) enum FormError {
 }
 
 /// Parses `key=value`. A bare key gets an empty value.
-fn parse_label(text: &str) -> Result<(String, String), FormError> {
+fn parse_label(text: &str) -> Result<(String, String), ParseArgError> {
     let (key, value) = text.split_once('=').unwrap_or((text, ""));
-    if key.is_empty() { Err(FormError::Label) } else { Ok((key.to_owned(), value.to_owned())) }
+    if key.is_empty() { Err(ParseArgError::Label) } else { Ok((key.to_owned(), value.to_owned())) }
 }
 
-fn parse_filter(text: &str) -> Result<(String, String), FormError> {
-    let (key, value) = text.split_once('=').ok_or(FormError::Filter)?;
+fn parse_filter(text: &str) -> Result<(String, String), ParseArgError> {
+    let (key, value) = text.split_once('=').ok_or(ParseArgError::Filter)?;
     Ok((key.trim().to_lowercase(), value.trim().to_owned()))
 }
 
 /// Builds the full command tree, including its help text.
 pub(crate) fn command() -> clap::Command {
     let command = groups::group_commands(Cli::command());
-    let command = command.mut_subcommand("config", value::speak_of_configs);
-    let command = command.mut_subcommand("service", refused::name_what_is_not_done);
-    let command = command.mut_subcommand("service", service::hide_defaults_of_updates);
-    let command = command.mut_subcommand("swarm", refused::name_what_swarms_do_not);
-    command.mut_subcommand("stack", refused::name_what_stacks_do_not)
+    let command = command.mut_subcommand("config", value::reword_for_configs);
+    let command = command.mut_subcommand("service", unsupported::add_service_flags);
+    let command = command.mut_subcommand("service", service::hide_update_defaults);
+    let command = command.mut_subcommand("swarm", unsupported::add_swarm_flags);
+    command.mut_subcommand("stack", unsupported::add_stack_flags)
 }
 
 /// Returns a flag's value along with its source. An empty environment variable counts as unset.
-fn said(matches: &ArgMatches, flag: &str, word: String) -> Said {
+fn flag_source(matches: &ArgMatches, flag: &str, word: String) -> FlagValue {
     match matches.value_source(flag) {
-        Some(ValueSource::CommandLine) => Said::Typed(word),
-        Some(ValueSource::EnvVariable) if !word.is_empty() => Said::Inherited(word),
-        _ => Said::Nothing,
+        Some(ValueSource::CommandLine) => FlagValue::FromFlag(word),
+        Some(ValueSource::EnvVariable) if !word.is_empty() => FlagValue::FromEnv(word),
+        _ => FlagValue::Unset,
     }
 }
 
@@ -431,16 +431,16 @@ fn said(matches: &ArgMatches, flag: &str, word: String) -> Said {
 /// as an error.
 pub(crate) fn parse(
     typed: impl IntoIterator<Item = OsString>,
-) -> Result<(Command, Choice), clap::Error> {
+) -> Result<(Command, HostSelection), clap::Error> {
     let typed: Vec<OsString> = typed.into_iter().collect();
     let again = |_| command().try_get_matches_from(value::with_default_length(&typed));
     let matches = command().try_get_matches_from(&typed).or_else(again)?;
     let mut cli = Cli::from_arg_matches(&matches).map_err(|error| error.format(&mut command()))?;
     if let Command::Service(ServiceCommand::Create(create)) = &mut cli.command {
-        create.look_before_words(&typed);
+        create.detect_command_separator(&typed);
     }
-    let context = said(&matches, "context", cli.context.unwrap_or_default());
-    Ok((cli.command, Choice::new(said(&matches, "host", cli.host), context)))
+    let context = flag_source(&matches, "context", cli.context.unwrap_or_default());
+    Ok((cli.command, HostSelection::new(flag_source(&matches, "host", cli.host), context)))
 }
 
 #[cfg(test)]
@@ -512,7 +512,10 @@ mod tests {
         for mut verb in all_commands() {
             let help = verb.render_long_help().to_string();
             let is_update = verb.get_name() == "update";
-            assert!(!is_update || !help.contains("[default: "), "update commands have no defaults: {help}");
+            assert!(
+                !is_update || !help.contains("[default: "),
+                "update commands have no defaults: {help}"
+            );
             for (typed, default) in written_defaults(&verb) {
                 // A value that applies only when the flag is passed is not a default.
                 let needs_value = typed.get_num_args().is_none_or(|count| count.min_values() > 0);
@@ -536,7 +539,7 @@ mod tests {
             ("a=b", pair("a", "b")),
             ("a=b=c", pair("a", "b=c")),
             ("a", pair("a", "")),
-            ("=b", Err(FormError::Label)),
+            ("=b", Err(ParseArgError::Label)),
         ] {
             assert_eq!(parse_label(text), expected, "label {text:?}");
         }

@@ -43,26 +43,26 @@ use zeroize::Zeroizing;
 
 use crate::args::{SwarmSettingsArgs, UpdateSwarmArgs};
 use crate::context::Context;
-use crate::host::{Host, Place, Reading};
+use crate::host::{DaemonAddr, Host, ReadConsistency};
 use crate::human::os_error;
 use crate::limits::{CALL_DEADLINE, JOIN_DEADLINE, PAGES_MAX, REQUEST_BYTES_MAX};
-use crate::session::{LoginEnded, Session};
+use crate::session::{LoginRequired, Session};
 pub(crate) use access::{
     Binding, CanIResponse, GrantResponse, IdentityChange, RightHolder, Subject, WhoAmIResponse,
     binding,
 };
-pub(crate) use backup::{BackupKey, Restored, SendError};
+pub(crate) use backup::{BackupKey, RestoreResult, SendError};
 pub(crate) use coffer_proto::v1::{
     BackupHeader, BackupState, ControllerState, ManagerState, RollbackStep, StatusResponse,
     VolumeConsumer, VolumeStatus, Warning,
 };
-pub(crate) use login::{Answered, Entrance, LoginRequest, LoginResponse};
+pub(crate) use login::{LoginClient, LoginRequest, LoginResponse, ManagerResponse};
 pub(crate) use policy::{AccessRequest, Effect, FactChange, PolicyPlan, Sample};
 pub(crate) use reading::ReadSecret;
-pub(crate) use roots::RootWanted;
-pub(crate) use secrets::{Change, Rotation, Traits};
+pub(crate) use roots::RootRotationOptions;
+pub(crate) use secrets::{CreateOptions, MetadataChange, Rotation};
 pub(crate) use services::{LogLines, TaskExt};
-pub(crate) use streams::Answers;
+pub(crate) use streams::ResponseStream;
 pub(crate) use trust::{AccessToken, AddedLogin, Issuer, ListedIssuer, NewLogin, NewWay};
 
 pub(crate) type Labels = BTreeMap<String, String>;
@@ -88,26 +88,28 @@ pub(crate) enum CallError {
     Broken { host: Host, reason: String },
     #[error(
         "no response from {host} within {} seconds; make sure it is cofferd, and check its log",
-        .patience.as_secs()
+        .time_limit.as_secs()
     )]
-    Silent { host: Host, patience: Duration },
+    TimedOut { host: Host, time_limit: Duration },
     #[error("{0}")]
-    LoggedOut(#[source] LoginEnded),
+    LoggedOut(#[source] LoginRequired),
     #[error("Error response from daemon: {message}")]
-    Refused { message: String, refusal: Refusal },
+    Refused { message: String, refusal: RejectionKind },
     #[error(
         "the request is {bytes} bytes, but the limit is {REQUEST_BYTES_MAX} (4 MiB); nothing was sent. Split the values across several commands"
     )]
     TooLarge { bytes: usize },
-    #[error("unexpected response from cofferd: {0}; check that coffer and cofferd are the same version")]
-    Answer(String),
+    #[error(
+        "unexpected response from cofferd: {0}; check that coffer and cofferd are the same version"
+    )]
+    InvalidResponse(String),
 }
 
 /// The categories of daemon error that the CLI distinguishes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Refusal {
+pub(crate) enum RejectionKind {
     /// The object does not exist, or the reference is invalid.
-    Absence,
+    NotFound,
     /// The requested position is no longer retained, or has not been reached yet.
     OutOfRange,
     /// A precondition of the call is not met.
@@ -121,21 +123,21 @@ pub(crate) enum Refusal {
 
 /// An interceptor that adds the read consistency level to every request.
 #[derive(Clone, Copy)]
-struct Asking(Reading);
+struct ConsistencyInterceptor(ReadConsistency);
 
-impl Interceptor for Asking {
+impl Interceptor for ConsistencyInterceptor {
     fn call(&mut self, mut request: Request<()>) -> Result<Request<()>, Status> {
         let value = match self.0 {
-            Reading::Newest => return Ok(request),
-            Reading::Stale => MetadataValue::from_static("stale"),
-            Reading::AtLeast(index) => MetadataValue::from(index),
+            ReadConsistency::Newest => return Ok(request),
+            ReadConsistency::Stale => MetadataValue::from_static("stale"),
+            ReadConsistency::AtLeast(index) => MetadataValue::from(index),
         };
         request.metadata_mut().insert("coffer-read", value);
         Ok(request)
     }
 }
 
-type Channel = InterceptedService<transport::Channel, Asking>;
+type Channel = InterceptedService<transport::Channel, ConsistencyInterceptor>;
 
 /// A Unix socket or TLS stream.
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -147,17 +149,17 @@ pub(crate) struct Client {
     host: Host,
     channel: Channel,
     /// Whether the slow-response notice has already been printed.
-    has_told: AtomicBool,
+    has_warned: AtomicBool,
 }
 
 impl Client {
     /// Connects to the daemon. Errors include a hint for the user.
     pub(crate) async fn connect(host: &Host) -> Result<Self, CallError> {
-        let stream = waiting::answer(Box::pin(dial(host)), waiting::tell_of_daemon()).await?;
-        Self::over(host, stream).await
+        let stream = waiting::response(Box::pin(dial(host)), waiting::warn_slow_connect()).await?;
+        Self::from_stream(host, stream).await
     }
 
-    async fn over(host: &Host, stream: Box<dyn Stream>) -> Result<Self, CallError> {
+    async fn from_stream(host: &Host, stream: Box<dyn Stream>) -> Result<Self, CallError> {
         let mut first = Some(stream);
         // Never reconnect, since that would hide why the first connection failed.
         let connector = tower::service_fn(move |_: Uri| {
@@ -169,36 +171,37 @@ impl Client {
         let channel = endpoint.connect_with_connector(connector).await;
         match channel {
             Ok(channel) => {
-                let channel = InterceptedService::new(channel, Asking(host.freshness()));
-                Ok(Self { host: host.clone(), channel, has_told: AtomicBool::new(false) })
+                let channel =
+                    InterceptedService::new(channel, ConsistencyInterceptor(host.freshness()));
+                Ok(Self { host: host.clone(), channel, has_warned: AtomicBool::new(false) })
             }
             Err(error) => Err(broken(host, &error)),
         }
     }
 
-    async fn ask<T>(
+    async fn request<T>(
         &self,
         call: impl Future<Output = Result<Response<T>, Status>>,
     ) -> Result<T, CallError> {
-        self.ask_within(CALL_DEADLINE, call).await
+        self.request_within(CALL_DEADLINE, call).await
     }
 
-    async fn ask_within<T>(
+    async fn request_within<T>(
         &self,
-        patience: Duration,
+        time_limit: Duration,
         call: impl Future<Output = Result<Response<T>, Status>>,
     ) -> Result<T, CallError> {
-        let tell = async {
+        let warn = async {
             // Calls with longer deadlines, such as backups and log verification, are expected to be
             // slow.
-            if patience <= JOIN_DEADLINE {
-                self.tell_what_is_late().await;
+            if time_limit <= JOIN_DEADLINE {
+                self.warn_slow_response().await;
             }
         };
-        match timeout(patience, waiting::answer(Box::pin(call), Box::pin(tell))).await {
+        match timeout(time_limit, waiting::response(Box::pin(call), Box::pin(warn))).await {
             Ok(Ok(response)) => Ok(response.into_inner()),
             Ok(Err(status)) => Err(translate(&self.host, &status)),
-            Err(_) => Err(CallError::Silent { host: self.host.clone(), patience }),
+            Err(_) => Err(CallError::TimedOut { host: self.host.clone(), time_limit }),
         }
     }
 
@@ -208,7 +211,7 @@ impl Client {
 
     /// Checks that the daemon responds. An error response also counts.
     pub(crate) async fn probe(&self) -> Result<(), CallError> {
-        match self.ask(self.swarm().inspect(v1::InspectSwarmRequest {})).await {
+        match self.request(self.swarm().inspect(v1::InspectSwarmRequest {})).await {
             Ok(_) | Err(CallError::Refused { .. }) => Ok(()),
             Err(error) => Err(error),
         }
@@ -229,37 +232,37 @@ impl Client {
             settings,
             ..v1::InitRequest::default()
         };
-        initialized(self.ask(self.swarm().init(request)).await?, autolock)
+        initialized(self.request(self.swarm().init(request)).await?, autolock)
     }
 
     pub(crate) async fn join_tokens(&self) -> Result<JoinTokensResponse, CallError> {
-        join_tokens(self.ask(self.swarm().join_tokens(v1::JoinTokensRequest {})).await?)
+        join_tokens(self.request(self.swarm().join_tokens(v1::JoinTokensRequest {})).await?)
     }
 
     /// Returns the root certificate as PEM.
     pub(crate) async fn root(&self) -> Result<String, CallError> {
-        let answer = self.ask(self.swarm().inspect(v1::InspectSwarmRequest {})).await?;
-        filled(answer.root_certificate, "the root certificate")
+        let answer = self.request(self.swarm().inspect(v1::InspectSwarmRequest {})).await?;
+        non_empty(answer.root_certificate, "the root certificate")
     }
 
     /// Returns the cluster's current log index.
     pub(crate) async fn index(&self) -> Result<u64, CallError> {
-        let answer = self.ask(self.swarm().inspect(v1::InspectSwarmRequest {})).await?;
+        let answer = self.request(self.swarm().inspect(v1::InspectSwarmRequest {})).await?;
         Ok(answer.index)
     }
 
     /// Starts a data key rotation, or joins the one in progress.
     pub(crate) async fn rotate_keys(&self) -> Result<KeyStatus, CallError> {
-        let answer = self.ask(self.swarm().rotate_keys(v1::RotateKeysRequest {})).await?;
+        let answer = self.request(self.swarm().rotate_keys(v1::RotateKeysRequest {})).await?;
         key_status(answer.status)
     }
 
     /// Streams the progress of the data key rotation, starting with the current status.
     pub(crate) async fn watch_keys(
         &self,
-    ) -> Result<Answers<v1::KeyStatusResponse, KeyStatus>, CallError> {
-        let stream = self.ask(self.swarm().watch_keys(v1::KeyStatusRequest {})).await?;
-        Ok(Answers::new(&self.host, stream, true, |answer| key_status(answer.status)))
+    ) -> Result<ResponseStream<v1::KeyStatusResponse, KeyStatus>, CallError> {
+        let stream = self.request(self.swarm().watch_keys(v1::KeyStatusRequest {})).await?;
+        Ok(ResponseStream::new(&self.host, stream, true, |answer| key_status(answer.status)))
     }
 
     /// Changes settings and autolock, and returns the pending key that turns autolock on, if any.
@@ -271,26 +274,26 @@ impl Client {
     ) -> Result<Option<PendingKey>, CallError> {
         let settings = Some(swarm_settings(&args.settings));
         let request = v1::UpdateSwarmRequest { autolock: args.autolock, settings, dry_run };
-        self.ask(self.swarm().update(request)).await?.pending_key.map(pending_key).transpose()
+        self.request(self.swarm().update(request)).await?.pending_key.map(pending_key).transpose()
     }
 
     /// Activates the pending unlock key of this version.
     pub(crate) async fn activate_unlock_key(&self, version: u32) -> Result<(), CallError> {
         let request = v1::ActivateUnlockKeyRequest { version };
-        self.ask(self.swarm().activate_unlock_key(request)).await.map(drop)
+        self.request(self.swarm().activate_unlock_key(request)).await.map(drop)
     }
 
     /// Waits until the managers have applied the last autolock change to their disks.
     pub(crate) async fn await_lock(&self) -> Result<AwaitLockResponse, CallError> {
         let mut swarm = self.swarm();
         let call = swarm.await_lock(v1::AwaitLockRequest {});
-        self.ask_within(JOIN_DEADLINE, call).await
+        self.request_within(JOIN_DEADLINE, call).await
     }
 
     /// Returns the unlock keys. With `rotate`, first creates a new pending key.
     pub(crate) async fn unlock_keys(&self, rotate: bool) -> Result<UnlockKeys, CallError> {
         let request = v1::UnlockKeyRequest { rotate, dry_run: false };
-        let response = self.ask(self.swarm().unlock_key(request)).await?;
+        let response = self.request(self.swarm().unlock_key(request)).await?;
         Ok(UnlockKeys {
             active: Some(Zeroizing::new(response.unlock_key)).filter(|key| !key.is_empty()),
             pending: response.pending_key.map(pending_key).transpose()?,
@@ -301,18 +304,18 @@ impl Client {
     pub(crate) async fn unlock(&self, key: &str) -> Result<(), CallError> {
         let request = v1::UnlockRequest { unlock_key: key.to_owned() };
         let mut swarm = self.swarm();
-        self.ask_within(JOIN_DEADLINE, swarm.unlock(request)).await?;
+        self.request_within(JOIN_DEADLINE, swarm.unlock(request)).await?;
         Ok(())
     }
 }
 
 async fn dial(host: &Host) -> Result<Box<dyn Stream>, CallError> {
-    match host.place() {
-        Place::Socket(path) => {
+    match host.addr() {
+        DaemonAddr::Socket(path) => {
             let connected = socket::connect(path).await;
             Ok(Box::new(connected.map_err(|error| unreachable_host(host, &error))?))
         }
-        Place::Context(context) => {
+        DaemonAddr::Context(context) => {
             let session = Session::load(&context.name).ok_or_else(|| logged_out(context))?;
             let root = RootDigest::of(&context.root);
             let reached = remote::connect(&context.addrs, root, &session).await;
@@ -322,17 +325,19 @@ async fn dial(host: &Host) -> Result<Box<dyn Stream>, CallError> {
 }
 
 fn logged_out(context: &Context) -> CallError {
-    CallError::LoggedOut(LoginEnded::of(context))
+    CallError::LoggedOut(LoginRequired::of(context))
 }
 
-fn unreachable_managers(host: &Host, why: remote::Unreached) -> CallError {
+fn unreachable_managers(host: &Host, why: remote::ConnectError) -> CallError {
     CallError::Unreachable { host: host.clone(), reason: why.reason, advice: why.advice }
 }
 
 fn broken_advice(host: &Host) -> &'static str {
-    match host.place() {
-        Place::Socket(_) => "make sure this is cofferd's socket, and check its log",
-        Place::Context(_) => "the manager may have stopped, or your login may have expired; try 'coffer whoami'",
+    match host.addr() {
+        DaemonAddr::Socket(_) => "make sure this is cofferd's socket, and check its log",
+        DaemonAddr::Context(_) => {
+            "the manager may have stopped, or your login may have expired; try 'coffer whoami'"
+        }
     }
 }
 
@@ -370,12 +375,12 @@ fn translate(host: &Host, status: &Status) -> CallError {
         message => message.to_owned(),
     };
     let refusal = match status.code() {
-        Code::NotFound | Code::InvalidArgument => Refusal::Absence,
-        Code::OutOfRange => Refusal::OutOfRange,
-        Code::FailedPrecondition => Refusal::Precondition,
-        Code::PermissionDenied => Refusal::Permission,
-        Code::Unavailable => Refusal::Unavailable,
-        _ => Refusal::Other,
+        Code::NotFound | Code::InvalidArgument => RejectionKind::NotFound,
+        Code::OutOfRange => RejectionKind::OutOfRange,
+        Code::FailedPrecondition => RejectionKind::Precondition,
+        Code::PermissionDenied => RejectionKind::Permission,
+        Code::Unavailable => RejectionKind::Unavailable,
+        _ => RejectionKind::Other,
     };
     CallError::Refused { message, refusal }
 }
@@ -424,7 +429,7 @@ fn join_tokens(tokens: JoinTokensResponse) -> Result<JoinTokensResponse, CallErr
 }
 
 fn key_status(status: Option<KeyStatus>) -> Result<KeyStatus, CallError> {
-    status.ok_or_else(|| not_understood("the key status is missing"))
+    status.ok_or_else(|| invalid_response("the key status is missing"))
 }
 
 /// Collects all pages of a list. `page` takes a cursor and returns the items after it, along with
@@ -442,22 +447,22 @@ async fn all_pages<T>(
         }
         after = next;
     }
-    Err(not_understood(format!("the list of {what} has too many pages")))
+    Err(invalid_response(format!("the list of {what} has too many pages")))
 }
 
 fn pending_key(pending: v1::PendingUnlockKey) -> Result<PendingKey, CallError> {
-    let text = Zeroizing::new(filled(pending.key, "the unlock key")?);
+    let text = Zeroizing::new(non_empty(pending.key, "the unlock key")?);
     Ok(PendingKey { text, version: pending.version })
 }
 
-fn not_understood(what: impl Into<String>) -> CallError {
-    CallError::Answer(what.into())
+fn invalid_response(what: impl Into<String>) -> CallError {
+    CallError::InvalidResponse(what.into())
 }
 
 fn require(text: &str, what: &str) -> Result<(), CallError> {
-    if text.is_empty() { Err(not_understood(format!("{what} is missing"))) } else { Ok(()) }
+    if text.is_empty() { Err(invalid_response(format!("{what} is missing"))) } else { Ok(()) }
 }
 
-fn filled(text: String, what: &str) -> Result<String, CallError> {
+fn non_empty(text: String, what: &str) -> Result<String, CallError> {
     require(&text, what).map(|()| text)
 }

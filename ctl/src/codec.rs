@@ -70,9 +70,9 @@ mod tests {
 
     use super::*;
 
-    struct Noted<'a>(&'a Cell<u32>);
+    struct WipeCounter<'a>(&'a Cell<u32>);
 
-    impl Wipe for Noted<'_> {
+    impl Wipe for WipeCounter<'_> {
         fn wipe(&mut self) {
             self.0.set(self.0.get() + 1);
         }
@@ -82,7 +82,7 @@ mod tests {
     #[test]
     fn request_is_wiped_once_on_drop() {
         let wipes = Cell::new(0);
-        let request = Wiped(Noted(&wipes));
+        let request = Wiped(WipeCounter(&wipes));
         assert_eq!(wipes.get(), 0);
         drop(request);
         assert_eq!(wipes.get(), 1);

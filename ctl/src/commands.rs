@@ -39,14 +39,14 @@ use crate::args::{
     BackupCommand, Command, JoinTokenArgs, LoginCommand, NodeCommand, SecretCommand,
     ServiceCommand, SwarmCommand,
 };
-use crate::commands::tasks::Of;
+use crate::commands::tasks::TaskScope;
 use crate::exit::Failure;
-use crate::host::{Choice, Host, Reading};
+use crate::host::{Host, HostSelection, ReadConsistency};
 use crate::out;
 
 /// Runs a command to completion.
-pub(crate) async fn run(command: Command, choice: &Choice) -> Result<(), Failure> {
-    let is_local = is_for_this_machine(&command);
+pub(crate) async fn run(command: Command, choice: &HostSelection) -> Result<(), Failure> {
+    let is_local = is_local_only(&command);
     let host = || if is_local { choice.local_host() } else { choice.host() };
     match command {
         Command::Swarm(command) => swarm_command(&host()?, command).await,
@@ -79,7 +79,7 @@ pub(crate) async fn run(command: Command, choice: &Choice) -> Result<(), Failure
         Command::Doctor(args) => doctor::run(&choice.socket()?, &args).await,
         Command::Completion { shell } => completion::script(shell),
         Command::Complete { typed } => {
-            let host = host()?.reading(Reading::Stale);
+            let host = host()?.reading(ReadConsistency::Stale);
             completion::complete(&host, &typed).await
         }
         Command::Man { directory } => man::write(&directory),
@@ -89,7 +89,7 @@ pub(crate) async fn run(command: Command, choice: &Choice) -> Result<(), Failure
 
 /// Returns whether a command must run locally, because it changes the daemon's machine or is served
 /// only on the socket.
-fn is_for_this_machine(command: &Command) -> bool {
+fn is_local_only(command: &Command) -> bool {
     use SwarmCommand::{Init, Join, Leave, Unlock};
     matches!(
         command,
@@ -97,15 +97,15 @@ fn is_for_this_machine(command: &Command) -> bool {
     )
 }
 
-async fn login_command(choice: &Choice, command: LoginCommand) -> Result<(), Failure> {
+async fn login_command(choice: &HostSelection, command: LoginCommand) -> Result<(), Failure> {
     match command {
         LoginCommand::Login(args) => login::login(choice, args).await,
         LoginCommand::Logout => login::logout(&choice.host()?).await,
         LoginCommand::Context(command) => context::run(choice, command),
         LoginCommand::Whoami { format } => {
-            access::own::who_am_i(&choice.host()?, format.as_deref()).await
+            access::whoami::who_am_i(&choice.host()?, format.as_deref()).await
         }
-        LoginCommand::CanI(args) => access::own::can_i(&choice.host()?, &args).await,
+        LoginCommand::CanI(args) => access::whoami::can_i(&choice.host()?, &args).await,
     }
 }
 
@@ -143,7 +143,7 @@ async fn node_command(host: &Host, command: NodeCommand) -> Result<(), Failure> 
             node::list(&host.reading(read), &list, &filter).await
         }
         NodeCommand::Ps { list, read, references } => {
-            tasks::list(&host.reading(read), &list, Of::Nodes(&references)).await
+            tasks::list(&host.reading(read), &list, TaskScope::Nodes(&references)).await
         }
         NodeCommand::Inspect { pretty, format, read, references } => {
             node::inspect(&host.reading(read), pretty, format.as_deref(), &references).await
@@ -174,7 +174,7 @@ async fn service_command(host: &Host, command: ServiceCommand) -> Result<(), Fai
             service::list(&host.reading(read), &list, &filter).await
         }
         ServiceCommand::Ps { list, read, references } => {
-            tasks::list(&host.reading(read), &list, Of::Services(&references)).await
+            tasks::list(&host.reading(read), &list, TaskScope::Services(&references)).await
         }
         ServiceCommand::Inspect { pretty, format, read, references } => {
             service::inspect(&host.reading(read), pretty, format.as_deref(), &references).await

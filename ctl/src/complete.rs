@@ -4,7 +4,7 @@ use clap::{Arg, Command};
 
 /// The possible completions at the cursor.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Next {
+pub(crate) enum Completion {
     /// A fixed list of words.
     Words(Vec<String>),
     /// Object names, which must be fetched from the cluster.
@@ -36,13 +36,13 @@ const KINDS: [(&str, Kind); 6] = [
 
 /// Returns the completions for the words after the program name. The last word is incomplete and
 /// may be empty.
-pub(crate) fn next(root: &Command, typed: &[String]) -> Next {
-    let Some((last, before)) = typed.split_last() else { return Next::Other };
+pub(crate) fn next(root: &Command, typed: &[String]) -> Completion {
+    let Some((last, before)) = typed.split_last() else { return Completion::Other };
     let (mut command, mut place) = (root, 1);
     let mut words = before.iter();
     while let Some(word) = words.next() {
         if word == "--" {
-            return Next::Other;
+            return Completion::Other;
         }
         if let Some(option) = option_of(command, root, word) {
             if option.get_action().takes_values() && !word.contains('=') && words.next().is_none() {
@@ -60,17 +60,17 @@ pub(crate) fn next(root: &Command, typed: &[String]) -> Next {
         let mut names: Vec<_> =
             options.filter_map(Arg::get_long).map(|name| format!("--{name}")).collect();
         names.push("--help".to_owned());
-        return Next::Words(names);
+        return Completion::Words(names);
     }
     let inner = command.get_subcommands().filter(|inner| !inner.is_hide_set());
     let inner: Vec<_> = inner.map(|inner| inner.get_name().to_owned()).collect();
     if !inner.is_empty() {
-        return Next::Words(inner);
+        return Completion::Words(inner);
     }
     // The last positional argument absorbs any remaining words.
     let places = command.get_positionals().count().max(1);
     let found = command.get_positionals().nth(place.min(places) - 1);
-    found.map_or(Next::Other, value_of)
+    found.map_or(Completion::Other, value_of)
 }
 
 fn option_of<'a>(command: &'a Command, root: &'a Command, word: &str) -> Option<&'a Arg> {
@@ -84,15 +84,15 @@ fn option_of<'a>(command: &'a Command, root: &'a Command, word: &str) -> Option<
     })
 }
 
-fn value_of(arg: &Arg) -> Next {
+fn value_of(arg: &Arg) -> Completion {
     let values: Vec<_> =
         arg.get_possible_values().iter().map(|value| value.get_name().to_owned()).collect();
     if !values.is_empty() {
-        return Next::Words(values);
+        return Completion::Words(values);
     }
     let name = arg.get_value_names().and_then(|names| names.first());
     let kind = KINDS.iter().find(|(kind, _)| name.is_some_and(|name| name.starts_with(kind)));
-    kind.map_or(Next::Other, |(_, kind)| Next::Names(*kind))
+    kind.map_or(Completion::Other, |(_, kind)| Completion::Names(*kind))
 }
 
 #[cfg(test)]
@@ -113,7 +113,7 @@ mod tests {
             ("stack rm ", Kind::Stack),
             ("volume ps ", Kind::Volume),
         ] {
-            assert_eq!(of(line), Next::Names(kind), "coffer {line}");
+            assert_eq!(of(line), Completion::Names(kind), "coffer {line}");
         }
         for (line, expected) in [
             ("sec", "secret"),
@@ -122,11 +122,11 @@ mod tests {
             ("service create --update-order ", "start-first"),
             ("swarm ca ", "log"),
         ] {
-            let Next::Words(words) = of(line) else { panic!("coffer {line}") };
+            let Completion::Words(words) = of(line) else { panic!("coffer {line}") };
             assert!(words.iter().any(|word| word == expected), "coffer {line}: {words:?}");
         }
         for line in ["service create --name x -- ", "stack deploy -c ", "secret create x "] {
-            assert_eq!(of(line), Next::Other, "coffer {line}");
+            assert_eq!(of(line), Completion::Other, "coffer {line}");
         }
     }
 }

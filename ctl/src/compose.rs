@@ -3,12 +3,12 @@
 //! This module does not contact the cluster or read secret values.
 
 mod container;
-mod given;
 mod merge;
 mod network;
 mod service;
 mod value;
 mod variables;
+mod yaml_node;
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -18,12 +18,12 @@ use serde_json::{Map, Value};
 
 use crate::client::Labels;
 use crate::limits::COMPOSE_BYTES_MAX;
-use container::Beside;
-pub(crate) use given::ComposeError;
-use given::Place;
+use container::TopLevelResources;
 use network::Networks;
 pub(crate) use service::StackService;
 pub(crate) use value::{Source, StackValue};
+pub(crate) use yaml_node::ComposeError;
+use yaml_node::YamlNode;
 
 use variables::Variables;
 
@@ -42,7 +42,7 @@ pub(crate) struct File {
 }
 
 /// The inputs that come from outside the Compose files.
-pub(crate) struct Around<'a> {
+pub(crate) struct StackContext<'a> {
     /// The stack's name.
     pub(crate) stack: &'a str,
     pub(crate) variables: &'a dyn Fn(&str) -> Option<String>,
@@ -73,9 +73,9 @@ pub(crate) fn merged(
         let mut document = parse(file)?;
         variables.fill(&mut document)?;
         merge::normalize(&mut document);
-        merge::over(&mut whole, document);
+        merge::overlay(&mut whole, document);
     }
-    merge::anchor(&mut whole, folder);
+    merge::resolve_paths(&mut whole, folder);
     Ok((whole, variables.warnings()))
 }
 
@@ -99,15 +99,15 @@ fn parse(file: &File) -> Result<Value, ComposeError> {
 }
 
 /// Serializes a document as YAML that `deploy` can read back.
-pub(crate) fn shown(document: &Value) -> Result<String, ComposeError> {
+pub(crate) fn to_yaml(document: &Value) -> Result<String, ComposeError> {
     let text = serde_saphyr::to_string(document);
     text.map_err(|error| ComposeError::Syntax { file: "-".to_owned(), reason: error.to_string() })
 }
 
 /// Converts a merged document into a stack.
-pub(crate) fn read(document: &Value, around: &Around<'_>) -> Result<Stack, ComposeError> {
-    let root = Place::root(document);
-    root.only(PARTS)?;
+pub(crate) fn read(document: &Value, around: &StackContext<'_>) -> Result<Stack, ComposeError> {
+    let root = YamlNode::root(document);
+    root.check_keys(PARTS)?;
     let mut warnings = Vec::new();
     let values = |class: Class, part: &str| -> Result<Vec<StackValue>, ComposeError> {
         let members = root.member(part).map(|part| part.members()).transpose()?;
@@ -121,7 +121,7 @@ pub(crate) fn read(document: &Value, around: &Around<'_>) -> Result<Stack, Compo
         Ok::<_, ComposeError>(members.unwrap_or_default())
     };
     let networks = Networks::read(members("networks")?, around.stack, &mut warnings)?;
-    let mut beside = Beside { volumes: BTreeMap::new(), networks };
+    let mut beside = TopLevelResources { volumes: BTreeMap::new(), networks };
     for (key, place) in members("volumes")? {
         beside.volumes.insert(key.to_owned(), container::volume(key, &place, around)?);
     }
@@ -134,7 +134,7 @@ pub(crate) fn read(document: &Value, around: &Around<'_>) -> Result<Stack, Compo
 }
 
 /// Parses an object's labels and adds the stack label.
-fn labelled(labels: Option<Place<'_>>, stack: &str) -> Result<Labels, ComposeError> {
+fn stack_labels(labels: Option<YamlNode<'_>>, stack: &str) -> Result<Labels, ComposeError> {
     let pairs = labels.map(|labels| labels.pairs()).transpose()?.unwrap_or_default();
     let mut labels: Labels =
         pairs.into_iter().map(|(key, value)| (key, value.unwrap_or_default())).collect();
@@ -144,11 +144,11 @@ fn labelled(labels: Option<Place<'_>>, stack: &str) -> Result<Labels, ComposeErr
 
 /// Like `stack_labels`, but validates the labels for use in a service spec.
 fn checked_labels(
-    labels: Option<Place<'_>>,
+    labels: Option<YamlNode<'_>>,
     stack: &str,
 ) -> Result<coffer_core::labels::Labels, ComposeError> {
     let place = labels.clone();
-    coffer_core::labels::Labels::parse(labelled(labels, stack)?).map_err(|error| match place {
+    coffer_core::labels::Labels::parse(stack_labels(labels, stack)?).map_err(|error| match place {
         Some(place) => place.refused(error),
         None => ComposeError::Refused { path: stack.to_owned(), reason: error.to_string() },
     })

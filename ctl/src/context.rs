@@ -47,9 +47,7 @@ pub(crate) struct Context {
 /// An error from loading or saving a context.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum ContextError {
-    #[error(
-        "invalid context name: use up to 64 letters, digits, '-', '_' and '.', as in 'prod'"
-    )]
+    #[error("invalid context name: use up to 64 letters, digits, '-', '_' and '.', as in 'prod'")]
     Name,
     #[error("the context 'local' is built in and refers to this machine's daemon")]
     BuiltIn,
@@ -142,7 +140,7 @@ pub(crate) fn current() -> String {
 }
 
 /// Sets the current context. `None` selects `local`.
-pub(crate) fn choose(name: Option<&ContextName>) -> Result<(), ContextError> {
+pub(crate) fn set_current(name: Option<&ContextName>) -> Result<(), ContextError> {
     write(&folder()?.join(CURRENT), &format!("{}\n", name.map_or(LOCAL, ContextName::as_str)))
 }
 
@@ -154,7 +152,7 @@ pub(crate) fn remove(name: &ContextName) -> Result<(), ContextError> {
         _ => WriteError::new(&file, &error).into(),
     })?;
     fs::remove_file(name.agent_key_file()?).ok();
-    if current() == name.0 { choose(None) } else { Ok(()) }
+    if current() == name.0 { set_current(None) } else { Ok(()) }
 }
 
 /// Writes a configuration file atomically, so that concurrent commands never see a partial file.
@@ -172,19 +170,19 @@ pub(crate) fn create_folder() -> Result<PathBuf, ContextError> {
 }
 
 fn folder() -> Result<PathBuf, ContextError> {
-    let base = named_folder("XDG_CONFIG_HOME").or_else(|| in_home(".config"));
+    let base = env_dir("XDG_CONFIG_HOME").or_else(|| in_home(".config"));
     Ok(base.ok_or(ContextError::NoHome)?.join("coffer/contexts"))
 }
 
 /// Returns the directory named by an environment variable. Relative paths are ignored, as the XDG
 /// specification requires.
-pub(crate) fn named_folder(variable: &str) -> Option<PathBuf> {
+pub(crate) fn env_dir(variable: &str) -> Option<PathBuf> {
     std::env::var_os(variable).map(PathBuf::from).filter(|path| path.is_absolute())
 }
 
 /// Returns a path inside the user's home directory.
 pub(crate) fn in_home(path: &str) -> Option<PathBuf> {
-    named_folder("HOME").map(|home| home.join(path))
+    env_dir("HOME").map(|home| home.join(path))
 }
 
 #[cfg(test)]

@@ -37,7 +37,7 @@ pub(crate) fn read(path: &Path) -> Result<Vec<Variable>, EnvFileError> {
     lines
         .filter(|(text, _)| !text.is_empty() && !text.starts_with('#'))
         .map(|(text, line)| {
-            let variable = typed(text);
+            let variable = parse_variable(text);
             let is_name = !variable.0.is_empty() && !variable.0.contains(char::is_whitespace);
             is_name
                 .then_some(variable)
@@ -55,7 +55,7 @@ fn read_text(path: &Path) -> io::Result<String> {
 }
 
 /// Parses `NAME=VALUE` or a bare `NAME`.
-pub(crate) fn typed(text: &str) -> Variable {
+pub(crate) fn parse_variable(text: &str) -> Variable {
     match text.split_once('=') {
         Some((name, value)) => (name.to_owned(), Some(value.to_owned())),
         None => (text.to_owned(), None),
@@ -64,7 +64,7 @@ pub(crate) fn typed(text: &str) -> Variable {
 
 /// Resolves variables to `NAME=VALUE` entries. The last definition wins. A bare name takes the
 /// caller's value, or is dropped if there is none.
-pub(crate) fn settle(
+pub(crate) fn resolve(
     variables: impl IntoIterator<Item = Variable>,
     caller: impl Fn(&str) -> Option<String>,
 ) -> Vec<String> {
@@ -83,7 +83,7 @@ pub(crate) fn name_of(entry: &str) -> &str {
 }
 
 /// Looks up a variable in this process's environment.
-pub(crate) fn of_caller(name: &str) -> Option<String> {
+pub(crate) fn inherited(name: &str) -> Option<String> {
     std::env::var(name).ok()
 }
 
@@ -103,8 +103,8 @@ mod tests {
             (&["A=1", "A"], &[]),
             (&["A=x=y"], &["A=x=y"]),
         ] {
-            let variables = words.iter().map(|word| typed(word));
-            assert_eq!(settle(variables, caller), expected, "{words:?}");
+            let variables = words.iter().map(|word| parse_variable(word));
+            assert_eq!(resolve(variables, caller), expected, "{words:?}");
         }
     }
 }

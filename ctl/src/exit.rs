@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use clap::Command;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
-use crate::session::LoginEnded;
+use crate::session::LoginRequired;
 use crate::{args, out};
 
 const CODE_FAILURE: u8 = 1;
@@ -32,7 +32,7 @@ impl Failure {
     }
 
     /// Creates a failure whose message has already been printed.
-    pub(crate) fn said(code: u8) -> Self {
+    pub(crate) fn silent(code: u8) -> Self {
         Self { text: None, code }
     }
 
@@ -48,12 +48,12 @@ impl Failure {
 
     /// Like `with_note`, but keeps a silent failure silent, since it may be caused by a closed
     /// pipe.
-    pub(crate) fn with_note_unless_said(self, note: impl Display) -> Self {
+    pub(crate) fn with_note_unless_silent(self, note: impl Display) -> Self {
         if self.text.is_some() { self.with_note(note) } else { self }
     }
 
     /// Creates a failure for an error in setting up the runtime or signal handlers.
-    pub(crate) fn to_start(error: io::Error) -> Self {
+    pub(crate) fn startup(error: io::Error) -> Self {
         Self::new(format_args!("cannot start: {error}"))
     }
 
@@ -67,7 +67,7 @@ impl<E: Error + 'static> From<E> for Failure {
         let any: &dyn Any = &error;
         match any.downcast_ref::<io::Error>() {
             // The reader closed the pipe, which is not a failure.
-            Some(error) if error.kind() == io::ErrorKind::BrokenPipe => Self::said(0),
+            Some(error) if error.kind() == io::ErrorKind::BrokenPipe => Self::silent(0),
             // A bare `io::Error` always comes from writing the output.
             Some(error) => Self::new(format_args!("cannot write the output: {error}")),
             None => Self::new(&error).with_code(code_of(&error)),
@@ -79,7 +79,7 @@ impl<E: Error + 'static> From<E> for Failure {
 /// detect it.
 fn code_of(error: &dyn Error) -> u8 {
     let mut causes = std::iter::successors(error.source(), |cause| (*cause).source());
-    if causes.any(<dyn Error>::is::<LoginEnded>) { CODE_LOGIN_ENDED } else { CODE_FAILURE }
+    if causes.any(<dyn Error>::is::<LoginRequired>) { CODE_LOGIN_ENDED } else { CODE_FAILURE }
 }
 
 /// Combines several errors into one failure, or succeeds if there are none.
@@ -110,7 +110,7 @@ pub(crate) fn usage(mut error: clap::Error) -> ExitCode {
         }
         _ => {}
     }
-    out::failure(&refusal(&text, &typed_command().render_usage().to_string()));
+    out::failure(&usage_error(&text, &typed_command().render_usage().to_string()));
     ExitCode::from(CODE_USAGE)
 }
 
@@ -125,7 +125,7 @@ const NUMBERS: &[(&str, &str)] = &[
 /// Formats a parse error as the message, the usage and a pointer to `--help`. Replaces clap's
 /// usage, which includes flags set by the environment, and drops its tip about `--`, which would
 /// turn the argument into a service's command.
-fn refusal(text: &str, usage: &str) -> String {
+fn usage_error(text: &str, usage: &str) -> String {
     let what = ["\n\nUsage: ", "\n\nFor more information"]
         .iter()
         .fold(text, |text, end| text.split_once(end).map_or(text, |(before, _)| before));
@@ -183,8 +183,8 @@ mod tests {
                 "error: --rm\n\n  tip: there is '--rn'",
             ),
         ] {
-            let told = refusal(&format!("{text}{more}"), "Usage: coffer x [OPTIONS]\n");
-            assert_eq!(told, format!("{expected}{end}"), "{text}");
+            let message = usage_error(&format!("{text}{more}"), "Usage: coffer x [OPTIONS]\n");
+            assert_eq!(message, format!("{expected}{end}"), "{text}");
         }
     }
 }

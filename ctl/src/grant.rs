@@ -9,7 +9,7 @@ use std::num::IntErrorKind;
 
 use coffer_core::name::{VariableName, VariableNameError};
 use coffer_core::secret::Class;
-use coffer_core::service::{self, GivenFile, Grant};
+use coffer_core::service::{self, Grant, RawFileOptions};
 
 /// A parsed `--secret` or `--config` value.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -33,7 +33,7 @@ impl GrantRequest {
         object: (&str, &str),
     ) -> Result<Grant, service::GrantError> {
         let Self { target, uid, gid, mode, version, variable, .. } = self;
-        let file = GivenFile { target, uid, gid, mode: *mode, version };
+        let file = RawFileOptions { target, uid, gid, mode: *mode, version };
         Ok(Grant { variable: variable.clone(), ..Grant::parse(class, object, file)? })
     }
 }
@@ -242,10 +242,7 @@ mod tests {
             ("source=", "source is required"),
             ("", "source is required"),
             ("@3", "source is required"),
-            (
-                "db@",
-                "missing version after '@' in 'db@'; expected a number or a label, as in db@3",
-            ),
+            ("db@", "missing version after '@' in 'db@'; expected a number or a label, as in db@3"),
             (
                 "source=a,mode=rw",
                 "invalid mode specified: strconv.ParseUint: parsing \"rw\": invalid syntax",

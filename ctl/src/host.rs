@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use crate::context::Context;
-pub(crate) use choice::{Choice, Said};
+pub(crate) use choice::{FlagValue, HostSelection};
 
 /// The socket of the `local` context.
 pub(crate) const DEFAULT: &str = "unix:///run/coffer/coffer.sock";
@@ -22,15 +22,15 @@ const SCHEME: &str = "unix://";
 /// A daemon's address and a command's read consistency.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Host {
-    place: Place,
-    reading: Reading,
+    addr: DaemonAddr,
+    reading: ReadConsistency,
     /// Whether the command takes `--stale`.
     may_be_stale: bool,
 }
 
 /// The address of a daemon.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum Place {
+pub(crate) enum DaemonAddr {
     /// A Unix socket's path, short enough for the kernel.
     Socket(PathBuf),
     /// Managers on other machines.
@@ -39,7 +39,7 @@ pub(crate) enum Place {
 
 /// The consistency level of a read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(crate) enum Reading {
+pub(crate) enum ReadConsistency {
     /// Includes every write acknowledged before the read.
     #[default]
     Newest,
@@ -60,9 +60,7 @@ pub(crate) enum HostError {
     BarePath(String),
     #[error("invalid host 'unix://': expected a socket path, as in {DEFAULT}")]
     PathMissing,
-    #[error(
-        "invalid host: the socket path is {0} bytes long, but the limit is {PATH_BYTES_MAX}"
-    )]
+    #[error("invalid host: the socket path is {0} bytes long, but the limit is {PATH_BYTES_MAX}")]
     PathTooLong(usize),
 }
 
@@ -81,8 +79,8 @@ impl Host {
             0 => Err(HostError::PathMissing),
             length if length > PATH_BYTES_MAX => Err(HostError::PathTooLong(length)),
             _ => Ok(Self {
-                place: Place::Socket(path.into()),
-                reading: Reading::Newest,
+                addr: DaemonAddr::Socket(path.into()),
+                reading: ReadConsistency::Newest,
                 may_be_stale: false,
             }),
         }
@@ -91,53 +89,53 @@ impl Host {
     /// Returns the host for a context's managers.
     pub(crate) fn of(context: Context) -> Self {
         Self {
-            place: Place::Context(Arc::new(context)),
-            reading: Reading::Newest,
+            addr: DaemonAddr::Context(Arc::new(context)),
+            reading: ReadConsistency::Newest,
             may_be_stale: false,
         }
     }
 
-    pub(crate) fn place(&self) -> &Place {
-        &self.place
+    pub(crate) fn addr(&self) -> &DaemonAddr {
+        &self.addr
     }
 
     /// Returns the socket path, which is empty for a context.
     pub(crate) fn path(&self) -> &Path {
-        match &self.place {
-            Place::Socket(path) => path,
-            Place::Context(_) => Path::new(""),
+        match &self.addr {
+            DaemonAddr::Socket(path) => path,
+            DaemonAddr::Context(_) => Path::new(""),
         }
     }
 
     /// Returns the context, if the daemon is remote.
     pub(crate) fn context(&self) -> Option<&Context> {
-        match &self.place {
-            Place::Socket(_) => None,
-            Place::Context(context) => Some(context),
+        match &self.addr {
+            DaemonAddr::Socket(_) => None,
+            DaemonAddr::Context(context) => Some(context),
         }
     }
 
     /// Returns a copy with the given read consistency, for commands that support `--stale`.
-    pub(crate) fn reading(&self, reading: impl Into<Reading>) -> Self {
-        Self { place: self.place.clone(), reading: reading.into(), may_be_stale: true }
+    pub(crate) fn reading(&self, reading: impl Into<ReadConsistency>) -> Self {
+        Self { addr: self.addr.clone(), reading: reading.into(), may_be_stale: true }
     }
 
     /// Returns the read consistency level.
-    pub(crate) fn freshness(&self) -> Reading {
+    pub(crate) fn freshness(&self) -> ReadConsistency {
         self.reading
     }
 
     /// Returns whether to suggest `--stale` when there is no quorum.
     pub(crate) fn offers_stale(&self) -> bool {
-        self.may_be_stale && self.reading != Reading::Stale
+        self.may_be_stale && self.reading != ReadConsistency::Stale
     }
 }
 
 impl fmt::Display for Host {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.place {
-            Place::Socket(path) => write!(out, "{SCHEME}{}", path.display()),
-            Place::Context(context) => write!(out, "context '{}'", context.name.as_str()),
+        match &self.addr {
+            DaemonAddr::Socket(path) => write!(out, "{SCHEME}{}", path.display()),
+            DaemonAddr::Context(context) => write!(out, "context '{}'", context.name.as_str()),
         }
     }
 }

@@ -13,13 +13,13 @@ use crate::human::os_error;
 pub(crate) const AGENT: &str = concat!("coffer/", env!("CARGO_PKG_VERSION"));
 
 /// The request timeout. Lists and secrets should arrive quickly from any source.
-const ANSWER_DEADLINE: Duration = Duration::from_secs(30);
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The maximum response size. Swarm's config list includes the values, at up to 1 MiB each.
-const ANSWER_BYTES_MAX: usize = 64 << 20;
+const RESPONSE_BYTES_MAX: usize = 64 << 20;
 
 /// An HTTP response.
-pub(crate) struct Answer {
+pub(crate) struct HttpResponse {
     pub(crate) status: StatusCode,
     body: coffer_http::Body,
 }
@@ -31,13 +31,13 @@ pub(crate) enum HttpError {
     Unreachable(String),
     #[error("invalid response: {0}")]
     Broken(String),
-    #[error("no response within {} seconds", ANSWER_DEADLINE.as_secs())]
-    Late,
-    #[error("the response is larger than {} MiB", ANSWER_BYTES_MAX >> 20)]
+    #[error("no response within {} seconds", RESPONSE_TIMEOUT.as_secs())]
+    TimedOut,
+    #[error("the response is larger than {} MiB", RESPONSE_BYTES_MAX >> 20)]
     TooLarge,
 }
 
-impl Answer {
+impl HttpResponse {
     /// Returns the body as text, or an empty string if it is not UTF-8.
     pub(crate) fn text(&self) -> &str {
         std::str::from_utf8(&self.body).unwrap_or_default()
@@ -60,19 +60,22 @@ impl From<coffer_http::HttpError> for HttpError {
 }
 
 /// Connects and sends one request.
-pub(crate) async fn ask<S>(
+pub(crate) async fn send<S>(
     connecting: impl Future<Output = io::Result<S>>,
     request: Request<String>,
-) -> Result<Answer, HttpError>
+) -> Result<HttpResponse, HttpError>
 where
     S: AsyncRead + AsyncWrite + Send + Unpin + 'static,
 {
     let asking = async {
         let stream = connecting.await.map_err(|error| HttpError::unreachable(&error))?;
         let (head, body) = coffer_http::send(stream, request).await?.into_parts();
-        Ok(Answer { status: head.status, body: coffer_http::read(body, ANSWER_BYTES_MAX).await? })
+        Ok(HttpResponse {
+            status: head.status,
+            body: coffer_http::read(body, RESPONSE_BYTES_MAX).await?,
+        })
     };
-    timeout(ANSWER_DEADLINE, asking).await.unwrap_or(Err(HttpError::Late))
+    timeout(RESPONSE_TIMEOUT, asking).await.unwrap_or(Err(HttpError::TimedOut))
 }
 
 #[cfg(test)]
@@ -84,10 +87,10 @@ mod tests {
 
     use super::*;
 
-    assert_not_impl_any!(Answer: Debug, Clone, PartialEq);
+    assert_not_impl_any!(HttpResponse: Debug, Clone, PartialEq);
 
     /// Sends a request to a fake server that replies with `bytes`.
-    async fn answered(bytes: &str) -> Result<Answer, HttpError> {
+    async fn answered(bytes: &str) -> Result<HttpResponse, HttpError> {
         let (own, mut other) = duplex(1 << 10);
         let request = Request::get("/x").header("Host", "h").body(String::new()).unwrap();
         let answering = async {
@@ -98,7 +101,7 @@ mod tests {
             other.write_all(bytes.as_bytes()).await.unwrap();
             drop(other);
         };
-        tokio::join!(ask(async { Ok(own) }, request), answering).0
+        tokio::join!(send(async { Ok(own) }, request), answering).0
     }
 
     #[tokio::test]
@@ -117,7 +120,7 @@ mod tests {
         let connecting =
             async { Err::<tokio::io::DuplexStream, _>(io::ErrorKind::NotFound.into()) };
         let request = Request::get("/").body(String::new()).unwrap();
-        let error = ask(connecting, request).await.err();
+        let error = send(connecting, request).await.err();
         assert_eq!(error, Some(HttpError::Unreachable("entity not found".to_owned())));
     }
 }

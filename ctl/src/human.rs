@@ -63,7 +63,7 @@ pub(crate) fn pretty_time(ns: i64) -> String {
 }
 
 /// Formats object counts, such as `1 secret, 2 configs, 0 services, 3 nodes`.
-pub(crate) fn holdings([secrets, configs, services, nodes]: [u64; 4]) -> String {
+pub(crate) fn object_counts([secrets, configs, services, nodes]: [u64; 4]) -> String {
     let counts = [(secrets, "secret"), (configs, "config"), (services, "service"), (nodes, "node")];
     let count = |(count, what)| format!("{count} {what}{}", if count == 1 { "" } else { "s" });
     counts.map(count).join(", ")

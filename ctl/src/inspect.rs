@@ -2,19 +2,19 @@
 
 use serde_json::Value;
 
-use crate::template::{Facts, Template, TemplateError};
+use crate::template::{Template, TemplateData, TemplateError};
 
 const INDENT: &str = "    ";
 
 /// The output format of `inspect`.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Shape {
+pub(crate) enum InspectFormat {
     Indented,
     OneLine,
     Lines(Template),
 }
 
-impl Shape {
+impl InspectFormat {
     /// Parses `--format`.
     pub(crate) fn parse(format: Option<&str>) -> Result<Self, TemplateError> {
         match format {
@@ -31,7 +31,7 @@ impl Shape {
             Self::OneLine => Ok(Value::from(objects).to_string() + "\n"),
             Self::Lines(template) => objects
                 .iter()
-                .map(|fields| Ok(template.render(&Facts { fields, labels: None })? + "\n"))
+                .map(|fields| Ok(template.render(&TemplateData { fields, labels: None })? + "\n"))
                 .collect(),
         }
     }
@@ -80,13 +80,13 @@ mod tests {
             ),
             (Some("{{.In.N}}"), "1\n"),
         ] {
-            let shown = Shape::parse(format).and_then(|shape| shape.render(objects()));
+            let shown = InspectFormat::parse(format).and_then(|shape| shape.render(objects()));
             assert_eq!(shown, Ok(expected.to_owned()), "format {format:?}");
         }
     }
 
     #[test]
     fn no_objects_render_as_empty_array() {
-        assert_eq!(Shape::Indented.render(Vec::new()), Ok("[]\n".to_owned()));
+        assert_eq!(InspectFormat::Indented.render(Vec::new()), Ok("[]\n".to_owned()));
     }
 }

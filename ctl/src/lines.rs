@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use crate::template::{Facts, Template, TemplateError};
+use crate::template::{Template, TemplateData, TemplateError};
 
 /// The output format of a streamed item.
 #[derive(Debug, PartialEq, Eq)]
@@ -34,7 +34,7 @@ impl LineFormat {
         match self {
             Self::Plain => Ok(plain()),
             Self::Json => Ok(fields.to_string()),
-            Self::Filled(template) => template.render(&Facts { fields, labels: None }),
+            Self::Filled(template) => template.render(&TemplateData { fields, labels: None }),
         }
     }
 }

@@ -6,7 +6,7 @@ use crate::client::Labels;
 use crate::commands::service::short_id;
 use crate::exit::Failure;
 use crate::page::Page;
-use crate::template::{Facts, Template, TemplateError};
+use crate::template::{Template, TemplateData, TemplateError};
 use crate::{out, table};
 
 /// One column of a list.
@@ -133,8 +133,8 @@ impl Listing {
         let names = self.columns.iter().map(|column| (column.field, column.header));
         let fields: Map<String, Value> =
             names.map(|(field, header)| (field.to_owned(), header.into())).collect();
-        let header =
-            template.render(&Facts { fields: &fields.into(), labels: Some(&Labels::new()) })?;
+        let header = template
+            .render(&TemplateData { fields: &fields.into(), labels: Some(&Labels::new()) })?;
         let rows = self.rows.iter().map(|row| self.fill(&template, row));
         let split = |line: String| line.split('\t').map(str::to_owned).collect::<Vec<_>>();
         let lines: Vec<_> = std::iter::once(Ok(header)).chain(rows).collect::<Result<_, _>>()?;
@@ -149,7 +149,7 @@ impl Listing {
             .into_iter()
             .map(|(column, cell)| (column.field.to_owned(), cell.as_str().into()))
             .collect();
-        template.render(&Facts { fields: &fields.into(), labels: Some(&row.labels) })
+        template.render(&TemplateData { fields: &fields.into(), labels: Some(&row.labels) })
     }
 }
 
@@ -199,7 +199,7 @@ mod tests {
     #[test]
     fn invalid_template_is_rejected_without_rows() {
         let refused = Format::parse(Some("table {{if .X}}"), false).unwrap_err();
-        assert_eq!(refused, TemplateError::NotUnderstood("if .X".to_owned()));
+        assert_eq!(refused, TemplateError::Unsupported("if .X".to_owned()));
     }
 
     #[test]

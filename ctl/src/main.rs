@@ -1,7 +1,6 @@
 //! `coffer`, the command-line client. It holds no cluster keys and never decrypts stored values.
 
 mod args;
-mod chance;
 mod client;
 mod clock;
 mod codec;
@@ -29,6 +28,7 @@ mod plaintext;
 mod private_file;
 mod progress;
 mod prompt;
+mod random;
 mod session;
 mod signals;
 mod table;
@@ -47,6 +47,6 @@ fn main() -> ExitCode {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     exit::report(match runtime {
         Ok(runtime) => runtime.block_on(commands::run(command, &choice)),
-        Err(error) => Err(Failure::to_start(error)),
+        Err(error) => Err(Failure::startup(error)),
     })
 }

@@ -7,7 +7,7 @@ use std::io::{self, IsTerminal, Write};
 use std::os::fd::AsFd as _;
 use std::thread;
 
-use coffer_pki::client::is_shown;
+use coffer_pki::client::is_printable;
 use console::Term;
 use rustix::event::{PollFd, PollFlags};
 use tokio::sync::oneshot;
@@ -132,7 +132,7 @@ fn write(to: &mut (impl Write + IsTerminal), text: impl Display) -> io::Result<(
 struct Screen<W>(W);
 
 fn is_harmless(letter: char) -> bool {
-    is_shown(letter) || matches!(letter, '\n' | '\t')
+    is_printable(letter) || matches!(letter, '\n' | '\t')
 }
 
 impl<W: Write> fmt::Write for Screen<W> {
@@ -166,7 +166,7 @@ fn keep_only_colors(line: &str) -> String {
 
 /// Replaces line breaks, control characters and text-direction characters with spaces.
 pub(crate) fn printable(text: &str) -> String {
-    text.chars().map(|letter| if is_shown(letter) { letter } else { ' ' }).collect()
+    text.chars().map(|letter| if is_printable(letter) { letter } else { ' ' }).collect()
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 
 use zeroize::Zeroizing;
 
-use crate::chance;
+use crate::random;
 
 const CHARACTERS: &[u8] = b"ABCDEFGHIJKLMNOPQRSTUVWXYZabcdefghijklmnopqrstuvwxyz0123456789";
 
@@ -13,7 +13,7 @@ pub(crate) fn generate(length: usize) -> Zeroizing<Vec<u8>> {
     let mut password = Zeroizing::new(Vec::<u8>::with_capacity(length));
     let mut drawn = Zeroizing::new([0_u8; 64]);
     while password.len() < length {
-        chance::fill(&mut drawn);
+        random::fill(&mut drawn);
         let missing = length - password.len();
         password.extend(drawn.iter().filter_map(|byte| character(*byte)).take(missing));
     }

@@ -241,7 +241,11 @@ mod tests {
     #[test]
     fn endless_input_stops_at_limit() {
         for said in [0, 3, 10, usize::MAX] {
-            assert_eq!(read_bounded(io::repeat(7), said, 10).unwrap().len(), 10, "size hint {said}");
+            assert_eq!(
+                read_bounded(io::repeat(7), said, 10).unwrap().len(),
+                10,
+                "size hint {said}"
+            );
         }
     }
 

@@ -55,15 +55,15 @@ pub(crate) fn ask_passphrase() -> Result<Zeroizing<Vec<u8>>, PromptError> {
 
 fn ask(quiet: &QuietTerminal, text: &str) -> Result<Zeroizing<Vec<u8>>, PromptError> {
     out::prompt(text);
-    let line = read_line(Keys(&quiet.stdin));
+    let line = read_line(RawStdin(&quiet.stdin));
     out::prompt("\n");
     line
 }
 
 /// A reader for standard input that bypasses the standard library's buffer, which is never wiped.
-struct Keys<'a>(&'a Stdin);
+struct RawStdin<'a>(&'a Stdin);
 
-impl Read for Keys<'_> {
+impl Read for RawStdin<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         Ok(rustix::io::read(self.0, buffer)?)
     }

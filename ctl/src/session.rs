@@ -5,14 +5,14 @@ use std::path::PathBuf;
 use std::{fs, io};
 
 use coffer_pki::key::{KeyDocument, SigningKey};
-use coffer_pki::login::Issuing;
+use coffer_pki::login::IssueParams;
 use coffer_pki::pem::pem_to_der;
 use coffer_pki::public::KeyDigest;
 
 use crate::context::{self, Context, ContextError, ContextName};
 use crate::limits::SESSION_FILE_BYTES_MAX;
 use crate::private_file::{self, WriteError};
-use crate::{chance, clock, human, plaintext};
+use crate::{clock, human, plaintext, random};
 
 const CA: &str = "ca.pem";
 const CERTIFICATE: &str = "cert.pem";
@@ -34,12 +34,12 @@ pub(crate) struct GenerateError;
 /// The error for a session that is missing, expired or revoked.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error("your login to {context} {when}: run 'coffer login --context {context}'")]
-pub(crate) struct LoginEnded {
+pub(crate) struct LoginRequired {
     context: String,
     when: String,
 }
 
-impl LoginEnded {
+impl LoginRequired {
     pub(crate) fn of(context: &Context) -> Self {
         let when = if (1..=clock::now_ns()).contains(&context.session_until) {
             format!("expired at {}", human::to_the_second(context.session_until))
@@ -53,11 +53,11 @@ impl LoginEnded {
 impl Session {
     /// Generates a session key, and returns it with the digest that identifies it to the managers.
     pub(crate) fn generate() -> Result<(Self, KeyDigest), GenerateError> {
-        let random = chance::source();
+        let random = random::source();
         let key = KeyDocument::generate(&random).map_err(|_| GenerateError)?;
         let signing = SigningKey::parse(key.expose(), &random).map_err(|_| GenerateError)?;
         let now_secs = u64::try_from(clock::now_ns() / human::NS_PER_SEC).unwrap_or(0);
-        let pem = Issuing { now_secs, serial: chance::bytes() }.session(&signing).ok();
+        let pem = IssueParams { now_secs, serial: random::bytes() }.session(&signing).ok();
         let certificate = pem.and_then(|pem| pem_to_der(&pem).ok()?.pop()).ok_or(GenerateError)?;
         Ok((Self { key, certificate }, signing.public_key().digest()))
     }
@@ -84,7 +84,7 @@ impl Session {
 /// Returns the session directory. Prefers `XDG_RUNTIME_DIR`, which is in memory and is cleared when
 /// the user logs out of this machine.
 pub(crate) fn folder(name: &ContextName) -> Result<PathBuf, ContextError> {
-    let base = context::named_folder("XDG_RUNTIME_DIR").or_else(|| context::in_home(".cache"));
+    let base = context::env_dir("XDG_RUNTIME_DIR").or_else(|| context::in_home(".cache"));
     Ok(base.ok_or(ContextError::NoHome)?.join("coffer").join(name.as_str()))
 }
 

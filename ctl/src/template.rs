@@ -31,7 +31,7 @@ pub(crate) enum TemplateError {
     #[error(
         "template parsing error: '{{{{{0}}}}}' is not supported: use {{{{.Field}}}}, {{{{.Label \"key\"}}}}, {{{{index .Field \"key\"}}}}, {{{{json .}}}} and plain text"
     )]
-    NotUnderstood(String),
+    Unsupported(String),
     #[error("template: there is no field {path}; try {known}")]
     NoField { path: String, known: String },
     #[error("template: .Label only works in lists; use {{{{index .Spec.Labels \"key\"}}}}")]
@@ -39,7 +39,7 @@ pub(crate) enum TemplateError {
 }
 
 /// The data that a template is rendered with.
-pub(crate) struct Facts<'a> {
+pub(crate) struct TemplateData<'a> {
     pub(crate) fields: &'a Value,
     /// The labels for `.Label`, if the command supports it.
     pub(crate) labels: Option<&'a Labels>,
@@ -54,14 +54,14 @@ impl Template {
             let unclosed = || TemplateError::Unclosed(literal.to_owned());
             let (action, tail) = tail.split_once("}}").ok_or_else(unclosed)?;
             let part = parse_action(action.trim());
-            parts.push(part.ok_or_else(|| TemplateError::NotUnderstood(action.to_owned()))?);
+            parts.push(part.ok_or_else(|| TemplateError::Unsupported(action.to_owned()))?);
             rest = tail;
         }
         parts.push(Part::Literal(rest.to_owned()));
         Ok(Self(parts))
     }
 
-    pub(crate) fn render(&self, facts: &Facts<'_>) -> Result<String, TemplateError> {
+    pub(crate) fn render(&self, facts: &TemplateData<'_>) -> Result<String, TemplateError> {
         self.0.iter().map(|part| render_part(part, facts)).collect()
     }
 }
@@ -105,7 +105,7 @@ fn parse_quoted(text: &str) -> Option<String> {
     }
 }
 
-fn render_part(part: &Part, facts: &Facts<'_>) -> Result<String, TemplateError> {
+fn render_part(part: &Part, facts: &TemplateData<'_>) -> Result<String, TemplateError> {
     Ok(match part {
         Part::Literal(text) => text.clone(),
         Part::Field(path) => plain(path.find(facts.fields)?),
@@ -171,7 +171,7 @@ mod tests {
             "Spec": {"Labels": {"b": "2", "a": "1"}, "Env": ["x", "y"]}, "Self": true, "No": null,
         });
         let labels = Labels::from([("env".to_owned(), "prod".to_owned())]);
-        Template::parse(format)?.render(&Facts { fields: &fields, labels: Some(&labels) })
+        Template::parse(format)?.render(&TemplateData { fields: &fields, labels: Some(&labels) })
     }
 
     #[test]
@@ -212,7 +212,7 @@ mod tests {
             "{{index .ID}}",
             "{{- .ID}}",
         ] {
-            let refused = matches!(filled(format), Err(TemplateError::NotUnderstood(_)));
+            let refused = matches!(filled(format), Err(TemplateError::Unsupported(_)));
             assert!(refused, "format {format:?} gave {:?}", filled(format));
         }
     }

@@ -25,7 +25,7 @@ pub(crate) enum TlsError {
     #[error(
         "no trusted CA certificates found on this system: install ca-certificates, or set SSL_CERT_FILE"
     )]
-    NoSystem,
+    NoSystemRoots,
     #[error("cannot set up TLS: {0}")]
     Rustls(String),
 }
@@ -35,15 +35,15 @@ pub(crate) enum TlsError {
 pub(crate) fn connector(ca: Option<&Path>) -> Result<TlsConnector, TlsError> {
     let named = ca.map(Path::to_owned).or_else(|| env::var_os("SSL_CERT_FILE").map(PathBuf::from));
     let system = || SYSTEM_BUNDLES.iter().map(PathBuf::from).find(|path| path.exists());
-    let path = named.or_else(system).ok_or(TlsError::NoSystem)?;
+    let path = named.or_else(system).ok_or(TlsError::NoSystemRoots)?;
     let file = path.display().to_string();
     let unreadable =
         |error: io::Error| TlsError::Read { file: file.clone(), reason: os_error(&error) };
-    believing(&fs::read(&path).map_err(unreadable)?, &file)
+    connector_from_pem(&fs::read(&path).map_err(unreadable)?, &file)
 }
 
 /// Builds a connector that trusts the certificates in `pem`. `source` identifies them in errors.
-pub(crate) fn believing(pem: &[u8], source: &str) -> Result<TlsConnector, TlsError> {
+pub(crate) fn connector_from_pem(pem: &[u8], source: &str) -> Result<TlsConnector, TlsError> {
     let roots = roots(pem).ok_or_else(|| TlsError::Empty(source.to_owned()))?;
     let client = ClientConfig::builder_with_provider(Arc::new(ring::default_provider()))
         .with_protocol_versions(&[&TLS13])

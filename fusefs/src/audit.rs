@@ -51,7 +51,7 @@ pub enum Recorded {
 
 /// An observer that is notified of every attempt to open a file, before the kernel gets a reply. It
 /// must not block, because the task that opens the file is waiting.
-pub trait Opens: Send + Sync {
+pub trait OpenObserver: Send + Sync {
     /// Records one attempt to open a file.
     fn opened(&self, record: OpenRecord) -> Recorded;
 
@@ -65,6 +65,6 @@ pub trait Opens: Send + Sync {
 }
 
 /// Notifies the observer. If it panics, the record counts as lost and the serving thread continues.
-pub(crate) fn tell(opens: &dyn Opens, record: OpenRecord) -> Recorded {
+pub(crate) fn notify(opens: &dyn OpenObserver, record: OpenRecord) -> Recorded {
     catch_unwind(AssertUnwindSafe(|| opens.opened(record))).unwrap_or(Recorded::Lost)
 }

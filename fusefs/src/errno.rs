@@ -2,25 +2,25 @@
 
 use fuser::Errno;
 
-use crate::tree::Refusal;
+use crate::tree::FsError;
 
 /// Returns the error number for the caller's system call.
-pub(crate) fn errno(refusal: Refusal) -> Errno {
+pub(crate) fn errno(refusal: FsError) -> Errno {
     match refusal {
-        Refusal::NoEntry => Errno::ENOENT,
-        Refusal::NameTooLong => Errno::ENAMETOOLONG,
-        Refusal::NotADirectory => Errno::ENOTDIR,
-        Refusal::IsADirectory => Errno::EISDIR,
+        FsError::NoEntry => Errno::ENOENT,
+        FsError::NameTooLong => Errno::ENAMETOOLONG,
+        FsError::NotADirectory => Errno::ENOTDIR,
+        FsError::IsADirectory => Errno::EISDIR,
         // The kernel responds to `ESTALE` by looking the name up again and retrying.
-        Refusal::Stale => Errno::ESTALE,
-        Refusal::Revoked | Refusal::Stranger => Errno::EACCES,
-        Refusal::ReadOnly => Errno::EROFS,
-        Refusal::NoAttribute => Errno::ENODATA,
-        Refusal::BufferTooSmall => Errno::ERANGE,
-        Refusal::Unrecorded => Errno::EIO,
+        FsError::Stale => Errno::ESTALE,
+        FsError::Revoked | FsError::AccessDenied => Errno::EACCES,
+        FsError::ReadOnly => Errno::EROFS,
+        FsError::NoAttribute => Errno::ENODATA,
+        FsError::BufferTooSmall => Errno::ERANGE,
+        FsError::Unrecorded => Errno::EIO,
         // The kernel remembers `ENOSYS` and does not send that kind of request again.
-        Refusal::NotOffered => Errno::ENOSYS,
-        Refusal::NoSuchControl => Errno::ENOTTY,
-        Refusal::TooManyOpen => Errno::EMFILE,
+        FsError::NotSupported => Errno::ENOSYS,
+        FsError::UnknownIoctl => Errno::ENOTTY,
+        FsError::TooManyOpen => Errno::EMFILE,
     }
 }

@@ -10,7 +10,7 @@ mod mount;
 mod name;
 mod namespace;
 mod nodeid;
-mod notice;
+mod notifications;
 mod opener;
 mod probe;
 pub mod ram;
@@ -18,9 +18,11 @@ mod server;
 mod system;
 mod tree;
 
-pub use audit::{OpenOutcome, OpenRecord, Opens, Recorded};
+pub use audit::{OpenObserver, OpenOutcome, OpenRecord, Recorded};
 pub use name::{FileName, FileNameError, SubtreeId};
-pub use namespace::{Inside, PidNamespace};
+pub use namespace::{AccessScope, PidNamespace};
 pub use probe::{NoFuse, probe};
-pub use system::{Alone, FileSystem, Options, Published, SavedFileSystem, StartError, StopError};
+pub use system::{
+    ExclusiveOwner, FileSystem, Options, PublishedSubtree, SavedFileSystem, StartError, StopError,
+};
 pub use tree::{File, NoSuchSubtree, PublishError, SUBTREE_FILES_MAX};

@@ -22,7 +22,7 @@ use rustix::thread::LinkNameSpaceType;
 pub(crate) const DEVICE: &str = "/dev/fuse";
 
 /// Disables setuid bits, device nodes and execution on all of our mounts.
-pub(crate) const HARMLESS: MountAttrFlags = MountAttrFlags::MOUNT_ATTR_NOSUID
+pub(crate) const RESTRICTED: MountAttrFlags = MountAttrFlags::MOUNT_ATTR_NOSUID
     .union(MountAttrFlags::MOUNT_ATTR_NODEV)
     .union(MountAttrFlags::MOUNT_ATTR_NOEXEC);
 
@@ -72,7 +72,7 @@ pub(crate) fn superblock(device: &OwnedFd, owner: Option<(u32, u32)>) -> io::Res
 
 /// Creates a detached, read-only mount of a superblock.
 pub(crate) fn detached(context: &OwnedFd) -> io::Result<OwnedFd> {
-    let attributes = HARMLESS | MountAttrFlags::MOUNT_ATTR_RDONLY;
+    let attributes = RESTRICTED | MountAttrFlags::MOUNT_ATTR_RDONLY;
     Ok(rustix::mount::fsmount(context.as_fd(), FsMountFlags::FSMOUNT_CLOEXEC, attributes)?)
 }
 
@@ -80,7 +80,7 @@ pub(crate) fn detached(context: &OwnedFd) -> io::Result<OwnedFd> {
 pub(crate) fn empty_tmpfs() -> io::Result<OwnedFd> {
     let context = rustix::mount::fsopen("tmpfs", FsOpenFlags::FSOPEN_CLOEXEC)?;
     rustix::mount::fsconfig_create(context.as_fd())?;
-    Ok(rustix::mount::fsmount(context.as_fd(), FsMountFlags::FSMOUNT_CLOEXEC, HARMLESS)?)
+    Ok(rustix::mount::fsmount(context.as_fd(), FsMountFlags::FSMOUNT_CLOEXEC, RESTRICTED)?)
 }
 
 /// Attaches a detached mount in a new mount namespace, and returns the namespace. A thread that
@@ -120,8 +120,8 @@ pub(crate) fn subtree(root: &OwnedFd, segment: impl Arg) -> io::Result<OwnedFd> 
 
 /// Clones a whole mount. Before Linux 6.15 this works only once for a detached mount, which has to
 /// be attached for a moment and cannot be attached again. Its descriptors stay usable.
-pub(crate) fn second(root: &OwnedFd) -> io::Result<OwnedFd> {
-    match whole(root) {
+pub(crate) fn clone_mount(root: &OwnedFd) -> io::Result<OwnedFd> {
+    match clone_attached(root) {
         Err(error) if Errno::from_io_error(&error) == Some(Errno::INVAL) => attach_and_clone(root),
         cloned => cloned,
     }
@@ -130,13 +130,13 @@ pub(crate) fn second(root: &OwnedFd) -> io::Result<OwnedFd> {
 pub(crate) fn attach_and_clone(root: &OwnedFd) -> io::Result<OwnedFd> {
     in_private_namespace(|| {
         attach(root, "/")?;
-        whole(root)
+        clone_attached(root)
     })
 }
 
 /// Turns a detached mount into a read-only one. Other mounts of its file system stay writable.
 pub(crate) fn read_only(tree: OwnedFd) -> io::Result<OwnedFd> {
-    match sys::close_to_writers(tree.as_fd()) {
+    match sys::make_mount_read_only(tree.as_fd()) {
         // `mount_setattr` was added in Linux 5.12.
         Err(error) if Errno::from_io_error(&error) == Some(Errno::NOSYS) => {
             remount_and_clone(&tree)
@@ -151,7 +151,7 @@ pub(crate) fn remount_and_clone(tree: &OwnedFd) -> io::Result<OwnedFd> {
         rustix::process::fchdir(tree)?;
         let inert = MountFlags::NOSUID | MountFlags::NODEV | MountFlags::NOEXEC;
         rustix::mount::mount_remount(".", MountFlags::BIND | MountFlags::RDONLY | inert, c"")?;
-        whole(tree)
+        clone_attached(tree)
     })
 }
 
@@ -178,7 +178,7 @@ fn attach(mount: &OwnedFd, path: &str) -> Result<(), Errno> {
 }
 
 /// Clones a whole mount, with the same attributes and without a lookup.
-fn whole(root: &OwnedFd) -> io::Result<OwnedFd> {
+fn clone_attached(root: &OwnedFd) -> io::Result<OwnedFd> {
     let flags = OpenTreeFlags::OPEN_TREE_CLONE
         | OpenTreeFlags::OPEN_TREE_CLOEXEC
         | OpenTreeFlags::AT_EMPTY_PATH;
@@ -204,16 +204,16 @@ const INIT: u32 = 26;
 const HEADER_BYTES: usize = 40;
 const INIT_BYTES: usize = 64;
 /// Indicates that the request includes the upper 32 bits of the capability flags.
-const OFFER_IS_LONG: u64 = 1 << 30;
+const INIT_EXT: u64 = 1 << 30;
 /// The protocol version in the synthetic `FUSE_INIT`. The requests that we serve have not changed
 /// since Linux 5.10.
 const VERSION: [u32; 2] = [7, 40];
 
 /// Creates a fake device with a queued `FUSE_INIT` that repeats the kernel's original capabilities.
 /// Also returns the other end, which receives the reply.
-pub(crate) fn greeted(offered: u64) -> io::Result<(OwnedFd, OwnedFd)> {
+pub(crate) fn fake_device(offered: u64) -> io::Result<(OwnedFd, OwnedFd)> {
     let (device, kernel) = socket_pair()?;
-    let offered = offered | OFFER_IS_LONG;
+    let offered = offered | INIT_EXT;
     let low = u32::try_from(offered & u64::from(u32::MAX)).unwrap_or_default();
     let high = u32::try_from(offered >> 32).unwrap_or_default();
     let bytes = u32::try_from(HEADER_BYTES + INIT_BYTES).unwrap_or_default();
@@ -237,15 +237,15 @@ pub(crate) fn socket_pair() -> Result<(OwnedFd, OwnedFd), Errno> {
 }
 
 /// A handle that aborts a connection immediately, failing every request on all of its mounts.
-pub(crate) struct Valve(OwnedFd);
+pub(crate) struct AbortHandle(OwnedFd);
 
-impl AsFd for Valve {
+impl AsFd for AbortHandle {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.0.as_fd()
     }
 }
 
-impl Valve {
+impl AbortHandle {
     /// Opens the abort handle for a mount's connection. The kernel reuses a connection's number as
     /// soon as the connection is gone, so the handle must be opened while the mount is still held.
     /// It then stays bound to that connection.
@@ -258,14 +258,14 @@ impl Valve {
         let context = rustix::mount::fsopen("fusectl", FsOpenFlags::FSOPEN_CLOEXEC)?;
         rustix::mount::fsconfig_create(context.as_fd())?;
         let flags = FsMountFlags::FSMOUNT_CLOEXEC;
-        let mounted = rustix::mount::fsmount(context.as_fd(), flags, HARMLESS)?;
+        let mounted = rustix::mount::fsmount(context.as_fd(), flags, RESTRICTED)?;
         let path = format!("{connection}/abort");
         let flags = OFlags::WRONLY | OFlags::CLOEXEC;
         Ok(Self(rustix::fs::openat(&mounted, path, flags, Mode::empty())?))
     }
 
     /// Aborts the connection. Does nothing if it is already closed.
-    pub(crate) fn shut(&self) -> io::Result<()> {
+    pub(crate) fn abort(&self) -> io::Result<()> {
         rustix::io::write(&self.0, b"1")?;
         Ok(())
     }

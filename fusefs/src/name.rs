@@ -136,8 +136,8 @@ mod tests {
             ("\u{85}", Some(FileNameError::Control { at: 0 })),
             (&long, Some(FileNameError::TooLong { bytes: 256 })),
         ] {
-            let told = FileName::parse(text).err();
-            assert_eq!(told, expected, "{text:?}");
+            let error = FileName::parse(text).err();
+            assert_eq!(error, expected, "{text:?}");
         }
         assert_eq!(FileName::parse(&"n".repeat(255)).unwrap().as_str().len(), 255);
     }

@@ -28,7 +28,7 @@ pub struct PidNamespace {
 
 /// The set of processes that may open a task's files.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Inside {
+pub enum AccessScope {
     Namespace(PidNamespace),
     /// A container that is about to start. Its PID namespace is unknown until its first process
     /// runs, and that process may open a file immediately. We check the thread's cgroup instead,
@@ -36,13 +36,13 @@ pub enum Inside {
     Container(Arc<str>),
 }
 
-impl From<PidNamespace> for Inside {
+impl From<PidNamespace> for AccessScope {
     fn from(namespace: PidNamespace) -> Self {
         Self::Namespace(namespace)
     }
 }
 
-impl Inside {
+impl AccessScope {
     /// Returns whether the thread is in this scope. The thread must be blocked in the kernel, so
     /// that its ID cannot be reused.
     pub(crate) fn covers(&self, tid: u32) -> bool {
@@ -126,7 +126,7 @@ impl PidNamespace {
             }
             line.push(parent);
             if namespace_of(parent)? == self.identity {
-                return line_stands(&line);
+                return ancestry_is_unchanged(&line);
             }
         }
         Ok(false)
@@ -146,7 +146,7 @@ fn namespace_of(tid: u32) -> io::Result<Identity> {
 /// Returns whether each process in `line` still has the next one as its parent. Children are
 /// reparented when their parent dies, so an unchanged chain proves that none of its PIDs was
 /// reused.
-fn line_stands(line: &[u32]) -> io::Result<bool> {
+fn ancestry_is_unchanged(line: &[u32]) -> io::Result<bool> {
     for pair in line.windows(2) {
         if let [child, parent] = pair
             && parent_of(*child)? != *parent
@@ -213,7 +213,7 @@ mod tests {
             assert_eq!(is_group_of("0af1", groups), expected, "{groups}");
         }
         assert!(!is_group_of("", "0::/\n"));
-        assert!(!Inside::Container("".into()).covers(std::process::id()));
+        assert!(!AccessScope::Container("".into()).covers(std::process::id()));
     }
 
     #[test]

@@ -4,7 +4,10 @@
 //! Unguessable IDs do not hide anything on their own, so file handle export is also disabled in the
 //! kernel.
 
-#[expect(deprecated, reason = "the only keyed hash in std whose output is stable across releases")]
+#[expect(
+    deprecated,
+    reason = "the only keyed hash in std whose output is stable across releases"
+)]
 use std::hash::SipHasher;
 
 use std::hash::Hasher as _;

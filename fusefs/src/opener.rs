@@ -11,7 +11,7 @@ use std::io::{self, IoSlice, IoSliceMut};
 use std::mem::MaybeUninit;
 use std::os::fd::{AsFd as _, OwnedFd};
 
-use coffer_memory::sys::start_apart;
+use coffer_memory::sys::spawn_with_own_fds;
 use parking_lot::Mutex;
 use rustix::io::{Errno, retry_on_intr};
 use rustix::net::{
@@ -32,7 +32,11 @@ impl Opener {
     /// Starts the thread. `namespace` is the one in which `root` is [anchored](mount::anchor).
     pub(crate) fn start(root: &OwnedFd, namespace: &OwnedFd) -> io::Result<Self> {
         let (ours, theirs) = mount::socket_pair()?;
-        start_apart("fusefs-subtrees", [root.try_clone()?, namespace.try_clone()?, theirs], serve)?;
+        spawn_with_own_fds(
+            "fusefs-subtrees",
+            [root.try_clone()?, namespace.try_clone()?, theirs],
+            serve,
+        )?;
         Ok(Self(Mutex::new(ours)))
     }
 

@@ -16,7 +16,7 @@ use rustix::fs::{AtFlags, Dir, FileType, Gid, Mode, OFlags, Timespec, Timestamps
 use rustix::io::Errno;
 use rustix::mount::{FsMountFlags, FsOpenFlags};
 
-use crate::mount::{self, HARMLESS};
+use crate::mount::{self, RESTRICTED};
 use crate::tree::{File, SET_DIRECTORY, in_pages};
 
 /// The temporary symlink that is renamed over [`SET_DIRECTORY`].
@@ -45,7 +45,7 @@ struct Revisions {
 }
 
 /// How long a replaced revision is kept, and the maximum number kept.
-const FORMER_STAYS: Duration = Duration::from_secs(1);
+const FORMER_RETENTION: Duration = Duration::from_secs(1);
 const FORMER_MAX: usize = 16;
 /// The limit on the total size of replaced revisions. The most recent one is always kept.
 const FORMER_BYTES_MAX: usize = 4 << 20;
@@ -85,7 +85,7 @@ impl RamFiles {
 
     /// Returns a detached, read-only mount of the files with `nosuid`, `nodev` and `noexec`.
     pub fn tree(&self) -> io::Result<OwnedFd> {
-        mount::read_only(mount::second(&self.root)?)
+        mount::read_only(mount::clone_mount(&self.root)?)
     }
 
     /// Replaces all files atomically. Open descriptors keep their old contents.
@@ -93,7 +93,7 @@ impl RamFiles {
         let mut revisions = self.revisions.lock();
         let next = revisions.shown + 1;
         let written = self.write(next, files).and_then(|()| {
-            rustix::fs::symlinkat(folder(next), &self.root, NEXT_SET)?;
+            rustix::fs::symlinkat(revision_directory(next), &self.root, NEXT_SET)?;
             Ok(rustix::fs::renameat(&self.root, NEXT_SET, &self.root, SET_DIRECTORY)?)
         });
         if let Err(error) = written {
@@ -103,7 +103,7 @@ impl RamFiles {
         }
         let before = std::mem::replace(&mut revisions.shown, next);
         revisions.former.push_back((before, Instant::now()));
-        let is_over = |(_, until): &(u64, Instant)| until.elapsed() > FORMER_STAYS;
+        let is_over = |(_, until): &(u64, Instant)| until.elapsed() > FORMER_RETENTION;
         let bytes = files.iter().map(|file| in_pages(file.content.len())).sum();
         revisions.bytes_max = revisions.bytes_max.max(bytes);
         let most = (FORMER_BYTES_MAX / revisions.bytes_max.max(1)).clamp(1, FORMER_MAX);
@@ -139,7 +139,7 @@ impl RamFiles {
     }
 
     fn write(&self, number: u64, files: &[File]) -> io::Result<()> {
-        let name = folder(number);
+        let name = revision_directory(number);
         rustix::fs::mkdirat(&self.root, &name, Mode::RWXU)?;
         let directory = open_directory(self.root.as_fd(), &name)?;
         // Sorted, so that parents are created before their children.
@@ -168,7 +168,13 @@ impl RamFiles {
             rustix::fs::symlinkat(format!("{SET_DIRECTORY}/{name}"), &self.root, name)?;
             let (owner, group) = (Uid::from_raw(file.uid), Gid::from_raw(file.gid));
             let flags = AtFlags::SYMLINK_NOFOLLOW;
-            given_away(rustix::fs::chownat(&self.root, name, Some(owner), Some(group), flags))?;
+            ignore_chown_denied(rustix::fs::chownat(
+                &self.root,
+                name,
+                Some(owner),
+                Some(group),
+                flags,
+            ))?;
         }
         for name in before {
             rustix::fs::unlinkat(&self.root, name, AtFlags::empty())?;
@@ -177,13 +183,13 @@ impl RamFiles {
     }
 
     fn truncate(&self, number: u64) -> io::Result<()> {
-        truncate(self.root.as_fd(), &folder(number))
+        truncate(self.root.as_fd(), &revision_directory(number))
     }
 
     /// Removes a revision. Returns the size of the files that stay in memory because they are still
     /// open.
     fn remove(&self, number: u64) -> io::Result<usize> {
-        remove(self.root.as_fd(), &folder(number))
+        remove(self.root.as_fd(), &revision_directory(number))
     }
 }
 
@@ -235,7 +241,7 @@ fn for_each_in<T>(
     names(directory.as_fd())?.iter().map(|name| act(directory.as_fd(), name)).collect()
 }
 
-fn folder(number: u64) -> String {
+fn revision_directory(number: u64) -> String {
     format!("..{number}")
 }
 
@@ -253,7 +259,7 @@ fn names(directory: BorrowedFd<'_>) -> io::Result<BTreeSet<String>> {
 }
 
 /// Creates an unlinked file that contains `bytes` and is never swapped.
-pub fn nameless_file(bytes: &[u8]) -> io::Result<OwnedFd> {
+pub fn anonymous_file(bytes: &[u8]) -> io::Result<OwnedFd> {
     // On Linux 5.10, ramfs does not support `O_TMPFILE`.
     let (root, flags) = (writable()?, OFlags::RDWR | OFlags::CREATE | OFlags::CLOEXEC);
     let mut file = std::fs::File::from(rustix::fs::openat(&root, "file", flags, Mode::empty())?);
@@ -270,7 +276,7 @@ fn writable() -> io::Result<OwnedFd> {
         Err(Errno::INVAL | Errno::PERM) => superblock("ramfs", &[])?,
         Err(fault) => return Err(fault.into()),
     };
-    Ok(rustix::mount::fsmount(context.as_fd(), FsMountFlags::FSMOUNT_CLOEXEC, HARMLESS)?)
+    Ok(rustix::mount::fsmount(context.as_fd(), FsMountFlags::FSMOUNT_CLOEXEC, RESTRICTED)?)
 }
 
 fn superblock(kind: &str, flags: &[&str]) -> Result<OwnedFd, Errno> {
@@ -298,7 +304,7 @@ fn write(directory: &OwnedFd, file: &File) -> io::Result<()> {
         rest = rest.get(written..).unwrap_or_default();
     }
     let (owner, group) = (Uid::from_raw(file.uid), Gid::from_raw(file.gid));
-    given_away(rustix::fs::fchown(&opened, Some(owner), Some(group)))?;
+    ignore_chown_denied(rustix::fs::fchown(&opened, Some(owner), Some(group)))?;
     rustix::fs::fchmod(&opened, Mode::from_raw_mode(file.mode & 0o777))?;
     let modified = timespec(file.modified_ns);
     let times = Timestamps { last_access: modified, last_modification: modified };
@@ -308,7 +314,7 @@ fn write(directory: &OwnedFd, file: &File) -> io::Result<()> {
 
 /// Ignores the `chown` errors that occur when the user namespace does not map the owner or does not
 /// allow ownership changes.
-fn given_away(result: Result<(), Errno>) -> Result<(), Errno> {
+fn ignore_chown_denied(result: Result<(), Errno>) -> Result<(), Errno> {
     match result {
         Err(Errno::INVAL | Errno::PERM) => Ok(()),
         other => other,

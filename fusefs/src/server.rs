@@ -3,9 +3,9 @@
 //! Its only decision is whether a caller is inside the admitted PID namespace. It holds no lock
 //! while it reads `/proc`, reports to the audit, or replies.
 
-mod answers;
 mod gate;
-mod returning;
+mod replies;
+mod retries;
 mod watches;
 
 use std::collections::BTreeMap;
@@ -33,22 +33,22 @@ use crate::errno::errno;
 use crate::name::{NAME_BYTES_MAX, SubtreeId};
 use crate::namespace::is_own_thread;
 use crate::nodeid::{Ino, ROOT};
-use crate::tree::{Found, Listing, Refusal};
-use answers::{answer_attribute, attr};
+use crate::tree::{FsError, Listing, LookupResult};
 use gate::Caller;
+use replies::{attr, reply_xattr};
 
 /// How long the kernel may cache attributes, and also names if it supports invalidating them all at
 /// once. Correctness relies on `ESTALE` replies and notifications, not on this TTL.
-const REMEMBERED: Duration = Duration::from_hours(1);
+const CACHE_TTL: Duration = Duration::from_hours(1);
 
 /// How long names are cached on kernels that cannot invalidate them all at once.
-const REMEMBERED_BRIEFLY: Duration = Duration::from_secs(1);
+const SHORT_CACHE_TTL: Duration = Duration::from_secs(1);
 
 /// Node IDs are never reused, so one generation is enough.
 const GENERATION: Generation = Generation(1);
 
 /// Keeps secrets out of the page cache, and avoids a flush request on each `close`.
-const OPENED: FopenFlags = FopenFlags::FOPEN_DIRECT_IO.union(FopenFlags::FOPEN_NOFLUSH);
+const OPEN_FLAGS: FopenFlags = FopenFlags::FOPEN_DIRECT_IO.union(FopenFlags::FOPEN_NOFLUSH);
 
 const BLOCK_BYTES: u32 = 4096;
 
@@ -56,7 +56,7 @@ const BLOCK_BYTES: u32 = 4096;
 const READABLE: PollEvents = PollEvents::POLLIN.union(PollEvents::POLLRDNORM);
 
 /// The poll events that the kernel reports for files that do not support polling.
-const ALWAYS: PollEvents = READABLE.union(PollEvents::POLLOUT).union(PollEvents::POLLWRNORM);
+const ALWAYS_READY: PollEvents = READABLE.union(PollEvents::POLLOUT).union(PollEvents::POLLWRNORM);
 
 /// The results of the FUSE handshake, shared with the code that started the server.
 #[derive(Default)]
@@ -72,7 +72,7 @@ pub(crate) struct Server {
     handshake: Arc<Handshake>,
     watches: Arc<Watches>,
     /// Set if the superblock serves a single subtree, whose root is then the superblock's root.
-    alone: Option<SubtreeId>,
+    single_subtree: Option<SubtreeId>,
     /// A snapshot of each open directory, so that listings are consistent. The directory's node ID
     /// is stored too, because a handle may have been issued by a previous server.
     listings: Mutex<BTreeMap<u64, (Ino, Arc<Listing>)>>,
@@ -84,12 +84,12 @@ impl Server {
         gate: Arc<Gate>,
         handshake: Arc<Handshake>,
         watches: Arc<Watches>,
-        alone: Option<SubtreeId>,
+        single_subtree: Option<SubtreeId>,
     ) -> Self {
         // Avoid the handles of a previous process, whose descriptors may still be open.
         let first = (u64::from(std::process::id()) << 32) | 1;
         let (listings, handles_given) = (Mutex::default(), AtomicU64::new(first));
-        Self { gate, handshake, watches, alone, listings, handles_given }
+        Self { gate, handshake, watches, single_subtree, listings, handles_given }
     }
 
     fn fresh_handle(&self) -> u64 {
@@ -98,59 +98,60 @@ impl Server {
 
     /// Translates the kernel's node ID to the tree's.
     fn node(&self, ino: INodeNo) -> Ino {
-        let top = self.alone.filter(|_| ino.0 == ROOT.0).and_then(|id| self.gate.tree().top(id));
+        let top =
+            self.single_subtree.filter(|_| ino.0 == ROOT.0).and_then(|id| self.gate.tree().top(id));
         top.unwrap_or(Ino(ino.0))
     }
 
     /// Opens `..events`, or returns `None` if `ino` is a different node.
-    fn watch(&self, request: &Request, ino: Ino) -> Option<Result<u64, Refusal>> {
+    fn watch(&self, request: &Request, ino: Ino) -> Option<Result<u64, FsError>> {
         let news = self.gate.watch(Caller::of(request), ino)?;
         Some(news.and_then(|news| {
             let handle = self.fresh_handle();
             let has_room = self.watches.open(handle, news.subtree, news.changes);
-            if has_room { Ok(handle) } else { Err(Refusal::TooManyOpen) }
+            if has_room { Ok(handle) } else { Err(FsError::TooManyOpen) }
         }))
     }
 
     /// Returns the text for a read of `..events`, or `None` if `ino` is a different node.
-    fn told(&self, ino: Ino, handle: u64, offset: u64) -> Option<Arc<str>> {
-        let (news, _) = self.gate.tree().news(ino)?;
+    fn read_events(&self, ino: Ino, handle: u64, offset: u64) -> Option<Arc<str>> {
+        let (news, _) = self.gate.tree().change_count(ino)?;
         let now = || {
             let tree = self.gate.tree();
-            let changes = tree.news(ino).map_or(news.changes, |(news, _)| news.changes);
+            let changes = tree.change_count(ino).map_or(news.changes, |(news, _)| news.changes);
             (changes, tree.versions(news.subtree))
         };
         Some(self.watches.read(handle, news.subtree, offset, now))
     }
 
-    fn find(&self, request: &Request, parent: Ino, name: &OsStr) -> Result<Found, Refusal> {
+    fn find(&self, request: &Request, parent: Ino, name: &OsStr) -> Result<LookupResult, FsError> {
         if parent != ROOT {
             return self.gate.lookup(Caller::of(request), parent, name.as_bytes());
         }
         if name.len() > NAME_BYTES_MAX {
-            return Err(Refusal::NameTooLong);
+            return Err(FsError::NameTooLong);
         }
         // Only the daemon has a descriptor for the hidden root, which it uses only to clone
         // subtrees.
         if !is_own_thread(request.pid()) {
-            return Err(Refusal::NoEntry);
+            return Err(FsError::NoEntry);
         }
         self.gate.tree().subtree_named(name.as_bytes())
     }
 
-    fn remembered(&self, found: &Found) -> Duration {
-        if !found.lasting {
+    fn entry_ttl(&self, found: &LookupResult) -> Duration {
+        if !found.cacheable {
             Duration::ZERO
         } else if self.handshake.forgets_names.load(Ordering::Relaxed) {
-            REMEMBERED
+            CACHE_TTL
         } else {
-            REMEMBERED_BRIEFLY
+            SHORT_CACHE_TTL
         }
     }
 
     /// Returns the snapshot taken when the directory was opened, or the current listing if a
     /// previous daemon opened it.
-    fn listed(&self, ino: Ino, handle: FileHandle) -> Result<Arc<Listing>, Refusal> {
+    fn listed(&self, ino: Ino, handle: FileHandle) -> Result<Arc<Listing>, FsError> {
         let (now, _) = self.gate.tree().listing(ino)?;
         let listings = self.listings.lock();
         let given = listings.get(&handle.0).filter(|(of, _)| *of == ino);
@@ -177,8 +178,8 @@ impl Filesystem for Server {
     fn lookup(&self, request: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEntry) {
         match self.find(request, self.node(parent), name) {
             Ok(found) => reply.entry_with_ttls(
-                &REMEMBERED,
-                &self.remembered(&found),
+                &CACHE_TTL,
+                &self.entry_ttl(&found),
                 &attr(&found.attributes),
                 GENERATION,
             ),
@@ -192,7 +193,7 @@ impl Filesystem for Server {
         let ino = self.node(ino);
         let attributes = self.gate.tree().attributes(ino);
         match attributes {
-            Ok(attributes) => reply.attr(&REMEMBERED, &attr(&attributes)),
+            Ok(attributes) => reply.attr(&CACHE_TTL, &attr(&attributes)),
             Err(refusal) => reply.error(errno(refusal)),
         }
     }
@@ -200,7 +201,7 @@ impl Filesystem for Server {
     fn open(&self, request: &Request, ino: INodeNo, flags: OpenFlags, reply: ReplyOpen) {
         let ino = Ino(ino.0);
         let opened = if flags.acc_mode() != OpenAccMode::O_RDONLY {
-            Err(Refusal::ReadOnly)
+            Err(FsError::ReadOnly)
         } else if let Some(watched) = self.watch(request, ino) {
             watched
         } else {
@@ -208,7 +209,7 @@ impl Filesystem for Server {
             self.gate.open(Caller::of(request), ino).map(|()| 0)
         };
         match opened {
-            Ok(handle) => reply.opened(FileHandle(handle), OPENED),
+            Ok(handle) => reply.opened(FileHandle(handle), OPEN_FLAGS),
             Err(refusal) => reply.error(errno(refusal)),
         }
     }
@@ -224,7 +225,7 @@ impl Filesystem for Server {
         lock_owner: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        if let Some(text) = self.told(Ino(ino.0), handle.0, offset) {
+        if let Some(text) = self.read_events(Ino(ino.0), handle.0, offset) {
             let from = usize::try_from(offset).unwrap_or(usize::MAX).min(text.len());
             let until = from.saturating_add(usize::try_from(size).unwrap_or(usize::MAX));
             let part = text.as_bytes().get(from..until.min(text.len()));
@@ -258,7 +259,7 @@ impl Filesystem for Server {
     fn flush(&self, _: &Request, _: INodeNo, _: FileHandle, _: LockOwner, reply: ReplyEmpty) {
         // Otherwise every `close` would wait for the daemon, even in a process that only inherited
         // the file.
-        reply.error(errno(Refusal::NotOffered));
+        reply.error(errno(FsError::NotSupported));
     }
 
     fn opendir(&self, request: &Request, ino: INodeNo, _: OpenFlags, reply: ReplyOpen) {
@@ -313,7 +314,7 @@ impl Filesystem for Server {
 
     fn statfs(&self, _: &Request, ino: INodeNo, reply: ReplyStatfs) {
         let ino = self.node(ino);
-        let room = self.gate.tree().room(ino);
+        let room = self.gate.tree().usage(ino);
         let blocks = room.bytes.div_ceil(u64::from(BLOCK_BYTES));
         let name_max = u32::try_from(NAME_BYTES_MAX).unwrap_or(u32::MAX);
         reply.statfs(blocks, 0, 0, room.files, 0, BLOCK_BYTES, name_max, BLOCK_BYTES);
@@ -322,18 +323,18 @@ impl Filesystem for Server {
     fn getxattr(&self, _: &Request, ino: INodeNo, name: &OsStr, size: u32, reply: ReplyXattr) {
         let ino = self.node(ino);
         let value = self.gate.tree().attribute(ino, name.as_bytes());
-        answer_attribute(reply, size, value.map(String::into_bytes));
+        reply_xattr(reply, size, value.map(String::into_bytes));
     }
 
     fn listxattr(&self, _: &Request, ino: INodeNo, size: u32, reply: ReplyXattr) {
         let ino = self.node(ino);
         let names = self.gate.tree().attribute_names(ino);
-        answer_attribute(reply, size, names);
+        reply_xattr(reply, size, names);
     }
 
     fn lseek(&self, _: &Request, _: INodeNo, _: FileHandle, _: i64, _: i32, reply: ReplyLseek) {
         // The kernel's default behavior is correct for a file without holes.
-        reply.error(errno(Refusal::NotOffered));
+        reply.error(errno(FsError::NotSupported));
     }
 
     fn poll(
@@ -349,13 +350,13 @@ impl Filesystem for Server {
         let ino = Ino(ino.0);
         // Register the waiter before checking for changes, so that a concurrent change wakes it.
         if flags.contains(PollFlags::FUSE_POLL_SCHEDULE_NOTIFY) {
-            let tell = |all: &[u64]| self.gate.waiting(all);
-            self.watches.wait(handle.0, waiter.handle().0, tell);
+            let report = |all: &[u64]| self.gate.waiting(all);
+            self.watches.wait(handle.0, waiter.handle().0, report);
         }
-        let news = self.gate.tree().news(ino);
+        let news = self.gate.tree().change_count(ino);
         reply.poll(match news {
-            None => ALWAYS,
-            Some((news, _)) if self.watches.has_news(handle.0, news.changes) => READABLE,
+            None => ALWAYS_READY,
+            Some((news, _)) if self.watches.has_changes(handle.0, news.changes) => READABLE,
             Some(_) => PollEvents::empty(),
         });
     }
@@ -371,7 +372,7 @@ impl Filesystem for Server {
         _: u32,
         reply: ReplyIoctl,
     ) {
-        reply.error(errno(Refusal::NoSuchControl));
+        reply.error(errno(FsError::UnknownIoctl));
     }
 
     // The superblock is read-only, so the kernel sends none of the following requests. Reject them
@@ -395,27 +396,27 @@ impl Filesystem for Server {
         _: Option<BsdFileFlags>,
         reply: ReplyAttr,
     ) {
-        reply.error(errno(Refusal::ReadOnly));
+        reply.error(errno(FsError::ReadOnly));
     }
 
     fn mknod(&self, _: &Request, _: INodeNo, _: &OsStr, _: u32, _: u32, _: u32, reply: ReplyEntry) {
-        reply.error(errno(Refusal::ReadOnly));
+        reply.error(errno(FsError::ReadOnly));
     }
 
     fn mkdir(&self, _: &Request, _: INodeNo, _: &OsStr, _: u32, _: u32, reply: ReplyEntry) {
-        reply.error(errno(Refusal::ReadOnly));
+        reply.error(errno(FsError::ReadOnly));
     }
 
     fn unlink(&self, _: &Request, _: INodeNo, _: &OsStr, reply: ReplyEmpty) {
-        reply.error(errno(Refusal::ReadOnly));
+        reply.error(errno(FsError::ReadOnly));
     }
 
     fn rmdir(&self, _: &Request, _: INodeNo, _: &OsStr, reply: ReplyEmpty) {
-        reply.error(errno(Refusal::ReadOnly));
+        reply.error(errno(FsError::ReadOnly));
     }
 
     fn symlink(&self, _: &Request, _: INodeNo, _: &OsStr, _: &Path, reply: ReplyEntry) {
-        reply.error(errno(Refusal::ReadOnly));
+        reply.error(errno(FsError::ReadOnly));
     }
 
     fn rename(
@@ -428,11 +429,11 @@ impl Filesystem for Server {
         _: RenameFlags,
         reply: ReplyEmpty,
     ) {
-        reply.error(errno(Refusal::ReadOnly));
+        reply.error(errno(FsError::ReadOnly));
     }
 
     fn link(&self, _: &Request, _: INodeNo, _: INodeNo, _: &OsStr, reply: ReplyEntry) {
-        reply.error(errno(Refusal::ReadOnly));
+        reply.error(errno(FsError::ReadOnly));
     }
 
     fn write(
@@ -447,7 +448,7 @@ impl Filesystem for Server {
         _: Option<LockOwner>,
         reply: ReplyWrite,
     ) {
-        reply.error(errno(Refusal::ReadOnly));
+        reply.error(errno(FsError::ReadOnly));
     }
 
     fn create(
@@ -460,7 +461,7 @@ impl Filesystem for Server {
         _: i32,
         reply: ReplyCreate,
     ) {
-        reply.error(errno(Refusal::ReadOnly));
+        reply.error(errno(FsError::ReadOnly));
     }
 
     fn setxattr(
@@ -473,11 +474,11 @@ impl Filesystem for Server {
         _: u32,
         reply: ReplyEmpty,
     ) {
-        reply.error(errno(Refusal::ReadOnly));
+        reply.error(errno(FsError::ReadOnly));
     }
 
     fn removexattr(&self, _: &Request, _: INodeNo, _: &OsStr, reply: ReplyEmpty) {
-        reply.error(errno(Refusal::ReadOnly));
+        reply.error(errno(FsError::ReadOnly));
     }
 
     fn fallocate(
@@ -490,7 +491,7 @@ impl Filesystem for Server {
         _: i32,
         reply: ReplyEmpty,
     ) {
-        reply.error(errno(Refusal::ReadOnly));
+        reply.error(errno(FsError::ReadOnly));
     }
 
     fn copy_file_range(
@@ -507,6 +508,6 @@ impl Filesystem for Server {
         reply: ReplyWrite,
     ) {
         // When copying from a secret, this makes the kernel fall back to reading and writing.
-        reply.error(errno(Refusal::NotOffered));
+        reply.error(errno(FsError::NotSupported));
     }
 }

@@ -12,12 +12,12 @@ use std::{io, thread};
 use coffer_memory::sys::replace_file;
 use fuser::{BackgroundSession, Config, InitFlags, Session, SessionACL};
 
-use crate::audit::Opens;
-use crate::mount::{self, Valve};
+use crate::audit::OpenObserver;
+use crate::mount::{self, AbortHandle};
 use crate::name::SubtreeId;
-use crate::namespace::{Inside, PidNamespace};
+use crate::namespace::{AccessScope, PidNamespace};
 use crate::nodeid::{NodeIds, ROOT};
-use crate::notice::{Kernel, Pending};
+use crate::notifications::{InvalidationQueue, KernelNotifier};
 use crate::opener::Opener;
 use crate::server::{Gate, Handshake, Server, Watches};
 use crate::tree::{Change, File, NoSuchSubtree, PublishError, Tree};
@@ -33,15 +33,15 @@ pub struct Options {
     /// The number of server threads, capped at 16.
     pub threads: NonZeroUsize,
     /// The observer that is notified of every open.
-    pub opens: Arc<dyn Opens>,
+    pub opens: Arc<dyn OpenObserver>,
     /// Set if the superblock is dedicated to one task.
-    pub alone: Option<Alone>,
+    pub alone: Option<ExclusiveOwner>,
 }
 
 /// The owner of a superblock that has a single subtree. A process has access only if all of its
 /// user and group IDs match, so even the host's root user is excluded.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Alone {
+pub struct ExclusiveOwner {
     /// The only subtree that can be published.
     pub id: SubtreeId,
     /// The user ID on the host.
@@ -65,7 +65,7 @@ pub struct SavedFileSystem {
 }
 
 /// A subtree that is already visible to a task.
-pub struct Published {
+pub struct PublishedSubtree {
     /// The subtree's ID.
     pub id: SubtreeId,
     /// The current files.
@@ -93,7 +93,7 @@ pub enum StartError {
     Thread(#[source] io::Error),
     /// A subtree that a task is already using cannot be republished.
     #[error("cannot restore the files of running tasks")]
-    Published(#[from] PublishError),
+    PublishedSubtree(#[from] PublishError),
 }
 
 /// An error from stopping a file system.
@@ -112,15 +112,15 @@ pub enum StopError {
 /// one is gone. Use [`FileSystem::stop`] to disconnect them.
 pub struct FileSystem {
     gate: Arc<Gate>,
-    pending: Arc<Pending>,
+    pending: Arc<InvalidationQueue>,
     watches: Arc<Watches>,
     alone: Option<SubtreeId>,
-    kernel: Arc<Kernel>,
+    kernel: Arc<KernelNotifier>,
     root: OwnedFd,
     /// The mount namespace that holds the root, and the thread that clones subtrees in it. A
     /// superblock with a single subtree needs neither.
     shared: Option<(OwnedFd, Opener)>,
-    valve: Arc<io::Result<Valve>>,
+    abort_handle: Arc<io::Result<AbortHandle>>,
     session: BackgroundSession,
     offered: u64,
 }
@@ -130,11 +130,11 @@ impl FileSystem {
     pub fn start(options: Options) -> Result<Self, StartError> {
         let device = mount::open_device().map_err(StartError::Device)?;
         let beside = device.try_clone().map_err(StartError::Device)?;
-        let owner = options.alone.map(|Alone { uid, gid, .. }| (uid, gid));
+        let owner = options.alone.map(|ExclusiveOwner { uid, gid, .. }| (uid, gid));
         let context = mount::superblock(&device, owner).map_err(StartError::Mount)?;
-        let parts = Parts::of(Tree::new(NodeIds::new(options.key)), &options);
+        let parts = ServerParts::of(Tree::new(NodeIds::new(options.key)), &options);
         // `FUSE_INIT` is already queued on the device, so this does not block.
-        let session = greet(parts.server(), device, options.threads)?;
+        let session = perform_handshake(parts.server(), device, options.threads)?;
         if !can_resend(parts.handshake.offered.load(Ordering::Relaxed)) {
             serve_on_clone(&session, &beside).map_err(StartError::Device)?;
         }
@@ -148,10 +148,10 @@ impl FileSystem {
     pub fn resume(
         options: Options,
         left: SavedFileSystem,
-        published: Vec<Published>,
+        published: Vec<PublishedSubtree>,
     ) -> Result<Self, StartError> {
         let mut tree = Tree::new(NodeIds::new(options.key));
-        for Published { id, files, former, namespace } in published {
+        for PublishedSubtree { id, files, former, namespace } in published {
             if let Some(former) = former {
                 tree.publish(id, former)?;
                 tree.hold_open(id);
@@ -164,11 +164,11 @@ impl FileSystem {
             tree.admit(id, namespace).ok();
             tree.hold_open(id);
         }
-        let parts = Parts::of(tree, &options);
+        let parts = ServerParts::of(tree, &options);
         // The kernel sends `FUSE_INIT` only once, but the library requires a handshake, so fake
         // one.
-        let (stand_in, kernel) = mount::greeted(left.offered).map_err(StartError::Device)?;
-        let session = greet(parts.server(), stand_in, options.threads)?;
+        let (stand_in, kernel) = mount::fake_device(left.offered).map_err(StartError::Device)?;
+        let session = perform_handshake(parts.server(), stand_in, options.threads)?;
         let switched = if can_resend(left.offered) {
             // Do this before serving starts, or a request could be answered twice.
             replace_file(session.as_fd(), left.device.as_fd())
@@ -186,21 +186,33 @@ impl FileSystem {
 
     fn serve(
         session: Session<Server>,
-        parts: Parts,
+        parts: ServerParts,
         beside: OwnedFd,
         root: OwnedFd,
         namespace: Option<OwnedFd>,
     ) -> Result<Self, StartError> {
-        let Parts { gate, pending, handshake, watches, alone } = parts;
-        let kernel = Arc::new(Kernel::new(session.notifier(), beside).map_err(StartError::Thread)?);
+        let ServerParts { gate, pending, handshake, watches, alone } = parts;
+        let kernel =
+            Arc::new(KernelNotifier::new(session.notifier(), beside).map_err(StartError::Thread)?);
         handshake.forgets_names.store(kernel.forget_names().is_ok(), Ordering::Relaxed);
         let session = session.spawn().map_err(StartError::Thread)?;
-        let valve = Arc::new(Valve::of(&root));
-        start_notifier(Arc::clone(&kernel), Arc::clone(&pending), Arc::clone(&valve))
+        let abort_handle = Arc::new(AbortHandle::of(&root));
+        start_notifier(Arc::clone(&kernel), Arc::clone(&pending), Arc::clone(&abort_handle))
             .map_err(StartError::Thread)?;
         let shared = alone.is_none().then(|| share(&root, namespace)).transpose()?;
         let offered = handshake.offered.load(Ordering::Relaxed);
-        Ok(Self { gate, pending, watches, alone, kernel, root, shared, valve, session, offered })
+        Ok(Self {
+            gate,
+            pending,
+            watches,
+            alone,
+            kernel,
+            root,
+            shared,
+            abort_handle,
+            session,
+            offered,
+        })
     }
 
     /// Publishes a new subtree. Its files cannot be opened until a task is admitted. The ID of a
@@ -217,26 +229,30 @@ impl FileSystem {
     /// ignored.
     pub fn replace(&self, id: SubtreeId, files: Vec<File>) -> Result<(), PublishError> {
         let change = self.gate.tree_mut().replace(id, files)?;
-        self.told(&change, Some(id));
+        self.notify_change(&change, Some(id));
         self.gate.sweep();
         Ok(())
     }
 
     /// Allows only the processes in `inside` to open the subtree's files. Until this is called, all
     /// opens are denied.
-    pub fn admit(&self, id: SubtreeId, inside: impl Into<Inside>) -> Result<(), NoSuchSubtree> {
+    pub fn admit(
+        &self,
+        id: SubtreeId,
+        inside: impl Into<AccessScope>,
+    ) -> Result<(), NoSuchSubtree> {
         self.gate.tree_mut().admit(id, inside)
     }
 
     /// Revokes one version of a secret in a subtree, including for open descriptors.
     pub fn revoke(&self, id: SubtreeId, object: &str, version: u64) {
-        self.tell(Some(id), |tree| tree.revoke(id, object, version));
+        self.apply_change(Some(id), |tree| tree.revoke(id, object, version));
     }
 
     /// Removes a subtree. Reads on open descriptors fail with `EACCES`, lookups fail, and the
     /// kernel's cached pages are dropped before this returns.
     pub fn withdraw(&self, id: SubtreeId) {
-        self.tell(Some(id), |tree| tree.withdraw(id));
+        self.apply_change(Some(id), |tree| tree.withdraw(id));
     }
 
     /// Returns the memory used by a subtree's open versions that are older than the previous one.
@@ -253,13 +269,13 @@ impl FileSystem {
         }
         match &self.shared {
             Some((_, opener)) => opener.open(&id.segment()),
-            None => mount::second(&self.root),
+            None => mount::clone_mount(&self.root),
         }
     }
 
     /// Returns whether the connection has been closed, either by [`FileSystem::stop`] or
     /// externally. No file can be read after that.
-    pub fn has_ended(&self) -> bool {
+    pub fn is_closed(&self) -> bool {
         self.pending.is_closed()
     }
 
@@ -293,30 +309,30 @@ impl FileSystem {
 
     /// Returns the connection's abort file, for the process that keeps the device open. Writing a
     /// byte to it unblocks every reader. Returns `None` in a user namespace.
-    pub fn valve(&self) -> Option<BorrowedFd<'_>> {
-        self.valve.as_ref().as_ref().ok().map(AsFd::as_fd)
+    pub fn abort_handle(&self) -> Option<BorrowedFd<'_>> {
+        self.abort_handle.as_ref().as_ref().ok().map(AsFd::as_fd)
     }
 
     /// Withdraws every subtree and aborts the connection, so that all of its mounts fail.
     pub fn stop(self) -> Result<(), StopError> {
-        self.tell(None, Tree::clear);
-        match self.valve.as_ref() {
-            Ok(valve) => valve.shut().map_err(StopError::Abort)?,
+        self.apply_change(None, Tree::clear);
+        match self.abort_handle.as_ref() {
+            Ok(abort_handle) => abort_handle.abort().map_err(StopError::Abort)?,
             Err(fault) => return Err(StopError::Abort(fault.kind().into())),
         }
         self.session.join().map_err(StopError::Thread)
     }
 
-    fn tell(&self, of: Option<SubtreeId>, change: impl FnOnce(&mut Tree) -> Change) {
+    fn apply_change(&self, of: Option<SubtreeId>, change: impl FnOnce(&mut Tree) -> Change) {
         let change = change(&mut self.gate.tree_mut());
         // The lock must be released by now, because the kernel may send a request before it accepts
         // the notification.
-        self.told(&change, of);
+        self.notify_change(&change, of);
     }
 
     /// Notifies the kernel of a change and wakes any pollers.
-    fn told(&self, change: &Change, of: Option<SubtreeId>) {
-        self.kernel.tell(change);
+    fn notify_change(&self, change: &Change, of: Option<SubtreeId>) {
+        self.kernel.notify_change(change);
         if self.alone.is_some() {
             self.kernel.forget_attributes(ROOT);
         }
@@ -325,17 +341,17 @@ impl FileSystem {
 }
 
 /// The shared components of a server.
-struct Parts {
+struct ServerParts {
     gate: Arc<Gate>,
-    pending: Arc<Pending>,
+    pending: Arc<InvalidationQueue>,
     handshake: Arc<Handshake>,
     watches: Arc<Watches>,
     alone: Option<SubtreeId>,
 }
 
-impl Parts {
+impl ServerParts {
     fn of(tree: Tree, options: &Options) -> Self {
-        let pending = Arc::<Pending>::default();
+        let pending = Arc::<InvalidationQueue>::default();
         Self {
             gate: Arc::new(Gate::new(tree, Arc::clone(&options.opens), Arc::clone(&pending))),
             pending,
@@ -352,7 +368,7 @@ impl Parts {
 }
 
 /// Performs the FUSE handshake.
-fn greet(
+fn perform_handshake(
     server: Server,
     device: OwnedFd,
     threads: NonZeroUsize,
@@ -387,9 +403,9 @@ fn config(threads: NonZeroUsize) -> Config {
 
 /// Starts the thread that drops pages after files are closed. It exits when the server threads do.
 fn start_notifier(
-    kernel: Arc<Kernel>,
-    pending: Arc<Pending>,
-    valve: Arc<io::Result<Valve>>,
+    kernel: Arc<KernelNotifier>,
+    pending: Arc<InvalidationQueue>,
+    abort_handle: Arc<io::Result<AbortHandle>>,
 ) -> io::Result<()> {
     let run = move || {
         while let Some(ino) = pending.next() {
@@ -397,8 +413,8 @@ fn start_notifier(
         }
         // The server has stopped. If its threads failed, our copy of the device would block readers
         // forever, so abort the connection. After a normal stop it is already closed.
-        if let Ok(valve) = valve.as_ref() {
-            drop(valve.shut());
+        if let Ok(abort_handle) = abort_handle.as_ref() {
+            drop(abort_handle.abort());
         }
     };
     thread::Builder::new().name("fusefs-notices".to_owned()).spawn(run)?;
@@ -418,9 +434,9 @@ mod tests {
 
     const HANGS: &str = "FUSEFS_TEST_HANGS";
 
-    struct Nobody;
+    struct AcceptAll;
 
-    impl Opens for Nobody {
+    impl OpenObserver for AcceptAll {
         fn opened(&self, _: OpenRecord) -> Recorded {
             Recorded::Kept
         }
@@ -435,7 +451,7 @@ mod tests {
 
     /// Returns whether the server has picked up the lookup, meaning that one thread is in
     /// `open_tree` and only the calling thread is in `read`.
-    fn is_asked() -> bool {
+    fn is_lookup_in_flight() -> bool {
         let calls = calls();
         let count = |number| calls.iter().filter(|call| *call == number).count();
         (count("428"), count("0")) == (1, 1)
@@ -444,13 +460,13 @@ mod tests {
     /// Kills this process while its server is handling the process's own request.
     fn hang() {
         let threads = NonZeroUsize::MIN;
-        let options = Options { key: [1; 16], threads, opens: Arc::new(Nobody), alone: None };
+        let options = Options { key: [1; 16], threads, opens: Arc::new(AcceptAll), alone: None };
         let files = FileSystem::start(options).unwrap();
         // Hold the lock so that the server blocks.
         let tree = files.gate.tree_mut();
         thread::scope(|scope| {
             scope.spawn(|| files.shared.as_ref().unwrap().1.open("any"));
-            while !is_asked() {}
+            while !is_lookup_in_flight() {}
             rustix::process::kill_process(rustix::process::getpid(), Signal::KILL).unwrap();
         });
         drop(tree);

@@ -19,7 +19,7 @@ use std::sync::{Arc, OnceLock};
 use coffer_memory::Guarded;
 
 use crate::name::{FileName, NAME_BYTES_MAX, SubtreeId};
-use crate::namespace::Inside;
+use crate::namespace::AccessScope;
 use crate::nodeid::{Ino, NodeIds, ROOT};
 
 pub(crate) use change::Change;
@@ -73,13 +73,13 @@ pub struct File {
 pub enum PublishError {
     /// The subtree already exists.
     #[error("subtree is already published")]
-    AlreadyPlanted,
+    AlreadyPublished,
     /// The subtree does not exist.
     #[error("subtree is not published")]
-    NotPlanted,
+    NotPublished,
     /// Two files would have the same name.
     #[error("two files are named {name:?}")]
-    NameTwice {
+    DuplicateName {
         /// The duplicate name.
         name: String,
     },
@@ -104,20 +104,20 @@ pub struct NoSuchSubtree;
 
 /// An expected request failure, which maps to an error number.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Refusal {
+pub(crate) enum FsError {
     NoEntry,
     NameTooLong,
     NotADirectory,
     IsADirectory,
     Stale,
     Revoked,
-    Stranger,
+    AccessDenied,
     ReadOnly,
     NoAttribute,
     BufferTooSmall,
     Unrecorded,
-    NotOffered,
-    NoSuchControl,
+    NotSupported,
+    UnknownIoctl,
     TooManyOpen,
 }
 
@@ -137,16 +137,16 @@ pub(crate) struct Attributes {
 
 /// The result of a lookup. The kernel may cache it only if `cacheable` is set.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Found {
+pub(crate) struct LookupResult {
     pub(crate) attributes: Attributes,
-    pub(crate) lasting: bool,
+    pub(crate) cacheable: bool,
 }
 
 /// The information needed to authorize and audit an open.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Door {
+pub(crate) struct OpenTarget {
     pub(crate) subtree: SubtreeId,
-    pub(crate) admitted: Option<Inside>,
+    pub(crate) admitted: Option<AccessScope>,
     pub(crate) name: FileName,
     pub(crate) object: String,
     pub(crate) version: u64,
@@ -154,7 +154,7 @@ pub(crate) struct Door {
 
 /// The totals reported by `statfs`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct Room {
+pub(crate) struct SpaceUsage {
     pub(crate) bytes: u64,
     pub(crate) files: u64,
 }
@@ -167,12 +167,12 @@ pub(crate) struct Tree {
     /// The [`EVENTS`] node of each subtree.
     events: BTreeMap<Ino, SubtreeId>,
     leaves: BTreeMap<Ino, Leaf>,
-    former: Former,
+    former: SupersededAttributes,
 }
 
 /// The number of times that a subtree has changed.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct News {
+pub(crate) struct ChangeCount {
     pub(crate) subtree: SubtreeId,
     pub(crate) changes: u64,
 }
@@ -180,12 +180,12 @@ pub(crate) struct News {
 /// The attributes of recently superseded nodes. The kernel may request them in the middle of an
 /// open, and replying with `ESTALE` would use up the single retry that the open itself needs.
 #[derive(Default)]
-struct Former {
+struct SupersededAttributes {
     attributes: BTreeMap<Ino, (SubtreeId, Attributes)>,
     order: VecDeque<Ino>,
 }
 
-impl Former {
+impl SupersededAttributes {
     fn add(&mut self, id: SubtreeId, attributes: Attributes) {
         if self.attributes.insert(attributes.ino, (id, attributes)).is_none() {
             self.order.push_back(attributes.ino);
@@ -205,7 +205,7 @@ struct Subtree {
     set: Revision,
     /// The previous revision, kept for processes that are still in its directory.
     previous: Option<Revision>,
-    admitted: Option<Inside>,
+    admitted: Option<AccessScope>,
     /// All leaves in the subtree, including those kept only for an open descriptor.
     leaves: BTreeSet<Ino>,
     /// Cached until the next change, so that a task cannot slow others down with repeated requests.
@@ -234,12 +234,12 @@ struct Directory {
 /// One version of a secret at one path.
 struct Leaf {
     subtree: SubtreeId,
-    identity: Identity,
+    identity: LeafIdentity,
     uid: u32,
     gid: u32,
     mode: u32,
     modified_ns: i64,
-    standing: Standing,
+    state: LeafState,
     opens: u64,
     /// True once a read has filled the kernel's page cache.
     is_paged: AtomicBool,
@@ -247,8 +247,8 @@ struct Leaf {
 
 /// The inputs that determine a leaf's node ID. Leaves with equal identities have equal contents.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
-struct Identity {
-    place: Place,
+struct LeafIdentity {
+    place: LeafLocation,
     name: FileName,
     object: String,
     version: u64,
@@ -256,12 +256,12 @@ struct Identity {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Place {
+enum LeafLocation {
     Top,
     Set { digest: u64 },
 }
 
-enum Standing {
+enum LeafState {
     /// The file can be opened.
     Current(Arc<Guarded>),
     /// The file is readable only through descriptors that are already open. Includes the number of
@@ -274,9 +274,9 @@ enum Standing {
 
 impl Leaf {
     fn content(&self) -> Option<&Arc<Guarded>> {
-        match &self.standing {
-            Standing::Current(content) | Standing::Superseded(content, _) => Some(content),
-            Standing::Revoked => None,
+        match &self.state {
+            LeafState::Current(content) | LeafState::Superseded(content, _) => Some(content),
+            LeafState::Revoked => None,
         }
     }
 
@@ -306,7 +306,7 @@ impl Tree {
             directories: BTreeMap::new(),
             events: BTreeMap::new(),
             leaves: BTreeMap::new(),
-            former: Former::default(),
+            former: SupersededAttributes::default(),
         }
     }
 
@@ -321,51 +321,51 @@ impl Tree {
     }
 
     /// Looks up a subtree by its name under the hidden root. Only the daemon may see the result.
-    pub(crate) fn subtree_named(&self, segment: &[u8]) -> Result<Found, Refusal> {
-        let id = SubtreeId::of_segment(segment).ok_or(Refusal::NoEntry)?;
-        let subtree = self.subtrees.get(&id).ok_or(Refusal::NoEntry)?;
-        Ok(Found { attributes: self.attributes(subtree.top)?, lasting: false })
+    pub(crate) fn subtree_named(&self, segment: &[u8]) -> Result<LookupResult, FsError> {
+        let id = SubtreeId::of_segment(segment).ok_or(FsError::NoEntry)?;
+        let subtree = self.subtrees.get(&id).ok_or(FsError::NoEntry)?;
+        Ok(LookupResult { attributes: self.attributes(subtree.top)?, cacheable: false })
     }
 
     /// Looks up a name in one of a subtree's directories.
-    pub(crate) fn lookup(&self, parent: Ino, name: &[u8]) -> Result<Found, Refusal> {
+    pub(crate) fn lookup(&self, parent: Ino, name: &[u8]) -> Result<LookupResult, FsError> {
         if name.len() > NAME_BYTES_MAX {
-            return Err(Refusal::NameTooLong);
+            return Err(FsError::NameTooLong);
         }
         let Some(directory) = self.directories.get(&parent) else {
             return Err(if self.is_file(parent) {
-                Refusal::NotADirectory
+                FsError::NotADirectory
             } else {
-                Refusal::NoEntry
+                FsError::NoEntry
             });
         };
-        let name = str::from_utf8(name).map_err(|_| Refusal::NoEntry)?;
+        let name = str::from_utf8(name).map_err(|_| FsError::NoEntry)?;
         if name == SET_DIRECTORY {
             return self.set_directory(parent, directory.subtree);
         }
         if name == EVENTS {
             let subtree = self.subtrees.get(&directory.subtree);
             let subtree = subtree.filter(|subtree| subtree.top == parent);
-            let ino = subtree.ok_or(Refusal::NoEntry)?.events;
-            return Ok(Found { attributes: self.attributes(ino)?, lasting: true });
+            let ino = subtree.ok_or(FsError::NoEntry)?.events;
+            return Ok(LookupResult { attributes: self.attributes(ino)?, cacheable: true });
         }
-        let ino = directory.listing.get(name).ok_or(Refusal::NoEntry)?.ino;
-        Ok(Found { attributes: self.attributes(ino)?, lasting: true })
+        let ino = directory.listing.get(name).ok_or(FsError::NoEntry)?.ino;
+        Ok(LookupResult { attributes: self.attributes(ino)?, cacheable: true })
     }
 
     fn is_file(&self, ino: Ino) -> bool {
         self.leaves.contains_key(&ino) || self.events.contains_key(&ino)
     }
 
-    fn set_directory(&self, parent: Ino, id: SubtreeId) -> Result<Found, Refusal> {
+    fn set_directory(&self, parent: Ino, id: SubtreeId) -> Result<LookupResult, FsError> {
         let subtree = self.subtrees.get(&id).filter(|subtree| subtree.top == parent);
-        let set = subtree.ok_or(Refusal::NoEntry)?.set;
+        let set = subtree.ok_or(FsError::NoEntry)?.set;
         // Disable caching, so that paths through this directory always reach the newest revision.
-        Ok(Found { attributes: self.attributes(set.directory)?, lasting: false })
+        Ok(LookupResult { attributes: self.attributes(set.directory)?, cacheable: false })
     }
 
     /// Returns a node's attributes for `stat`.
-    pub(crate) fn attributes(&self, ino: Ino) -> Result<Attributes, Refusal> {
+    pub(crate) fn attributes(&self, ino: Ino) -> Result<Attributes, FsError> {
         let of_directory = |modified_ns, mode| Attributes {
             ino,
             is_directory: true,
@@ -389,32 +389,32 @@ impl Tree {
             return Ok(Attributes { is_directory: false, ..of_directory(0, 0o444) });
         }
         match self.leaves.get(&ino) {
-            Some(leaf) => leaf.attributes(ino).ok_or(Refusal::Stale),
+            Some(leaf) => leaf.attributes(ino).ok_or(FsError::Stale),
             None => match self.former.attributes.get(&ino) {
                 Some((id, attributes)) if self.has(*id) => Ok(*attributes),
-                Some(_) | None => Err(Refusal::Stale),
+                Some(_) | None => Err(FsError::Stale),
             },
         }
     }
 
     /// Returns a directory's entries and the processes allowed to list them. The hidden root lists
     /// as empty.
-    pub(crate) fn listing(&self, ino: Ino) -> Result<(Arc<Listing>, Option<Inside>), Refusal> {
+    pub(crate) fn listing(&self, ino: Ino) -> Result<(Arc<Listing>, Option<AccessScope>), FsError> {
         if ino == ROOT {
             return Ok((Arc::default(), None));
         }
         let Some(directory) = self.directories.get(&ino) else {
-            return Err(if self.is_file(ino) { Refusal::NotADirectory } else { Refusal::Stale });
+            return Err(if self.is_file(ino) { FsError::NotADirectory } else { FsError::Stale });
         };
-        let subtree = self.subtrees.get(&directory.subtree).ok_or(Refusal::Stale)?;
+        let subtree = self.subtrees.get(&directory.subtree).ok_or(FsError::Stale)?;
         Ok((Arc::clone(&directory.listing), subtree.admitted.clone()))
     }
 
     /// If `ino` is an `..events` node, returns its subtree's change count and access scope.
-    pub(crate) fn news(&self, ino: Ino) -> Option<(News, Option<Inside>)> {
+    pub(crate) fn change_count(&self, ino: Ino) -> Option<(ChangeCount, Option<AccessScope>)> {
         let id = *self.events.get(&ino)?;
         let subtree = self.subtrees.get(&id)?;
-        Some((News { subtree: id, changes: subtree.changes }, subtree.admitted.clone()))
+        Some((ChangeCount { subtree: id, changes: subtree.changes }, subtree.admitted.clone()))
     }
 
     /// Returns the name and version of each file in a subtree, one per line.
@@ -459,10 +459,10 @@ impl Tree {
 
     /// Returns the information needed to authorize an open. A superseded node is stale unless it is
     /// pinned for the caller, so the kernel repeats the lookup and opens the new version.
-    pub(crate) fn door(&self, ino: Ino, is_held: bool) -> Result<Door, Refusal> {
+    pub(crate) fn open_target(&self, ino: Ino, is_held: bool) -> Result<OpenTarget, FsError> {
         let leaf = self.openable(ino, is_held)?;
-        let subtree = self.subtrees.get(&leaf.subtree).ok_or(Refusal::Stale)?;
-        Ok(Door {
+        let subtree = self.subtrees.get(&leaf.subtree).ok_or(FsError::Stale)?;
+        Ok(OpenTarget {
             subtree: leaf.subtree,
             admitted: subtree.admitted.clone(),
             name: leaf.identity.name.clone(),
@@ -471,20 +471,20 @@ impl Tree {
         })
     }
 
-    fn openable(&self, ino: Ino, is_held: bool) -> Result<&Leaf, Refusal> {
+    fn openable(&self, ino: Ino, is_held: bool) -> Result<&Leaf, FsError> {
         if ino == ROOT || self.directories.contains_key(&ino) {
-            return Err(Refusal::IsADirectory);
+            return Err(FsError::IsADirectory);
         }
-        let leaf = self.leaves.get(&ino).ok_or(Refusal::Stale)?;
-        match leaf.standing {
-            Standing::Current(_) => Ok(leaf),
-            Standing::Superseded(..) if is_held => Ok(leaf),
-            Standing::Superseded(..) | Standing::Revoked => Err(Refusal::Stale),
+        let leaf = self.leaves.get(&ino).ok_or(FsError::Stale)?;
+        match leaf.state {
+            LeafState::Current(_) => Ok(leaf),
+            LeafState::Superseded(..) if is_held => Ok(leaf),
+            LeafState::Superseded(..) | LeafState::Revoked => Err(FsError::Stale),
         }
     }
 
     /// Increments a node's open count, so that its version stays readable after being superseded.
-    pub(crate) fn open(&mut self, ino: Ino) -> Result<(), Refusal> {
+    pub(crate) fn open(&mut self, ino: Ino) -> Result<(), FsError> {
         self.openable(ino, false)?;
         if let Some(leaf) = self.leaves.get_mut(&ino) {
             leaf.opens = leaf.opens.saturating_add(1);
@@ -513,7 +513,7 @@ impl Tree {
         }
         let is_paged = leaf.is_paged.swap(false, Ordering::Relaxed);
         let id = leaf.subtree;
-        if !matches!(leaf.standing, Standing::Current(_)) {
+        if !matches!(leaf.state, LeafState::Current(_)) {
             self.remove_leaf(id, ino);
         }
         is_paged
@@ -527,13 +527,13 @@ impl Tree {
         offset: u64,
         size: u32,
         is_for_pages: bool,
-    ) -> Result<(Arc<Guarded>, Range<usize>), Refusal> {
+    ) -> Result<(Arc<Guarded>, Range<usize>), FsError> {
         if ino == ROOT || self.directories.contains_key(&ino) {
-            return Err(Refusal::IsADirectory);
+            return Err(FsError::IsADirectory);
         }
         // Reads come only from open descriptors, so a missing node must have been revoked.
-        let leaf = self.leaves.get(&ino).ok_or(Refusal::Revoked)?;
-        let content = leaf.content().ok_or(Refusal::Revoked)?;
+        let leaf = self.leaves.get(&ino).ok_or(FsError::Revoked)?;
+        let content = leaf.content().ok_or(FsError::Revoked)?;
         if is_for_pages {
             leaf.is_paged.store(true, Ordering::Relaxed);
         }
@@ -544,28 +544,28 @@ impl Tree {
     }
 
     /// Returns the value of an extended attribute as text.
-    pub(crate) fn attribute(&self, ino: Ino, attribute: &[u8]) -> Result<String, Refusal> {
+    pub(crate) fn attribute(&self, ino: Ino, attribute: &[u8]) -> Result<String, FsError> {
         let is_directory = ino == ROOT || self.directories.contains_key(&ino);
         if is_directory || self.events.contains_key(&ino) {
-            return Err(Refusal::NoAttribute);
+            return Err(FsError::NoAttribute);
         }
-        let leaf = self.leaves.get(&ino).ok_or(Refusal::Stale)?;
+        let leaf = self.leaves.get(&ino).ok_or(FsError::Stale)?;
         match attribute {
             ATTRIBUTE_ID => Ok(leaf.identity.object.clone()),
             ATTRIBUTE_VERSION => Ok(leaf.identity.version.to_string()),
-            _ => Err(Refusal::NoAttribute),
+            _ => Err(FsError::NoAttribute),
         }
     }
 
     /// Returns the NUL-terminated names of the extended attributes.
-    pub(crate) fn attribute_names(&self, ino: Ino) -> Result<Vec<u8>, Refusal> {
+    pub(crate) fn attribute_names(&self, ino: Ino) -> Result<Vec<u8>, FsError> {
         let has_none = self.attributes(ino)?.is_directory || self.events.contains_key(&ino);
         let names: &[&[u8]] = if has_none { &[] } else { &[ATTRIBUTE_ID, ATTRIBUTE_VERSION] };
         Ok(names.iter().flat_map(|name| [*name, b"\0"]).flatten().copied().collect())
     }
 
     /// Returns the total size and file count of a node's subtree.
-    pub(crate) fn room(&self, ino: Ino) -> Room {
+    pub(crate) fn usage(&self, ino: Ino) -> SpaceUsage {
         let id = match (self.directories.get(&ino), self.events.get(&ino)) {
             (Some(directory), _) => Some(directory.subtree),
             (None, Some(id)) => Some(*id),
@@ -573,7 +573,7 @@ impl Tree {
         };
         let summary = id.and_then(|id| self.summary(id));
         let (bytes, files) = summary.map_or((0, 0), |summary| (summary.bytes, summary.files));
-        Room { bytes, files }
+        SpaceUsage { bytes, files }
     }
 }
 

@@ -57,7 +57,9 @@ impl AuthorityKey {
             Self::P256(key) => key.digest(),
             Self::P384(_) | Self::Rsa(_) => {
                 let digest = digest::digest(&digest::SHA256, &self.subject_public_key_info());
-                KeyDigest::from_bytes(digest.as_ref().try_into().expect("a SHA-256 digest is 32 bytes"))
+                KeyDigest::from_bytes(
+                    digest.as_ref().try_into().expect("a SHA-256 digest is 32 bytes"),
+                )
             }
         }
     }
@@ -70,17 +72,20 @@ impl AuthorityKey {
     }
 
     /// Returns whether `signature` is this key's valid signature of `message`.
-    pub(crate) fn signed(&self, scheme: Scheme, message: &[u8], signature: &[u8]) -> bool {
+    pub(crate) fn signed(&self, scheme: SignatureScheme, message: &[u8], signature: &[u8]) -> bool {
         let algorithm: &'static dyn VerificationAlgorithm = match (self, scheme) {
-            (Self::P256(_), Scheme::Ecdsa(Hash::Sha256)) => &ECDSA_P256_SHA256_ASN1,
-            (Self::P256(_), Scheme::Ecdsa(Hash::Sha384)) => &ECDSA_P256_SHA384_ASN1,
-            (Self::P384(_), Scheme::Ecdsa(Hash::Sha256)) => &ECDSA_P384_SHA256_ASN1,
-            (Self::P384(_), Scheme::Ecdsa(Hash::Sha384)) => &ECDSA_P384_SHA384_ASN1,
-            (Self::Rsa(_), Scheme::Rsa(Hash::Sha256)) => &RSA_PKCS1_2048_8192_SHA256,
-            (Self::Rsa(_), Scheme::Rsa(Hash::Sha384)) => &RSA_PKCS1_2048_8192_SHA384,
-            (Self::Rsa(_), Scheme::Rsa(Hash::Sha512)) => &RSA_PKCS1_2048_8192_SHA512,
-            (Self::P256(_) | Self::P384(_), Scheme::Rsa(_) | Scheme::Ecdsa(Hash::Sha512))
-            | (Self::Rsa(_), Scheme::Ecdsa(_)) => return false,
+            (Self::P256(_), SignatureScheme::Ecdsa(Hash::Sha256)) => &ECDSA_P256_SHA256_ASN1,
+            (Self::P256(_), SignatureScheme::Ecdsa(Hash::Sha384)) => &ECDSA_P256_SHA384_ASN1,
+            (Self::P384(_), SignatureScheme::Ecdsa(Hash::Sha256)) => &ECDSA_P384_SHA256_ASN1,
+            (Self::P384(_), SignatureScheme::Ecdsa(Hash::Sha384)) => &ECDSA_P384_SHA384_ASN1,
+            (Self::Rsa(_), SignatureScheme::Rsa(Hash::Sha256)) => &RSA_PKCS1_2048_8192_SHA256,
+            (Self::Rsa(_), SignatureScheme::Rsa(Hash::Sha384)) => &RSA_PKCS1_2048_8192_SHA384,
+            (Self::Rsa(_), SignatureScheme::Rsa(Hash::Sha512)) => &RSA_PKCS1_2048_8192_SHA512,
+            (
+                Self::P256(_) | Self::P384(_),
+                SignatureScheme::Rsa(_) | SignatureScheme::Ecdsa(Hash::Sha512),
+            )
+            | (Self::Rsa(_), SignatureScheme::Ecdsa(_)) => return false,
         };
         UnparsedPublicKey::new(algorithm, self.der_bytes()).verify(message, signature).is_ok()
     }
@@ -113,7 +118,7 @@ pub(crate) enum Hash {
 
 /// A signature algorithm.
 #[derive(Clone, Copy)]
-pub(crate) enum Scheme {
+pub(crate) enum SignatureScheme {
     Ecdsa(Hash),
     Rsa(Hash),
 }
@@ -126,7 +131,7 @@ const ECDSA_WITH: [u8; 11] = [0x30, 0x0a, 0x06, 0x08, 0x2a, 0x86, 0x48, 0xce, 0x
 const RSA_WITH: [u8; 12] = [0x30, 0x0d, 0x06, 0x09, 0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 0x01, 0x01];
 const NO_PARAMETERS: [u8; 2] = [5, 0];
 
-impl Scheme {
+impl SignatureScheme {
     /// Accepts ECDSA with SHA-256 or SHA-384, and RSA PKCS #1 with SHA-256, SHA-384 or SHA-512.
     pub(crate) fn of(algorithm: &AlgorithmIdentifier<'_>) -> Option<Self> {
         let ([_, _, _, _, ecdsa @ ..], [_, _, _, _, rsa @ ..]) = (ECDSA_WITH, RSA_WITH);
@@ -161,7 +166,7 @@ impl Scheme {
     /// Returns whether `whole` contains exactly the signed data, the algorithm and the signature,
     /// all canonically encoded. The parser is lenient about the last two, and the signature does
     /// not cover them.
-    pub(crate) fn frames(self, whole: &[u8], signed: &[u8], signature: &[u8]) -> bool {
+    pub(crate) fn is_canonical(self, whole: &[u8], signed: &[u8], signature: &[u8]) -> bool {
         // Add one for the bit string's unused-bits byte.
         let length = u16::try_from(signature.len()).ok().and_then(|bytes| bytes.checked_add(1));
         let Some([high, low]) = length.map(u16::to_be_bytes) else { return false };

@@ -5,7 +5,7 @@ use x509_parser::extensions::ParsedExtension;
 use x509_parser::prelude::FromDer;
 use x509_parser::x509::X509Version;
 
-use crate::authority::{AuthorityKey, Scheme};
+use crate::authority::{AuthorityKey, SignatureScheme};
 use crate::profile::SERIAL_BYTES;
 use crate::public::PublicKeyError;
 
@@ -37,7 +37,7 @@ pub enum CertificateError {
 
 /// An error for a certificate that is expired or not yet valid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum OutOfTime {
+pub(crate) enum ValidityError {
     Early { secs: u64 },
     Late { secs: u64 },
 }
@@ -48,7 +48,7 @@ pub(crate) struct Certificate<'a> {
     pub(crate) key: AuthorityKey,
     pub(crate) not_before_secs: u64,
     pub(crate) not_after_secs: u64,
-    scheme: Scheme,
+    scheme: SignatureScheme,
 }
 
 impl<'a> Certificate<'a> {
@@ -83,14 +83,15 @@ impl<'a> Certificate<'a> {
             return Err(CertificateError::Serial);
         }
         let key = AuthorityKey::of(parsed.public_key()).map_err(CertificateError::Key)?;
-        let scheme = Scheme::of(&parsed.signature_algorithm).ok_or(CertificateError::Algorithm)?;
+        let scheme =
+            SignatureScheme::of(&parsed.signature_algorithm).ok_or(CertificateError::Algorithm)?;
         let signed = parsed.tbs_certificate.as_ref();
-        if !scheme.frames(der, signed, &parsed.signature_value.data) {
+        if !scheme.is_canonical(der, signed, &parsed.signature_value.data) {
             return Err(CertificateError::Malformed);
         }
         if !parsed.extensions().iter().all(|extension| {
-            is_followed(extension.parsed_extension())
-                || (!extension.critical && is_passed_over(extension.parsed_extension()))
+            is_supported(extension.parsed_extension())
+                || (!extension.critical && is_ignorable(extension.parsed_extension()))
         }) {
             return Err(CertificateError::Extension);
         }
@@ -135,12 +136,12 @@ impl<'a> Certificate<'a> {
     }
 
     /// Checks that `now_secs` is within the validity period, inclusive at both ends.
-    pub(crate) fn holds_at(&self, now_secs: u64) -> Result<(), OutOfTime> {
+    pub(crate) fn check_validity(&self, now_secs: u64) -> Result<(), ValidityError> {
         if let Some(secs) = self.not_before_secs.checked_sub(now_secs).filter(|secs| *secs > 0) {
-            return Err(OutOfTime::Early { secs });
+            return Err(ValidityError::Early { secs });
         }
         match now_secs.checked_sub(self.not_after_secs).filter(|secs| *secs > 0) {
-            Some(secs) => Err(OutOfTime::Late { secs }),
+            Some(secs) => Err(ValidityError::Late { secs }),
             None => Ok(()),
         }
     }
@@ -153,7 +154,7 @@ fn is_serial(bytes: &[u8]) -> bool {
 }
 
 /// Returns whether this crate processes the extension.
-pub(crate) fn is_followed(extension: &ParsedExtension<'_>) -> bool {
+pub(crate) fn is_supported(extension: &ParsedExtension<'_>) -> bool {
     matches!(
         extension,
         ParsedExtension::BasicConstraints(_)
@@ -165,6 +166,6 @@ pub(crate) fn is_followed(extension: &ParsedExtension<'_>) -> bool {
 
 /// Returns whether the extension can be ignored when it is not critical. Name constraints can never
 /// be ignored.
-fn is_passed_over(extension: &ParsedExtension<'_>) -> bool {
+fn is_ignorable(extension: &ParsedExtension<'_>) -> bool {
     !matches!(extension, ParsedExtension::NameConstraints(_) | ParsedExtension::ParseError { .. })
 }

@@ -14,7 +14,7 @@ use crate::profile::SERIAL_BYTES;
 use crate::public::KeyDigest;
 
 /// The number of characters kept from a name, which matches the limit for a common name.
-pub const NAME_LETTERS_MAX: usize = 64;
+pub const NAME_CHARS_MAX: usize = 64;
 
 /// The subject of a client certificate, for display and auditing. The text comes from another CA
 /// and grants no permissions.
@@ -28,7 +28,7 @@ impl Holder {
     /// Creates a holder from a name and serial number. Line breaks, terminal controls and text
     /// direction controls are removed from the name.
     pub fn new(name: &str, serial: &[u8]) -> Self {
-        let name = name.chars().filter(|letter| is_shown(*letter)).take(NAME_LETTERS_MAX);
+        let name = name.chars().filter(|letter| is_printable(*letter)).take(NAME_CHARS_MAX);
         let serial = serial.iter().copied().skip_while(|byte| *byte == 0).take(SERIAL_BYTES);
         let mut serial: Vec<u8> = serial.collect();
         if serial.is_empty() {
@@ -55,7 +55,7 @@ impl Holder {
 
 /// Returns whether a character is safe to display. Control, invisible and text direction characters
 /// are not.
-pub fn is_shown(letter: char) -> bool {
+pub fn is_printable(letter: char) -> bool {
     !letter.is_control()
         && !matches!(letter, '\u{ad}' | '\u{61c}' | '\u{feff}' | '\u{200b}'..='\u{200f}')
         && !matches!(letter, '\u{2028}'..='\u{202e}' | '\u{2060}'..='\u{206f}')

@@ -20,7 +20,7 @@ pub const CRL_LIFETIME_SECS: u64 = 7 * 24 * 3_600;
 
 /// A revoked certificate.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Taken<'a> {
+pub struct CrlEntry<'a> {
     /// The big-endian serial number.
     pub serial: &'a [u8],
     pub at_secs: u64,
@@ -32,7 +32,7 @@ pub struct CrlPlan<'a> {
     pub now_secs: u64,
     /// The CRL number, which increases with each list.
     pub number: u64,
-    pub taken: &'a [Taken<'a>],
+    pub revoked: &'a [CrlEntry<'a>],
 }
 
 /// An error from issuing a CRL.
@@ -42,7 +42,9 @@ pub enum CrlError {
     RootPem(#[from] PemError),
     #[error("root certificate cannot be used for signing")]
     Root(#[source] CertificateError),
-    #[error("root certificate is expired or not yet valid; check this node's clock, or rotate the root CA")]
+    #[error(
+        "root certificate is expired or not yet valid; check this node's clock, or rotate the root CA"
+    )]
     RootDates,
     #[error("signing key does not match the root certificate")]
     RootKey,
@@ -59,19 +61,22 @@ pub fn issue_crl(
     let roots = pem_to_der(root_pem)?;
     let root_der = roots.first().map_or(&[][..], Vec::as_slice);
     let root = Certificate::read_authority(root_der).map_err(CrlError::Root)?;
-    root.holds_at(plan.now_secs).map_err(|_| CrlError::RootDates)?;
+    root.check_validity(plan.now_secs).map_err(|_| CrlError::RootDates)?;
     if root.key != root_key.authority_key() {
         return Err(CrlError::RootKey);
     }
     let end_secs = plan.now_secs.saturating_add(CRL_LIFETIME_SECS).min(root.not_after_secs);
     // This is a closure because rcgen's time type cannot be named in this crate.
-    #[expect(clippy::arithmetic_side_effects, reason = "the timestamp is clamped before the addition")]
+    #[expect(
+        clippy::arithmetic_side_effects,
+        reason = "the timestamp is clamped before the addition"
+    )]
     let moment = |secs: u64| {
         rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(secs.min(LAST_MOMENT_SECS))
     };
-    let taken = plan.taken.iter().map(|taken| RevokedCertParams {
-        serial_number: SerialNumber::from_slice(taken.serial),
-        revocation_time: moment(taken.at_secs),
+    let revoked = plan.revoked.iter().map(|revoked| RevokedCertParams {
+        serial_number: SerialNumber::from_slice(revoked.serial),
+        revocation_time: moment(revoked.at_secs),
         reason_code: Some(RevocationReason::CessationOfOperation),
         invalidity_date: None,
     });
@@ -80,7 +85,7 @@ pub fn issue_crl(
         next_update: moment(end_secs),
         crl_number: SerialNumber::from(plan.number),
         issuing_distribution_point: None,
-        revoked_certs: taken.collect(),
+        revoked_certs: revoked.collect(),
         key_identifier_method: KeyIdMethod::PreSpecified(root.key.identifier()),
     };
     let issuer = Issuer::from_ca_cert_der(&root_der.into(), root_key);
@@ -109,15 +114,15 @@ mod tests {
     fn crl_lists_revoked_serials_and_is_signed_by_root() {
         let root = Root::new();
         let serials: Vec<[u8; 20]> = (1..=100).map(|n| [n; 20]).collect();
-        let taken: Vec<_> =
-            serials.iter().map(|serial| Taken { serial, at_secs: NOW + 5 }).collect();
-        for taken in [&taken[..], &[]] {
-            let der = list(&root, &CrlPlan { now_secs: NOW + DAY, number: 300, taken });
+        let revoked: Vec<_> =
+            serials.iter().map(|serial| CrlEntry { serial, at_secs: NOW + 5 }).collect();
+        for revoked in [&revoked[..], &[]] {
+            let der = list(&root, &CrlPlan { now_secs: NOW + DAY, number: 300, revoked });
             let (rest, read) = CertificateRevocationList::from_der(&der).unwrap();
             assert!(rest.is_empty());
             let named: Vec<_> =
                 read.iter_revoked_certificates().map(|one| one.raw_serial().to_vec()).collect();
-            let expected: Vec<_> = taken.iter().map(|taken| taken.serial.to_vec()).collect();
+            let expected: Vec<_> = revoked.iter().map(|revoked| revoked.serial.to_vec()).collect();
             assert_eq!(named, expected);
             let end = i64::try_from(NOW + DAY + CRL_LIFETIME_SECS).unwrap();
             assert_eq!(read.next_update().unwrap().timestamp(), end);
@@ -126,7 +131,7 @@ mod tests {
             let issuer = Certificate::read(&root_der).unwrap();
             assert_eq!(read.issuer().as_raw(), issuer.parsed.subject().as_raw());
             let signed = read.tbs_cert_list.as_ref();
-            let scheme = crate::authority::Scheme::of(&read.signature_algorithm).unwrap();
+            let scheme = crate::authority::SignatureScheme::of(&read.signature_algorithm).unwrap();
             assert!(issuer.key.signed(scheme, signed, &read.signature_value.data));
         }
     }
@@ -134,7 +139,7 @@ mod tests {
     #[test]
     fn crl_expires_with_root_and_requires_its_key() {
         let root = Root::new();
-        let plan = CrlPlan { now_secs: ROOT_END - DAY, number: 1, taken: &[] };
+        let plan = CrlPlan { now_secs: ROOT_END - DAY, number: 1, revoked: &[] };
         let der = list(&root, &plan);
         let (_, read) = CertificateRevocationList::from_der(&der).unwrap();
         assert_eq!(read.next_update().unwrap().timestamp(), i64::try_from(ROOT_END).unwrap());

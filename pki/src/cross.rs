@@ -7,7 +7,7 @@ use rcgen::{
 };
 use x509_parser::der_parser::asn1_rs::Tag;
 
-use crate::certificate::{Certificate, CertificateError, OutOfTime};
+use crate::certificate::{Certificate, CertificateError, ValidityError};
 use crate::key::SigningKey;
 use crate::pem::{self, PemError};
 use crate::profile::{self, BACKDATE_SECS, SERIAL_BYTES};
@@ -56,9 +56,9 @@ pub fn cross_sign(plan: &CrossPlan<'_>, issuer_key: &SigningKey<'_>) -> Result<S
     let subject = Certificate::read_authority(&subject_der).map_err(CrossError::Root)?;
     let issuer = Certificate::read_authority(&issuer_der).map_err(CrossError::Root)?;
     for root in [&subject, &issuer] {
-        root.holds_at(plan.now_secs).map_err(|out| match out {
-            OutOfTime::Early { secs } => CrossError::NotYetValid { secs },
-            OutOfTime::Late { secs } => CrossError::Expired { secs },
+        root.check_validity(plan.now_secs).map_err(|out| match out {
+            ValidityError::Early { secs } => CrossError::NotYetValid { secs },
+            ValidityError::Late { secs } => CrossError::Expired { secs },
         })?;
     }
     if issuer.key != issuer_key.authority_key() {
@@ -75,7 +75,7 @@ pub fn cross_sign(plan: &CrossPlan<'_>, issuer_key: &SigningKey<'_>) -> Result<S
     params.use_authority_key_identifier_extension = true;
     let begin_secs = plan.now_secs.saturating_sub(BACKDATE_SECS);
     let end_secs = subject.not_after_secs.min(issuer.not_after_secs);
-    profile::number_and_date(&mut params, plan.serial, begin_secs, end_secs);
+    profile::set_serial_and_validity(&mut params, plan.serial, begin_secs, end_secs);
     let signer = Issuer::from_ca_cert_der(&issuer_der.as_slice().into(), issuer_key);
     let signer = signer.map_err(CrossError::Make)?;
     let made = params.signed_by(&subject.key, &signer).map_err(CrossError::Make)?;

@@ -5,7 +5,7 @@ use ring::rand::SecureRandom;
 use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::prelude::FromDer;
 
-use crate::authority::{AuthorityKey, Scheme};
+use crate::authority::{AuthorityKey, SignatureScheme};
 use crate::key::{KeyDocument, SigningKey};
 use crate::pem::{self, PemError};
 use crate::public::{PublicKey, PublicKeyError};
@@ -37,20 +37,20 @@ pub enum CsrError {
 /// An error from creating a CSR.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot create the certificate request")]
-pub struct MakeError(#[source] rcgen::Error);
+pub struct CreateCsrError(#[source] rcgen::Error);
 
 /// A newly generated key and its CSR.
-pub struct Fresh {
+pub struct KeyAndCsr {
     pub key: KeyDocument,
     pub public: PublicKey,
     /// The PEM-encoded CSR.
     pub request: String,
 }
 
-impl Fresh {
+impl KeyAndCsr {
     /// Generates a key and its CSR.
-    pub fn draw(random: &dyn SecureRandom) -> Result<Self, MakeError> {
-        let unmade = |_| MakeError(rcgen::Error::RingUnspecified);
+    pub fn generate(random: &dyn SecureRandom) -> Result<Self, CreateCsrError> {
+        let unmade = |_| CreateCsrError(rcgen::Error::RingUnspecified);
         let document = KeyDocument::generate(random).map_err(unmade)?;
         let (public, request) = {
             let key = SigningKey::parse(document.expose(), random).map_err(unmade)?;
@@ -87,8 +87,8 @@ fn read_der(der: &[u8]) -> Result<PublicKey, CsrError> {
         return Err(CsrError::Malformed);
     }
     let key = PublicKey::from_der(about.subject_pki.raw).map_err(CsrError::Key)?;
-    let scheme = Scheme::of(&request.signature_algorithm).ok_or(CsrError::Algorithm)?;
-    if !scheme.frames(der, about.raw, &signature.data) {
+    let scheme = SignatureScheme::of(&request.signature_algorithm).ok_or(CsrError::Algorithm)?;
+    if !scheme.is_canonical(der, about.raw, &signature.data) {
         return Err(CsrError::Malformed);
     }
     // This also rejects points that are not on the curve.
@@ -97,11 +97,11 @@ fn read_der(der: &[u8]) -> Result<PublicKey, CsrError> {
 }
 
 /// Creates a PEM request that contains only the public key.
-pub fn make(key: &SigningKey<'_>) -> Result<String, MakeError> {
+pub fn make(key: &SigningKey<'_>) -> Result<String, CreateCsrError> {
     let mut params = CertificateParams::default();
     params.distinguished_name = DistinguishedName::new();
-    let request = params.serialize_request(key).map_err(MakeError)?;
-    request.pem().map_err(MakeError)
+    let request = params.serialize_request(key).map_err(CreateCsrError)?;
+    request.pem().map_err(CreateCsrError)
 }
 
 #[cfg(test)]

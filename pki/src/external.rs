@@ -19,7 +19,7 @@ use crate::public::PublicKey;
 use crate::renewal;
 
 /// The maximum response size, which matches Swarm's limit.
-pub const ANSWER_BYTES_MAX: usize = 256 * 1_024;
+pub const RESPONSE_BYTES_MAX: usize = 256 * 1_024;
 
 /// The minimum remaining validity of a new certificate. A CA may backdate less than we do, and
 /// renewal can be due as early as one hour after validity starts.
@@ -41,7 +41,7 @@ const NAMES: [(&str, &str); 6] = [
 
 /// The identity to request a certificate for.
 #[derive(Clone, Copy)]
-pub struct Wanted<'a> {
+pub struct RequestedIdentity<'a> {
     /// The cluster ID, used as the organization.
     pub cluster: &'a str,
     /// The node ID, used as the common name.
@@ -51,7 +51,7 @@ pub struct Wanted<'a> {
 
 /// An error from validating an external CA's response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum AnswerError {
+pub enum CaResponseError {
     #[error("invalid CFSSL response: expected JSON with 'success' and 'result' fields")]
     Form,
     #[error("the CA rejected the request{}: check the CA's log", .code.map_or_else(String::new, |code| format!(" with code {code}")))]
@@ -77,7 +77,7 @@ pub enum AnswerError {
 }
 
 /// Builds the JSON signing request around the node's CSR, which may be PEM or DER.
-pub fn ask(wanted: &Wanted<'_>, request: &[u8]) -> String {
+pub fn sign_request(wanted: &RequestedIdentity<'_>, request: &[u8]) -> String {
     let request = match std::str::from_utf8(request) {
         Ok(text) if text.starts_with("-----") => text.to_owned(),
         Ok(_) | Err(_) => pem::format("CERTIFICATE REQUEST", request),
@@ -98,7 +98,7 @@ pub fn ask(wanted: &Wanted<'_>, request: &[u8]) -> String {
 
 /// Builds a request for the CA to cross-sign another root. As in Swarm, it contains that root's CSR
 /// and a separate CA extension. Returns `None` if the protocol cannot express the subject.
-pub fn ask_cross(subject_pem: &str, subject_key: &SigningKey<'_>) -> Option<String> {
+pub fn cross_sign_request(subject_pem: &str, subject_key: &SigningKey<'_>) -> Option<String> {
     let der = only(subject_pem).ok()?;
     let root = Certificate::read_authority(&der).ok()?;
     let mut subject = serde_json::Map::new();
@@ -130,88 +130,88 @@ pub fn ask_cross(subject_pem: &str, subject_key: &SigningKey<'_>) -> Option<Stri
 
 /// Extracts the cross certificate from a response as one PEM block, after checking that it matches
 /// `subject_pem` and was signed by `issuer_pem`.
-pub fn take_cross(
+pub fn parse_cross_response(
     answer: &[u8],
     subject_pem: &str,
     issuer_pem: &str,
     now_secs: u64,
-) -> Result<String, AnswerError> {
-    let of_root = |error| AnswerError::Certificate(IdentityError::Root(error));
+) -> Result<String, CaResponseError> {
+    let of_root = |error| CaResponseError::Certificate(IdentityError::Root(error));
     let (cross_der, subject_der, issuer_der) =
         (certificate_in(answer)?, only(subject_pem)?, only(issuer_pem)?);
     let cross = Certificate::read_authority(&cross_der).map_err(of_root)?;
     let subject = Certificate::read_authority(&subject_der).map_err(of_root)?;
     let issuer = Certificate::read_authority(&issuer_der).map_err(of_root)?;
     if cross.key != subject.key {
-        return Err(AnswerError::Key);
+        return Err(CaResponseError::Key);
     }
     // The subject must match byte for byte, or verifiers cannot build the chain.
     if cross.parsed.subject().as_raw() != subject.parsed.subject().as_raw() {
-        return Err(AnswerError::Subject);
+        return Err(CaResponseError::Subject);
     }
     if !cross.names_issuer(&issuer) || !cross.is_signed_by(&issuer) {
-        return Err(AnswerError::Certificate(IdentityError::Signature));
+        return Err(CaResponseError::Certificate(IdentityError::Signature));
     }
-    if cross.holds_at(now_secs).is_err() {
-        return Err(AnswerError::Due);
+    if cross.check_validity(now_secs).is_err() {
+        return Err(CaResponseError::Due);
     }
     Ok(pem::format(pem::CERTIFICATE, &cross_der))
 }
 
-fn only(pem: &str) -> Result<Vec<u8>, AnswerError> {
-    let mut all = pem::pem_to_der(pem).map_err(AnswerError::Pem)?;
+fn only(pem: &str) -> Result<Vec<u8>, CaResponseError> {
+    let mut all = pem::pem_to_der(pem).map_err(CaResponseError::Pem)?;
     match (all.pop(), all.len()) {
         (Some(only), 0) => Ok(only),
-        (_, others) => Err(AnswerError::Count { count: others.saturating_add(1) }),
+        (_, others) => Err(CaResponseError::Count { count: others.saturating_add(1) }),
     }
 }
 
 /// Extracts the certificate from a response as one PEM block, after checking that it matches the
 /// request, was signed by this root, and would be trusted by every node.
-pub fn take(
+pub fn parse_response(
     answer: &[u8],
-    wanted: &Wanted<'_>,
+    wanted: &RequestedIdentity<'_>,
     public: &PublicKey,
     root_pem: &str,
     now_secs: u64,
-) -> Result<String, AnswerError> {
+) -> Result<String, CaResponseError> {
     let der = certificate_in(answer)?;
-    let claim =
-        identity::verify_chain(&[&der], root_pem, now_secs).map_err(AnswerError::Certificate)?;
+    let claim = identity::verify_chain(&[&der], root_pem, now_secs)
+        .map_err(CaResponseError::Certificate)?;
     if claim.key != public.digest() {
-        return Err(AnswerError::Key);
+        return Err(CaResponseError::Key);
     }
     if (claim.cluster.as_str(), claim.node.as_str()) != (wanted.cluster, wanted.node)
         || claim.role != wanted.role
     {
-        return Err(AnswerError::Subject);
+        return Err(CaResponseError::Subject);
     }
     if !has_names(&der, &wanted.role.names(wanted.node)) {
-        return Err(AnswerError::Names);
+        return Err(CaResponseError::Names);
     }
     let left_secs = claim.not_after_secs.saturating_sub(now_secs);
     if !(LEFT_MIN_SECS..=LEFT_MAX_SECS).contains(&left_secs) {
-        return Err(AnswerError::Lifetime { left_secs });
+        return Err(CaResponseError::Lifetime { left_secs });
     }
     if renewal::due(&claim, 0) <= now_secs {
-        return Err(AnswerError::Due);
+        return Err(CaResponseError::Due);
     }
     Ok(pem::format(pem::CERTIFICATE, &der))
 }
 
 /// Returns the only certificate in a response, as DER.
-fn certificate_in(answer: &[u8]) -> Result<Vec<u8>, AnswerError> {
-    let answer: Value = serde_json::from_slice(answer).map_err(|_| AnswerError::Form)?;
+fn certificate_in(answer: &[u8]) -> Result<Vec<u8>, CaResponseError> {
+    let answer: Value = serde_json::from_slice(answer).map_err(|_| CaResponseError::Form)?;
     match answer.get("success").and_then(Value::as_bool) {
         Some(true) => {}
         Some(false) => {
             let code = answer.pointer("/errors/0/code").and_then(Value::as_i64);
-            return Err(AnswerError::Refused { code });
+            return Err(CaResponseError::Refused { code });
         }
-        None => return Err(AnswerError::Form),
+        None => return Err(CaResponseError::Form),
     }
     let certificate = answer.pointer("/result/certificate").and_then(Value::as_str);
-    only(certificate.ok_or(AnswerError::Form)?)
+    only(certificate.ok_or(CaResponseError::Form)?)
 }
 
 /// Returns whether the certificate has all the names that peers use to reach the node. Chain

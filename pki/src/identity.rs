@@ -9,7 +9,7 @@ use x509_parser::oid_registry::{
     OID_X509_COMMON_NAME, OID_X509_ORGANIZATION_NAME, OID_X509_ORGANIZATIONAL_UNIT, Oid,
 };
 
-use crate::certificate::{Certificate, OutOfTime};
+use crate::certificate::{Certificate, ValidityError};
 use crate::pem::PemError;
 use crate::profile::{self, BACKDATE_SECS};
 use crate::public::KeyDigest;
@@ -53,7 +53,9 @@ pub enum IdentityError {
     Role,
     #[error("certificate's basic constraints must be CA:FALSE")]
     Authority,
-    #[error("certificate's key usage must allow digital signatures, but not certificate or CRL signing")]
+    #[error(
+        "certificate's key usage must allow digital signatures, but not certificate or CRL signing"
+    )]
     KeyUsage,
     #[error("certificate must allow both TLS client and server authentication")]
     Purpose,
@@ -83,7 +85,7 @@ pub enum IdentityError {
 
 impl Claim {
     /// Returns when the certificate was issued, in seconds since the Unix epoch.
-    pub fn made_secs(&self) -> u64 {
+    pub fn issued_secs(&self) -> u64 {
         self.not_before_secs.saturating_add(BACKDATE_SECS)
     }
 
@@ -91,10 +93,10 @@ impl Claim {
     /// period.
     pub fn of(certificate_der: &[u8]) -> Result<Self, IdentityError> {
         let leaf = Certificate::read(certificate_der).map_err(IdentityError::Certificate)?;
-        Self::said_by(&leaf)
+        Self::from_certificate(&leaf)
     }
 
-    fn said_by(leaf: &Certificate<'_>) -> Result<Self, IdentityError> {
+    fn from_certificate(leaf: &Certificate<'_>) -> Result<Self, IdentityError> {
         let [cluster, unit, node] = subject(leaf).ok_or(IdentityError::Subject)?;
         if !profile::is_id(cluster) || !profile::is_id(node) {
             return Err(IdentityError::Id);
@@ -153,14 +155,14 @@ pub fn verify_chain_denying(
 
     // Ignore non-CA certificates, which cannot be intermediates.
     let others = others.iter().filter_map(|der| Certificate::read_authority(der).ok());
-    let others = others.filter(|other| other.holds_at(now_secs).is_ok() && !is_denied(other));
+    let others = others.filter(|other| other.check_validity(now_secs).is_ok() && !is_denied(other));
     let others: Vec<_> = others.collect();
     anchor(&leaf, &others.iter().collect::<Vec<_>>(), &roots, now_secs)?;
-    leaf.holds_at(now_secs).map_err(|out| match out {
-        OutOfTime::Early { secs } => IdentityError::NotYetValid { secs },
-        OutOfTime::Late { secs } => IdentityError::Expired { secs },
+    leaf.check_validity(now_secs).map_err(|out| match out {
+        ValidityError::Early { secs } => IdentityError::NotYetValid { secs },
+        ValidityError::Late { secs } => IdentityError::Expired { secs },
     })?;
-    Claim::said_by(&leaf)
+    Claim::from_certificate(&leaf)
 }
 
 /// Searches for a path from a certificate to a root. The search terminates because each
@@ -172,9 +174,9 @@ fn anchor(
     now_secs: u64,
 ) -> Result<(), IdentityError> {
     let direct = issuer_of(certificate, roots).and_then(|root| {
-        root.holds_at(now_secs).map_err(|out| match out {
-            OutOfTime::Early { secs } => IdentityError::RootNotYetValid { secs },
-            OutOfTime::Late { secs } => IdentityError::RootExpired { secs },
+        root.check_validity(now_secs).map_err(|out| match out {
+            ValidityError::Early { secs } => IdentityError::RootNotYetValid { secs },
+            ValidityError::Late { secs } => IdentityError::RootExpired { secs },
         })
     });
     let Err(refused) = direct else { return Ok(()) };

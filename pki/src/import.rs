@@ -13,7 +13,7 @@ use x509_parser::x509::X509Version;
 
 use crate::authority::{AuthorityKey, RSA_BITS};
 use crate::certificate::{
-    CERTIFICATE_BYTES_MAX, Certificate, CertificateError, OutOfTime, is_followed,
+    CERTIFICATE_BYTES_MAX, Certificate, CertificateError, ValidityError, is_supported,
 };
 use crate::key::{KeyDocument, SigningKey};
 use crate::leaf::{self, LeafError, LeafPlan};
@@ -52,9 +52,13 @@ pub enum ImportError {
         "the desired CA certificate has a path length constraint of {most}: remove it so that roots can cross-sign each other"
     )]
     PathLength { most: u32 },
-    #[error("the desired CA certificate cannot sign other certificates: add keyCertSign to its key usage")]
+    #[error(
+        "the desired CA certificate cannot sign other certificates: add keyCertSign to its key usage"
+    )]
     NoSigning,
-    #[error("the desired CA certificate has name constraints, which verifiers handle inconsistently")]
+    #[error(
+        "the desired CA certificate has name constraints, which verifiers handle inconsistently"
+    )]
     NameConstraints,
     #[error("the desired CA certificate has an unknown critical extension: {oid}")]
     CriticalExtension { oid: String },
@@ -72,9 +76,13 @@ pub enum ImportError {
     Expired { secs: u64 },
     #[error("the desired CA certificate is not valid for another {secs} s")]
     NotYetValid { secs: u64 },
-    #[error("CA certificate expires too soon: {left_secs} s remain, but at least one year is required")]
+    #[error(
+        "CA certificate expires too soon: {left_secs} s remain, but at least one year is required"
+    )]
     TooSoon { left_secs: u64 },
-    #[error("the signing key must be a single unencrypted PKCS #8 key in PEM format (BEGIN PRIVATE KEY)")]
+    #[error(
+        "the signing key must be a single unencrypted PKCS #8 key in PEM format (BEGIN PRIVATE KEY)"
+    )]
     Key,
     #[error("certificate key mismatch")]
     KeyMismatch,
@@ -116,9 +124,9 @@ pub fn import(
     if !root.names_issuer(&root) || !root.is_signed_by(&root) {
         return Err(ImportError::NotSelfSigned);
     }
-    root.holds_at(wanted.now_secs).map_err(|out| match out {
-        OutOfTime::Early { secs } => ImportError::NotYetValid { secs },
-        OutOfTime::Late { secs } => ImportError::Expired { secs },
+    root.check_validity(wanted.now_secs).map_err(|out| match out {
+        ValidityError::Early { secs } => ImportError::NotYetValid { secs },
+        ValidityError::Late { secs } => ImportError::Expired { secs },
     })?;
     let left_secs = root.not_after_secs.saturating_sub(wanted.now_secs);
     if left_secs < ROOT_LEFT_MIN_SECS {
@@ -132,11 +140,11 @@ pub fn import(
     if root.names_issuer(&current) {
         return Err(ImportError::NameInUse);
     }
-    wanted.key_pem.map(|key| take_key(wanted, key, &root.key, random)).transpose()
+    wanted.key_pem.map(|key| validate_key(wanted, key, &root.key, random)).transpose()
 }
 
 /// Parses the key, and checks that it matches the root and can issue a valid certificate.
-fn take_key(
+fn validate_key(
     wanted: &Import<'_>,
     key_pem: &str,
     public: &AuthorityKey,
@@ -214,7 +222,7 @@ fn require_uses(root: &X509Certificate<'_>) -> Result<(), ImportError> {
             may_sign = usage.key_cert_sign();
         } else if matches!(said, ParsedExtension::NameConstraints(_)) {
             return Err(ImportError::NameConstraints);
-        } else if extension.critical && !is_followed(said) {
+        } else if extension.critical && !is_supported(said) {
             return Err(ImportError::CriticalExtension { oid: extension.oid.to_id_string() });
         }
     }

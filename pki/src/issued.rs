@@ -52,7 +52,7 @@ pub enum Subject {
 
 /// The certificate fields stored in the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Facts {
+pub struct CertificateSummary {
     pub subject: Subject,
     /// The digest of the DER certificate, or of the PEM text if it cannot be parsed.
     pub certificate: Digest,
@@ -64,7 +64,7 @@ pub struct Facts {
     pub serial: Vec<u8>,
 }
 
-impl Facts {
+impl CertificateSummary {
     /// Summarizes the first certificate in `pem`. Invalid input still produces a summary with the
     /// text's digest.
     pub fn of(pem: &str) -> Self {
@@ -106,7 +106,7 @@ pub struct Record {
     pub number: u64,
     /// When the record was added, in seconds since the Unix epoch.
     pub at_secs: u64,
-    pub facts: Facts,
+    pub facts: CertificateSummary,
     /// The digest of all records up to and including this one.
     pub chain: Digest,
 }
@@ -124,7 +124,7 @@ pub enum ChainError {
 
 impl Record {
     /// Creates the record that follows the given sequence number and chain digest.
-    pub fn after(number: u64, chain: Digest, at_secs: u64, facts: Facts) -> Self {
+    pub fn after(number: u64, chain: Digest, at_secs: u64, facts: CertificateSummary) -> Self {
         let unchained = Self { number: number.saturating_add(1), at_secs, facts, chain };
         Self { chain: unchained.chained(chain), ..unchained }
     }
@@ -139,8 +139,14 @@ impl Record {
     }
 
     fn body(&self) -> Vec<u8> {
-        let Facts { subject, certificate, key, not_before_secs, not_after_secs, serial } =
-            &self.facts;
+        let CertificateSummary {
+            subject,
+            certificate,
+            key,
+            not_before_secs,
+            not_after_secs,
+            serial,
+        } = &self.facts;
         let (kind, id) = match subject {
             Subject::Unread => (0, ""),
             Subject::Authority => (1, ""),
@@ -193,7 +199,14 @@ impl Record {
         let chain = Digest(rest.try_into().ok()?);
         let is_serial = serial.len() <= SERIAL_BYTES && serial.first() != Some(&0);
         let serial = is_serial.then(|| serial.to_vec())?;
-        let facts = Facts { subject, certificate, key, not_before_secs, not_after_secs, serial };
+        let facts = CertificateSummary {
+            subject,
+            certificate,
+            key,
+            not_before_secs,
+            not_after_secs,
+            serial,
+        };
         Some(Self { number, at_secs, facts, chain })
     }
 }

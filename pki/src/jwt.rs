@@ -34,7 +34,7 @@ pub struct Jwt<'a> {
 
 /// The claims that a JWT must match.
 #[derive(Clone, Copy)]
-pub struct Expected<'a> {
+pub struct ExpectedClaims<'a> {
     pub issuer: &'a str,
     pub audience: &'a str,
     /// For a user login, the session key that the nonce must match.
@@ -49,7 +49,9 @@ pub struct Claims<'a>(&'a Map<String, Value>);
 pub enum JwtError {
     #[error("the JWT is larger than {JWT_BYTES_MAX} bytes")]
     TooLarge,
-    #[error("this is not a JWT: expected three base64url parts, with no duplicate keys in the JSON")]
+    #[error(
+        "this is not a JWT: expected three base64url parts, with no duplicate keys in the JSON"
+    )]
     Malformed,
     #[error("the JWT has an unsupported 'crit' or 'zip' header")]
     Extension,
@@ -71,7 +73,9 @@ pub enum JwtError {
     Times,
     #[error("the JWT expired {secs} s ago: get a new one")]
     Expired { secs: u64 },
-    #[error("the JWT is not valid for another {secs} s: check the issuer's and the manager's clocks")]
+    #[error(
+        "the JWT is not valid for another {secs} s: check the issuer's and the manager's clocks"
+    )]
     Early { secs: u64 },
     #[error("the JWT is valid for more than 24 hours: request one with a shorter lifetime")]
     Lifetime,
@@ -125,7 +129,7 @@ impl<'a> Jwt<'a> {
     pub fn verify(
         &self,
         keys: &KeySet,
-        expected: Expected<'_>,
+        expected: ExpectedClaims<'_>,
         now_secs: u64,
     ) -> Result<Claims<'_>, JwtError> {
         let signed = (self.signed.as_bytes(), self.signature.as_slice());
@@ -136,7 +140,7 @@ impl<'a> Jwt<'a> {
         let claims = Claims(&self.claims);
         claims.require_audience(expected.audience)?;
         claims.require_time(now_secs)?;
-        if expected.nonce.is_some_and(|key| !claims.says("nonce", &nonce(key))) {
+        if expected.nonce.is_some_and(|key| !claims.has_value("nonce", &nonce(key))) {
             return Err(JwtError::Nonce);
         }
         Ok(claims)
@@ -172,7 +176,7 @@ impl<'a> Claims<'a> {
         self.0.get(&first.replace("~1", "/").replace("~0", "~"))?.pointer(rest)
     }
 
-    fn says(&self, name: &str, text: &str) -> bool {
+    fn has_value(&self, name: &str, text: &str) -> bool {
         self.0.get(name).is_some_and(|said| said == text)
     }
 
@@ -181,7 +185,7 @@ impl<'a> Claims<'a> {
             return Err(JwtError::Audience(audience.to_owned()));
         }
         // Any of the other audiences could replay the token here.
-        if self.list("aud").len() > 1 && !self.says("azp", audience) {
+        if self.list("aud").len() > 1 && !self.has_value("azp", audience) {
             return Err(JwtError::Party(audience.to_owned()));
         }
         Ok(())

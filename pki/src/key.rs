@@ -99,7 +99,8 @@ impl<'r> SigningKey<'r> {
     /// Returns the P-256 public key, as used by nodes. Panics for other key types, which this crate
     /// never generates.
     pub fn public_key(&self) -> PublicKey {
-        PublicKey::from_point(self.public()).expect("ring encodes P-256 keys as uncompressed points")
+        PublicKey::from_point(self.public())
+            .expect("ring encodes P-256 keys as uncompressed points")
     }
 }
 

@@ -8,7 +8,7 @@ use rcgen::{
 };
 
 use crate::authority::AuthorityKey;
-use crate::certificate::{Certificate, OutOfTime};
+use crate::certificate::{Certificate, ValidityError};
 use crate::key::SigningKey;
 use crate::pem::{self, PemError};
 use crate::profile::{self, BACKDATE_SECS};
@@ -80,9 +80,9 @@ pub fn issue_leaf(
     }
     let root_der = only_root(root_pem)?;
     let root = Certificate::read_authority(&root_der).map_err(LeafError::Root)?;
-    root.holds_at(plan.now_secs).map_err(|out| match out {
-        OutOfTime::Early { secs } => LeafError::RootNotYetValid { secs },
-        OutOfTime::Late { secs } => LeafError::RootExpired { secs },
+    root.check_validity(plan.now_secs).map_err(|out| match out {
+        ValidityError::Early { secs } => LeafError::RootNotYetValid { secs },
+        ValidityError::Late { secs } => LeafError::RootExpired { secs },
     })?;
     if root.key != root_key.authority_key() {
         return Err(LeafError::RootKey);
@@ -135,7 +135,7 @@ pub(crate) fn params(
     params.key_identifier_method = KeyIdMethod::PreSpecified(public.identifier());
     params.use_authority_key_identifier_extension = true;
     let begin_secs = plan.now_secs.saturating_sub(BACKDATE_SECS);
-    profile::number_and_date(&mut params, plan.serial, begin_secs, end_secs);
+    profile::set_serial_and_validity(&mut params, plan.serial, begin_secs, end_secs);
     Ok(params)
 }
 

@@ -115,7 +115,7 @@ pub fn certificate_pem(der: &[u8]) -> String {
 
 /// The issue time and random serial number for a new certificate.
 #[derive(Clone, Copy)]
-pub struct Issuing {
+pub struct IssueParams {
     /// The current time, in seconds since the Unix epoch.
     pub now_secs: u64,
     pub serial: [u8; SERIAL_BYTES],
@@ -126,7 +126,7 @@ pub struct Issuing {
 #[error("cannot create the certificate")]
 pub struct IssueError(#[from] rcgen::Error);
 
-impl Issuing {
+impl IssueParams {
     /// Issues a cluster's API root certificate, as PEM.
     pub fn api_root(self, cluster: &str, key: &SigningKey<'_>) -> Result<String, IssueError> {
         let made = self.root_params(cluster, key).self_signed(key)?;
@@ -175,7 +175,7 @@ impl Issuing {
         params.key_identifier_method = KeyIdMethod::PreSpecified(public.identifier());
         let begin_secs = self.now_secs.saturating_sub(BACKDATE_SECS);
         let end_secs = self.now_secs.saturating_add(lifetime_secs);
-        profile::number_and_date(&mut params, self.serial, begin_secs, end_secs);
+        profile::set_serial_and_validity(&mut params, self.serial, begin_secs, end_secs);
         params
     }
 }

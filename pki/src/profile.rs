@@ -58,7 +58,7 @@ pub(crate) fn spiffe_id(cluster: &str, node: &str) -> String {
 }
 
 /// Sets a certificate's serial number and validity period.
-pub(crate) fn number_and_date(
+pub(crate) fn set_serial_and_validity(
     params: &mut CertificateParams,
     mut serial: [u8; SERIAL_BYTES],
     not_before_secs: u64,
@@ -68,7 +68,10 @@ pub(crate) fn number_and_date(
         // Force the random serial number to be positive and full length.
         *first = (*first & 0x3f) | 0x40;
     }
-    #[expect(clippy::arithmetic_side_effects, reason = "the timestamp is clamped before the addition")]
+    #[expect(
+        clippy::arithmetic_side_effects,
+        reason = "the timestamp is clamped before the addition"
+    )]
     let from = |secs: u64| {
         rcgen::date_time_ymd(1970, 1, 1) + Duration::from_secs(secs.min(LAST_MOMENT_SECS))
     };

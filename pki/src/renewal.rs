@@ -15,7 +15,7 @@ pub fn renew_at(issued_secs: u64, not_after_secs: u64, draw: u32) -> u64 {
 
 /// Returns the renewal time for a node certificate.
 pub fn due(claim: &Claim, draw: u32) -> u64 {
-    renew_at(claim.made_secs().min(claim.not_after_secs), claim.not_after_secs, draw)
+    renew_at(claim.issued_secs().min(claim.not_after_secs), claim.not_after_secs, draw)
 }
 
 #[cfg(test)]

@@ -39,7 +39,7 @@ impl Rollover {
         Ok(Self { from: old.public_key(), to, signature })
     }
 
-    fn holds(&self, cluster: &str, node: &str) -> bool {
+    fn is_valid(&self, cluster: &str, node: &str) -> bool {
         let key = UnparsedPublicKey::new(&ECDSA_P256_SHA256_ASN1, self.from.point());
         key.verify(&message(cluster, node, self.to), &self.signature).is_ok()
     }
@@ -69,7 +69,7 @@ pub fn follow(
 ) -> bool {
     let mut known = known.to_vec();
     for rollover in rollovers.iter().take(ROLLOVERS_MAX) {
-        if known.contains(&rollover.from.digest()) && rollover.holds(cluster, node) {
+        if known.contains(&rollover.from.digest()) && rollover.is_valid(cluster, node) {
             known.push(rollover.to);
         }
     }
@@ -114,8 +114,14 @@ mod tests {
             assert_eq!(follow(&[known], &rollovers, NODE, shown), expected, "{known:?} {shown:?}");
         }
         let mixed = [rollovers.clone(), theirs].concat();
-        assert!(!follow(&keys, &mixed, NODE, strangers[1]), "an unrelated chain must not be trusted");
-        assert!(!follow(&keys[..1], &rollovers[1..], NODE, keys[3]), "a chain with a gap must not be trusted");
+        assert!(
+            !follow(&keys, &mixed, NODE, strangers[1]),
+            "an unrelated chain must not be trusted"
+        );
+        assert!(
+            !follow(&keys[..1], &rollovers[1..], NODE, keys[3]),
+            "a chain with a gap must not be trusted"
+        );
         for other in [("cluster", "other"), ("other", "node")] {
             assert!(!follow(&keys[..1], &rollovers, other, keys[3]), "{other:?}");
         }

@@ -73,7 +73,7 @@ fn issue_named(
     params.distinguished_name = subject;
     let not_before_secs = plan.now_secs.saturating_sub(BACKDATE_SECS);
     let not_after_secs = plan.now_secs.saturating_add(LIFETIME_SECS);
-    profile::number_and_date(&mut params, plan.serial, not_before_secs, not_after_secs);
+    profile::set_serial_and_validity(&mut params, plan.serial, not_before_secs, not_after_secs);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
     params.key_identifier_method = KeyIdMethod::PreSpecified(short(20).to_vec());
@@ -137,7 +137,10 @@ mod tests {
         assert_eq!(key_digest(&pem), Some(key.public_key().digest()));
         assert_eq!((key_digest("no root"), key_digest(&pem.repeat(2))), (None, None));
         let Issuer { subject, key: public } = issuer(&pem).unwrap();
-        assert!(public.ends_with(key.public_key().point()), "the key should be encoded as in the certificate");
+        assert!(
+            public.ends_with(key.public_key().point()),
+            "the key should be encoded as in the certificate"
+        );
         assert_eq!(subject.first(), Some(&0x30), "the subject should be a DER sequence");
         assert_eq!(issuer("no root"), None);
     }
@@ -153,7 +156,7 @@ mod tests {
             now_secs: 1_800_000_000,
             serial: [7; SERIAL_BYTES],
         };
-        let said = fixture::said(&issue_root(&plan, &key).unwrap());
+        let said = fixture::signed_part_digest(&issue_root(&plan, &key).unwrap());
         // The signature is randomized, so compare only the signed part.
         let expected = "089e927a9be3e1b507cb8488a7100aae55000cd4dd86a544ab05881dd46131dd";
         assert_eq!(said, (378, expected.to_owned()));

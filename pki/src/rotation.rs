@@ -30,7 +30,7 @@ pub enum Phase {
 
 /// The reason for a rotation, which determines how long it waits for nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Manner {
+pub enum RotationMode {
     /// A routine rotation, which must not break any connection.
     Careful,
     /// The old key is compromised. It cross-signs nothing, and timeouts are short.
@@ -48,7 +48,7 @@ pub struct Rotation {
     pub from: Generation,
     /// The root that signs after the rotation.
     pub to: Generation,
-    pub manner: Manner,
+    pub manner: RotationMode,
     pub phase: Phase,
     /// When the phase began, in seconds since the Unix epoch.
     pub since_secs: u64,
@@ -64,7 +64,7 @@ pub struct Ack {
 
 /// A node's position in the renewal order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Rank {
+pub enum RenewalRank {
     Manager,
     Worker,
     /// The leader renews last, because it cannot drive the rotation while its certificate changes.
@@ -73,8 +73,8 @@ pub enum Rank {
 
 /// A node's progress through a rotation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Standing {
-    pub rank: Rank,
+pub struct NodeProgress {
+    pub rank: RenewalRank,
     /// When the node was last seen, in seconds since the Unix epoch.
     pub seen_secs: u64,
     /// The root that issued the node's certificate.
@@ -96,7 +96,7 @@ pub struct Options {
 
 /// The next action in a rotation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step<N> {
+pub enum RotationAction<N> {
     /// Enter this phase.
     Enter(Phase),
     /// Ask these nodes to renew their certificates.
@@ -121,8 +121,8 @@ pub struct Finish {
 
 /// The progress of a rotation, and its next action.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Outlook<N> {
-    pub step: Step<N>,
+pub struct RotationOutlook<N> {
+    pub step: RotationAction<N>,
     /// The number of nodes that the rotation waits for. Of these, `trusting` have the current trust
     /// bundle, and `certified` have a certificate from the current signer.
     pub counted: usize,
@@ -151,7 +151,7 @@ pub enum AbortError {
     #[error("nodes already trust only the new root: rotate again instead")]
     TooLate,
     #[error("the rotation is already being aborted")]
-    TakenBack,
+    AlreadyAborted,
     #[error("the old root's key is compromised: rotate again instead")]
     Compromised,
 }
@@ -163,14 +163,14 @@ pub struct OutOfStep;
 
 /// How long to wait for all nodes to trust the new root before reissuing starts. After that, slower
 /// nodes rely on the cross certificate.
-const TRUST_PATIENCE_SECS: u64 = 600;
+const TRUST_TIMEOUT_SECS: u64 = 600;
 /// The timeout for each phase when the old key is compromised. The whole rotation then takes less
 /// than a minute.
-const HARSH_PATIENCE_SECS: u64 = 15;
+const COMPROMISED_TIMEOUT_SECS: u64 = 15;
 /// The maximum number of concurrent renewals, as in Swarm.
 pub const RENEW_AT_ONCE: usize = 30;
 /// How long to wait before asking a node to renew again.
-const ASK_AGAIN_SECS: u64 = 60;
+const RENEW_RETRY_SECS: u64 = 60;
 
 impl Rotation {
     /// Starts a rotation to an unused root generation.
@@ -178,7 +178,7 @@ impl Rotation {
         running: Option<&Self>,
         id: u64,
         (from, last_used): (Generation, Generation),
-        manner: Manner,
+        manner: RotationMode,
         now_secs: u64,
     ) -> Result<Self, BeginError> {
         if let Some(running) = running {
@@ -215,10 +215,10 @@ impl Rotation {
     /// `generation`.
     pub fn voucher(&self, generation: Generation) -> Option<Generation> {
         match self.manner {
-            Manner::Compromised => None,
-            Manner::Careful => (generation == self.to).then_some(self.from),
-            Manner::Reversed if generation == self.to => Some(self.from),
-            Manner::Reversed => (generation == self.from).then_some(self.to),
+            RotationMode::Compromised => None,
+            RotationMode::Careful => (generation == self.to).then_some(self.from),
+            RotationMode::Reversed if generation == self.to => Some(self.from),
+            RotationMode::Reversed => (generation == self.from).then_some(self.to),
         }
     }
 
@@ -255,39 +255,41 @@ impl Rotation {
         }
         let since_secs = now_secs.max(self.since_secs);
         match (self.manner, self.phase) {
-            (Manner::Reversed, _) | (_, Phase::Withdrawing) => Err(AbortError::TakenBack),
+            (RotationMode::Reversed, _) | (_, Phase::Withdrawing) => {
+                Err(AbortError::AlreadyAborted)
+            }
             (_, Phase::Prepared) => Ok(None),
-            (Manner::Compromised, _) => Err(AbortError::Compromised),
-            (Manner::Careful, Phase::Trusting) => {
+            (RotationMode::Compromised, _) => Err(AbortError::Compromised),
+            (RotationMode::Careful, Phase::Trusting) => {
                 Ok(Some(Self { id: new_id, phase: Phase::Withdrawing, since_secs, ..*self }))
             }
-            (Manner::Careful, Phase::Reissuing) => {
-                let (from, to, manner) = (self.to, self.from, Manner::Reversed);
+            (RotationMode::Careful, Phase::Reissuing) => {
+                let (from, to, manner) = (self.to, self.from, RotationMode::Reversed);
                 Ok(Some(Self { id: new_id, from, to, manner, phase: self.phase, since_secs }))
             }
-            (Manner::Careful, Phase::Retiring) => Err(AbortError::TooLate),
+            (RotationMode::Careful, Phase::Retiring) => Err(AbortError::TooLate),
         }
     }
 
     /// Computes the rotation's progress and next action from the status of all nodes.
-    pub fn look<N: Clone + Ord>(
+    pub fn evaluate<N: Clone + Ord>(
         &self,
-        nodes: &BTreeMap<N, Standing>,
+        nodes: &BTreeMap<N, NodeProgress>,
         options: &Options,
         now_secs: u64,
-    ) -> Outlook<N> {
-        let is_counted = |node: &Standing| {
+    ) -> RotationOutlook<N> {
+        let is_counted = |node: &NodeProgress| {
             let silent_secs = now_secs.saturating_sub(node.seen_secs);
             options.is_for_all || silent_secs <= options.grace_secs
         };
         let (counted, stale): (Vec<_>, Vec<_>) =
             nodes.iter().partition(|(_, node)| is_counted(node));
-        let has_trust = |node: &Standing| node.ack >= self.turn();
+        let has_trust = |node: &NodeProgress| node.ack >= self.turn();
         let trusting = counted.iter().filter(|(_, node)| has_trust(node)).count();
         let signer = self.signer();
         let certified = counted.iter().filter(|(_, node)| node.issuer == signer).count();
         let step = self.step(&counted, trusting, certified, now_secs);
-        let is_missing = |node: &Standing| match self.phase {
+        let is_missing = |node: &NodeProgress| match self.phase {
             Phase::Prepared => false,
             Phase::Trusting | Phase::Withdrawing => !has_trust(node),
             Phase::Reissuing => node.issuer != signer,
@@ -296,34 +298,40 @@ impl Rotation {
         let missing = counted.iter().filter(|(_, node)| is_missing(node));
         let missing = missing.map(|(id, _)| (*id).clone()).collect();
         let stale = stale.into_iter().map(|(id, _)| id.clone()).collect();
-        Outlook { step, counted: counted.len(), trusting, certified, missing, stale }
+        RotationOutlook { step, counted: counted.len(), trusting, certified, missing, stale }
     }
 
     fn step<N: Clone + Ord>(
         &self,
-        counted: &[(&N, &Standing)],
+        counted: &[(&N, &NodeProgress)],
         trusting: usize,
         certified: usize,
         now_secs: u64,
-    ) -> Step<N> {
+    ) -> RotationAction<N> {
         let all = counted.len();
-        let is_over = self.is_patience_over(now_secs);
+        let is_over = self.has_timed_out(now_secs);
         match self.phase {
-            Phase::Prepared => Step::Enter(Phase::Trusting),
-            Phase::Trusting if trusting == all || is_over => Step::Enter(Phase::Reissuing),
-            Phase::Reissuing if certified == all || is_over => Step::Enter(Phase::Retiring),
+            Phase::Prepared => RotationAction::Enter(Phase::Trusting),
+            Phase::Trusting if trusting == all || is_over => {
+                RotationAction::Enter(Phase::Reissuing)
+            }
+            Phase::Reissuing if certified == all || is_over => {
+                RotationAction::Enter(Phase::Retiring)
+            }
             // A node that reconnects during these phases still has a certificate from the old root.
             Phase::Reissuing | Phase::Retiring if certified < all && !is_over => {
                 self.renewals(counted, now_secs)
             }
             Phase::Retiring if trusting == all || is_over => self.last_step(),
             Phase::Withdrawing if trusting == all => self.last_step(),
-            Phase::Trusting | Phase::Reissuing | Phase::Retiring | Phase::Withdrawing => Step::Wait,
+            Phase::Trusting | Phase::Reissuing | Phase::Retiring | Phase::Withdrawing => {
+                RotationAction::Wait
+            }
         }
     }
 
-    fn last_step<N>(&self) -> Step<N> {
-        self.finish().map_or(Step::Wait, Step::Finish)
+    fn last_step<N>(&self) -> RotationAction<N> {
+        self.finish().map_or(RotationAction::Wait, RotationAction::Finish)
     }
 
     /// Returns the outcome once waiting is over, or `None` if this is not a final phase.
@@ -331,7 +339,7 @@ impl Rotation {
         match self.phase {
             Phase::Prepared | Phase::Trusting | Phase::Reissuing => None,
             Phase::Retiring => {
-                let is_denied = self.manner != Manner::Careful;
+                let is_denied = self.manner != RotationMode::Careful;
                 Some(Finish { signer: self.to, dropped: self.from, is_denied })
             }
             Phase::Withdrawing => {
@@ -340,37 +348,42 @@ impl Rotation {
         }
     }
 
-    fn is_patience_over(&self, now_secs: u64) -> bool {
-        let patience_secs = match (self.manner, self.phase) {
-            (Manner::Compromised, _) => HARSH_PATIENCE_SECS,
+    fn has_timed_out(&self, now_secs: u64) -> bool {
+        let timeout_secs = match (self.manner, self.phase) {
+            (RotationMode::Compromised, _) => COMPROMISED_TIMEOUT_SECS,
             // Cross certificates cover the nodes that miss this timeout.
-            (Manner::Careful, Phase::Trusting) => TRUST_PATIENCE_SECS,
-            (Manner::Careful | Manner::Reversed, _) => return false,
+            (RotationMode::Careful, Phase::Trusting) => TRUST_TIMEOUT_SECS,
+            (RotationMode::Careful | RotationMode::Reversed, _) => return false,
         };
-        now_secs.saturating_sub(self.since_secs) >= patience_secs
+        now_secs.saturating_sub(self.since_secs) >= timeout_secs
     }
 
     /// Picks the next batch of nodes to renew. Managers go first, and the leader goes last in a
     /// batch of its own.
-    fn renewals<N: Clone + Ord>(&self, counted: &[(&N, &Standing)], now_secs: u64) -> Step<N> {
+    fn renewals<N: Clone + Ord>(
+        &self,
+        counted: &[(&N, &NodeProgress)],
+        now_secs: u64,
+    ) -> RotationAction<N> {
         let left = counted.iter().filter(|(_, node)| node.issuer != self.to);
-        let is_asked = |node: &Standing| {
-            node.asked_secs.is_some_and(|at| now_secs.saturating_sub(at) < ASK_AGAIN_SECS)
+        let is_asked = |node: &NodeProgress| {
+            node.asked_secs.is_some_and(|at| now_secs.saturating_sub(at) < RENEW_RETRY_SECS)
         };
         let (asked, mut next): (Vec<_>, Vec<_>) = left.partition(|(_, node)| is_asked(node));
-        let is_harsh = self.manner == Manner::Compromised;
-        if !is_harsh && (!asked.is_empty() || next.iter().any(|(_, one)| one.rank != Rank::Leader))
+        let is_compromised = self.manner == RotationMode::Compromised;
+        if !is_compromised
+            && (!asked.is_empty() || next.iter().any(|(_, one)| one.rank != RenewalRank::Leader))
         {
-            next.retain(|(_, one)| one.rank != Rank::Leader);
+            next.retain(|(_, one)| one.rank != RenewalRank::Leader);
         }
         next.sort_by_key(|(id, one)| (one.rank, *id));
-        if !is_harsh {
+        if !is_compromised {
             next.truncate(RENEW_AT_ONCE.saturating_sub(asked.len()));
         }
         if next.is_empty() {
-            return Step::Wait;
+            return RotationAction::Wait;
         }
-        Step::Renew(next.into_iter().map(|(id, _)| (*id).clone()).collect())
+        RotationAction::Renew(next.into_iter().map(|(id, _)| (*id).clone()).collect())
     }
 }
 

@@ -67,13 +67,13 @@ fn signer(bytes: &[u8], namespace: &str, message: &[u8]) -> Option<Fingerprint> 
     let parts = [namespace.as_bytes(), reserved, hash, hashed.as_ref()];
     let signed: Vec<u8> =
         MAGIC.iter().copied().chain(parts.into_iter().flat_map(with_length)).collect();
-    let holds = said_namespace == namespace.as_bytes() && holds(key, signature, &signed)?;
-    digest(&SHA256, key).as_ref().try_into().ok().filter(|_| holds).map(Fingerprint)
+    let is_valid = said_namespace == namespace.as_bytes() && is_valid(key, signature, &signed)?;
+    digest(&SHA256, key).as_ref().try_into().ok().filter(|_| is_valid).map(Fingerprint)
 }
 
 /// Checks a signature. The key determines the algorithm, and the signature must agree with it. The
 /// signature can select only the RSA hash.
-fn holds(key: &[u8], signature: &[u8], signed: &[u8]) -> Option<bool> {
+fn is_valid(key: &[u8], signature: &[u8], signed: &[u8]) -> Option<bool> {
     let ([kind], key) = fields(key)?;
     let ([algorithm, signature], token) = fields(signature)?;
     if kind != b"ssh-rsa" && algorithm != kind {
@@ -90,11 +90,11 @@ fn holds(key: &[u8], signature: &[u8], signed: &[u8]) -> Option<bool> {
         }
         (b"sk-ssh-ed25519@openssh.com", _) => {
             let ([point, application], []) = fields(key)? else { return None };
-            Some(ed25519(point, signature, &by_token(application, token, signed)?))
+            Some(ed25519(point, signature, &hardware_message(application, token, signed)?))
         }
         (b"sk-ecdsa-sha2-nistp256@openssh.com", _) => {
             let ([b"nistp256", point, application], []) = fields(key)? else { return None };
-            p256(point, signature, &by_token(application, token, signed)?)
+            p256(point, signature, &hardware_message(application, token, signed)?)
         }
         (b"ssh-rsa", []) => {
             let ([e, n], []) = fields(key)? else { return None };
@@ -112,7 +112,7 @@ fn holds(key: &[u8], signature: &[u8], signed: &[u8]) -> Option<bool> {
 
 /// Builds the data that a hardware key signs (see `PROTOCOL.u2f`). `token` holds its flags and
 /// counter.
-fn by_token(application: &[u8], token: &[u8], signed: &[u8]) -> Option<Vec<u8>> {
+fn hardware_message(application: &[u8], token: &[u8], signed: &[u8]) -> Option<Vec<u8>> {
     let [flags, _, _, _, _] = token else { return None };
     let (application, signed) = (digest(&SHA256, application), digest(&SHA256, signed));
     (flags & USER_PRESENT != 0).then(|| [application.as_ref(), token, signed.as_ref()].concat())

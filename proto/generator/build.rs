@@ -38,7 +38,8 @@ fn main() {
     let files = FILES.iter().map(|file| root.join(file));
     let set = protox::compile(files, [&root]).expect("the .proto files should compile");
     let out = std::env::var_os("OUT_DIR").expect("cargo should set OUT_DIR");
-    std::fs::write(Path::new(&out).join("shapes.rs"), shapes(&set)).expect("OUT_DIR should be writable");
+    std::fs::write(Path::new(&out).join("shapes.rs"), shapes(&set))
+        .expect("OUT_DIR should be writable");
     tonic_prost_build::configure()
         .btree_map(".")
         // Use `Bytes` to avoid copying ciphertext into the log or out of another manager's message.

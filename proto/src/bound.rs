@@ -60,7 +60,7 @@ pub trait Bounded {
 #[derive(Debug)]
 pub enum BoundError {
     /// The decoded message would exceed this many bytes.
-    TooMuch(usize),
+    TooLarge(usize),
     /// The bytes are not valid protobuf.
     Malformed,
     /// The bytes do not match the expected message type.
@@ -70,7 +70,7 @@ pub enum BoundError {
 impl std::fmt::Display for BoundError {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
-            Self::TooMuch(most) => {
+            Self::TooLarge(most) => {
                 let most = most >> 20;
                 write!(
                     out,
@@ -86,7 +86,7 @@ impl std::fmt::Display for BoundError {
 impl std::error::Error for BoundError {
     fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
         match self {
-            Self::TooMuch(_) | Self::Malformed => None,
+            Self::TooLarge(_) | Self::Malformed => None,
             Self::Protobuf(error) => Some(error),
         }
     }
@@ -108,33 +108,33 @@ pub fn bound<M: Bounded>(bytes: &[u8], most: usize) -> Result<(), BoundError> {
     if bytes.len() <= SMALL_BYTES {
         return Ok(());
     }
-    let mut room = Room(most.saturating_sub(M::SHAPE.bytes));
+    let mut room = MemoryBudget(most.saturating_sub(M::SHAPE.bytes));
     room.message(M::SHAPE, bytes).map_err(|refused| match refused {
-        Refused::Full => BoundError::TooMuch(most),
-        Refused::Malformed => BoundError::Malformed,
+        BudgetError::Full => BoundError::TooLarge(most),
+        BudgetError::Malformed => BoundError::Malformed,
     })
 }
 
 /// The remaining memory budget for a message.
-struct Room(usize);
+struct MemoryBudget(usize);
 
-enum Refused {
+enum BudgetError {
     Full,
     Malformed,
 }
 
-impl Room {
-    fn take(&mut self, bytes: usize) -> Result<(), Refused> {
-        self.0 = self.0.checked_sub(bytes).ok_or(Refused::Full)?;
+impl MemoryBudget {
+    fn take(&mut self, bytes: usize) -> Result<(), BudgetError> {
+        self.0 = self.0.checked_sub(bytes).ok_or(BudgetError::Full)?;
         Ok(())
     }
 
-    fn message(&mut self, shape: &Shape, mut rest: &[u8]) -> Result<(), Refused> {
+    fn message(&mut self, shape: &Shape, mut rest: &[u8]) -> Result<(), BudgetError> {
         // A bit set of the maps that already have an entry, indexed by field position.
         let mut begun = 0_u64;
         while !rest.is_empty() {
             let key = varint(&mut rest)?;
-            let number = u32::try_from(key >> 3).map_err(|_| Refused::Malformed)?;
+            let number = u32::try_from(key >> 3).map_err(|_| BudgetError::Malformed)?;
             let place = shape.fields.iter().position(|(known, _)| *known == number);
             let kind = place.map(|place| (place, shape.fields[place].1));
             match key & 7 {
@@ -145,7 +145,7 @@ impl Room {
                 5 => drop(cut(&mut rest, 4)?),
                 2 => {
                     let length = varint(&mut rest)?;
-                    let length = usize::try_from(length).map_err(|_| Refused::Malformed)?;
+                    let length = usize::try_from(length).map_err(|_| BudgetError::Malformed)?;
                     let bytes = cut(&mut rest, length)?;
                     if let Some((place, kind)) = kind {
                         let is_first = begun >> place & 1 == 0;
@@ -156,7 +156,7 @@ impl Room {
                 }
                 // prost skips the fields of a group. Here they are counted as the message's own.
                 3 | 4 => continue,
-                _ => return Err(Refused::Malformed),
+                _ => return Err(BudgetError::Malformed),
             }
             if let Some((_, Kind::Numbers)) = kind {
                 self.take(LIST_ROOM * size_of::<u64>())?;
@@ -165,7 +165,7 @@ impl Room {
         Ok(())
     }
 
-    fn field(&mut self, kind: Kind, is_first: bool, bytes: &[u8]) -> Result<(), Refused> {
+    fn field(&mut self, kind: Kind, is_first: bool, bytes: &[u8]) -> Result<(), BudgetError> {
         match kind {
             Kind::One(shape) => self.message(shape, bytes),
             Kind::List(shape) => {
@@ -189,26 +189,26 @@ impl Room {
         }
     }
 
-    fn text(&mut self, bytes: &[u8]) -> Result<(), Refused> {
+    fn text(&mut self, bytes: &[u8]) -> Result<(), BudgetError> {
         if bytes.is_empty() { Ok(()) } else { self.take(BLOCK_BYTES) }
     }
 }
 
-fn varint(rest: &mut &[u8]) -> Result<u64, Refused> {
+fn varint(rest: &mut &[u8]) -> Result<u64, BudgetError> {
     let mut value = 0_u64;
     for shift in (0..64).step_by(7) {
-        let (byte, behind) = rest.split_first().ok_or(Refused::Malformed)?;
+        let (byte, behind) = rest.split_first().ok_or(BudgetError::Malformed)?;
         *rest = behind;
         value |= u64::from(byte & 0x7f) << shift;
         if *byte < 0x80 {
             return Ok(value);
         }
     }
-    Err(Refused::Malformed)
+    Err(BudgetError::Malformed)
 }
 
-fn cut<'a>(rest: &mut &'a [u8], length: usize) -> Result<&'a [u8], Refused> {
-    let (bytes, behind) = rest.split_at_checked(length).ok_or(Refused::Malformed)?;
+fn cut<'a>(rest: &mut &'a [u8], length: usize) -> Result<&'a [u8], BudgetError> {
+    let (bytes, behind) = rest.split_at_checked(length).ok_or(BudgetError::Malformed)?;
     *rest = behind;
     Ok(bytes)
 }

@@ -67,7 +67,7 @@ impl<U: Message + Bounded + Default> Decoder for BoundedDecoder<U> {
             return Err(Status::internal("the message buffer is not contiguous"));
         }
         bound::bound::<U>(buffer.chunk(), U::MEMORY_BYTES_MAX).map_err(|error| match error {
-            BoundError::TooMuch(_) => Status::out_of_range(error.to_string()),
+            BoundError::TooLarge(_) => Status::out_of_range(error.to_string()),
             BoundError::Malformed | BoundError::Protobuf(_) => Status::internal(error.to_string()),
         })?;
         self.0.decode(buffer)

@@ -1,7 +1,7 @@
 //! Wire and storage messages, generated from `proto/`. The only logic here limits their decoded
 //! size.
 //!
-//! Only the boundary modules listed in `tests/tests/structure/places.rs` may use this crate.
+//! Only the boundary modules listed in `tests/tests/structure/boundaries.rs` may use this crate.
 
 mod accessors;
 pub mod bound;

@@ -20,9 +20,15 @@ fn field(number: u32, bytes: &[u8]) -> Vec<u8> {
 }
 
 fn kib(name: &str) -> usize {
-    let status = fs::read_to_string("/proc/self/status").expect("/proc/self/status should be readable");
-    let line = status.lines().find_map(|line| line.strip_prefix(name)).expect("the status file should have this field");
-    line.trim_matches(|c: char| !c.is_ascii_digit()).parse().expect("the field should be a number of KiB")
+    let status =
+        fs::read_to_string("/proc/self/status").expect("/proc/self/status should be readable");
+    let line = status
+        .lines()
+        .find_map(|line| line.strip_prefix(name))
+        .expect("the status file should have this field");
+    line.trim_matches(|c: char| !c.is_ascii_digit())
+        .parse()
+        .expect("the field should be a number of KiB")
 }
 
 /// Returns the peak resident memory during `run` in bytes, relative to the `start` baseline.
@@ -49,7 +55,8 @@ impl Row {
         wrap: fn(Vec<u8>) -> Vec<u8>,
     ) -> Self {
         let bound = |bytes: &[u8]| bound::<M>(bytes, STORED_MEMORY_BYTES_MAX);
-        let read = |bytes: &[u8]| drop(M::decode(bytes).expect("the message should be valid protobuf"));
+        let read =
+            |bytes: &[u8]| drop(M::decode(bytes).expect("the message should be valid protobuf"));
         Self { what, element: element.to_vec(), wrap, bound, read }
     }
 
@@ -64,7 +71,7 @@ impl Row {
     /// Finds the largest such message that is within the limit.
     fn largest(&self) -> Vec<u8> {
         let (mut fits, mut past) = (0, self.elements_max());
-        assert!(matches!((self.bound)(&self.message(past)), Err(BoundError::TooMuch(_))));
+        assert!(matches!((self.bound)(&self.message(past)), Err(BoundError::TooLarge(_))));
         while past - fits > 1 {
             let half = fits.midpoint(past);
             if (self.bound)(&self.message(half)).is_ok() { fits = half } else { past = half }
@@ -83,7 +90,9 @@ fn rows() -> Vec<Row> {
             field(2, &field(11, &all))
         }),
         Row::of::<Entry>("texts", &field(2, b"a"), |all| field(2, &field(19, &all))),
-        Row::of::<Entry>("reports with one held version each", &held, |all| field(2, &field(16, &all))),
+        Row::of::<Entry>("reports with one held version each", &held, |all| {
+            field(2, &field(16, &all))
+        }),
         Row::of::<Entry>("numbers", &[1], |all| field(3, &field(1, &field(1, &all)))),
         Row::of::<SnapshotRecord>("versions", &field(5, b""), |all| field(4, &all)),
         Row::of::<SnapshotRecord>("names in an outcome", &field(1, b""), |all| {

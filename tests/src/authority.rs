@@ -71,7 +71,8 @@ impl Authority {
     pub fn start() -> Self {
         let ((root, certificate), (impostor, _)) = (root(), root());
         let scratch = Scratch::new();
-        std::fs::write(scratch.path("root.pem"), certificate.pem()).expect("the scratch directory should be writable");
+        std::fs::write(scratch.path("root.pem"), certificate.pem())
+            .expect("the scratch directory should be writable");
         let mut own = params("an external CA", DAY);
         own.subject_alt_names = vec![SanType::IpAddress([127, 0, 0, 1].into())];
         let key = KeyPair::generate().expect("key generation should succeed");
@@ -80,10 +81,12 @@ impl Authority {
         let signed = Arc::new(AtomicUsize::new(0));
         let signer = Arc::new(Signer { root, impostor, signed: Arc::clone(&signed) });
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
-        let runtime = runtime.worker_threads(1).enable_all().build().expect("the runtime should start");
-        let listener = runtime.block_on(TcpListener::bind("127.0.0.1:0")).expect("a port should be free");
+        let runtime =
+            runtime.worker_threads(1).enable_all().build().expect("the runtime should start");
+        let listener =
+            runtime.block_on(TcpListener::bind("127.0.0.1:0")).expect("a port should be free");
         let addr = listener.local_addr().expect("the listener should have an address");
-        runtime.spawn(take(listener, acceptor, signer));
+        runtime.spawn(accept_loop(listener, acceptor, signer));
         Self { scratch, addr, signed, _runtime: runtime }
     }
 
@@ -114,7 +117,7 @@ fn config(chain: Vec<CertificateDer<'static>>, key: &KeyPair) -> ServerConfig {
 }
 
 /// Accepts connections.
-async fn take(listener: TcpListener, acceptor: TlsAcceptor, signer: Arc<Signer>) {
+async fn accept_loop(listener: TcpListener, acceptor: TlsAcceptor, signer: Arc<Signer>) {
     while let Ok((stream, _)) = listener.accept().await {
         tokio::spawn(serve(acceptor.clone(), Arc::clone(&signer), stream));
     }
@@ -174,11 +177,12 @@ impl Signer {
             let is_node = *host == subject["CN"] && path == "/other-node";
             if is_node { "another".to_owned() } else { text(host) }
         };
-        let hosts =
-            hosts.map(|host| SanType::DnsName(named(host).try_into().expect("the host should be a valid DNS name")));
+        let hosts = hosts.map(|host| {
+            SanType::DnsName(named(host).try_into().expect("the host should be a valid DNS name"))
+        });
         params.subject_alt_names = hosts.collect();
         if asked["profile"] == "CA" {
-            return self.vouch(params, subject, &request.public_key);
+            return self.cross_sign(params, subject, &request.public_key);
         }
         params.is_ca = IsCa::ExplicitNoCa;
         params.key_usages =
@@ -197,11 +201,11 @@ impl Signer {
         if path == "/sign" {
             self.signed.fetch_add(1, Ordering::Relaxed);
         }
-        answer_with(&params.signed_by(&key, issuer).expect("signing should succeed"))
+        success_response(&params.signed_by(&key, issuer).expect("signing should succeed"))
     }
 
     /// Cross-signs another root, encoding its name as Go does.
-    fn vouch(
+    fn cross_sign(
         &self,
         mut params: CertificateParams,
         subject: &Value,
@@ -213,16 +217,18 @@ impl Signer {
             (DnType::CommonName, &subject["CN"]),
         ] {
             let text = value.as_str().expect("the attribute should be a string").try_into();
-            let text = DnValue::PrintableString(text.expect("the attribute should be a valid PrintableString"));
+            let text = DnValue::PrintableString(
+                text.expect("the attribute should be a valid PrintableString"),
+            );
             params.distinguished_name.push(kind, text);
         }
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        answer_with(&params.signed_by(key, &self.root).expect("signing should succeed"))
+        success_response(&params.signed_by(key, &self.root).expect("signing should succeed"))
     }
 }
 
-fn answer_with(certificate: &Certificate) -> String {
+fn success_response(certificate: &Certificate) -> String {
     let result = json!({ "certificate": certificate.pem() });
     json!({ "success": true, "result": result, "errors": [], "messages": [] }).to_string()
 }

@@ -6,7 +6,7 @@
 
 mod files;
 mod server;
-mod unsafe_yet;
+mod unflushed;
 
 use std::ffi::CString;
 use std::fs::File;
@@ -17,7 +17,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use fuser::{BackgroundSession, Config, Errno, ReplyEmpty, Session, SessionACL};
 use rustix::mount::{MountFlags, UnmountFlags};
 
-use crate::disk::chance::Chance;
+use crate::disk::random::SeededRng;
 use crate::node::{Node, is_root};
 use crate::processes::BAD_DISK;
 use crate::wait::skipped;
@@ -26,7 +26,7 @@ use server::Server;
 
 /// The faults that are currently active.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Trouble {
+pub struct DiskFaults {
     /// Files cannot be created or extended.
     pub is_full: bool,
     /// Every write fails without storing anything.
@@ -42,7 +42,7 @@ pub struct Trouble {
     is_off: bool,
 }
 
-impl Trouble {
+impl DiskFaults {
     /// Clears all faults except a power loss.
     pub fn heal(&mut self) {
         *self = Self { is_off: self.is_off, ..Self::default() };
@@ -50,16 +50,16 @@ impl Trouble {
 }
 
 /// A flush that has not completed yet.
-struct Waiting {
+struct PendingFlush {
     ino: u64,
     is_names: bool,
     reply: ReplyEmpty,
 }
 
 struct Shared {
-    trouble: Mutex<Trouble>,
+    trouble: Mutex<DiskFaults>,
     files: Mutex<Files>,
-    waiting: Mutex<Vec<Waiting>>,
+    waiting: Mutex<Vec<PendingFlush>>,
 }
 
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -67,12 +67,12 @@ fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Shared {
-    fn trouble(&self) -> Trouble {
+    fn trouble(&self) -> DiskFaults {
         *lock(&self.trouble)
     }
 
     /// Completes or fails a flush, and sends the reply.
-    fn finish(&self, Waiting { ino, is_names, reply }: Waiting) {
+    fn finish(&self, PendingFlush { ino, is_names, reply }: PendingFlush) {
         let fails = {
             let mut trouble = lock(&self.trouble);
             let fails = trouble.is_off || trouble.fails_flushes > 0;
@@ -83,8 +83,8 @@ impl Shared {
         match (fails, is_names) {
             (true, true) => {}
             (true, false) => files.lose(ino),
-            (false, true) => files.names_are_safe(ino),
-            (false, false) => files.is_safe(ino),
+            (false, true) => files.mark_directory_flushed(ino),
+            (false, false) => files.mark_flushed(ino),
         }
         drop(files);
         if fails { reply.error(Errno::EIO) } else { reply.ok() }
@@ -115,7 +115,8 @@ impl BadDisk {
         for folder in [&below, &node.state_dir()] {
             std::fs::create_dir(folder).expect("the scratch directory should be writable");
             let closed = std::os::unix::fs::PermissionsExt::from_mode(0o700);
-            std::fs::set_permissions(folder, closed).expect("the scratch directory should be writable");
+            std::fs::set_permissions(folder, closed)
+                .expect("the scratch directory should be writable");
         }
         Some(Self::mount(device.into(), &below, node.state_dir()))
     }
@@ -143,7 +144,7 @@ impl BadDisk {
     }
 
     /// Changes the active faults. Blocked flushes complete if the disk no longer hangs.
-    pub fn set(&self, change: impl FnOnce(&mut Trouble)) {
+    pub fn set(&self, change: impl FnOnce(&mut DiskFaults)) {
         change(&mut lock(&self.shared.trouble));
         if !self.shared.trouble().hangs {
             let waiting = std::mem::take(&mut *lock(&self.shared.waiting));
@@ -152,26 +153,26 @@ impl BadDisk {
     }
 
     /// Returns the number of blocked flushes.
-    pub fn flushes_that_hang(&self) -> usize {
+    pub fn blocked_flushes(&self) -> usize {
         lock(&self.shared.waiting).len()
     }
 
     /// Cuts the power, so that all writes and flushes fail. This also unblocks pending flushes,
     /// because a process cannot be killed while it waits for a reply.
     pub fn power_off(&self) {
-        self.set(|trouble| *trouble = Trouble { is_off: true, ..Trouble::default() });
+        self.set(|trouble| *trouble = DiskFaults { is_off: true, ..DiskFaults::default() });
     }
 
     /// Restores power, leaving only the data that survived. No file on the disk may be open.
-    pub fn power_on(&self, chance: &mut Chance) {
-        lock(&self.shared.files).after_outage(chance);
-        self.set(|trouble| *trouble = Trouble::default());
+    pub fn power_on(&self, rng: &mut SeededRng) {
+        lock(&self.shared.files).after_outage(rng);
+        self.set(|trouble| *trouble = DiskFaults::default());
     }
 }
 
 impl Drop for BadDisk {
     fn drop(&mut self) {
-        self.set(|trouble| *trouble = Trouble::default());
+        self.set(|trouble| *trouble = DiskFaults::default());
         // Use a lazy unmount, which completes when the last open file is closed.
         rustix::mount::unmount(&self.at, UnmountFlags::DETACH).ok();
         drop(self.session.take());

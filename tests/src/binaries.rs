@@ -39,13 +39,19 @@ pub fn installed(scratch: &Scratch) -> (PathBuf, PathBuf) {
 fn install(program: &Path, scratch: &Scratch) -> PathBuf {
     let copy = scratch.path(program.file_name().unwrap().to_str().unwrap());
     let status = Command::new("install").args(["-m", "755"]).arg(program).arg(&copy).status();
-    assert!(status.expect("the install command should be available").success(), "cannot copy {}", program.display());
+    assert!(
+        status.expect("the install command should be available").success(),
+        "cannot copy {}",
+        program.display()
+    );
     copy
 }
 
 /// Returns the root of the source tree.
 pub fn source_tree() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("this package is a subdirectory of the source tree")
+    Path::new(env!("CARGO_MANIFEST_DIR"))
+        .parent()
+        .expect("this package is a subdirectory of the source tree")
 }
 
 /// Returns the directory where cargo puts binaries.
@@ -54,7 +60,11 @@ pub fn folder() -> &'static Path {
     FOLDER.get_or_init(|| {
         let own = std::env::current_exe().expect("the test executable should have a path");
         // target/<profile>/deps/<this program>
-        let folder = own.ancestors().nth(2).expect("the test executable should be in cargo's target directory").to_owned();
+        let folder = own
+            .ancestors()
+            .nth(2)
+            .expect("the test executable should be in cargo's target directory")
+            .to_owned();
         if !["coffer", "cofferd"].iter().all(|name| is_fresh(&folder.join(name))) {
             build(&folder);
         }
@@ -88,10 +98,10 @@ fn changed(path: &Path) -> Option<SystemTime> {
 pub(crate) fn plain_cargo() -> Command {
     let cargo = std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into());
     let mut command = Command::new(cargo);
-    let told =
+    let inherited =
         ["CARGO_PKG_", "CARGO_MANIFEST_", "CARGO_BIN_EXE_", "CARGO_CRATE_", "CARGO_PRIMARY_"];
     for (name, _) in std::env::vars_os() {
-        if told.iter().any(|start| name.to_string_lossy().starts_with(start)) {
+        if inherited.iter().any(|start| name.to_string_lossy().starts_with(start)) {
             command.env_remove(&name);
         }
     }

@@ -51,7 +51,7 @@ pub fn join(node: &Node, other: &Node, token: &str) -> Run {
 /// Joins a running node as a worker, waits until it is ready, and returns its ID.
 #[track_caller]
 pub fn add_worker(node: &Node, manager: &Node) -> String {
-    join(node, manager, &token(manager, "worker")).said();
+    join(node, manager, &token(manager, "worker")).assert_ok();
     let own = id(node);
     wait_listed(manager, &own, "Ready");
     own
@@ -115,7 +115,7 @@ pub fn voters(node: &Node) -> usize {
 #[track_caller]
 pub fn demote(by: &Node, id: &str) {
     let before = voters(by);
-    by.coffer(&["node", "demote", id]).said();
+    by.coffer(&["node", "demote", id]).assert_ok();
     wait_until("the manager is no longer a voter", || voters(by) < before);
 }
 

@@ -11,7 +11,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::node::Node;
 use crate::processes::{self, Process};
-use crate::wait::{PATIENCE, wait_until, wait_until_none};
+use crate::wait::{WAIT_TIMEOUT, wait_until, wait_until_none};
 
 /// A node's running daemon.
 pub struct Daemon<'a> {
@@ -24,19 +24,19 @@ pub struct Daemon<'a> {
 
 /// A daemon that has exited.
 #[derive(Debug)]
-pub struct Ended {
+pub struct ExitedDaemon {
     pub status: ExitStatus,
     /// The standard error output of this daemon and the node's earlier ones.
     pub log: String,
 }
 
 /// A daemon that has been spawned but may not be ready yet.
-pub struct Started<'a> {
+pub struct StartingDaemon<'a> {
     daemon: Daemon<'a>,
     systemd: UnixDatagram,
 }
 
-impl<'a> Started<'a> {
+impl<'a> StartingDaemon<'a> {
     pub fn pid(&self) -> u32 {
         self.daemon.pid()
     }
@@ -50,7 +50,7 @@ impl<'a> Started<'a> {
         }
     }
 
-    fn try_ready(self) -> Result<Daemon<'a>, Ended> {
+    fn try_ready(self) -> Result<Daemon<'a>, ExitedDaemon> {
         let Self { mut daemon, systemd } = self;
         let start = Instant::now();
         let mut word = [0; 64];
@@ -61,10 +61,16 @@ impl<'a> Started<'a> {
             {
                 return Ok(daemon);
             }
-            if let Some(status) = daemon.child.try_wait().expect("the child process should be waitable") {
-                return Err(Ended { status, log: daemon.log() });
+            if let Some(status) =
+                daemon.child.try_wait().expect("the child process should be waitable")
+            {
+                return Err(ExitedDaemon { status, log: daemon.log() });
             }
-            assert!(start.elapsed() < PATIENCE, "cofferd did not become ready:\n{}", daemon.log());
+            assert!(
+                start.elapsed() < WAIT_TIMEOUT,
+                "cofferd did not become ready:\n{}",
+                daemon.log()
+            );
         }
     }
 }
@@ -77,26 +83,31 @@ impl<'a> Daemon<'a> {
     }
 
     /// Starts the daemon. Returns its exit status and log if it exits before becoming ready.
-    pub fn try_start(node: &'a Node, command: Command) -> Result<Self, Ended> {
+    pub fn try_start(node: &'a Node, command: Command) -> Result<Self, ExitedDaemon> {
         Self::spawn(node, command).try_ready()
     }
 
     /// Starts the daemon without waiting for it.
-    pub fn spawn(node: &'a Node, mut command: Command) -> Started<'a> {
+    pub fn spawn(node: &'a Node, mut command: Command) -> StartingDaemon<'a> {
         let notify = node.scratch().path("notify");
         fs::remove_file(&notify).ok();
-        let systemd = UnixDatagram::bind(&notify).expect("the scratch directory should be writable");
+        let systemd =
+            UnixDatagram::bind(&notify).expect("the scratch directory should be writable");
         systemd.set_read_timeout(Some(Duration::from_millis(5))).expect("the timeout is nonzero");
         let log = node.scratch().path("cofferd.err");
         let log_start = fs::read(&log).map_or(0, |bytes| bytes.len());
         let file = |name| {
             let path = node.scratch().path(name);
-            File::options().create(true).append(true).open(path).expect("the scratch directory should be writable")
+            File::options()
+                .create(true)
+                .append(true)
+                .open(path)
+                .expect("the scratch directory should be writable")
         };
         command.env("NOTIFY_SOCKET", &notify).stdin(Stdio::null());
         command.stdout(file("cofferd.out")).stderr(file("cofferd.err"));
         let child = command.spawn().expect("cofferd should start");
-        Started { daemon: Self { node, child, log, log_start }, systemd }
+        StartingDaemon { daemon: Self { node, child, log, log_start }, systemd }
     }
 
     pub fn pid(&self) -> u32 {
@@ -104,7 +115,7 @@ impl<'a> Daemon<'a> {
     }
 
     /// Returns whether the daemon has exited.
-    pub fn has_ended(&mut self) -> bool {
+    pub fn has_exited(&mut self) -> bool {
         self.child.try_wait().expect("the child process should be waitable").is_some()
     }
 
@@ -132,7 +143,7 @@ impl<'a> Daemon<'a> {
 
     /// Stops the daemon with a signal, and waits until it and its descendants are gone.
     #[track_caller]
-    pub fn end_by(mut self, signal: Signal) -> Ended {
+    pub fn stop_with(mut self, signal: Signal) -> ExitedDaemon {
         let family = self.family();
         kill_process(Pid::from_child(&self.child), signal).expect("the daemon should be running");
         let mut status = None;
@@ -140,15 +151,15 @@ impl<'a> Daemon<'a> {
             status = self.child.try_wait().expect("the child process should be waitable");
             status.is_some()
         });
-        wait_for_end(&family);
-        Ended { status: status.expect("the daemon has exited"), log: self.log() }
+        wait_for_exit(&family);
+        ExitedDaemon { status: status.expect("the daemon has exited"), log: self.log() }
     }
 
     /// Stops the daemon, and asserts that it exits successfully and leaves nothing behind.
     #[track_caller]
-    pub fn end(self) {
+    pub fn stop(self) {
         let node = self.node;
-        let ended = self.end_by(Signal::TERM);
+        let ended = self.stop_with(Signal::TERM);
         assert!(ended.status.success(), "{}\n{}", ended.status, ended.log);
         node.assert_nothing_runs();
     }
@@ -166,15 +177,15 @@ impl<'a> Daemon<'a> {
         let family = self.family();
         self.child.kill().expect("the child process should be killable");
         self.child.wait().expect("the child process should be waitable");
-        wait_for_end(&family);
+        wait_for_exit(&family);
     }
 }
 
 /// Waits for the daemon's descendants, which must exit regardless of how it stopped.
 #[track_caller]
-fn wait_for_end(family: &BTreeSet<Process>) {
+fn wait_for_exit(family: &BTreeSet<Process>) {
     wait_until_none("cofferd processes", || {
-        family.iter().filter(|one| one.lives()).collect::<Vec<_>>()
+        family.iter().filter(|one| one.is_alive()).collect::<Vec<_>>()
     });
 }
 

@@ -4,8 +4,8 @@
 //! A file's data is durable up to its last completed flush, and its name up to the directory's last
 //! flush. For later operations, `power` generates the states that a disk could be left in.
 
-pub mod chance;
 pub mod power;
+pub mod random;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -16,7 +16,7 @@ use coffer_storage::folder::{Folder, StoredFile};
 use rustix::io::Errno;
 
 /// How long a test waits for another thread before it fails.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A disk operation. Operations are recorded in the order in which they take effect.
 #[derive(Clone, Debug)]
@@ -237,11 +237,11 @@ impl FaultyDisk {
 
     fn wait(&self, what: &str, is_so: impl Fn(&State) -> bool) {
         let waited =
-            self.shared.changed.wait_timeout_while(self.state(), PATIENCE, |state| !is_so(state));
+            self.shared.changed.wait_timeout_while(self.state(), TIMEOUT, |state| !is_so(state));
         assert!(!waited.unwrap().1.timed_out(), "timed out waiting for {what}");
     }
 
-    fn whole(&self, name: &str) -> String {
+    fn full_name(&self, name: &str) -> String {
         format!("{}{name}", self.prefix)
     }
 
@@ -324,20 +324,20 @@ impl Folder for FaultyDisk {
         let state = self.state();
         state
             .live
-            .get(&self.whole(name))
+            .get(&self.full_name(name))
             .map(<[u8]>::to_vec)
             .ok_or_else(|| io::ErrorKind::NotFound.into())
     }
 
     fn length(&self, name: &str) -> io::Result<u64> {
         let state = self.state();
-        let length = state.live.get(&self.whole(name)).map(<[u8]>::len);
+        let length = state.live.get(&self.full_name(name)).map(<[u8]>::len);
         Ok(u64::try_from(length.ok_or(io::ErrorKind::NotFound)?).unwrap())
     }
 
     fn read_at(&self, name: &str, offset: u64, into: &mut [u8]) -> io::Result<usize> {
         let state = self.state();
-        let bytes = state.live.get(&self.whole(name)).ok_or(io::ErrorKind::NotFound)?;
+        let bytes = state.live.get(&self.full_name(name)).ok_or(io::ErrorKind::NotFound)?;
         let rest = usize::try_from(offset).ok().and_then(|offset| bytes.get(offset..));
         let rest = rest.unwrap_or_default();
         let count = rest.len().min(into.len());
@@ -348,7 +348,7 @@ impl Folder for FaultyDisk {
     fn create(&self, name: &str) -> io::Result<Arc<dyn StoredFile>> {
         let mut state = self.state();
         state.attempt(Call::Create)?;
-        let name = self.whole(name);
+        let name = self.full_name(name);
         if state.file(&name).is_ok() {
             return Err(io::ErrorKind::AlreadyExists.into());
         }
@@ -361,7 +361,7 @@ impl Folder for FaultyDisk {
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
         let mut state = self.state();
         state.attempt(Call::Rename)?;
-        let (from, to) = (self.whole(from), self.whole(to));
+        let (from, to) = (self.full_name(from), self.full_name(to));
         let file = state.file(&from)?;
         self.done(state, Operation::Rename { from, to, file });
         Ok(())
@@ -370,7 +370,7 @@ impl Folder for FaultyDisk {
     fn remove(&self, name: &str) -> io::Result<()> {
         let mut state = self.state();
         state.attempt(Call::Remove)?;
-        let name = self.whole(name);
+        let name = self.full_name(name);
         let file = state.file(&name)?;
         self.done(state, Operation::Remove { name, file });
         Ok(())
@@ -386,11 +386,11 @@ impl Folder for FaultyDisk {
     /// Directories are implicit, and exist as soon as they contain a file.
     fn folder(&self, name: &str) -> io::Result<Arc<dyn Folder>> {
         let shared = Arc::clone(&self.shared);
-        Ok(Arc::new(Self { shared, prefix: format!("{}/", self.whole(name)) }))
+        Ok(Arc::new(Self { shared, prefix: format!("{}/", self.full_name(name)) }))
     }
 
     fn open(&self, name: &str) -> io::Result<Arc<dyn StoredFile>> {
-        let file = self.state().file(&self.whole(name))?;
+        let file = self.state().file(&self.full_name(name))?;
         Ok(Arc::new(File { disk: self.clone(), file }))
     }
 }

@@ -19,7 +19,7 @@ use crate::node::clean;
 use crate::packages::debian;
 use crate::run::Run;
 use crate::scratch::Scratch;
-use crate::wait::{PATIENCE, skipped, wait_until};
+use crate::wait::{WAIT_TIMEOUT, skipped, wait_until};
 
 /// The engine, the programs that it runs, and their libraries.
 const PACKAGES: [&str; 11] = [
@@ -40,7 +40,7 @@ const START: &str = "mount --make-rprivate / && mount -t tmpfs none /run && mkdi
     && { ! mountpoint -q /sys/fs/cgroup || umount -R /sys/fs/cgroup; } \
     && mount -t cgroup2 none /sys/fs/cgroup && eval \"$BEFORE\" && exec \"$@\"";
 /// How long to wait for an engine to shut down, along with its containerd.
-const ENDS_IN: Duration = Duration::from_secs(15);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The networking available to an engine's containers.
 #[derive(Clone, Copy)]
@@ -53,7 +53,7 @@ enum Networks {
 
 /// An HTTP response from an engine.
 #[derive(Debug)]
-pub struct Answer {
+pub struct EngineResponse {
     pub status: u16,
     pub body: String,
 }
@@ -167,7 +167,7 @@ impl Engine {
     pub fn inside(&self, lines: &str) {
         let namespace = format!("--mount=/proc/{}/ns/mnt", self.child.id());
         let run = Run::of(Command::new("nsenter").args([&namespace, "sh", "-ec", lines]), b"");
-        run.said();
+        run.assert_ok();
     }
 
     /// Returns the path of the engine's API socket.
@@ -197,8 +197,10 @@ impl Engine {
         let (root, archive) = (self.scratch.path("image"), self.scratch.path("image.tar"));
         fs::create_dir_all(root.join("bin")).expect("the scratch directory should be writable");
         let busybox = ["bin/busybox", "usr/bin/busybox"].map(|path| programs.join(path));
-        let busybox = busybox.iter().find(|path| path.exists()).expect("the package should contain busybox");
-        fs::copy(busybox, root.join("bin/busybox")).expect("the scratch directory should be writable");
+        let busybox =
+            busybox.iter().find(|path| path.exists()).expect("the package should contain busybox");
+        fs::copy(busybox, root.join("bin/busybox"))
+            .expect("the scratch directory should be writable");
         for name in
             ["sh", "cat", "echo", "httpd", "id", "ls", "nc", "sleep", "test", "touch", "true"]
         {
@@ -219,13 +221,13 @@ impl Engine {
     }
 
     /// Sends an API request. Returns `None` if there is no response.
-    pub fn call(&self, method: &str, path: &str, body: &str) -> Option<Answer> {
+    pub fn call(&self, method: &str, path: &str, body: &str) -> Option<EngineResponse> {
         self.send(method, path, "application/json", body.as_bytes())
     }
 
-    fn send(&self, method: &str, path: &str, kind: &str, body: &[u8]) -> Option<Answer> {
+    fn send(&self, method: &str, path: &str, kind: &str, body: &[u8]) -> Option<EngineResponse> {
         let mut stream = UnixStream::connect(self.socket()).ok()?;
-        stream.set_read_timeout(Some(PATIENCE)).ok()?;
+        stream.set_read_timeout(Some(WAIT_TIMEOUT)).ok()?;
         let head = format!(
             "{method} /v1.41{path} HTTP/1.0\r\nHost: docker\r\nContent-Type: {kind}\r\nContent-Length: {}\r\n\r\n",
             body.len()
@@ -235,11 +237,11 @@ impl Engine {
         stream.read_to_string(&mut answer).ok()?;
         let (head, body) = answer.split_once("\r\n\r\n")?;
         let status = head.split(' ').nth(1)?.parse().ok()?;
-        Some(Answer { status, body: body.to_owned() })
+        Some(EngineResponse { status, body: body.to_owned() })
     }
 
     /// Performs `docker swarm join`.
-    pub fn join(&self, remote: &str, token: &str) -> Answer {
+    pub fn join(&self, remote: &str, token: &str) -> EngineResponse {
         let body = serde_json::json!({
             "ListenAddr": "0.0.0.0:2377",
             "AdvertiseAddr": self.address(),
@@ -250,7 +252,7 @@ impl Engine {
     }
 
     /// Performs `docker swarm leave --force`.
-    pub fn leave(&self) -> Answer {
+    pub fn leave(&self) -> EngineResponse {
         self.call("POST", "/swarm/leave?force=true", "").expect("the engine should respond")
     }
 
@@ -311,7 +313,7 @@ impl Drop for Engine {
         kill_process(Pid::from_child(&self.child), Signal::CONT).ok();
         kill_process(Pid::from_child(&self.child), Signal::TERM).ok();
         let asked = Instant::now();
-        while asked.elapsed() < ENDS_IN && matches!(self.child.try_wait(), Ok(None)) {
+        while asked.elapsed() < SHUTDOWN_TIMEOUT && matches!(self.child.try_wait(), Ok(None)) {
             std::thread::sleep(Duration::from_millis(20));
         }
         kill_process(Pid::from_child(&self.child), Signal::KILL).ok();

@@ -9,7 +9,7 @@ use crate::node::Node;
 use crate::packages::debian;
 
 /// The library's possible paths, relative to the host's root or the unpacked package.
-const PLACES: [&str; 2] = [
+const LIBRARY_PATHS: [&str; 2] = [
     "usr/lib/x86_64-linux-gnu/faketime/libfaketime.so.1",
     "usr/lib/aarch64-linux-gnu/faketime/libfaketime.so.1",
 ];
@@ -23,7 +23,7 @@ pub fn library() -> Option<PathBuf> {
 }
 
 fn below(root: &Path) -> Option<PathBuf> {
-    PLACES.iter().map(|place| root.join(place)).find(|path| path.exists())
+    LIBRARY_PATHS.iter().map(|place| root.join(place)).find(|path| path.exists())
 }
 
 fn find() -> Option<PathBuf> {
@@ -56,5 +56,8 @@ pub fn step(node: &Node, seconds: i64) {
 pub fn now(node: &Node) -> f64 {
     let offset = fs::read_to_string(node.scratch().path(OFFSET)).unwrap_or_default();
     let offset: f64 = offset.trim().trim_end_matches('s').parse().unwrap_or_default();
-    f64::from(u32::try_from(coffer_os::clock::now().secs()).expect("the timestamp fits in u32 until 2106")) + offset
+    f64::from(
+        u32::try_from(coffer_os::clock::now().secs())
+            .expect("the timestamp fits in u32 until 2106"),
+    ) + offset
 }

@@ -16,7 +16,10 @@ pub struct Hosts {
 
 #[track_caller]
 fn ip(line: &str) {
-    let output = Command::new("ip").args(line.split(' ')).output().expect("the ip command should be available");
+    let output = Command::new("ip")
+        .args(line.split(' '))
+        .output()
+        .expect("the ip command should be available");
     assert!(output.status.success(), "ip {line}: {}", String::from_utf8_lossy(&output.stderr));
 }
 
@@ -46,7 +49,9 @@ impl Hosts {
             ip(&format!("-n {host} link set lo up"));
         }
         // The kernel brings up new links asynchronously.
-        (0..count).for_each(|at| wait_until("the simulated host is connected", || hosts.is_connected(at)));
+        (0..count).for_each(|at| {
+            wait_until("the simulated host is connected", || hosts.is_connected(at))
+        });
         Some(hosts)
     }
 
@@ -54,7 +59,8 @@ impl Hosts {
     fn is_connected(&self, at: usize) -> bool {
         let mut bash = on(&self.host(at), Path::new("bash"));
         bash.arg("-c").arg(format!("echo >/dev/udp/{0}/9; ip neighbour show {0}", self.outside()));
-        String::from_utf8_lossy(&bash.output().expect("the ip command should be available").stdout).contains("lladdr")
+        String::from_utf8_lossy(&bash.output().expect("the ip command should be available").stdout)
+            .contains("lladdr")
     }
 
     /// Claims a subnet of the 198.18.0.0/15 test range. The bridge's name acts as a lock, because

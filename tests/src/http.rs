@@ -3,11 +3,11 @@
 use std::io::{Read, Write};
 use std::net::TcpStream;
 
-use crate::wait::PATIENCE;
+use crate::wait::WAIT_TIMEOUT;
 
 /// An HTTP response.
 #[derive(Debug, PartialEq, Eq)]
-pub struct Answer {
+pub struct HttpResponse {
     pub status: u16,
     pub body: String,
 }
@@ -15,7 +15,7 @@ pub struct Answer {
 /// Sends raw bytes, and returns everything received until the server closes the connection.
 pub fn exchange(addr: &str, bytes: &[u8]) -> std::io::Result<String> {
     let mut stream = TcpStream::connect(addr)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
+    stream.set_read_timeout(Some(WAIT_TIMEOUT))?;
     stream.write_all(bytes)?;
     let mut answer = Vec::new();
     stream.read_to_end(&mut answer)?;
@@ -23,7 +23,7 @@ pub fn exchange(addr: &str, bytes: &[u8]) -> std::io::Result<String> {
 }
 
 /// Fetches a page, or returns `None` if the server is not listening.
-pub fn try_ask(addr: &str, path: &str) -> Option<Answer> {
+pub fn try_http_get(addr: &str, path: &str) -> Option<HttpResponse> {
     let request = format!("GET {path} HTTP/1.1\r\nHost: {addr}\r\nAccept: */*\r\n\r\n");
     let answer = exchange(addr, request.as_bytes()).ok()?;
     let (head, body) = answer.split_once("\r\n\r\n")?;
@@ -31,11 +31,11 @@ pub fn try_ask(addr: &str, path: &str) -> Option<Answer> {
     let head = head.to_lowercase();
     let length = head.lines().find_map(|line| line.strip_prefix("content-length: "))?;
     assert_eq!(length.parse(), Ok(body.len()), "{head}");
-    Some(Answer { status, body: body.to_owned() })
+    Some(HttpResponse { status, body: body.to_owned() })
 }
 
 /// Fetches a page.
 #[track_caller]
-pub fn ask(addr: &str, path: &str) -> Answer {
-    try_ask(addr, path).expect("the server should respond")
+pub fn http_get(addr: &str, path: &str) -> HttpResponse {
+    try_http_get(addr, path).expect("the server should respond")
 }

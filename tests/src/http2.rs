@@ -61,14 +61,14 @@ pub fn calls(count: u32, path: &str) -> Vec<u8> {
 
 /// The flow control windows granted by the server.
 struct Windows {
-    at_first: i64,
+    initial: i64,
     connection: i64,
     /// The window for each call, or `None` if the call was rejected.
     calls: Vec<Option<i64>>,
 }
 
 impl Windows {
-    fn heard(&mut self, kind: u8, stream: u32, payload: &[u8]) {
+    fn handle_frame(&mut self, kind: u8, stream: u32, payload: &[u8]) {
         let number = |bytes: &[u8]| i64::from(u32::from_be_bytes(bytes.try_into().unwrap()));
         let call = usize::try_from(stream / 2).unwrap();
         match kind {
@@ -76,8 +76,8 @@ impl Windows {
             3 => self.calls[call] = None,
             4 => {
                 for setting in payload.chunks_exact(6).filter(|setting| setting[..2] == [0, 4]) {
-                    let more = number(&setting[2..]) - self.at_first;
-                    self.at_first += more;
+                    let more = number(&setting[2..]) - self.initial;
+                    self.initial += more;
                     self.calls.iter_mut().flatten().for_each(|window| *window += more);
                 }
             }
@@ -103,7 +103,7 @@ impl Windows {
 /// Opens `calls` concurrent calls that each announce a message of `length` bytes, and sends as much
 /// as the server accepts, up to `most` bytes in total. Returns the number of bytes sent before the
 /// server disconnected or stopped accepting data.
-pub async fn pour(
+pub async fn flood_with_data(
     stream: impl AsyncRead + AsyncWrite,
     path: &str,
     calls: usize,
@@ -111,9 +111,8 @@ pub async fn pour(
     most: usize,
 ) -> usize {
     let (mut from, mut to) = split(stream);
-    let at_first = WINDOW_BYTES;
-    let mut windows =
-        Windows { at_first, connection: at_first, calls: vec![Some(at_first); calls] };
+    let initial = WINDOW_BYTES;
+    let mut windows = Windows { initial, connection: initial, calls: vec![Some(initial); calls] };
     let number = |call: usize| u32::try_from(call * 2 + 1).unwrap();
     let heads = (0..calls).map(|at| {
         let message = frame(0, 0, number(at), &[&[0][..], &length.to_be_bytes()].concat());
@@ -149,7 +148,7 @@ pub async fn pour(
         let stream = u32::from_be_bytes([head[5], head[6], head[7], head[8]]);
         let is_new = head[3] != 4 || head[4] == 0;
         if is_new {
-            windows.heard(head[3], stream, &payload);
+            windows.handle_frame(head[3], stream, &payload);
         }
         if head[3] == 4 && is_new && to.write_all(&frame(4, 1, 0, &[])).await.is_err() {
             break;

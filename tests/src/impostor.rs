@@ -7,7 +7,7 @@ use std::fs;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use coffer_core::access::{Call, Who};
+use coffer_core::access::{Call, CallRule};
 use coffer_pki::Credentials;
 use coffer_storage::diskkey::{self, DiskKey};
 use coffer_storage::identity;
@@ -32,7 +32,7 @@ use crate::node::Node;
 use crate::wire::Bytes;
 
 /// The timeout for each call.
-const PATIENCE: Duration = Duration::from_secs(10);
+const CALL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The metadata of a call between managers.
 #[derive(Clone, Debug)]
@@ -54,33 +54,33 @@ pub struct Impostor {
 }
 
 /// A server that impersonates a manager.
-pub struct FalseManager {
-    heard: Arc<Mutex<Vec<String>>>,
+pub struct FakeManager {
+    received: Arc<Mutex<Vec<String>>>,
     /// Dropping the runtime stops the server.
     _runtime: Runtime,
 }
 
-impl FalseManager {
+impl FakeManager {
     /// Returns the paths of the calls received so far.
-    pub fn heard(&self) -> Vec<String> {
-        self.heard.lock().expect("the lock should not be poisoned").clone()
+    pub fn received(&self) -> Vec<String> {
+        self.received.lock().expect("the lock should not be poisoned").clone()
     }
 }
 
 /// The fake manager's response to each call.
 #[derive(Clone)]
-struct Answers {
+struct CannedResponses {
     by_path: Arc<BTreeMap<String, Vec<u8>>>,
-    heard: Arc<Mutex<Vec<String>>>,
+    received: Arc<Mutex<Vec<String>>>,
 }
 
-impl Answers {
+impl CannedResponses {
     async fn answer(
         self,
         request: http::Request<Body>,
     ) -> Result<http::Response<Body>, Infallible> {
         let path = request.uri().path().to_owned();
-        self.heard.lock().expect("the lock should not be poisoned").push(path.clone());
+        self.received.lock().expect("the lock should not be poisoned").push(path.clone());
         let Some(answer) = self.by_path.get(&path).cloned() else {
             return Ok(Status::unimplemented("unknown method").into_http());
         };
@@ -91,7 +91,7 @@ impl Answers {
     }
 }
 
-async fn serve(listener: TcpListener, tls: Arc<Tls>, answers: Answers) {
+async fn serve(listener: TcpListener, tls: Arc<Tls>, answers: CannedResponses) {
     while let Ok((stream, _)) = listener.accept().await {
         let (tls, answers) = (Arc::clone(&tls), answers.clone());
         tokio::spawn(async move {
@@ -117,14 +117,19 @@ async fn serve(listener: TcpListener, tls: Arc<Tls>, answers: Answers) {
 
 /// Reads a node's current certificate, key and roots from its files.
 pub fn credentials(node: &Node) -> Credentials {
-    let read = |name| fs::read(node.state_dir().join("cluster").join(name)).expect("the state file should exist");
+    let read = |name| {
+        fs::read(node.state_dir().join("cluster").join(name)).expect("the state file should exist")
+    };
     let disk_key = DiskKey::parse(&read(diskkey::NAME)).expect("the node should not be locked");
-    identity::parse(disk_key.expose(), &read(identity::NAME)).expect("the state file should be valid")
+    identity::parse(disk_key.expose(), &read(identity::NAME))
+        .expect("the state file should be valid")
 }
 
 /// Reads a manager's membership record from its files.
 pub fn membership(node: &Node) -> Membership {
-    let read = |name| fs::read(node.state_dir().join("cluster").join(name)).expect("the state file should exist");
+    let read = |name| {
+        fs::read(node.state_dir().join("cluster").join(name)).expect("the state file should exist")
+    };
     let disk_key = DiskKey::parse(&read(diskkey::NAME)).expect("the node should not be locked");
     Membership::parse(disk_key.expose(), &read(node::NAME)).expect("the state file should be valid")
 }
@@ -150,7 +155,8 @@ impl Impostor {
     pub fn with(node: &Node, credentials: &Credentials) -> Self {
         let tls = Arc::new(Tls::new(credentials).expect("the credentials should be valid"));
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
-        let runtime = runtime.worker_threads(1).enable_all().build().expect("the runtime should start");
+        let runtime =
+            runtime.worker_threads(1).enable_all().build().expect("the runtime should start");
         let channels = Mutex::default();
         Self { own: membership(node), tls, channels, shows_key_alone: false, runtime }
     }
@@ -163,7 +169,7 @@ impl Impostor {
     }
 
     /// Authenticates by key only, like a returning node whose certificate is no longer trusted.
-    pub fn by_key_alone(self) -> Self {
+    pub fn by_key_only(self) -> Self {
         Self { shows_key_alone: true, ..self }
     }
 
@@ -172,24 +178,33 @@ impl Impostor {
         credentials: &Credentials,
         addr: &str,
         answers: &[(&str, Vec<u8>)],
-    ) -> FalseManager {
-        Self::serve_with(Arc::new(Tls::new(credentials).expect("the credentials should be valid")), addr, answers)
+    ) -> FakeManager {
+        Self::serve_with(
+            Arc::new(Tls::new(credentials).expect("the credentials should be valid")),
+            addr,
+            answers,
+        )
     }
 
     /// Like `serve`, but also presents the peer key.
-    pub fn serve_as_peer(&self, addr: &str, answers: &[(&str, Vec<u8>)]) -> FalseManager {
+    pub fn serve_as_peer(&self, addr: &str, answers: &[(&str, Vec<u8>)]) -> FakeManager {
         Self::serve_with(Arc::clone(&self.tls), addr, answers)
     }
 
-    fn serve_with(tls: Arc<Tls>, addr: &str, answers: &[(&str, Vec<u8>)]) -> FalseManager {
+    fn serve_with(tls: Arc<Tls>, addr: &str, answers: &[(&str, Vec<u8>)]) -> FakeManager {
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
-        let runtime = runtime.worker_threads(1).enable_all().build().expect("the runtime should start");
-        let listener = runtime.block_on(TcpListener::bind(addr)).expect("the address should be free");
-        let heard = Arc::default();
+        let runtime =
+            runtime.worker_threads(1).enable_all().build().expect("the runtime should start");
+        let listener =
+            runtime.block_on(TcpListener::bind(addr)).expect("the address should be free");
+        let received = Arc::default();
         let by_path = answers.iter().map(|(path, answer)| ((*path).to_owned(), answer.clone()));
-        let answers = Answers { by_path: Arc::new(by_path.collect()), heard: Arc::clone(&heard) };
+        let answers = CannedResponses {
+            by_path: Arc::new(by_path.collect()),
+            received: Arc::clone(&received),
+        };
         runtime.spawn(serve(listener, tls, answers));
-        FalseManager { heard, _runtime: runtime }
+        FakeManager { received, _runtime: runtime }
     }
 
     /// Returns the impersonated node's Raft ID.
@@ -220,7 +235,7 @@ impl Impostor {
             return dialled.map_err(|error| Status::unavailable(error.to_string()));
         }
         let is_for_peers = Call::from_path(path)
-            .is_some_and(|call| call.who() == Who::Managers || call == Call::PeersProbe);
+            .is_some_and(|call| call.who() == CallRule::Managers || call == Call::PeersProbe);
         let peer = self.tls.peer_client().filter(|_| is_for_peers);
         let mut channels = self.channels.lock().expect("the lock should not be poisoned");
         let channel =
@@ -248,7 +263,7 @@ impl Impostor {
         put(&mut request, envelope);
         self.bounded(async {
             let mut grpc = ready(self.channel(to, path).await?).await?;
-            Ok(grpc.unary(request, way(path), Bytes).await?.into_inner())
+            Ok(grpc.unary(request, parse_path(path), Bytes).await?.into_inner())
         })
     }
 
@@ -258,19 +273,28 @@ impl Impostor {
         put(&mut request, &self.envelope(to));
         self.bounded(async {
             let mut grpc = ready(self.channel(to, path).await?).await?;
-            Ok(grpc.client_streaming(request, way(path), Bytes).await?.into_inner())
+            Ok(grpc.client_streaming(request, parse_path(path), Bytes).await?.into_inner())
         })
     }
 
     /// Makes a server-streaming call and returns only its first response, since the stream may
     /// never end.
-    pub fn first_answer(&self, to: &Node, path: &str, message: Vec<u8>) -> Result<Vec<u8>, Status> {
+    pub fn first_response(
+        &self,
+        to: &Node,
+        path: &str,
+        message: Vec<u8>,
+    ) -> Result<Vec<u8>, Status> {
         let mut request = Request::new(message);
         put(&mut request, &self.envelope(to));
         self.bounded(async {
             let mut grpc = ready(self.channel(to, path).await?).await?;
-            let mut answers = grpc.server_streaming(request, way(path), Bytes).await?.into_inner();
-            answers.message().await?.ok_or_else(|| Status::internal("the stream ended without a response"))
+            let mut answers =
+                grpc.server_streaming(request, parse_path(path), Bytes).await?.into_inner();
+            answers
+                .message()
+                .await?
+                .ok_or_else(|| Status::internal("the stream ended without a response"))
         })
     }
 
@@ -285,7 +309,7 @@ impl Impostor {
         put(&mut request, &self.envelope(to));
         self.bounded(async {
             let mut grpc = ready(self.channel(to, path).await?).await?;
-            let mut answers = grpc.streaming(request, way(path), Bytes).await?.into_inner();
+            let mut answers = grpc.streaming(request, parse_path(path), Bytes).await?.into_inner();
             let mut all = Vec::new();
             while let Some(answer) = answers.message().await? {
                 all.push(answer);
@@ -296,8 +320,9 @@ impl Impostor {
 
     fn bounded<T>(&self, call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
         let late = |_| Status::deadline_exceeded("timed out waiting for a response");
-        self.runtime
-            .block_on(async { tokio::time::timeout(PATIENCE, call).await.map_err(late).flatten() })
+        self.runtime.block_on(async {
+            tokio::time::timeout(CALL_TIMEOUT, call).await.map_err(late).flatten()
+        })
     }
 }
 
@@ -308,7 +333,7 @@ async fn ready(channel: Channel) -> Result<Grpc<Channel>, Status> {
     Ok(grpc)
 }
 
-fn way(path: &str) -> PathAndQuery {
+fn parse_path(path: &str) -> PathAndQuery {
     PathAndQuery::try_from(path).expect("the path should be valid")
 }
 
@@ -316,7 +341,8 @@ fn put<T>(request: &mut Request<T>, envelope: &Envelope) {
     let Envelope { cluster, epoch, from, to } = envelope;
     for (key, value) in [("cluster", cluster), ("epoch", epoch), ("from", from), ("to", to)] {
         let key = AsciiMetadataKey::from_bytes(format!("coffer-{key}").as_bytes());
-        let value = AsciiMetadataValue::try_from(value.as_str()).expect("the metadata value should be ASCII");
+        let value = AsciiMetadataValue::try_from(value.as_str())
+            .expect("the metadata value should be ASCII");
         request.metadata_mut().insert(key.expect("the metadata key should be valid"), value);
     }
 }

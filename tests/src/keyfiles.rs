@@ -18,10 +18,13 @@ pub struct KeyFiles {
 impl KeyFiles {
     /// Reads the keys from the state directory.
     pub fn of(node: &Node) -> Self {
-        let read =
-            |name| fs::read(node.state_dir().join("cluster").join(name)).expect("the state file should exist");
+        let read = |name| {
+            fs::read(node.state_dir().join("cluster").join(name))
+                .expect("the state file should exist")
+        };
         let disk_key = DiskKey::parse(&read(diskkey::NAME)).expect("the node should not be locked");
-        let own = Membership::parse(disk_key.expose(), &read(node::NAME)).expect("the state file should be valid");
+        let own = Membership::parse(disk_key.expose(), &read(node::NAME))
+            .expect("the state file should be valid");
         let file = read(keyring::NAME);
         let keyring = Keyring::parse(disk_key.expose(), &own.context(), &file);
         Self { keyring: keyring.expect("the state file should be valid"), disk_key }

@@ -38,7 +38,7 @@ pub mod wire;
 
 pub use authority::Authority;
 pub use bad_disk::BadDisk;
-pub use daemon::{Daemon, Ended};
+pub use daemon::{Daemon, ExitedDaemon};
 pub use impostor::Impostor;
 pub use keyfiles::KeyFiles;
 pub use node::Node;

@@ -233,7 +233,7 @@ impl Node {
     #[track_caller]
     pub fn start_cluster(&self) -> Daemon<'_> {
         let daemon = self.start();
-        self.coffer(&["swarm", "init"]).said();
+        self.coffer(&["swarm", "init"]).assert_ok();
         daemon
     }
 

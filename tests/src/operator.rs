@@ -13,7 +13,7 @@ use crate::binaries;
 use crate::node::Node;
 use crate::run::Run;
 
-const SOMEBODY: u32 = 61_239;
+const OPERATOR_UID: u32 = 61_239;
 
 /// An unprivileged local user on a manager. The test must run as root to switch to this user.
 pub struct Operator<'a> {
@@ -36,16 +36,18 @@ impl<'a> Operator<'a> {
 
     pub fn coffer_reading(&self, args: &[&str], input: &[u8]) -> Run {
         let mut command = self.node.coffer_at(&self.coffer, args);
-        Run::of(command.uid(SOMEBODY).gid(SOMEBODY), input)
+        Run::of(command.uid(OPERATOR_UID).gid(OPERATOR_UID), input)
     }
 
     /// Runs `work` as this user on a new thread. This works because Linux credentials are per
     /// thread.
-    pub fn does<T: Send>(&self, work: impl FnOnce(&Node) -> T + Send) -> T {
+    pub fn run_as<T: Send>(&self, work: impl FnOnce(&Node) -> T + Send) -> T {
         thread::scope(|scope| {
             let working = scope.spawn(|| {
-                set_thread_gid(Gid::from_raw(SOMEBODY)).expect("root can change thread credentials");
-                set_thread_uid(Uid::from_raw(SOMEBODY)).expect("root can change thread credentials");
+                set_thread_gid(Gid::from_raw(OPERATOR_UID))
+                    .expect("root can change thread credentials");
+                set_thread_uid(Uid::from_raw(OPERATOR_UID))
+                    .expect("root can change thread credentials");
                 work(self.node)
             });
             working.join().expect("the operator's thread should not panic")

@@ -31,7 +31,7 @@ mkdir -p -m 1777 tmp
 
 /// Returns a directory with these Debian packages unpacked, or `None` if they are unavailable.
 pub fn debian(name: &str, packages: &[&str]) -> Option<PathBuf> {
-    made(name, |draft| {
+    cached(name, |draft| {
         run("apt-get", &[&["download"], packages].concat(), draft)?;
         let files = fs::read_dir(draft).ok()?.flatten().map(|file| file.file_name());
         let files: Vec<_> = files.filter_map(|name| name.into_string().ok()).collect();
@@ -42,27 +42,27 @@ pub fn debian(name: &str, packages: &[&str]) -> Option<PathBuf> {
 /// Like `debian`, but includes all dependencies, so that the result can serve as an image.
 pub fn debian_image(name: &str, packages: &[&str]) -> Option<PathBuf> {
     let args = [&["-ec", WITH_DEPENDENCIES, "sh"], packages].concat();
-    made(name, |draft| run("sh", &args, draft))
+    cached(name, |draft| run("sh", &args, draft))
 }
 
 /// Returns a clean Debian or Ubuntu root file system, or `None` if it is unavailable. Needs root.
 pub fn debian_root() -> Option<PathBuf> {
     let tool = debian("debootstrap", &["debootstrap"])?;
     let args = ["600", "unshare", "--mount", "sh", "-ec", ROOT, "sh", tool.to_str()?];
-    made("clean-root", |draft| run("timeout", &args, draft))
+    cached("clean-root", |draft| run("timeout", &args, draft))
 }
 
 /// Returns a directory from which Python can import these packages, or `None` if they are
 /// unavailable.
 pub fn python(name: &str, packages: &[&str]) -> Option<PathBuf> {
     let args = [&["-m", "pip", "install", "--quiet", "--target", "."], packages].concat();
-    made(name, |draft| run("python3", &args, draft))
+    cached(name, |draft| run("python3", &args, draft))
 }
 
 /// Returns a Python package's source, including its tests, or `None` if it is unavailable.
 pub fn python_source(package: &str, version: &str) -> Option<PathBuf> {
     let (name, wanted) = (format!("{package}-{version}"), format!("{package}=={version}"));
-    made(&name, |draft| {
+    cached(&name, |draft| {
         let download = ["-m", "pip", "download", "--no-deps", "--no-binary", package, &wanted];
         run("python3", &download, draft)?;
         run("tar", &["--strip-components=1", "-xf", &format!("{name}.tar.gz")], draft)
@@ -73,14 +73,14 @@ pub fn python_source(package: &str, version: &str) -> Option<PathBuf> {
 /// micromamba is unavailable.
 pub fn conda(name: &str, package: &str) -> Option<PathBuf> {
     let args = ["create", "--yes", "--prefix", "./env", "--channel", "conda-forge", package];
-    made(name, |draft| run("micromamba", &args, draft)).map(|own| own.join("env"))
+    cached(name, |draft| run("micromamba", &args, draft)).map(|own| own.join("env"))
 }
 
 /// Returns a directory from which Node.js can load these packages, or `None` if they are
 /// unavailable.
 pub fn npm(name: &str, packages: &[&str]) -> Option<PathBuf> {
     let args = [&["install", "--silent", "--ignore-scripts", "--prefix", "."], packages].concat();
-    made(name, |draft| run("npm", &args, draft))
+    cached(name, |draft| run("npm", &args, draft))
 }
 
 /// Builds a program from `tests/clients`, which has its own crates.io dependencies. Returns `None`
@@ -98,7 +98,7 @@ pub fn crates(name: &str) -> Option<PathBuf> {
 }
 
 /// Builds a cached directory atomically, because tests run concurrently.
-fn made(name: &str, make: impl FnOnce(&Path) -> Option<()>) -> Option<PathBuf> {
+fn cached(name: &str, make: impl FnOnce(&Path) -> Option<()>) -> Option<PathBuf> {
     let own = folder().join(name);
     if own.exists() {
         return Some(own);

@@ -27,7 +27,7 @@ impl Process {
     }
 
     /// Returns whether the process is running. A zombie counts as dead.
-    pub fn lives(self) -> bool {
+    pub fn is_alive(self) -> bool {
         stat(self.pid).is_some_and(|now| now.process == self && !now.is_zombie)
     }
 }

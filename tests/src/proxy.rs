@@ -20,19 +20,19 @@ use tokio::time::sleep;
 use crate::scratch::random_number;
 
 /// The kernel's retransmission timeout for lost packets.
-const SENT_AGAIN: Duration = Duration::from_millis(200);
+const RETRANSMIT_DELAY: Duration = Duration::from_millis(200);
 
 /// Starts a proxy that calls `leads_to` with each connection's zero-based index to choose its
 /// destination. Returns the proxy's address.
-pub fn door(mut leads_to: impl FnMut(usize) -> String + Send + 'static) -> io::Result<String> {
+pub fn proxy(mut leads_to: impl FnMut(usize) -> String + Send + 'static) -> io::Result<String> {
     let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
     let address = listener.local_addr()?.to_string();
     std::thread::spawn(move || {
         for (number, node) in listener.incoming().enumerate() {
             let manager = std::net::TcpStream::connect(leads_to(number));
             if let (Ok(node), Ok(manager)) = (node, manager) {
-                carry(&node, &manager);
-                carry(&manager, &node);
+                forward(&node, &manager);
+                forward(&manager, &node);
             }
         }
     });
@@ -40,7 +40,7 @@ pub fn door(mut leads_to: impl FnMut(usize) -> String + Send + 'static) -> io::R
 }
 
 /// Copies bytes in one direction until the stream closes.
-fn carry(from: &std::net::TcpStream, to: &std::net::TcpStream) {
+fn forward(from: &std::net::TcpStream, to: &std::net::TcpStream) {
     if let (Ok(mut from), Ok(mut to)) = (from.try_clone(), to.try_clone()) {
         std::thread::spawn(move || io::copy(&mut from, &mut to));
     }
@@ -75,14 +75,17 @@ pub struct Proxies {
 
 impl Proxies {
     /// Starts one proxy per pair, which listens on the first address and forwards to the second.
-    pub fn start(doors: &[(String, String)]) -> Self {
+    pub fn start(routes: &[(String, String)]) -> Self {
         let mut runtime = tokio::runtime::Builder::new_multi_thread();
-        let runtime = runtime.worker_threads(1).enable_all().build().expect("the runtime should start");
-        let count = doors.len();
+        let runtime =
+            runtime.worker_threads(1).enable_all().build().expect("the runtime should start");
+        let count = routes.len();
         let rules = watch::Sender::new(vec![vec![Rule::default(); count]; count]);
         let pids: Pids = Arc::new(Mutex::new(vec![None; count]));
-        for (to, (door, inner)) in doors.iter().enumerate() {
-            let listener = runtime.block_on(TcpListener::bind(door)).expect("the proxy address should be free");
+        for (to, (proxy, inner)) in routes.iter().enumerate() {
+            let listener = runtime
+                .block_on(TcpListener::bind(proxy))
+                .expect("the proxy address should be free");
             let (rules, pids, inner) = (rules.subscribe(), Arc::clone(&pids), inner.clone());
             runtime.spawn(serve(listener, inner, to, rules, pids));
         }
@@ -90,7 +93,7 @@ impl Proxies {
     }
 
     /// Sets a manager's current PID.
-    pub fn runs(&self, manager: usize, pid: Option<u32>) {
+    pub fn set_pid(&self, manager: usize, pid: Option<u32>) {
         self.pids.lock().unwrap_or_else(PoisonError::into_inner)[manager] = pid;
     }
 
@@ -119,9 +122,9 @@ async fn serve(
     while let Ok((stream, source)) = listener.accept().await {
         let (inner, rules, pids) = (inner.clone(), rules.clone(), Arc::clone(&pids));
         tokio::spawn(async move {
-            let door = stream.local_addr().expect("the stream should be connected");
+            let proxy = stream.local_addr().expect("the stream should be connected");
             let known = pids.lock().unwrap_or_else(PoisonError::into_inner).clone();
-            let from = tokio::task::spawn_blocking(move || dialer(source, door, &known)).await;
+            let from = tokio::task::spawn_blocking(move || dialer(source, proxy, &known)).await;
             // A dialer that cannot be identified has already disconnected.
             let Ok(Some(from)) = from else { return };
             let Ok(other) = TcpStream::connect(inner).await else { return };
@@ -157,7 +160,7 @@ async fn pass(
             }
             let Rule { delay_ms: delay, lost_percent, kib_per_sec, .. } = rules.borrow()[from][to];
             if random_number() % 100 < lost_percent {
-                sleep(SENT_AGAIN).await;
+                sleep(RETRANSMIT_DELAY).await;
             }
             if delay > 0 {
                 sleep(Duration::from_millis(delay + random_number() % delay)).await;
@@ -178,8 +181,8 @@ async fn pass(
 }
 
 /// Returns the manager whose process owns the other end of a connection.
-fn dialer(source: SocketAddr, door: SocketAddr, pids: &[Option<u32>]) -> Option<usize> {
-    let inode = inode(source, door)?;
+fn dialer(source: SocketAddr, proxy: SocketAddr, pids: &[Option<u32>]) -> Option<usize> {
+    let inode = inode(source, proxy)?;
     let holds = |pid: u32| {
         let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).ok()?;
         let name = format!("socket:[{inode}]");
@@ -193,8 +196,8 @@ fn dialer(source: SocketAddr, door: SocketAddr, pids: &[Option<u32>]) -> Option<
 /// Returns the inode of the socket at the dialing end of a connection. This queries the single
 /// socket, because reading the kernel's whole table takes milliseconds, which is too slow under
 /// load.
-fn inode(source: SocketAddr, door: SocketAddr) -> Option<u32> {
-    let (SocketAddr::V4(source), SocketAddr::V4(door)) = (source, door) else { return None };
+fn inode(source: SocketAddr, proxy: SocketAddr) -> Option<u32> {
+    let (SocketAddr::V4(source), SocketAddr::V4(proxy)) = (source, proxy) else { return None };
     let (family, protocol) = (2, 6);
     let mut request = Vec::with_capacity(72);
     // The netlink header has the length, SOCK_DIAG_BY_FAMILY, NLM_F_REQUEST, and a zero sequence
@@ -204,8 +207,8 @@ fn inode(source: SocketAddr, door: SocketAddr) -> Option<u32> {
     request[6..8].copy_from_slice(&1_u16.to_ne_bytes());
     // IPv4 and TCP, in any state.
     request.extend([family, protocol, 0, 0, 0xff, 0xff, 0xff, 0xff]);
-    request.extend([source.port().to_be_bytes(), door.port().to_be_bytes()].concat());
-    for ip in [source.ip(), door.ip()] {
+    request.extend([source.port().to_be_bytes(), proxy.port().to_be_bytes()].concat());
+    for ip in [source.ip(), proxy.ip()] {
         request.extend(ip.octets());
         request.extend([0; 12]);
     }

@@ -63,7 +63,7 @@ pub fn command(path: Option<&str>) -> Option<Vec<String>> {
 
 /// A change observed by a task.
 #[derive(Clone, Debug, PartialEq)]
-pub struct Seen {
+pub struct ObservedChange {
     pub task: String,
     pub value: String,
     /// The Unix time at which the last read of the previous version began, or 0 for the first
@@ -72,12 +72,12 @@ pub struct Seen {
 }
 
 /// Parses reader output into changes and faults.
-pub fn heard(text: &str) -> (Vec<Seen>, Vec<String>) {
+pub fn parse_reader_output(text: &str) -> (Vec<ObservedChange>, Vec<String>) {
     let (mut seen, mut faults) = (Vec::new(), Vec::new());
     for line in text.lines() {
         let words: Vec<_> = line.split(' ').collect();
         match words[..] {
-            [task, "reads", value, _, last_before] => seen.push(Seen {
+            [task, "reads", value, _, last_before] => seen.push(ObservedChange {
                 task: task.to_owned(),
                 value: value.to_owned(),
                 last_before: last_before.parse().unwrap_or(f64::MAX),

@@ -18,7 +18,7 @@ use crate::scratch::Scratch;
 const BASIC: &str = "Basic dXNlcjpwYXNzd29yZA==";
 const MANIFEST: &str = "application/vnd.docker.distribution.manifest.v2+json";
 /// The timeout for a client that stalls in the middle of a request.
-const PATIENCE: Duration = Duration::from_secs(5);
+const READ_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A registry server that runs for the rest of the test.
 pub struct Registry {
@@ -38,18 +38,22 @@ impl Registry {
         let socket = format!("unix://{}", engine.socket().display());
         let mut save = engine.client();
         save.env("DOCKER_HOST", socket).args(["save", "-o", archive, image]);
-        Run::of(&mut save, b"").said();
+        Run::of(&mut save, b"").assert_ok();
         let unpacked = Command::new("tar").args(["-xf", archive]).current_dir(&folder).status();
         assert!(unpacked.expect("tar should be available").success());
-        let read = |name: &str| fs::read(folder.join(name)).expect("the file should be in the archive");
-        let parts: Value = serde_json::from_slice(&read("manifest.json")).expect("the manifest should be JSON");
+        let read =
+            |name: &str| fs::read(folder.join(name)).expect("the file should be in the archive");
+        let parts: Value =
+            serde_json::from_slice(&read("manifest.json")).expect("the manifest should be JSON");
         let (config, layer) = (&parts[0]["Config"], &parts[0]["Layers"][0]);
         let config = read(config.as_str().expect("the manifest should name a config"));
         let layer = read(layer.as_str().expect("the manifest should name a layer"));
         let described: Value = serde_json::from_slice(&config).expect("the config should be JSON");
-        let layer_digest = described["rootfs"]["diff_ids"][0].as_str().expect("the config should list a layer");
+        let layer_digest =
+            described["rootfs"]["diff_ids"][0].as_str().expect("the config should list a layer");
         let config_digest = parts[0]["Config"].as_str().expect("the manifest should name a config");
-        let config_digest = config_digest.rsplit('/').next().expect("the config path should have a file name");
+        let config_digest =
+            config_digest.rsplit('/').next().expect("the config path should have a file name");
         let config_digest = format!("sha256:{}", config_digest.trim_end_matches(".json"));
         let manifest = json!({
             "schemaVersion": 2,
@@ -67,9 +71,11 @@ impl Registry {
         });
         let octets = "application/octet-stream";
         let manifest = manifest.to_string().into_bytes();
-        fs::write(scratch.path("manifest"), &manifest).expect("the scratch directory should be writable");
+        fs::write(scratch.path("manifest"), &manifest)
+            .expect("the scratch directory should be writable");
         let digest = Command::new("sha256sum").arg(scratch.path("manifest")).output();
-        let digest = String::from_utf8(digest.expect("sha256sum should be available").stdout).expect("the output should be UTF-8");
+        let digest = String::from_utf8(digest.expect("sha256sum should be available").stdout)
+            .expect("the output should be UTF-8");
         let digest = digest.split(' ').next().expect("the output should start with the digest");
         let pages = [
             ("/v2/".to_owned(), ("application/json", b"{}".to_vec())),
@@ -84,7 +90,7 @@ impl Registry {
         std::thread::spawn(move || {
             for stream in listener.incoming().flatten() {
                 let pages = Arc::clone(&pages);
-                std::thread::spawn(move || answer(stream, &pages));
+                std::thread::spawn(move || respond(stream, &pages));
             }
         });
         Self { port }
@@ -96,8 +102,8 @@ impl Registry {
 }
 
 /// Handles a single request and closes the connection.
-fn answer(mut stream: TcpStream, pages: &Pages) {
-    stream.set_read_timeout(Some(PATIENCE)).ok();
+fn respond(mut stream: TcpStream, pages: &Pages) {
+    stream.set_read_timeout(Some(READ_TIMEOUT)).ok();
     let (mut head, mut byte) = (Vec::new(), [0]);
     while !head.ends_with(b"\r\n\r\n") {
         // Engines try TLS first.

@@ -31,7 +31,7 @@ impl Run {
     /// Asserts that the program succeeded with nothing on standard error, and returns its standard
     /// output.
     #[track_caller]
-    pub fn said(self) -> String {
+    pub fn assert_ok(self) -> String {
         assert_eq!((self.code, self.stderr.as_str()), (Some(0), ""), "{self:?}");
         self.stdout
     }
@@ -39,7 +39,7 @@ impl Run {
     /// Like `assert_ok`, but trims trailing whitespace.
     #[track_caller]
     pub fn word(self) -> String {
-        self.said().trim_end().to_owned()
+        self.assert_ok().trim_end().to_owned()
     }
 
     /// Asserts that the program exited with 0, ignoring any progress output.
@@ -63,8 +63,11 @@ impl Run {
 }
 
 fn without_waiting(stderr: &str) -> String {
-    let starts =
-        ["waiting for the managers to elect a leader", "waiting for the daemon to respond\n", "in progress on "];
+    let starts = [
+        "waiting for the managers to elect a leader",
+        "waiting for the daemon to respond\n",
+        "in progress on ",
+    ];
     let is_waiting = |line: &str| starts.iter().any(|start| line.starts_with(start));
     stderr.split_inclusive('\n').filter(|line| !is_waiting(line)).collect()
 }

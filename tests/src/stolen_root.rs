@@ -23,7 +23,8 @@ impl StolenRoot {
     pub fn of(node: &Node) -> Self {
         let random = coffer_os::entropy::source();
         let key = KeyDocument::generate(&random).expect("key generation should succeed");
-        let signing = SigningKey::parse(key.expose(), &random).expect("a generated key should parse");
+        let signing =
+            SigningKey::parse(key.expose(), &random).expect("a generated key should parse");
         let now_secs = coffer_os::clock::now().secs();
         let plan = RootPlan { cluster: "stolen", generation: 9, now_secs, serial: [7; 20] };
         let certificate = issue_root(&plan, &signing).expect("signing should succeed");
@@ -31,10 +32,11 @@ impl StolenRoot {
         for (path, text) in files.iter().zip([&certificate, &pem(key.expose())]) {
             std::fs::write(path, text).expect("the scratch directory should be writable");
         }
-        let [public, private] = files.each_ref().map(|path| path.to_str().expect("test paths are UTF-8"));
+        let [public, private] =
+            files.each_ref().map(|path| path.to_str().expect("test paths are UTF-8"));
         let rotated = ["swarm", "ca", "--rotate", "--ca-cert", public, "--ca-key", private];
         assert_eq!(node.coffer(&rotated).code, Some(0));
-        assert_eq!(node.coffer(&["swarm", "ca"]).said(), certificate);
+        assert_eq!(node.coffer(&["swarm", "ca"]).assert_ok(), certificate);
         Self { key, certificate }
     }
 
@@ -46,9 +48,12 @@ impl StolenRoot {
     /// Like `manager`, but the certificate expires in `left_secs`.
     pub fn manager_for(&self, cluster: &str, node: &str, left_secs: u64) -> Credentials {
         let random = coffer_os::entropy::source();
-        let root = SigningKey::parse(self.key.expose(), &random).expect("a generated key should parse");
+        let root =
+            SigningKey::parse(self.key.expose(), &random).expect("a generated key should parse");
         let own = KeyDocument::generate(&random).expect("key generation should succeed");
-        let public = SigningKey::parse(own.expose(), &random).expect("a generated key should parse").public_key();
+        let public = SigningKey::parse(own.expose(), &random)
+            .expect("a generated key should parse")
+            .public_key();
         let plan = LeafPlan {
             cluster,
             node,
@@ -57,7 +62,8 @@ impl StolenRoot {
             lifetime_secs: LIFETIME_SECS,
             serial: [8; 20],
         };
-        let chain = issue_leaf(&plan, &public, &self.certificate, &root).expect("signing should succeed");
+        let chain =
+            issue_leaf(&plan, &public, &self.certificate, &root).expect("signing should succeed");
         Credentials { chain, key: own.expose().to_vec().into(), roots: self.certificate.clone() }
     }
 }

@@ -48,7 +48,7 @@ pub fn kill_orphan(node: &Node) {
         kill_process(pid.expect("the PID should be valid"), Signal::KILL).ok();
     }
     wait_until_none("the daemon's processes", || {
-        family.iter().filter(|one| one.lives()).collect::<Vec<_>>()
+        family.iter().filter(|one| one.is_alive()).collect::<Vec<_>>()
     });
 }
 

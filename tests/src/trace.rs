@@ -29,7 +29,7 @@ pub struct Trace {
 
 /// A location at which a fragment was found.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct MemoryMatch {
     /// The region's line from `/proc/PID/maps`.
     pub region: String,
     pub address: u64,
@@ -107,11 +107,11 @@ impl Trace {
     }
 
     /// Searches all readable memory of a process, and returns the first match in each region.
-    pub fn places_in(&self, pid: u32) -> io::Result<Vec<Place>> {
+    pub fn matches_in(&self, pid: u32) -> io::Result<Vec<MemoryMatch>> {
         let memory = File::open(format!("/proc/{pid}/mem"))?;
         let found = |region: Region| {
             let address = self.first_in_region(&memory, &region)?;
-            Some(Place { address, is_guarded: region.is_guarded(), region: region.line })
+            Some(MemoryMatch { address, is_guarded: region.is_guarded(), region: region.line })
         };
         Ok(regions(pid)?.into_iter().filter_map(found).collect())
     }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 /// The timeout for all waits. Most take under a second, and the product's own timers take at most
 /// 30 s, but the machine may be busy.
-pub const PATIENCE: Duration = Duration::from_secs(90);
+pub const WAIT_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The minimum and maximum delay between polls.
 const PAUSE_MIN: Duration = Duration::from_millis(5);
@@ -21,7 +21,11 @@ const PAUSE_SHARE: u32 = 10;
 pub fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     let start = Instant::now();
     while !condition() {
-        assert!(start.elapsed() < PATIENCE, "timed out after {} s waiting for: {what}", PATIENCE.as_secs());
+        assert!(
+            start.elapsed() < WAIT_TIMEOUT,
+            "timed out after {} s waiting for: {what}",
+            WAIT_TIMEOUT.as_secs()
+        );
         pause(start);
     }
 }
@@ -46,7 +50,11 @@ pub fn wait_until_none<T: Debug>(what: &str, mut left: impl FnMut() -> Vec<T>) {
         if found.is_empty() {
             return;
         }
-        assert!(start.elapsed() < PATIENCE, "{what}: still present after {} s: {found:?}", PATIENCE.as_secs());
+        assert!(
+            start.elapsed() < WAIT_TIMEOUT,
+            "{what}: still present after {} s: {found:?}",
+            WAIT_TIMEOUT.as_secs()
+        );
         pause(start);
     }
 }
@@ -59,9 +67,9 @@ fn pause(start: Instant) {
 
 /// A guard that sets a stop flag for other threads on drop. Without it, a panicking test would wait
 /// forever for its scoped threads.
-pub struct Over<'a>(pub &'a AtomicBool);
+pub struct StopOnDrop<'a>(pub &'a AtomicBool);
 
-impl Drop for Over<'_> {
+impl Drop for StopOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }

@@ -29,38 +29,37 @@ const fn other(
     Warning { text, is_urgent: false, alerts, shown_by }
 }
 
-const LOSSES: &str = "managers_that_are_lost_are_told_of_by_all_that_are_left";
-const FORCED: &str = "managers_that_a_forced_cluster_left_behind_say_so_and_make_no_second_one";
-const WAITING: &str = "changes_that_wait_for_a_manager_are_reported_until_it_returns";
-const DISKS: &str = "the_disk_of_one_manager_is_told_of_by_all";
-const PAIR: &str = "two_managers_tell_that_they_are_two_and_how_far_their_clocks_are_apart";
-const BUDGET: &str = "a_lone_manager_tells_of_its_memory_and_of_a_new_data_key";
-const ALONE: &str = "a_lone_manager_tells_of_its_backups_and_of_its_root";
-const SLOW: &str = "a_manager_behind_a_slow_link_is_told_of_by_all";
-const STOLEN: &str = "a_certificate_that_no_manager_issued_raises_an_alarm";
-const DEAD_WORKER: &str = "a_dead_worker_and_the_holders_on_it_are_reported";
-const SERVICES: &str = "services_that_crash_or_lack_tasks_are_told_of_by_all";
+const LOSSES: &str = "lost_managers_are_reported_by_all_survivors";
+const FORCED: &str = "managers_left_behind_report_it_and_refuse_to_force";
+const WAITING: &str = "changes_blocked_by_an_offline_manager_are_reported";
+const DISKS: &str = "disk_problems_are_reported_by_all_managers";
+const PAIR: &str = "two_managers_warn_about_their_count_and_clock_skew";
+const BUDGET: &str = "single_manager_warns_about_memory_and_key_rotation";
+const ALONE: &str = "single_manager_warns_about_backups_and_root_expiry";
+const SLOW: &str = "lagging_manager_is_reported_by_all_managers";
+const STOLEN: &str = "forged_certificate_raises_an_alarm";
+const DEAD_WORKER: &str = "dead_worker_and_its_secret_holders_are_reported";
+const SERVICES: &str = "crashing_and_underreplicated_services_are_reported";
 
-const CLIENTS: &str =
-    "clients_are_let_in_by_the_files_that_are_there_now_and_by_no_servers_certificate";
+const CLIENTS: &str = "tls_api_reloads_its_ca_and_rejects_server_certificates";
 
 pub const WARNINGS: &[Warning] = &[
     urgent("{NO_LEADER}{}: changes fail", &["CofferNoLeader"], LOSSES),
     urgent("this manager cannot serve reads", &[], SLOW),
     urgent("manager {name} is unreachable", &["CofferManagerSilent"], LOSSES),
     urgent("the certificate of manager {name} has expired", &["CofferCertificateEnds"], ALONE),
-    other("the certificate of manager {name} expires in {} days", &["CofferCertificateEnds"], PAIR),
+    other("the certificate of manager {name} expires in {}", &["CofferCertificateEnds"], PAIR),
     urgent("there are two clusters with this ID", &["CofferLeftBehind"], FORCED),
     urgent("the other managers continued without this one", &["CofferLeftBehind"], FORCED),
     urgent(
         "this manager was removed from the cluster",
         &["CofferLeftBehind"],
-        "a_manager_that_one_peer_reports_as_removed_says_so_and_keeps_its_files",
+        "removal_reported_by_one_peer_warns_but_keeps_files",
     ),
     urgent(
         "the managers at {one} and {other} each report that the other was removed",
         &["CofferNoLeader"],
-        "two_liars_neither_lead_a_manager_nor_trick_its_operator_into_forcing",
+        "two_liars_can_neither_lead_nor_provoke_forced_recovery",
     ),
     other("the {change} of {name} has not finished", &[], WAITING),
     other("manager {name} still uses its old peer key", &[], WAITING),
@@ -97,39 +96,39 @@ pub const WARNINGS: &[Warning] = &[
     other(
         "the audit log '{log}' of manager {name} {loss}",
         &[],
-        "what_root_of_one_manager_hides_in_a_year_of_records_is_found_and_named_by_the_others",
+        "audit_tampering_on_one_manager_is_detected_by_others",
     ),
     other(
         "the audit {sink} of manager {name} is incomplete",
         &[],
-        "a_sink_that_cannot_be_written_is_told_of_and_catches_up",
+        "unwritable_audit_sink_is_reported_and_catches_up",
     ),
-    other("a new unlock key is pending", &[], "an_unlock_key_that_was_not_printed_locks_no_disk"),
+    other("a new unlock key is pending", &[], "unprinted_unlock_key_locks_no_disk"),
     other("no backups are scheduled", &[], ALONE),
     urgent("the next backup is {} minutes late", &["CofferBackupOld"], ALONE),
     other("the last backup failed on {host}", &["CofferBackupFails"], ALONE),
-    other("the root certificate expires in {} days", &["CofferRootEnds"], ALONE),
+    other("the root certificate expires in {}", &["CofferRootEnds"], ALONE),
     urgent("the root certificate has expired", &["CofferRootEnds"], ALONE),
     urgent("the root CA key has leaked", &["CofferRootStolen"], STOLEN),
     other(
         "the disk of a former manager still holds the CA's key",
         &[],
-        "after_another_root_a_removed_managers_disk_lets_nobody_in",
+        "removed_managers_disk_is_useless_after_root_rotation",
     ),
     other(
         "anyone with a former manager's disk can impersonate",
         &[],
-        "a_login_and_a_revocation_outlive_new_keys_a_restart_and_a_restore",
+        "access_state_survives_rotation_restart_and_restore",
     ),
     urgent(
         "the Docker Engine is not responding on {named}",
         &[],
-        "a_node_whose_docker_engine_does_not_answer_says_so_and_gets_no_containers",
+        "node_with_unreachable_engine_is_reported_and_not_scheduled",
     ),
     other(
         "certificates in secrets or configs expire soon or have expired",
         &[],
-        "a_stored_certificate_that_ends_soon_is_told_of_by_all_until_it_is_replaced",
+        "expiring_stored_certificate_is_reported_until_replaced",
     ),
     other("tasks of these services keep failing", &[], SERVICES),
     other("these services have had too few running tasks", &[], SERVICES),
@@ -138,17 +137,17 @@ pub const WARNINGS: &[Warning] = &[
     other(
         "tasks that are still running after being told to stop",
         &[],
-        "root_is_told_of_tasks_that_do_not_stop_and_can_kill_them",
+        "stuck_tasks_are_reported_and_root_can_kill_them",
     ),
     other(
         "the last canary failed",
         &[],
-        "a_version_that_a_canary_lives_with_comes_to_all_and_one_that_kills_it_goes",
+        "passing_canary_is_promoted_and_failing_canary_rolled_back",
     ),
     other(
         "a failure has paused the restarts after a rotation",
         &[],
-        "restarts_roll_one_node_at_a_time_and_stop_at_a_failure",
+        "restarts_roll_node_by_node_and_stop_on_failure",
     ),
     other("manager {name} cannot load the --tls-ca", &[], CLIENTS),
     other("manager {name} accepts client certificates without an extended key usage", &[], CLIENTS),
@@ -159,11 +158,8 @@ pub const ALERTS: &[(&str, &str)] = &[
     ("CofferUnhealthy", LOSSES),
     ("CofferDown", LOSSES),
     ("CofferDiskSlow", DISKS),
-    ("CofferLocked", "a_manager_that_starts_again_and_again_and_a_locked_one_raise_their_alerts"),
-    (
-        "CofferElections",
-        "a_manager_that_starts_again_and_again_and_a_locked_one_raise_their_alerts",
-    ),
+    ("CofferLocked", "crash_looping_and_locked_managers_raise_alerts"),
+    ("CofferElections", "crash_looping_and_locked_managers_raise_alerts"),
     ("CofferReadsFail", LOSSES),
 ];
 
@@ -185,7 +181,7 @@ const fn poor(what: &'static str, text: &'static str, shown_by: &'static str) ->
     Finding { what, is_bad: false, text, shown_by }
 }
 
-const MACHINES: &str = "the_doctor_finds_what_is_wrong_with_a_machine";
+const MACHINES: &str = "doctor_finds_machine_problems";
 /// A unit test, because the tests cannot boot another kernel.
 const KERNELS: &str = "grades_kernel_version";
 /// A unit test, because the tests cannot control the machine's clock synchronization.

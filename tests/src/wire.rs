@@ -38,7 +38,8 @@ impl Wire {
     pub fn of(node: &Node) -> Self {
         let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build();
         let runtime = runtime.expect("the runtime should start");
-        let channel = runtime.block_on(connect(node.socket())).expect("the daemon should accept connections");
+        let channel =
+            runtime.block_on(connect(node.socket())).expect("the daemon should accept connections");
         Self { runtime, channel }
     }
 
@@ -93,7 +94,7 @@ impl Wire {
     /// Makes a call with a timeout. Returns `None` if it times out.
     pub fn call_within(
         &self,
-        patience: Duration,
+        time_limit: Duration,
         path: &str,
         message: Vec<u8>,
     ) -> Option<Result<Vec<u8>, Status>> {
@@ -104,7 +105,7 @@ impl Wire {
                 let answer = grpc.unary(Request::new(message), path, Bytes).await?;
                 Ok(answer.into_inner())
             };
-            tokio::time::timeout(patience, call).await.ok()
+            tokio::time::timeout(time_limit, call).await.ok()
         })
     }
 

@@ -3,11 +3,10 @@
 //! same methods through `docker-api`.
 
 mod admission;
-mod arrivals;
 mod authorize;
 mod authorize_node;
+mod close_signal;
 pub(crate) mod cluster;
-mod connection_end;
 mod connection_revocation;
 mod connection_slots;
 pub(crate) mod convert;
@@ -17,6 +16,7 @@ mod handshake;
 mod listener;
 mod node_connection;
 mod node_port;
+mod node_port_slots;
 pub(crate) mod operator;
 mod quota;
 mod read_consistency;
@@ -68,7 +68,7 @@ pub(crate) async fn serve(
         callers: daemon.callers.handle(),
     };
     let _remote = remote.map(|remote| remote.start(&daemon, servers.clone()));
-    tokio::spawn(listener::sort_connections(socket, servers));
+    tokio::spawn(listener::route_connections(socket, servers));
     let server = |incoming, streams_max, stop| {
         let gate = authorize::GateLayer::new(Arc::clone(&daemon));
         serve_grpc(Arc::clone(&daemon), gate, incoming, streams_max, stop)
@@ -126,7 +126,7 @@ fn docker(daemon: Arc<Daemon>) -> impl Fn(listener::Connection) + Send + Sync + 
         let engine = engine.clone().filter(|_| caller.owns_daemon());
         let (calls, completions) = (Calls::new(calls), daemon.completions.clone());
         let protect: Protect = Arc::new(move |change| Box::pin(completions.protect(change)));
-        let backend = Backend { calls, engine, chance: entropy::random, quota, lists, protect };
+        let backend = Backend { calls, engine, random: entropy::random, quota, lists, protect };
         let serving = async move {
             tokio::select! {
                 () = coffer_docker::serve(connection, backend) => {}

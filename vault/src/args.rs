@@ -29,7 +29,7 @@ pub enum LogFormat {
 
 /// The mechanism that delivers secrets to tasks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-pub enum DeliveryWay {
+pub enum DeliveryMethod {
     Fuse,
     Tmpfs,
 }
@@ -56,7 +56,10 @@ pub enum LogLevel {
 #[command(
     name = "cofferd",
     version,
-    after_help = "Example:\n  cofferd --state-dir /var/lib/coffer --run-dir /run/coffer"
+    after_help = "'cofferd supervisor [OPTIONS]' runs the daemon under a supervisor, which keeps\n\
+                  tasks running while the daemon restarts or is upgraded. It requires root, and\n\
+                  is what the systemd unit starts.\n\n\
+                  Example:\n  cofferd --state-dir /var/lib/coffer --run-dir /run/coffer"
 )]
 #[expect(clippy::struct_excessive_bools, reason = "each bool is a command-line flag")]
 pub struct Args {
@@ -142,7 +145,7 @@ pub struct Args {
     /// How tasks get their secrets: through FUSE, or as in-memory files (tmpfs), whose opens are
     /// not audited [default: fuse, if this kernel has it]
     #[arg(long, env = "COFFERD_DELIVERY", value_name = "WAY", value_enum)]
-    pub delivery: Option<DeliveryWay>,
+    pub delivery: Option<DeliveryMethod>,
 
     /// Whether this node runs only commands, or also containers on its Docker Engine
     #[arg(long, env = "COFFERD_RUNNER", value_name = "RUNNER", value_enum, default_value_t = Runner::Process)]

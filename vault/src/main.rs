@@ -23,6 +23,6 @@ fn main() -> ExitCode {
     if is(&coffer_runner::supervisor::NAME) {
         return coffer_daemon::start::supervise();
     }
-    coffer_memory::sys::keep_little_memory();
+    coffer_memory::sys::tune_system_allocator();
     coffer_daemon::start::main()
 }

@@ -9,7 +9,7 @@ mod text;
 use std::net::SocketAddr;
 use std::sync::{Arc, Weak};
 
-use coffer_core::node::probe::{self, Serving as ServingFacts, Standing};
+use coffer_core::node::probe::{self, ProbeState, ServingStatus as ServingFacts};
 use coffer_manager::Manager;
 use coffer_storage::watch::DiskState;
 use hyper::StatusCode;
@@ -41,12 +41,12 @@ pub(crate) fn parse_addr(text: &str) -> Result<SocketAddr, AddrError> {
 }
 
 /// A running metrics server.
-pub struct Serving {
+pub struct MetricsServer {
     stop: oneshot::Sender<()>,
     task: JoinHandle<()>,
 }
 
-impl Serving {
+impl MetricsServer {
     /// Starts serving a daemon's metrics.
     pub fn start(listener: TcpListener, daemon: &Arc<Daemon>) -> Self {
         match listener.local_addr() {
@@ -76,23 +76,29 @@ async fn serve(listener: TcpListener, daemon: Weak<Daemon>, stop: impl Future<Ou
             match (daemon, path.as_str()) {
                 (None, _) => http::text(StatusCode::SERVICE_UNAVAILABLE, "shutting down\n"),
                 (Some(daemon), "/metrics") => http::metrics(page::page(daemon).await),
-                (Some(daemon), "/healthz") => told("alive", &probe::unhealthy(look(&daemon))),
+                (Some(daemon), "/healthz") => {
+                    probe_response("alive", &probe::unhealthy(local_status(&daemon)))
+                }
                 (Some(daemon), "/readyz") => {
-                    let (standing, manager) = (look(&daemon), daemon.manager().ok());
+                    let (standing, manager) = (local_status(&daemon), daemon.manager().ok());
                     // Do not keep the daemon alive while waiting.
                     drop(daemon);
-                    told("ready", &probe::unready(look_closely(standing, manager, &reads).await))
+                    probe_response(
+                        "ready",
+                        &probe::unready(status_with_read(standing, manager, &reads).await),
+                    )
                 }
-                (Some(_), _) => {
-                    http::text(StatusCode::NOT_FOUND, "not found: try /healthz, /readyz or /metrics\n")
-                }
+                (Some(_), _) => http::text(
+                    StatusCode::NOT_FOUND,
+                    "not found: try /healthz, /readyz or /metrics\n",
+                ),
             }
         }
     };
     http::serve(listener, Arc::new(answer), stop).await;
 }
 
-fn told(word: &str, reasons: &[String]) -> http::Answer {
+fn probe_response(word: &str, reasons: &[String]) -> http::TextResponse {
     if reasons.is_empty() {
         return http::text(StatusCode::OK, &format!("{word}\n"));
     }
@@ -100,28 +106,30 @@ fn told(word: &str, reasons: &[String]) -> http::Answer {
 }
 
 /// Returns the status that is available without waiting.
-fn look(daemon: &Daemon) -> Standing {
+fn local_status(daemon: &Daemon) -> ProbeState {
     let manager = match daemon.manager() {
         Ok(manager) => manager,
-        Err(CallError::Locked) => return Standing::Locked,
-        Err(_) => return Standing::Outside,
+        Err(CallError::Locked) => return ProbeState::Locked,
+        Err(_) => return ProbeState::NoCluster,
     };
-    let standing = manager.consensus().standing();
+    let standing = manager.consensus().raft_status();
     let disk_hangs_ms = match manager.consensus().disk().state() {
-        DiskState::Answers => None,
+        DiskState::Responsive => None,
         DiskState::Hangs { since } => u64::try_from(since.elapsed().as_millis()).ok(),
     };
     let has_leader = standing.leader.is_some() && !standing.has_lost_quorum();
-    Standing::Manager(ServingFacts { disk_hangs_ms, has_leader, is_caught_up: false })
+    ProbeState::Manager(ServingFacts { disk_hangs_ms, has_leader, is_caught_up: false })
 }
 
 /// Refines the status by checking whether a linearizable read succeeds.
-async fn look_closely(
-    standing: Standing,
+async fn status_with_read(
+    standing: ProbeState,
     manager: Option<Arc<Manager>>,
     reads: &Semaphore,
-) -> Standing {
-    let (Standing::Manager(serving), Some(manager)) = (standing, manager) else { return standing };
+) -> ProbeState {
+    let (ProbeState::Manager(serving), Some(manager)) = (standing, manager) else {
+        return standing;
+    };
     let permit = reads.try_acquire();
     if permit.is_err() && !serving.has_leader {
         return standing;
@@ -129,7 +137,7 @@ async fn look_closely(
     let is_caught_up = manager.can_read().await;
     // A successful read proves that there is a leader, whatever the earlier status said.
     let has_leader = serving.has_leader || is_caught_up;
-    Standing::Manager(ServingFacts { is_caught_up, has_leader, ..serving })
+    ProbeState::Manager(ServingFacts { is_caught_up, has_leader, ..serving })
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ pub mod port;
 mod restore;
 mod roles;
 mod tasks;
-mod working;
+mod worker_role;
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -19,8 +19,8 @@ use std::time::Duration;
 
 use coffer_agent::log_broker::Broker;
 use coffer_agent::volumes::Volumes;
-use coffer_agent::worker::{Word, Worker};
-use coffer_agent::{AgentHandle, Delivery, HandedOverTask, Logs, Seat};
+use coffer_agent::worker::{Worker, WorkerControl};
+use coffer_agent::{AgentHandle, Delivery, HandedOverTask, Logs, RoleHandle};
 use coffer_audit::secret_access;
 use coffer_core::cluster::Cluster;
 use coffer_core::cluster::settings::SettingsChange;
@@ -46,8 +46,8 @@ use coffer_manager::controllers::{self, data_key_rotation, manager_address};
 use coffer_manager::meters::Meters;
 use coffer_manager::recovery::restore::RestoreError;
 use coffer_manager::{
-    FoundError, Founding, Limits, LockingError, Manager, ManagerError, ValueError, disk_lock,
-    node_sessions,
+    ClusterInitError, ClusterInitOptions, Limits, LockingError, Manager, ManagerError, ValueError,
+    disk_lock, node_sessions,
 };
 use coffer_os::address::AddressError;
 use coffer_os::completion::Completions;
@@ -58,7 +58,7 @@ use coffer_pki::token::{JoinToken, RootDigest, TokenSecret};
 use coffer_raft::View;
 use coffer_runner::supervisor::FILES;
 use coffer_runner::supervisor::client::SupervisorClient;
-use coffer_runner::{Confiner, Engine, NetworkPool, watch_silence};
+use coffer_runner::{Confiner, Engine, NetworkPool, monitor_engine};
 use coffer_storage::diskkey::DiskKeyError;
 use parking_lot::RwLock;
 use tokio::sync::{Mutex, watch};
@@ -66,15 +66,15 @@ use tokio::task::JoinHandle;
 use tokio::time::{sleep, timeout};
 use zeroize::Zeroizing;
 
-use join::{JoinError, Joined, Joining};
+use join::{JoinError, JoinOptions, JoinedNode};
 use port::{Addresses, NodePort, ServeNodes};
 use tasks::Tasks;
 
 /// How long a joining manager waits to become a voter. Swarm uses the same timeout.
-const JOIN_PATIENCE: Duration = Duration::from_secs(20);
+const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How long to wait for readers to release a stopping manager.
-const LET_GO_PATIENCE: Duration = Duration::from_secs(5);
+const RELEASE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The daemon's startup configuration.
 pub struct Config {
@@ -146,7 +146,7 @@ pub enum InitError {
     #[error("cannot listen on the node port")]
     Port(#[source] std::io::Error),
     #[error(transparent)]
-    Found(#[from] FoundError),
+    Found(#[from] ClusterInitError),
     #[error(transparent)]
     Join(#[from] JoinError),
     #[error(transparent)]
@@ -166,7 +166,7 @@ pub struct Tokens {
 }
 
 /// A newly created cluster.
-pub struct Founded {
+pub struct CreatedCluster {
     pub node_id: NodeId,
     pub tokens: Tokens,
     /// The first unlock key, if autolock is on.
@@ -174,17 +174,17 @@ pub struct Founded {
 }
 
 /// This node's ID and address in the cluster.
-pub struct Own {
+pub struct LocalNode {
     pub node_id: NodeId,
     pub addr: String,
     pub index: u64,
 }
 
-pub use force_new_cluster::{Asked, ForceError, Prospect};
+pub use force_new_cluster::{ForceError, ForcePreview, ProbedManager};
 pub use leave::LeaveError;
 pub use locked::UnlockError;
 pub use nodes::NodeChange;
-pub use restore::Restored;
+pub use restore::RestoredCluster;
 pub use roles::RoleError;
 
 /// The daemon's shared state.
@@ -198,9 +198,9 @@ pub struct Daemon {
     worker: RwLock<Option<Arc<Worker>>>,
     locked: locked::LockedNode,
     /// The background tasks that run while this node is a manager.
-    running: Mutex<Option<Running>>,
+    running: Mutex<Option<NodePortTask>>,
     /// The background tasks that run while this node is a worker.
-    working: Mutex<Option<working::Working>>,
+    working: Mutex<Option<worker_role::WorkerTask>>,
     /// Runs this node's tasks while it is in a cluster, in either role.
     agent: parking_lot::Mutex<Option<AgentHandle>>,
     /// Held while a cluster is created, so that a second caller waits and is then rejected.
@@ -208,7 +208,7 @@ pub struct Daemon {
     /// Limits the cryptographic work that nodes trigger: handshakes and certificate issuance.
     pub(crate) turns: Arc<PollLimiter>,
     /// Serves node connections when there are many of them.
-    pub(crate) aside: SideRuntime,
+    pub(crate) node_runtime: SideRuntime,
     /// Serves all callers except root.
     pub(crate) callers: SideRuntime,
     pub(crate) paces: Paces,
@@ -227,14 +227,14 @@ pub struct Daemon {
 
 /// The sources of task output available to this manager.
 #[derive(Clone)]
-pub(crate) struct Output {
+pub(crate) struct OutputSources {
     pub manager: Arc<Manager>,
     pub own: Logs,
     pub broker: Arc<Broker>,
 }
 
 /// The handles for stopping a manager's node port server.
-struct Running {
+struct NodePortTask {
     stop: watch::Sender<bool>,
     port: JoinHandle<()>,
 }
@@ -244,7 +244,7 @@ impl Daemon {
     pub async fn start(config: Config, delivery: Delivery) -> Result<Arc<Self>, ManagerError> {
         if let Some(worker) = Worker::open(&config.state_dir)? {
             let daemon = Self::assemble(config, delivery, false);
-            daemon.take_up_worker(worker).await;
+            daemon.start_worker(worker).await;
             return Ok(daemon);
         }
         let (found, is_locked) = match Manager::open(&config.state_dir, config.limits.clone()).await
@@ -270,7 +270,7 @@ impl Daemon {
 
     fn assemble(mut config: Config, delivery: Delivery, is_locked: bool) -> Arc<Self> {
         let held = std::mem::take(&mut config.inheritance.tasks);
-        let engine_silent_since = watch_silence(config.engine.clone().map(Engine::at));
+        let engine_silent_since = monitor_engine(config.engine.clone().map(Engine::at));
         Arc::new_cyclic(|own| Self {
             own: Weak::clone(own),
             config,
@@ -283,7 +283,7 @@ impl Daemon {
             locked: locked::LockedNode::new(is_locked),
             founding: Mutex::new(()),
             turns: Arc::new(PollLimiter::by_cores()),
-            aside: SideRuntime::start("cofferd-nodes", NICE),
+            node_runtime: SideRuntime::start("cofferd-nodes", NICE),
             callers: SideRuntime::start("cofferd-callers", NICE),
             paces: Paces::new(SideRuntime::threads()),
             tasks: SideRuntime::start("cofferd-tasks", 0),
@@ -310,7 +310,7 @@ impl Daemon {
         }
         let addr = self.config.advertise.map(|addr| addr.to_string());
         if addr.is_none() {
-            manager_address::warn_of_a_place_elsewhere(&manager);
+            manager_address::warn_if_address_not_local(&manager);
         }
         self.start_manager_at(Arc::new(manager), port, addr.unwrap_or_default()).await;
     }
@@ -356,7 +356,7 @@ impl Daemon {
         tokio::spawn(disk_lock::keep_lock(Arc::clone(&manager)));
         tokio::spawn(controllers::run(CertificateRenewal::default(), Arc::clone(&manager)));
         tokio::spawn(controllers::run(RootRotation, Arc::clone(&manager)));
-        tokio::spawn(working::manage(Weak::clone(&self.own), Arc::clone(&manager)));
+        tokio::spawn(worker_role::run_manager(Weak::clone(&self.own), Arc::clone(&manager)));
         tokio::spawn(controllers::run(RaftMembership::default(), Arc::clone(&manager)));
         tokio::spawn(controllers::run(BackupSchedule::default(), Arc::clone(&manager)));
         tokio::spawn(controllers::run(AuditHeads::default(), Arc::clone(&manager)));
@@ -365,11 +365,12 @@ impl Daemon {
         tokio::spawn(node_sessions::keep_sessions(Arc::clone(&manager)));
         tokio::spawn(node_sessions::keep_assignments(Arc::clone(&manager)));
         tokio::spawn(controllers::run(PeerKeyRotation, Arc::clone(&manager)));
-        let (place, silent_since) = (self.own_place(addr), self.engine_silent_since.clone());
+        let (place, silent_since) =
+            (self.manager_description(addr), self.engine_silent_since.clone());
         tokio::spawn(manager_address::announce(Arc::clone(&manager), place, silent_since));
         let stop = watch::Sender::new(false);
-        self.seat_agent(Seat::Manager(Arc::clone(&manager)));
-        let (tls, door) = (Arc::clone(manager.tls()), manager.consensus().door());
+        self.seat_agent(RoleHandle::Manager(Arc::clone(&manager)));
+        let (tls, rpc_handler) = (Arc::clone(manager.tls()), manager.consensus().rpc_handler());
         *self.manager.write() = Some(manager);
         let mut stopped = stop.subscribe();
         let Some(daemon) = self.own.upgrade() else { return };
@@ -377,14 +378,14 @@ impl Daemon {
             // If the sender was dropped, the daemon is gone.
             stopped.wait_for(|stop| *stop).await.ok();
         });
-        let serving = (self.config.serve_nodes)(port, (tls, door), daemon, stopped);
+        let serving = (self.config.serve_nodes)(port, (tls, rpc_handler), daemon, stopped);
         let serving = async move {
             if let Err(error) = serving.await {
                 tracing::error!(%error, "the node port server failed");
             }
         };
         let port = tokio::spawn(serving);
-        *self.running.lock().await = Some(Running { stop, port });
+        *self.running.lock().await = Some(NodePortTask { stop, port });
     }
 
     /// Returns this node's manager, or the reason that there is none.
@@ -394,7 +395,7 @@ impl Daemon {
     }
 
     /// Fails if this node is already in a cluster, even a locked one.
-    fn refuse_second(&self) -> Result<(), InitError> {
+    fn require_no_cluster(&self) -> Result<(), InitError> {
         match self.manager() {
             Ok(_) | Err(CallError::Worker) => Err(InitError::Exists),
             Err(CallError::Locked) => Err(CallError::Locked.into()),
@@ -425,8 +426,8 @@ impl Daemon {
     }
 
     /// Returns the sources of task output.
-    pub(crate) fn output(&self, manager: Arc<Manager>) -> Output {
-        Output { manager, own: self.logs.clone(), broker: Arc::clone(&self.broker) }
+    pub(crate) fn output(&self, manager: Arc<Manager>) -> OutputSources {
+        OutputSources { manager, own: self.logs.clone(), broker: Arc::clone(&self.broker) }
     }
 
     /// Creates a cluster with this node as its first manager.
@@ -435,11 +436,12 @@ impl Daemon {
         addresses: Addresses<'_>,
         autolock: bool,
         settings: SettingsChange,
-    ) -> Result<Founded, InitError> {
+    ) -> Result<CreatedCluster, InitError> {
         let _alone = self.founding.lock().await;
-        self.refuse_second()?;
+        self.require_no_cluster()?;
         let (port, addr) = self.first_node_port(addresses).await?;
-        let founding = Founding { hostname: coffer_os::hostname(), addr, autolock, settings };
+        let founding =
+            ClusterInitOptions { hostname: coffer_os::hostname(), addr, autolock, settings };
         let manager = Arc::new(
             coffer_manager::init_cluster(
                 &self.config.state_dir,
@@ -452,7 +454,7 @@ impl Daemon {
         tracing::info!(node = %node_id, "cluster created");
         self.start_manager(Arc::clone(&manager), port).await;
         let unlock_key = manager.unlock_keys(coffer_raft::Freshness::Newest).await?.active;
-        Ok(Founded { node_id, tokens: self.join_tokens().await?, unlock_key })
+        Ok(CreatedCluster { node_id, tokens: self.join_tokens().await?, unlock_key })
     }
 
     /// Joins a cluster in the token's role. Returns once this node is a voter or has a session, or
@@ -465,35 +467,35 @@ impl Daemon {
         addresses: Addresses<'_>,
     ) -> Result<(Role, bool), InitError> {
         let _alone = self.founding.lock().await;
-        self.refuse_second()?;
+        self.require_no_cluster()?;
         let (port, addr) = self.first_node_port(addresses).await?;
-        let place = self.own_place(addr);
-        let joining = Joining { remote, token, availability, place };
+        let place = self.manager_description(addr);
+        let joining = JoinOptions { remote, token, availability, place };
         let limits = self.config.limits.clone();
         match join::join(&self.config.state_dir, joining, limits).await? {
-            Joined::Manager(manager) => {
+            JoinedNode::Manager(manager) => {
                 let manager = Arc::new(*manager);
                 tracing::info!(node = %manager.node_id(), "joined as a manager");
                 self.start_manager(Arc::clone(&manager), port).await;
-                let voting = timeout(JOIN_PATIENCE, manager.consensus().voting()).await;
+                let voting = timeout(JOIN_TIMEOUT, manager.consensus().wait_until_voter()).await;
                 Ok((Role::Manager, voting.is_ok()))
             }
-            Joined::Worker(worker) => {
+            JoinedNode::Worker(worker) => {
                 // Workers accept no connections.
                 drop(port);
                 tracing::info!(node = %worker.node_id(), "joined as a worker");
-                Ok((Role::Worker, self.work_at_once(*worker).await))
+                Ok((Role::Worker, self.start_worker_and_wait(*worker).await))
             }
         }
     }
 
     /// Returns the cluster record, and this node's ID and address.
-    pub async fn cluster(&self) -> Result<(Arc<Cluster>, Own), CallError> {
+    pub async fn cluster(&self) -> Result<(Arc<Cluster>, LocalNode), CallError> {
         let (manager, view) = self.view().await?;
         let node_id = manager.node_id();
         let addr = view.state.node(node_id).map_or_else(String::new, |node| node.addr.clone());
         let cluster = view.state.cluster().ok_or(CallError::NotInACluster)?;
-        Ok((Arc::clone(cluster), Own { node_id, addr, index: view.state.index() }))
+        Ok((Arc::clone(cluster), LocalNode { node_id, addr, index: view.state.index() }))
     }
 
     /// Returns the default join tokens.
@@ -525,12 +527,12 @@ impl Daemon {
     }
 
     /// Stops the tasks, then consensus, then secret delivery.
-    pub async fn end(self: Arc<Self>) {
+    pub async fn shutdown(self: Arc<Self>) {
         // A role change that is in progress finishes first, so that its tasks are stopped, too.
         let alone = self.founding.lock().await;
-        self.stop_working(Word::End).await;
+        self.stop_worker(WorkerControl::Stop).await;
         self.wind_down().await;
-        tokio::join!(self.aside.stop(), self.callers.stop(), self.tasks.stop());
+        tokio::join!(self.node_runtime.stop(), self.callers.stop(), self.tasks.stop());
         drop(alone);
         // The file system stops with this daemon, so do not pass it to the next one.
         self.config.inheritance.supervisor.forget(FILES);
@@ -564,20 +566,20 @@ impl Daemon {
         running.port.abort();
         running.port.await.ok();
         if let Some(manager) = manager {
-            let_go(manager).await;
+            wait_until_released(manager).await;
         }
     }
 }
 
 /// Waits until all other references to the manager are dropped. Its files stay open, and its audit
 /// log is written, until then.
-async fn let_go(manager: Arc<Manager>) {
+async fn wait_until_released(manager: Arc<Manager>) {
     let gone = async {
         while Arc::strong_count(&manager) > 1 {
             sleep(Duration::from_millis(5)).await;
         }
     };
-    if timeout(LET_GO_PATIENCE, gone).await.is_err() {
+    if timeout(RELEASE_TIMEOUT, gone).await.is_err() {
         tracing::warn!("a client is still reading from this manager");
     }
 }

@@ -1,7 +1,7 @@
 //! Enables the planted bug named by `COFFER_PLANTED`. With `COFFER_PLANTED_LEVEL`, the daemon
 //! instead simulates a later version. Only compiled with debug assertions.
 
-use coffer_core::planted::{Bug, know, plant};
+use coffer_core::planted::{Bug, plant, simulate_level};
 
 /// Reads these variables once, at the beginning of startup.
 ///
@@ -10,14 +10,11 @@ use coffer_core::planted::{Bug, know, plant};
 pub(crate) fn choose() {
     if let Some(level) = std::env::var_os("COFFER_PLANTED_LEVEL") {
         let level = level.to_str().and_then(|level| level.parse().ok());
-        know(level.expect("COFFER_PLANTED_LEVEL is a number"));
+        simulate_level(level.expect("COFFER_PLANTED_LEVEL is a number"));
         tracing::warn!("THIS PROGRAM SIMULATES A LATER VERSION: for testing only");
     }
     let Some(name) = std::env::var_os("COFFER_PLANTED") else { return };
     let bug = name.to_str().and_then(Bug::parse).expect("COFFER_PLANTED names a bug");
     plant(bug);
-    tracing::warn!(
-        ?bug,
-        "THIS PROGRAM HAS A BUG ON PURPOSE: use it only to validate the tests"
-    );
+    tracing::warn!(?bug, "THIS PROGRAM HAS A BUG ON PURPOSE: use it only to validate the tests");
 }

@@ -11,7 +11,7 @@ use std::time::Duration;
 use clap::Parser;
 use clap::error::ErrorKind;
 use coffer_agent::volumes::{Directories, Volumes, credentials};
-use coffer_agent::{Delivery, HeldError, Inherited, Means, pulse};
+use coffer_agent::{Delivery, DeliveryContext, InheritedTasks, TakeoverError, pulse};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::net::{TcpListener, UnixListener};
 use tokio::signal::unix::{SignalKind, signal};
@@ -32,7 +32,7 @@ use coffer_runner::supervisor::client::SupervisorClient;
 use coffer_runner::{Confiner, Engine, supervisor};
 use coffer_storage::log;
 
-use crate::args::{Args, DOCKER_SOCKET, DeliveryWay, Runner};
+use crate::args::{Args, DOCKER_SOCKET, DeliveryMethod, Runner};
 use crate::node::{Config, Daemon, Inheritance};
 use crate::{logging, metrics};
 
@@ -73,7 +73,7 @@ enum StartError {
     #[error("cannot deliver secrets")]
     Delivery(#[from] coffer_fusefs::StartError),
     #[error(transparent)]
-    Held(#[from] HeldError),
+    Held(#[from] TakeoverError),
     #[error(transparent)]
     Manager(#[from] ManagerError),
     #[error("cannot serve metrics at {addr}: choose another --metrics-addr")]
@@ -135,7 +135,7 @@ fn run(args: Args) -> Result<(), StartError> {
     // Keep new files private, regardless of the inherited umask.
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o077));
     for shortfall in coffer_memory::harden().shortfalls {
-        tracing::warn!(hint = shortfall.cure, error = %shortfall.source, "{}", shortfall.what);
+        tracing::warn!(hint = shortfall.hint, error = %shortfall.source, "{}", shortfall.what);
     }
     // Use half the CPUs, leaving the rest for clients. Most of the work is sequential, so more
     // threads would only add handoffs.
@@ -162,15 +162,15 @@ fn raise_descriptors() {
 
 async fn serve(mut args: Args, is_root: bool) -> Result<(), StartError> {
     let (supervisor, mut kept) = if args.held {
-        SupervisorClient::take_over().map_err(HeldError::from)?
+        SupervisorClient::take_over().map_err(TakeoverError::from)?
     } else {
         Default::default()
     };
     let opens = OpenLog::default();
-    let means = Means::new(opens.clone(), supervisor.clone());
-    credentials::refuse_left(&mut kept, &supervisor);
+    let means = DeliveryContext::new(opens.clone(), supervisor.clone());
+    credentials::refuse_inherited(&mut kept, &supervisor);
     // Do this first, because tasks may be blocked reading their secrets.
-    let Inherited { shared, tasks } = coffer_agent::inherit(kept, &means)?;
+    let InheritedTasks { shared, tasks } = coffer_agent::inherit(kept, &means)?;
     let systemd = std::env::var_os("NOTIFY_SOCKET");
     // The paths that are hidden from tasks must be absolute.
     args.state_dir = std::path::absolute(&args.state_dir).map_err(StartError::Path)?;
@@ -200,9 +200,9 @@ async fn serve(mut args: Args, is_root: bool) -> Result<(), StartError> {
     let (volumes, serves_docker) = volumes_of(&args, is_rootless, &opens)?;
     let config = config(args, space, is_rootless, inheritance, volumes.clone());
     // From here on, a shutdown signal cannot be missed.
-    let told_to_end = end_signal()?;
+    let stop_signal = shutdown_signal()?;
     let daemon = Daemon::start(config, delivery).await?;
-    let metrics = metrics.map(|listener| metrics::Serving::start(listener, &daemon));
+    let metrics = metrics.map(|listener| metrics::MetricsServer::start(listener, &daemon));
     let socket = listen(&run_dir)?;
     let credentials = credentials::serve(&run_dir, volumes.as_ref(), &supervisor);
     let driver = volumes.as_ref().filter(|_| serves_docker);
@@ -212,8 +212,8 @@ async fn serve(mut args: Args, is_root: bool) -> Result<(), StartError> {
     systemd::notify(systemd.as_deref(), READY);
     tracing::info!(socket = %run_dir.socket().display(), "serving");
     let (draining, drained) = oneshot::channel();
-    let ending = Ending { systemd, draining };
-    let serving = api::serve(socket, remote, Arc::clone(&daemon), ending.wait(told_to_end));
+    let ending = ShutdownNotifier { systemd, draining };
+    let serving = api::serve(socket, remote, Arc::clone(&daemon), ending.wait(stop_signal));
     let serving = async {
         let served = serving.await;
         daemon.completions.finished().await;
@@ -229,7 +229,7 @@ async fn serve(mut args: Args, is_root: bool) -> Result<(), StartError> {
     if let Some(serving) = metrics {
         serving.stop().await;
     }
-    daemon.end().await;
+    daemon.shutdown().await;
     opens.end();
     std::fs::remove_file(run_dir.socket()).ok();
     served.map_err(StartError::Serve)
@@ -299,11 +299,14 @@ fn config(
 }
 
 /// Starts the best delivery method that this kernel supports, with a warning if FUSE is missing.
-fn start_delivery(wanted: Option<DeliveryWay>, means: Means) -> Result<Delivery, StartError> {
+fn start_delivery(
+    wanted: Option<DeliveryMethod>,
+    means: DeliveryContext,
+) -> Result<Delivery, StartError> {
     let has_fuse = match (coffer_fusefs::probe(), wanted) {
         (Ok(()), _) => true,
-        (Err(error), Some(DeliveryWay::Fuse)) => return Err(StartError::NoFuse(error)),
-        (Err(_), Some(DeliveryWay::Tmpfs)) => false,
+        (Err(error), Some(DeliveryMethod::Fuse)) => return Err(StartError::NoFuse(error)),
+        (Err(_), Some(DeliveryMethod::Tmpfs)) => false,
         (Err(error), None) => {
             tracing::warn!(
                 "delivering secrets as files in memory, so opens are neither checked nor logged: {error}"
@@ -311,7 +314,7 @@ fn start_delivery(wanted: Option<DeliveryWay>, means: Means) -> Result<Delivery,
             false
         }
     };
-    Ok(Delivery::start(has_fuse, wanted == Some(DeliveryWay::Tmpfs), means)?)
+    Ok(Delivery::start(has_fuse, wanted == Some(DeliveryMethod::Tmpfs), means)?)
 }
 
 /// Binds the metrics listener, if an address is configured.
@@ -337,7 +340,7 @@ fn listen(run_dir: &RunDir) -> Result<UnixListener, StartError> {
 }
 
 /// Returns a future that completes on SIGTERM or SIGINT.
-fn end_signal() -> Result<impl Future<Output = ()>, StartError> {
+fn shutdown_signal() -> Result<impl Future<Output = ()>, StartError> {
     let failed = |source| StartError::Runtime { what: "signal handling", source };
     let mut terminate = signal(SignalKind::terminate()).map_err(failed)?;
     let mut interrupt = signal(SignalKind::interrupt()).map_err(failed)?;
@@ -367,14 +370,14 @@ async fn drain(begun: oneshot::Receiver<()>, daemon: &Daemon) {
     }
 }
 
-struct Ending {
+struct ShutdownNotifier {
     systemd: Option<OsString>,
     draining: oneshot::Sender<()>,
 }
 
-impl Ending {
-    async fn wait(self, told: impl Future<Output = ()>) {
-        told.await;
+impl ShutdownNotifier {
+    async fn wait(self, stop_signal: impl Future<Output = ()>) {
+        stop_signal.await;
         tracing::info!("shutting down");
         systemd::notify(self.systemd.as_deref(), STOPPING);
         // The receiver is gone if the server has already stopped.

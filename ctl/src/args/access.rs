@@ -72,7 +72,9 @@ pub(crate) enum AccessCommand {
         yes: bool,
     },
     /// Revoke a role from an identity or group
-    #[command(after_help = "Takes effect immediately, even for users who are logged in.\n\nExample:\n  coffer access revoke alice reader 'shop-*'")]
+    #[command(
+        after_help = "Takes effect immediately, even for users who are logged in.\n\nExample:\n  coffer access revoke alice reader 'shop-*'"
+    )]
     Revoke(BindingArgs),
     /// List identities and groups with their bindings
     #[command(
@@ -98,7 +100,9 @@ pub(crate) enum AccessCommand {
         list: ListArgs,
     },
     /// Suspend identities and log them out
-    #[command(after_help = "Takes effect immediately. Their bindings are kept.\n\nExample:\n  coffer access suspend alice")]
+    #[command(
+        after_help = "Takes effect immediately. Their bindings are kept.\n\nExample:\n  coffer access suspend alice"
+    )]
     Suspend {
         #[arg(value_name = "IDENTITY", required = true)]
         names: Vec<String>,
@@ -110,7 +114,9 @@ pub(crate) enum AccessCommand {
         names: Vec<String>,
     },
     /// Change an identity's expiry or login methods
-    #[command(after_help = "Examples:\n  coffer access update alice --until 2027-06-30\n  coffer access update alice --add-user host-1:1000\n  coffer access update alice --rm-login SHA256:...      # remove a lost SSH key")]
+    #[command(
+        after_help = "Examples:\n  coffer access update alice --until 2027-06-30\n  coffer access update alice --add-user host-1:1000\n  coffer access update alice --rm-login SHA256:...      # remove a lost SSH key"
+    )]
     Update(UpdateIdentityArgs),
     /// Manage group membership
     #[command(subcommand)]
@@ -129,7 +135,9 @@ pub(crate) enum AccessCommand {
     #[command(after_help = "Example:\n  coffer access roles")]
     Roles(JsonArgs),
     /// Print the login line for existing users
-    #[command(after_help = "People whose SSH key is already registered need this line on a new machine, or after the manager's address changes. The line is not secret.\n\nExample:\n  coffer access login-line")]
+    #[command(
+        after_help = "People whose SSH key is already registered need this line on a new machine, or after the manager's address changes. The line is not secret.\n\nExample:\n  coffer access login-line"
+    )]
     LoginLine {
         /// Address that users connect to [default: this manager's API address]
         #[arg(long, value_name = "HOST:PORT")]
@@ -227,7 +235,7 @@ pub(crate) struct EndArgs {
     #[arg(long = "for", value_name = "TIME", value_parser = parse_lifetime)]
     lasts_ns: Option<i64>,
     /// Expire at this UTC time: 2027-06-30 (start of day), 2027-06-30T18:00:00Z, or 'never'
-    #[arg(long = "until", value_name = "MOMENT", value_parser = parse_end)]
+    #[arg(long = "until", value_name = "MOMENT", value_parser = parse_expiry)]
     until_ns: Option<i64>,
 }
 
@@ -245,7 +253,7 @@ pub(crate) struct RightArgs {
 
 /// An error from parsing a `coffer access` argument.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-enum AccessFormError {
+enum ParseAccessArgError {
     #[error("expected a duration such as 30m, 8h or 90d")]
     Lifetime,
     #[error("expected a UTC time such as 2027-06-30 or 2027-06-30T18:00:00Z, or 'never'")]
@@ -259,7 +267,7 @@ enum AccessFormError {
 impl EndArgs {
     /// Returns the expiry in Unix nanoseconds (0 means never), or `None` if neither flag was
     /// passed.
-    pub(crate) fn seen_from(self, now_ns: i64) -> Option<i64> {
+    pub(crate) fn resolve(self, now_ns: i64) -> Option<i64> {
         self.until_ns.or_else(|| self.lasts_ns.map(|ns| now_ns.saturating_add(ns)))
     }
 }
@@ -271,27 +279,27 @@ impl RightArgs {
     }
 }
 
-fn parse_lifetime(text: &str) -> Result<i64, AccessFormError> {
+fn parse_lifetime(text: &str) -> Result<i64, ParseAccessArgError> {
     let ns = duration::parse(text).ok().and_then(|ns| i64::try_from(ns).ok());
-    ns.filter(|ns| *ns > 0).ok_or(AccessFormError::Lifetime)
+    ns.filter(|ns| *ns > 0).ok_or(ParseAccessArgError::Lifetime)
 }
 
-fn parse_end(text: &str) -> Result<i64, AccessFormError> {
+fn parse_expiry(text: &str) -> Result<i64, ParseAccessArgError> {
     match moment::parse(text) {
         _ if text == "never" => Ok(0),
         // Reject the epoch itself, since 0 means "never".
         Ok(Moment::At(ns)) if ns > 0 => Ok(ns),
-        Ok(Moment::At(_) | Moment::Ago(_)) | Err(_) => Err(AccessFormError::End),
+        Ok(Moment::At(_) | Moment::Ago(_)) | Err(_) => Err(ParseAccessArgError::End),
     }
 }
 
-fn parse_object(text: &str) -> Result<(Kind, String), AccessFormError> {
+fn parse_object(text: &str) -> Result<(Kind, String), ParseAccessArgError> {
     let (kind, name) = text.split_once('/').unwrap_or((text, ""));
     let kind = Kind::parse(kind)?;
     match (kind.has_names(), name) {
         (true, "") => Ok((kind, "*".to_owned())),
         (true, _) | (false, "") => Ok((kind, name.to_owned())),
-        (false, _) => Err(AccessFormError::Nameless(kind)),
+        (false, _) => Err(ParseAccessArgError::Nameless(kind)),
     }
 }
 
@@ -301,13 +309,13 @@ mod tests {
 
     #[test]
     fn invalid_expiry_is_not_parsed_as_never() {
-        assert_eq!(parse_end("never"), Ok(0));
-        assert_eq!(parse_end("1970-01-02"), Ok(86_400_000_000_000));
+        assert_eq!(parse_expiry("never"), Ok(0));
+        assert_eq!(parse_expiry("1970-01-02"), Ok(86_400_000_000_000));
         for text in ["1970-01-01", "0", "1h", ""] {
-            assert_eq!(parse_end(text), Err(AccessFormError::End), "{text:?}");
+            assert_eq!(parse_expiry(text), Err(ParseAccessArgError::End), "{text:?}");
         }
         for text in ["0", "0s", "never", "200000d"] {
-            assert_eq!(parse_lifetime(text), Err(AccessFormError::Lifetime), "{text:?}");
+            assert_eq!(parse_lifetime(text), Err(ParseAccessArgError::Lifetime), "{text:?}");
         }
     }
 
@@ -317,7 +325,7 @@ mod tests {
             ("secret/shop-db", Ok((Kind::Secret, "shop-db".to_owned()))),
             ("secret", Ok((Kind::Secret, "*".to_owned()))),
             ("audit", Ok((Kind::Audit, String::new()))),
-            ("node/host-1", Err(AccessFormError::Nameless(Kind::Node))),
+            ("node/host-1", Err(ParseAccessArgError::Nameless(Kind::Node))),
         ] {
             assert_eq!(parse_object(text), expected, "{text}");
         }

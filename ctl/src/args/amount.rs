@@ -1,10 +1,10 @@
 //! Parsing of Docker-style quantities, such as `512m` of memory or `0.5` CPUs.
 
-use super::FormError;
+use super::ParseArgError;
 
 /// Parses `1024`, `512k`, `512m`, `1.5g` or `2GiB` into bytes. Units are powers of 1,024, as in
 /// Docker.
-pub(crate) fn parse_bytes(text: &str) -> Result<u64, FormError> {
+pub(crate) fn parse_bytes(text: &str) -> Result<u64, ParseArgError> {
     let end = text.find(|one: char| !one.is_ascii_digit() && one != '.').unwrap_or(text.len());
     let (number, unit) = text.split_at(end);
     let unit = unit.trim().to_lowercase();
@@ -15,29 +15,29 @@ pub(crate) fn parse_bytes(text: &str) -> Result<u64, FormError> {
         "m" => 1 << 20,
         "g" => 1 << 30,
         "t" => 1 << 40,
-        _ => return Err(FormError::Bytes),
+        _ => return Err(ParseArgError::Bytes),
     };
-    times(number, factor).ok_or(FormError::Bytes)
+    parse_scaled(number, factor).ok_or(ParseArgError::Bytes)
 }
 
 /// Parses `0.5` or `2` into billionths of a CPU.
-pub(crate) fn parse_cpus(text: &str) -> Result<u64, FormError> {
-    times(text, 1_000_000_000).ok_or(FormError::Cpus)
+pub(crate) fn parse_cpus(text: &str) -> Result<u64, ParseArgError> {
+    parse_scaled(text, 1_000_000_000).ok_or(ParseArgError::Cpus)
 }
 
 /// Parses a number from 0 to 1 into thousandths.
-pub(crate) fn parse_share(text: &str) -> Result<u32, FormError> {
+pub(crate) fn parse_ratio(text: &str) -> Result<u32, ParseArgError> {
     let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
     let is_number = format!("{whole}{fraction}").bytes().all(|byte| byte.is_ascii_digit());
     if whole.is_empty() || fraction.len() > 3 || !is_number {
-        return Err(FormError::Share);
+        return Err(ParseArgError::Share);
     }
-    let permille = format!("{whole}{fraction:0<3}").parse().map_err(|_| FormError::Share)?;
-    if permille > 1_000 { Err(FormError::Share) } else { Ok(permille) }
+    let permille = format!("{whole}{fraction:0<3}").parse().map_err(|_| ParseArgError::Share)?;
+    if permille > 1_000 { Err(ParseArgError::Share) } else { Ok(permille) }
 }
 
 /// Parses a decimal number and multiplies it by `factor`, rounding down.
-fn times(text: &str, factor: u64) -> Option<u64> {
+fn parse_scaled(text: &str, factor: u64) -> Option<u64> {
     let (whole, fraction) = text.split_once('.').unwrap_or((text, ""));
     let is_number = format!("{whole}{fraction}").bytes().all(|byte| byte.is_ascii_digit());
     if !is_number || whole.is_empty() && fraction.is_empty() || fraction.len() > 9 {
@@ -62,12 +62,12 @@ mod tests {
             ("1.5g", Ok(3 << 29)),
             ("2GiB", Ok(2 << 30)),
             ("2 gb", Ok(2 << 30)),
-            ("m", Err(FormError::Bytes)),
-            ("-1", Err(FormError::Bytes)),
-            ("1x", Err(FormError::Bytes)),
-            ("99999999999999999999", Err(FormError::Bytes)),
-            ("9999999999999t", Err(FormError::Bytes)),
-            ("", Err(FormError::Bytes)),
+            ("m", Err(ParseArgError::Bytes)),
+            ("-1", Err(ParseArgError::Bytes)),
+            ("1x", Err(ParseArgError::Bytes)),
+            ("99999999999999999999", Err(ParseArgError::Bytes)),
+            ("9999999999999t", Err(ParseArgError::Bytes)),
+            ("", Err(ParseArgError::Bytes)),
         ] {
             assert_eq!(parse_bytes(text), expected, "{text:?}");
         }
@@ -75,9 +75,9 @@ mod tests {
             ("2", Ok(2_000_000_000)),
             ("0.001", Ok(1_000_000)),
             (".5", Ok(500_000_000)),
-            ("1.0000000001", Err(FormError::Cpus)),
-            ("half", Err(FormError::Cpus)),
-            (".", Err(FormError::Cpus)),
+            ("1.0000000001", Err(ParseArgError::Cpus)),
+            ("half", Err(ParseArgError::Cpus)),
+            (".", Err(ParseArgError::Cpus)),
         ] {
             assert_eq!(parse_cpus(text), expected, "{text:?}");
         }
@@ -91,13 +91,13 @@ mod tests {
             ("0.25", Ok(250)),
             ("1.0", Ok(1_000)),
             ("0.001", Ok(1)),
-            ("1.001", Err(FormError::Share)),
-            ("0.0001", Err(FormError::Share)),
-            (".5", Err(FormError::Share)),
-            ("-0", Err(FormError::Share)),
-            ("", Err(FormError::Share)),
+            ("1.001", Err(ParseArgError::Share)),
+            ("0.0001", Err(ParseArgError::Share)),
+            (".5", Err(ParseArgError::Share)),
+            ("-0", Err(ParseArgError::Share)),
+            ("", Err(ParseArgError::Share)),
         ] {
-            assert_eq!(parse_share(text), expected, "{text:?}");
+            assert_eq!(parse_ratio(text), expected, "{text:?}");
         }
     }
 }

@@ -58,7 +58,9 @@ pub(crate) enum AuditCommand {
         format: Option<String>,
     },
     /// Print a signed checkpoint for each manager
-    #[command(after_help = "Store the output outside the cluster. You can use it later to prove that the log has not been rewritten.\n\nExample:\n  coffer audit checkpoint > checkpoint.txt")]
+    #[command(
+        after_help = "Store the output outside the cluster. You can use it later to prove that the log has not been rewritten.\n\nExample:\n  coffer audit checkpoint > checkpoint.txt"
+    )]
     Checkpoint(JsonArgs),
 }
 

@@ -36,7 +36,9 @@ pub(crate) enum BackupCommand {
         file: PathBuf,
     },
     /// Decrypt and verify a backup without restoring it
-    #[command(after_help = "Works with any cofferd, even one that is not part of a cluster.\n\nExample:\n  coffer backup verify -i key.txt coffer-1.age")]
+    #[command(
+        after_help = "Works with any cofferd, even one that is not part of a cluster.\n\nExample:\n  coffer backup verify -i key.txt coffer-1.age"
+    )]
     Verify {
         #[command(flatten)]
         format: JsonArgs,
@@ -141,7 +143,7 @@ pub(crate) struct UpdateSwarmArgs {
 
 impl UpdateSwarmArgs {
     /// Returns whether any backup setting was specified.
-    pub(crate) fn is_about_backups(&self) -> bool {
+    pub(crate) fn has_backup_settings(&self) -> bool {
         let Self { backup_every, backup_keep, backup_recipient, backup_dir, .. } = self;
         let is_named = backup_every.is_some() || backup_keep.is_some() || backup_dir.is_some();
         is_named || !backup_recipient.is_empty()

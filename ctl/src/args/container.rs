@@ -9,7 +9,7 @@ use coffer_core::service::{
 
 use super::amount::{parse_bytes, parse_cpus};
 use super::container_values::{
-    TypedNetwork, capability, parse_mount, parse_network, parse_port, parse_ulimit,
+    NetworkArg, capability, parse_mount, parse_network, parse_port, parse_ulimit,
 };
 use super::parse_label;
 use super::settings::put;
@@ -44,7 +44,7 @@ pub(crate) struct SharedContainerArgs {
     /// Network to attach to: host, none, or a named network shared by services on the same node,
     /// such as backend or name=backend,alias=db [default: set by the engine]
     #[arg(long = "network", value_name = "NETWORK", value_parser = parse_network)]
-    pub(crate) networks: Vec<TypedNetwork>,
+    pub(crate) networks: Vec<NetworkArg>,
     /// Log driver, such as json-file, local, journald or none [default: set by the engine]
     #[arg(long, value_name = "DRIVER")]
     pub(crate) log_driver: Option<String>,
@@ -136,7 +136,7 @@ pub(crate) struct ChangeContainerArgs {
     pub(crate) mount_rm: Vec<String>,
     /// Join a network or update its aliases (same syntax as --network)
     #[arg(long, value_name = "NETWORK", value_parser = parse_network)]
-    pub(crate) network_add: Vec<TypedNetwork>,
+    pub(crate) network_add: Vec<NetworkArg>,
     /// Leave a network
     #[arg(long, value_name = "NETWORK")]
     pub(crate) network_rm: Vec<String>,
@@ -228,11 +228,11 @@ impl SharedContainerArgs {
     }
 }
 
-fn join(options: &mut ContainerOptions, networks: Vec<TypedNetwork>) {
+fn join(options: &mut ContainerOptions, networks: Vec<NetworkArg>) {
     for network in networks {
         match network {
-            TypedNetwork::Predefined(network) => options.network = network,
-            TypedNetwork::Named(named) => {
+            NetworkArg::Predefined(network) => options.network = network,
+            NetworkArg::Named(named) => {
                 replace(&mut options.networks, vec![named], |one| one.network.clone(), &[]);
             }
         }

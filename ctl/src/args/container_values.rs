@@ -40,13 +40,13 @@ pub(crate) enum ValueError {
 
 /// A parsed `--network` value.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum TypedNetwork {
+pub(crate) enum NetworkArg {
     Predefined(Network),
     Named(Attachment),
 }
 
 /// Parses `host`, `backend` or `name=backend,alias=db`.
-pub(super) fn parse_network(text: &str) -> Result<TypedNetwork, ValueError> {
+pub(super) fn parse_network(text: &str) -> Result<NetworkArg, ValueError> {
     let (mut name, mut aliases) = (text, Vec::new());
     for field in text.split(',').filter(|_| text.contains('=')) {
         match field.split_once('=').ok_or_else(|| ValueError::NotAPair(field.to_owned()))? {
@@ -61,12 +61,12 @@ pub(super) fn parse_network(text: &str) -> Result<TypedNetwork, ValueError> {
         }
     }
     Ok(match Network::predefined(name).filter(|_| aliases.is_empty()) {
-        Some(network) => TypedNetwork::Predefined(network),
-        None => TypedNetwork::Named(Attachment::parse(name.to_owned(), aliases)?),
+        Some(network) => NetworkArg::Predefined(network),
+        None => NetworkArg::Named(Attachment::parse(name.to_owned(), aliases)?),
     })
 }
 
-fn truth(key: &str, value: Option<&str>) -> Result<bool, ValueError> {
+fn parse_bool(key: &str, value: Option<&str>) -> Result<bool, ValueError> {
     match value {
         None | Some("true" | "1") => Ok(true),
         Some("false" | "0") => Ok(false),
@@ -76,7 +76,7 @@ fn truth(key: &str, value: Option<&str>) -> Result<bool, ValueError> {
 
 /// The fields of a `--mount` value, collected before its type is known.
 #[derive(Default)]
-struct Typed {
+struct MountFields {
     kind: Option<String>,
     source: String,
     target: String,
@@ -108,11 +108,11 @@ fn fields(text: &str) -> Vec<String> {
 /// Parses a mount such as `type=bind,source=/srv,target=/srv,readonly`. The default type is
 /// `volume`.
 pub(crate) fn parse_mount(text: &str) -> Result<Mount, ValueError> {
-    let mut typed = Typed::default();
+    let mut typed = MountFields::default();
     for field in fields(text) {
         read_field(&mut typed, &field)?;
     }
-    let Typed { kind, source, target, is_read_only, propagation, mut volume, .. } = typed;
+    let MountFields { kind, source, target, is_read_only, propagation, mut volume, .. } = typed;
     if target.is_empty() {
         return Err(ValueError::TargetMissing);
     }
@@ -144,18 +144,18 @@ pub(crate) fn parse_mount(text: &str) -> Result<Mount, ValueError> {
     Ok(Mount { target, is_read_only, source })
 }
 
-fn read_field(typed: &mut Typed, field: &str) -> Result<(), ValueError> {
+fn read_field(typed: &mut MountFields, field: &str) -> Result<(), ValueError> {
     let (key, value) = match field.split_once('=') {
         Some((key, value)) => (key.to_lowercase(), Some(value)),
         None => (field.to_lowercase(), None),
     };
     match key.as_str() {
         "readonly" | "ro" => {
-            typed.is_read_only = truth(&key, value)?;
+            typed.is_read_only = parse_bool(&key, value)?;
             return Ok(());
         }
         "volume-nocopy" => {
-            (typed.volume.skips_copy, typed.has_volume_options) = (truth(&key, value)?, true);
+            (typed.volume.skips_copy, typed.has_volume_options) = (parse_bool(&key, value)?, true);
             return Ok(());
         }
         _ => {}
@@ -176,7 +176,7 @@ fn read_field(typed: &mut Typed, field: &str) -> Result<(), ValueError> {
         "volume-driver" => value.clone_into(&mut typed.volume.driver),
         "volume-label" | "volume-opt" => {
             let (name, set) = parse_label(value).map_err(|_| wrong())?;
-            let Typed { volume, volume_labels, .. } = typed;
+            let MountFields { volume, volume_labels, .. } = typed;
             let pairs = if key == "volume-opt" { &mut volume.options } else { volume_labels };
             pairs.insert(name, set);
         }
@@ -294,7 +294,10 @@ mod tests {
             ("target=/a,source", "invalid field 'source' must be a key=value pair"),
             ("target=/a,ro=maybe", "invalid value for ro: maybe"),
             ("target=/a,tmpfs-size=1m", "'tmpfs-...' only applies to mounts of type tmpfs"),
-            ("type=tmpfs,source=/a,target=/a", "'source' only applies to mounts of type bind and volume"),
+            (
+                "type=tmpfs,source=/a,target=/a",
+                "'source' only applies to mounts of type bind and volume",
+            ),
         ] {
             assert_eq!(parse_mount(text).unwrap_err().to_string(), expected, "{text}");
         }

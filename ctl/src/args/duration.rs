@@ -1,6 +1,6 @@
 //! Parsing of Docker-style durations, such as `1m30s`.
 
-use super::FormError;
+use super::ParseArgError;
 
 /// Units and their lengths in nanoseconds. Longer names come first so that `ms` is not parsed as
 /// minutes.
@@ -15,24 +15,25 @@ const UNITS: [(&str, u64); 7] = [
 ];
 
 /// Parses `1m30s`, `500ms` or `0` into nanoseconds.
-pub(crate) fn parse(text: &str) -> Result<u64, FormError> {
+pub(crate) fn parse(text: &str) -> Result<u64, ParseArgError> {
     if text == "0" {
         return Ok(0);
     }
     let (mut rest, mut total) = (text, 0_u64);
     while !rest.is_empty() {
-        let end = rest.find(|letter: char| !letter.is_ascii_digit()).ok_or(FormError::Duration)?;
+        let end =
+            rest.find(|letter: char| !letter.is_ascii_digit()).ok_or(ParseArgError::Duration)?;
         let (digits, behind) = rest.split_at(end);
-        let number: u64 = digits.parse().map_err(|_| FormError::Duration)?;
+        let number: u64 = digits.parse().map_err(|_| ParseArgError::Duration)?;
         let unit = UNITS.iter().find_map(|(name, ns)| Some((behind.strip_prefix(name)?, ns)));
-        let (behind, ns) = unit.ok_or(FormError::Duration)?;
+        let (behind, ns) = unit.ok_or(ParseArgError::Duration)?;
         total = number
             .checked_mul(*ns)
             .and_then(|part| total.checked_add(part))
-            .ok_or(FormError::Duration)?;
+            .ok_or(ParseArgError::Duration)?;
         rest = behind;
     }
-    if text.is_empty() { Err(FormError::Duration) } else { Ok(total) }
+    if text.is_empty() { Err(ParseArgError::Duration) } else { Ok(total) }
 }
 
 #[cfg(test)]
@@ -50,12 +51,12 @@ mod tests {
             ("2h", Ok(7_200_000_000_000)),
             ("1d", Ok(86_400_000_000_000)),
             ("5us3ns", Ok(5_003)),
-            ("10", Err(FormError::Duration)),
-            ("s", Err(FormError::Duration)),
-            ("1x", Err(FormError::Duration)),
-            ("-1s", Err(FormError::Duration)),
-            ("", Err(FormError::Duration)),
-            ("99999999999d", Err(FormError::Duration)),
+            ("10", Err(ParseArgError::Duration)),
+            ("s", Err(ParseArgError::Duration)),
+            ("1x", Err(ParseArgError::Duration)),
+            ("-1s", Err(ParseArgError::Duration)),
+            ("", Err(ParseArgError::Duration)),
+            ("99999999999d", Err(ParseArgError::Duration)),
         ] {
             assert_eq!(parse(text), expected, "{text:?}");
         }

@@ -84,7 +84,10 @@ pub(crate) struct CanIArgs {
 #[derive(Debug, Subcommand)]
 pub(crate) enum ContextCommand {
     /// List contexts
-    #[command(visible_alias = "list", after_help = "'local' is the daemon on this machine. 'coffer login' adds other contexts.\n\nExample:\n  coffer context ls")]
+    #[command(
+        visible_alias = "list",
+        after_help = "'local' is the daemon on this machine. 'coffer login' adds other contexts.\n\nExample:\n  coffer context ls"
+    )]
     Ls(ListArgs),
     /// Set the current context
     #[command(
@@ -101,6 +104,8 @@ pub(crate) enum ContextCommand {
         names: Vec<String>,
     },
     /// Print variables that point the Docker CLI at this context
-    #[command(after_help = "Docker then uses your login. The variables remain valid when you log in again.\n\nExample:\n  eval \"$(coffer context env)\"\n  docker secret ls")]
+    #[command(
+        after_help = "Docker then uses your login. The variables remain valid when you log in again.\n\nExample:\n  eval \"$(coffer context env)\"\n  docker secret ls"
+    )]
     Env,
 }

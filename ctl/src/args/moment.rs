@@ -2,7 +2,7 @@
 
 use coffer_core::time::Timestamp;
 
-use super::{FormError, duration};
+use super::{ParseArgError, duration};
 
 /// An absolute or relative point in time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -15,7 +15,7 @@ pub(crate) enum Moment {
 
 impl Moment {
     /// Converts this time to Unix nanoseconds.
-    pub(crate) fn seen_from(self, now_ns: i64) -> i64 {
+    pub(crate) fn resolve(self, now_ns: i64) -> i64 {
         match self {
             Self::At(ns) => ns,
             Self::Ago(ns) => now_ns.saturating_sub(ns),
@@ -24,12 +24,12 @@ impl Moment {
 }
 
 /// Parses `42m`, `2026-01-02T15:04:05Z` or a bare date.
-pub(super) fn parse(text: &str) -> Result<Moment, FormError> {
+pub(super) fn parse(text: &str) -> Result<Moment, ParseArgError> {
     if let Ok(ns) = duration::parse(text) {
-        return i64::try_from(ns).map(Moment::Ago).map_err(|_| FormError::Moment);
+        return i64::try_from(ns).map(Moment::Ago).map_err(|_| ParseArgError::Moment);
     }
     let ns = Timestamp::parse(text).and_then(|at| i64::try_from(at.nanos()).ok());
-    ns.map(Moment::At).ok_or(FormError::Moment)
+    ns.map(Moment::At).ok_or(ParseArgError::Moment)
 }
 
 #[cfg(test)]
@@ -45,7 +45,7 @@ mod tests {
         }
         assert_eq!(parse("1970-01-02"), Ok(Moment::At(86_400_000_000_000)));
         assert_eq!(parse("2m"), Ok(Moment::Ago(120_000_000_000)));
-        assert_eq!(Moment::Ago(3).seen_from(10), 7);
+        assert_eq!(Moment::Ago(3).resolve(10), 7);
         for text in [
             "",
             "2026",
@@ -55,7 +55,7 @@ mod tests {
             "2026-01-+1",
             "yesterday",
         ] {
-            assert_eq!(parse(text), Err(FormError::Moment), "{text}");
+            assert_eq!(parse(text), Err(ParseArgError::Moment), "{text}");
         }
     }
 }

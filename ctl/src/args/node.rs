@@ -88,7 +88,10 @@ pub(crate) enum NodeCommand {
     #[command(after_help = "Example:\n  coffer node reenroll host-7")]
     Reenroll(ReenrollArgs),
     /// Remove nodes that are down
-    #[command(visible_alias = "remove", after_help = "A removed node must join the swarm again to come back.\n\nExample:\n  coffer node rm host-2")]
+    #[command(
+        visible_alias = "remove",
+        after_help = "A removed node must join the swarm again to come back.\n\nExample:\n  coffer node rm host-2"
+    )]
     Rm {
         /// Remove the node even if it is not down
         #[arg(short, long)]

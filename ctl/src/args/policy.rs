@@ -25,7 +25,8 @@ Examples:
   coffer access plan access.policy
   coffer access plan --exit-code access.policy      # detect drift in CI";
 
-const TEST_HELP: &str = "Works without a cluster. Put the tests in the policy file or in a second file:
+const TEST_HELP: &str =
+    "Works without a cluster. Put the tests in the policy file or in a second file:
   can alice read secret/shop-db
   cannot ci-shop read secret/prod-*
 'can' passes if every name is allowed, and 'cannot' passes if none is. A scoped

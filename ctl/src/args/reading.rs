@@ -14,7 +14,9 @@ pub(crate) enum SecretCommand {
     #[command(flatten)]
     Shared(ValueCommand),
     /// Write a secret's value to a pipe or file
-    #[command(after_help = "Requires the 'read' permission. Every read is recorded in the audit log.\n\nExamples:\n  coffer secret read db-password | wc -c\n  coffer secret read db-password@previous -o old.txt\n  coffer secret read db-password --show      # print to the terminal")]
+    #[command(
+        after_help = "Requires the 'read' permission. Every read is recorded in the audit log.\n\nExamples:\n  coffer secret read db-password | wc -c\n  coffer secret read db-password@previous -o old.txt\n  coffer secret read db-password --show      # print to the terminal"
+    )]
     Read(ReadSecretArgs),
 }
 
@@ -65,7 +67,7 @@ pub(crate) struct ExportArgs {
 
 /// An error from parsing a secret reference.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-enum ReadFormError {
+enum ParseSecretRefError {
     #[error("expected SECRET or SECRET@VERSION, as in db-password@3")]
     Version,
     #[error(
@@ -74,13 +76,13 @@ enum ReadFormError {
     Variable,
 }
 
-fn parse_version(text: &str) -> Result<String, ReadFormError> {
+fn parse_version(text: &str) -> Result<String, ParseSecretRefError> {
     let has_parts = text.split('@').all(|part| !part.is_empty());
-    has_parts.then(|| text.to_owned()).ok_or(ReadFormError::Version)
+    has_parts.then(|| text.to_owned()).ok_or(ParseSecretRefError::Version)
 }
 
-fn parse_variable(text: &str) -> Result<(VariableName, String), ReadFormError> {
-    let (variable, secret) = text.split_once('=').ok_or(ReadFormError::Variable)?;
-    let variable = VariableName::parse(variable).map_err(|_| ReadFormError::Variable)?;
+fn parse_variable(text: &str) -> Result<(VariableName, String), ParseSecretRefError> {
+    let (variable, secret) = text.split_once('=').ok_or(ParseSecretRefError::Variable)?;
+    let variable = VariableName::parse(variable).map_err(|_| ParseSecretRefError::Variable)?;
     Ok((variable, parse_version(secret)?))
 }

@@ -9,10 +9,10 @@ use coffer_core::service::Mode;
 use super::container::{ChangeContainerArgs, ContainerArgs};
 use super::moment::{self, Moment};
 use super::settings::SettingArgs;
-use super::word::explained;
+use super::word::word_with_help;
 use super::words::{self, Words};
 use super::{
-    FilterArgs, FormError, JsonArgs, ListArgs, ReadArgs, TaskListArgs, duration, parse_label,
+    FilterArgs, JsonArgs, ListArgs, ParseArgError, ReadArgs, TaskListArgs, duration, parse_label,
 };
 use crate::environment::{self, EnvFileError};
 use crate::grant::{self, GrantRequest};
@@ -129,7 +129,7 @@ pub(crate) struct CreateServiceArgs {
     #[arg(long = "config", value_name = "CONFIG", value_parser = grant::parse_config)]
     pub(crate) configs: Vec<GrantRequest>,
     /// Service mode [default: replicated]
-    #[arg(long, value_name = "MODE", value_parser = explained::<Mode>(MODES))]
+    #[arg(long, value_name = "MODE", value_parser = word_with_help::<Mode>(MODES))]
     pub(crate) mode: Option<Mode>,
     /// Placement constraint, such as node.labels.disk==ssd or node.role!=manager
     #[arg(long = "constraint", value_name = "CONSTRAINT")]
@@ -163,7 +163,7 @@ pub(crate) struct CreateServiceArgs {
 impl CreateServiceArgs {
     /// Sets `is_command` by looking for `--` in the raw arguments, because clap consumes the
     /// separator without reporting it.
-    pub(super) fn look_before_words(&mut self, typed: &[OsString]) {
+    pub(super) fn detect_command_separator(&mut self, typed: &[OsString]) {
         let before = typed.len().checked_sub(self.words.len() + 1);
         self.is_command = before.and_then(|at| typed.get(at)).is_some_and(|word| word == "--");
     }
@@ -183,13 +183,13 @@ pub(crate) struct EnvArgs {
 
 impl EnvArgs {
     /// Reads the env files and returns the merged variables.
-    pub(crate) fn settle(&self) -> Result<Vec<String>, EnvFileError> {
+    pub(crate) fn resolve(&self) -> Result<Vec<String>, EnvFileError> {
         let mut variables = Vec::new();
         for file in &self.files {
             variables.extend(environment::read(file)?);
         }
-        variables.extend(self.env.iter().map(|text| environment::typed(text)));
-        Ok(environment::settle(variables, environment::of_caller))
+        variables.extend(self.env.iter().map(|text| environment::parse_variable(text)));
+        Ok(environment::resolve(variables, environment::inherited))
     }
 }
 
@@ -330,7 +330,7 @@ pub(crate) struct LogsArgs {
 pub(crate) struct Tail(pub(crate) Option<u32>);
 
 /// Strips defaults from the `service update` help, since omitted flags keep their current values.
-pub(super) fn hide_defaults_of_updates(service: clap::Command) -> clap::Command {
+pub(super) fn hide_update_defaults(service: clap::Command) -> clap::Command {
     service.mut_subcommand("update", |update| {
         update.mut_args(|flag| {
             let help = flag.get_help().map(ToString::to_string).unwrap_or_default();
@@ -343,16 +343,16 @@ pub(super) fn hide_defaults_of_updates(service: clap::Command) -> clap::Command 
 }
 
 /// Parses a scale argument such as `web=3`.
-fn parse_scale(text: &str) -> Result<(String, u64), FormError> {
-    let (service, replicas) = text.split_once('=').ok_or(FormError::Scale)?;
-    let replicas = replicas.parse().map_err(|_| FormError::Scale)?;
+fn parse_scale(text: &str) -> Result<(String, u64), ParseArgError> {
+    let (service, replicas) = text.split_once('=').ok_or(ParseArgError::Scale)?;
+    let replicas = replicas.parse().map_err(|_| ParseArgError::Scale)?;
     Ok((service.to_owned(), replicas))
 }
 
-fn parse_tail(text: &str) -> Result<Tail, FormError> {
+fn parse_tail(text: &str) -> Result<Tail, ParseArgError> {
     match text {
         "all" => Ok(Tail(None)),
-        number => number.parse().map(|lines| Tail(Some(lines))).map_err(|_| FormError::Tail),
+        number => number.parse().map(|lines| Tail(Some(lines))).map_err(|_| ParseArgError::Tail),
     }
 }
 
@@ -366,8 +366,8 @@ mod tests {
             ("all", Ok(Tail(None))),
             ("0", Ok(Tail(Some(0)))),
             ("20", Ok(Tail(Some(20)))),
-            ("-1", Err(FormError::Tail)),
-            ("some", Err(FormError::Tail)),
+            ("-1", Err(ParseArgError::Tail)),
+            ("some", Err(ParseArgError::Tail)),
         ] {
             assert_eq!(parse_tail(text), expected, "tail {text:?}");
         }
@@ -376,6 +376,6 @@ mod tests {
     #[test]
     fn scale_requires_service_and_count() {
         assert_eq!(parse_scale("web=3"), Ok(("web".to_owned(), 3)));
-        assert_eq!(parse_scale("web"), Err(FormError::Scale));
+        assert_eq!(parse_scale("web"), Err(ParseArgError::Scale));
     }
 }

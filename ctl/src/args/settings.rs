@@ -8,9 +8,9 @@ use coffer_core::service::{
     ServiceSpec, Signal, SpecError, Start, TaskSpec, Workdir,
 };
 
-use super::amount::parse_share;
+use super::amount::parse_ratio;
 use super::duration;
-use super::word::{explained, word};
+use super::word::{word, word_with_help};
 
 const UPDATES: &[&str] = &[
     "Update the task's files in place",
@@ -75,7 +75,7 @@ pub(crate) struct SettingArgs {
     #[arg(long, value_name = "ACTION", value_parser = word::<FailureAction>())]
     pub(crate) update_failure_action: Option<FailureAction>,
     /// Failure rate to tolerate during an update, from 0 to 1 [default: 0]
-    #[arg(long, value_name = "RATIO", value_parser = parse_share)]
+    #[arg(long, value_name = "RATIO", value_parser = parse_ratio)]
     pub(crate) update_max_failure_ratio: Option<u32>,
     /// Whether an update stops the old task or starts the new one first [default: stop-first]
     #[arg(long, value_name = "ORDER", value_parser = word::<Order>())]
@@ -93,20 +93,20 @@ pub(crate) struct SettingArgs {
     #[arg(long, value_name = "ACTION", value_parser = word::<FailureAction>())]
     pub(crate) rollback_failure_action: Option<FailureAction>,
     /// Failure rate to tolerate during a rollback, from 0 to 1 [default: 0]
-    #[arg(long, value_name = "RATIO", value_parser = parse_share)]
+    #[arg(long, value_name = "RATIO", value_parser = parse_ratio)]
     pub(crate) rollback_max_failure_ratio: Option<u32>,
     /// Whether a rollback stops the old task or starts the new one first [default: stop-first]
     #[arg(long, value_name = "ORDER", value_parser = word::<Order>())]
     pub(crate) rollback_order: Option<Order>,
     /// What happens to running tasks when their secret is rotated [default: live]
-    #[arg(long, value_name = "HOW", value_parser = explained::<SecretUpdate>(UPDATES))]
+    #[arg(long, value_name = "HOW", value_parser = word_with_help::<SecretUpdate>(UPDATES))]
     pub(crate) secret_update: Option<SecretUpdate>,
     /// Signal sent to a task after its files have changed; '' for none [default: none]
     #[arg(long, value_name = "SIGNAL")]
     pub(crate) secret_signal: Option<String>,
     /// How secrets are delivered to tasks. With 'memory', file watchers see changes, but opens are
     /// not audited [default: shared]
-    #[arg(long, value_name = "WAY", value_parser = explained::<Delivery>(DELIVERIES))]
+    #[arg(long, value_name = "WAY", value_parser = word_with_help::<Delivery>(DELIVERIES))]
     pub(crate) isolation: Option<Delivery>,
     #[command(flatten)]
     pub(crate) health: HealthArgs,

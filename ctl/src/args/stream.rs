@@ -3,10 +3,12 @@
 use clap::Args;
 
 use super::moment::{self, Moment};
-use super::{FormError, parse_filter};
+use super::{ParseArgError, parse_filter};
 
 #[derive(Debug, Args)]
-#[command(after_help = "Examples:\n  coffer events\n  coffer events --filter type=secret --filter event=update\n  coffer events --since 1h --no-follow        # events from the last hour\n  coffer events --since 4711 --format json    # resume after an index")]
+#[command(
+    after_help = "Examples:\n  coffer events\n  coffer events --filter type=secret --filter event=update\n  coffer events --since 1h --no-follow        # events from the last hour\n  coffer events --since 4711 --format json    # resume after an index"
+)]
 pub(crate) struct EventsArgs {
     /// Also show past events since a relative time (42m), timestamp (2026-01-02T15:04:05Z) or
     /// index; 0 for all retained events
@@ -36,10 +38,10 @@ pub(crate) enum Since {
 }
 
 /// Parses `--since`. A bare number is a log index.
-fn parse_since(text: &str) -> Result<Since, FormError> {
+fn parse_since(text: &str) -> Result<Since, ParseArgError> {
     match text.parse() {
         Ok(index) => Ok(Since::Index(index)),
-        Err(_) => moment::parse(text).map(Since::Moment).map_err(|_| FormError::Since),
+        Err(_) => moment::parse(text).map(Since::Moment).map_err(|_| ParseArgError::Since),
     }
 }
 
@@ -54,7 +56,7 @@ mod tests {
             ("4711", Ok(Since::Index(4_711))),
             ("2m", Ok(Since::Moment(Moment::Ago(120_000_000_000)))),
             ("1970-01-02", Ok(Since::Moment(Moment::At(86_400_000_000_000)))),
-            ("yesterday", Err(FormError::Since)),
+            ("yesterday", Err(ParseArgError::Since)),
         ] {
             assert_eq!(parse_since(text), expected, "{text}");
         }

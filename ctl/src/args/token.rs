@@ -35,7 +35,10 @@ pub(crate) enum TokenCommand {
     )]
     Create(CreateTokenArgs),
     /// List tokens made with 'create'
-    #[command(visible_alias = "list", after_help = "Tokens remain listed for a week after they stop working.\n\nExample:\n  coffer swarm join-token ls")]
+    #[command(
+        visible_alias = "list",
+        after_help = "Tokens remain listed for a week after they stop working.\n\nExample:\n  coffer swarm join-token ls"
+    )]
     Ls(ListArgs),
     /// Revoke tokens (nodes that already joined are not affected)
     #[command(after_help = "Example:\n  coffer swarm join-token revoke 3k2j")]

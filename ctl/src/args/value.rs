@@ -7,14 +7,14 @@ use std::path::PathBuf;
 use clap::{ArgAction, ArgGroup, Args, Subcommand};
 
 use super::backup::parse_time;
-use super::{FormError, ListArgs, ReadArgs, parse_filter, parse_label};
+use super::{ListArgs, ParseArgError, ReadArgs, parse_filter, parse_label};
 use crate::limits::PASSWORD_CHARACTERS;
 
 /// The default length of a generated password.
 const LENGTH_DEFAULT: &str = "32";
 
 /// The part of the `edit` help that does not apply to configs.
-const EDITED_IN_MEMORY: &str = "Requires the 'read' and 'write' permissions. The temporary file is kept in memory and removed afterward, so make sure your editor does not save history or backups elsewhere. If the value had no trailing newline, none is added.\n\n";
+const SECRET_EDIT_HELP: &str = "Requires the 'read' and 'write' permissions. The temporary file is kept in memory and removed afterward, so make sure your editor does not save history or backups elsewhere. If the value had no trailing newline, none is added.\n\n";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum ValueCommand {
@@ -67,20 +67,24 @@ pub(crate) enum ValueCommand {
     )]
     Rotate(RotateArgs),
     /// Edit a secret, and rotate it if it changed
-    #[command(after_help = format!("Uses $VISUAL or $EDITOR, or vi if neither is set.\n\n{EDITED_IN_MEMORY}Example:\n  coffer secret edit db-password"))]
+    #[command(after_help = format!("Uses $VISUAL or $EDITOR, or vi if neither is set.\n\n{SECRET_EDIT_HELP}Example:\n  coffer secret edit db-password"))]
     Edit {
         #[arg(value_name = "SECRET")]
         reference: String,
     },
     /// Activate a version (by default, the pending one)
-    #[command(after_help = "Multiple secrets change atomically.\n\nExamples:\n  coffer secret activate db-password\n  coffer secret activate db-user@4 db-password@blue")]
+    #[command(
+        after_help = "Multiple secrets change atomically.\n\nExamples:\n  coffer secret activate db-password\n  coffer secret activate db-user@4 db-password@blue"
+    )]
     Activate {
         /// Secrets to activate, each with an optional version number or label
         #[arg(value_name = "SECRET[@VERSION]", required = true)]
         targets: Vec<String>,
     },
     /// Roll back to the previous version, or abort a canary
-    #[command(after_help = "If a canary is running, it is aborted and the current version is kept. Multiple secrets change atomically.\n\nExample:\n  coffer secret rollback db-user db-password")]
+    #[command(
+        after_help = "If a canary is running, it is aborted and the current version is kept. Multiple secrets change atomically.\n\nExample:\n  coffer secret rollback db-user db-password"
+    )]
     Rollback {
         /// Wait until every task, container and unit has the restored version. If any lag behind,
         /// list them and exit with 1
@@ -107,7 +111,9 @@ pub(crate) enum ValueCommand {
         reference: String,
     },
     /// Permanently destroy one version of a secret
-    #[command(after_help = "Fails if tasks are using the version, unless you pass --force.\n\nExample:\n  coffer secret destroy --version 3 db-password")]
+    #[command(
+        after_help = "Fails if tasks are using the version, unless you pass --force.\n\nExample:\n  coffer secret destroy --version 3 db-password"
+    )]
     Destroy {
         /// Version number
         #[arg(long, value_name = "N")]
@@ -231,9 +237,9 @@ pub(crate) struct ChangeArgs {
 }
 
 /// Parses a password length.
-fn parse_length(text: &str) -> Result<usize, FormError> {
+fn parse_length(text: &str) -> Result<usize, ParseArgError> {
     let length = text.parse::<usize>().ok();
-    length.filter(|length| PASSWORD_CHARACTERS.contains(length)).ok_or(FormError::Length)
+    length.filter(|length| PASSWORD_CHARACTERS.contains(length)).ok_or(ParseArgError::Length)
 }
 
 /// Adds the default length to each `--generate` that is not followed by a number. Otherwise clap
@@ -252,8 +258,8 @@ pub(super) fn with_default_length(typed: &[OsString]) -> Vec<OsString> {
 }
 
 /// Replacements that turn the secret help into the config help.
-const WORDS: &[(&str, &str)] = &[
-    (EDITED_IN_MEMORY, ""),
+const REPLACEMENTS: &[(&str, &str)] = &[
+    (SECRET_EDIT_HELP, ""),
     // Only secrets can be prompted for or generated.
     ("\n  coffer secret create db-password                 # prompt for the value", ""),
     ("\n  coffer secret create db-password --generate      # use a random password", ""),
@@ -290,7 +296,7 @@ const USAGES: &[(&str, &str)] = &[
 ];
 
 /// Rewrites the `coffer secret` help for `coffer config`. The arguments are otherwise identical.
-pub(super) fn speak_of_configs(config: clap::Command) -> clap::Command {
+pub(super) fn reword_for_configs(config: clap::Command) -> clap::Command {
     config.mut_subcommands(|mut verb| {
         if let Some(about) = verb.get_about().map(reworded) {
             verb = verb.about(about);
@@ -319,6 +325,6 @@ pub(super) fn speak_of_configs(config: clap::Command) -> clap::Command {
 }
 
 fn reworded(text: impl ToString) -> String {
-    let words = WORDS.iter();
+    let words = REPLACEMENTS.iter();
     words.fold(text.to_string(), |text, (secrets, configs)| text.replace(secrets, configs))
 }

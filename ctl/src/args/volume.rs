@@ -12,7 +12,9 @@ pub(crate) enum VolumeCommand {
     /// The volume is created on all nodes. For Docker, enable the driver on each node with 'coffer
     /// swarm init --volumes', 'join --volumes' or COFFERD_VOLUMES=1. Any container that mounts the
     /// volume can read all of its secrets, as can anyone with access to a node's Docker Engine.
-    #[command(after_help = "Examples:\n  coffer volume create shop --secret db-password\n  coffer volume create shop --secret db-password --constraint node.labels.tier==web\n\nThen mount it in a Docker Swarm service, or with docker run:\n  docker service create --mount type=volume,volume-driver=coffer,source=shop,target=/run/secrets nginx:1.27")]
+    #[command(
+        after_help = "Examples:\n  coffer volume create shop --secret db-password\n  coffer volume create shop --secret db-password --constraint node.labels.tier==web\n\nThen mount it in a Docker Swarm service, or with docker run:\n  docker service create --mount type=volume,volume-driver=coffer,source=shop,target=/run/secrets nginx:1.27"
+    )]
     Create(CreateVolumeArgs),
     /// Add or remove a volume's secrets and configs
     #[command(
@@ -30,7 +32,9 @@ pub(crate) enum VolumeCommand {
         format: Option<String>,
     },
     /// List the containers and systemd units that use volumes
-    #[command(after_help = "Also shows which secret versions each one has.\n\nExamples:\n  coffer volume ps\n  coffer volume ps shop")]
+    #[command(
+        after_help = "Also shows which secret versions each one has.\n\nExamples:\n  coffer volume ps\n  coffer volume ps shop"
+    )]
     Ps {
         /// Format output: 'table', 'table TEMPLATE', 'json', or a template such as '{{.Node}}: {{.Name}}'
         #[arg(long)]

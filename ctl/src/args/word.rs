@@ -5,11 +5,11 @@ use coffer_core::service::Word;
 
 /// Returns a parser for the keywords of `T`.
 pub(super) fn word<T: Word + Send + Sync>() -> impl TypedValueParser<Value = T> {
-    explained(&[])
+    word_with_help(&[])
 }
 
 /// Like `word`, but attaches a description from `help` to each keyword.
-pub(super) fn explained<T: Word + Send + Sync>(
+pub(super) fn word_with_help<T: Word + Send + Sync>(
     help: &'static [&'static str],
 ) -> impl TypedValueParser<Value = T> {
     let value = |(at, (_, word)): (usize, &'static (T, &'static str))| {

@@ -1,21 +1,21 @@
 //! Shell-style word splitting for `--entrypoint` and `--args`. Handles quotes and escapes, but
 //! performs no expansion.
 
-use super::FormError;
+use super::ParseArgError;
 
 /// An argument split into words. An empty argument has no words and clears the setting.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct Words(pub(crate) Vec<String>);
 
 /// Splits at whitespace that is not quoted or escaped.
-pub(crate) fn parse(text: &str) -> Result<Words, FormError> {
+pub(crate) fn parse(text: &str) -> Result<Words, ParseArgError> {
     let (mut words, mut word, mut quote) = (Vec::new(), None::<String>, None);
     let mut rest = text.chars();
     while let Some(next) = rest.next() {
         match (next, quote) {
             (_, Some(open)) if next == open => quote = None,
             ('\\', None | Some('"')) => {
-                word.get_or_insert_default().push(rest.next().ok_or(FormError::Words)?);
+                word.get_or_insert_default().push(rest.next().ok_or(ParseArgError::Words)?);
             }
             ('"' | '\'', None) => {
                 quote = Some(next);
@@ -26,7 +26,7 @@ pub(crate) fn parse(text: &str) -> Result<Words, FormError> {
         }
     }
     words.extend(word);
-    if quote.is_some() { Err(FormError::Words) } else { Ok(Words(words)) }
+    if quote.is_some() { Err(ParseArgError::Words) } else { Ok(Words(words)) }
 }
 
 #[cfg(test)]
@@ -46,7 +46,7 @@ mod tests {
             assert_eq!(parse(text), Ok(Words(expected)), "{text}");
         }
         for text in ["'a", "\"a", "a\\"] {
-            assert_eq!(parse(text), Err(FormError::Words), "{text}");
+            assert_eq!(parse(text), Err(ParseArgError::Words), "{text}");
         }
     }
 }

@@ -4,7 +4,7 @@ use coffer_core::access::{Kind, Names, Role, SubjectName, Verb};
 use coffer_proto::v1;
 use coffer_proto::v1::access_client::AccessClient;
 
-use super::{CallError, Channel, Client, all_pages, filled};
+use super::{CallError, Channel, Client, all_pages, non_empty};
 pub(crate) use coffer_proto::v1::{
     Binding, CanIResponse, GrantResponse, RightHolder, Subject,
     UpdateIdentityRequest as IdentityChange, WhoAmIResponse,
@@ -26,11 +26,11 @@ impl Client {
     }
 
     pub(crate) async fn logout(&self) -> Result<(), CallError> {
-        self.ask(self.access().logout(v1::LogoutRequest {})).await.map(drop)
+        self.request(self.access().logout(v1::LogoutRequest {})).await.map(drop)
     }
 
     pub(crate) async fn who_am_i(&self) -> Result<WhoAmIResponse, CallError> {
-        self.ask(self.access().who_am_i(v1::WhoAmIRequest {})).await
+        self.request(self.access().who_am_i(v1::WhoAmIRequest {})).await
     }
 
     /// Checks whether `subject`, or by default the caller, has a permission.
@@ -41,7 +41,7 @@ impl Client {
     ) -> Result<CanIResponse, CallError> {
         let (verb, kind, name) = (verb.to_string(), kind.to_string(), name.to_owned());
         let subject = subject.map(ToString::to_string).unwrap_or_default();
-        self.ask(self.access().can_i(v1::CanIRequest { verb, kind, name, subject })).await
+        self.request(self.access().can_i(v1::CanIRequest { verb, kind, name, subject })).await
     }
 
     /// Returns the holders of a permission, and whether the list was truncated.
@@ -50,7 +50,7 @@ impl Client {
         (verb, kind, name): (Verb, Kind, &str),
     ) -> Result<(Vec<RightHolder>, bool), CallError> {
         let (verb, kind, name) = (verb.to_string(), kind.to_string(), name.to_owned());
-        let answer = self.ask(self.access().who(v1::WhoRequest { verb, kind, name })).await?;
+        let answer = self.request(self.access().who(v1::WhoRequest { verb, kind, name })).await?;
         Ok((answer.holders, answer.is_cut))
     }
 
@@ -58,7 +58,7 @@ impl Client {
     pub(crate) async fn subjects(&self) -> Result<Vec<Subject>, CallError> {
         let page = async |after| {
             let request = v1::ListAccessRequest { limit: 0, after };
-            let page = self.ask(self.access().list(request)).await?;
+            let page = self.request(self.access().list(request)).await?;
             Ok((page.subjects, page.next))
         };
         all_pages("identities", page).await
@@ -71,12 +71,12 @@ impl Client {
         dry_run: bool,
     ) -> Result<GrantResponse, CallError> {
         let request = v1::GrantRequest { binding: Some(binding.clone()), dry_run };
-        self.ask(self.access().grant(request)).await
+        self.request(self.access().grant(request)).await
     }
 
     pub(crate) async fn revoke(&self, binding: &Binding) -> Result<(), CallError> {
         let request = v1::RevokeRequest { binding: Some(binding.clone()) };
-        self.ask(self.access().revoke(request)).await.map(drop)
+        self.request(self.access().revoke(request)).await.map(drop)
     }
 
     /// Creates an invitation and returns its login line and expiry.
@@ -88,12 +88,12 @@ impl Client {
     ) -> Result<(String, i64), CallError> {
         let Binding { role, names, until, .. } = binding.unwrap_or_default();
         let request = v1::InviteRequest { name: name.to_string(), role, names, until, addr };
-        let answer = self.ask(self.access().invite(request)).await?;
-        Ok((filled(answer.line, "the login line")?, answer.invited_until))
+        let answer = self.request(self.access().invite(request)).await?;
+        Ok((non_empty(answer.line, "the login line")?, answer.invited_until))
     }
 
     pub(crate) async fn update_identity(&self, change: IdentityChange) -> Result<(), CallError> {
-        self.ask(self.access().update_identity(change)).await.map(drop)
+        self.request(self.access().update_identity(change)).await.map(drop)
     }
 
     pub(crate) async fn update_group(
@@ -104,17 +104,17 @@ impl Client {
     ) -> Result<(), CallError> {
         let [add, remove] = [add, remove].map(|all| all.iter().map(ToString::to_string).collect());
         let request = v1::UpdateGroupRequest { name: name.to_string(), add, remove };
-        self.ask(self.access().update_group(request)).await.map(drop)
+        self.request(self.access().update_group(request)).await.map(drop)
     }
 
     pub(crate) async fn remove_subject(&self, name: &str) -> Result<(), CallError> {
         let request = v1::RemoveSubjectRequest { name: name.to_owned() };
-        self.ask(self.access().remove(request)).await.map(drop)
+        self.request(self.access().remove(request)).await.map(drop)
     }
 
     /// Returns the login line for existing users. With `rotate`, first rotates the API root.
     pub(crate) async fn login_line(&self, addr: String, rotate: bool) -> Result<String, CallError> {
         let request = v1::LoginLineRequest { addr, rotate };
-        filled(self.ask(self.access().login_line(request)).await?.line, "the login line")
+        non_empty(self.request(self.access().login_line(request)).await?.line, "the login line")
     }
 }

@@ -4,7 +4,7 @@ use coffer_proto::v1;
 use coffer_proto::v1::audit_client::AuditClient;
 use tonic::Code;
 
-use super::streams::Answers;
+use super::streams::ResponseStream;
 use super::{CallError, Client};
 use crate::limits::VERIFY_DEADLINE;
 
@@ -16,12 +16,12 @@ impl Client {
     pub(crate) async fn audit(
         &self,
         query: AuditQuery,
-    ) -> Result<Answers<v1::AuditAnswer, Option<Answer>>, CallError> {
+    ) -> Result<ResponseStream<v1::AuditAnswer, Option<Answer>>, CallError> {
         let (mut audit, follow) = (AuditClient::new(self.channel.clone()), query.follow);
-        let stream = self.ask_within(VERIFY_DEADLINE, audit.query(query)).await?;
+        let stream = self.request_within(VERIFY_DEADLINE, audit.query(query)).await?;
         // A search may scan the whole log before it finds a match.
-        Ok(Answers::new(&self.host, stream, follow, |one| Ok(one.answer))
-            .patient_for(VERIFY_DEADLINE))
+        Ok(ResponseStream::new(&self.host, stream, follow, |one| Ok(one.answer))
+            .with_min_timeout(VERIFY_DEADLINE))
     }
 
     /// Asks the managers to verify all of their records.
@@ -31,7 +31,7 @@ impl Client {
         checkpoints: Vec<String>,
     ) -> Result<v1::VerifyAuditResponse, CallError> {
         let mut audit = AuditClient::new(self.channel.clone());
-        self.ask_within(
+        self.request_within(
             VERIFY_DEADLINE,
             audit.verify(v1::VerifyAuditRequest { opens, checkpoints }),
         )
@@ -40,7 +40,7 @@ impl Client {
 
     pub(crate) async fn checkpoint_audit(&self) -> Result<v1::CheckpointResponse, CallError> {
         let mut audit = AuditClient::new(self.channel.clone());
-        self.ask(audit.checkpoint(v1::CheckpointRequest {})).await
+        self.request(audit.checkpoint(v1::CheckpointRequest {})).await
     }
 }
 

@@ -11,7 +11,7 @@ use tonic::codegen::http::uri::PathAndQuery;
 use tonic::{Request, Status};
 use zeroize::{Zeroize, Zeroizing};
 
-use super::{Answers, BackupHeader, CallError, Client, not_understood};
+use super::{BackupHeader, CallError, Client, ResponseStream, invalid_response};
 use crate::args::UpdateSwarmArgs;
 use crate::client::PendingKey;
 use crate::codec::{Wipe, Wiped, WipingCodec};
@@ -24,7 +24,7 @@ pub(crate) struct BackupKey {
 }
 
 /// The result of `backup restore`.
-pub(crate) struct Restored {
+pub(crate) struct RestoreResult {
     pub(crate) header: BackupHeader,
     pub(crate) node_id: String,
     pub(crate) recovery_epoch: u32,
@@ -33,7 +33,7 @@ pub(crate) struct Restored {
 }
 
 /// A stream of backup data.
-pub(crate) struct BackupBytes(Answers<v1::SaveBackupResponse, v1::SaveBackupResponse>);
+pub(crate) struct BackupBytes(ResponseStream<v1::SaveBackupResponse, v1::SaveBackupResponse>);
 
 impl BackupBytes {
     /// Returns the next chunk, or `None` at the end of the stream.
@@ -58,15 +58,15 @@ impl Wipe for v1::BackupPiece {
 /// An iterator over a file's chunks, preceded by a message that carries the key. A read error ends
 /// the stream early. The daemon sees only a truncated file, so the real error is stored in
 /// `failed`.
-struct Pieces {
+struct FileChunks {
     first: Option<v1::BackupPiece>,
     file: Box<dyn Read + Send + Sync>,
-    failed: Failed,
+    failed: SharedReadError,
 }
 
-type Failed = Arc<Mutex<Option<io::Error>>>;
+type SharedReadError = Arc<Mutex<Option<io::Error>>>;
 
-impl Iterator for Pieces {
+impl Iterator for FileChunks {
     type Item = Wiped<v1::BackupPiece>;
 
     fn next(&mut self) -> Option<Self::Item> {
@@ -102,7 +102,7 @@ impl Client {
             dry_run,
         };
         let mut backups = v1::backup_client::BackupClient::new(self.channel.clone());
-        self.ask(backups.schedule(request)).await?;
+        self.request(backups.schedule(request)).await?;
         Ok(())
     }
 
@@ -122,8 +122,8 @@ impl Client {
             let codec = WipingCodec::<_, v1::SaveBackupResponse>::new();
             caller.server_streaming(Request::new(request), path, codec).await
         };
-        let mut answers = Answers::new(&self.host, self.ask(call).await?, false, Ok);
-        let first = answers.next().await?.ok_or_else(|| not_understood("the stream is empty"))?;
+        let mut answers = ResponseStream::new(&self.host, self.request(call).await?, false, Ok);
+        let first = answers.next().await?.ok_or_else(|| invalid_response("the stream is empty"))?;
         Ok((header(first.header)?, BackupBytes(answers)))
     }
 
@@ -155,13 +155,13 @@ impl Client {
         key: BackupKey,
         advertise_addr: String,
         file: File,
-    ) -> Result<Restored, SendError> {
+    ) -> Result<RestoreResult, SendError> {
         let answer: v1::RestoreBackupResponse =
             self.send_file("Restore", key, advertise_addr, Box::new(file)).await?;
         let v1::RestoreBackupResponse { header: found, node_id, recovery_epoch, pending_key } =
             answer;
         let unlock_key = pending_key.map(super::pending_key).transpose()?;
-        Ok(Restored { header: header(found)?, node_id, recovery_epoch, unlock_key })
+        Ok(RestoreResult { header: header(found)?, node_id, recovery_epoch, unlock_key })
     }
 
     /// Sends a file with its key.
@@ -178,8 +178,8 @@ impl Client {
             advertise_addr,
             data: Vec::new(),
         };
-        let failed = Failed::default();
-        let pieces = Pieces { first: Some(first), file, failed: Arc::clone(&failed) };
+        let failed = SharedReadError::default();
+        let pieces = FileChunks { first: Some(first), file, failed: Arc::clone(&failed) };
         let path = PathAndQuery::try_from(format!("/coffer.v1.Backup/{call}"))
             .expect("the method path is valid");
         let mut caller = tonic::client::Grpc::new(self.channel.clone());
@@ -188,7 +188,7 @@ impl Client {
             let codec = WipingCodec::<v1::BackupPiece, R>::new();
             caller.client_streaming(Request::new(stream::iter(pieces)), path, codec).await
         };
-        let answer = self.ask_within(BACKUP_DEADLINE, answer).await;
+        let answer = self.request_within(BACKUP_DEADLINE, answer).await;
         let failed = failed.lock().unwrap_or_else(PoisonError::into_inner).take();
         failed.map_or_else(|| Ok(answer?), |error| Err(SendError::Read(error)))
     }
@@ -205,5 +205,5 @@ pub(crate) enum SendError {
 
 fn header(wire: Option<BackupHeader>) -> Result<BackupHeader, CallError> {
     let found = wire.filter(|header| !header.cluster_id.is_empty());
-    found.ok_or_else(|| not_understood("the backup's header is missing"))
+    found.ok_or_else(|| invalid_response("the backup's header is missing"))
 }

@@ -3,7 +3,7 @@
 use coffer_proto::v1::certificates_client::CertificatesClient;
 use coffer_proto::v1::{self, Certificate, VerifyCertificateLogResponse};
 
-use super::{CallError, Channel, Client, filled};
+use super::{CallError, Channel, Client, non_empty};
 use crate::limits::VERIFY_DEADLINE;
 
 impl Client {
@@ -21,7 +21,7 @@ impl Client {
         let request = v1::CertificateLogRequest { limit, before };
         // This can be slow, because older entries come from the audit log.
         let mut client = self.certificates_client();
-        let answer = self.ask_within(VERIFY_DEADLINE, client.log(request)).await?;
+        let answer = self.request_within(VERIFY_DEADLINE, client.log(request)).await?;
         Ok(answer.certificates)
     }
 
@@ -30,12 +30,12 @@ impl Client {
     ) -> Result<VerifyCertificateLogResponse, CallError> {
         let mut client = self.certificates_client();
         let call = client.verify_log(v1::VerifyCertificateLogRequest {});
-        self.ask_within(VERIFY_DEADLINE, call).await
+        self.request_within(VERIFY_DEADLINE, call).await
     }
 
     /// Returns the certificate revocation list as PEM.
     pub(crate) async fn crl(&self) -> Result<String, CallError> {
-        let answer = self.ask(self.certificates_client().crl(v1::CrlRequest {})).await?;
-        filled(answer.list, "the CRL")
+        let answer = self.request(self.certificates_client().crl(v1::CrlRequest {})).await?;
+        non_empty(answer.list, "the CRL")
     }
 }

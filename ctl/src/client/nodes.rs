@@ -29,28 +29,33 @@ impl Client {
         let request =
             v1::JoinRequest { remote, token, advertise_addr, availability, listen_addr, volumes };
         let mut swarm = self.swarm();
-        self.ask_within(JOIN_DEADLINE, swarm.join(request)).await
+        self.request_within(JOIN_DEADLINE, swarm.join(request)).await
     }
 
     /// Previews `--force-new-cluster`, returning the data that it would keep and the other managers
     /// that still respond.
-    pub(crate) async fn ask_before_force(&self) -> Result<RemainsFound, CallError> {
+    pub(crate) async fn preview_force_new_cluster(&self) -> Result<RemainsFound, CallError> {
         let request = v1::InitRequest { only_ask: true, ..v1::InitRequest::default() };
         let mut swarm = self.swarm();
-        let answer = self.ask_within(JOIN_DEADLINE, swarm.init(request)).await?;
+        let answer = self.request_within(JOIN_DEADLINE, swarm.init(request)).await?;
         Ok(answer.found.unwrap_or_default())
     }
 
     pub(crate) async fn force_new_cluster(&self) -> Result<InitResponse, CallError> {
         let request = v1::InitRequest { force_new_cluster: true, ..v1::InitRequest::default() };
         let mut swarm = self.swarm();
-        Ok(super::initialized(self.ask_within(JOIN_DEADLINE, swarm.init(request)).await?, false)?.0)
+        Ok(super::initialized(
+            self.request_within(JOIN_DEADLINE, swarm.init(request)).await?,
+            false,
+        )?
+        .0)
     }
 
     /// Leaves the cluster, and returns whether the other managers still count this one.
     pub(crate) async fn leave(&self, force: bool) -> Result<bool, CallError> {
         let mut swarm = self.swarm();
-        let left = self.ask_within(JOIN_DEADLINE, swarm.leave(v1::LeaveRequest { force })).await?;
+        let left =
+            self.request_within(JOIN_DEADLINE, swarm.leave(v1::LeaveRequest { force })).await?;
         Ok(left.is_still_listed)
     }
 
@@ -59,24 +64,24 @@ impl Client {
         role: v1::NodeRole,
     ) -> Result<JoinTokensResponse, CallError> {
         let request = v1::RotateTokenRequest { role: role.into(), dry_run: false };
-        super::join_tokens(self.ask(self.swarm().rotate_token(request)).await?)
+        super::join_tokens(self.request(self.swarm().rotate_token(request)).await?)
     }
 
     pub(crate) async fn nodes(&self) -> Result<v1::ListNodesResponse, CallError> {
-        self.ask(self.nodes_client().list(v1::ListNodesRequest {})).await
+        self.request(self.nodes_client().list(v1::ListNodesRequest {})).await
     }
 
     pub(crate) async fn inspect_node(&self, reference: &str) -> Result<Node, CallError> {
         let request = v1::InspectNodeRequest { reference: reference.to_owned() };
-        let answer = self.ask(self.nodes_client().inspect(request)).await?;
+        let answer = self.request(self.nodes_client().inspect(request)).await?;
         answer
             .node
             .filter(|node| !node.id.is_empty())
-            .ok_or_else(|| super::not_understood("the node is missing"))
+            .ok_or_else(|| super::invalid_response("the node is missing"))
     }
 
     /// Resolves `self` to a node ID, because calls that modify a node do not accept it.
-    async fn named(&self, reference: &str) -> Result<String, CallError> {
+    async fn resolve_self(&self, reference: &str) -> Result<String, CallError> {
         match reference {
             "self" => Ok(self.inspect_node(reference).await?.id),
             reference => Ok(reference.to_owned()),
@@ -88,12 +93,13 @@ impl Client {
         reference: &str,
         change: UpdateNodeRequest,
     ) -> Result<(), CallError> {
-        let request = UpdateNodeRequest { reference: self.named(reference).await?, ..change };
+        let request =
+            UpdateNodeRequest { reference: self.resolve_self(reference).await?, ..change };
         if request.role.is_some() {
             // The command shows its own progress.
-            self.has_told.store(true, Ordering::Relaxed);
+            self.has_warned.store(true, Ordering::Relaxed);
         }
-        self.ask_within(JOIN_DEADLINE, self.nodes_client().update(request)).await?;
+        self.request_within(JOIN_DEADLINE, self.nodes_client().update(request)).await?;
         Ok(())
     }
 
@@ -104,21 +110,21 @@ impl Client {
             hostname: seen.hostname.clone(),
             engine_labels: seen.engine_labels.clone(),
         };
-        self.ask(self.nodes_client().confirm(request)).await?;
+        self.request(self.nodes_client().confirm(request)).await?;
         Ok(())
     }
 
     pub(crate) async fn remove_node(&self, reference: &str, force: bool) -> Result<(), CallError> {
-        let reference = self.named(reference).await?;
+        let reference = self.resolve_self(reference).await?;
         let request = v1::RemoveNodeRequest { reference, force };
-        self.ask(self.nodes_client().remove(request)).await?;
+        self.request(self.nodes_client().remove(request)).await?;
         Ok(())
     }
 
     /// Asks a node to renew its certificate, without waiting for it.
     pub(crate) async fn renew_node(&self, id: &str) -> Result<(), CallError> {
         let request = v1::RenewNodeRequest { reference: id.to_owned() };
-        self.ask(self.nodes_client().renew(request)).await?;
+        self.request(self.nodes_client().renew(request)).await?;
         Ok(())
     }
 
@@ -127,9 +133,9 @@ impl Client {
         reference: &str,
         ttl_secs: u64,
     ) -> Result<ReenrollNodeResponse, CallError> {
-        let reference = self.named(reference).await?;
+        let reference = self.resolve_self(reference).await?;
         let request = v1::ReenrollNodeRequest { reference, ttl_secs };
-        let answer = self.ask(self.nodes_client().reenroll(request)).await?;
+        let answer = self.request(self.nodes_client().reenroll(request)).await?;
         require(&answer.node_id, "the node's ID")?;
         require(&answer.advertise_addr, "the manager's address")?;
         Ok(answer)
@@ -137,6 +143,6 @@ impl Client {
 
     /// Returns the cluster's status as seen by this daemon.
     pub(crate) async fn status(&self) -> Result<v1::StatusResponse, CallError> {
-        self.ask(self.swarm().status(v1::StatusRequest {})).await
+        self.request(self.swarm().status(v1::StatusRequest {})).await
     }
 }

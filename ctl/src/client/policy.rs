@@ -7,7 +7,7 @@ use coffer_proto::v1;
 use coffer_proto::v1::policy_client::PolicyClient;
 use coffer_proto::v1::requests_client::RequestsClient;
 
-use super::{CallError, Client, all_pages, not_understood};
+use super::{CallError, Client, all_pages, invalid_response};
 use crate::limits::PAGES_MAX;
 pub(crate) use coffer_proto::v1::{AccessRequest, Effect, FactChange, PolicyPlan, Sample};
 
@@ -22,8 +22,9 @@ impl Client {
     ) -> Result<(AccessRequest, Vec<String>), CallError> {
         let (role, names) = (role.to_string(), names.to_string());
         let request = v1::CreateAccessRequest { role, names, lasts_secs, reason };
-        let answer = self.ask(RequestsClient::new(self.channel.clone()).create(request)).await?;
-        let made = answer.request.ok_or_else(|| not_understood("the request is missing"))?;
+        let answer =
+            self.request(RequestsClient::new(self.channel.clone()).create(request)).await?;
+        let made = answer.request.ok_or_else(|| invalid_response("the request is missing"))?;
         Ok((made, answer.approvers))
     }
 
@@ -31,7 +32,8 @@ impl Client {
     pub(crate) async fn requests(&self) -> Result<Vec<AccessRequest>, CallError> {
         let page = async |after| {
             let request = v1::ListAccessRequest { limit: 0, after };
-            let page = self.ask(RequestsClient::new(self.channel.clone()).list(request)).await?;
+            let page =
+                self.request(RequestsClient::new(self.channel.clone()).list(request)).await?;
             Ok((page.requests, page.next))
         };
         all_pages("requests", page).await
@@ -45,9 +47,9 @@ impl Client {
         let request = v1::CloseAccessRequest { id: id.to_string() };
         let mut requests = RequestsClient::new(self.channel.clone());
         match verdict {
-            Verdict::Approved => self.ask(requests.approve(request)).await,
-            Verdict::Denied => self.ask(requests.deny(request)).await,
-            Verdict::Withdrawn => self.ask(requests.withdraw(request)).await,
+            Verdict::Approved => self.request(requests.approve(request)).await,
+            Verdict::Denied => self.request(requests.deny(request)).await,
+            Verdict::Withdrawn => self.request(requests.withdraw(request)).await,
         }
     }
 
@@ -61,7 +63,8 @@ impl Client {
         let (mut lines, mut after, mut index) = (Vec::new(), String::new(), None);
         for _ in 0..PAGES_MAX {
             let request = v1::ExportPolicyRequest { scope: scope.clone(), after };
-            let page = self.ask(PolicyClient::new(self.channel.clone()).export(request)).await?;
+            let page =
+                self.request(PolicyClient::new(self.channel.clone()).export(request)).await?;
             if *index.get_or_insert(page.index) != page.index {
                 (lines, after, index) = (Vec::new(), String::new(), None);
                 continue;
@@ -72,22 +75,22 @@ impl Client {
             }
             after = page.next;
         }
-        Err(not_understood("the policy has too many pages"))
+        Err(invalid_response("the policy has too many pages"))
     }
 
     /// Returns the secrets that an identity or group can access.
     pub(crate) async fn reach(&self, subject: &str) -> Result<Vec<Effect>, CallError> {
         let request = v1::ReachRequest { subject: subject.to_owned() };
-        Ok(self.ask(PolicyClient::new(self.channel.clone()).reach(request)).await?.effects)
+        Ok(self.request(PolicyClient::new(self.channel.clone()).reach(request)).await?.effects)
     }
 
     pub(crate) async fn plan_policy(&self, file: &str) -> Result<PolicyPlan, CallError> {
         let request = v1::PlanPolicyRequest { file: file.to_owned() };
-        self.ask(PolicyClient::new(self.channel.clone()).plan(request)).await
+        self.request(PolicyClient::new(self.channel.clone()).plan(request)).await
     }
 
     pub(crate) async fn apply_policy(&self, file: &str, index: u64) -> Result<(), CallError> {
         let request = v1::ApplyPolicyRequest { file: file.to_owned(), index };
-        self.ask(PolicyClient::new(self.channel.clone()).apply(request)).await.map(drop)
+        self.request(PolicyClient::new(self.channel.clone()).apply(request)).await.map(drop)
     }
 }

@@ -5,7 +5,7 @@ use coffer_core::name::SecretName;
 use coffer_proto::v1;
 use coffer_proto::v1::secrets_client::SecretsClient;
 
-use super::{CallError, Client, not_understood};
+use super::{CallError, Client, invalid_response};
 use crate::limits::READ_BATCH_MAX;
 use crate::plaintext::Plaintext;
 
@@ -20,22 +20,23 @@ pub(crate) struct ReadSecret {
 impl Client {
     /// Reads as many secrets from the start of `wanted` as fit in one response, and always at least
     /// one. Each entry is `NAME` or `NAME@VERSION`.
-    pub(crate) async fn read_first(&self, wanted: &[String]) -> Result<Vec<ReadSecret>, CallError> {
+    pub(crate) async fn read_batch(&self, wanted: &[String]) -> Result<Vec<ReadSecret>, CallError> {
         let one = |typed: &String| {
             let (reference, version) = typed.split_once('@').unwrap_or((typed, ""));
             v1::ReadValue { reference: reference.to_owned(), version: version.to_owned() }
         };
         let values: Vec<_> = wanted.iter().take(READ_BATCH_MAX).map(one).collect();
         let (asked, mut secrets) = (values.len(), SecretsClient::new(self.channel.clone()));
-        let answer = self.ask(secrets.read(v1::ReadValuesRequest { values })).await?;
+        let answer = self.request(secrets.read(v1::ReadValuesRequest { values })).await?;
         let wiped =
             |wire: v1::PlainValue| (wire.name, wire.version_index, Plaintext::received(wire.value));
         let all: Vec<_> = answer.values.into_iter().map(wiped).collect();
         if !(1..=asked).contains(&all.len()) {
-            return Err(not_understood(format!("got {} values for {asked} secrets", all.len())));
+            return Err(invalid_response(format!("got {} values for {asked} secrets", all.len())));
         }
         let checked = all.into_iter().map(|(name, version_index, value)| {
-            let name = SecretName::parse(&name).map_err(|_| not_understood("a name is invalid"))?;
+            let name =
+                SecretName::parse(&name).map_err(|_| invalid_response("a name is invalid"))?;
             Ok(ReadSecret { name, version_index, value })
         });
         checked.collect()
@@ -43,7 +44,7 @@ impl Client {
 
     /// Reads one secret, given as `NAME` or `NAME@VERSION`.
     pub(crate) async fn read_secret(&self, typed: &str) -> Result<ReadSecret, CallError> {
-        let read = self.read_first(&[typed.to_owned()]).await?.pop();
+        let read = self.read_batch(&[typed.to_owned()]).await?.pop();
         Ok(read.expect("a response has at least one value"))
     }
 }

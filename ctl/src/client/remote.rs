@@ -27,9 +27,9 @@ use crate::human::os_error;
 use crate::session::Session;
 
 /// The timeout for resolving and connecting to one address. It allows for two lost packets.
-const CONNECT_PATIENCE: Duration = Duration::from_secs(4);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 /// The TLS handshake timeout, long enough for a busy manager.
-const HANDSHAKE_PATIENCE: Duration = Duration::from_secs(10);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// The idle time before TCP keepalives start. Routers drop idle connections within minutes.
 const KEEPALIVE_AFTER: Duration = Duration::from_secs(30);
 
@@ -37,7 +37,7 @@ const NETWORK_ADVICE: &str = "check the network, and that cofferd is running the
 const ROOT_ADVICE: &str = "if the cluster has a new API root, ask an admin for the output of 'coffer access login-line', and run 'coffer login LINE --name CONTEXT'";
 
 /// A connection to a verified manager.
-pub(super) struct Reached {
+pub(super) struct ManagerConnection {
     pub(super) stream: TlsStream<TcpStream>,
     pub(super) addr: String,
     /// The API root that the manager presented, as PEM.
@@ -45,7 +45,7 @@ pub(super) struct Reached {
 }
 
 /// The connection errors for all addresses, with a hint.
-pub(super) struct Unreached {
+pub(super) struct ConnectError {
     pub(super) reason: String,
     pub(super) advice: &'static str,
 }
@@ -55,50 +55,56 @@ pub(super) async fn connect(
     addrs: &[String],
     root: RootDigest,
     session: &Session,
-) -> Result<Reached, Unreached> {
+) -> Result<ManagerConnection, ConnectError> {
     let (mut reasons, mut advice) = (Vec::new(), NETWORK_ADVICE);
     for addr in addrs {
         match connect_to(LoginLine { addr: addr.clone(), root, code: None }, session).await {
             Ok(reached) => return Ok(reached),
             Err(error) if is_other_root(&error) => {
-                reasons.push(format!("{addr}: its certificate was not issued by this cluster's API root"));
+                reasons.push(format!(
+                    "{addr}: its certificate was not issued by this cluster's API root"
+                ));
                 advice = ROOT_ADVICE;
             }
             Err(error) => reasons.push(format!("{addr}: {}", os_error(&error))),
         }
     }
-    Err(Unreached { reason: reasons.join(", "), advice })
+    Err(ConnectError { reason: reasons.join(", "), advice })
 }
 
-async fn connect_to(line: LoginLine, session: &Session) -> io::Result<Reached> {
+async fn connect_to(line: LoginLine, session: &Session) -> io::Result<ManagerConnection> {
     let addr = line.addr.clone();
     let provider = Arc::new(ring::default_provider());
-    let pinned = Arc::new(Pinned { line, algorithms: provider.signature_verification_algorithms });
+    let pinned =
+        Arc::new(PinnedVerifier { line, algorithms: provider.signature_verification_algorithms });
     let key = PrivatePkcs8KeyDer::from(session.key.expose().to_vec());
     let mut config = ClientConfig::builder_with_provider(provider)
         .with_protocol_versions(&[&TLS13])
         .map_err(io::Error::other)?
         .dangerous()
-        .with_custom_certificate_verifier(Arc::<Pinned>::clone(&pinned))
+        .with_custom_certificate_verifier(Arc::<PinnedVerifier>::clone(&pinned))
         .with_client_auth_cert(vec![session.certificate.clone().into()], key.into())
         .map_err(io::Error::other)?;
     config.alpn_protocols = vec![b"h2".to_vec()];
     config.resumption = Resumption::disabled();
-    let tcp = within(CONNECT_PATIENCE, TcpStream::connect(&addr)).await?;
+    let tcp = within(CONNECT_TIMEOUT, TcpStream::connect(&addr)).await?;
     tcp.set_nodelay(true)?;
     sockopt::set_socket_keepalive(&tcp, true)?;
     sockopt::set_tcp_keepidle(&tcp, KEEPALIVE_AFTER)?;
     let name = ServerName::try_from(SERVER_NAME).expect("SERVER_NAME is a valid hostname");
     let handshake = TlsConnector::from(Arc::new(config)).connect(name, tcp);
-    let stream = within(HANDSHAKE_PATIENCE, handshake).await?;
+    let stream = within(HANDSHAKE_TIMEOUT, handshake).await?;
     let shown = stream.get_ref().1.peer_certificates().unwrap_or_default();
     let root = pinned.root_among(shown).expect("the handshake verified the root");
-    Ok(Reached { stream, addr, root })
+    Ok(ManagerConnection { stream, addr, root })
 }
 
-async fn within<T>(patience: Duration, step: impl Future<Output = io::Result<T>>) -> io::Result<T> {
-    let late = || io::Error::other(format!("no response within {} seconds", patience.as_secs()));
-    timeout(patience, step).await.map_err(|_| late())?
+async fn within<T>(
+    time_limit: Duration,
+    step: impl Future<Output = io::Result<T>>,
+) -> io::Result<T> {
+    let late = || io::Error::other(format!("no response within {} seconds", time_limit.as_secs()));
+    timeout(time_limit, step).await.map_err(|_| late())?
 }
 
 fn is_other_root(error: &io::Error) -> bool {
@@ -107,24 +113,24 @@ fn is_other_root(error: &io::Error) -> bool {
 }
 
 /// A verifier that requires the server to present the pinned root and a certificate signed by it.
-struct Pinned {
+struct PinnedVerifier {
     line: LoginLine,
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-impl Pinned {
+impl PinnedVerifier {
     fn root_among(&self, shown: &[CertificateDer<'_>]) -> Option<String> {
         self.line.root_among(shown.iter().map(AsRef::as_ref))
     }
 }
 
-impl fmt::Debug for Pinned {
+impl fmt::Debug for PinnedVerifier {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.write_str("PinnedVerifier")
     }
 }
 
-impl ServerCertVerifier for Pinned {
+impl ServerCertVerifier for PinnedVerifier {
     fn verify_server_cert(
         &self,
         leaf: &CertificateDer<'_>,
@@ -170,20 +176,20 @@ impl ServerCertVerifier for Pinned {
 #[cfg(test)]
 mod tests {
     use coffer_pki::key::{KeyDocument, SigningKey};
-    use coffer_pki::login::{Issuing, LIFETIME_SECS};
+    use coffer_pki::login::{IssueParams, LIFETIME_SECS};
     use coffer_pki::pem::pem_to_der;
 
     use super::*;
-    use crate::chance;
+    use crate::random;
 
     const NOW_SECS: u64 = 1_800_000_000;
 
     /// Returns a new cluster's root as PEM, and a manager certificate signed by it.
     fn cluster() -> (String, CertificateDer<'static>) {
-        let random = chance::source();
+        let random = random::source();
         let key = || SigningKey::parse(KeyDocument::generate(&random).unwrap().expose(), &random);
         let (root_key, manager) = (key().unwrap(), key().unwrap().public_key());
-        let issuing = Issuing { now_secs: NOW_SECS, serial: chance::bytes() };
+        let issuing = IssueParams { now_secs: NOW_SECS, serial: random::bytes() };
         let leaf = issuing.server(&[], &manager, "c", &root_key).unwrap();
         (issuing.api_root("c", &root_key).unwrap(), leaf.into())
     }
@@ -193,11 +199,17 @@ mod tests {
         let ((root, leaf), (other_root, other_leaf)) = (cluster(), cluster());
         let line = LoginLine { addr: String::new(), root: RootDigest::of(&root), code: None };
         let algorithms = ring::default_provider().signature_verification_algorithms;
-        let (pinned, name) = (Pinned { line, algorithms }, SERVER_NAME.try_into().unwrap());
+        let (pinned, name) = (PinnedVerifier { line, algorithms }, SERVER_NAME.try_into().unwrap());
         for (case, leaf, roots, secs, expected) in [
             ("same cluster", &leaf, &[&root][..], NOW_SECS, true),
             ("another cluster", &other_leaf, &[&other_root], NOW_SECS, false),
-            ("root presented but not the signer", &other_leaf, &[&other_root, &root], NOW_SECS, false),
+            (
+                "root presented but not the signer",
+                &other_leaf,
+                &[&other_root, &root],
+                NOW_SECS,
+                false,
+            ),
             ("no root", &leaf, &[], NOW_SECS, false),
             ("expired", &leaf, &[&root], NOW_SECS + LIFETIME_SECS + 1, false),
         ] {

@@ -6,12 +6,12 @@ use tonic::codegen::http::uri::PathAndQuery;
 use tonic::{Request, Status};
 use zeroize::Zeroize;
 
-use super::{Answers, CallError, Channel, Client, require};
+use super::{CallError, Channel, Client, ResponseStream, require};
 use crate::codec::{Wipe, Wiped, WipingCodec};
 use crate::plaintext::Plaintext;
 
 /// The parameters of a root CA rotation.
-pub(crate) struct RootWanted {
+pub(crate) struct RootRotationOptions {
     /// The new root as PEM, or empty to have the managers generate one.
     pub(crate) certificate: String,
     pub(crate) key: Option<Plaintext>,
@@ -34,7 +34,10 @@ impl Client {
     }
 
     /// Starts a rotation and returns the managers that it demoted.
-    pub(crate) async fn rotate_root(&self, wanted: RootWanted) -> Result<Vec<String>, CallError> {
+    pub(crate) async fn rotate_root(
+        &self,
+        wanted: RootRotationOptions,
+    ) -> Result<Vec<String>, CallError> {
         let request = Wiped(v1::RotateRootRequest {
             certificate: wanted.certificate,
             key: wanted.key.map(|key| key.danger_into_bytes()).unwrap_or_default(),
@@ -50,29 +53,29 @@ impl Client {
             let codec = WipingCodec::<_, v1::RotateRootResponse>::new();
             caller.unary(Request::new(request), path, codec).await
         };
-        Ok(self.ask_within(crate::limits::JOIN_DEADLINE, call).await?.demoted)
+        Ok(self.request_within(crate::limits::JOIN_DEADLINE, call).await?.demoted)
     }
 
     /// Aborts the rotation in progress.
     pub(crate) async fn abort_root(&self) -> Result<(), CallError> {
-        self.ask(self.roots().abort(v1::AbortRootRequest {})).await.map(drop)
+        self.request(self.roots().abort(v1::AbortRootRequest {})).await.map(drop)
     }
 
     /// Sets the external CAs for the current root. If the list is empty, the managers sign.
     pub(crate) async fn sign_by(&self, external: Vec<String>) -> Result<(), CallError> {
-        self.ask(self.roots().sign_by(v1::SignByRequest { external })).await.map(drop)
+        self.request(self.roots().sign_by(v1::SignByRequest { external })).await.map(drop)
     }
 
     pub(crate) async fn root_status(&self) -> Result<RootStatusResponse, CallError> {
-        status(self.ask(self.roots().status(v1::RootStatusRequest {})).await?)
+        status(self.request(self.roots().status(v1::RootStatusRequest {})).await?)
     }
 
     /// Streams the root CA status, starting with the current one.
     pub(crate) async fn watch_root(
         &self,
-    ) -> Result<Answers<RootStatusResponse, RootStatusResponse>, CallError> {
-        let stream = self.ask(self.roots().watch(v1::RootStatusRequest {})).await?;
-        Ok(Answers::new(&self.host, stream, true, status))
+    ) -> Result<ResponseStream<RootStatusResponse, RootStatusResponse>, CallError> {
+        let stream = self.request(self.roots().watch(v1::RootStatusRequest {})).await?;
+        Ok(ResponseStream::new(&self.host, stream, true, status))
     }
 }
 

@@ -15,16 +15,16 @@ use tonic::codegen::http::uri::PathAndQuery;
 use tonic::{Request, Status};
 use zeroize::Zeroize;
 
-use super::{CallError, Client, Labels, all_pages, not_understood, require};
-use crate::chance;
+use super::{CallError, Client, Labels, all_pages, invalid_response, require};
 use crate::client::RollbackStep;
 use crate::codec::{Wipe, Wiped, WipingCodec};
 use crate::limits::REQUEST_BYTES_MAX;
 use crate::plaintext::Plaintext;
+use crate::random;
 
 /// Settings applied to every object in a create request.
 #[derive(Default)]
-pub(crate) struct Traits {
+pub(crate) struct CreateOptions {
     pub(crate) labels: Labels,
     pub(crate) version_limit: Option<NonZeroU32>,
     /// Empty if the values are not templates.
@@ -51,7 +51,7 @@ pub(crate) struct Rotation {
 }
 
 /// A change to an object's metadata.
-pub(crate) struct Change {
+pub(crate) struct MetadataChange {
     /// The full new set of labels, and the version index that it is based on.
     pub(crate) labels: Option<(Labels, u64)>,
     /// The number of versions to keep.
@@ -86,7 +86,7 @@ impl Client {
         &self,
         class: Class,
         values: Vec<(String, Plaintext)>,
-        traits: &Traits,
+        traits: &CreateOptions,
     ) -> Result<Vec<String>, CallError> {
         let count = values.len();
         let new_value = |(name, value): (String, Plaintext)| v1::NewValue {
@@ -102,13 +102,13 @@ impl Client {
         };
         let request = Wiped(v1::CreateValuesRequest {
             values: values.into_iter().map(new_value).collect(),
-            request_id: chance::bytes::<16>().to_vec(),
+            request_id: random::bytes::<16>().to_vec(),
         });
         let answer: v1::CreateValuesResponse = self.send(class, "Create", request).await?;
         if answer.ids.len() == count && !answer.ids.iter().any(String::is_empty) {
             Ok(answer.ids)
         } else {
-            Err(not_understood(format!("got {} IDs for {count} objects", answer.ids.len())))
+            Err(invalid_response(format!("got {} IDs for {count} objects", answer.ids.len())))
         }
     }
 
@@ -133,13 +133,13 @@ impl Client {
             canary: rotation.canary.into(),
             only_changed: rotation.only_changed,
             label: rotation.label,
-            request_id: chance::bytes::<16>().to_vec(),
+            request_id: random::bytes::<16>().to_vec(),
         });
         let answer: v1::RotateValuesResponse = self.send(class, "Rotate", request).await?;
         if answer.numbers.len() == count {
             Ok(answer.numbers)
         } else {
-            Err(not_understood(format!(
+            Err(invalid_response(format!(
                 "got {} versions for {count} objects",
                 answer.numbers.len()
             )))
@@ -169,7 +169,7 @@ impl Client {
     ) -> Result<v1::Value, CallError> {
         let request = v1::InspectValueRequest { reference: reference.to_owned() };
         let answer: v1::InspectValueResponse = self.call(class, "Inspect", request).await?;
-        let missing = || not_understood(format!("the {class} is missing"));
+        let missing = || invalid_response(format!("the {class} is missing"));
         value(answer.value.ok_or_else(missing)?)
     }
 
@@ -204,7 +204,7 @@ impl Client {
         if answer.steps.len() == references.len() {
             Ok(answer.steps)
         } else {
-            Err(not_understood("it does not say what was rolled back"))
+            Err(invalid_response("it does not say what was rolled back"))
         }
     }
 
@@ -223,7 +223,7 @@ impl Client {
         &self,
         class: Class,
         reference: &str,
-        change: Change,
+        change: MetadataChange,
     ) -> Result<(), CallError> {
         let (labels, expected) = match change.labels {
             Some((labels, seen)) => (Some(v1::Labels { labels }), seen),
@@ -252,7 +252,7 @@ impl Client {
         M: Message + 'static,
         R: Message + Bounded + Default + 'static,
     {
-        self.ask_coded(MessageCodec::<M, R>::default(), class, call, message).await
+        self.request_with_codec(MessageCodec::<M, R>::default(), class, call, message).await
     }
 
     /// Sends a request that contains values, after checking its size.
@@ -263,13 +263,13 @@ impl Client {
     {
         match request.0.encoded_len() {
             bytes if bytes > REQUEST_BYTES_MAX => Err(CallError::TooLarge { bytes }),
-            _ => self.ask_coded(WipingCodec::<M, R>::new(), class, call, request).await,
+            _ => self.request_with_codec(WipingCodec::<M, R>::new(), class, call, request).await,
         }
     }
 
     /// Makes a unary call with `codec`. The two classes differ only in the path, so using the
     /// generated clients would duplicate every call.
-    async fn ask_coded<C>(
+    async fn request_with_codec<C>(
         &self,
         codec: C,
         class: Class,
@@ -290,7 +290,7 @@ impl Client {
             caller.ready().await.map_err(|error| Status::from_error(error.into()))?;
             caller.unary(Request::new(message), path, codec).await
         };
-        self.ask(answer).await
+        self.request(answer).await
     }
 }
 

@@ -7,15 +7,17 @@ use coffer_proto::v1::{self, LogsChunk, Task};
 use coffer_service_spec::Service;
 use coffer_service_spec::message::spec_to;
 
-use super::{Answers, CallError, Channel, Client, all_pages, filled, not_understood, require};
-use crate::chance;
+use super::{
+    CallError, Channel, Client, ResponseStream, all_pages, invalid_response, non_empty, require,
+};
 use crate::client::VolumeStatus;
+use crate::random;
 
 /// A stream of task log lines.
-pub(crate) type LogLines = Answers<LogsChunk, LogsChunk>;
+pub(crate) type LogLines = ResponseStream<LogsChunk, LogsChunk>;
 
 fn service(answer: v1::Service) -> Result<Service, CallError> {
-    Service::try_from(answer).map_err(|error| not_understood(error.to_string()))
+    Service::try_from(answer).map_err(|error| invalid_response(error.to_string()))
 }
 
 /// Accessors for a task's states, as ordered values, and for its slot.
@@ -23,7 +25,7 @@ pub(crate) trait TaskExt {
     fn current(&self) -> TaskState;
     fn desired(&self) -> TaskState;
     /// Returns the task's slot, or its node for a global service.
-    fn place(&self) -> String;
+    fn slot_or_node(&self) -> String;
 }
 
 /// Tasks with unknown states are rejected on receipt, so the fallbacks here are never used.
@@ -36,7 +38,7 @@ impl TaskExt for Task {
         TaskState::from_number(self.desired_state).unwrap_or(TaskState::New)
     }
 
-    fn place(&self) -> String {
+    fn slot_or_node(&self) -> String {
         if self.slot == 0 { self.node_id.clone() } else { self.slot.to_string() }
     }
 }
@@ -45,14 +47,14 @@ fn task(task: Task) -> Result<Task, CallError> {
     require(&task.id, "a task's ID")?;
     let is_unknown = |number: &i32| TaskState::from_number(*number).is_none();
     match [task.state, task.desired_state].into_iter().find(is_unknown) {
-        Some(number) => Err(not_understood(format!("unknown task state {number}"))),
+        Some(number) => Err(invalid_response(format!("unknown task state {number}"))),
         None => Ok(task),
     }
 }
 
 fn log_line(line: LogsChunk) -> Result<LogsChunk, CallError> {
     let has_stream = line.stream() != v1::LogStream::Unknown;
-    has_stream.then_some(line).ok_or_else(|| not_understood("a log line has no stream"))
+    has_stream.then_some(line).ok_or_else(|| invalid_response("a log line has no stream"))
 }
 
 impl Client {
@@ -63,17 +65,17 @@ impl Client {
     pub(crate) async fn create_service(&self, spec: &ServiceSpec) -> Result<String, CallError> {
         let request = v1::CreateServiceRequest {
             spec: Some(spec_to(spec)),
-            request_id: chance::bytes::<16>().to_vec(),
+            request_id: random::bytes::<16>().to_vec(),
         };
-        let answer = Box::pin(self.ask(self.services().create_service(request))).await?;
-        filled(answer.id, "the service's ID")
+        let answer = Box::pin(self.request(self.services().create_service(request))).await?;
+        non_empty(answer.id, "the service's ID")
     }
 
     /// Lists all services, including volumes.
     pub(crate) async fn list_services(&self) -> Result<Vec<Service>, CallError> {
         let page = async |after| {
             let request = v1::ListServicesRequest { limit: 0, after, with_volumes: true };
-            let page = self.ask(self.services().list_services(request)).await?;
+            let page = self.request(self.services().list_services(request)).await?;
             Ok((page.services, page.next))
         };
         all_pages("services", page).await?.into_iter().map(service).collect()
@@ -81,26 +83,26 @@ impl Client {
 
     pub(crate) async fn inspect_service(&self, reference: &str) -> Result<Service, CallError> {
         let request = v1::InspectServiceRequest { reference: reference.to_owned() };
-        let answer = self.ask(self.services().inspect_service(request)).await?;
-        service(answer.service.ok_or_else(|| not_understood("the service is missing"))?)
+        let answer = self.request(self.services().inspect_service(request)).await?;
+        service(answer.service.ok_or_else(|| invalid_response("the service is missing"))?)
     }
 
     /// Returns the containers and units of a volume.
     pub(crate) async fn volume_status(&self, reference: &str) -> Result<VolumeStatus, CallError> {
         let request = v1::InspectServiceRequest { reference: reference.to_owned() };
-        Ok(self.ask(self.services().inspect_service(request)).await?.volume.unwrap_or_default())
+        Ok(self.request(self.services().inspect_service(request)).await?.volume.unwrap_or_default())
     }
 
     /// Streams a service and its tasks, starting with their current state.
     pub(crate) async fn watch_service(
         &self,
         id: &str,
-    ) -> Result<Answers<v1::ServiceAndTasks, (Service, Vec<Task>)>, CallError> {
+    ) -> Result<ResponseStream<v1::ServiceAndTasks, (Service, Vec<Task>)>, CallError> {
         let request = v1::InspectServiceRequest { reference: id.to_owned() };
-        let stream = self.ask(self.services().watch(request)).await?;
-        Ok(Answers::new(&self.host, stream, true, |both: v1::ServiceAndTasks| {
+        let stream = self.request(self.services().watch(request)).await?;
+        Ok(ResponseStream::new(&self.host, stream, true, |both: v1::ServiceAndTasks| {
             let tasks = both.tasks.into_iter().map(task).collect::<Result<_, _>>()?;
-            let wire = both.service.ok_or_else(|| not_understood("the service is missing"))?;
+            let wire = both.service.ok_or_else(|| invalid_response("the service is missing"))?;
             Ok((service(wire)?, tasks))
         }))
     }
@@ -117,7 +119,7 @@ impl Client {
 
     async fn tasks_of(&self, reference: String, node: String) -> Result<Vec<Task>, CallError> {
         let request = v1::ListTasksRequest { reference, node };
-        let answer = self.ask(self.services().tasks(request)).await?;
+        let answer = self.request(self.services().tasks(request)).await?;
         answer.tasks.into_iter().map(task).collect()
     }
 
@@ -130,14 +132,14 @@ impl Client {
         let (reference, expected) = (seen.id.clone(), seen.version_index);
         let spec = Some(spec_to(spec));
         let request = v1::UpdateServiceRequest { reference, spec, expected };
-        Box::pin(self.ask(self.services().update_service(request))).await.map(|_| ())
+        Box::pin(self.request(self.services().update_service(request))).await.map(|_| ())
     }
 
     /// Restores a service's previous spec, unless the service has changed since `seen`.
     pub(crate) async fn rollback_service(&self, seen: &Service) -> Result<(), CallError> {
         let (reference, expected) = (seen.id.clone(), seen.version_index);
         let request = v1::RollbackServiceRequest { reference, expected };
-        self.ask(self.services().rollback(request)).await.map(|_| ())
+        self.request(self.services().rollback(request)).await.map(|_| ())
     }
 
     pub(crate) async fn remove_service(&self, reference: &str) -> Result<(), CallError> {
@@ -151,7 +153,7 @@ impl Client {
         force: bool,
     ) -> Result<(), CallError> {
         let request = v1::RemoveServiceRequest { reference: reference.to_owned(), force };
-        self.ask(self.services().remove(request)).await.map(|_| ())
+        self.request(self.services().remove(request)).await.map(|_| ())
     }
 
     /// Returns how many stopping tasks were killed, and the Docker Engines that have more.
@@ -160,7 +162,7 @@ impl Client {
         reference: &str,
     ) -> Result<(u64, Vec<String>), CallError> {
         let request = v1::KillTasksRequest { reference: reference.to_owned() };
-        let answer = self.ask(self.services().kill(request)).await?;
+        let answer = self.request(self.services().kill(request)).await?;
         Ok((answer.killed, answer.engines))
     }
 
@@ -172,7 +174,7 @@ impl Client {
         since: i64,
     ) -> Result<LogLines, CallError> {
         let request = v1::LogsRequest { reference: reference.to_owned(), follow, tail, since };
-        let stream = self.ask(self.services().logs(request)).await?;
-        Ok(Answers::new(&self.host, stream, follow, log_line))
+        let stream = self.request(self.services().logs(request)).await?;
+        Ok(ResponseStream::new(&self.host, stream, follow, log_line))
     }
 }

@@ -8,16 +8,16 @@ use tokio::net::UnixStream;
 use tokio::time::{Instant, sleep};
 
 /// How long to keep retrying while the socket's backlog is full.
-const PATIENCE: Duration = Duration::from_secs(20);
-const AGAIN: Duration = Duration::from_millis(5);
+const TIMEOUT: Duration = Duration::from_secs(20);
+const RETRY_DELAY: Duration = Duration::from_millis(5);
 
 /// Connects to the socket, retrying while other clients have filled its backlog.
 pub(crate) async fn connect(path: &Path) -> io::Result<UnixStream> {
-    let late = Instant::now() + PATIENCE;
+    let late = Instant::now() + TIMEOUT;
     loop {
         match UnixStream::connect(path).await {
             Err(error) if error.kind() == io::ErrorKind::WouldBlock && Instant::now() < late => {
-                sleep(AGAIN).await;
+                sleep(RETRY_DELAY).await;
             }
             connected => return connected,
         }
@@ -41,7 +41,7 @@ mod tests {
         let _first = UnixStream::connect(&path).await.unwrap();
         assert_eq!(UnixStream::connect(&path).await.unwrap_err().kind(), io::ErrorKind::WouldBlock);
         let accepting = async {
-            sleep(2 * AGAIN).await;
+            sleep(2 * RETRY_DELAY).await;
             listener.accept().unwrap();
         };
         let (connected, ()) = tokio::join!(connect(&path), accepting);

@@ -17,20 +17,20 @@ const FORGOTTEN_UNTIL: &str = "coffer-forgotten-until";
 
 /// An event stream and the extent of its history.
 pub(crate) struct Events {
-    pub(crate) stream: Answers<Event, Event>,
+    pub(crate) stream: ResponseStream<Event, Event>,
     /// Events up to this time, in Unix nanoseconds, may be missing.
     pub(crate) forgotten_until: i64,
 }
 
 /// A stream that converts each wire message `W` to a `T`.
-pub(crate) struct Answers<W, T> {
+pub(crate) struct ResponseStream<W, T> {
     host: Host,
     stream: Streaming<W>,
-    patience: Duration,
+    time_limit: Duration,
     read: fn(W) -> Result<T, CallError>,
 }
 
-impl<W, T> Answers<W, T> {
+impl<W, T> ResponseStream<W, T> {
     pub(super) fn new(
         host: &Host,
         stream: Streaming<W>,
@@ -38,27 +38,29 @@ impl<W, T> Answers<W, T> {
         read: fn(W) -> Result<T, CallError>,
     ) -> Self {
         // A followed stream may be idle indefinitely.
-        let patience = if follow { Duration::MAX } else { CALL_DEADLINE };
-        Self { host: host.clone(), stream, patience, read }
+        let time_limit = if follow { Duration::MAX } else { CALL_DEADLINE };
+        Self { host: host.clone(), stream, time_limit, read }
     }
 
     /// Raises the per-message timeout to at least `time_limit`.
-    pub(super) fn patient_for(self, patience: Duration) -> Self {
-        Self { patience: self.patience.max(patience), ..self }
+    pub(super) fn with_min_timeout(self, time_limit: Duration) -> Self {
+        Self { time_limit: self.time_limit.max(time_limit), ..self }
     }
 
     /// Returns the next message, or `None` at the end of the stream.
     pub(crate) async fn next(&mut self) -> Result<Option<T>, CallError> {
-        match timeout(self.patience, self.stream.message()).await {
+        match timeout(self.time_limit, self.stream.message()).await {
             Ok(Ok(message)) => message.map(self.read).transpose(),
             Ok(Err(status)) => Err(translate(&self.host, &status)),
-            Err(_) => Err(CallError::Silent { host: self.host.clone(), patience: self.patience }),
+            Err(_) => {
+                Err(CallError::TimedOut { host: self.host.clone(), time_limit: self.time_limit })
+            }
         }
     }
 
     /// Returns the next update from a watch. The daemon never closes a watch without an error.
     pub(crate) async fn changed(&mut self) -> Result<T, CallError> {
-        self.next().await?.ok_or_else(|| super::not_understood("the watch closed unexpectedly"))
+        self.next().await?.ok_or_else(|| super::invalid_response("the watch closed unexpectedly"))
     }
 }
 
@@ -79,8 +81,8 @@ impl Client {
                 answer.map(|stream| (stream, forgotten_until))
             })
         };
-        let (stream, forgotten_until) = self.ask(call).await?;
-        let stream = Answers::new(&self.host, stream, true, event);
+        let (stream, forgotten_until) = self.request(call).await?;
+        let stream = ResponseStream::new(&self.host, stream, true, event);
         Ok(Events { stream, forgotten_until })
     }
 }

@@ -17,7 +17,7 @@ impl Client {
         uses: Option<u32>,
     ) -> Result<CreateTokenResponse, CallError> {
         let request = v1::CreateTokenRequest { role: role.into(), ttl_secs, uses };
-        let answer = self.ask(self.tokens_client().create(request)).await?;
+        let answer = self.request(self.tokens_client().create(request)).await?;
         require(answer.listed.as_ref().map_or("", |token| &token.id), "the token's ID")?;
         require(&answer.token, "the token")?;
         require(&answer.advertise_addr, "the manager's address")?;
@@ -25,13 +25,13 @@ impl Client {
     }
 
     pub(crate) async fn tokens(&self) -> Result<Vec<Token>, CallError> {
-        let answer = self.ask(self.tokens_client().list(v1::ListTokensRequest {})).await?;
+        let answer = self.request(self.tokens_client().list(v1::ListTokensRequest {})).await?;
         Ok(answer.tokens)
     }
 
     pub(crate) async fn revoke_token(&self, reference: &str) -> Result<(), CallError> {
         let request = v1::RevokeTokenRequest { reference: reference.to_owned() };
-        self.ask(self.tokens_client().revoke(request)).await?;
+        self.request(self.tokens_client().revoke(request)).await?;
         Ok(())
     }
 }

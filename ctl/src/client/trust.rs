@@ -10,7 +10,7 @@ pub(crate) use coffer_proto::v1::{
 
 impl Client {
     pub(crate) async fn add_login(&self, login: NewLogin) -> Result<AddedLogin, CallError> {
-        self.ask(self.access().add_login(login)).await
+        self.request(self.access().add_login(login)).await
     }
 
     pub(crate) async fn set_issuer(
@@ -19,15 +19,15 @@ impl Client {
         keys: Option<Vec<u8>>,
     ) -> Result<(), CallError> {
         let request = v1::SetIssuerRequest { issuer: Some(issuer), keys };
-        self.ask(self.access().set_issuer(request)).await.map(drop)
+        self.request(self.access().set_issuer(request)).await.map(drop)
     }
 
     pub(crate) async fn issuers(&self) -> Result<Vec<ListedIssuer>, CallError> {
-        Ok(self.ask(self.access().list_issuers(v1::ListIssuersRequest {})).await?.issuers)
+        Ok(self.request(self.access().list_issuers(v1::ListIssuersRequest {})).await?.issuers)
     }
 
     pub(crate) async fn remove_issuer(&self, name: &str, force: bool) -> Result<(), CallError> {
         let request = v1::RemoveIssuerRequest { name: name.to_owned(), force };
-        self.ask(self.access().remove_issuer(request)).await.map(drop)
+        self.request(self.access().remove_issuer(request)).await.map(drop)
     }
 }

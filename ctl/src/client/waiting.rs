@@ -15,30 +15,30 @@ use super::Client;
 use crate::out;
 
 /// How long to wait for a response before printing a notice.
-const SILENCE_MAX: Duration = Duration::from_secs(2);
+const NOTICE_DELAY: Duration = Duration::from_secs(2);
 
 /// How long to wait for the cluster status before blaming the delay on the daemon itself.
-const STATUS_PATIENCE: Duration = Duration::from_millis(500);
+const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 
 const FOR_DAEMON: &str = "waiting for the daemon to respond";
 const FOR_MANAGERS: &str = "waiting for the managers to elect a leader";
 const STALE_ADVICE: &str = "use --stale to read this manager's local copy";
 
 /// Awaits `call` while running `notify` concurrently.
-pub(super) async fn answer<C: Future + Unpin>(
+pub(super) async fn response<C: Future + Unpin>(
     mut call: C,
-    tell: impl Future<Output = ()>,
+    notify: impl Future<Output = ()>,
 ) -> C::Output {
     tokio::select! {
         biased;
-        answer = &mut call => answer,
-        () = tell => call.await,
+        response = &mut call => response,
+        () = notify => call.await,
     }
 }
 
 /// Prints a notice if the daemon is slow to accept the connection and standard error is a terminal.
-pub(super) async fn tell_of_daemon() {
-    sleep(SILENCE_MAX).await;
+pub(super) async fn warn_slow_connect() {
+    sleep(NOTICE_DELAY).await;
     if io::stderr().is_terminal() {
         out::error_line(FOR_DAEMON);
     }
@@ -47,14 +47,14 @@ pub(super) async fn tell_of_daemon() {
 impl Client {
     /// Explains a slow response, at most once per client. If the cluster is responsive and the call
     /// is merely slow, the notice goes only to a terminal, since scripts may parse standard error.
-    pub(super) async fn tell_what_is_late(&self) {
-        sleep(SILENCE_MAX).await;
-        if self.has_told.swap(true, Ordering::Relaxed) {
+    pub(super) async fn warn_slow_response(&self) {
+        sleep(NOTICE_DELAY).await;
+        if self.has_warned.swap(true, Ordering::Relaxed) {
             return;
         }
         let mut swarm = self.swarm();
         let mut status = pin!(swarm.status(v1::StatusRequest {}));
-        let lacks_leader = match timeout(STATUS_PATIENCE, &mut status).await {
+        let lacks_leader = match timeout(STATUS_TIMEOUT, &mut status).await {
             Ok(status) => lacks_leader(status),
             // The status call can be slow too, because a manager waits for a leader before
             // reporting that there is none.
@@ -79,7 +79,7 @@ impl Client {
     /// `NOTICE_DELAY`.
     pub(crate) async fn until_leaderless(&self) {
         loop {
-            sleep(SILENCE_MAX).await;
+            sleep(NOTICE_DELAY).await;
             if lacks_leader(self.swarm().status(v1::StatusRequest {}).await) {
                 return;
             }
@@ -104,15 +104,15 @@ mod tests {
 
     #[tokio::test]
     async fn fast_response_prints_no_notice() {
-        let is_told = Cell::new(false);
-        let answered = answer(ready(7), async { is_told.set(true) }).await;
-        assert_eq!((answered, is_told.get()), (7, false));
+        let was_notified = Cell::new(false);
+        let answered = response(ready(7), async { was_notified.set(true) }).await;
+        assert_eq!((answered, was_notified.get()), (7, false));
     }
 
     #[tokio::test]
     async fn slow_response_is_returned_after_notice() {
         let (sender, call) = oneshot::channel();
-        let answered = answer(call, async { sender.send(7).unwrap() }).await;
+        let answered = response(call, async { sender.send(7).unwrap() }).await;
         assert_eq!(answered, Ok(7));
     }
 }

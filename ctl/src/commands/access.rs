@@ -1,15 +1,15 @@
 //! `coffer access`: identities, groups and bindings. All authorization decisions are made by the
 //! managers.
 
+mod display;
 mod effects;
 mod issuers;
 mod list;
-pub(crate) mod own;
 mod policy;
 mod requests;
 mod roles;
 mod trust;
-mod words;
+pub(crate) mod whoami;
 
 use std::io::{self, IsTerminal as _};
 
@@ -22,7 +22,7 @@ use crate::client::{self, Binding, Client, GrantResponse, IdentityChange};
 use crate::commands::each;
 use crate::commands::versioned::confirm;
 use crate::exit::Failure;
-use crate::host::{Choice, Host};
+use crate::host::{Host, HostSelection};
 use crate::{clock, human, out};
 
 /// A client-side error from an access command.
@@ -33,11 +33,11 @@ enum AccessError {
     #[error(
         "rotating the API root requires confirmation, but standard input is not a terminal; pass --yes to confirm"
     )]
-    NobodyToAsk,
+    ConfirmationRequired,
 }
 
 /// Runs a `coffer access` subcommand.
-pub(crate) async fn run(choice: &Choice, command: AccessCommand) -> Result<(), Failure> {
+pub(crate) async fn run(choice: &HostSelection, command: AccessCommand) -> Result<(), Failure> {
     // `access test` needs no daemon, so it works in any context.
     let is_offline = matches!(command, AccessCommand::Policy(PolicyCommand::Test { .. }));
     let host = &if is_offline { choice.socket()? } else { choice.host()? };
@@ -47,7 +47,7 @@ pub(crate) async fn run(choice: &Choice, command: AccessCommand) -> Result<(), F
         AccessCommand::Invite(args) => invite(host, args).await,
         AccessCommand::Trust(command) => Box::pin(trust::run(host, command)).await,
         AccessCommand::Grant { binding, end, dry_run, yes } => {
-            let until = end.seen_from(clock::now_ns()).unwrap_or(0);
+            let until = end.resolve(clock::now_ns()).unwrap_or(0);
             let asks = binding.names.is_all() && !yes && io::stdin().is_terminal();
             grant(host, &binding_of(&binding, until), dry_run, asks).await
         }
@@ -76,10 +76,10 @@ fn binding_of(args: &BindingArgs, until: i64) -> Binding {
 async fn invite(host: &Host, args: InviteArgs) -> Result<(), Failure> {
     let InviteArgs { role, names, end, addr, yes, quiet, name } = args;
     let asks = names.as_ref().is_some_and(Names::is_all) && !yes && io::stdin().is_terminal();
-    let until = end.seen_from(clock::now_ns()).unwrap_or(0);
+    let until = end.resolve(clock::now_ns()).unwrap_or(0);
     let binding = role.zip(names).map(|(role, names)| client::binding(&name, role, &names, until));
     let rights = match &binding {
-        Some(binding) => format!("{name} is {}.", words::role_over_names(binding)),
+        Some(binding) => format!("{name} is {}.", display::role_over_names(binding)),
         None => format!("To grant {name} a role: coffer access grant {name} ROLE 'PREFIX-*'"),
     };
     if let Some(binding) = binding.as_ref().filter(|_| asks) {
@@ -96,11 +96,11 @@ async fn invite(host: &Host, args: InviteArgs) -> Result<(), Failure> {
         human::to_the_second(open_until)
     ))?;
     let Some(binding) = binding else { return Ok(()) };
-    Ok(out::line(fitting(&client.grant(&binding, true).await?))?)
+    Ok(out::line(match_summary(&client.grant(&binding, true).await?))?)
 }
 
 fn confirm_all_names(host: &Host, binding: &Binding) -> Result<(), AccessError> {
-    let (subject, what) = (&binding.subject, words::role_over_names(binding));
+    let (subject, what) = (&binding.subject, display::role_over_names(binding));
     let question = format!("Make {subject} {what}? This covers every name.");
     confirm::is_confirmed(host, &question).then_some(()).ok_or(AccessError::Cancelled)
 }
@@ -110,14 +110,14 @@ async fn grant(host: &Host, binding: &Binding, dry_run: bool, asks: bool) -> Res
     let mut client = Client::connect(host).await?;
     let reach = client.grant(binding, true).await?;
     let people = count(reach.identities, "identity", "identities");
-    out::progress(format_args!("This applies to {people}. {}", fitting(&reach)))?;
-    let (subject, what) = (&binding.subject, words::role_over_names(binding));
+    out::progress(format_args!("This applies to {people}. {}", match_summary(&reach)))?;
+    let (subject, what) = (&binding.subject, display::role_over_names(binding));
     let is_later = |until: &i64| binding.until != 0 && (*until == 0 || *until > binding.until);
     if let Some(until) = reach.replaced_until.filter(is_later) {
         let before = if until == 0 {
             "had no expiry".to_owned()
         } else {
-            format!("was valid until {}", words::end_cell(until))
+            format!("was valid until {}", display::expiry_cell(until))
         };
         out::progress(format_args!("This shortens {subject}'s existing binding, which {before}."))?;
     }
@@ -137,7 +137,7 @@ fn count(count: u64, one: &str, many: &str) -> String {
     format!("{count} {}", if count == 1 { one } else { many })
 }
 
-fn fitting(answer: &GrantResponse) -> String {
+fn match_summary(answer: &GrantResponse) -> String {
     format!(
         "These names currently match {}, {} and {}.",
         count(answer.secrets, "secret", "secrets"),
@@ -151,12 +151,12 @@ async fn revoke(host: &Host, args: &BindingArgs) -> Result<(), Failure> {
     let (client, binding, subject) =
         (Client::connect(host).await?, binding_of(args, 0), &args.subject);
     client.revoke(&binding).await?;
-    out::line(format_args!("{subject} is no longer {}.", words::role_over_names(&binding)))?;
+    out::line(format_args!("{subject} is no longer {}.", display::role_over_names(&binding)))?;
     for verb in [Verb::Read, Verb::See] {
         // Ignore errors: a caller who revoked their own binding may no longer be allowed to check.
         let asked = client.can_i((verb, Kind::Secret, args.names.as_str()), Some(subject)).await;
         let Some(left) = asked.ok().and_then(|answer| answer.binding) else { continue };
-        let (what, by) = (words::role_over_names(&left), &left.subject);
+        let (what, by) = (display::role_over_names(&left), &left.subject);
         return Ok(out::line(format_args!(
             "{subject} can still {verb} these secrets, because {by} is {what}."
         ))?);
@@ -174,14 +174,14 @@ async fn suspend(host: &Host, names: &[String], suspended: bool) -> Result<(), F
     let done =
         each::print_done(names, async |name| client.update_identity(change(name)).await).await;
     if suspended {
-        what_to_rotate(&client, names).await.iter().try_for_each(out::progress)?;
+        rotation_advice(&client, names).await.iter().try_for_each(out::progress)?;
     }
     done
 }
 
 async fn remove(host: &Host, names: &[String]) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
-    let advice = what_to_rotate(&client, names).await;
+    let advice = rotation_advice(&client, names).await;
     let done = each::print_done(names, async |name| client.remove_subject(name).await).await;
     advice.iter().try_for_each(out::progress)?;
     done
@@ -189,15 +189,13 @@ async fn remove(host: &Host, names: &[String]) -> Result<(), Failure> {
 
 /// Returns rotation advice for each subject that can access secrets. Errors are ignored so that
 /// they never block a lockout.
-async fn what_to_rotate(client: &Client, subjects: &[String]) -> Vec<String> {
+async fn rotation_advice(client: &Client, subjects: &[String]) -> Vec<String> {
     let mut advice = Vec::new();
     for subject in subjects {
         let reach = client.reach(subject).await.unwrap_or_default();
         let lines: String = reach.iter().filter_map(effects::to_rotate).collect();
         advice.extend((!lines.is_empty()).then(|| {
-            format!(
-                "{subject} had access to these secrets; consider rotating them:{lines}"
-            )
+            format!("{subject} had access to these secrets; consider rotating them:{lines}")
         }));
     }
     advice
@@ -206,7 +204,7 @@ async fn what_to_rotate(client: &Client, subjects: &[String]) -> Vec<String> {
 async fn update(host: &Host, args: UpdateIdentityArgs) -> Result<(), Failure> {
     let change = IdentityChange {
         name: args.name.to_string(),
-        until: args.end.seen_from(clock::now_ns()),
+        until: args.end.resolve(clock::now_ns()),
         add_user: args.add_user.unwrap_or_default(),
         remove_login: args.rm_login.unwrap_or_default(),
         ..IdentityChange::default()
@@ -236,7 +234,7 @@ async fn group(host: &Host, command: GroupCommand) -> Result<(), Failure> {
 async fn login_line(host: &Host, addr: String, rotate: bool, yes: bool) -> Result<(), Failure> {
     if rotate && !yes {
         if !io::stdin().is_terminal() {
-            return Err(AccessError::NobodyToAsk.into());
+            return Err(AccessError::ConfirmationRequired.into());
         }
         let question = "Everyone will be logged out and will need the new login line. Continue?";
         if !confirm::is_confirmed(host, question) {

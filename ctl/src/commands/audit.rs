@@ -66,7 +66,7 @@ async fn reads(
     mut args: QueryArgs,
 ) -> Result<(), Failure> {
     // Count grants to services too: a service can print the value, and not every open is recorded.
-    const WAYS_TO_READ: [&str; 5] = [
+    const READ_CALLS: [&str; 5] = [
         "Secrets/Read",
         "Configs/Inspect",
         "open",
@@ -75,7 +75,7 @@ async fn reads(
     ];
     args.object.push(name);
     if args.call.is_empty() {
-        args.call = WAYS_TO_READ.map(str::to_owned).into();
+        args.call = READ_CALLS.map(str::to_owned).into();
     }
     let mut query = query(&args, &["changes", "reads", "calls", "opens"], "")?;
     if args.lines.is_none() && !args.follow {
@@ -93,7 +93,7 @@ async fn reads(
 /// Builds the query. `logs` and `node` are defaults that flags can override.
 fn query(args: &QueryArgs, logs: &[&str], node: &str) -> Result<AuditQuery, AuditError> {
     let (logs, now) = (if args.changes { &["changes"] } else { logs }, clock::now_ns());
-    let [since, until] = [args.since, args.until].map(|at| at.map(|at| at.seen_from(now)));
+    let [since, until] = [args.since, args.until].map(|at| at.map(|at| at.resolve(now)));
     if since.zip(until).is_some_and(|(since, until)| until < since) {
         return Err(AuditError::Reversed);
     }
@@ -146,7 +146,7 @@ async fn show(
             Some(Answer::Notice(text)) => out::error_line(out::printable(&text)),
             Some(Answer::Missing(text)) => {
                 out::error_line(out::printable(&text));
-                shown = Err(Failure::said(1));
+                shown = Err(Failure::silent(1));
             }
             Some(Answer::Cursor(cursor)) => {
                 cursor_file.map_or(Ok(()), |path| store_cursor(path, cursor))?;

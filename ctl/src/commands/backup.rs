@@ -12,7 +12,7 @@ use std::path::Path;
 use serde_json::json;
 
 use crate::args::{BackupCommand, BackupKeyArgs, JsonArgs, SaveBackupArgs};
-use crate::client::{BackupHeader, Client, Restored, SendError};
+use crate::client::{BackupHeader, Client, RestoreResult, SendError};
 use crate::commands::lock;
 use crate::exit::Failure;
 use crate::host::Host;
@@ -26,11 +26,17 @@ use target::Target;
 pub(crate) enum BackupError {
     #[error("{file} already exists; nothing was saved")]
     Exists { file: String },
-    #[error("refusing to write a backup to the terminal; specify a file or redirect standard output")]
+    #[error(
+        "refusing to write a backup to the terminal; specify a file or redirect standard output"
+    )]
     Terminal,
-    #[error("refusing to print a private key to the terminal; specify a file or redirect standard output")]
+    #[error(
+        "refusing to print a private key to the terminal; specify a file or redirect standard output"
+    )]
     KeyOnTerminal,
-    #[error("generating a key requires cofferd, which was not found next to coffer or in PATH; run this on a node")]
+    #[error(
+        "generating a key requires cofferd, which was not found next to coffer or in PATH; run this on a node"
+    )]
     NoDaemon,
     #[error("cofferd failed to generate a key: {0}")]
     NoKey(String),
@@ -69,9 +75,9 @@ pub(crate) async fn run(host: &Host, command: BackupCommand) -> Result<(), Failu
 
 async fn save(host: &Host, args: SaveBackupArgs) -> Result<(), Failure> {
     let mut target = Target::create(&args.file)?;
-    let (recipients, passphrase) = key::lock(&args)?;
+    let (recipients, passphrase) = key::encryption_key(&args)?;
     let client = Client::connect(host).await?;
-    say_what_takes_long(&passphrase);
+    print_derivation_notice(&passphrase);
     let (header, mut bytes) = client.save_backup(recipients, passphrase, args.stale).await?;
     let mut length = 0_u64;
     while let Some(piece) = bytes.next().await? {
@@ -102,7 +108,7 @@ async fn inspect(
     let (key, file) = (key::key(key, path)?, open(path)?);
     let start = io::Read::take(file, BACKUP_START_BYTES);
     let client = Client::connect(host).await?;
-    say_what_takes_long(&key.passphrase);
+    print_derivation_notice(&key.passphrase);
     let sent = client.inspect_backup(key, start).await;
     let header = sent.map_err(|error| failure(path, error))?;
     Ok(out::text(if is_json { document(&header) } else { lines(&header) })?)
@@ -116,7 +122,7 @@ async fn verify(
 ) -> Result<(), Failure> {
     let (key, file) = (key::key(key, path)?, open(path)?);
     let client = Client::connect(host).await?;
-    say_what_takes_long(&key.passphrase);
+    print_derivation_notice(&key.passphrase);
     let sent = client.verify_backup(key, file).await;
     let (header, values) = sent.map_err(|error| failure(path, error))?;
     if format.is_json() {
@@ -134,7 +140,7 @@ async fn restore(
 ) -> Result<(), Failure> {
     let (key, file) = (key::key(key, path)?, open(path)?);
     let client = Client::connect(host).await?;
-    say_what_takes_long(&key.passphrase);
+    print_derivation_notice(&key.passphrase);
     let sent = client.restore_backup(key, advertise_addr, file).await;
     let restored = sent.map_err(|error| failure(path, error))?;
     out::progress(restored_text(&restored))?;
@@ -151,19 +157,19 @@ async fn restore(
 }
 
 /// Tells an interactive user that key derivation will take a moment.
-fn say_what_takes_long(passphrase: &[u8]) {
-    let text = what_takes_long(passphrase, io::stderr().is_terminal());
+fn print_derivation_notice(passphrase: &[u8]) {
+    let text = derivation_notice(passphrase, io::stderr().is_terminal());
     text.into_iter().for_each(out::error_line);
 }
 
 /// Returns the key derivation notice, if one is needed. Derivation is deliberately slow, to resist
 /// brute-force attacks.
-fn what_takes_long(passphrase: &[u8], is_terminal: bool) -> Option<&'static str> {
+fn derivation_notice(passphrase: &[u8], is_terminal: bool) -> Option<&'static str> {
     let is_said = is_terminal && !passphrase.is_empty();
     is_said.then_some("Deriving the key from the passphrase; this takes a few seconds...")
 }
 
-fn restored_text(restored: &Restored) -> String {
+fn restored_text(restored: &RestoreResult) -> String {
     format!(
         "Swarm restored: current node ({}) is now its only manager.\n\n{}\nThe recovery epoch is {}, so the old managers will be rejected.\nThe join tokens have been rotated, and a data key rotation is in progress.\nExisting nodes must leave and rejoin:\n\n    coffer swarm leave --force         (on each node)\n    coffer swarm join-token manager    (here; run its output on the node)\n\nNever restart the old managers, and never restore the same backup on two nodes.",
         restored.node_id,
@@ -181,7 +187,7 @@ fn lines(header: &BackupHeader) -> String {
         header.node_id,
         header.index,
         header.recovery_epoch,
-        human::holdings([header.secrets, header.configs, header.services, header.nodes]),
+        human::object_counts([header.secrets, header.configs, header.services, header.nodes]),
     )
 }
 
@@ -235,7 +241,7 @@ mod tests {
             (b"correct horse", false, false),
             (b"", true, false),
         ] {
-            let said = what_takes_long(passphrase, is_terminal);
+            let said = derivation_notice(passphrase, is_terminal);
             assert_eq!(said.is_some(), is_said, "{passphrase:?} {is_terminal}");
         }
     }
@@ -251,7 +257,7 @@ mod tests {
 
     #[test]
     fn restore_output_includes_next_steps() {
-        let restored = Restored {
+        let restored = RestoreResult {
             header: header(),
             node_id: "M".to_owned(),
             recovery_epoch: 9,

@@ -7,14 +7,14 @@ use tokio::time::timeout;
 
 use crate::args::{self, Shell};
 use crate::client::Client;
-use crate::complete::{self, Kind, Next};
+use crate::complete::{self, Completion, Kind};
 use crate::compose::STACK_LABEL;
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::out;
 
 /// The timeout for fetching names. It is short because the user is in the middle of typing.
-const PATIENCE: Duration = Duration::from_secs(1);
+const TIMEOUT: Duration = Duration::from_secs(1);
 
 const BASH: &str = r#"_coffer() {
   local IFS=$'\n'
@@ -50,11 +50,11 @@ pub(crate) fn script(shell: Shell) -> Result<(), Failure> {
 pub(crate) async fn complete(host: &Host, typed: &[String]) -> Result<(), Failure> {
     let begun = typed.last().map_or("", String::as_str);
     let words = match complete::next(&args::command(), typed) {
-        Next::Words(words) => words,
-        Next::Names(kind) => {
-            timeout(PATIENCE, names(host, kind)).await.unwrap_or(Ok(Vec::new()))?
+        Completion::Words(words) => words,
+        Completion::Names(kind) => {
+            timeout(TIMEOUT, names(host, kind)).await.unwrap_or(Ok(Vec::new()))?
         }
-        Next::Other => Vec::new(),
+        Completion::Other => Vec::new(),
     };
     let fitting = words.into_iter().filter(|word| word.starts_with(begun));
     Ok(out::text(fitting.map(|word| word + "\n").collect::<String>())?)

@@ -4,7 +4,7 @@ use crate::args::{ContextCommand, ListArgs};
 use crate::client::Labels;
 use crate::context::{self, Context, ContextError, ContextName, LOCAL};
 use crate::exit::{self, Failure};
-use crate::host::{self, Choice};
+use crate::host::{self, HostSelection};
 use crate::listing::{Column, Format, Listing, Row, hidden, shown};
 use crate::session::{self, Session};
 use crate::{clock, human, out};
@@ -18,7 +18,7 @@ const COLUMNS: &[Column] = &[
 ];
 
 /// Runs a `coffer context` subcommand.
-pub(crate) fn run(choice: &Choice, command: ContextCommand) -> Result<(), Failure> {
+pub(crate) fn run(choice: &HostSelection, command: ContextCommand) -> Result<(), Failure> {
     match command {
         ContextCommand::Ls(args) => list(choice, &args),
         ContextCommand::Use { name } => choose(&name),
@@ -27,7 +27,7 @@ pub(crate) fn run(choice: &Choice, command: ContextCommand) -> Result<(), Failur
     }
 }
 
-fn list(choice: &Choice, args: &ListArgs) -> Result<(), Failure> {
+fn list(choice: &HostSelection, args: &ListArgs) -> Result<(), Failure> {
     let format = Format::parse(args.format.as_deref(), args.quiet)?;
     let in_use = choice.context_name();
     let row = |name: &str, cells: [String; 3]| {
@@ -58,8 +58,8 @@ fn choose(name: &str) -> Result<(), Failure> {
         LOCAL => None,
         name => Some(Context::load(&ContextName::parse(name)?)?.name),
     };
-    context::choose(chosen.as_ref())?;
-    if let Some(variable) = Choice::overriding_variable() {
+    context::set_current(chosen.as_ref())?;
+    if let Some(variable) = HostSelection::overriding_variable() {
         out::error_line(format_args!("{variable} is set and overrides this context; unset it."));
     }
     Ok(out::line(name)?)
@@ -81,7 +81,7 @@ fn remove(names: &[String]) -> Result<(), Failure> {
     exit::all(errors)
 }
 
-fn env(choice: &Choice) -> Result<(), Failure> {
+fn env(choice: &HostSelection) -> Result<(), Failure> {
     let host = choice.host()?;
     let Some(context) = host.context() else {
         let socket = quoted(&host.to_string());

@@ -20,7 +20,7 @@ use crate::signals::Signals;
 
 /// Waits for the service, or for Ctrl-C.
 pub(crate) async fn wait(client: &Client, service_id: &str, quiet: bool) -> Result<(), Failure> {
-    let mut signals = Signals::listen().map_err(Failure::to_start)?;
+    let mut signals = Signals::listen().map_err(Failure::startup)?;
     tokio::select! {
         converged = watch(client, service_id, quiet) => converged,
         () = signals.next() => {
@@ -48,12 +48,12 @@ async fn watch(client: &Client, service_id: &str, quiet: bool) -> Result<(), Fai
         if let Some(paused) = paused(&service) {
             return Err(paused.into());
         }
-        if let Some(end) = job_end(&service) {
+        if let Some(end) = job_outcome(&service) {
             end?;
             return if quiet { Ok(()) } else { Ok(out::line("job complete")?) };
         }
         since = progress.is_complete.then(|| since.unwrap_or_else(Instant::now));
-        let stable_at = since.and_then(|since| since.checked_add(watched_for(&service)));
+        let stable_at = since.and_then(|since| since.checked_add(monitor_period(&service)));
         (service, tasks) = match stable_at {
             None => changes.changed().await?,
             Some(at) if at <= Instant::now() => break,
@@ -76,7 +76,7 @@ async fn watch(client: &Client, service_id: &str, quiet: bool) -> Result<(), Fai
 
 /// Returns a job's outcome once it has no tasks left to run. A job that cannot be scheduled has not
 /// finished.
-fn job_end(service: &Service) -> Option<Result<(), ServiceError>> {
+fn job_outcome(service: &Service) -> Option<Result<(), ServiceError>> {
     let (job, wanted) = (service.job?, service.desired_tasks);
     if job.completed + job.failed < wanted || wanted == 0 && !service.obstacle.is_empty() {
         return None;
@@ -86,7 +86,7 @@ fn job_end(service: &Service) -> Option<Result<(), ServiceError>> {
 }
 
 /// Returns the monitor period from the service's update or rollback policy.
-fn watched_for(service: &Service) -> Duration {
+fn monitor_period(service: &Service) -> Duration {
     let update = service.update.as_ref();
     let goes_back = update
         .is_some_and(|update| update.cause == Cause::Rollback && update.progress != Stage::Paused);
@@ -115,7 +115,7 @@ impl Progress {
     fn observe(&mut self, service: &Service, tasks: &[Task]) -> Vec<String> {
         let mut lines = Vec::new();
         let rollback = service.update.as_ref().filter(|update| {
-            let goes_back = (update.cause, update.progress) == (Cause::Rollback, Stage::Going);
+            let goes_back = (update.cause, update.progress) == (Cause::Rollback, Stage::InProgress);
             goes_back && update.message != self.rollback
         });
         if let Some(update) = rollback {
@@ -133,7 +133,7 @@ impl Progress {
             let runs = task.current() == TaskState::Running && task.desired() == TaskState::Running;
             !task.is_outdated && (runs || (ends && task.current() == TaskState::Complete))
         };
-        let up: BTreeSet<String> = tasks.iter().filter(is_up).map(Task::place).collect();
+        let up: BTreeSet<String> = tasks.iter().filter(is_up).map(Task::slot_or_node).collect();
         let up = u64::try_from(up.len()).unwrap_or(u64::MAX).min(wanted);
         let up = service.job.map_or(up, |job| job.completed);
         self.is_complete = up == wanted && service.job.is_none();
@@ -150,7 +150,7 @@ impl Progress {
         lines.push(format!("overall progress: {up} out of {wanted} tasks{how}"));
         if self.is_complete {
             // Round up to whole seconds.
-            let secs = watched_for(service).as_millis().div_ceil(1_000);
+            let secs = monitor_period(service).as_millis().div_ceil(1_000);
             lines
                 .push(format!("verify: Waiting {secs} seconds to verify that tasks are stable..."));
         }
@@ -163,7 +163,7 @@ fn latest_errors(tasks: &[Task]) -> BTreeMap<String, String> {
     let of_now = tasks.iter().filter(|task| !task.is_outdated);
     let mut failed: Vec<_> = of_now.filter(|task| is_failure(task)).collect();
     failed.sort_by_key(|task| task.status_at);
-    failed.into_iter().map(|task| (task.place(), describe(task))).collect()
+    failed.into_iter().map(|task| (task.slot_or_node(), describe(task))).collect()
 }
 
 /// Returns whether a task failed. The exit code is ignored if the task was asked to stop.
@@ -280,7 +280,7 @@ mod tests {
 
     #[test]
     fn rollback_is_reported_and_pause_stops_waiting() {
-        let back = service(1, Some(Stage::Going));
+        let back = service(1, Some(Stage::InProgress));
         let lines = Progress::default().observe(&back, &[]);
         assert_eq!(lines, ["rollback: task x", "overall progress: 0 out of 1 tasks"]);
         assert_eq!(paused(&back), None);

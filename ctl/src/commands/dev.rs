@@ -1,8 +1,8 @@
 //! `coffer dev`: a one-command demo on a temporary cluster that cleans up after itself.
 
 mod daemon;
-mod place;
-mod show;
+mod demo;
+mod dev_dir;
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -15,7 +15,7 @@ use crate::out;
 use crate::signals::Signals;
 use daemon::Daemon;
 pub(crate) use daemon::find as find_daemon;
-use place::Place;
+use dev_dir::DevDir;
 
 /// An error from `coffer dev`.
 #[derive(Debug, thiserror::Error)]
@@ -25,12 +25,14 @@ pub(crate) enum DevError {
     )]
     NoDaemon,
     #[error("cannot create a temporary directory in {}: {reason}", .parent.display())]
-    Place { parent: PathBuf, reason: String },
+    CreateDir { parent: PathBuf, reason: String },
     #[error("cannot start {}: {reason}", .binary.display())]
     Start { binary: PathBuf, reason: String },
     #[error("cofferd exited unexpectedly ({status}); its last output was:\n{last_lines}")]
     Died { status: String, last_lines: String },
-    #[error("cofferd did not respond within {secs} seconds: {reason}; its last output was:\n{last_lines}")]
+    #[error(
+        "cofferd did not respond within {secs} seconds: {reason}; its last output was:\n{last_lines}"
+    )]
     NotReady { secs: u64, reason: String, last_lines: String },
     #[error("cofferd could not be stopped: {0}")]
     Stop(String),
@@ -39,7 +41,7 @@ pub(crate) enum DevError {
     #[error("the task {missed} within {secs} seconds; it is {state}")]
     NoOutput { missed: &'static str, secs: u64, state: String },
     #[error("cannot remove {}: {reason}; delete it manually", .directory.display())]
-    Remains { directory: PathBuf, reason: String },
+    Cleanup { directory: PathBuf, reason: String },
     #[error(
         "the temporary directory's path is too long for a socket: {0}; set XDG_RUNTIME_DIR to a shorter one"
     )]
@@ -48,19 +50,22 @@ pub(crate) enum DevError {
 
 /// Runs the demo and always cleans up afterward.
 pub(crate) async fn run(args: &DevArgs) -> Result<(), Failure> {
-    let mut signals = Signals::listen().map_err(Failure::to_start)?;
+    let mut signals = Signals::listen().map_err(Failure::startup)?;
     let binary = daemon::find().ok_or(DevError::NoDaemon)?;
-    let place = Place::create()?;
+    let dev_dir = DevDir::create()?;
     let host =
-        Host::parse(&format!("unix://{}", place.socket().display())).map_err(DevError::Socket)?;
-    let mut daemon = Daemon::start(&binary, &place)?;
-    out::line(format_args!("Starting a temporary single-node cluster in {}\n", place.root().display()))?;
+        Host::parse(&format!("unix://{}", dev_dir.socket().display())).map_err(DevError::Socket)?;
+    let mut daemon = Daemon::start(&binary, &dev_dir)?;
+    out::line(format_args!(
+        "Starting a temporary single-node cluster in {}\n",
+        dev_dir.root().display()
+    ))?;
     let shown = tokio::select! {
-        shown = stay(args, &host, &mut daemon) => shown,
+        shown = run_demo(args, &host, &mut daemon) => shown,
         () = signals.next() => Ok(()),
     };
     let stopped = daemon.stop().await;
-    let removed = place.remove();
+    let removed = dev_dir.remove();
     shown?;
     stopped?;
     removed?;
@@ -68,22 +73,22 @@ pub(crate) async fn run(args: &DevArgs) -> Result<(), Failure> {
 }
 
 /// Runs the demo and then, unless `--exit` was passed, waits for the daemon to exit.
-async fn stay(args: &DevArgs, host: &Host, daemon: &mut Daemon) -> Result<(), Failure> {
+async fn run_demo(args: &DevArgs, host: &Host, daemon: &mut Daemon) -> Result<(), Failure> {
     let client = daemon.ready(host).await?;
     tokio::select! {
-        shown = show::run(&client) => shown?,
-        died = daemon.ended() => return Err(died.into()),
+        shown = demo::run(&client) => shown?,
+        died = daemon.exited() => return Err(died.into()),
     }
     // An open connection would delay the daemon's shutdown.
     drop(client);
     if args.exit {
         return Ok(());
     }
-    out::line(farewell(host))?;
-    Err(daemon.ended().await.into())
+    out::line(next_steps(host))?;
+    Err(daemon.exited().await.into())
 }
 
-fn farewell(host: &Host) -> String {
+fn next_steps(host: &Host) -> String {
     let path = match path_to_add() {
         Some(folder) => format!("  export PATH={}:$PATH\n", quoted(&folder)),
         None => String::new(),
@@ -116,8 +121,8 @@ fn quoted(word: &str) -> String {
 }
 
 impl DevError {
-    fn place(parent: &Path, error: &io::Error) -> Self {
-        Self::Place { parent: parent.to_owned(), reason: crate::human::os_error(error) }
+    fn dev_dir(parent: &Path, error: &io::Error) -> Self {
+        Self::CreateDir { parent: parent.to_owned(), reason: crate::human::os_error(error) }
     }
 
     fn unready(secs: u64, error: Option<CallError>, last_lines: String) -> Self {

@@ -3,7 +3,7 @@
 mod cluster;
 mod flushes;
 mod judge;
-mod look;
+mod probe;
 
 use std::path::Path;
 
@@ -53,25 +53,25 @@ struct Finding {
     /// A description of what was found.
     found: String,
     /// The suggested fix, or empty if none is needed.
-    cure: String,
+    hint: String,
 }
 
 impl Finding {
     fn fine(what: &'static str, found: impl Into<String>) -> Self {
-        Self { what, grade: Grade::Fine, found: found.into(), cure: String::new() }
+        Self { what, grade: Grade::Fine, found: found.into(), hint: String::new() }
     }
 
-    fn poor(what: &'static str, found: impl Into<String>, cure: impl Into<String>) -> Self {
-        Self { what, grade: Grade::Poor, found: found.into(), cure: cure.into() }
+    fn poor(what: &'static str, found: impl Into<String>, hint: impl Into<String>) -> Self {
+        Self { what, grade: Grade::Poor, found: found.into(), hint: hint.into() }
     }
 
-    fn bad(what: &'static str, found: impl Into<String>, cure: impl Into<String>) -> Self {
-        Self { what, grade: Grade::Bad, found: found.into(), cure: cure.into() }
+    fn bad(what: &'static str, found: impl Into<String>, hint: impl Into<String>) -> Self {
+        Self { what, grade: Grade::Bad, found: found.into(), hint: hint.into() }
     }
 
     fn unseen(what: &'static str, found: impl Into<String>) -> Self {
-        let cure = "run it again as root".to_owned();
-        Self { what, grade: Grade::Unseen, found: found.into(), cure }
+        let hint = "run it again as root".to_owned();
+        Self { what, grade: Grade::Unseen, found: found.into(), hint }
     }
 }
 
@@ -86,37 +86,37 @@ pub(crate) async fn run(host: &Host, args: &DoctorArgs) -> Result<(), Failure> {
         Some(other) => return Err(DoctorError::Format(other.to_owned()).into()),
     };
     let mut findings = examine(host.path(), args);
-    findings.extend(cluster::ask(host).await);
+    findings.extend(cluster::check(host).await);
     if is_json {
         out::text(document(&findings))?;
     } else {
         screen(Page::for_stdout(), &findings).print()?;
     }
     let is_bad = findings.iter().any(|finding| finding.grade == Grade::Bad);
-    if is_bad { Err(Failure::said(1)) } else { Ok(()) }
+    if is_bad { Err(Failure::silent(1)) } else { Ok(()) }
 }
 
 fn examine(socket: &Path, args: &DoctorArgs) -> Vec<Finding> {
-    let mut findings = vec![judge::kernel(&look::kernel()), judge::fuse(look::fuse())];
-    findings.extend(look::user_namespaces().map(judge::user_namespaces));
-    findings.push(judge::locked_memory(look::locked_memory()));
-    findings.push(judge::descriptors(look::descriptors()));
-    findings.push(judge::swap(look::swap().as_deref()));
-    findings.push(judge::core_dumps(look::core_pattern().as_deref()));
-    findings.push(judge::clock(look::clock()));
-    findings.push(judge::space(look::space(&args.state_dir)));
-    findings.push(judge::file_system(look::file_system(&args.state_dir).as_deref()));
-    findings.push(judge::flush(flushes::ask(&args.state_dir)));
-    findings.push(judge::port(look::port(args.listen_addr), args.listen_addr));
-    findings.push(judge::state_dir(&args.state_dir, look::entry(&args.state_dir)));
-    findings.push(judge::socket(socket, look::entry(socket), look::may_connect(socket)));
+    let mut findings = vec![judge::kernel(&probe::kernel()), judge::fuse(probe::fuse())];
+    findings.extend(probe::user_namespaces().map(judge::user_namespaces));
+    findings.push(judge::locked_memory(probe::locked_memory()));
+    findings.push(judge::descriptors(probe::descriptors()));
+    findings.push(judge::swap(probe::swap().as_deref()));
+    findings.push(judge::core_dumps(probe::core_pattern().as_deref()));
+    findings.push(judge::clock(probe::clock()));
+    findings.push(judge::space(probe::space(&args.state_dir)));
+    findings.push(judge::file_system(probe::file_system(&args.state_dir).as_deref()));
+    findings.push(judge::flush(flushes::measure(&args.state_dir)));
+    findings.push(judge::port(probe::port(args.listen_addr), args.listen_addr));
+    findings.push(judge::state_dir(&args.state_dir, probe::entry(&args.state_dir)));
+    findings.push(judge::socket(socket, probe::entry(socket), probe::may_connect(socket)));
     findings
 }
 
 fn document(findings: &[Finding]) -> String {
     let all: Vec<_> = findings
         .iter()
-        .map(|one| json!({ "What": one.what, "Grade": one.grade.word(), "Found": one.found, "Cure": one.cure }))
+        .map(|one| json!({ "What": one.what, "Grade": one.grade.word(), "Found": one.found, "Cure": one.hint }))
         .collect();
     let is_bad = findings.iter().any(|finding| finding.grade == Grade::Bad);
     format!("{}\n", json!({ "Healthy": !is_bad, "Findings": all }))
@@ -131,8 +131,8 @@ fn screen(mut page: Page, findings: &[Finding]) -> Page {
             Grade::Unseen => ("? ", Tone::Faint),
         };
         page.entry(tone, &format!("{mark} {:<14} ", one.what), &one.found);
-        if !one.cure.is_empty() {
-            page.entry(Tone::Plain, &format!("   {:<14} ", ""), &one.cure);
+        if !one.hint.is_empty() {
+            page.entry(Tone::Plain, &format!("   {:<14} ", ""), &one.hint);
         }
     }
     page

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 
 use crate::args::{EventsArgs, Since};
-use crate::client::{CallError, Client, Labels, Refusal};
+use crate::client::{CallError, Client, Labels, RejectionKind};
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::limits::EVENTS_QUIET;
@@ -34,7 +34,7 @@ pub(crate) enum EventsError {
 
 /// Prints events until the requested range ends, or indefinitely when following.
 pub(crate) async fn watch(host: &Host, args: &EventsArgs) -> Result<(), Failure> {
-    let wanted = Wanted::parse(&args.filters)?;
+    let wanted = EventFilter::parse(&args.filters)?;
     let span = Span::of(args, clock::now_ns());
     let format = LineFormat::parse(args.format.as_deref())?;
     let client = Client::connect(host).await?;
@@ -42,7 +42,10 @@ pub(crate) async fn watch(host: &Host, args: &EventsArgs) -> Result<(), Failure>
     if newest.is_some_and(|newest| span.after >= Some(newest)) {
         return Ok(());
     }
-    let found = client.events(span.after, args.no_follow, span.until).await.map_err(gone)?;
+    let found = client
+        .events(span.after, args.no_follow, span.until)
+        .await
+        .map_err(explain_out_of_range)?;
     if let Some(text) = span.missing(found.forgotten_until) {
         out::error_line(text);
     }
@@ -51,9 +54,9 @@ pub(crate) async fn watch(host: &Host, args: &EventsArgs) -> Result<(), Failure>
     let mut last = span.after.filter(|after| *after > 0);
     loop {
         let next = match newest {
-            None => events.next().await.map_err(gone)?,
+            None => events.next().await.map_err(explain_out_of_range)?,
             Some(_) => match timeout(EVENTS_QUIET, events.next()).await {
-                Ok(next) => next.map_err(gone)?,
+                Ok(next) => next.map_err(explain_out_of_range)?,
                 Err(_) => return Ok(()),
             },
         };
@@ -69,7 +72,7 @@ pub(crate) async fn watch(host: &Host, args: &EventsArgs) -> Result<(), Failure>
         // Resume from the previous index, because more events with this index may still be pending.
         last = Some(event.index.saturating_sub(1));
         if span.has_begun(event.at) && wanted.accepts(&event) {
-            out::line(shown(&format, &event)?)?;
+            out::line(render_event(&format, &event)?)?;
         }
     }
 }
@@ -85,10 +88,10 @@ struct Span {
 
 impl Span {
     fn of(args: &EventsArgs, now: i64) -> Self {
-        let until = args.until.map(|moment| moment.seen_from(now));
+        let until = args.until.map(|moment| moment.resolve(now));
         let (after, since) = match args.since {
             Some(Since::Index(index)) => (Some(index), None),
-            Some(Since::Moment(moment)) => (Some(0), Some(moment.seen_from(now))),
+            Some(Since::Moment(moment)) => (Some(0), Some(moment.resolve(now))),
             // `--until` without `--since` starts at the oldest event.
             None => (until.map(|_| 0), None),
         };
@@ -120,9 +123,9 @@ fn ended(last: Option<u64>) -> EventsError {
 }
 
 /// Adds a hint to out-of-range errors, and passes other errors through.
-fn gone(error: CallError) -> Failure {
+fn explain_out_of_range(error: CallError) -> Failure {
     match &error {
-        CallError::Refused { refusal: Refusal::OutOfRange, .. } => {
+        CallError::Refused { refusal: RejectionKind::OutOfRange, .. } => {
             EventsError::Gone { refusal: error.to_string() }.into()
         }
         _ => error.into(),
@@ -131,12 +134,12 @@ fn gone(error: CallError) -> Failure {
 
 /// An event filter. For each key, an event must match at least one value.
 #[derive(Debug, Default, PartialEq, Eq)]
-struct Wanted {
+struct EventFilter {
     kinds: Vec<String>,
     actions: Vec<String>,
 }
 
-impl Wanted {
+impl EventFilter {
     fn parse(filters: &[(String, String)]) -> Result<Self, EventsError> {
         let mut wanted = Self::default();
         for (key, value) in filters {
@@ -161,7 +164,7 @@ impl Wanted {
 }
 
 /// Formats an event. As in Docker, JSON keys and template fields differ in capitalization.
-fn shown(format: &LineFormat, event: &Event) -> Result<String, Failure> {
+fn render_event(format: &LineFormat, event: &Event) -> Result<String, Failure> {
     let fields = match format {
         LineFormat::Json => fields(event, ["scope", "time", "timeNano", "index"]),
         LineFormat::Plain | LineFormat::Filled(_) => {
@@ -236,9 +239,9 @@ mod tests {
         assert!(from_an_index.has_begun(0) && !from_an_index.is_over(i64::MAX));
     }
 
-    fn wanted(filters: &[(&str, &str)]) -> Result<Wanted, EventsError> {
+    fn wanted(filters: &[(&str, &str)]) -> Result<EventFilter, EventsError> {
         let pair = |(key, value): &(&str, &str)| ((*key).to_owned(), (*value).to_owned());
-        Wanted::parse(&filters.iter().map(pair).collect::<Vec<_>>())
+        EventFilter::parse(&filters.iter().map(pair).collect::<Vec<_>>())
     }
 
     #[test]
@@ -254,7 +257,7 @@ mod tests {
             (Some("{{.Index}} {{.Actor.ID}} {{.TimeNano}}"), "7 i 1795206672500000000"),
         ] {
             let format = LineFormat::parse(format).unwrap();
-            assert_eq!(shown(&format, &event("secret", "create")).unwrap(), expected);
+            assert_eq!(render_event(&format, &event("secret", "create")).unwrap(), expected);
         }
     }
 

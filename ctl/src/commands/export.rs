@@ -26,7 +26,9 @@ enum ExportError {
         "recipient {0} is not an age public key (age1...); generate one with 'age-keygen' or 'coffer backup keygen'"
     )]
     Recipient(usize),
-    #[error("refusing to write an archive to the terminal; pass -o FILE or redirect standard output")]
+    #[error(
+        "refusing to write an archive to the terminal; pass -o FILE or redirect standard output"
+    )]
     Terminal,
     #[error("no secrets to export; 'coffer secret ls' lists the ones you can see")]
     Nothing,
@@ -74,7 +76,7 @@ async fn seal(
     let mut archive = Encryptor::with_recipients(recipients)?.wrap_output(file)?;
     let mut done = BTreeSet::new();
     while let Some(rest) = names.get(done.len()..).filter(|rest| !rest.is_empty()) {
-        for read in client.read_first(rest).await? {
+        for read in client.read_batch(rest).await? {
             if !done.insert(read.name.folded()) {
                 return Err(ExportError::Twice(read.name.as_str().to_owned()).into());
             }

@@ -14,7 +14,7 @@ use crate::signals::Signals;
 /// Starts a rotation, or attaches to the one in progress. Ctrl-C does not stop the rotation.
 pub(crate) async fn rotate(host: &Host, detach: bool) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
-    let mut signals = Signals::listen().map_err(Failure::to_start)?;
+    let mut signals = Signals::listen().map_err(Failure::startup)?;
     let status = client.rotate_keys().await?;
     if detach {
         return Ok(out::line(describe(&status))?);

@@ -5,9 +5,9 @@ use std::io::{IsTerminal, Read};
 use coffer_proto::v1::AwaitLockResponse;
 use zeroize::Zeroizing;
 
-use crate::client::{CallError, Client, PendingKey, Refusal, UnlockKeys};
+use crate::client::{CallError, Client, PendingKey, RejectionKind, UnlockKeys};
 use crate::exit::Failure;
-use crate::host::{Host, Reading};
+use crate::host::{Host, ReadConsistency};
 use crate::plaintext::ReadError;
 use crate::{out, prompt};
 
@@ -74,7 +74,7 @@ async fn activate_if_printed(
 }
 
 /// Finishes `swarm update --autolock`. There is a key if autolock is being turned on.
-pub(crate) async fn follow(client: &Client, key: Option<PendingKey>) -> Result<(), Failure> {
+pub(crate) async fn finish_update(client: &Client, key: Option<PendingKey>) -> Result<(), Failure> {
     if let Some(key) = &key {
         print_and_activate(client, "", key).await?;
     }
@@ -149,7 +149,8 @@ async fn known_keys(host: &Host, client: &Client) -> Result<UnlockKeys, CallErro
         keys = Box::pin(client.unlock_keys(false)) => return keys,
         () = Box::pin(client.until_leaderless()) => {}
     }
-    let keys = Client::connect(&host.reading(Reading::Stale)).await?.unlock_keys(false).await?;
+    let keys =
+        Client::connect(&host.reading(ReadConsistency::Stale)).await?.unlock_keys(false).await?;
     out::error_line(MAY_BE_OLD);
     Ok(UnlockKeys { pending: None, ..keys })
 }
@@ -160,7 +161,7 @@ pub(crate) async fn unlock(host: &Host) -> Result<(), Failure> {
     match client.status().await {
         Ok(status) if status.locked => {}
         Ok(_) => return Err(LockError::NotLocked.into()),
-        Err(CallError::Refused { refusal: Refusal::Precondition, .. }) => {
+        Err(CallError::Refused { refusal: RejectionKind::Precondition, .. }) => {
             return Err(LockError::NotInACluster.into());
         }
         Err(other) => return Err(other.into()),

@@ -15,10 +15,12 @@ use coffer_pki::token::RootDigest;
 use zeroize::Zeroizing;
 
 use crate::args::LoginArgs;
-use crate::client::{Answered, CallError, Client, Entrance, LoginRequest, LoginResponse, Refusal};
+use crate::client::{
+    CallError, Client, LoginClient, LoginRequest, LoginResponse, ManagerResponse, RejectionKind,
+};
 use crate::context::{self, Context, ContextError, ContextName};
 use crate::exit::Failure;
-use crate::host::{Choice, Host};
+use crate::host::{Host, HostSelection};
 use crate::limits::{ADDRS_MAX, LOGIN_LINE_BYTES_MAX};
 use crate::session::{self, Session};
 use crate::{human, out, plaintext, prompt};
@@ -26,11 +28,11 @@ use program::{Credential, CredentialError};
 pub(super) use program::{JWT_VARIABLE, POD_FOLDER};
 
 /// Retry delays for unattended logins, which ride out a leader election or an issuer key fetch.
-const PROGRAM_PAUSES: [Duration; 3] =
+const RETRY_DELAYS: [Duration; 3] =
     [Duration::from_secs(1), Duration::from_secs(2), Duration::from_secs(4)];
 
 /// The method used to authenticate a session key.
-enum Way {
+enum LoginMethod {
     Ssh,
     /// OIDC with the named provider, or with the only one if the name is empty.
     Oidc(String),
@@ -38,7 +40,7 @@ enum Way {
 }
 
 /// A newly registered session and the manager's response.
-type Entered = (Session, Answered<LoginResponse>);
+type NewSession = (Session, ManagerResponse<LoginResponse>);
 
 /// A client-side login error.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -56,19 +58,19 @@ enum LoginError {
 }
 
 /// Logs in with a login line, or renews the current context's login.
-pub(crate) async fn login(choice: &Choice, mut args: LoginArgs) -> Result<(), Failure> {
+pub(crate) async fn login(choice: &HostSelection, mut args: LoginArgs) -> Result<(), Failure> {
     let Some(typed) = args.line.take().map(Zeroizing::new) else {
         let host = choice.host()?;
         let known = host.context().ok_or(LoginError::Local)?.clone();
         let root = RootDigest::of(&known.root);
-        return enter(known, root, &args, "").await.map(drop);
+        return create_session(known, root, &args, "").await.map(drop);
     };
     let line = read_line(&typed)?;
     let name = args.name.as_deref().or_else(|| choice.typed_context());
     let code = line.code.as_ref().map(code_text).unwrap_or_default();
-    let name = enter(context_for(&line, name)?, line.root, &args, &code).await?;
-    context::choose(Some(&name))?;
-    match Choice::overriding_variable() {
+    let name = create_session(context_for(&line, name)?, line.root, &args, &code).await?;
+    context::set_current(Some(&name))?;
+    match HostSelection::overriding_variable() {
         Some(variable) => out::error_line(format_args!(
             "{variable} is set and overrides this context; unset it, or add '--context {}' to your commands.",
             name.as_str()
@@ -125,28 +127,30 @@ fn default_name(addr: &str) -> Result<ContextName, ContextError> {
 }
 
 /// Creates a session and saves it with its context.
-async fn enter(
+async fn create_session(
     mut context: Context,
     root: RootDigest,
     args: &LoginArgs,
     code: &str,
 ) -> Result<ContextName, Failure> {
-    let way = way_of(args, &context, !code.is_empty())?;
+    let way = login_method(args, &context, !code.is_empty())?;
     context.provider = None;
     context.ssh_key = match way {
-        Way::Ssh => ssh_key(&context, args.key.as_deref())?,
-        Way::Oidc(_) | Way::Program(_) => PathBuf::new(),
+        LoginMethod::Ssh => ssh_key(&context, args.key.as_deref())?,
+        LoginMethod::Oidc(_) | LoginMethod::Program(_) => PathBuf::new(),
     };
     // Create the directories first, so that a failure does not waste a one-time invitation.
     session::create_folder(&context.name)?;
     context::create_folder()?;
-    let (session, Answered { answer, addr, root }) = match way {
-        Way::Ssh => Box::pin(by_ssh(&context, root, code)).await?,
-        Way::Oidc(name) => {
+    let (session, ManagerResponse { answer, addr, root }) = match way {
+        LoginMethod::Ssh => Box::pin(by_ssh(&context, root, code)).await?,
+        LoginMethod::Oidc(name) => {
             context.provider = Some(name);
             Box::pin(by_oidc(&mut context, root, code, args.oidc_port.unwrap_or(0))).await?
         }
-        Way::Program(credential) => Box::pin(as_program(&context, root, &credential, args)).await?,
+        LoginMethod::Program(credential) => {
+            Box::pin(as_program(&context, root, &credential, args)).await?
+        }
     };
     let context = Context {
         addrs: addrs(addr, &context.addrs, answer.other_addrs),
@@ -168,25 +172,31 @@ async fn enter(
 
 /// Picks the login method. Flags take precedence, then the context's last interactive method, then
 /// machine credentials. Invitations never use auto-detected machine credentials.
-fn way_of(args: &LoginArgs, context: &Context, is_invited: bool) -> Result<Way, Failure> {
-    if let Some(typed) = Credential::typed(args)? {
-        return Ok(Way::Program(typed));
+fn login_method(
+    args: &LoginArgs,
+    context: &Context,
+    is_invited: bool,
+) -> Result<LoginMethod, Failure> {
+    if let Some(typed) = Credential::from_args(args)? {
+        return Ok(LoginMethod::Program(typed));
     }
     if args.identity.is_some() {
-        return Ok(Way::Program(Credential::found()?.ok_or(CredentialError::Missing)?));
+        return Ok(LoginMethod::Program(
+            Credential::from_environment()?.ok_or(CredentialError::Missing)?,
+        ));
     }
     Ok(match args.oidc.as_ref().or(context.provider.as_ref()) {
-        _ if args.key.is_some() => Way::Ssh,
-        Some(provider) => Way::Oidc(provider.clone()),
-        None if is_invited || !context.ssh_key.as_os_str().is_empty() => Way::Ssh,
-        None => Credential::found()?.map_or(Way::Ssh, Way::Program),
+        _ if args.key.is_some() => LoginMethod::Ssh,
+        Some(provider) => LoginMethod::Oidc(provider.clone()),
+        None if is_invited || !context.ssh_key.as_os_str().is_empty() => LoginMethod::Ssh,
+        None => Credential::from_environment()?.map_or(LoginMethod::Ssh, LoginMethod::Program),
     })
 }
 
-async fn by_ssh(context: &Context, root: RootDigest, code: &str) -> Result<Entered, Failure> {
+async fn by_ssh(context: &Context, root: RootDigest, code: &str) -> Result<NewSession, Failure> {
     let (session, digest) = Session::generate()?;
-    let entrance = Entrance { context, root, session: &session };
-    let Answered { answer: asked, addr, .. } = entrance.challenge(None).await?;
+    let entrance = LoginClient { context, root, session: &session };
+    let ManagerResponse { answer: asked, addr, .. } = entrance.challenge(None).await?;
     let message = coffer_pki::login::message(&asked.cluster_id, &asked.challenge, &digest);
     let (ssh_signature, code) = (ssh::sign(&context.ssh_key, &message)?, code.to_owned());
     let request =
@@ -201,9 +211,9 @@ async fn by_oidc(
     root: RootDigest,
     code: &str,
     port: u16,
-) -> Result<Entered, Failure> {
+) -> Result<NewSession, Failure> {
     let (session, digest) = Session::generate()?;
-    let entrance = Entrance { context, root, session: &session };
+    let entrance = LoginClient { context, root, session: &session };
     let asked = entrance.challenge(context.provider.clone()).await?;
     let issuer = asked.answer.provider.ok_or(LoginError::NoOidc)?;
     let (jwt, code) = (oidc::id_token(&issuer, &digest, port).await?, code.to_owned());
@@ -221,18 +231,18 @@ async fn as_program(
     root: RootDigest,
     credential: &Credential,
     args: &LoginArgs,
-) -> Result<Entered, Failure> {
-    let mut pauses = PROGRAM_PAUSES.into_iter();
+) -> Result<NewSession, Failure> {
+    let mut pauses = RETRY_DELAYS.into_iter();
     loop {
         let (session, _) = Session::generate()?;
-        let entrance = Entrance { context, root, session: &session };
+        let entrance = LoginClient { context, root, session: &session };
         let identity = args.identity.as_ref().map(ToString::to_string);
         let request = LoginRequest { identity, ..credential.request(&entrance).await? };
         match (entrance.log_in(None, request).await, pauses.next()) {
             (
                 Err(
                     CallError::Broken { .. }
-                    | CallError::Refused { refusal: Refusal::Unavailable, .. },
+                    | CallError::Refused { refusal: RejectionKind::Unavailable, .. },
                 ),
                 Some(pause),
             ) => tokio::time::sleep(pause).await,
@@ -256,7 +266,7 @@ fn ssh_key(context: &Context, typed: Option<&Path>) -> Result<PathBuf, Failure> 
 
 fn refused(error: CallError, key: &Path) -> Failure {
     match error {
-        CallError::Refused { refusal: Refusal::Permission, ref message }
+        CallError::Refused { refusal: RejectionKind::Permission, ref message }
             if message.contains("SSH") =>
         {
             Failure::from(error).with_note(format_args!(
@@ -285,9 +295,9 @@ fn addrs(answered: String, before: &[String], others: Vec<String>) -> Vec<String
 /// Logs out. The session key is deleted even if no manager is reachable.
 pub(crate) async fn logout(host: &Host) -> Result<(), Failure> {
     let name = &host.context().ok_or(LoginError::Local)?.name;
-    let told = async { Client::connect(host).await?.logout().await }.await;
+    let result = async { Client::connect(host).await?.logout().await }.await;
     session::remove(name)?;
-    match told {
+    match result {
         Ok(()) | Err(CallError::LoggedOut(_)) => {
             Ok(out::line(format_args!("Logged out of {}.", name.as_str()))?)
         }

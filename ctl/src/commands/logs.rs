@@ -15,13 +15,13 @@ pub(crate) async fn show(host: &Host, args: &LogsArgs) -> Result<(), Failure> {
     let client = Client::connect(host).await?;
     // Fetch the service first for its name and slot width, which the log lines do not provide.
     let service = client.inspect_service(&args.reference).await?;
-    let look = Look {
+    let look = LogStyle {
         service: service.spec.name.to_string(),
         widest_slot: service.spec.replicas.to_string().len(),
         with_ids: !args.no_task_ids,
         timestamps: args.timestamps,
     };
-    let since = args.since.map_or(0, |moment| moment.seen_from(clock::now_ns()));
+    let since = args.since.map_or(0, |moment| moment.resolve(clock::now_ns()));
     let mut logs = client.logs(&service.id, args.follow, args.tail.0, since).await?;
     while let Some(line) = logs.next().await? {
         let is_stderr = line.stream() == LogStream::Stderr;
@@ -43,14 +43,14 @@ pub(crate) async fn show(host: &Host, args: &LogsArgs) -> Result<(), Failure> {
 }
 
 /// Formatting options for log lines.
-pub(crate) struct Look {
+pub(crate) struct LogStyle {
     pub(crate) service: String,
     pub(crate) widest_slot: usize,
     pub(crate) with_ids: bool,
     pub(crate) timestamps: bool,
 }
 
-impl Look {
+impl LogStyle {
     /// Returns a prefix such as `web.1.0123456789ab@host | `, padded so that the bars line up
     /// across slots.
     pub(crate) fn prefix(&self, line: &LogsChunk) -> String {
@@ -83,7 +83,7 @@ mod tests {
             (10, false, false, "web.10@host    | "),
             (10, false, true, "1970-01-01T00:00:01.5Z web.10@host    | "),
         ] {
-            let look = Look { service: "web".to_owned(), widest_slot: 2, with_ids, timestamps };
+            let look = LogStyle { service: "web".to_owned(), widest_slot: 2, with_ids, timestamps };
             assert_eq!(look.prefix(&line(slot)), expected, "slot {slot}");
         }
     }

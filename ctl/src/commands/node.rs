@@ -16,7 +16,7 @@ use crate::commands::{each, role_progress};
 use crate::exit::{self, Failure};
 use crate::filter::parse_filters;
 use crate::host::Host;
-use crate::inspect::Shape;
+use crate::inspect::InspectFormat;
 use crate::listing::{Column, Format, ID_COLUMN, Listing, Row, hidden, shown};
 use crate::{clock, human, natural, out};
 
@@ -98,7 +98,7 @@ pub(crate) async fn inspect(
     format: Option<&str>,
     references: &[String],
 ) -> Result<(), Failure> {
-    let shape = Shape::parse(format)?;
+    let shape = InspectFormat::parse(format)?;
     let client = Client::connect(host).await?;
     let (found, errors) =
         each::find(references, async |reference| client.inspect_node(reference).await).await;

@@ -19,7 +19,7 @@ const CODE_NOT_FOUND: u8 = 127;
 
 /// An error from delivering a value.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-enum HandOnError {
+enum DeliveryError {
     #[error(
         "refusing to print a secret to the terminal; add --show, use a pipe, or write it to a file with -o FILE"
     )]
@@ -39,7 +39,7 @@ enum HandOnError {
 pub(crate) async fn read(host: &Host, args: &ReadSecretArgs) -> Result<(), Failure> {
     let is_screen = args.output.is_none() && io::stdout().is_terminal();
     if is_screen && !args.show {
-        return Err(HandOnError::Terminal.into());
+        return Err(DeliveryError::Terminal.into());
     }
     let read = Client::connect(host).await?.read_secret(&args.secret).await?;
     let value = read.value.expose();
@@ -47,7 +47,7 @@ pub(crate) async fn read(host: &Host, args: &ReadSecretArgs) -> Result<(), Failu
         Some(file) => Ok(private_file::replace(file, value)?),
         None if is_screen => {
             let text =
-                str::from_utf8(value).map_err(|_| HandOnError::NotText(args.secret.clone()))?;
+                str::from_utf8(value).map_err(|_| DeliveryError::NotText(args.secret.clone()))?;
             Ok(out::line(text.strip_suffix('\n').unwrap_or(text))?)
         }
         None => Ok(out::unbuffered()?.write_all(value)?),
@@ -60,14 +60,14 @@ pub(crate) async fn exec(host: &Host, args: ExecArgs) -> Result<(), Failure> {
     let (variables, secrets): (Vec<_>, Vec<_>) = args.variables.into_iter().unzip();
     let is_twice = |one| variables.iter().filter(|other| *other == one).count() > 1;
     if let Some(twice) = variables.iter().find(|one| is_twice(*one)) {
-        return Err(HandOnError::Twice(twice.as_str().to_owned()).into());
+        return Err(DeliveryError::Twice(twice.as_str().to_owned()).into());
     }
     let (client, mut values) = (Client::connect(host).await?, Vec::new());
     while let Some(rest) = secrets.get(values.len()..).filter(|rest| !rest.is_empty()) {
-        values.extend(client.read_first(rest).await?);
+        values.extend(client.read_batch(rest).await?);
     }
     if let Some(read) = values.iter().find(|read| read.value.expose().contains(&0)) {
-        return Err(HandOnError::ZeroByte(read.name.as_str().to_owned()).into());
+        return Err(DeliveryError::ZeroByte(read.name.as_str().to_owned()).into());
     }
     let (program, words) = args.command.split_first().expect("a command is required");
     let mut command = Command::new(program);

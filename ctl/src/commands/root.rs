@@ -11,7 +11,7 @@ use coffer_proto::v1::RootStatusResponse;
 use serde_json::json;
 
 use crate::args::{ExternalCa, RootArgs};
-use crate::client::{Client, RootWanted};
+use crate::client::{Client, RootRotationOptions};
 use crate::commands::ca::print_pem;
 use crate::exit::Failure;
 use crate::host::Host;
@@ -42,14 +42,12 @@ pub(crate) enum RootError {
         "an external CA for a new swarm needs its root certificate: specify cacert=FILE exactly once"
     )]
     NoRootOfExternal,
-    #[error(
-        "'none' is only valid on its own, as in: coffer swarm update --external-ca none"
-    )]
+    #[error("'none' is only valid on its own, as in: coffer swarm update --external-ca none")]
     NoneAmongOthers,
     #[error("file contents must be in PEM format")]
     NoPem,
     #[error("no root CA rotation is in progress")]
-    Nothing,
+    NoRotation,
 }
 
 /// Runs `coffer swarm ca` without a subcommand.
@@ -70,12 +68,12 @@ pub(crate) async fn run(host: &Host, args: RootArgs) -> Result<(), Failure> {
         if args.format.is_json() {
             let rotation = status.rotation.as_ref().map(progress::to_json);
             out::line(json!({ "Rotation": rotation, "ExternalCAs": status.external }))?;
-            return if rotation.is_some() { Ok(()) } else { Err(Failure::said(1)) };
+            return if rotation.is_some() { Ok(()) } else { Err(Failure::silent(1)) };
         }
         if let Some(line) = signer(&status) {
             out::line(line)?;
         }
-        let rotation = status.rotation.ok_or(RootError::Nothing)?;
+        let rotation = status.rotation.ok_or(RootError::NoRotation)?;
         return progress::show(&rotation);
     }
     // Print the exact bytes whose digest appears in the join tokens.
@@ -93,7 +91,7 @@ async fn rotate(host: &Host, args: RootArgs) -> Result<(), Failure> {
         (None, Some(_)) => return Err(RootError::NoCertificate.into()),
         (Some(certificate), Some(key)) => (read_certificate(certificate)?, Some(read(key)?)),
     };
-    let wanted = RootWanted {
+    let wanted = RootRotationOptions {
         certificate,
         key,
         lifetime_secs: args.cert_expiry,
@@ -117,12 +115,14 @@ fn urls(external: &[ExternalCa]) -> Result<Vec<String>, RootError> {
 }
 
 /// Returns the rotation that moves a new swarm to an external CA, if one was specified.
-pub(crate) fn external_root(external: &[ExternalCa]) -> Result<Option<RootWanted>, Failure> {
+pub(crate) fn external_root(
+    external: &[ExternalCa],
+) -> Result<Option<RootRotationOptions>, Failure> {
     let urls = urls(external)?;
     let files: Vec<_> = external.iter().filter_map(|one| one.certificate.as_deref()).collect();
     match (urls.is_empty(), files.as_slice()) {
         (true, _) => Ok(None),
-        (false, [file]) => Ok(Some(RootWanted {
+        (false, [file]) => Ok(Some(RootRotationOptions {
             certificate: read_certificate(file)?,
             key: None,
             lifetime_secs: None,
@@ -135,7 +135,7 @@ pub(crate) fn external_root(external: &[ExternalCa]) -> Result<Option<RootWanted
 }
 
 /// Rotates the root CA and waits for the rotation to finish.
-pub(crate) async fn change_to(client: &Client, wanted: RootWanted) -> Result<(), Failure> {
+pub(crate) async fn change_to(client: &Client, wanted: RootRotationOptions) -> Result<(), Failure> {
     client.rotate_root(wanted).await?;
     watch(client, true).await
 }
@@ -171,7 +171,7 @@ async fn follow(client: &Client, detach: bool, quiet: bool) -> Result<(), Failur
     if detach {
         return Ok(());
     }
-    let mut signals = Signals::listen().map_err(Failure::to_start)?;
+    let mut signals = Signals::listen().map_err(Failure::startup)?;
     tokio::select! {
         watched = watch(client, quiet) => watched,
         () = signals.next() => {

@@ -18,10 +18,10 @@ use crate::exit::Failure;
 use crate::host::Host;
 use crate::limits::POLL_EVERY;
 use crate::signals::Signals;
-use crate::{chance, out};
+use crate::{out, random};
 
 /// How long to wait for remaining output after the command exits.
-const LAST_LINES_PATIENCE: Duration = Duration::from_secs(2);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// An unsuccessful outcome of the command.
 #[derive(Debug, PartialEq, Eq)]
@@ -36,7 +36,7 @@ pub(crate) enum RunError {
 impl From<RunError> for Failure {
     fn from(error: RunError) -> Self {
         match error {
-            RunError::Ended(code) => Self::said(code),
+            RunError::Ended(code) => Self::silent(code),
             RunError::NotStarted(why, code) => {
                 Self::new(format_args!("the command was not started: {why}")).with_code(code)
             }
@@ -48,14 +48,14 @@ impl From<RunError> for Failure {
 /// Runs a command until it exits or the user presses Ctrl-C.
 pub(crate) async fn run(host: &Host, args: RunArgs) -> Result<(), Failure> {
     service::refuse_duplicates(&args.secrets, &args.configs)?;
-    let env = args.env.settle()?;
+    let env = args.env.resolve()?;
     let client = Client::connect(host).await?;
     let mut constraints = args.constraints;
     if constraints.is_empty() {
         constraints.push(format!("node.id=={}", client.status().await?.node_id));
     }
     let is_named = args.name.is_some();
-    let name = args.name.unwrap_or_else(|| format!("run-{}", chance::hex::<4>()));
+    let name = args.name.unwrap_or_else(|| format!("run-{}", random::hex::<4>()));
     let settings = SettingArgs {
         workdir: args.workdir,
         user: args.user,
@@ -73,13 +73,13 @@ pub(crate) async fn run(host: &Host, args: RunArgs) -> Result<(), Failure> {
     service::grant_files(&client, task, [args.secrets, args.configs]).await?;
     // A rotation must not restart the command.
     task.settle_follow(Follow::Pinned);
-    let mut signals = Signals::listen().map_err(Failure::to_start)?;
+    let mut signals = Signals::listen().map_err(Failure::startup)?;
     let id = if is_named {
         client.create_service(&spec).await?
     } else {
         Box::pin(name::create_service(host, &client, spec)).await?
     };
-    let ended = Box::pin(attend(&client, &id, &mut signals)).await;
+    let ended = Box::pin(supervise(&client, &id, &mut signals)).await;
     // Remove the service regardless of the outcome.
     let removed = client.remove_service(&id).await;
     match ended? {
@@ -89,7 +89,7 @@ pub(crate) async fn run(host: &Host, args: RunArgs) -> Result<(), Failure> {
 }
 
 /// Forwards the command's output, and stops the command when this process receives a signal.
-async fn attend(client: &Client, id: &str, signals: &mut Signals) -> Result<u8, Failure> {
+async fn supervise(client: &Client, id: &str, signals: &mut Signals) -> Result<u8, Failure> {
     let mut lines = client.logs(id, true, None, 0).await?;
     let (mut changes, mut said, mut obstacle) = (client.watch_service(id).await?, 0, String::new());
     let mut is_stopped = false;
@@ -115,11 +115,11 @@ async fn attend(client: &Client, id: &str, signals: &mut Signals) -> Result<u8, 
             changed = changes.changed() => {
                 let (service, tasks) = changed?;
                 if let Some(code) = code(&tasks, is_stopped)? {
-                    last_lines(client, id, &mut lines, said, is_stopped).await?;
+                    drain_output(client, id, &mut lines, said, is_stopped).await?;
                     return Ok(code);
                 }
                 if tasks.is_empty() {
-                    tell_obstacle(service.obstacle, &mut obstacle);
+                    report_obstacle(service.obstacle, &mut obstacle);
                 }
             }
         }
@@ -127,11 +127,11 @@ async fn attend(client: &Client, id: &str, signals: &mut Signals) -> Result<u8, 
 }
 
 /// Prints the reason that the task is pending, whenever it changes.
-fn tell_obstacle(now: String, told: &mut String) {
-    if now != *told {
-        *told = now;
-        if !told.is_empty() {
-            out::error_line(format_args!("waiting: {told}"));
+fn report_obstacle(now: String, reported: &mut String) {
+    if now != *reported {
+        *reported = now;
+        if !reported.is_empty() {
+            out::error_line(format_args!("waiting: {reported}"));
         }
     }
 }
@@ -159,7 +159,7 @@ fn code(tasks: &[Task], is_stopped: bool) -> Result<Option<u8>, RunError> {
 
 /// Prints the remaining output. The log is complete by now, so a second query gives the number of
 /// lines to expect.
-async fn last_lines(
+async fn drain_output(
     client: &Client,
     id: &str,
     lines: &mut LogLines,
@@ -173,12 +173,12 @@ async fn last_lines(
     }
     loop {
         // The count may be too low for a stopped task, whose log the daemon may have discarded.
-        let patience = match said < count {
-            true => LAST_LINES_PATIENCE,
+        let time_limit = match said < count {
+            true => DRAIN_TIMEOUT,
             false if is_stopped => POLL_EVERY,
             false => break,
         };
-        let Ok(line) = timeout(patience, lines.next()).await else { break };
+        let Ok(line) = timeout(time_limit, lines.next()).await else { break };
         let Some(line) = line? else { break };
         out::raw_line(line.stream() == LogStream::Stderr, "", &line.line)?;
         said += 1;

@@ -13,7 +13,7 @@ use crate::commands::each;
 use crate::exit::{self, Failure};
 use crate::filter::parse_filters;
 use crate::host::Host;
-use crate::inspect::Shape;
+use crate::inspect::InspectFormat;
 use crate::listing::{Column, Format, Listing, Row, hidden, labels_cell, shown};
 use crate::{clock, natural, out, table};
 pub(crate) use change::{
@@ -68,14 +68,14 @@ pub(crate) fn show(
 }
 
 fn row(service: &Service) -> Row {
-    let (started, mode) = (started(&service.spec), service.spec.mode.word());
+    let (command_line, mode) = (command_line(&service.spec), service.spec.mode.word());
     let labels = service.spec.labels.as_map();
     let cells = vec![
         short_id(&service.id),
         service.spec.name.to_string(),
         mode.to_owned(),
         replicas(service),
-        quoted(&table::ellipsis(&started, SHORT_COMMAND)),
+        quoted(&table::ellipsis(&command_line, SHORT_COMMAND)),
         labels_cell(labels),
     ];
     Row { cells, labels: labels.clone(), mark: "" }
@@ -90,7 +90,7 @@ fn replicas(service: &Service) -> String {
 }
 
 /// Returns a service's image and arguments, or its command.
-pub(crate) fn started(spec: &ServiceSpec) -> String {
+pub(crate) fn command_line(spec: &ServiceSpec) -> String {
     let image = spec.task.image.as_ref().map(|image| image.reference.as_str());
     let words = spec.task.command.iter().map(String::as_str);
     image.into_iter().chain(words).collect::<Vec<_>>().join(" ")
@@ -111,7 +111,7 @@ pub(crate) async fn inspect(
     format: Option<&str>,
     references: &[String],
 ) -> Result<(), Failure> {
-    let shape = Shape::parse(format)?;
+    let shape = InspectFormat::parse(format)?;
     let client = Client::connect(host).await?;
     let (found, errors) =
         each::find(references, async |reference| client.inspect_service(reference).await).await;

@@ -16,7 +16,7 @@ use zeroize::Zeroizing;
 use crate::args::{ComposeArgs, JsonArgs, ListArgs, StackCommand};
 use crate::client::{Client, Labels};
 use crate::commands::service;
-use crate::commands::tasks::{self, Of};
+use crate::commands::tasks::{self, TaskScope};
 use crate::compose::{self, File, STACK_LABEL};
 use crate::exit::{self, Failure};
 use crate::host::Host;
@@ -55,16 +55,16 @@ pub(crate) async fn run(host: &Host, command: StackCommand) -> Result<(), Failur
         StackCommand::Config { files, format } => config(&files, format),
         StackCommand::Ls { list } => show_all(host, &list).await,
         StackCommand::Ps { list, stack } => {
-            let services = of_stack(&Client::connect(host).await?, &stack).await?;
+            let services = stack_services(&Client::connect(host).await?, &stack).await?;
             if services.is_empty() {
                 return Err(StackError::Absent(stack).into());
             }
             let names: Vec<_> =
                 services.into_iter().map(|service| service.spec.name.to_string()).collect();
-            tasks::list(host, &list, Of::Services(&names)).await
+            tasks::list(host, &list, TaskScope::Services(&names)).await
         }
         StackCommand::Services { list, filter, stack } => {
-            let services = of_stack(&Client::connect(host).await?, &stack).await?;
+            let services = stack_services(&Client::connect(host).await?, &stack).await?;
             if services.is_empty() {
                 out::error_line(format_args!("Nothing found in stack: {stack}"));
                 return Ok(());
@@ -76,7 +76,7 @@ pub(crate) async fn run(host: &Host, command: StackCommand) -> Result<(), Failur
 }
 
 /// Returns a stack's services, naturally sorted by name.
-async fn of_stack(client: &Client, stack: &str) -> Result<Vec<Service>, Failure> {
+async fn stack_services(client: &Client, stack: &str) -> Result<Vec<Service>, Failure> {
     let mut services = client.list_services().await?;
     services.retain(|service| {
         service.spec.labels.as_map().get(STACK_LABEL).is_some_and(|of| of == stack)
@@ -112,7 +112,7 @@ fn config(args: &ComposeArgs, format: JsonArgs) -> Result<(), Failure> {
     if format.is_json() {
         return Ok(out::line(document)?);
     }
-    Ok(out::text(compose::shown(&document)?)?)
+    Ok(out::text(compose::to_yaml(&document)?)?)
 }
 
 fn variable(name: &str) -> Option<String> {
@@ -151,13 +151,13 @@ async fn remove(host: &Host, stacks: &[String]) -> Result<(), Failure> {
     let mut errors = Vec::new();
     for stack in stacks {
         let mut count = 0_usize;
-        for service in of_stack(&client, stack).await? {
+        for service in stack_services(&client, stack).await? {
             out::progress(format_args!("Removing service {}", service.spec.name))?;
             count += 1;
             errors.extend(client.remove_service(&service.id).await.err());
         }
         for class in [Class::Secret, Class::Config] {
-            for value in client.list_secrets(class, of_label(stack)).await? {
+            for value in client.list_secrets(class, stack_filter(stack)).await? {
                 out::progress(format_args!("Removing {class} {}", value.spec().name))?;
                 count += 1;
                 errors.extend(client.remove_secret(class, &value.id).await.err());
@@ -171,6 +171,6 @@ async fn remove(host: &Host, stacks: &[String]) -> Result<(), Failure> {
 }
 
 /// Returns a filter that matches a stack's secrets or configs.
-fn of_label(stack: &str) -> Vec<(String, String)> {
+fn stack_filter(stack: &str) -> Vec<(String, String)> {
     vec![("label".to_owned(), format!("{STACK_LABEL}={stack}"))]
 }

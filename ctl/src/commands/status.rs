@@ -6,7 +6,7 @@ use serde_json::json;
 use crate::client::{BackupState, Client, ControllerState, ManagerState, StatusResponse, Warning};
 use crate::exit::Failure;
 use crate::host::Host;
-use crate::human::holdings;
+use crate::human::object_counts;
 use crate::page::{Page, Tone};
 use crate::{clock, out, table};
 
@@ -38,15 +38,15 @@ pub(crate) async fn show(
         (false, true) => controllers_page(Page::for_stdout(), &status.controllers, now).print(),
         (false, false) => status_page(Page::for_stdout(), &status, now).print(),
     }?;
-    if is_healthy(&status) { Ok(()) } else { Err(Failure::said(CODE_UNHEALTHY)) }
+    if is_healthy(&status) { Ok(()) } else { Err(Failure::silent(CODE_UNHEALTHY)) }
 }
 
 fn is_healthy(status: &StatusResponse) -> bool {
-    !troubles(status).iter().any(|warning| warning.urgent)
+    !all_warnings(status).iter().any(|warning| warning.urgent)
 }
 
 /// Returns the warnings for a manager, a locked manager or a worker.
-pub(super) fn troubles(status: &StatusResponse) -> Vec<Warning> {
+pub(super) fn all_warnings(status: &StatusResponse) -> Vec<Warning> {
     let urgent = |text: &str, cure: &str| {
         vec![Warning { text: text.to_owned(), cure: cure.to_owned(), urgent: true }]
     };
@@ -79,7 +79,7 @@ fn document(status: &StatusResponse) -> String {
             })
         })
         .collect();
-    let warnings: Vec<_> = troubles(status)
+    let warnings: Vec<_> = all_warnings(status)
         .iter()
         .map(|one| json!({ "Text": one.text, "Cure": one.cure, "Urgent": one.urgent }))
         .collect();
@@ -135,7 +135,7 @@ fn status_page(mut page: Page, status: &StatusResponse, now: u64) -> Page {
         page.line(Tone::Plain, "");
         table::append(&mut page, &rows);
     }
-    let warnings = troubles(status);
+    let warnings = all_warnings(status);
     for warning in &warnings {
         let (mark, tone) = if warning.urgent { ("!! ", Tone::Bad) } else { ("!  ", Tone::Warning) };
         page.line(Tone::Plain, "");
@@ -171,7 +171,7 @@ fn summary(status: &StatusResponse, now: u64) -> Vec<(&'static str, String)> {
     let contents = match status.nodes {
         // Every cluster has a node, so this manager has not received the state yet.
         0 => "not known yet: this manager is still catching up".to_owned(),
-        nodes => holdings([status.secrets, status.configs, status.services, nodes]),
+        nodes => object_counts([status.secrets, status.configs, status.services, nodes]),
     };
     let [used, budget, free] =
         [status.memory_used, status.memory_budget, status.disk_free].map(|bytes| bytes >> 20);

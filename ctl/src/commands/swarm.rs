@@ -16,7 +16,7 @@ use crate::{clock, human, out};
 /// Printed before the error when `init` succeeds but switching to the external CA fails.
 const SWARM_WITHOUT_EXTERNAL: &str = "The swarm was created with this node as its manager, but it is using its own root CA. Once the external CA is working, run: coffer swarm ca --rotate --ca-cert FILE --external-ca SPEC";
 /// The hint printed after Docker's `swarm init` output.
-const FIRST_PERSON: &str = "\nTo give someone remote access, run \"coffer access invite NAME --role admin --names '*'\".\nThis requires a manager with --api-addr; see 'coffer access --help'.";
+const INVITE_HINT: &str = "\nTo give someone remote access, run \"coffer access invite NAME --role admin --names '*'\".\nThis requires a manager with --api-addr; see 'coffer access --help'.";
 /// The input limit, well above a token's 85 characters.
 const TOKEN_BYTES_MAX: u64 = 1_024;
 
@@ -25,14 +25,16 @@ const TOKEN_BYTES_MAX: u64 = 1_024;
 pub(crate) enum SwarmError {
     #[error("unknown role {0}")]
     UnknownRole(String),
-    #[error("a join token is required: use the command printed by 'coffer swarm join-token manager'")]
+    #[error(
+        "a join token is required: use the command printed by 'coffer swarm join-token manager'"
+    )]
     NoToken,
     #[error("the token on standard input is too long")]
     LongToken,
     #[error(
         "forcing a new cluster requires confirmation, but standard input is not a terminal; pass --yes to confirm"
     )]
-    NobodyToAsk,
+    ConfirmationRequired,
     #[error("nothing to update; see 'coffer swarm update --help'")]
     NoChange,
     #[error("invalid availability {0}: expected active, pause or drain")]
@@ -72,7 +74,7 @@ pub(crate) async fn init(
         made.worker_token = client.join_tokens().await?.worker;
     }
     out::progress(init_text(&made))?;
-    out::progress(FIRST_PERSON)?;
+    out::progress(INVITE_HINT)?;
     match &unlock_key {
         Some(key) => lock::print_and_activate(&client, "\n", key).await,
         None => Ok(()),
@@ -90,11 +92,11 @@ pub(crate) async fn force_new_cluster(host: &Host, is_sure: bool) -> Result<(), 
     }
     out::progress("Contacting the other managers...")?;
     // This fails if the other managers have continued without this one.
-    let remains = client.ask_before_force().await?;
+    let remains = client.preview_force_new_cluster().await?;
     out::progress(remains_text(&status, &remains, clock::now_ns()))?;
     if !is_sure {
         if !std::io::stdin().is_terminal() {
-            return Err(SwarmError::NobodyToAsk.into());
+            return Err(SwarmError::ConfirmationRequired.into());
         }
         confirm::ask(host, "Continue?")?;
     }
@@ -110,7 +112,7 @@ fn remains_text(status: &StatusResponse, remains: &RemainsFound, now_ns: i64) ->
         remains.last_index,
         remains.term,
         human::age(now_ns, remains.at),
-        human::holdings([status.secrets, status.configs, status.services, status.nodes]),
+        human::object_counts([status.secrets, status.configs, status.services, status.nodes]),
         if others.is_empty() { "  none".to_owned() } else { others.join("\n") }
     )
 }
@@ -118,9 +120,7 @@ fn remains_text(status: &StatusResponse, remains: &RemainsFound, now_ns: i64) ->
 fn asked_text(one: &ManagerAsked) -> String {
     let answer = match one {
         ManagerAsked { answers: false, .. } => "unreachable",
-        ManagerAsked { is_stranger: true, .. } => {
-            "reachable, but has an unknown key and no leader"
-        }
+        ManagerAsked { is_stranger: true, .. } => "reachable, but has an unknown key and no leader",
         ManagerAsked { .. } => "reachable, but also has no leader",
     };
     let name = if one.hostname.is_empty() { &one.node_id } else { &one.hostname };
@@ -220,21 +220,21 @@ pub(crate) async fn join_token(
 pub(crate) async fn update(host: &Host, args: UpdateSwarmArgs) -> Result<(), Failure> {
     let is_external = !args.external_ca.is_empty();
     let is_update = args.autolock.is_some() || !args.settings.is_empty();
-    if !is_update && !args.is_about_backups() && !is_external {
+    if !is_update && !args.has_backup_settings() && !is_external {
         return Err(SwarmError::NoChange.into());
     }
     let client = Client::connect(host).await?;
     // Dry-run every change after the first, so that a rejection cannot leave a partial update.
-    if is_external && args.is_about_backups() {
+    if is_external && args.has_backup_settings() {
         client.schedule_backups(&args, true).await?;
     }
-    if is_update && (is_external || args.is_about_backups()) {
+    if is_update && (is_external || args.has_backup_settings()) {
         client.update_swarm(&args, true).await?;
     }
     if is_external {
         root::sign_by(&client, &args.external_ca).await?;
     }
-    if args.is_about_backups() {
+    if args.has_backup_settings() {
         client.schedule_backups(&args, false).await?;
     }
     let key = if is_update { client.update_swarm(&args, false).await? } else { None };
@@ -242,7 +242,7 @@ pub(crate) async fn update(host: &Host, args: UpdateSwarmArgs) -> Result<(), Fai
     if args.autolock.is_none() {
         return Ok(());
     }
-    lock::follow(&client, key).await
+    lock::finish_update(&client, key).await
 }
 
 #[cfg(test)]

@@ -12,8 +12,8 @@ use coffer_service_spec::Service;
 use coffer_service_spec::message::container_from;
 
 use crate::args::TaskListArgs;
-use crate::client::{CallError, Client, Labels, Refusal, TaskExt as _};
-use crate::commands::service::{SHORT_COMMAND, quoted, short_id, started};
+use crate::client::{CallError, Client, Labels, RejectionKind, TaskExt as _};
+use crate::commands::service::{SHORT_COMMAND, command_line, quoted, short_id};
 use crate::exit::{self, Failure};
 use crate::filter::parse_filters;
 use crate::host::Host;
@@ -45,7 +45,7 @@ const NOT_STARTED: &str = "starting the task failed: ";
 const FORGOTTEN: &str = "(no longer known)";
 
 /// The services or nodes whose tasks to list.
-pub(crate) enum Of<'a> {
+pub(crate) enum TaskScope<'a> {
     Services(&'a [String]),
     Nodes(&'a [String]),
 }
@@ -53,7 +53,11 @@ pub(crate) enum Of<'a> {
 const FILTERS: &[&str] = &["desired-state", "id", "name", "node"];
 
 /// Lists the tasks of each service or node, reporting any errors at the end.
-pub(crate) async fn list(host: &Host, args: &TaskListArgs, of: Of<'_>) -> Result<(), Failure> {
+pub(crate) async fn list(
+    host: &Host,
+    args: &TaskListArgs,
+    of: TaskScope<'_>,
+) -> Result<(), Failure> {
     let TaskListArgs { list, filter, no_trunc } = args;
     let format = Format::parse(list.format.as_deref(), list.quiet)?;
     // Report an unknown filter before connecting.
@@ -64,18 +68,20 @@ pub(crate) async fn list(host: &Host, args: &TaskListArgs, of: Of<'_>) -> Result
     let now = clock::now_ns();
     // Mark old tasks only in tables; templates get plain names.
     let indent = matches!(format, Format::Table);
-    let (Of::Services(references) | Of::Nodes(references)) = of;
+    let (TaskScope::Services(references) | TaskScope::Nodes(references)) = of;
     for reference in references {
         let tasks = match of {
             // Unscheduled tasks have no ID yet.
-            Of::Services(_) if matches!(format, Format::Ids) => client.tasks(reference).await,
-            Of::Services(_) => tasks_and_waiting(&client, reference).await,
-            Of::Nodes(_) => client.tasks_on(reference).await,
+            TaskScope::Services(_) if matches!(format, Format::Ids) => {
+                client.tasks(reference).await
+            }
+            TaskScope::Services(_) => tasks_and_waiting(&client, reference).await,
+            TaskScope::Nodes(_) => client.tasks_on(reference).await,
         };
         match tasks {
             Ok(mut tasks) => {
                 tasks.retain(|task| is_wanted(&filters, task));
-                rows.extend(rows_of(tasks, &Look { now, no_trunc: *no_trunc, indent }));
+                rows.extend(rows_of(tasks, &RowStyle { now, no_trunc: *no_trunc, indent }));
             }
             Err(error) => errors.push(error),
         }
@@ -96,7 +102,7 @@ async fn resolve_nodes(
         match client.inspect_node(node).await {
             Ok(found) => *node = found.id,
             // A caller who may not see nodes can still filter by the host names of its tasks.
-            Err(CallError::Refused { refusal: Refusal::Permission, .. }) => {}
+            Err(CallError::Refused { refusal: RejectionKind::Permission, .. }) => {}
             Err(error) => return Err(error),
         }
     }
@@ -133,14 +139,14 @@ fn waiting(service: &Service, tasks: &[Task]) -> Vec<Task> {
         state: TaskState::Pending.number(),
         desired_state: TaskState::Running.number(),
         error: service.obstacle.clone(),
-        command: started(spec),
+        command: command_line(spec),
         ..Task::default()
     };
     (1..=spec.replicas).filter(|slot| !taken.contains(slot)).map(task).collect()
 }
 
 fn is_wanted(filters: &Pairs, task: &Task) -> bool {
-    let name = format!("{}.{}", task.service_name, task.place());
+    let name = format!("{}.{}", task.service_name, task.slot_or_node());
     filters.admits("id", |id| task.id.starts_with(id))
         && filters.admits("name", |wanted| name.starts_with(wanted))
         && filters.admits("node", |node| node == task.node_hostname || node == task.node_id)
@@ -148,7 +154,7 @@ fn is_wanted(filters: &Pairs, task: &Task) -> bool {
 }
 
 /// Formatting options for task rows.
-struct Look {
+struct RowStyle {
     now: i64,
     no_trunc: bool,
     indent: bool,
@@ -156,16 +162,21 @@ struct Look {
 
 /// Builds rows sorted by service and slot. Within a slot, the desired task comes first, followed by
 /// the others from newest to oldest.
-fn rows_of(mut tasks: Vec<Task>, look: &Look) -> Vec<Row> {
+fn rows_of(mut tasks: Vec<Task>, look: &RowStyle) -> Vec<Row> {
     tasks.sort_by(|a, b| {
         let order = |task: &Task| {
-            (task.slot, task.place(), task.desired() > TaskState::Complete, Reverse(task.status_at))
+            (
+                task.slot,
+                task.slot_or_node(),
+                task.desired() > TaskState::Complete,
+                Reverse(task.status_at),
+            )
         };
         natural::compare(&a.service_name, &b.service_name).then_with(|| order(a).cmp(&order(b)))
     });
     let mut last = None;
     let named = tasks.into_iter().map(|task| {
-        let name = format!("{}.{}", task.service_name, task.place());
+        let name = format!("{}.{}", task.service_name, task.slot_or_node());
         let again = last.replace(name.clone()).as_ref() == Some(&name);
         let history = if again && look.indent { " \\_ " } else { "" };
         row(&task, format!("{history}{name}"), look)
@@ -173,7 +184,7 @@ fn rows_of(mut tasks: Vec<Task>, look: &Look) -> Vec<Row> {
     named.collect()
 }
 
-fn row(task: &Task, name: String, look: &Look) -> Row {
+fn row(task: &Task, name: String, look: &RowStyle) -> Row {
     let cut =
         |text: &str, max| if look.no_trunc { text.to_owned() } else { table::ellipsis(text, max) };
     // Never truncate a pending task's reason, since it tells the user what to fix.
@@ -245,7 +256,7 @@ mod tests {
 
     #[test]
     fn finished_tasks_are_listed_under_their_replacement() {
-        let look = Look { now: 100 * SEC, no_trunc: false, indent: true };
+        let look = RowStyle { now: 100 * SEC, no_trunc: false, indent: true };
         let listing = Listing { columns: COLUMNS, rows: rows_of(tasks(), &look) };
         let error = format!("\"{}\u{2026}\"", "e".repeat(29));
         let none = " ".repeat(error.chars().count());
@@ -296,7 +307,7 @@ mod tests {
         assert_eq!(slots(&service, &all), [2, 4], "slot 3 has completed");
         let more = waiting(&service, &all);
         all.extend(more);
-        let rows = rows_of(all, &Look { now: 100 * SEC, no_trunc: false, indent: true });
+        let rows = rows_of(all, &RowStyle { now: 100 * SEC, no_trunc: false, indent: true });
         let expected = ["-", "web.2", "\"sleep\"", "", "Running", "Pending", &format!("\"{why}\"")];
         assert_eq!(rows[1].cells[..expected.len()], expected);
         assert_eq!(rows[2].cells[1], " \\_ web.2");
@@ -311,7 +322,7 @@ mod tests {
             ..task("b", 2, rejected.current(), rejected.desired(), 10)
         };
         let rejected = Task { error: format!("{NOT_STARTED}{why}"), ..rejected };
-        let look = Look { now: SEC, no_trunc: false, indent: true };
+        let look = RowStyle { now: SEC, no_trunc: false, indent: true };
         let rows = rows_of(vec![rejected, long], &look);
         assert_eq!(rows[0].cells[6], format!("\"{why}\""));
         assert_eq!(rows[1].cells[6].chars().count(), SHORT_REASON + 2);
@@ -321,13 +332,13 @@ mod tests {
     fn unknown_command_shows_placeholder() {
         let old = task("a", 1, TaskState::Shutdown, TaskState::Shutdown, 10);
         let old = Task { command: String::new(), is_outdated: true, ..old };
-        let rows = rows_of(vec![old], &Look { now: SEC, no_trunc: false, indent: true });
+        let rows = rows_of(vec![old], &RowStyle { now: SEC, no_trunc: false, indent: true });
         assert_eq!(rows[0].cells[2], "(no longer known)");
     }
 
     #[test]
     fn no_trunc_shows_full_values() {
-        let look = Look { now: 100 * SEC, no_trunc: true, indent: false };
+        let look = RowStyle { now: 100 * SEC, no_trunc: true, indent: false };
         let rows = rows_of(tasks(), &look);
         let cells: Vec<_> = rows.iter().filter_map(|row| row.cells.get(1)).collect();
         assert_eq!(cells, ["web.1", "web.1", "web.1", "web.2"]);

@@ -40,11 +40,11 @@ async fn create(host: &Host, args: CreateTokenArgs) -> Result<(), Failure> {
         return Ok(out::line(&made.token)?);
     }
     out::line(join_text(role, &made.token, &made.advertise_addr))?;
-    Ok(out::line(lasting(&made.listed.unwrap_or_default()))?)
+    Ok(out::line(limits_text(&made.listed.unwrap_or_default()))?)
 }
 
 /// Describes a new token's limits and how to revoke it.
-fn lasting(token: &Token) -> String {
+fn limits_text(token: &Token) -> String {
     let id = &token.id;
     let uses = match token.uses_max {
         None => "any number of nodes".to_owned(),
@@ -119,7 +119,7 @@ mod tests {
             (Some(6 * HOUR), Some(1), "one node for 6 hours.\n"),
             (Some(30_000_000_000), Some(3), "3 nodes for 30 seconds.\n"),
         ] {
-            let said = lasting(&token(ends_at, uses_max));
+            let said = limits_text(&token(ends_at, uses_max));
             assert!(said.contains(text) && said.ends_with("revoke t'."), "{said}");
         }
     }

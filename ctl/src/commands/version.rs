@@ -11,7 +11,7 @@ use tokio::time::timeout;
 use crate::args::JsonArgs;
 use crate::client::Client;
 use crate::exit::Failure;
-use crate::host::{Choice, Place};
+use crate::host::{DaemonAddr, HostSelection};
 use crate::out;
 use crate::page::{Page, Tone};
 
@@ -25,7 +25,7 @@ struct Component {
 
 /// Prints both versions. An unreachable daemon is reported, but is not a failure: scripts run this
 /// command to check that the client is installed.
-pub(crate) async fn show(choice: &Choice, format: JsonArgs) -> Result<(), Failure> {
+pub(crate) async fn show(choice: &HostSelection, format: JsonArgs) -> Result<(), Failure> {
     let client = Component { version: env!("CARGO_PKG_VERSION").to_owned() };
     let server = timeout(TIMEOUT, Box::pin(server_version(choice))).await;
     let server = server.unwrap_or_else(|_| Err("cofferd did not respond".to_owned()));
@@ -44,16 +44,16 @@ pub(crate) async fn show(choice: &Choice, format: JsonArgs) -> Result<(), Failur
     }
 }
 
-async fn server_version(choice: &Choice) -> Result<Component, String> {
+async fn server_version(choice: &HostSelection) -> Result<Component, String> {
     let host = choice.host().map_err(|error| error.to_string())?;
     let client = Client::connect(&host).await.map_err(|error| error.to_string())?;
-    match host.place() {
+    match host.addr() {
         // Unlike `status`, Docker's endpoint also works on a node that is not in a cluster.
-        Place::Socket(path) => {
-            let response = Local::at(path.clone()).ask_for(Method::GET, "/version", None).await;
+        DaemonAddr::Socket(path) => {
+            let response = Local::at(path.clone()).call_as(Method::GET, "/version", None).await;
             response.map_err(|error| error.to_string())
         }
-        Place::Context(_) => {
+        DaemonAddr::Context(_) => {
             let status = client.status().await.map_err(|error| error.to_string())?;
             Ok(Component { version: status.version })
         }

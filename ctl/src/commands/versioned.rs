@@ -18,9 +18,9 @@ use std::path::Path;
 
 use coffer_core::secret::Class;
 
-use self::change::Sure;
+use self::change::DestroyOptions;
 use crate::args::{CreateArgs, ListArgs, ValueCommand};
-use crate::client::{Client, Traits};
+use crate::client::{Client, CreateOptions};
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::plaintext::Plaintext;
@@ -50,7 +50,7 @@ pub(crate) enum VersionedError {
     #[error(
         "destroying a version requires confirmation, but standard input is not a terminal; pass --yes to confirm"
     )]
-    NobodyToAsk,
+    ConfirmationRequired,
     #[error("canceled; nothing was destroyed")]
     Cancelled,
 }
@@ -78,7 +78,7 @@ pub(crate) async fn run(host: &Host, class: Class, command: ValueCommand) -> Res
             versions::list(host, class, &ListArgs { quiet, format }, &reference).await
         }
         ValueCommand::Destroy { version, force, yes, reference } => {
-            let sure = Sure { yes: yes || force, force };
+            let sure = DestroyOptions { yes: yes || force, force };
             change::destroy(host, class, &reference, version, sure).await
         }
         ValueCommand::Update(args) => change::update(host, class, args).await,
@@ -94,13 +94,13 @@ async fn create(host: &Host, class: Class, args: CreateArgs) -> Result<(), Failu
         (None, Some(length)) => vec![(name, generate(class, length)?)],
         (None, None) => {
             let mut read = read_values(class, from_dir.as_deref(), name, file.as_deref())?;
-            newline::settle(&mut read, args.content.trim_newline)?;
+            newline::trim_or_warn(&mut read, args.content.trim_newline)?;
             read
         }
     };
     let labels = labels.into_iter().collect();
     let refresh = args.refresh.unwrap_or(0);
-    let traits = Traits {
+    let traits = CreateOptions {
         labels,
         version_limit,
         template_driver,

@@ -37,7 +37,7 @@ const READER_COLUMNS: &[Column] = &[
 ];
 
 /// The update monitor period for volume tasks. It is short because an idle task cannot fail later.
-const WATCHED_NS: u64 = 1_000_000_000;
+const MONITOR_NS: u64 = 1_000_000_000;
 
 /// The maximum number of nodes listed in a hint.
 const NODES_NAMED_MAX: usize = 5;
@@ -73,7 +73,7 @@ async fn create(host: &Host, args: CreateVolumeArgs) -> Result<(), Failure> {
     grant::refuse_duplicates(Class::Config, &all)?;
     let task =
         TaskSpec { command: VOLUME_COMMAND.map(str::to_owned).into(), ..TaskSpec::default() };
-    let update = UpdateRules { parallelism: 0, monitor_ns: WATCHED_NS, ..UpdateRules::default() };
+    let update = UpdateRules { parallelism: 0, monitor_ns: MONITOR_NS, ..UpdateRules::default() };
     let mut spec = ServiceSpec {
         labels: Labels::parse([(VOLUME_LABEL.to_owned(), String::new())].into())?,
         replicas: 0,

@@ -6,13 +6,13 @@ use coffer_core::service::{
     ContainerOptions, DnsConfig, Limits, Mount, Port, Privileges, Reserved, Source, Ulimit, Volume,
 };
 
-use super::given::{ComposeError, Place};
 use super::network::Networks;
-use super::{Around, checked_labels};
+use super::yaml_node::{ComposeError, YamlNode};
+use super::{StackContext, checked_labels};
 use crate::args::{capability, parse_bytes, parse_cpus, parse_port};
 
 /// The service keys that this module handles.
-pub(super) const KNOWN: &[&str] = &[
+pub(super) const KEYS: &[&str] = &[
     "cap_add",
     "cap_drop",
     "dns",
@@ -37,15 +37,15 @@ const MESH: &str =
 const GENERIC: &str = "the only node resources are CPU and memory";
 
 /// The file's top-level volumes and networks.
-pub(super) struct Beside {
+pub(super) struct TopLevelResources {
     pub(super) volumes: BTreeMap<String, Volume>,
     pub(super) networks: Networks,
 }
 
 fn map<'a, T>(
-    place: &Place<'a>,
+    place: &YamlNode<'a>,
     name: &str,
-    read: impl FnOnce(Place<'a>) -> Result<T, ComposeError>,
+    read: impl FnOnce(YamlNode<'a>) -> Result<T, ComposeError>,
 ) -> Result<Option<T>, ComposeError> {
     place.member(name).map(read).transpose()
 }
@@ -53,8 +53,8 @@ fn map<'a, T>(
 /// Parses a top-level volume. For an external volume, only the name is used.
 pub(super) fn volume(
     key: &str,
-    place: &Place<'_>,
-    around: &Around<'_>,
+    place: &YamlNode<'_>,
+    around: &StackContext<'_>,
 ) -> Result<Volume, ComposeError> {
     let own = format!("{}_{key}", around.stack);
     if !place.is_mapping() {
@@ -65,11 +65,11 @@ pub(super) fn volume(
             ..Volume::default()
         });
     }
-    place.only(&["name", "external", "driver", "driver_opts", "labels"])?;
+    place.check_keys(&["name", "external", "driver", "driver_opts", "labels"])?;
     let name = map(place, "name", |name| name.text())?;
     if let Some(external) = place.member("external") {
         let older = map(&external, "name", |name| name.text())?;
-        if older.is_some() || external.truth()? {
+        if older.is_some() || external.boolean()? {
             let name = older.or(name).unwrap_or_else(|| key.to_owned());
             return Ok(Volume { name, ..Volume::default() });
         }
@@ -89,9 +89,9 @@ fn set(pairs: Vec<(String, Option<String>)>) -> BTreeMap<String, String> {
 }
 
 pub(super) fn read(
-    place: &Place<'_>,
-    known: &Beside,
-    around: &Around<'_>,
+    place: &YamlNode<'_>,
+    known: &TopLevelResources,
+    around: &StackContext<'_>,
     warnings: &mut Vec<String>,
 ) -> Result<ContainerOptions, ComposeError> {
     let texts = |name: &str| Ok(map(place, name, |one| one.texts())?.unwrap_or_default());
@@ -106,7 +106,9 @@ pub(super) fn read(
     }
     if let Some(memory) = place.member("tmpfs") {
         for text in memory.texts()? {
-            mounts.push(memory_at(&text).ok_or_else(|| memory.no("PATH[:size=64m,mode=1777]"))?);
+            mounts.push(
+                parse_tmpfs(&text).ok_or_else(|| memory.type_error("PATH[:size=64m,mode=1777]"))?,
+            );
         }
     }
     let mut ports = Vec::new();
@@ -140,11 +142,11 @@ pub(super) fn read(
         },
         sysctls: set(map(place, "sysctls", |pairs| pairs.pairs())?.unwrap_or_default()),
         ulimits: map(place, "ulimits", |all| read_ulimits(&all))?.unwrap_or_default(),
-        is_read_only: map(place, "read_only", |truth| truth.truth())?.unwrap_or(false),
-        init: map(place, "init", |truth| truth.truth())?,
+        is_read_only: map(place, "read_only", |truth| truth.boolean())?.unwrap_or(false),
+        init: map(place, "init", |truth| truth.boolean())?,
         has_no_health_check: has_no_health_check(place)?,
         oom_score_adj: map(place, "oom_score_adj", |score| {
-            score.text()?.parse().map_err(|_| score.no("a whole number from -1000 to 1000"))
+            score.text()?.parse().map_err(|_| score.type_error("a whole number from -1000 to 1000"))
         })?
         .unwrap_or(0),
         ..ContainerOptions::default()
@@ -152,7 +154,7 @@ pub(super) fn read(
 }
 
 /// Parses a tmpfs mount such as `/cache:size=64m,mode=1777`.
-fn memory_at(text: &str) -> Option<Mount> {
+fn parse_tmpfs(text: &str) -> Option<Mount> {
     let (target, options) = text.split_once(':').unwrap_or((text, ""));
     let (mut bytes, mut mode) = (0, 0);
     for option in options.split(',').filter(|option| !option.is_empty()) {
@@ -168,13 +170,13 @@ fn memory_at(text: &str) -> Option<Mount> {
 
 /// Parses the TTY, stdin and logging options. Plain commands also accept them, with a warning.
 pub(super) fn read_streams(
-    place: &Place<'_>,
+    place: &YamlNode<'_>,
     options: &mut ContainerOptions,
 ) -> Result<(), ComposeError> {
-    options.has_tty = map(place, "tty", |truth| truth.truth())?.unwrap_or(false);
-    options.is_stdin_open = map(place, "stdin_open", |truth| truth.truth())?.unwrap_or(false);
+    options.has_tty = map(place, "tty", |truth| truth.boolean())?.unwrap_or(false);
+    options.is_stdin_open = map(place, "stdin_open", |truth| truth.boolean())?.unwrap_or(false);
     if let Some(log) = place.member("logging") {
-        log.only(&["driver", "options"])?;
+        log.check_keys(&["driver", "options"])?;
         options.log.name = map(&log, "driver", |name| name.text())?.unwrap_or_default();
         options.log.options = set(map(&log, "options", |pairs| pairs.pairs())?.unwrap_or_default());
     }
@@ -182,18 +184,18 @@ pub(super) fn read_streams(
 }
 
 /// Returns the resource limits and reservations.
-pub(super) fn read_resources(place: &Place<'_>) -> Result<(Limits, Limits), ComposeError> {
-    place.only(&["limits", "reservations"])?;
-    let read = |limits: Place<'_>| {
+pub(super) fn read_resources(place: &YamlNode<'_>) -> Result<(Limits, Limits), ComposeError> {
+    place.check_keys(&["limits", "reservations"])?;
+    let read = |limits: YamlNode<'_>| {
         for name in ["generic_resources", "devices"] {
             if let Some(more) = limits.member(name) {
                 let path = more.path().to_owned();
-                return Err(ComposeError::NotDone { path, instead: GENERIC });
+                return Err(ComposeError::Unsupported { path, instead: GENERIC });
             }
         }
-        limits.only(&["cpus", "memory", "pids"])?;
+        limits.check_keys(&["cpus", "memory", "pids"])?;
         let cpus = map(&limits, "cpus", |cpus| {
-            parse_cpus(&cpus.text()?).map_err(|_| cpus.no("a number of CPUs such as 0.5"))
+            parse_cpus(&cpus.text()?).map_err(|_| cpus.type_error("a number of CPUs such as 0.5"))
         });
         let memory = map(&limits, "memory", |memory| memory.bytes());
         let pids = map(&limits, "pids", |pids| pids.number());
@@ -208,42 +210,48 @@ pub(super) fn read_resources(place: &Place<'_>) -> Result<(Limits, Limits), Comp
     Ok((limits, map(place, "reservations", read)?.unwrap_or_default()))
 }
 
-fn read_ulimits(place: &Place<'_>) -> Result<Vec<Ulimit>, ComposeError> {
-    let number =
-        |place: &Place<'_>| place.text()?.parse::<i64>().map_err(|_| place.no("a whole number"));
-    let read = |(name, place): (&str, Place<'_>)| {
+fn read_ulimits(place: &YamlNode<'_>) -> Result<Vec<Ulimit>, ComposeError> {
+    let number = |place: &YamlNode<'_>| {
+        place.text()?.parse::<i64>().map_err(|_| place.type_error("a whole number"))
+    };
+    let read = |(name, place): (&str, YamlNode<'_>)| {
         let name = name.to_owned();
         if !place.is_mapping() {
             let both = number(&place)?;
             return Ok(Ulimit { name, soft: both, hard: both });
         }
-        place.only(&["soft", "hard"])?;
+        place.check_keys(&["soft", "hard"])?;
         match (place.member("soft"), place.member("hard")) {
             (Some(soft), Some(hard)) => {
                 Ok(Ulimit { name, soft: number(&soft)?, hard: number(&hard)? })
             }
-            _ => Err(place.no("a number, or a mapping with soft and hard")),
+            _ => Err(place.type_error("a number, or a mapping with soft and hard")),
         }
     };
     place.members()?.into_iter().map(read).collect()
 }
 
 /// Looks up a top-level volume by name.
-fn named(name: &str, place: &Place<'_>, known: &Beside) -> Result<Volume, ComposeError> {
+fn named(
+    name: &str,
+    place: &YamlNode<'_>,
+    known: &TopLevelResources,
+) -> Result<Volume, ComposeError> {
     let volume = known.volumes.get(name).cloned();
-    volume
-        .ok_or_else(|| place.no("a volume defined in the file, or a path starting with '/' or '.'"))
+    volume.ok_or_else(|| {
+        place.type_error("a volume defined in the file, or a path starting with '/' or '.'")
+    })
 }
 
 /// Parses the short mount syntax, such as `data:/var/lib`, `/srv:/srv:ro` or `/cache`.
-fn short_mount(place: &Place<'_>, known: &Beside) -> Result<Mount, ComposeError> {
+fn short_mount(place: &YamlNode<'_>, known: &TopLevelResources) -> Result<Mount, ComposeError> {
     let text = place.text()?;
     let parts: Vec<_> = text.split(':').collect();
     let (source, target, mode) = match parts[..] {
         [target] => ("", target, "rw"),
         [source, target] => (source, target, "rw"),
         [source, target, mode] => (source, target, mode),
-        _ => return Err(place.no("[SOURCE:]TARGET[:MODE]")),
+        _ => return Err(place.type_error("[SOURCE:]TARGET[:MODE]")),
     };
     let (mut is_read_only, mut skips_copy) = (false, false);
     for word in mode.split(',') {
@@ -252,7 +260,7 @@ fn short_mount(place: &Place<'_>, known: &Beside) -> Result<Mount, ComposeError>
             "nocopy" => skips_copy = true,
             // Ignore the SELinux and Docker Desktop options.
             "rw" | "z" | "Z" | "cached" | "delegated" | "consistent" => {}
-            _ => return Err(place.no("[SOURCE:]TARGET[:ro]")),
+            _ => return Err(place.type_error("[SOURCE:]TARGET[:ro]")),
         }
     }
     let source = match source {
@@ -266,11 +274,11 @@ fn short_mount(place: &Place<'_>, known: &Beside) -> Result<Mount, ComposeError>
 }
 
 /// Parses a mount in the short or long syntax.
-fn read_mount(place: &Place<'_>, known: &Beside) -> Result<Mount, ComposeError> {
+fn read_mount(place: &YamlNode<'_>, known: &TopLevelResources) -> Result<Mount, ComposeError> {
     if place.is_text() {
         return short_mount(place, known);
     }
-    place.only(&[
+    place.check_keys(&[
         "type",
         "source",
         "target",
@@ -282,18 +290,18 @@ fn read_mount(place: &Place<'_>, known: &Beside) -> Result<Mount, ComposeError> 
     ])?;
     let source = read_source(place, known)?;
     let target = map(place, "target", |target| target.text())?;
-    let target = target.ok_or_else(|| place.no("a mapping with a target"))?;
-    let is_read_only = map(place, "read_only", |truth| truth.truth())?.unwrap_or(false);
+    let target = target.ok_or_else(|| place.type_error("a mapping with a target"))?;
+    let is_read_only = map(place, "read_only", |truth| truth.boolean())?.unwrap_or(false);
     Ok(Mount { target, is_read_only, source })
 }
 
-fn read_source(place: &Place<'_>, known: &Beside) -> Result<Source, ComposeError> {
+fn read_source(place: &YamlNode<'_>, known: &TopLevelResources) -> Result<Source, ComposeError> {
     let source = map(place, "source", |source| source.text())?;
     match map(place, "type", |kind| kind.text())?.as_deref() {
         Some("bind") => {
-            let path = source.ok_or_else(|| place.no("a mapping with a source"))?;
+            let path = source.ok_or_else(|| place.type_error("a mapping with a source"))?;
             let propagation = place.member("bind").map(|bind| {
-                bind.only(&["propagation"])?;
+                bind.check_keys(&["propagation"])?;
                 map(&bind, "propagation", |one| one.text())
             });
             let propagation = propagation.transpose()?.flatten().unwrap_or_default();
@@ -301,8 +309,8 @@ fn read_source(place: &Place<'_>, known: &Beside) -> Result<Source, ComposeError
         }
         Some("volume") => {
             let skips_copy = place.member("volume").map(|volume| {
-                volume.only(&["nocopy"])?;
-                map(&volume, "nocopy", |one| one.truth())
+                volume.check_keys(&["nocopy"])?;
+                map(&volume, "nocopy", |one| one.boolean())
             });
             let skips_copy = skips_copy.transpose()?.flatten().unwrap_or(false);
             let volume = source.map(|name| named(&name, place, known)).transpose()?;
@@ -316,25 +324,25 @@ fn read_source(place: &Place<'_>, known: &Beside) -> Result<Source, ComposeError
             let mode = mode.transpose()?.flatten().unwrap_or(0);
             Ok(Source::Tmpfs { bytes, mode })
         }
-        _ => Err(place.no("a mapping with a type: bind, volume or tmpfs")),
+        _ => Err(place.type_error("a mapping with a type: bind, volume or tmpfs")),
     }
 }
 
 /// Returns whether health checks are disabled, including the image's own.
-fn has_no_health_check(place: &Place<'_>) -> Result<bool, ComposeError> {
+fn has_no_health_check(place: &YamlNode<'_>) -> Result<bool, ComposeError> {
     let Some(check) = place.member("healthcheck") else { return Ok(false) };
-    let is_off = check.member("disable").map(|off| off.truth()).transpose()?;
+    let is_off = check.member("disable").map(|off| off.boolean()).transpose()?;
     let words = check.member("test").filter(|test| !test.is_text());
     let words = words.map(|words| words.texts()).transpose()?.unwrap_or_default();
     Ok(is_off.unwrap_or(false) || words == ["NONE"])
 }
 
 /// Parses a port given as `8080:80`, `80` or a mapping.
-fn read_port(place: &Place<'_>, warnings: &mut Vec<String>) -> Result<Port, ComposeError> {
-    let no = || place.no("a port such as 8080:80, without an address or a range");
+fn read_port(place: &YamlNode<'_>, warnings: &mut Vec<String>) -> Result<Port, ComposeError> {
+    let no = || place.type_error("a port such as 8080:80, without an address or a range");
     let mut has_mesh = true;
     let text = if place.is_mapping() {
-        place.only(&["target", "published", "protocol", "mode", "name", "app_protocol"])?;
+        place.check_keys(&["target", "published", "protocol", "mode", "name", "app_protocol"])?;
         let text = |name: &str, other: &str| {
             map(place, name, |one| one.text()).map(|text| text.unwrap_or_else(|| other.to_owned()))
         };

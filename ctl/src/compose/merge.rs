@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use serde_json::{Map, Value};
 
 /// Lists that are replaced as a whole instead of merged.
-const WHOLE: &[&str] = &["command", "entrypoint", "test"];
+const REPLACED_LISTS: &[&str] = &["command", "entrypoint", "test"];
 
 /// Keys that accept either a mapping or a list of `NAME=VALUE` entries.
 const PAIRS: &[&str] = &["environment", "labels", "sysctls"];
@@ -41,7 +41,7 @@ fn to_mapping(pairs: &mut Value) {
 
 /// Merges `above` into `below`. Services are merged key by key, while entries in other sections are
 /// replaced.
-pub(super) fn over(below: &mut Value, above: Value) {
+pub(super) fn overlay(below: &mut Value, above: Value) {
     let (Value::Object(below), Value::Object(above)) = (below, above) else { return };
     for (part, members) in above {
         let known = below.entry(&part).or_insert_with(|| Value::Object(Map::new()));
@@ -49,7 +49,7 @@ pub(super) fn over(below: &mut Value, above: Value) {
             (Value::Object(known), Value::Object(members)) => {
                 for (name, member) in members {
                     match known.get_mut(&name) {
-                        Some(known) if part == "services" => deepen(known, member),
+                        Some(known) if part == "services" => merge_service(known, member),
                         _ => drop(known.insert(name, member)),
                     }
                 }
@@ -60,16 +60,16 @@ pub(super) fn over(below: &mut Value, above: Value) {
 }
 
 /// Recursively merges a service override.
-fn deepen(below: &mut Value, above: Value) {
+fn merge_service(below: &mut Value, above: Value) {
     match (below, above) {
         (Value::Object(below), Value::Object(above)) => {
             for (name, value) in above {
-                let is_whole = WHOLE.contains(&name.as_str());
+                let is_whole = REPLACED_LISTS.contains(&name.as_str());
                 match (below.get_mut(&name).filter(|_| !is_whole), value) {
                     (Some(Value::Array(below)), Value::Array(above)) => {
-                        lengthen(&name, below, above);
+                        merge_list(&name, below, above);
                     }
-                    (Some(known), value) => deepen(known, value),
+                    (Some(known), value) => merge_service(known, value),
                     (None, value) => drop(below.insert(name, value)),
                 }
             }
@@ -79,19 +79,19 @@ fn deepen(below: &mut Value, above: Value) {
 }
 
 /// Appends entries to a list, replacing any that have the same key.
-fn lengthen(name: &str, below: &mut Vec<Value>, above: Vec<Value>) {
+fn merge_list(name: &str, below: &mut Vec<Value>, above: Vec<Value>) {
     for value in above {
-        let new = name_of(name, &value);
-        below.retain(|known| name_of(name, known) != new);
+        let new = merge_key(name, &value);
+        below.retain(|known| merge_key(name, known) != new);
         below.push(value);
     }
 }
 
 /// Resolves relative paths against `folder`.
-pub(super) fn anchor(document: &mut Value, folder: &Path) {
+pub(super) fn resolve_paths(document: &mut Value, folder: &Path) {
     let Some(parts) = document.as_object_mut() else { return };
     let services = parts.get_mut("services").and_then(Value::as_object_mut);
-    services.into_iter().flat_map(Map::values_mut).for_each(|one| anchor_mounts(folder, one));
+    services.into_iter().flat_map(Map::values_mut).for_each(|one| resolve_mount_paths(folder, one));
     for (part, key) in [("secrets", "file"), ("configs", "file"), ("services", "env_file")] {
         let members = parts.get_mut(part).and_then(Value::as_object_mut);
         let values = members.into_iter().flat_map(Map::values_mut);
@@ -105,7 +105,7 @@ pub(super) fn anchor(document: &mut Value, folder: &Path) {
 }
 
 /// Resolves bind mount sources that start with a dot against `folder`.
-fn anchor_mounts(folder: &Path, service: &mut Value) {
+fn resolve_mount_paths(folder: &Path, service: &mut Value) {
     let mounts = service.get_mut("volumes").and_then(Value::as_array_mut);
     for mount in mounts.into_iter().flatten() {
         let path = if mount.is_string() { Some(mount) } else { mount.get_mut("source") };
@@ -126,7 +126,7 @@ fn join(folder: &Path, file: &mut Value) {
 
 /// Returns a list entry's merge key: a mount's target, a published port, a secret's source, or else
 /// the whole entry.
-fn name_of(list: &str, value: &Value) -> Value {
+fn merge_key(list: &str, value: &Value) -> Value {
     let said =
         |key: &str| value.get(key).map(|said| Value::from(said.to_string().replace('"', "")));
     let text = value.as_str();
@@ -163,7 +163,7 @@ mod tests {
         } } });
         normalize(&mut below);
         normalize(&mut above);
-        over(&mut below, above);
+        overlay(&mut below, above);
         let expected = json!({ "services": { "web": {
             "volumes": [{ "type": "bind", "source": "/dev", "target": "/data" }, "x:/cache"],
             "ports": ["53:53", { "published": 8080, "target": 81 }],
@@ -195,7 +195,7 @@ mod tests {
         let mut whole = json!({});
         for mut document in [below, above] {
             normalize(&mut document);
-            over(&mut whole, document);
+            overlay(&mut whole, document);
         }
         let expected = json!({ "secrets": { "db": { "external": true } }, "services": {
             "web": {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use coffer_core::service::{Attachment, Network};
 
-use super::given::{ComposeError, Place};
+use super::yaml_node::{ComposeError, YamlNode};
 
 const DEFAULT: &str = "default";
 
@@ -14,14 +14,18 @@ pub(super) struct Networks(BTreeMap<String, String>);
 
 impl Networks {
     pub(super) fn read(
-        members: Vec<(&str, Place<'_>)>,
+        members: Vec<(&str, YamlNode<'_>)>,
         stack: &str,
         warnings: &mut Vec<String>,
     ) -> Result<Self, ComposeError> {
         let mut names = BTreeMap::from([(DEFAULT.to_owned(), format!("{stack}_{DEFAULT}"))]);
         for (key, place) in members {
             names.insert(key.to_owned(), name_of(key, &place, stack)?);
-            warn_of_others(&place, &["name", "external", "driver", "attachable"], warnings)?;
+            warn_about_ignored_keys(
+                &place,
+                &["name", "external", "driver", "attachable"],
+                warnings,
+            )?;
         }
         Ok(Self(names))
     }
@@ -30,18 +34,21 @@ impl Networks {
     pub(super) fn of_service(
         &self,
         key: &str,
-        service: &Place<'_>,
+        service: &YamlNode<'_>,
         warnings: &mut Vec<String>,
     ) -> Result<(Network, Vec<Attachment>), ComposeError> {
         if let Some(mode) = service.member("network_mode") {
             let network = Network::predefined(&mode.text()?);
-            return Ok((network.ok_or_else(|| mode.no("host, none or bridge"))?, Vec::new()));
+            return Ok((
+                network.ok_or_else(|| mode.type_error("host, none or bridge"))?,
+                Vec::new(),
+            ));
         }
         let mut joined = Vec::new();
         match service.member("networks") {
             Some(networks) if networks.is_mapping() => {
                 for (name, place) in networks.members()? {
-                    warn_of_others(&place, &["aliases"], warnings)?;
+                    warn_about_ignored_keys(&place, &["aliases"], warnings)?;
                     let aliases = place.member("aliases").map(|list| list.texts()).transpose()?;
                     joined.push((name.to_owned(), aliases.unwrap_or_default()));
                 }
@@ -73,21 +80,21 @@ impl Networks {
     }
 }
 
-fn name_of(key: &str, place: &Place<'_>, stack: &str) -> Result<String, ComposeError> {
-    let name_in = |place: &Place<'_>| place.member("name").map(|name| name.text()).transpose();
+fn name_of(key: &str, place: &YamlNode<'_>, stack: &str) -> Result<String, ComposeError> {
+    let name_in = |place: &YamlNode<'_>| place.member("name").map(|name| name.text()).transpose();
     // An unset variable produces an empty name.
     let name = name_in(place)?.filter(|name| !name.is_empty());
     if let Some(external) = place.member("external") {
         let older = name_in(&external)?;
-        if older.is_some() || external.truth()? {
+        if older.is_some() || external.boolean()? {
             return Ok(older.or(name).unwrap_or_else(|| key.to_owned()));
         }
     }
     Ok(name.unwrap_or_else(|| format!("{stack}_{key}")))
 }
 
-fn warn_of_others(
-    place: &Place<'_>,
+fn warn_about_ignored_keys(
+    place: &YamlNode<'_>,
     known: &[&str],
     warnings: &mut Vec<String>,
 ) -> Result<(), ComposeError> {

@@ -9,13 +9,13 @@ use coffer_core::service::{
     Start, Stop, TaskSpec, UpdateRules, Workdir,
 };
 
-use super::given::{ComposeError, Place};
-use super::{Around, Beside, StackValue, checked_labels, container};
+use super::yaml_node::{ComposeError, YamlNode};
+use super::{StackContext, StackValue, TopLevelResources, checked_labels, container};
 use crate::environment;
 use crate::grant::{self, GrantRequest, MODE_DEFAULT, parse_mode};
 
 /// The service keys that this module handles.
-const KNOWN: &[&str] = &[
+const KEYS: &[&str] = &[
     "image",
     "command",
     "entrypoint",
@@ -51,15 +51,15 @@ const IGNORED: &[&str] = &[
     "pull_policy",
 ];
 
-const POWER: &str = "extra privileges can only be granted with cap_add";
+const PRIVILEGES_HINT: &str = "extra privileges can only be granted with cap_add";
 
 /// Unsupported keys that are too important to ignore, each with a hint.
-const NOT_DONE: &[(&[&str], &str)] = &[
+const UNSUPPORTED: &[(&[&str], &str)] = &[
     (&["mac_address"], "the node's engine configures the container's network interface"),
     (&["shm_size"], "mount a tmpfs at /dev/shm under 'volumes'"),
     (&["cgroup_parent"], "the node's engine chooses the cgroup"),
-    (&["devices", "privileged", "security_opt", "pid", "ipc"], POWER),
-    (&["userns_mode", "cgroupns_mode", "credential_spec"], POWER),
+    (&["devices", "privileged", "security_opt", "pid", "ipc"], PRIVILEGES_HINT),
+    (&["userns_mode", "cgroupns_mode", "credential_spec"], PRIVILEGES_HINT),
 ];
 
 /// A service whose secret and config IDs have not been resolved yet.
@@ -74,20 +74,20 @@ pub(crate) struct StackService {
 
 pub(super) fn read(
     key: &str,
-    place: &Place<'_>,
-    ([secrets, configs], beside): ([&[StackValue]; 2], &Beside),
-    around: &Around<'_>,
+    place: &YamlNode<'_>,
+    ([secrets, configs], beside): ([&[StackValue]; 2], &TopLevelResources),
+    around: &StackContext<'_>,
     warnings: &mut Vec<String>,
 ) -> Result<StackService, ComposeError> {
-    refuse(place, warnings)?;
+    check_service_keys(place, warnings)?;
     let default = Stop::default();
     let mut task = TaskSpec {
         command: words(place, "command")?,
         env: environment(place, around)?,
-        hostname: said(place, "hostname", Hostname::parse)?,
-        workdir: said(place, "working_dir", Workdir::parse)?.unwrap_or_default(),
+        hostname: parse_optional(place, "hostname", Hostname::parse)?,
+        workdir: parse_optional(place, "working_dir", Workdir::parse)?.unwrap_or_default(),
         stop: Stop {
-            signal: said(place, "stop_signal", Signal::parse)?.unwrap_or(default.signal),
+            signal: parse_optional(place, "stop_signal", Signal::parse)?.unwrap_or(default.signal),
             grace_ns: place
                 .member("stop_grace_period")
                 .map(|time| time.time())
@@ -103,12 +103,12 @@ pub(super) fn read(
         let entrypoint = std::mem::take(&mut start.entrypoint);
         task.command.splice(..0, entrypoint);
         if task.command.is_empty() {
-            return Err(place.no("a service with an image or a command"));
+            return Err(place.type_error("a service with an image or a command"));
         }
     }
     task.set_start(start).map_err(|error| place.refused(error))?;
     let own = place.member("x-coffer");
-    let registry = own.map(|own| read_own(&own, &mut task)).transpose()?.flatten();
+    let registry = own.map(|own| read_extension(&own, &mut task)).transpose()?.flatten();
     let name = ServiceName::parse(&format!("{}_{key}", around.stack));
     let mut spec = ServiceSpec::of(name.map_err(|error| place.refused(error))?, task);
     if let Some(rule) = place.member("restart") {
@@ -127,16 +127,16 @@ pub(super) fn read(
     })
 }
 
-fn words(place: &Place<'_>, name: &str) -> Result<Vec<String>, ComposeError> {
+fn words(place: &YamlNode<'_>, name: &str) -> Result<Vec<String>, ComposeError> {
     Ok(place.member(name).map(|one| one.words()).transpose()?.unwrap_or_default())
 }
 
 /// Parses the image and its container options, or the limits of a plain command.
 fn read_start(
     key: &str,
-    place: &Place<'_>,
-    beside: &Beside,
-    around: &Around<'_>,
+    place: &YamlNode<'_>,
+    beside: &TopLevelResources,
+    around: &StackContext<'_>,
     warnings: &mut Vec<String>,
 ) -> Result<Start, ComposeError> {
     let text =
@@ -154,12 +154,13 @@ fn read_start(
             options.limits = container::read_resources(resources)?.0;
         }
         let reserved = resources.and_then(|resources| resources.member("reservations"));
-        let of_images = container::KNOWN.iter().find_map(|name| place.member(name)).or(reserved);
+        let of_images = container::KEYS.iter().find_map(|name| place.member(name)).or(reserved);
         if let Some(member) = of_images {
-            let (path, instead) = (member.path().to_owned(), "it only applies to services with an image");
-            return Err(ComposeError::NotDone { path, instead });
+            let (path, instead) =
+                (member.path().to_owned(), "it only applies to services with an image");
+            return Err(ComposeError::Unsupported { path, instead });
         }
-        let ignored = |one: Place<'_>| {
+        let ignored = |one: YamlNode<'_>| {
             format!("{} is ignored: commands use the node's network", one.path())
         };
         warnings.extend(place.member("networks").map(ignored));
@@ -173,8 +174,8 @@ fn read_start(
 }
 
 /// Parses a string member, treating an empty string as missing.
-fn said<T, E: std::fmt::Display>(
-    place: &Place<'_>,
+fn parse_optional<T, E: std::fmt::Display>(
+    place: &YamlNode<'_>,
     name: &str,
     parse: impl FnOnce(&str) -> Result<T, E>,
 ) -> Result<Option<T>, ComposeError> {
@@ -183,15 +184,18 @@ fn said<T, E: std::fmt::Display>(
     member.map(|member| member.parsed(parse)).transpose()
 }
 
-fn refuse(place: &Place<'_>, warnings: &mut Vec<String>) -> Result<(), ComposeError> {
+fn check_service_keys(
+    place: &YamlNode<'_>,
+    warnings: &mut Vec<String>,
+) -> Result<(), ComposeError> {
     for (name, member) in place.members()? {
-        let not_done = NOT_DONE.iter().find(|(names, _)| names.contains(&name));
+        let not_done = UNSUPPORTED.iter().find(|(names, _)| names.contains(&name));
         if let Some((_, instead)) = not_done {
-            return Err(ComposeError::NotDone { path: member.path().to_owned(), instead });
+            return Err(ComposeError::Unsupported { path: member.path().to_owned(), instead });
         }
         if IGNORED.contains(&name) {
             warnings.push(format!("{} is ignored", member.path()));
-        } else if ![KNOWN, container::KNOWN, IGNORED].iter().any(|known| known.contains(&name)) {
+        } else if ![KEYS, container::KEYS, IGNORED].iter().any(|known| known.contains(&name)) {
             let path = place.path().to_owned();
             return Err(ComposeError::Unknown { path, key: name.to_owned() });
         }
@@ -201,7 +205,10 @@ fn refuse(place: &Place<'_>, warnings: &mut Vec<String>) -> Result<(), ComposeEr
 
 /// Merges `env_file` and then `environment`. A bare name takes its value from the caller's
 /// environment.
-fn environment(place: &Place<'_>, around: &Around<'_>) -> Result<Vec<String>, ComposeError> {
+fn environment(
+    place: &YamlNode<'_>,
+    around: &StackContext<'_>,
+) -> Result<Vec<String>, ComposeError> {
     let mut pairs = Vec::new();
     if let Some(files) = place.member("env_file") {
         for file in files.texts()? {
@@ -215,14 +222,14 @@ fn environment(place: &Place<'_>, around: &Around<'_>) -> Result<Vec<String>, Co
     if let Some(environment) = place.member("environment") {
         pairs.extend(environment.pairs()?);
     }
-    let mut env = environment::settle(pairs, around.variables);
+    let mut env = environment::resolve(pairs, around.variables);
     // Sort the list so that reordering it does not replace every task.
     env.sort();
     Ok(env)
 }
 
-fn health(place: &Place<'_>) -> Result<Option<Health>, ComposeError> {
-    place.only(&[
+fn health(place: &YamlNode<'_>) -> Result<Option<Health>, ComposeError> {
+    place.check_keys(&[
         "test",
         "interval",
         "timeout",
@@ -232,7 +239,7 @@ fn health(place: &Place<'_>) -> Result<Option<Health>, ComposeError> {
         "disable",
     ])?;
     let time = |name: &str| place.member(name).map(|time| time.time()).transpose();
-    let is_off = place.member("disable").map(|off| off.truth()).transpose()?.unwrap_or(false);
+    let is_off = place.member("disable").map(|off| off.boolean()).transpose()?.unwrap_or(false);
     let by_shell = |line: String| vec!["/bin/sh".to_owned(), "-c".to_owned(), line];
     let test = match place.member("test") {
         Some(line) if line.is_text() => by_shell(line.text()?),
@@ -243,7 +250,7 @@ fn health(place: &Place<'_>) -> Result<Option<Health>, ComposeError> {
                 ("NONE", None) => return Ok(None),
                 ("CMD", Some(_)) => words,
                 ("CMD-SHELL", Some(line)) => by_shell(line.clone()),
-                _ => return Err(place.no("a test that begins with NONE, CMD or CMD-SHELL")),
+                _ => return Err(place.type_error("a test that begins with NONE, CMD or CMD-SHELL")),
             }
         }
         None => Vec::new(),
@@ -263,8 +270,12 @@ fn health(place: &Place<'_>) -> Result<Option<Health>, ComposeError> {
     }))
 }
 
-fn read_deploy(place: &Place<'_>, stack: &str, spec: &mut ServiceSpec) -> Result<(), ComposeError> {
-    place.only(&[
+fn read_deploy(
+    place: &YamlNode<'_>,
+    stack: &str,
+    spec: &mut ServiceSpec,
+) -> Result<(), ComposeError> {
+    place.check_keys(&[
         "mode",
         // Parsed with the container options.
         "resources",
@@ -282,7 +293,7 @@ fn read_deploy(place: &Place<'_>, stack: &str, spec: &mut ServiceSpec) -> Result
     spec.mode = mode.transpose()?.unwrap_or_default();
     let replicas = place.member("replicas");
     if spec.is_global() && replicas.is_some() {
-        return Err(place.no("specified without replicas when its mode is global"));
+        return Err(place.type_error("specified without replicas when its mode is global"));
     }
     let replicas = replicas.map(|replicas| replicas.number()).transpose()?.unwrap_or(1);
     spec.replicas = if spec.is_global() { 0 } else { replicas };
@@ -304,8 +315,8 @@ fn read_deploy(place: &Place<'_>, stack: &str, spec: &mut ServiceSpec) -> Result
     }
 }
 
-fn read_rules(place: &Place<'_>) -> Result<UpdateRules, ComposeError> {
-    place.only(&[
+fn read_rules(place: &YamlNode<'_>) -> Result<UpdateRules, ComposeError> {
+    place.check_keys(&[
         "parallelism",
         "delay",
         "monitor",
@@ -331,23 +342,24 @@ fn read_rules(place: &Place<'_>) -> Result<UpdateRules, ComposeError> {
     })
 }
 
-/// Parses the short restart syntax: `no`, `always`, `unless-stopped`, `on-failure` or
+/// Parses the short restart syntax: `type_error`, `always`, `unless-stopped`, `on-failure` or
 /// `on-failure:3`.
-fn plain_restart(place: &Place<'_>) -> Result<RestartPolicy, ComposeError> {
+fn plain_restart(place: &YamlNode<'_>) -> Result<RestartPolicy, ComposeError> {
     let text = place.text()?;
     let (word, attempts) = text.split_once(':').unwrap_or((&text, "0"));
     let condition = match word {
         "no" | "false" => RestartCondition::Never,
         "always" | "unless-stopped" => RestartCondition::Always,
         "on-failure" => RestartCondition::OnFailure,
-        _ => return Err(place.no("no, always, unless-stopped or on-failure")),
+        _ => return Err(place.type_error("no, always, unless-stopped or on-failure")),
     };
-    let attempts_max = attempts.parse().map_err(|_| place.no("on-failure:N, where N is a number"))?;
+    let attempts_max =
+        attempts.parse().map_err(|_| place.type_error("on-failure:N, where N is a number"))?;
     Ok(RestartPolicy { condition, attempts_max, ..RestartPolicy::default() })
 }
 
-fn restart(place: &Place<'_>) -> Result<RestartPolicy, ComposeError> {
-    place.only(&["condition", "delay", "max_attempts", "window"])?;
+fn restart(place: &YamlNode<'_>) -> Result<RestartPolicy, ComposeError> {
+    place.check_keys(&["condition", "delay", "max_attempts", "window"])?;
     let time = |name: &str| place.member(name).map(|time| time.time()).transpose();
     let condition = place.member("condition");
     let condition = condition.map(|one| one.word("none, on-failure or any")).transpose()?;
@@ -361,15 +373,17 @@ fn restart(place: &Place<'_>) -> Result<RestartPolicy, ComposeError> {
     })
 }
 
-fn read_placement(place: &Place<'_>, spec: &mut ServiceSpec) -> Result<(), ComposeError> {
-    place.only(&["constraints", "preferences", "max_replicas_per_node"])?;
+fn read_placement(place: &YamlNode<'_>, spec: &mut ServiceSpec) -> Result<(), ComposeError> {
+    place.check_keys(&["constraints", "preferences", "max_replicas_per_node"])?;
     let most = place.member("max_replicas_per_node").map(|most| most.number()).transpose()?;
     let constraints = place.member("constraints").map(|list| list.texts()).transpose()?;
     let mut preferences = Vec::new();
     let spreads = place.member("preferences").map(|list| list.list()).transpose()?;
     for preference in spreads.unwrap_or_default() {
-        preference.only(&["spread"])?;
-        let spread = preference.member("spread").ok_or_else(|| preference.no("a mapping with 'spread'"))?;
+        preference.check_keys(&["spread"])?;
+        let spread = preference
+            .member("spread")
+            .ok_or_else(|| preference.type_error("a mapping with 'spread'"))?;
         preferences.push(format!("spread={}", spread.text()?));
     }
     let placement = Placement::parse(&constraints.unwrap_or_default(), &preferences);
@@ -379,11 +393,14 @@ fn read_placement(place: &Place<'_>, spec: &mut ServiceSpec) -> Result<(), Compo
 }
 
 /// Parses the `x-coffer` extension.
-fn read_own(place: &Place<'_>, task: &mut TaskSpec) -> Result<Option<GrantRequest>, ComposeError> {
-    place.only(&["secret_update", "secret_signal", "isolation", "registry_secret"])?;
+fn read_extension(
+    place: &YamlNode<'_>,
+    task: &mut TaskSpec,
+) -> Result<Option<GrantRequest>, ComposeError> {
+    place.check_keys(&["secret_update", "secret_signal", "isolation", "registry_secret"])?;
     let update = place.member("secret_update");
     let update = update.map(|update| update.word("live, restart or pinned")).transpose()?;
-    let signal = said(place, "secret_signal", Signal::parse)?;
+    let signal = parse_optional(place, "secret_signal", Signal::parse)?;
     task.follow =
         Follow::of(update.unwrap_or_default(), signal).map_err(|error| place.refused(error))?;
     if let Some(isolation) = place.member("isolation") {
@@ -391,7 +408,7 @@ fn read_own(place: &Place<'_>, task: &mut TaskSpec) -> Result<Option<GrantReques
     }
     let registry = place.member("registry_secret").map(|secret| {
         // This is a name in the cluster rather than a Compose key, since the secret is not mounted.
-        grant::parse(&secret.text()?).map_err(|_| secret.no("the name of a secret"))
+        grant::parse(&secret.text()?).map_err(|_| secret.type_error("the name of a secret"))
     });
     registry.transpose()
 }
@@ -399,17 +416,17 @@ fn read_own(place: &Place<'_>, task: &mut TaskSpec) -> Result<Option<GrantReques
 /// Parses a service's secrets or configs, in the short or long syntax.
 fn grants(
     class: Class,
-    place: &Place<'_>,
+    place: &YamlNode<'_>,
     known: &[StackValue],
 ) -> Result<Vec<GrantRequest>, ComposeError> {
     let Some(list) = place.member(&format!("{class}s")) else { return Ok(Vec::new()) };
-    let one = |place: &Place<'_>| {
+    let one = |place: &YamlNode<'_>| {
         let text = |name: &str| place.member(name).map(|one| one.text()).transpose();
         let key = if place.is_text() {
             place.text()?
         } else {
-            place.only(&["source", "target", "uid", "gid", "mode"])?;
-            text("source")?.ok_or_else(|| place.no("a mapping with a source"))?
+            place.check_keys(&["source", "target", "uid", "gid", "mode"])?;
+            text("source")?.ok_or_else(|| place.type_error("a mapping with a source"))?
         };
         let found = known.iter().find(|value| value.key == key);
         let value = found.ok_or_else(|| {
@@ -418,7 +435,7 @@ fn grants(
         })?;
         let mode = place.member("mode").map(|mode| {
             if mode.is_text() {
-                parse_mode(&mode.text()?).map_err(|_| mode.no("a mode such as 0440"))
+                parse_mode(&mode.text()?).map_err(|_| mode.type_error("a mode such as 0440"))
             } else {
                 mode.small_number()
             }

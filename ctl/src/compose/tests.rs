@@ -8,7 +8,7 @@ use super::*;
 
 const SEC: u64 = 1_000_000_000;
 
-const WHOLE: &str = r#"
+const FULL_EXAMPLE: &str = r#"
 version: "3.13"
 x-common: &common
   image: nginx:${TAG:-1.27}
@@ -59,12 +59,12 @@ fn document(texts: &[&str], is_shown: bool) -> Result<Value, ComposeError> {
 }
 
 fn stack(text: &str) -> Result<Stack, ComposeError> {
-    read(&document(&[text], false)?, &Around { stack: "shop", variables: &variables })
+    read(&document(&[text], false)?, &StackContext { stack: "shop", variables: &variables })
 }
 
 #[test]
 fn service_spec_matches_compose_file() {
-    let stack = stack(WHOLE).unwrap();
+    let stack = stack(FULL_EXAMPLE).unwrap();
     assert_eq!(stack.warnings, [""; 0]);
     let [web, job] = &stack.services[..] else { panic!("expected two services") };
     let spec = &web.spec;
@@ -111,7 +111,7 @@ fn service_spec_matches_compose_file() {
 
 #[test]
 fn parses_every_value_source() {
-    let stack = stack(WHOLE).unwrap();
+    let stack = stack(FULL_EXAMPLE).unwrap();
     let shown = stack.secrets.iter().map(|secret| {
         let source = match &secret.source {
             Source::File(path) => path.display().to_string(),
@@ -134,9 +134,9 @@ fn parses_every_value_source() {
 
 #[test]
 fn config_output_round_trips_without_expanding_secrets() {
-    let shown = shown(&document(&[WHOLE], true).unwrap()).unwrap();
+    let shown = to_yaml(&document(&[FULL_EXAMPLE], true).unwrap()).unwrap();
     assert!(shown.contains("x ${TAG:-}$$y"), "{shown}");
-    let [first, again] = [WHOLE, &shown].map(|text| document(&[text], false).unwrap());
+    let [first, again] = [FULL_EXAMPLE, &shown].map(|text| document(&[text], false).unwrap());
     assert_eq!(again["services"], first["services"]);
     assert_eq!(again["secrets"], first["secrets"]);
 }
@@ -178,10 +178,7 @@ fn errors_include_path_but_no_values() {
             "services: { a: { image: x, imagee: y } }",
             "services.a Additional property imagee is not allowed",
         ),
-        (
-            "services: { a: {} }",
-            "services.a must be a service with an image or a command",
-        ),
+        ("services: { a: {} }", "services.a must be a service with an image or a command"),
         (
             "services: { a: { image: x, deploy: { replicas: many } } }",
             "services.a.deploy.replicas must be a whole number",

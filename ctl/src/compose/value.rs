@@ -5,8 +5,8 @@ use std::path::PathBuf;
 use coffer_core::secret::Class;
 use zeroize::Zeroizing;
 
-use super::given::{ComposeError, Place};
-use super::{Around, labelled};
+use super::yaml_node::{ComposeError, YamlNode};
+use super::{StackContext, stack_labels};
 use crate::client::Labels;
 
 /// A secret or config declared in a Compose file.
@@ -49,13 +49,13 @@ const CONFIG: &[&str] =
 pub(super) fn read(
     class: Class,
     key: &str,
-    place: &Place<'_>,
-    around: &Around<'_>,
+    place: &YamlNode<'_>,
+    around: &StackContext<'_>,
 ) -> Result<StackValue, ComposeError> {
-    place.only(if class == Class::Secret { SECRET } else { CONFIG })?;
+    place.check_keys(if class == Class::Secret { SECRET } else { CONFIG })?;
     if let Some(options) = place.member("driver_opts") {
         let instead = "drivers receive only the secret's name and labels";
-        return Err(ComposeError::NotDone { path: options.path().to_owned(), instead });
+        return Err(ComposeError::Unsupported { path: options.path().to_owned(), instead });
     }
     let text = |name: &str| place.member(name).map(|member| member.text()).transpose();
     let mut name = text("name")?;
@@ -65,7 +65,7 @@ pub(super) fn read(
             name = external.member("name").map(|name| name.text()).transpose()?;
             true
         }
-        Some(external) => external.truth()?,
+        Some(external) => external.boolean()?,
         None => false,
     };
     let sources = [
@@ -89,7 +89,7 @@ pub(super) fn read(
     Ok(StackValue {
         key: key.to_owned(),
         name: name.unwrap_or(own),
-        labels: labelled(place.member("labels"), around.stack)?,
+        labels: stack_labels(place.member("labels"), around.stack)?,
         template_driver: text("template_driver")?.unwrap_or_default(),
         source,
     })

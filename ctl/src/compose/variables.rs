@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use serde_json::Value;
 
-use super::given::ComposeError;
+use super::yaml_node::ComposeError;
 
 /// The maximum nesting depth of `${A:-${B:-...}}`.
 const DEPTH_MAX: usize = 8;
@@ -22,8 +22,8 @@ pub(super) struct Variables<'a> {
 
 /// An error from expanding a string.
 #[derive(Debug, PartialEq, Eq)]
-enum Wrong {
-    Form,
+enum ExpandError {
+    Syntax,
     Missing { name: String, reason: String },
 }
 
@@ -45,8 +45,8 @@ impl<'a> Variables<'a> {
         match value {
             Value::String(text) => {
                 let filled = self.filled(text, 0).map_err(|wrong| match wrong {
-                    Wrong::Form => ComposeError::Variable { path: path.to_owned() },
-                    Wrong::Missing { name, reason } => {
+                    ExpandError::Syntax => ComposeError::Variable { path: path.to_owned() },
+                    ExpandError::Missing { name, reason } => {
                         ComposeError::VariableMissing { name, reason }
                     }
                 })?;
@@ -71,7 +71,7 @@ impl<'a> Variables<'a> {
         Ok(())
     }
 
-    fn filled(&mut self, text: &str, depth: usize) -> Result<String, Wrong> {
+    fn filled(&mut self, text: &str, depth: usize) -> Result<String, ExpandError> {
         let (mut filled, mut rest) = (String::with_capacity(text.len()), text);
         while let Some((before, behind)) = rest.split_once('$') {
             filled.push_str(before);
@@ -81,12 +81,12 @@ impl<'a> Variables<'a> {
                     behind.strip_prefix('$').unwrap_or_default()
                 }
                 Some('{') => {
-                    let (inside, behind) = braced(behind).ok_or(Wrong::Form)?;
+                    let (inside, behind) = braced(behind).ok_or(ExpandError::Syntax)?;
                     filled.push_str(&self.expanded(inside, depth)?);
                     behind
                 }
                 _ => {
-                    let (name, behind) = name_of(behind).ok_or(Wrong::Form)?;
+                    let (name, behind) = name_of(behind).ok_or(ExpandError::Syntax)?;
                     filled.push_str(&self.value(name));
                     behind
                 }
@@ -97,16 +97,16 @@ impl<'a> Variables<'a> {
     }
 
     /// Expands the contents of `${...}`, which are a name and an optional modifier.
-    fn expanded(&mut self, inside: &str, depth: usize) -> Result<String, Wrong> {
+    fn expanded(&mut self, inside: &str, depth: usize) -> Result<String, ExpandError> {
         if depth == DEPTH_MAX {
-            return Err(Wrong::Form);
+            return Err(ExpandError::Syntax);
         }
-        let (name, rule) = name_of(inside).ok_or(Wrong::Form)?;
+        let (name, rule) = name_of(inside).ok_or(ExpandError::Syntax)?;
         let known = (self.known)(name);
         let (known, rule) = match rule.strip_prefix(':') {
             // With a colon, an empty variable counts as unset.
             Some(rule) if !rule.is_empty() => (known.filter(|value| !value.is_empty()), rule),
-            Some(_) => return Err(Wrong::Form),
+            Some(_) => return Err(ExpandError::Syntax),
             None => (known, rule),
         };
         let mut signs = rule.chars();
@@ -118,9 +118,9 @@ impl<'a> Variables<'a> {
             (Some('-'), None) | (Some('+'), Some(_)) => self.filled(word, depth + 1),
             (Some('+'), None) => Ok(String::new()),
             (Some('?'), None) => {
-                Err(Wrong::Missing { name: name.to_owned(), reason: word.to_owned() })
+                Err(ExpandError::Missing { name: name.to_owned(), reason: word.to_owned() })
             }
-            (Some(_), _) => Err(Wrong::Form),
+            (Some(_), _) => Err(ExpandError::Syntax),
         }
     }
 
@@ -174,7 +174,7 @@ mod tests {
             _ => None,
         };
         let missing = |name: &str, reason: &str| {
-            Err(Wrong::Missing { name: name.to_owned(), reason: reason.to_owned() })
+            Err(ExpandError::Missing { name: name.to_owned(), reason: reason.to_owned() })
         };
         for (text, expected) in [
             ("plain", Ok("plain")),
@@ -186,18 +186,18 @@ mod tests {
             ("${A:?no}", Ok("a")),
             ("${N?no way}", missing("N", "no way")),
             ("${EMPTY:?}", missing("EMPTY", "")),
-            ("$", Err(Wrong::Form)),
-            ("$1", Err(Wrong::Form)),
-            ("${", Err(Wrong::Form)),
-            ("${}", Err(Wrong::Form)),
-            ("${A:}", Err(Wrong::Form)),
-            ("${A!x}", Err(Wrong::Form)),
-            ("${A b}", Err(Wrong::Form)),
+            ("$", Err(ExpandError::Syntax)),
+            ("$1", Err(ExpandError::Syntax)),
+            ("${", Err(ExpandError::Syntax)),
+            ("${}", Err(ExpandError::Syntax)),
+            ("${A:}", Err(ExpandError::Syntax)),
+            ("${A!x}", Err(ExpandError::Syntax)),
+            ("${A b}", Err(ExpandError::Syntax)),
         ] {
             let filled = Variables::new(&known, false).filled(text, 0);
             assert_eq!(filled, expected.map(str::to_owned), "{text}");
         }
         let deep = format!("{}x{}", "${N:-".repeat(9), "}".repeat(9));
-        assert_eq!(Variables::new(&known, false).filled(&deep, 0), Err(Wrong::Form));
+        assert_eq!(Variables::new(&known, false).filled(&deep, 0), Err(ExpandError::Syntax));
     }
 }

@@ -10,16 +10,16 @@ const CONTEXT_VARIABLE: &str = "COFFER_CONTEXT";
 /// The daemon selected by flags and the environment. No file is read until a command needs a
 /// daemon.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Choice {
+pub(crate) enum HostSelection {
     Socket(String),
-    Typed(String),
-    Inherited(String),
+    FromFlag(String),
+    FromEnv(String),
     Current,
 }
 
 /// An error from selecting a daemon.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-pub(crate) enum ChoiceError {
+pub(crate) enum SelectionError {
     #[error(transparent)]
     Host(#[from] HostError),
     #[error(transparent)]
@@ -31,26 +31,26 @@ pub(crate) enum ChoiceError {
 }
 
 /// A flag's value and its source.
-pub(crate) enum Said {
-    Typed(String),
-    Inherited(String),
-    Nothing,
+pub(crate) enum FlagValue {
+    FromFlag(String),
+    FromEnv(String),
+    Unset,
 }
 
-impl Choice {
+impl HostSelection {
     /// Chooses between a host and a context by precedence.
-    pub(crate) fn new(host: Said, context: Said) -> Self {
+    pub(crate) fn new(host: FlagValue, context: FlagValue) -> Self {
         match (host, context) {
-            (Said::Typed(host), _) => Self::Socket(host),
-            (_, Said::Typed(name)) => Self::Typed(name),
-            (Said::Inherited(host), _) => Self::Socket(host),
-            (_, Said::Inherited(name)) => Self::Inherited(name),
-            (Said::Nothing, Said::Nothing) => Self::Current,
+            (FlagValue::FromFlag(host), _) => Self::Socket(host),
+            (_, FlagValue::FromFlag(name)) => Self::FromFlag(name),
+            (FlagValue::FromEnv(host), _) => Self::Socket(host),
+            (_, FlagValue::FromEnv(name)) => Self::FromEnv(name),
+            (FlagValue::Unset, FlagValue::Unset) => Self::Current,
         }
     }
 
     /// Returns the selected daemon, local or remote.
-    pub(crate) fn host(&self) -> Result<Host, ChoiceError> {
+    pub(crate) fn host(&self) -> Result<Host, SelectionError> {
         match self.remote_name() {
             Some(name) => Ok(Host::of(Context::load(&ContextName::parse(&name)?)?)),
             None => Ok(self.socket()?),
@@ -59,9 +59,9 @@ impl Choice {
 
     /// Returns the daemon for a local-only command. Fails if a remote context is selected, since
     /// the user probably meant that cluster.
-    pub(crate) fn local_host(&self) -> Result<Host, ChoiceError> {
+    pub(crate) fn local_host(&self) -> Result<Host, SelectionError> {
         match self.remote_name() {
-            Some(name) => Err(ChoiceError::NotLocal(name)),
+            Some(name) => Err(SelectionError::NotLocal(name)),
             None => Ok(self.socket()?),
         }
     }
@@ -70,7 +70,7 @@ impl Choice {
     pub(crate) fn socket(&self) -> Result<Host, HostError> {
         match self {
             Self::Socket(host) => Host::parse(host),
-            Self::Typed(_) | Self::Inherited(_) | Self::Current => Host::parse(super::DEFAULT),
+            Self::FromFlag(_) | Self::FromEnv(_) | Self::Current => Host::parse(super::DEFAULT),
         }
     }
 
@@ -78,14 +78,14 @@ impl Choice {
     pub(crate) fn context_name(&self) -> Option<String> {
         match self {
             Self::Socket(_) => None,
-            Self::Typed(name) | Self::Inherited(name) => Some(name.clone()),
+            Self::FromFlag(name) | Self::FromEnv(name) => Some(name.clone()),
             Self::Current => Some(context::current()),
         }
     }
 
     /// Returns the value of `--context`, if it was passed.
     pub(crate) fn typed_context(&self) -> Option<&str> {
-        if let Self::Typed(name) = self { Some(name) } else { None }
+        if let Self::FromFlag(name) = self { Some(name) } else { None }
     }
 
     /// Returns the environment variable that overrides the current context, if one is set.

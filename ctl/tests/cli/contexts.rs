@@ -11,7 +11,8 @@ struct User(Scratch);
 impl User {
     fn new() -> Self {
         let home = Scratch::new();
-        fs::create_dir_all(home.path(".config/coffer/contexts")).expect("create the contexts directory");
+        fs::create_dir_all(home.path(".config/coffer/contexts"))
+            .expect("create the contexts directory");
         for (name, until) in [("prod", 1_000_000_000), ("test", i64::MAX)] {
             let text = format!(
                 r#"{{"Addresses": ["{name}:2376", "b:1"], "Root": "", "Identity": "alice", "SSHKey": "/nowhere", "SessionUntil": {until}}}"#

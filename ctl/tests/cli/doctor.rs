@@ -36,7 +36,11 @@ fn doctor_reports_findings_hints_and_exit_code() {
     let all = said["Findings"].as_array().unwrap();
     for one in all {
         let is_fine = one["Grade"] == "fine";
-        assert_eq!(one["Cure"] == "", is_fine, "expected a hint exactly when there is a problem: {one}");
+        assert_eq!(
+            one["Cure"] == "",
+            is_fine,
+            "expected a hint exactly when there is a problem: {one}"
+        );
         assert_ne!(one["Found"], "", "{one}");
     }
     for what in

@@ -30,7 +30,7 @@ use tonic::{Request, Response, Status};
 use tower::Service;
 
 use crate::support::Scratch;
-use values::Stored;
+use values::StoredValue;
 
 pub(crate) const ROOT: &str = "-----BEGIN CERTIFICATE-----\nAAEC\n-----END CERTIFICATE-----\n";
 pub(crate) const UNLOCK_KEY: &str = "SWMKEY-1-k";
@@ -43,11 +43,11 @@ const CREATED_AT: i64 = 1_795_206_672_518_797_996;
 
 /// The fake daemon's state.
 #[derive(Default)]
-pub(crate) struct Kept {
+pub(crate) struct FakeState {
     initialized: bool,
     /// Keyed by name.
-    pub(crate) secrets: BTreeMap<String, Stored>,
-    pub(crate) configs: BTreeMap<String, Stored>,
+    pub(crate) secrets: BTreeMap<String, StoredValue>,
+    pub(crate) configs: BTreeMap<String, StoredValue>,
     pub(crate) services: BTreeMap<String, v1::Service>,
     /// Sorted oldest first. Events before the first one count as discarded.
     pub(crate) events: Vec<v1::Event>,
@@ -70,14 +70,14 @@ fn pending(key: &str) -> v1::PendingUnlockKey {
 /// A running fake daemon and its socket.
 pub(crate) struct Fake {
     scratch: Scratch,
-    kept: Arc<Mutex<Kept>>,
+    kept: Arc<Mutex<FakeState>>,
     _runtime: tokio::runtime::Runtime,
 }
 
 impl Fake {
     pub(crate) fn start() -> Self {
         let scratch = Scratch::new();
-        let kept = Arc::new(Mutex::new(Kept::default()));
+        let kept = Arc::new(Mutex::new(FakeState::default()));
         let runtime = tokio::runtime::Builder::new_multi_thread()
             .worker_threads(1)
             .enable_all()
@@ -86,7 +86,7 @@ impl Fake {
         let entered = runtime.enter();
         let listener = UnixListener::bind(scratch.path("fake.sock")).expect("bind the socket");
         drop(entered);
-        runtime.spawn(serve(listener, Answers(Arc::clone(&kept))));
+        runtime.spawn(serve(listener, FakeService(Arc::clone(&kept))));
         Self { scratch, kept, _runtime: runtime }
     }
 
@@ -94,7 +94,7 @@ impl Fake {
         self.scratch.path("fake.sock")
     }
 
-    pub(crate) fn kept(&self) -> MutexGuard<'_, Kept> {
+    pub(crate) fn kept(&self) -> MutexGuard<'_, FakeState> {
         self.kept.lock().expect("the lock is not poisoned")
     }
 
@@ -115,7 +115,7 @@ pub(crate) fn daemon_script(socket: &Path, notes: &Path) -> String {
     )
 }
 
-async fn serve(listener: UnixListener, answers: Answers) {
+async fn serve(listener: UnixListener, answers: FakeService) {
     let incoming = stream::unfold(listener, |listener| async {
         let accepted = listener.accept().await.map(|(stream, _)| stream);
         Some((accepted, listener))
@@ -125,15 +125,15 @@ async fn serve(listener: UnixListener, answers: Answers) {
 }
 
 #[derive(Clone)]
-struct Answers(Arc<Mutex<Kept>>);
+struct FakeService(Arc<Mutex<FakeState>>);
 
-impl Answers {
-    fn kept(&self) -> MutexGuard<'_, Kept> {
+impl FakeService {
+    fn kept(&self) -> MutexGuard<'_, FakeState> {
         self.0.lock().expect("the lock is not poisoned")
     }
 }
 
-impl Service<http::Request<Body>> for Answers {
+impl Service<http::Request<Body>> for FakeService {
     type Response = http::Response<Body>;
     type Error = Infallible;
     type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Infallible>> + Send>>;
@@ -157,16 +157,16 @@ impl Service<http::Request<Body>> for Answers {
     }
 }
 
-type Answer<T> = Result<Response<T>, Status>;
+type RpcResult<T> = Result<Response<T>, Status>;
 
 #[expect(clippy::unnecessary_wraps, reason = "every handler returns a Result")]
-fn answer<T>(message: T) -> Answer<T> {
+fn answer<T>(message: T) -> RpcResult<T> {
     Ok(Response::new(message))
 }
 
 #[tonic::async_trait]
-impl Swarm for Answers {
-    async fn init(&self, _: Request<v1::InitRequest>) -> Answer<v1::InitResponse> {
+impl Swarm for FakeService {
+    async fn init(&self, _: Request<v1::InitRequest>) -> RpcResult<v1::InitResponse> {
         let was = std::mem::replace(&mut self.kept().initialized, true);
         if was {
             return Err(Status::unavailable("This node is already part of a swarm."));
@@ -184,7 +184,7 @@ impl Swarm for Answers {
     async fn update(
         &self,
         request: Request<v1::UpdateSwarmRequest>,
-    ) -> Answer<v1::UpdateSwarmResponse> {
+    ) -> RpcResult<v1::UpdateSwarmResponse> {
         let is_on = request.into_inner().autolock == Some(true);
         answer(v1::UpdateSwarmResponse {
             pending_key: is_on.then(|| pending(UNLOCK_KEY)),
@@ -195,7 +195,7 @@ impl Swarm for Answers {
     async fn unlock_key(
         &self,
         request: Request<v1::UnlockKeyRequest>,
-    ) -> Answer<v1::UnlockKeyResponse> {
+    ) -> RpcResult<v1::UnlockKeyResponse> {
         if !self.kept().initialized {
             return answer(v1::UnlockKeyResponse::default());
         }
@@ -206,22 +206,25 @@ impl Swarm for Answers {
     async fn activate_unlock_key(
         &self,
         _: Request<v1::ActivateUnlockKeyRequest>,
-    ) -> Answer<v1::ActivateUnlockKeyResponse> {
+    ) -> RpcResult<v1::ActivateUnlockKeyResponse> {
         answer(v1::ActivateUnlockKeyResponse {})
     }
 
-    async fn unlock(&self, _: Request<v1::UnlockRequest>) -> Answer<v1::UnlockResponse> {
+    async fn unlock(&self, _: Request<v1::UnlockRequest>) -> RpcResult<v1::UnlockResponse> {
         Err(Status::failed_precondition("swarm is not locked"))
     }
 
-    async fn await_lock(&self, _: Request<v1::AwaitLockRequest>) -> Answer<v1::AwaitLockResponse> {
+    async fn await_lock(
+        &self,
+        _: Request<v1::AwaitLockRequest>,
+    ) -> RpcResult<v1::AwaitLockResponse> {
         answer(v1::AwaitLockResponse { old_audit: true, unconfirmed: Vec::new() })
     }
 
     async fn inspect(
         &self,
         _: Request<v1::InspectSwarmRequest>,
-    ) -> Answer<v1::InspectSwarmResponse> {
+    ) -> RpcResult<v1::InspectSwarmResponse> {
         let kept = self.kept();
         if !kept.initialized {
             return Err(Status::unavailable(NOT_A_MANAGER));
@@ -235,7 +238,7 @@ impl Swarm for Answers {
         })
     }
 
-    async fn join(&self, request: Request<v1::JoinRequest>) -> Answer<v1::JoinResponse> {
+    async fn join(&self, request: Request<v1::JoinRequest>) -> RpcResult<v1::JoinResponse> {
         let asked = request.into_inner();
         if asked.token != "SWMTKN-1-m" {
             return Err(Status::invalid_argument("invalid join token"));
@@ -246,7 +249,7 @@ impl Swarm for Answers {
         answer(v1::JoinResponse { node_id: NODE.to_owned(), role, done })
     }
 
-    async fn leave(&self, request: Request<v1::LeaveRequest>) -> Answer<v1::LeaveResponse> {
+    async fn leave(&self, request: Request<v1::LeaveRequest>) -> RpcResult<v1::LeaveResponse> {
         if request.into_inner().force {
             return answer(v1::LeaveResponse::default());
         }
@@ -256,7 +259,7 @@ impl Swarm for Answers {
     async fn rotate_token(
         &self,
         request: Request<v1::RotateTokenRequest>,
-    ) -> Answer<v1::JoinTokensResponse> {
+    ) -> RpcResult<v1::JoinTokensResponse> {
         let is_worker = request.into_inner().role() == v1::NodeRole::Worker;
         answer(v1::JoinTokensResponse {
             worker: if is_worker { "SWMTKN-1-w2" } else { "SWMTKN-1-w" }.to_owned(),
@@ -267,7 +270,7 @@ impl Swarm for Answers {
         })
     }
 
-    async fn status(&self, _: Request<v1::StatusRequest>) -> Answer<v1::StatusResponse> {
+    async fn status(&self, _: Request<v1::StatusRequest>) -> RpcResult<v1::StatusResponse> {
         let initialized = self.kept().initialized;
         let warning = v1::Warning {
             text: "there is no leader".to_owned(),
@@ -286,18 +289,24 @@ impl Swarm for Answers {
     async fn rotate_keys(
         &self,
         _: Request<v1::RotateKeysRequest>,
-    ) -> Answer<v1::RotateKeysResponse> {
+    ) -> RpcResult<v1::RotateKeysResponse> {
         self.kept().key_rotations += 1;
         answer(v1::RotateKeysResponse { status: self.next_status(), index: 1 })
     }
 
-    async fn key_status(&self, _: Request<v1::KeyStatusRequest>) -> Answer<v1::KeyStatusResponse> {
+    async fn key_status(
+        &self,
+        _: Request<v1::KeyStatusRequest>,
+    ) -> RpcResult<v1::KeyStatusResponse> {
         answer(v1::KeyStatusResponse { status: self.next_status(), index: 1 })
     }
 
     type WatchKeysStream = stream::BoxStream<'static, Result<v1::KeyStatusResponse, Status>>;
 
-    async fn watch_keys(&self, _: Request<v1::KeyStatusRequest>) -> Answer<Self::WatchKeysStream> {
+    async fn watch_keys(
+        &self,
+        _: Request<v1::KeyStatusRequest>,
+    ) -> RpcResult<Self::WatchKeysStream> {
         let all = self.kept().keys.clone().into_iter();
         let all = all.map(|status| Ok(v1::KeyStatusResponse { status: Some(status), index: 0 }));
         answer(Box::pin(stream::iter(all).chain(stream::pending())))
@@ -306,7 +315,7 @@ impl Swarm for Answers {
     async fn join_tokens(
         &self,
         _: Request<v1::JoinTokensRequest>,
-    ) -> Answer<v1::JoinTokensResponse> {
+    ) -> RpcResult<v1::JoinTokensResponse> {
         answer(v1::JoinTokensResponse {
             worker: "SWMTKN-1-w".to_owned(),
             manager: "SWMTKN-1-m".to_owned(),
@@ -317,7 +326,7 @@ impl Swarm for Answers {
     }
 }
 
-impl Answers {
+impl FakeService {
     fn next_status(&self) -> Option<v1::KeyStatus> {
         let keys = &mut self.kept().keys;
         if keys.len() > 1 { keys.pop_front() } else { keys.front().cloned() }
@@ -325,8 +334,8 @@ impl Answers {
 }
 
 #[tonic::async_trait]
-impl Nodes for Answers {
-    async fn list(&self, _: Request<v1::ListNodesRequest>) -> Answer<v1::ListNodesResponse> {
+impl Nodes for FakeService {
+    async fn list(&self, _: Request<v1::ListNodesRequest>) -> RpcResult<v1::ListNodesResponse> {
         let is_silent = self.kept().is_silent;
         if is_silent {
             return std::future::pending().await;
@@ -353,7 +362,7 @@ impl Nodes for Answers {
     async fn inspect(
         &self,
         request: Request<v1::InspectNodeRequest>,
-    ) -> Answer<v1::InspectNodeResponse> {
+    ) -> RpcResult<v1::InspectNodeResponse> {
         let reference = request.into_inner().reference;
         let role = match reference.as_str() {
             "host" | "self" => v1::NodeRole::Manager,
@@ -373,20 +382,20 @@ impl Nodes for Answers {
     async fn confirm(
         &self,
         request: Request<v1::ConfirmNodeRequest>,
-    ) -> Answer<v1::ChangeResponse> {
+    ) -> RpcResult<v1::ChangeResponse> {
         let v1::ConfirmNodeRequest { reference, hostname, .. } = request.into_inner();
         assert_eq!((reference.as_str(), hostname.as_str()), (NODE, "hand"));
         answer(v1::ChangeResponse { index: 1 })
     }
 
-    async fn renew(&self, _: Request<v1::RenewNodeRequest>) -> Answer<v1::ChangeResponse> {
+    async fn renew(&self, _: Request<v1::RenewNodeRequest>) -> RpcResult<v1::ChangeResponse> {
         answer(v1::ChangeResponse { index: 1 })
     }
 
     async fn reenroll(
         &self,
         request: Request<v1::ReenrollNodeRequest>,
-    ) -> Answer<v1::ReenrollNodeResponse> {
+    ) -> RpcResult<v1::ReenrollNodeResponse> {
         let v1::ReenrollNodeRequest { reference, ttl_secs } = request.into_inner();
         let token = match (reference.as_str(), ttl_secs) {
             ("host", _) => String::new(),
@@ -402,12 +411,18 @@ impl Nodes for Answers {
         })
     }
 
-    async fn update(&self, request: Request<v1::UpdateNodeRequest>) -> Answer<v1::ChangeResponse> {
+    async fn update(
+        &self,
+        request: Request<v1::UpdateNodeRequest>,
+    ) -> RpcResult<v1::ChangeResponse> {
         self.kept().node_updates.push(request.into_inner());
         answer(v1::ChangeResponse { index: 2 })
     }
 
-    async fn remove(&self, request: Request<v1::RemoveNodeRequest>) -> Answer<v1::ChangeResponse> {
+    async fn remove(
+        &self,
+        request: Request<v1::RemoveNodeRequest>,
+    ) -> RpcResult<v1::ChangeResponse> {
         let v1::RemoveNodeRequest { reference, force } = request.into_inner();
         if !force {
             let text = format!("node {reference} is not down and can't be removed");

@@ -17,9 +17,9 @@ const LINES: &str = "{{.Source}}|{{.Name}}|{{.Result}}|{{.Detail}}";
 type Page = (&'static str, u16, &'static str);
 
 /// The request line and headers of each request received.
-type Asked = Arc<Mutex<Vec<String>>>;
+type RequestLog = Arc<Mutex<Vec<String>>>;
 
-fn answer(mut stream: impl Read + Write, pages: &[Page], asked: &Asked) {
+fn answer(mut stream: impl Read + Write, pages: &[Page], asked: &RequestLog) {
     let (mut head, mut byte) = (Vec::new(), [0]);
     while !head.ends_with(b"\r\n\r\n") && stream.read(&mut byte).is_ok_and(|count| count == 1) {
         head.push(byte[0]);
@@ -36,10 +36,10 @@ fn answer(mut stream: impl Read + Write, pages: &[Page], asked: &Asked) {
 }
 
 /// Serves `pages` for the rest of the test, and returns the address and request log.
-fn serve(pages: &'static [Page]) -> (String, Asked) {
+fn serve(pages: &'static [Page]) -> (String, RequestLog) {
     let listener = TcpListener::bind("127.0.0.1:0").expect("bind a free port");
     let address = format!("http://{}", listener.local_addr().expect("the listener has an address"));
-    let asked = Asked::default();
+    let asked = RequestLog::default();
     let noted = Arc::clone(&asked);
     thread::spawn(move || {
         listener.incoming().flatten().for_each(|stream| answer(stream, pages, &noted));
@@ -171,7 +171,7 @@ const SWARM: &[Page] = &[
 
 #[test]
 fn docker_dry_run_sends_only_get_requests() {
-    let (fake, scratch, asked) = (Fake::start(), Scratch::new(), Asked::default());
+    let (fake, scratch, asked) = (Fake::start(), Scratch::new(), RequestLog::default());
     let listener = UnixListener::bind(scratch.path("docker.sock")).unwrap();
     let noted = Arc::clone(&asked);
     thread::spawn(move || {

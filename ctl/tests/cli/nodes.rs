@@ -24,7 +24,10 @@ fn missing_or_oversized_token_is_rejected_locally() {
     let none = fake.run(&["swarm", "join", "10.0.0.1:2377"], b"");
     assert!(none.code == Some(1) && none.stderr.contains("a join token is required"), "{none:?}");
     let long = fake.run(&["swarm", "join", "--token", "-", "10.0.0.1:2377"], &[b'a'; 5_000]);
-    assert!(long.code == Some(1) && long.stderr.contains("token on standard input is too long"), "{long:?}");
+    assert!(
+        long.code == Some(1) && long.stderr.contains("token on standard input is too long"),
+        "{long:?}"
+    );
 }
 
 #[test]
@@ -149,7 +152,8 @@ fn node_inspect_matches_docker_format() {
     let run = fake.run(&["node", "inspect", "nobody"], b"");
     assert_eq!(run, failed("[]\n", "Error response from daemon: node nobody not found\n"));
     let run = fake.run(&["node", "inspect", "--pretty", "host", "nobody", "hand"], b"");
-    let (host, hand) = run.stdout.split_once("\n\n").expect("nodes should be separated by a blank line");
+    let (host, hand) =
+        run.stdout.split_once("\n\n").expect("nodes should be separated by a blank line");
     assert!(host.contains("Hostname:           host\n") && host.contains("manager"), "{host}");
     assert!(hand.contains("Hostname:           hand\n") && hand.contains("worker"), "{hand}");
     assert_eq!(run.stderr, "Error response from daemon: node nobody not found\n");

@@ -424,11 +424,11 @@ fn non_grpc_listener_is_reported() {
         });
         let run = run_at(&socket, &["secret", "ls"], b"");
         stranger.join().unwrap();
-        assert_no_proper_answer(&run, &socket);
+        assert_invalid_response(&run, &socket);
     }
 }
 
-fn assert_no_proper_answer(run: &Run, socket: &Path) {
+fn assert_invalid_response(run: &Run, socket: &Path) {
     assert_eq!((run.code, run.stdout.as_str()), (Some(1), ""));
     let start = format!("no valid response from unix://{}: ", socket.display());
     assert!(run.stderr.starts_with(&start), "{}", run.stderr);
@@ -444,5 +444,5 @@ fn closed_connection_is_reported() {
     let stranger = thread::spawn(move || drop(listener.accept().unwrap()));
     let run = run_at(&socket, &["secret", "ls"], b"");
     stranger.join().unwrap();
-    assert_no_proper_answer(&run, &socket);
+    assert_invalid_response(&run, &socket);
 }

@@ -175,8 +175,7 @@ fn audit_tail_renders_table_or_template() {
     let table = [header.to_owned(), row("OK"), row("NotFound")].concat();
     assert_eq!(fake.run(&["audit", "tail"], b""), printed(&table));
     let run = fake.run(&["audit", "tail", "-f", "--format", "{{.Number}}"], b"");
-    let text =
-        "cofferd closed the stream; with --cursor-file, rerun the command to resume where it stopped\n";
+    let text = "cofferd closed the stream; with --cursor-file, rerun the command to resume where it stopped\n";
     assert_eq!(run, failed("1\n2\n", text));
 }
 

@@ -14,7 +14,9 @@ fn create_prints_join_command_or_bare_token() {
                    coffer swarm join --token SWMTKN-1-f 127.0.0.1:2377\n\n";
     let how = |lets_in| {
         let end = "To revoke it, run 'coffer swarm join-token revoke tok3'.\n";
-        printed(&format!("{command}This token is shown only once. It is valid for {lets_in}.\n{end}"))
+        printed(&format!(
+            "{command}This token is shown only once. It is valid for {lets_in}.\n{end}"
+        ))
     };
     assert_eq!(create(&["manager"]), how("any number of nodes for 24 hours"));
     let twice = create(&["manager", "--ttl", "30m", "--uses", "2"]);

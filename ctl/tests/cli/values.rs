@@ -22,7 +22,8 @@ impl Fake {
     fn hold(&self, class: &str, name: &str, version: u32) {
         let mut kept = self.kept();
         let shelf = if class == "secret" { &mut kept.secrets } else { &mut kept.configs };
-        shelf.get_mut(name).expect("the object should exist").holders = vec![(version, "web".to_owned(), 2)];
+        shelf.get_mut(name).expect("the object should exist").holders =
+            vec![(version, "web".to_owned(), 2)];
     }
 
     fn versions(&self, class: &str, name: &str) -> String {
@@ -297,14 +298,14 @@ fn trailing_newline_is_reported_or_trimmed() {
     let fake = Fake::start();
     let scratch = Scratch::new();
     let file = scratch.file("f", b"two\n").display().to_string();
-    let cure = "ends with a newline: use printf, or --trim-newline";
+    let hint = "ends with a newline: use printf, or --trim-newline";
     for class in CLASSES {
         let run = fake.run(&[class, "create", "a", "-"], b"one\n");
-        assert_eq!((run.code, run.stderr), (Some(0), format!("the value {cure}\n")));
+        assert_eq!((run.code, run.stderr), (Some(0), format!("the value {hint}\n")));
         fake.said(&[class, "create", "--trim-newline", "b", "-"], b"one\n");
         let both = [format!("a={file}"), "b=-".to_owned()];
         let run = fake.run(&[class, "rotate", &both[0], &both[1]], b"two");
-        assert_eq!((run.code, run.stderr), (Some(0), format!("the value of a {cure}\n")));
+        assert_eq!((run.code, run.stderr), (Some(0), format!("the value of a {hint}\n")));
         fake.said(&[class, "rotate", "--trim-newline", &both[0], &both[1]], b"three\n\n");
         let run = fake.run(&[class, "rotate", "--trim-newline", "a", "-"], b"\n");
         let text = "the value of a contains only a newline\n";

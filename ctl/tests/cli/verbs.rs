@@ -75,7 +75,11 @@ fn autolock_output_matches_docker() {
     assert!(init.stdout.ends_with(&format!("'coffer access --help'.\n\n{}", unlock("SWMKEY-1-k"))));
     let on = fake.run(&["swarm", "update", "--autolock=true"], b"");
     assert_eq!(on.stdout, format!("Swarm updated.\n{}", unlock("SWMKEY-1-k")));
-    assert!(on.stderr.contains("Old copies of this disk still contain the CA key"), "{}", on.stderr);
+    assert!(
+        on.stderr.contains("Old copies of this disk still contain the CA key"),
+        "{}",
+        on.stderr
+    );
     let off = fake.run(&["swarm", "update", "--autolock=false"], b"");
     assert_eq!(off, printed("Swarm updated.\n"));
     assert_eq!(fake.run(&["swarm", "unlock-key", "-q"], b""), printed("SWMKEY-1-k\n"));
@@ -284,7 +288,10 @@ fn services_and_tasks_are_listed_inspected_and_removed() {
     let tasks = "web.1 host Running \"sleep 9\"\nweb.2 host Running \"sleep 9\"\n";
     assert_eq!(fake.run(&["service", "ps", "--format", format, "web"], b""), printed(tasks));
     let run = fake.run(&["service", "inspect", "--pretty", "web"], b"");
-    assert!(run.code == Some(0) && run.stdout.contains("Tasks         2 of 2 running\n"), "{run:?}");
+    assert!(
+        run.code == Some(0) && run.stdout.contains("Tasks         2 of 2 running\n"),
+        "{run:?}"
+    );
     let run = fake.run(&["service", "inspect", "-f", "{{.Spec.Mode}}", "web"], b"");
     assert_eq!(run, printed("map[Replicated:map[Replicas:2]]\n"));
     let missing = "Error response from daemon: service none not found\n";

@@ -9,12 +9,12 @@ use std::time::Instant;
 use fuser::Request;
 use parking_lot::{Mutex, RwLock, RwLockReadGuard, RwLockWriteGuard};
 
-use crate::audit::{self, OpenOutcome, OpenRecord, Opens, Recorded};
-use crate::namespace::{Inside, program_of};
+use crate::audit::{self, OpenObserver, OpenOutcome, OpenRecord, Recorded};
+use crate::namespace::{AccessScope, program_of};
 use crate::nodeid::{Ino, ROOT};
-use crate::notice::Pending;
-use crate::server::returning::{Returning, Step};
-use crate::tree::{Door, Found, Listing, News, Refusal, Tree};
+use crate::notifications::InvalidationQueue;
+use crate::server::retries::{OpenRetries, RetryState};
+use crate::tree::{ChangeCount, FsError, Listing, LookupResult, OpenTarget, Tree};
 
 /// The sender of a request.
 #[derive(Debug, Clone, Copy)]
@@ -32,14 +32,18 @@ impl Caller {
 
 pub(crate) struct Gate {
     tree: RwLock<Tree>,
-    returning: Mutex<Returning>,
-    opens: Arc<dyn Opens>,
-    pending: Arc<Pending>,
+    retries: Mutex<OpenRetries>,
+    opens: Arc<dyn OpenObserver>,
+    pending: Arc<InvalidationQueue>,
 }
 
 impl Gate {
-    pub(crate) fn new(tree: Tree, opens: Arc<dyn Opens>, pending: Arc<Pending>) -> Self {
-        Self { tree: RwLock::new(tree), returning: Mutex::default(), opens, pending }
+    pub(crate) fn new(
+        tree: Tree,
+        opens: Arc<dyn OpenObserver>,
+        pending: Arc<InvalidationQueue>,
+    ) -> Self {
+        Self { tree: RwLock::new(tree), retries: Mutex::default(), opens, pending }
     }
 
     /// Locks the tree for reading.
@@ -59,9 +63,9 @@ impl Gate {
         caller: Caller,
         parent: Ino,
         name: &[u8],
-    ) -> Result<Found, Refusal> {
+    ) -> Result<LookupResult, FsError> {
         let now = Instant::now();
-        let is_sent_back = self.returning.lock().is_sent_back(caller.tid, now);
+        let is_sent_back = self.retries.lock().is_retrying(caller.tid, now);
         if !is_sent_back {
             return self.tree().lookup(parent, name);
         }
@@ -78,16 +82,16 @@ impl Gate {
         };
         let before = match found {
             Ok(found) if found.attributes.is_directory => None,
-            Ok(found) => self.returning.lock().hold(caller.tid, found.attributes.ino, now),
-            Err(_) => held(self.returning.lock().forget(caller.tid)),
+            Ok(found) => self.retries.lock().hold(caller.tid, found.attributes.ino, now),
+            Err(_) => held(self.retries.lock().forget(caller.tid)),
         };
         self.release_all(before);
         found
     }
 
     /// Checks the caller's access, pins the version and records the open. Fails closed.
-    pub(crate) fn open(&self, caller: Caller, ino: Ino) -> Result<(), Refusal> {
-        let step = self.returning.lock().forget(caller.tid);
+    pub(crate) fn open(&self, caller: Caller, ino: Ino) -> Result<(), FsError> {
+        let step = self.retries.lock().forget(caller.tid);
         let is_held = held(step) == Some(ino);
         let opened = self.open_held(caller, ino, is_held);
         if opened.is_err() || !is_held {
@@ -95,12 +99,12 @@ impl Gate {
         }
         // Track only one retry. A thread that gets `ESTALE` on its retry did not look the name up
         // again.
-        if opened == Err(Refusal::Stale) && step.is_none() {
+        if opened == Err(FsError::Stale) && step.is_none() {
             let now = Instant::now();
             let swept = {
-                let mut returning = self.returning.lock();
-                let swept = returning.sweep(now);
-                returning.send_back(caller.tid, now);
+                let mut retries = self.retries.lock();
+                let swept = retries.sweep(now);
+                retries.start_retry(caller.tid, now);
                 swept
             };
             self.release_all(swept);
@@ -108,39 +112,39 @@ impl Gate {
         opened
     }
 
-    fn open_held(&self, caller: Caller, ino: Ino, is_held: bool) -> Result<(), Refusal> {
-        let door = self.tree().door(ino, is_held)?;
-        let outcome = outcome(door.admitted.as_ref(), caller);
+    fn open_held(&self, caller: Caller, ino: Ino, is_held: bool) -> Result<(), FsError> {
+        let target = self.tree().open_target(ino, is_held)?;
+        let outcome = outcome(target.admitted.as_ref(), caller);
         if outcome != OpenOutcome::Admitted {
             // Access is denied whether or not the record is stored.
-            audit::tell(self.opens.as_ref(), record(door, caller, outcome));
-            return Err(Refusal::Stranger);
+            audit::notify(self.opens.as_ref(), record(target, caller, outcome));
+            return Err(FsError::AccessDenied);
         }
         if !is_held {
             // If the version was superseded in the meantime, the kernel retries with the new one.
             self.tree_mut().open(ino)?;
         }
-        match audit::tell(self.opens.as_ref(), record(door, caller, outcome)) {
+        match audit::notify(self.opens.as_ref(), record(target, caller, outcome)) {
             Recorded::Kept => Ok(()),
             Recorded::Lost => {
                 if !is_held {
                     self.release(ino);
                 }
-                Err(Refusal::Unrecorded)
+                Err(FsError::Unrecorded)
             }
         }
     }
 
     /// Checks an open of `..events`, and returns the number of changes so far.
-    pub(crate) fn watch(&self, caller: Caller, ino: Ino) -> Option<Result<News, Refusal>> {
-        let (news, admitted) = self.tree().news(ino)?;
+    pub(crate) fn watch(&self, caller: Caller, ino: Ino) -> Option<Result<ChangeCount, FsError>> {
+        let (news, admitted) = self.tree().change_count(ino)?;
         let is_inside = outcome(admitted.as_ref(), caller) == OpenOutcome::Admitted;
-        Some(if is_inside { Ok(news) } else { Err(Refusal::Stranger) })
+        Some(if is_inside { Ok(news) } else { Err(FsError::AccessDenied) })
     }
 
     /// Releases the nodes pinned for threads that never retried.
     pub(crate) fn sweep(&self) {
-        let swept = self.returning.lock().sweep(Instant::now());
+        let swept = self.retries.lock().sweep(Instant::now());
         self.release_all(swept);
     }
 
@@ -168,25 +172,25 @@ impl Gate {
     }
 
     /// Lists a directory, if the caller is allowed to open its files.
-    pub(crate) fn listing(&self, caller: Caller, ino: Ino) -> Result<Arc<Listing>, Refusal> {
+    pub(crate) fn listing(&self, caller: Caller, ino: Ino) -> Result<Arc<Listing>, FsError> {
         let (listing, admitted) = self.tree().listing(ino)?;
         // The root always lists as empty, so it needs no access check.
         if ino == ROOT || outcome(admitted.as_ref(), caller) == OpenOutcome::Admitted {
             Ok(listing)
         } else {
-            Err(Refusal::Stranger)
+            Err(FsError::AccessDenied)
         }
     }
 }
 
-fn held(step: Option<Step>) -> Option<Ino> {
+fn held(step: Option<RetryState>) -> Option<Ino> {
     match step {
-        Some(Step::Holds(ino)) => Some(ino),
-        Some(Step::SentBack) | None => None,
+        Some(RetryState::Pinned(ino)) => Some(ino),
+        Some(RetryState::Stale) | None => None,
     }
 }
 
-fn outcome(admitted: Option<&Inside>, caller: Caller) -> OpenOutcome {
+fn outcome(admitted: Option<&AccessScope>, caller: Caller) -> OpenOutcome {
     match admitted {
         None => OpenOutcome::NotYetAdmitted,
         Some(inside) if inside.covers(caller.tid) => OpenOutcome::Admitted,
@@ -194,12 +198,12 @@ fn outcome(admitted: Option<&Inside>, caller: Caller) -> OpenOutcome {
     }
 }
 
-fn record(door: Door, caller: Caller, outcome: OpenOutcome) -> OpenRecord {
+fn record(target: OpenTarget, caller: Caller, outcome: OpenOutcome) -> OpenRecord {
     OpenRecord {
-        subtree: door.subtree,
-        name: door.name.as_str().to_owned(),
-        object: door.object,
-        version: door.version,
+        subtree: target.subtree,
+        name: target.name.as_str().to_owned(),
+        object: target.object,
+        version: target.version,
         pid: caller.tid,
         program: program_of(caller.tid),
         uid: caller.uid,
@@ -218,9 +222,9 @@ mod tests {
     use crate::nodeid::NodeIds;
     use crate::tree::File;
 
-    struct Keeping;
+    struct AcceptAll;
 
-    impl Opens for Keeping {
+    impl OpenObserver for AcceptAll {
         fn opened(&self, _record: OpenRecord) -> Recorded {
             Recorded::Kept
         }
@@ -249,7 +253,7 @@ mod tests {
         tree.admit(id, PidNamespace::of(std::process::id()).unwrap()).unwrap();
         let top = tree.subtree_named(id.segment().as_bytes()).unwrap().attributes.ino;
         let caller = Caller { tid: std::process::id(), uid: 0, gid: 0 };
-        (Gate::new(tree, Arc::new(Keeping), Arc::default()), id, top, caller)
+        (Gate::new(tree, Arc::new(AcceptAll), Arc::default()), id, top, caller)
     }
 
     fn find(gate: &Gate, caller: Caller, top: Ino) -> Ino {
@@ -261,12 +265,12 @@ mod tests {
         let (gate, id, top, caller) = gate();
         let first = find(&gate, caller, top);
         gate.tree_mut().replace(id, files(2)).unwrap();
-        assert_eq!(gate.open(caller, first), Err(Refusal::Stale));
+        assert_eq!(gate.open(caller, first), Err(FsError::Stale));
         let second = find(&gate, caller, top);
         gate.tree_mut().replace(id, files(3)).unwrap();
         assert_eq!(gate.open(caller, second), Ok(()));
         // The pin applies only once. The next open must not see an old version.
-        assert_eq!(gate.open(caller, second), Err(Refusal::Stale));
+        assert_eq!(gate.open(caller, second), Err(FsError::Stale));
         let third = find(&gate, caller, top);
         assert_eq!(gate.open(caller, third), Ok(()));
     }
@@ -276,11 +280,11 @@ mod tests {
         let (gate, id, top, caller) = gate();
         let first = find(&gate, caller, top);
         gate.tree_mut().replace(id, files(2)).unwrap();
-        assert_eq!(gate.open(caller, first), Err(Refusal::Stale));
+        assert_eq!(gate.open(caller, first), Err(FsError::Stale));
         let second = find(&gate, caller, top);
         gate.tree_mut().replace(id, files(3)).unwrap();
-        assert_eq!(gate.open(caller, first), Err(Refusal::Stale));
-        assert_eq!(gate.tree().read(second, 0, 1, false).err(), Some(Refusal::Revoked));
+        assert_eq!(gate.open(caller, first), Err(FsError::Stale));
+        assert_eq!(gate.tree().read(second, 0, 1, false).err(), Some(FsError::Revoked));
     }
 
     // Case D24.
@@ -289,7 +293,7 @@ mod tests {
         let (gate, _, top, caller) = gate();
         let ino = find(&gate, caller, top);
         let unseen = Caller { tid: 0, ..caller };
-        assert_eq!(gate.open(unseen, ino), Err(Refusal::Stranger));
-        assert_eq!(gate.listing(unseen, top).err(), Some(Refusal::Stranger));
+        assert_eq!(gate.open(unseen, ino), Err(FsError::AccessDenied));
+        assert_eq!(gate.listing(unseen, top).err(), Some(FsError::AccessDenied));
     }
 }

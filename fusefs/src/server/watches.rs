@@ -9,10 +9,10 @@ use crate::name::SubtreeId;
 
 /// The limits on open `..events` descriptors, per task and in total. The full list must fit in one
 /// small message for the process that takes over the file system.
-const OF_TASK_MAX: usize = 64;
-const ALL_MAX: usize = 900;
+const PER_TASK_MAX: usize = 64;
+const TOTAL_MAX: usize = 900;
 /// The per-task limit once half of the total is in use, so that a few tasks cannot starve the rest.
-const SHARE: usize = 4;
+const FAIR_SHARE: usize = 4;
 
 struct Watch {
     subtree: SubtreeId,
@@ -22,12 +22,12 @@ struct Watch {
     /// The kernel's poll handle, once the descriptor has been polled.
     waiter: Option<u64>,
     /// Whether the poll handle has been saved for the next daemon.
-    is_told: bool,
+    is_reported: bool,
 }
 
 impl Watch {
     fn of(subtree: SubtreeId, seen: u64) -> Self {
-        Self { subtree, seen, text: "".into(), waiter: None, is_told: false }
+        Self { subtree, seen, text: "".into(), waiter: None, is_reported: false }
     }
 }
 
@@ -39,8 +39,8 @@ impl Watches {
     pub(crate) fn open(&self, handle: u64, subtree: SubtreeId, seen: u64) -> bool {
         let mut watches = self.0.lock();
         let of_task = watches.values().filter(|watch| watch.subtree == subtree).count();
-        let task_max = if watches.len() < ALL_MAX / 2 { OF_TASK_MAX } else { SHARE };
-        let has_room = of_task < task_max && watches.len() < ALL_MAX;
+        let task_max = if watches.len() < TOTAL_MAX / 2 { PER_TASK_MAX } else { FAIR_SHARE };
+        let has_room = of_task < task_max && watches.len() < TOTAL_MAX;
         if has_room {
             watches.insert(handle, Watch::of(subtree, seen));
         }
@@ -74,22 +74,22 @@ impl Watches {
 
     /// Registers a waiter. If it has not been reported yet, reports the full list of waiters. This
     /// happens under the lock, so that the latest report is always complete.
-    pub(crate) fn wait(&self, handle: u64, waiter: u64, tell: impl FnOnce(&[u64]) -> bool) {
+    pub(crate) fn wait(&self, handle: u64, waiter: u64, report: impl FnOnce(&[u64]) -> bool) {
         let mut watches = self.0.lock();
         let Some(watch) = watches.get_mut(&handle) else { return };
-        if watch.waiter.replace(waiter) == Some(waiter) && watch.is_told {
+        if watch.waiter.replace(waiter) == Some(waiter) && watch.is_reported {
             return;
         }
         let all: Vec<u64> = watches.values().filter_map(|watch| watch.waiter).collect();
-        let is_told = tell(&all);
+        let is_reported = report(&all);
         if let Some(watch) = watches.get_mut(&handle) {
-            watch.is_told = is_told;
+            watch.is_reported = is_reported;
         }
     }
 
     /// Returns whether a descriptor has unread changes. An unknown descriptor is assumed to have
     /// some.
-    pub(crate) fn has_news(&self, handle: u64, changes: u64) -> bool {
+    pub(crate) fn has_changes(&self, handle: u64, changes: u64) -> bool {
         self.0.lock().get(&handle).is_none_or(|watch| watch.seen != changes)
     }
 
@@ -113,31 +113,31 @@ mod tests {
     fn descriptor_stays_readable_until_read_from_the_start() {
         let watches = Watches::default();
         assert!(watches.open(1, id(1), 5));
-        assert!(!watches.has_news(1, 5));
-        assert!(watches.has_news(1, 6));
+        assert!(!watches.has_changes(1, 5));
+        assert!(watches.has_changes(1, 6));
         assert_eq!(&*watches.read(1, id(1), 0, || (6, "a 2\n".into())), "a 2\n");
         assert_eq!(&*watches.read(1, id(1), 2, || (7, "a 3\n".into())), "a 2\n");
-        assert!(!watches.has_news(1, 6));
+        assert!(!watches.has_changes(1, 6));
         watches.close(1);
-        assert!(watches.has_news(1, 6), "an unknown descriptor may have missed a change");
+        assert!(watches.has_changes(1, 6), "an unknown descriptor may have missed a change");
     }
 
     #[test]
     fn each_waiter_is_reported_once() {
         let watches = Watches::default();
         assert!(watches.open(1, id(1), 0) && watches.open(2, id(2), 0));
-        let told = |handle, waiter, is_kept| {
-            let mut told = None;
+        let reported = |handle, waiter, is_kept| {
+            let mut reported = None;
             watches.wait(handle, waiter, |all| {
-                told = Some(all.to_vec());
+                reported = Some(all.to_vec());
                 is_kept
             });
-            told
+            reported
         };
-        assert_eq!(told(1, 71, true), Some(vec![71]));
-        assert_eq!(told(2, 72, false), Some(vec![71, 72]));
-        assert_eq!(told(2, 72, true), Some(vec![71, 72]), "a failed report should be retried");
-        assert_eq!(told(2, 72, true), None);
+        assert_eq!(reported(1, 71, true), Some(vec![71]));
+        assert_eq!(reported(2, 72, false), Some(vec![71, 72]));
+        assert_eq!(reported(2, 72, true), Some(vec![71, 72]), "a failed report should be retried");
+        assert_eq!(reported(2, 72, true), None);
         assert_eq!(watches.waiters(Some(id(2))), [72]);
         assert_eq!(watches.waiters(None), [71, 72]);
     }
@@ -146,7 +146,7 @@ mod tests {
     fn watches_per_task_are_limited() {
         let watches = Watches::default();
         let opened = (0..100).filter(|handle| watches.open(*handle, id(1), 0)).count();
-        assert_eq!(opened, OF_TASK_MAX);
+        assert_eq!(opened, PER_TASK_MAX);
         assert!(watches.open(1000, id(2), 0), "the limit should apply to each task separately");
     }
 
@@ -160,7 +160,7 @@ mod tests {
             while open(task) {}
         }
         for task in 50..100 {
-            assert!((0..SHARE).all(|_| open(task)), "task {task}");
+            assert!((0..FAIR_SHARE).all(|_| open(task)), "task {task}");
         }
     }
 }

@@ -9,11 +9,11 @@ use std::sync::{Arc, OnceLock};
 
 use super::listing::Entry;
 use super::{
-    Directory, File, Identity, Leaf, Listing, NoSuchSubtree, OLD_BYTES_MAX, Place, PublishError,
-    Revision, SUBTREE_FILES_MAX, Standing, Subtree, Tree, in_pages,
+    Directory, File, Leaf, LeafIdentity, LeafLocation, LeafState, Listing, NoSuchSubtree,
+    OLD_BYTES_MAX, PublishError, Revision, SUBTREE_FILES_MAX, Subtree, Tree, in_pages,
 };
 use crate::name::{FileName, SubtreeId};
-use crate::namespace::Inside;
+use crate::namespace::AccessScope;
 use crate::nodeid::{Domain, Ino, NodeIds, ROOT};
 
 /// The kernel cache entries to invalidate after a change.
@@ -28,7 +28,7 @@ pub(crate) struct Change {
 type Files = BTreeMap<FileName, File>;
 
 /// A directory entry, which is either a file or a subdirectory's files with their relative paths.
-enum Named<'a> {
+enum EntryContents<'a> {
     File(&'a File),
     Directory(Vec<(&'a str, &'a File)>),
 }
@@ -37,7 +37,7 @@ impl Tree {
     /// Publishes a new subtree.
     pub(crate) fn publish(&mut self, id: SubtreeId, files: Vec<File>) -> Result<(), PublishError> {
         if self.subtrees.contains_key(&id) {
-            return Err(PublishError::AlreadyPlanted);
+            return Err(PublishError::AlreadyPublished);
         }
         let files = by_name(files)?;
         let top = self.claim_directory(Domain::TopDirectory, id, 0);
@@ -63,7 +63,7 @@ impl Tree {
         files: Vec<File>,
     ) -> Result<Change, PublishError> {
         if !self.subtrees.contains_key(&id) {
-            return Err(PublishError::NotPlanted);
+            return Err(PublishError::NotPublished);
         }
         let files = by_name(files)?;
         let set = self.revision_of(id, &files);
@@ -80,7 +80,7 @@ impl Tree {
         let mut change = Change { attributes: self.show(id, &files), pages: Vec::new() };
         let objects = files.values().map(|file| file.object.as_str()).collect();
         self.retire(id, &objects, &mut change);
-        self.end_oldest(id, &mut change);
+        self.revoke_oldest(id, &mut change);
         Ok(change)
     }
 
@@ -88,7 +88,7 @@ impl Tree {
     pub(crate) fn admit(
         &mut self,
         id: SubtreeId,
-        inside: impl Into<Inside>,
+        inside: impl Into<AccessScope>,
     ) -> Result<(), NoSuchSubtree> {
         let subtree = self.subtrees.get_mut(&id).ok_or(NoSuchSubtree)?;
         subtree.admitted = Some(inside.into());
@@ -115,7 +115,7 @@ impl Tree {
             }
         }
         for ino in gone {
-            self.take_away(id, ino, &mut change);
+            self.revoke_leaf(id, ino, &mut change);
         }
         change
     }
@@ -129,7 +129,7 @@ impl Tree {
         let sets = subtree.previous.iter().chain([&subtree.set]).map(|set| set.directory);
         change.attributes.extend(self.remove_directories(sets.chain([subtree.top])));
         for ino in subtree.leaves {
-            self.take_away(id, ino, &mut change);
+            self.revoke_leaf(id, ino, &mut change);
         }
         change
     }
@@ -167,8 +167,8 @@ impl Tree {
         let (top, set) = (subtree.top, subtree.set);
         let mut changed = Vec::new();
         let all = || files.iter().map(|(name, file)| (name.as_str(), file)).collect();
-        self.fill(top, id, Place::Top, all(), &mut changed);
-        self.fill(set.directory, id, Place::Set { digest: set.digest }, all(), &mut changed);
+        self.fill(top, id, LeafLocation::Top, all(), &mut changed);
+        self.fill(set.directory, id, LeafLocation::Set { digest: set.digest }, all(), &mut changed);
         changed
     }
 
@@ -179,7 +179,7 @@ impl Tree {
         &mut self,
         directory: Ino,
         id: SubtreeId,
-        place: Place,
+        place: LeafLocation,
         files: Vec<(&str, &File)>,
         changed: &mut Vec<Ino>,
     ) {
@@ -191,8 +191,8 @@ impl Tree {
         let mut entries = Vec::new();
         for (name, named) in by_first_part(files) {
             let (ino, is_directory) = match named {
-                Named::File(file) => (self.put(id, place, file, changed), false),
-                Named::Directory(files) => {
+                EntryContents::File(file) => (self.put(id, place, file, changed), false),
+                EntryContents::Directory(files) => {
                     let known = before.get(name).filter(|entry| entry.is_directory);
                     let parts = [&directory.0.to_le_bytes(), name.as_bytes()];
                     let fresh = || self.claim(Domain::Subdirectory, &parts, |_| false);
@@ -223,8 +223,14 @@ impl Tree {
         all
     }
 
-    fn put(&mut self, id: SubtreeId, place: Place, file: &File, changed: &mut Vec<Ino>) -> Ino {
-        let identity = Identity {
+    fn put(
+        &mut self,
+        id: SubtreeId,
+        place: LeafLocation,
+        file: &File,
+        changed: &mut Vec<Ino>,
+    ) -> Ino {
+        let identity = LeafIdentity {
             place,
             name: file.name.clone(),
             object: file.object.clone(),
@@ -250,7 +256,7 @@ impl Tree {
             gid: file.gid,
             mode,
             modified_ns: file.modified_ns,
-            standing: Standing::Current(content),
+            state: LeafState::Current(content),
             opens: before.as_ref().map_or(0, |before| before.opens),
             is_paged: before.map_or_else(AtomicBool::default, |before| before.is_paged),
         };
@@ -279,7 +285,7 @@ impl Tree {
                 // the cached attributes would only cause a pointless request in the middle of an
                 // open.
                 Some(leaf) if is_granted(leaf) => self.remove_leaf(id, ino),
-                Some(_) | None => self.take_away(id, ino, change),
+                Some(_) | None => self.revoke_leaf(id, ino, change),
             }
         }
     }
@@ -290,9 +296,9 @@ impl Tree {
         let changes = subtree.map_or(0, |subtree| subtree.changes);
         subtree.into_iter().flat_map(|subtree| &subtree.leaves).filter_map(move |ino| {
             let leaf = self.leaves.get(ino)?;
-            match leaf.standing {
-                Standing::Superseded(_, at) if at < changes => Some((at, *ino, leaf.size())),
-                Standing::Superseded(..) | Standing::Current(_) | Standing::Revoked => None,
+            match leaf.state {
+                LeafState::Superseded(_, at) if at < changes => Some((at, *ino, leaf.size())),
+                LeafState::Superseded(..) | LeafState::Current(_) | LeafState::Revoked => None,
             }
         })
     }
@@ -303,27 +309,27 @@ impl Tree {
 
     /// Revokes the oldest open versions until the rest fit within the limit. Versions superseded by
     /// the last change are kept, since a reader may be partway through them.
-    fn end_oldest(&mut self, id: SubtreeId, change: &mut Change) {
+    fn revoke_oldest(&mut self, id: SubtreeId, change: &mut Change) {
         let mut newest_first: Vec<_> = self.old_leaves(id).collect();
         newest_first.sort_unstable_by(|a, b| b.cmp(a));
         let mut bytes: u64 = 0;
         for (_, ino, size) in newest_first {
             bytes = bytes.saturating_add(size);
             if bytes > OLD_BYTES_MAX {
-                self.take_away(id, ino, change);
+                self.revoke_leaf(id, ino, change);
             }
         }
     }
 
     /// Revokes a leaf, including for open descriptors. Its ID stays reserved until they are closed.
-    fn take_away(&mut self, id: SubtreeId, ino: Ino, change: &mut Change) {
+    fn revoke_leaf(&mut self, id: SubtreeId, ino: Ino, change: &mut Change) {
         match self.leaves.get_mut(&ino) {
             Some(leaf) if leaf.opens > 0 => {
-                leaf.standing = Standing::Revoked;
+                leaf.state = LeafState::Revoked;
                 change.pages.push(ino);
             }
             Some(leaf) => {
-                leaf.standing = Standing::Revoked;
+                leaf.state = LeafState::Revoked;
                 self.remove_leaf(id, ino);
                 change.attributes.push(ino);
             }
@@ -342,10 +348,10 @@ impl Tree {
     }
 
     /// Returns the ID of an identical existing leaf, or else a free ID.
-    fn claim_leaf(&self, id: SubtreeId, identity: &Identity) -> Ino {
+    fn claim_leaf(&self, id: SubtreeId, identity: &LeafIdentity) -> Ino {
         let (domain, digest) = match identity.place {
-            Place::Top => (Domain::TopFile, 0),
-            Place::Set { digest } => (Domain::SetFile, digest),
+            LeafLocation::Top => (Domain::TopFile, 0),
+            LeafLocation::Set { digest } => (Domain::SetFile, digest),
         };
         let parts: [&[u8]; 6] = [
             &id.number().to_le_bytes(),
@@ -389,8 +395,8 @@ impl Leaf {
     /// Marks a current version as superseded. An already superseded version keeps its change
     /// number.
     fn supersede(&mut self, changes: u64) {
-        if let Standing::Current(content) = &self.standing {
-            self.standing = Standing::Superseded(Arc::clone(content), changes);
+        if let LeafState::Current(content) = &self.state {
+            self.state = LeafState::Superseded(Arc::clone(content), changes);
         }
     }
 }
@@ -403,7 +409,7 @@ fn by_name(files: Vec<File>) -> Result<Files, PublishError> {
     for file in files {
         let name = file.name.clone();
         if sorted.insert(name.clone(), file).is_some() {
-            return Err(PublishError::NameTwice { name: name.as_str().to_owned() });
+            return Err(PublishError::DuplicateName { name: name.as_str().to_owned() });
         }
     }
     let both =
@@ -416,15 +422,15 @@ fn by_name(files: Vec<File>) -> Result<Files, PublishError> {
 
 /// Groups files by their first path component. [`by_name`] has already checked that no name is both
 /// a file and a directory.
-fn by_first_part<'a>(files: Vec<(&'a str, &'a File)>) -> BTreeMap<&'a str, Named<'a>> {
+fn by_first_part<'a>(files: Vec<(&'a str, &'a File)>) -> BTreeMap<&'a str, EntryContents<'a>> {
     let mut names = BTreeMap::new();
     for (name, file) in files {
         let Some((first, rest)) = name.split_once('/') else {
-            names.insert(name, Named::File(file));
+            names.insert(name, EntryContents::File(file));
             continue;
         };
-        let named = names.entry(first).or_insert_with(|| Named::Directory(Vec::new()));
-        if let Named::Directory(below) = named {
+        let named = names.entry(first).or_insert_with(|| EntryContents::Directory(Vec::new()));
+        if let EntryContents::Directory(below) = named {
             below.push((rest, file));
         }
     }

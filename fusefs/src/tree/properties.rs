@@ -6,7 +6,7 @@ use proptest::prelude::*;
 use super::*;
 
 #[derive(Debug, Clone)]
-enum Step {
+enum TreeOperation {
     Publish { subtree: u8, files: Vec<(u8, u8, u8)> },
     Replace { subtree: u8, files: Vec<(u8, u8, u8)> },
     Revoke { subtree: u8, object: u8, version: u8 },
@@ -15,24 +15,22 @@ enum Step {
     Release { which: usize },
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn operation() -> impl Strategy<Value = TreeOperation> {
     let files = || prop::collection::vec((0..5_u8, 0..3_u8, 0..3_u8), 0..4);
     prop_oneof![
-        (0..2_u8, files()).prop_map(|(subtree, files)| Step::Publish { subtree, files }),
-        (0..2_u8, files()).prop_map(|(subtree, files)| Step::Replace { subtree, files }),
-        (0..2_u8, files()).prop_map(|(subtree, files)| Step::Replace { subtree, files }),
-        (0..2_u8, 0..3_u8, 0..3_u8).prop_map(|(subtree, object, version)| Step::Revoke {
+        (0..2_u8, files()).prop_map(|(subtree, files)| TreeOperation::Publish { subtree, files }),
+        (0..2_u8, files()).prop_map(|(subtree, files)| TreeOperation::Replace { subtree, files }),
+        (0..2_u8, files()).prop_map(|(subtree, files)| TreeOperation::Replace { subtree, files }),
+        (0..2_u8, 0..3_u8, 0..3_u8).prop_map(|(subtree, object, version)| TreeOperation::Revoke {
             subtree,
             object,
             version
         }),
-        (0..2_u8).prop_map(|subtree| Step::Withdraw { subtree }),
-        (0..2_u8, 0..5_u8, any::<bool>()).prop_map(|(subtree, name, through_set)| Step::Open {
-            subtree,
-            name,
-            through_set
+        (0..2_u8).prop_map(|subtree| TreeOperation::Withdraw { subtree }),
+        (0..2_u8, 0..5_u8, any::<bool>()).prop_map(|(subtree, name, through_set)| {
+            TreeOperation::Open { subtree, name, through_set }
         }),
-        (0..8_usize).prop_map(|which| Step::Release { which }),
+        (0..8_usize).prop_map(|which| TreeOperation::Release { which }),
     ]
 }
 
@@ -64,7 +62,7 @@ fn file((name, object, version): (u8, u8, u8)) -> File {
 }
 
 /// An open descriptor, with its node and the contents that it should read until revoked.
-struct Held {
+struct OpenDescriptor {
     ino: Ino,
     bytes: Vec<u8>,
     is_dead: bool,
@@ -72,34 +70,34 @@ struct Held {
 
 #[derive(Default)]
 struct World {
-    held: Vec<Held>,
+    held: Vec<OpenDescriptor>,
 }
 
 impl World {
-    fn take(&mut self, tree: &mut Tree, step: Step) {
-        match step {
-            Step::Publish { subtree, files } => {
+    fn take(&mut self, tree: &mut Tree, operation: TreeOperation) {
+        match operation {
+            TreeOperation::Publish { subtree, files } => {
                 drop(tree.publish(id(subtree), files.into_iter().map(file).collect()));
             }
-            Step::Replace { subtree, files } => {
+            TreeOperation::Replace { subtree, files } => {
                 drop(tree.replace(id(subtree), files.into_iter().map(file).collect()));
             }
-            Step::Revoke { subtree, object, version } => {
+            TreeOperation::Revoke { subtree, object, version } => {
                 drop(tree.revoke(id(subtree), &format!("s{object}"), u64::from(version)));
             }
-            Step::Withdraw { subtree } => drop(tree.withdraw(id(subtree))),
-            Step::Open { subtree, name, through_set } => {
+            TreeOperation::Withdraw { subtree } => drop(tree.withdraw(id(subtree))),
+            TreeOperation::Open { subtree, name, through_set } => {
                 self.held.extend(open(tree, id(subtree), name, through_set));
             }
-            Step::Release { which } if which < self.held.len() => {
+            TreeOperation::Release { which } if which < self.held.len() => {
                 tree.release(self.held.swap_remove(which).ino);
             }
-            Step::Release { .. } => {}
+            TreeOperation::Release { .. } => {}
         }
     }
 }
 
-fn open(tree: &mut Tree, id: SubtreeId, name: u8, through_set: bool) -> Option<Held> {
+fn open(tree: &mut Tree, id: SubtreeId, name: u8, through_set: bool) -> Option<OpenDescriptor> {
     let mut directory = tree.subtree_named(id.segment().as_bytes()).ok()?.attributes.ino;
     if through_set {
         directory = tree.lookup(directory, SET_DIRECTORY.as_bytes()).unwrap().attributes.ino;
@@ -109,17 +107,17 @@ fn open(tree: &mut Tree, id: SubtreeId, name: u8, through_set: bool) -> Option<H
     let ino = ino.filter(|ino| tree.is_file(*ino))?;
     tree.open(ino).unwrap();
     let bytes = read(tree, ino).unwrap();
-    let door = tree.door(ino, false).unwrap();
-    let expected = [door.object.as_bytes()[1] - b'0', u8::try_from(door.version).unwrap()];
+    let target = tree.open_target(ino, false).unwrap();
+    let expected = [target.object.as_bytes()[1] - b'0', u8::try_from(target.version).unwrap()];
     assert_eq!(bytes, expected, "the contents should match the audited secret and version");
-    Some(Held { ino, bytes, is_dead: false })
+    Some(OpenDescriptor { ino, bytes, is_dead: false })
 }
 
-fn read(tree: &Tree, ino: Ino) -> Result<Vec<u8>, Refusal> {
+fn read(tree: &Tree, ino: Ino) -> Result<Vec<u8>, FsError> {
     tree.read(ino, 0, 100, false).map(|(content, part)| content.expose()[part].to_vec())
 }
 
-fn invariant_a_descriptor_reads_its_version_or_nothing_for_ever(tree: &Tree, held: &mut [Held]) {
+fn assert_descriptors_are_consistent(tree: &Tree, held: &mut [OpenDescriptor]) {
     for held in held {
         match read(tree, held.ino) {
             Ok(bytes) => {
@@ -127,18 +125,18 @@ fn invariant_a_descriptor_reads_its_version_or_nothing_for_ever(tree: &Tree, hel
                 assert_eq!(bytes, held.bytes);
             }
             Err(refusal) => {
-                assert_eq!(refusal, Refusal::Revoked);
+                assert_eq!(refusal, FsError::Revoked);
                 held.is_dead = true;
             }
         }
     }
 }
 
-fn invariant_nothing_is_kept_without_a_reason(tree: &Tree) {
+fn assert_no_leaked_nodes(tree: &Tree) {
     let shown: BTreeSet<Ino> =
         tree.directories.values().flat_map(|directory| directory.listing.files()).collect();
     for (ino, leaf) in &tree.leaves {
-        let is_current = matches!(leaf.standing, Standing::Current(_));
+        let is_current = matches!(leaf.state, LeafState::Current(_));
         assert_eq!(is_current, shown.contains(ino), "only listed files should be current");
         assert!(is_current || leaf.opens > 0);
     }
@@ -157,18 +155,18 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 400, failure_persistence: None, ..Default::default() })]
 
     #[test]
-    fn invariants_hold_after_any_sequence_of_changes(steps in prop::collection::vec(step(), 1..40)) {
+    fn invariants_hold_after_any_sequence_of_changes(steps in prop::collection::vec(operation(), 1..40)) {
         let mut tree = Tree::new(NodeIds::new([3; 16]));
         let mut world = World::default();
-        for step in steps {
-            world.take(&mut tree, step);
-            invariant_a_descriptor_reads_its_version_or_nothing_for_ever(&tree, &mut world.held);
-            invariant_nothing_is_kept_without_a_reason(&tree);
+        for operation in steps {
+            world.take(&mut tree, operation);
+            assert_descriptors_are_consistent(&tree, &mut world.held);
+            assert_no_leaked_nodes(&tree);
         }
         for id in [id(0), id(1)] {
             tree.withdraw(id);
         }
-        invariant_a_descriptor_reads_its_version_or_nothing_for_ever(&tree, &mut world.held);
+        assert_descriptors_are_consistent(&tree, &mut world.held);
         prop_assert!(world.held.iter().all(|held| held.is_dead));
         for held in world.held {
             tree.release(held.ino);

@@ -37,11 +37,11 @@ fn top(tree: &Tree, id: SubtreeId) -> Ino {
     tree.subtree_named(id.segment().as_bytes()).unwrap().attributes.ino
 }
 
-fn at(tree: &Tree, directory: Ino, name: &str) -> Result<Ino, Refusal> {
+fn at(tree: &Tree, directory: Ino, name: &str) -> Result<Ino, FsError> {
     tree.lookup(directory, name.as_bytes()).map(|found| found.attributes.ino)
 }
 
-fn bytes(tree: &Tree, ino: Ino) -> Result<Vec<u8>, Refusal> {
+fn bytes(tree: &Tree, ino: Ino) -> Result<Vec<u8>, FsError> {
     tree.read(ino, 0, 1000, false).map(|(content, part)| content.expose()[part].to_vec())
 }
 
@@ -51,7 +51,7 @@ fn lookup_returns_published_file_with_attributes() {
     tree.publish(id(1), vec![file("token", "s1", 3, b"abc")]).unwrap();
     let directory = top(&tree, id(1));
     let found = tree.lookup(directory, b"token").unwrap();
-    assert!(found.lasting);
+    assert!(found.cacheable);
     let ino = found.attributes.ino;
     let expected = Attributes {
         ino,
@@ -76,14 +76,14 @@ fn failed_lookups_return_specific_errors() {
     let leaf = at(&tree, directory, "token").unwrap();
     let long = vec![b'n'; 256];
     for (parent, name, expected) in [
-        (directory, &b"other"[..], Refusal::NoEntry),
-        (directory, b"\xff", Refusal::NoEntry),
-        (directory, b"..", Refusal::NoEntry),
-        (directory, b"", Refusal::NoEntry),
-        (directory, &long, Refusal::NameTooLong),
-        (leaf, b"token", Refusal::NotADirectory),
-        (Ino(4711), b"token", Refusal::NoEntry),
-        (ROOT, b"token", Refusal::NoEntry),
+        (directory, &b"other"[..], FsError::NoEntry),
+        (directory, b"\xff", FsError::NoEntry),
+        (directory, b"..", FsError::NoEntry),
+        (directory, b"", FsError::NoEntry),
+        (directory, &long, FsError::NameTooLong),
+        (leaf, b"token", FsError::NotADirectory),
+        (Ino(4711), b"token", FsError::NoEntry),
+        (ROOT, b"token", FsError::NoEntry),
     ] {
         assert_eq!(tree.lookup(parent, name), Err(expected), "{parent:?} {name:?}");
     }
@@ -94,10 +94,10 @@ fn root_lists_nothing_and_requires_exact_subtree_names() {
     let mut tree = tree();
     tree.publish(id(1), vec![file("token", "s1", 1, b"abc")]).unwrap();
     assert!(tree.listing(ROOT).unwrap().0.iter().next().is_none());
-    assert_eq!(tree.subtree_named(id(2).segment().as_bytes()), Err(Refusal::NoEntry));
-    assert_eq!(tree.subtree_named(b""), Err(Refusal::NoEntry));
+    assert_eq!(tree.subtree_named(id(2).segment().as_bytes()), Err(FsError::NoEntry));
+    assert_eq!(tree.subtree_named(b""), Err(FsError::NoEntry));
     let found = tree.subtree_named(id(1).segment().as_bytes()).unwrap();
-    assert!(!found.lasting, "the name must not be cached where another process could find it");
+    assert!(!found.cacheable, "the name must not be cached where another process could find it");
 }
 
 #[test]
@@ -123,9 +123,9 @@ fn directory_cannot_be_opened_as_a_file() {
     let mut tree = tree();
     tree.publish(id(1), vec![]).unwrap();
     for ino in [ROOT, top(&tree, id(1))] {
-        assert_eq!(tree.read(ino, 0, 1, false).err(), Some(Refusal::IsADirectory));
-        assert_eq!(tree.open(ino), Err(Refusal::IsADirectory));
-        assert_eq!(tree.door(ino, false), Err(Refusal::IsADirectory));
+        assert_eq!(tree.read(ino, 0, 1, false).err(), Some(FsError::IsADirectory));
+        assert_eq!(tree.open(ino), Err(FsError::IsADirectory));
+        assert_eq!(tree.open_target(ino, false), Err(FsError::IsADirectory));
     }
 }
 
@@ -151,9 +151,9 @@ fn rotation_affects_only_new_opens() {
     tree.open(old).unwrap();
     tree.replace(id(1), vec![file("token", "s1", 2, b"newer")]).unwrap();
 
-    assert_eq!(tree.door(old, false), Err(Refusal::Stale));
-    assert_eq!(tree.door(old, true).map(|door| door.version), Ok(1));
-    assert_eq!(tree.open(old), Err(Refusal::Stale));
+    assert_eq!(tree.open_target(old, false), Err(FsError::Stale));
+    assert_eq!(tree.open_target(old, true).map(|target| target.version), Ok(1));
+    assert_eq!(tree.open(old), Err(FsError::Stale));
     assert_eq!(bytes(&tree, old), Ok(b"old".to_vec()));
     assert_eq!(tree.attributes(old).map(|of| of.size), Ok(3));
     let new = at(&tree, directory, "token").unwrap();
@@ -163,8 +163,8 @@ fn rotation_affects_only_new_opens() {
     tree.release(old);
     // The kernel may request the old node's attributes in the middle of the next open.
     assert_eq!(tree.attributes(old).map(|of| of.size), Ok(3));
-    assert_eq!(tree.attribute(old, b"user.secret.id"), Err(Refusal::Stale));
-    assert_eq!(bytes(&tree, old), Err(Refusal::Revoked));
+    assert_eq!(tree.attribute(old, b"user.secret.id"), Err(FsError::Stale));
+    assert_eq!(bytes(&tree, old), Err(FsError::Revoked));
 }
 
 // Case 50.
@@ -183,7 +183,11 @@ fn memory_for_old_open_versions_is_limited() {
         assert_eq!(change.pages.len(), usize::from(version > 4), "version {version}");
     }
     let is_readable = opened.iter().map(|ino| bytes(&tree, *ino).is_ok()).collect::<Vec<_>>();
-    assert_eq!(is_readable, [false, false, true, true, true], "only the three newest should be readable");
+    assert_eq!(
+        is_readable,
+        [false, false, true, true, true],
+        "only the three newest should be readable"
+    );
     assert_eq!(tree.old_bytes(id(1)), 2 * half.len());
 }
 
@@ -224,15 +228,15 @@ fn removing_a_secret_revokes_open_descriptors() {
     tree.open(b).unwrap();
     let change = tree.replace(id(1), vec![file("b", "s2", 1, b"two")]).unwrap();
     assert!(change.pages.contains(&a));
-    assert_eq!(bytes(&tree, a), Err(Refusal::Revoked));
+    assert_eq!(bytes(&tree, a), Err(FsError::Revoked));
     assert_eq!(bytes(&tree, b), Ok(b"two".to_vec()));
-    assert_eq!(at(&tree, directory, "a"), Err(Refusal::NoEntry));
+    assert_eq!(at(&tree, directory, "a"), Err(FsError::NoEntry));
 
     // Restoring the secret does not make the old descriptor readable again.
     tree.replace(id(1), vec![file("a", "s1", 1, b"one"), file("b", "s2", 1, b"two")]).unwrap();
     let again = at(&tree, directory, "a").unwrap();
     assert_ne!(again, a);
-    assert_eq!(bytes(&tree, a), Err(Refusal::Revoked));
+    assert_eq!(bytes(&tree, a), Err(FsError::Revoked));
     assert_eq!(bytes(&tree, again), Ok(b"one".to_vec()));
 }
 
@@ -245,12 +249,12 @@ fn withdrawn_subtree_is_inaccessible() {
     let ino = at(&tree, directory, "a").unwrap();
     tree.open(ino).unwrap();
     assert!(tree.withdraw(id(1)).pages.contains(&ino));
-    assert_eq!(bytes(&tree, ino), Err(Refusal::Revoked));
-    assert_eq!(tree.open(ino), Err(Refusal::Stale));
-    assert_eq!(tree.attributes(ino), Err(Refusal::Stale));
-    assert_eq!(tree.attributes(directory), Err(Refusal::Stale));
-    assert_eq!(tree.lookup(directory, b"a"), Err(Refusal::NoEntry));
-    assert_eq!(tree.listing(directory).err(), Some(Refusal::Stale));
+    assert_eq!(bytes(&tree, ino), Err(FsError::Revoked));
+    assert_eq!(tree.open(ino), Err(FsError::Stale));
+    assert_eq!(tree.attributes(ino), Err(FsError::Stale));
+    assert_eq!(tree.attributes(directory), Err(FsError::Stale));
+    assert_eq!(tree.lookup(directory, b"a"), Err(FsError::NoEntry));
+    assert_eq!(tree.listing(directory).err(), Some(FsError::Stale));
     assert_eq!(tree.withdraw(id(1)), Change::default());
 
     let other = at(&tree, top(&tree, id(2)), "a").unwrap();
@@ -268,10 +272,10 @@ fn revoking_one_version_keeps_the_others() {
     let (a, b) = (at(&tree, directory, "a").unwrap(), at(&tree, directory, "b").unwrap());
     tree.open(a).unwrap();
     tree.revoke(id(1), "s1", 1);
-    assert_eq!(bytes(&tree, a), Err(Refusal::Revoked));
-    assert_eq!(at(&tree, directory, "a"), Err(Refusal::NoEntry));
+    assert_eq!(bytes(&tree, a), Err(FsError::Revoked));
+    assert_eq!(at(&tree, directory, "a"), Err(FsError::NoEntry));
     let set = at(&tree, directory, SET_DIRECTORY).unwrap();
-    assert_eq!(at(&tree, set, "a"), Err(Refusal::NoEntry));
+    assert_eq!(at(&tree, set, "a"), Err(FsError::NoEntry));
     assert_eq!(bytes(&tree, b), Ok(b"two".to_vec()));
 }
 
@@ -285,7 +289,7 @@ fn data_directory_holds_a_single_revision() {
     tree.publish(id(1), files(1)).unwrap();
     let directory = top(&tree, id(1));
     let found = tree.lookup(directory, SET_DIRECTORY.as_bytes()).unwrap();
-    assert!(!found.lasting, "a path through ..data must reach the newest revision");
+    assert!(!found.cacheable, "a path through ..data must reach the newest revision");
     let first = found.attributes.ino;
     tree.replace(id(1), files(2)).unwrap();
     let second = at(&tree, directory, SET_DIRECTORY).unwrap();
@@ -302,10 +306,10 @@ fn data_directory_holds_a_single_revision() {
     // After two changes the revision is gone, but open descriptors can still read it.
     let held = at(&tree, first, "cert").unwrap();
     tree.replace(id(1), files(3)).unwrap();
-    assert_eq!(at(&tree, first, "cert"), Err(Refusal::NoEntry));
-    assert_eq!(tree.open(held), Err(Refusal::Stale));
+    assert_eq!(at(&tree, first, "cert"), Err(FsError::NoEntry));
+    assert_eq!(tree.open(held), Err(FsError::Stale));
     assert_eq!(bytes(&tree, held), Ok(b"1".to_vec()));
-    assert_eq!(at(&tree, second, SET_DIRECTORY), Err(Refusal::NoEntry));
+    assert_eq!(at(&tree, second, SET_DIRECTORY), Err(FsError::NoEntry));
 }
 
 #[test]
@@ -315,8 +319,8 @@ fn previous_revision_hides_removed_secrets() {
     let directory = top(&tree, id(1));
     let set = at(&tree, directory, SET_DIRECTORY).unwrap();
     tree.replace(id(1), vec![file("b", "s2", 2, b"two")]).unwrap();
-    assert_eq!(at(&tree, set, "a"), Err(Refusal::NoEntry));
-    assert_ne!(at(&tree, set, "b"), Err(Refusal::NoEntry));
+    assert_eq!(at(&tree, set, "a"), Err(FsError::NoEntry));
+    assert_ne!(at(&tree, set, "b"), Err(FsError::NoEntry));
 }
 
 #[test]
@@ -364,14 +368,14 @@ fn invalid_file_set_leaves_the_tree_unchanged() {
         let one = file("a", "s1", 1, b"one");
         vec![one; SUBTREE_FILES_MAX + 1]
     };
-    let name_twice = PublishError::NameTwice { name: "a".to_owned() };
+    let name_twice = PublishError::DuplicateName { name: "a".to_owned() };
     let too_many = PublishError::TooManyFiles { files: SUBTREE_FILES_MAX + 1 };
     assert_eq!(tree.publish(id(1), twice()), Err(name_twice.clone()));
     assert_eq!(tree.publish(id(1), many()), Err(too_many.clone()));
-    assert_eq!(tree.replace(id(1), vec![]), Err(PublishError::NotPlanted));
+    assert_eq!(tree.replace(id(1), vec![]), Err(PublishError::NotPublished));
 
     tree.publish(id(1), vec![file("a", "s1", 1, b"one")]).unwrap();
-    assert_eq!(tree.publish(id(1), vec![]), Err(PublishError::AlreadyPlanted));
+    assert_eq!(tree.publish(id(1), vec![]), Err(PublishError::AlreadyPublished));
     assert_eq!(tree.replace(id(1), twice()), Err(name_twice));
     assert_eq!(tree.replace(id(1), many()), Err(too_many));
     let ino = at(&tree, top(&tree, id(1)), "a").unwrap();
@@ -383,18 +387,18 @@ fn open_target_reports_the_file_and_access_scope() {
     let mut tree = tree();
     tree.publish(id(1), vec![file("a", "s1", 4, b"one")]).unwrap();
     let ino = at(&tree, top(&tree, id(1)), "a").unwrap();
-    let mut expected = Door {
+    let mut expected = OpenTarget {
         subtree: id(1),
         admitted: None,
         name: FileName::parse("a").unwrap(),
         object: "s1".to_owned(),
         version: 4,
     };
-    assert_eq!(tree.door(ino, false), Ok(expected.clone()));
+    assert_eq!(tree.open_target(ino, false), Ok(expected.clone()));
     let own = crate::namespace::PidNamespace::of(std::process::id()).unwrap();
     tree.admit(id(1), own.clone()).unwrap();
     expected.admitted = Some(own.clone().into());
-    assert_eq!(tree.door(ino, false), Ok(expected));
+    assert_eq!(tree.open_target(ino, false), Ok(expected));
     assert_eq!(tree.admit(id(2), own), Err(NoSuchSubtree));
 }
 
@@ -406,9 +410,9 @@ fn xattrs_report_secret_id_and_version() {
     let ino = at(&tree, directory, "a").unwrap();
     assert_eq!(tree.attribute(ino, b"user.secret.id"), Ok("s1".to_owned()));
     assert_eq!(tree.attribute(ino, b"user.secret.version"), Ok("4".to_owned()));
-    assert_eq!(tree.attribute(ino, b"security.selinux"), Err(Refusal::NoAttribute));
-    assert_eq!(tree.attribute(directory, b"user.secret.id"), Err(Refusal::NoAttribute));
-    assert_eq!(tree.attribute(Ino(5), b"user.secret.id"), Err(Refusal::Stale));
+    assert_eq!(tree.attribute(ino, b"security.selinux"), Err(FsError::NoAttribute));
+    assert_eq!(tree.attribute(directory, b"user.secret.id"), Err(FsError::NoAttribute));
+    assert_eq!(tree.attribute(Ino(5), b"user.secret.id"), Err(FsError::Stale));
     assert_eq!(tree.attribute_names(ino), Ok(b"user.secret.id\0user.secret.version\0".to_vec()));
     assert_eq!(tree.attribute_names(directory), Ok(vec![]));
 }
@@ -434,9 +438,9 @@ fn statfs_reports_usage_of_the_subtree() {
     let directory = top(&tree, id(1));
     let leaf = at(&tree, directory, "a").unwrap();
     for ino in [directory, leaf, at(&tree, directory, SET_DIRECTORY).unwrap()] {
-        assert_eq!(tree.room(ino), Room { bytes: 7, files: 2 }, "{ino:?}");
+        assert_eq!(tree.usage(ino), SpaceUsage { bytes: 7, files: 2 }, "{ino:?}");
     }
-    assert_eq!(tree.room(ROOT), Room { bytes: 0, files: 0 });
+    assert_eq!(tree.usage(ROOT), SpaceUsage { bytes: 0, files: 0 });
 }
 
 #[test]
@@ -449,17 +453,20 @@ fn directory_keeps_its_node_until_it_is_empty() {
     let inner = at(&tree, outer, "b").unwrap();
     let first = at(&tree, inner, "key").unwrap();
     assert_eq!(tree.attributes(outer).map(|of| of.subdirectories), Ok(1));
-    assert_eq!(at(&tree, inner, SET_DIRECTORY), Err(Refusal::NoEntry));
-    assert_eq!(tree.room(inner), Room { bytes: 3, files: 2 });
+    assert_eq!(at(&tree, inner, SET_DIRECTORY), Err(FsError::NoEntry));
+    assert_eq!(tree.usage(inner), SpaceUsage { bytes: 3, files: 2 });
     tree.replace(id(1), files(2)).unwrap();
     assert_eq!(at(&tree, outer, "b"), Ok(inner));
     assert_ne!(at(&tree, inner, "key").unwrap(), first);
     assert_eq!(&*tree.versions(id(1)), "a-z 1\na/b/key 2\n");
-    assert!(Arc::ptr_eq(&tree.versions(id(1)), &tree.versions(id(1))), "the summary should be cached");
+    assert!(
+        Arc::ptr_eq(&tree.versions(id(1)), &tree.versions(id(1))),
+        "the summary should be cached"
+    );
     let both = vec![file("a/b/key", "s1", 1, b"x"), file("a/b", "s2", 1, b"y")];
     let refused = PublishError::FileAndDirectory { name: "a/b".to_owned() };
     assert_eq!(tree.replace(id(1), both), Err(refused));
     let change = tree.replace(id(1), vec![file("a", "s2", 1, b"y")]).unwrap();
     assert!(change.attributes.contains(&inner));
-    assert_eq!(tree.attributes(inner), Err(Refusal::Stale));
+    assert_eq!(tree.attributes(inner), Err(FsError::Stale));
 }

@@ -3,11 +3,11 @@
 
 #![cfg(test)]
 
-mod alike;
+mod denials;
+mod isolation;
+mod ram_fallback;
 mod reading;
-mod refusing;
-mod separating;
-mod standing_in;
+mod tmpfs_parity;
 mod waiting;
 
 use std::io::{self, Write as _};
@@ -20,8 +20,8 @@ use std::time::{Duration, Instant};
 use std::{fs, thread};
 
 use coffer_fusefs::{
-    Alone, File, FileName, FileSystem, OpenRecord, Opens, Options, PidNamespace, Recorded,
-    SubtreeId,
+    ExclusiveOwner, File, FileName, FileSystem, OpenObserver, OpenRecord, Options, PidNamespace,
+    Recorded, SubtreeId,
 };
 use coffer_memory::Guarded;
 use parking_lot::Mutex;
@@ -40,7 +40,7 @@ impl Recorder {
     }
 }
 
-impl Opens for Recorder {
+impl OpenObserver for Recorder {
     fn opened(&self, record: OpenRecord) -> Recorded {
         self.records.lock().push(record);
         if self.loses { Recorded::Lost } else { Recorded::Kept }
@@ -71,11 +71,11 @@ fn skip(reason: &str) {
     io::stderr().write_all(line.as_bytes()).expect("stderr should be writable");
 }
 
-fn started(opens: Arc<dyn Opens>) -> FileSystem {
+fn started(opens: Arc<dyn OpenObserver>) -> FileSystem {
     started_for(opens, None)
 }
 
-fn started_for(opens: Arc<dyn Opens>, alone: Option<Alone>) -> FileSystem {
+fn started_for(opens: Arc<dyn OpenObserver>, alone: Option<ExclusiveOwner>) -> FileSystem {
     let threads = NonZeroUsize::new(2).unwrap();
     FileSystem::start(Options { key: [5; 16], threads, opens, alone }).unwrap()
 }
@@ -102,14 +102,14 @@ fn file(name: &str, version: u64, bytes: &[u8]) -> File {
 }
 
 /// A running file system with one subtree that this process may open, and its detached mount.
-struct Published {
+struct MountedSubtree {
     system: FileSystem,
     id: SubtreeId,
     tree: OwnedFd,
     recorder: Arc<Recorder>,
 }
 
-impl Published {
+impl MountedSubtree {
     fn with(files: Vec<File>) -> Self {
         let recorder = Arc::new(Recorder::default());
         let system = started(Arc::<Recorder>::clone(&recorder));
@@ -139,7 +139,7 @@ fn errno(fault: &io::Error) -> Errno {
 }
 
 /// Polls until `ask` returns `true`.
-fn soon(what: &str, mut ask: impl FnMut() -> bool) {
+fn wait_until(what: &str, mut ask: impl FnMut() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(10);
     while !ask() {
         assert!(Instant::now() < deadline, "timed out after 10 s: {what}");

@@ -8,7 +8,7 @@ use std::{fs, thread};
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 
-use crate::{Published, can_mount, can_mount_as_host_root, errno, file};
+use crate::{MountedSubtree, can_mount, can_mount_as_host_root, errno, file};
 
 fn names(path: impl AsRef<std::path::Path>) -> Vec<String> {
     let entries = fs::read_dir(path).unwrap();
@@ -22,7 +22,7 @@ fn file_has_expected_contents_mode_owner_and_mtime() {
     }
     let mut token = file("token", 3, b"sesame");
     (token.uid, token.gid, token.mode) = (1234, 4321, 0o7640);
-    let published = Published::with(vec![token, file("empty", 1, b"")]);
+    let published = MountedSubtree::with(vec![token, file("empty", 1, b"")]);
     assert_eq!(published.read("token"), Ok(b"sesame".to_vec()));
     assert_eq!(published.read("empty"), Ok(vec![]));
     let metadata = fs::metadata(published.path("token")).unwrap();
@@ -38,7 +38,7 @@ fn directory_lists_only_its_files_in_order() {
     if !can_mount() {
         return;
     }
-    let published = Published::with(["c", "a", "b"].map(|name| file(name, 1, b"x")).to_vec());
+    let published = MountedSubtree::with(["c", "a", "b"].map(|name| file(name, 1, b"x")).to_vec());
     assert_eq!(names(published.path("")), ["a", "b", "c"]);
     assert_eq!(names(published.path("..data")), ["a", "b", "c"]);
     let many = (0..3000).map(|number| file(&format!("file {number:05}"), 1, b"x")).collect();
@@ -54,7 +54,7 @@ fn missing_and_overlong_names_return_errors() {
     if !can_mount() {
         return;
     }
-    let published = Published::with(vec![file("token", 1, b"x")]);
+    let published = MountedSubtree::with(vec![file("token", 1, b"x")]);
     assert_eq!(published.read("other"), Err(Errno::NOENT));
     assert_eq!(published.read("token/below"), Err(Errno::NOTDIR));
     assert_eq!(published.read(&"n".repeat(255)), Err(Errno::NOENT));
@@ -72,7 +72,7 @@ fn large_file_supports_random_access() {
         return;
     }
     let bytes: Vec<u8> = (0_u32..500_000).map(|number| number.to_le_bytes()[1]).collect();
-    let published = Published::with(vec![file("long", 1, &bytes)]);
+    let published = MountedSubtree::with(vec![file("long", 1, &bytes)]);
     assert_eq!(published.read("long"), Ok(bytes.clone()));
     let mut opened = fs::File::open(published.path("long")).unwrap();
     for (offset, len) in [(0, 1), (4095, 2), (131_071, 300_000), (499_999, 1), (4096, 4096)] {
@@ -92,7 +92,7 @@ fn xattrs_report_secret_id_and_version() {
     if !can_mount() {
         return;
     }
-    let published = Published::with(vec![file("token", 3, b"x")]);
+    let published = MountedSubtree::with(vec![file("token", 3, b"x")]);
     let path = published.path("token");
     let get = |name: &str| {
         let mut value = vec![0; 100];
@@ -115,9 +115,9 @@ fn statfs_reports_size_and_file_count() {
     if !can_mount() {
         return;
     }
-    let published = Published::with(vec![file("a", 1, &[1; 5000]), file("b", 1, b"x")]);
-    let told = rustix::fs::fstatvfs(&published.tree).unwrap();
-    assert_eq!((told.f_blocks, told.f_bfree, told.f_files, told.f_namemax), (2, 0, 2, 255));
+    let published = MountedSubtree::with(vec![file("a", 1, &[1; 5000]), file("b", 1, b"x")]);
+    let stats = rustix::fs::fstatvfs(&published.tree).unwrap();
+    assert_eq!((stats.f_blocks, stats.f_bfree, stats.f_files, stats.f_namemax), (2, 0, 2, 255));
 }
 
 // Cases 64, D32.
@@ -126,7 +126,7 @@ fn rotation_updates_paths_but_not_open_descriptors() {
     if !can_mount() {
         return;
     }
-    let published = Published::with(vec![file("token", 1, b"first")]);
+    let published = MountedSubtree::with(vec![file("token", 1, b"first")]);
     let mut old = fs::File::open(published.path("token")).unwrap();
     assert_eq!(fs::metadata(published.path("token")).unwrap().len(), 5);
     published.system.replace(published.id, vec![file("token", 2, b"the second")]).unwrap();
@@ -151,7 +151,7 @@ fn data_directory_descriptor_gives_a_consistent_snapshot() {
         let value = version.to_string();
         vec![file("cert", version, value.as_bytes()), file("key", version, value.as_bytes())]
     };
-    let published = Published::with(files(1));
+    let published = MountedSubtree::with(files(1));
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;
     let set = rustix::fs::openat(&published.tree, "..data", flags, Mode::empty()).unwrap();
     published.system.replace(published.id, files(2)).unwrap();
@@ -173,7 +173,7 @@ fn concurrent_reader_never_sees_torn_or_stale_data() {
         let byte = u8::try_from(version % 251).unwrap();
         vec![byte; 3000 + usize::try_from(version % 7).unwrap() * 1000]
     };
-    let published = Published::with(vec![file("token", 1, &value(1))]);
+    let published = MountedSubtree::with(vec![file("token", 1, &value(1))]);
     let newest = AtomicU64::new(1);
     let is_over = AtomicBool::new(false);
     let spin = || {
@@ -183,7 +183,11 @@ fn concurrent_reader_never_sees_torn_or_stale_data() {
             let bytes = published.read("token").unwrap();
             let most = newest.load(Ordering::SeqCst) + 1;
             let is_one = (least..=most).any(|version| bytes == value(version));
-            assert!(is_one, "torn or stale read of {} bytes; expected a version in {least}..{most}", bytes.len());
+            assert!(
+                is_one,
+                "torn or stale read of {} bytes; expected a version in {least}..{most}",
+                bytes.len()
+            );
             reads += 1;
         }
         reads
@@ -207,7 +211,7 @@ fn revocation_immediately_fails_open_descriptors() {
     if !can_mount() {
         return;
     }
-    let published = Published::with(vec![file("a", 1, b"one"), file("b", 1, b"two")]);
+    let published = MountedSubtree::with(vec![file("a", 1, b"one"), file("b", 1, b"two")]);
     let open = |name| fs::File::open(published.path(name)).unwrap();
     let (a, b) = (open("a"), open("b"));
     let first = |of: &fs::File| of.read_at(&mut [0; 9], 0).map_err(|fault| errno(&fault));
@@ -228,7 +232,7 @@ fn withdrawal_immediately_fails_open_descriptors() {
     if !can_mount() {
         return;
     }
-    let published = Published::with(vec![file("token", 1, b"sesame")]);
+    let published = MountedSubtree::with(vec![file("token", 1, b"sesame")]);
     let opened = fs::File::open(published.path("token")).unwrap();
     let listed = fs::read_dir(published.path("")).unwrap();
     published.system.withdraw(published.id);
@@ -250,9 +254,9 @@ fn stopping_the_file_system_fails_all_mounts() {
     if !can_mount_as_host_root() {
         return;
     }
-    let published = Published::with(vec![file("token", 1, b"sesame")]);
+    let published = MountedSubtree::with(vec![file("token", 1, b"sesame")]);
     let opened = fs::File::open(published.path("token")).unwrap();
-    let Published { system, tree, .. } = published;
+    let MountedSubtree { system, tree, .. } = published;
     system.stop().unwrap();
     let ended = [Errno::NOTCONN, Errno::CONNABORTED];
     let fault = errno(&opened.read_at(&mut [0; 9], 0).unwrap_err());
@@ -269,7 +273,7 @@ fn nested_files_rotate_atomically_in_both_backends() {
     let names = ["token", "tls/cert", "tls/private/key"];
     let files =
         |version: u64| names.map(|name| file(name, version, version.to_string().as_bytes()));
-    let published = Published::with(files(1).into());
+    let published = MountedSubtree::with(files(1).into());
     let in_memory = coffer_fusefs::ram::RamFiles::publish(&files(1)).unwrap();
     let trees = [&published.tree, &in_memory.tree().unwrap()];
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::CLOEXEC;

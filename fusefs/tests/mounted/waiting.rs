@@ -9,16 +9,16 @@ use rustix::event::{PollFd, PollFlags, Timespec};
 use rustix::fs::inotify;
 use rustix::io::Errno;
 
-use crate::{Published, can_mount, can_mount_as_host_root, errno, file, path_in};
+use crate::{MountedSubtree, can_mount, can_mount_as_host_root, errno, file, path_in};
 
 /// Returns whether `events` becomes readable within `ms` milliseconds.
-fn has_news(events: &File, ms: u32) -> bool {
+fn is_readable(events: &File, ms: u32) -> bool {
     let timeout = Timespec { tv_sec: (ms / 1000).into(), tv_nsec: (ms % 1000 * 1_000_000).into() };
     let mut asked = [PollFd::new(events, PollFlags::IN)];
     rustix::event::poll(&mut asked, Some(&timeout)).unwrap() == 1
 }
 
-fn told(events: &File) -> String {
+fn read_events(events: &File) -> String {
     let mut bytes = [0; 100];
     let length = events.read_at(&mut bytes, 0).unwrap();
     String::from_utf8_lossy(&bytes[..length]).into_owned()
@@ -29,11 +29,11 @@ fn polling_events_wakes_on_change_and_reports_versions() {
     if !can_mount() {
         return;
     }
-    let published = Published::with(vec![file("a", 1, b"x"), file("b", 7, b"y")]);
+    let published = MountedSubtree::with(vec![file("a", 1, b"x"), file("b", 7, b"y")]);
     let events = File::open(published.path("..events")).unwrap();
-    assert!(!has_news(&events, 0));
+    assert!(!is_readable(&events, 0));
     thread::scope(|scope| {
-        let waiter = scope.spawn(|| has_news(&events, 10_000));
+        let waiter = scope.spawn(|| is_readable(&events, 10_000));
         // The waiter sees the change whether or not it has started polling.
         published
             .system
@@ -41,13 +41,13 @@ fn polling_events_wakes_on_change_and_reports_versions() {
             .unwrap();
         assert!(waiter.join().unwrap());
     });
-    assert_eq!(told(&events), "a 2\nb 7\n");
-    assert!(!has_news(&events, 0), "the change has already been read");
+    assert_eq!(read_events(&events), "a 2\nb 7\n");
+    assert!(!is_readable(&events, 0), "the change has already been read");
     // Publishing the same files again does not count as a change.
     published.system.replace(published.id, vec![file("a", 2, b"x"), file("b", 7, b"y")]).unwrap();
-    assert!(!has_news(&events, 0));
+    assert!(!is_readable(&events, 0));
     published.system.withdraw(published.id);
-    assert!(has_news(&events, 10_000), "withdrawing the subtree should wake waiters");
+    assert!(is_readable(&events, 10_000), "withdrawing the subtree should wake waiters");
     let fault = events.read_at(&mut [0; 9], 0).map_err(|fault| errno(&fault));
     assert_eq!(fault, Err(Errno::ACCESS));
 }
@@ -57,7 +57,7 @@ fn events_file_is_readable_but_not_listed() {
     if !can_mount() {
         return;
     }
-    let published = Published::with(vec![file("a", 3, b"x")]);
+    let published = MountedSubtree::with(vec![file("a", 3, b"x")]);
     assert_eq!(published.read("..events"), Ok(b"a 3\n".to_vec()));
     assert_eq!(published.read("..data/..events"), Err(Errno::NOENT));
     assert_eq!(published.read("..events/x"), Err(Errno::NOTDIR));

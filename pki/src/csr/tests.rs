@@ -96,7 +96,9 @@ fn off_curve_points_are_rejected() {
     let plain = body(vector!("plain").1);
     let point = bytes_of(KEY.trim());
     let at = plain.windows(65).position(|part| part == point).unwrap();
-    for (name, other) in [("zero", [0_u8; 64]), ("ones", [1; 64]), ("larger than the prime", [0xff; 64])] {
+    for (name, other) in
+        [("zero", [0_u8; 64]), ("ones", [1; 64]), ("larger than the prime", [0xff; 64])]
+    {
         let mut changed = plain.clone();
         changed[at + 1..at + 65].copy_from_slice(&other);
         assert_eq!(read(&changed), Err(CsrError::Signature), "{name}");

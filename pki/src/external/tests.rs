@@ -7,9 +7,10 @@ use crate::root::{RootPlan, SERIAL_BYTES, issue_printable_root, issue_root};
 use crate::tests::fixture::{self, CLUSTER, DAY, HOUR, NODE, NOW, Root, new_key, plan};
 use rcgen::{CertificateParams, SanType};
 
-const WANTED: Wanted<'static> = Wanted { cluster: CLUSTER, node: NODE, role: Role::Manager };
+const REQUESTED: RequestedIdentity<'static> =
+    RequestedIdentity { cluster: CLUSTER, node: NODE, role: Role::Manager };
 
-fn answer(der: &[u8]) -> String {
+fn response(der: &[u8]) -> String {
     let certificate = fixture::to_pem(der);
     json!({ "success": true, "result": { "certificate": certificate }, "errors": [], "messages": [] })
         .to_string()
@@ -19,7 +20,7 @@ fn answer(der: &[u8]) -> String {
 fn sign_request_matches_swarm_format() {
     let key = new_key();
     let request = csr::make(&key).unwrap();
-    let asked: Value = serde_json::from_str(&ask(&WANTED, request.as_bytes())).unwrap();
+    let asked: Value = serde_json::from_str(&sign_request(&REQUESTED, request.as_bytes())).unwrap();
     assert_eq!(asked["hosts"], json!(["swarm-manager", NODE, "swarm-ca"]));
     assert_eq!(
         asked["subject"],
@@ -28,7 +29,7 @@ fn sign_request_matches_swarm_format() {
     assert_eq!(asked["certificate_request"], request.as_str());
     // A DER request is converted to PEM.
     let der = pem::blocks(&request, "CERTIFICATE REQUEST").unwrap().remove(0);
-    let asked: Value = serde_json::from_str(&ask(&WANTED, &der)).unwrap();
+    let asked: Value = serde_json::from_str(&sign_request(&REQUESTED, &der)).unwrap();
     let sent = asked["certificate_request"].as_str().unwrap();
     assert_eq!(csr::read(sent.as_bytes()).unwrap(), key.public_key());
 }
@@ -37,7 +38,8 @@ fn sign_request_matches_swarm_format() {
 fn valid_certificate_is_accepted() {
     let (root, key) = (Root::new(), new_key().public_key());
     let leaf = root.leaf(&plan(Role::Manager), &key);
-    let taken = take(answer(&leaf).as_bytes(), &WANTED, &key, &root.pem, NOW).unwrap();
+    let taken =
+        parse_response(response(&leaf).as_bytes(), &REQUESTED, &key, &root.pem, NOW).unwrap();
     assert_eq!(fixture::only(&taken), leaf);
     assert!(taken.lines().all(|line| line.len() <= 64), "{taken}");
 }
@@ -53,13 +55,13 @@ fn mismatched_certificate_is_rejected() {
         root.sign(&params, &key)
     };
     let refused = |der: &[u8], root: &Root, now_secs| {
-        take(answer(der).as_bytes(), &WANTED, &key, &root.pem, now_secs).unwrap_err()
+        parse_response(response(der).as_bytes(), &REQUESTED, &key, &root.pem, now_secs).unwrap_err()
     };
     for (der, expected) in [
-        (issue(&of(Role::Worker)), AnswerError::Subject),
-        (issue(&LeafPlan { node: "another", ..of(Role::Manager) }), AnswerError::Subject),
-        (issue(&LeafPlan { cluster: "another", ..of(Role::Manager) }), AnswerError::Subject),
-        (root.leaf(&of(Role::Manager), &new_key().public_key()), AnswerError::Key),
+        (issue(&of(Role::Worker)), CaResponseError::Subject),
+        (issue(&LeafPlan { node: "another", ..of(Role::Manager) }), CaResponseError::Subject),
+        (issue(&LeafPlan { cluster: "another", ..of(Role::Manager) }), CaResponseError::Subject),
+        (root.leaf(&of(Role::Manager), &new_key().public_key()), CaResponseError::Key),
         // Nodes check for the name `swarm-ca` when they request a certificate.
         (
             forge(|params| {
@@ -67,36 +69,36 @@ fn mismatched_certificate_is_rejected() {
                     |name| !matches!(name, SanType::DnsName(name) if name.as_str() == "swarm-ca"),
                 );
             }),
-            AnswerError::Names,
+            CaResponseError::Names,
         ),
         (
             forge(|params| {
                 params.subject_alt_names.push(SanType::DnsName("a.b".try_into().unwrap()));
             }),
-            AnswerError::Certificate(IdentityError::Names),
+            CaResponseError::Certificate(IdentityError::Names),
         ),
         (
             forge(|params| params.extended_key_usages.truncate(1)),
-            AnswerError::Certificate(IdentityError::Purpose),
+            CaResponseError::Certificate(IdentityError::Purpose),
         ),
         (
             forge(|params| params.is_ca = IsCa::Ca(rcgen::BasicConstraints::Unconstrained)),
-            AnswerError::Certificate(IdentityError::Authority),
+            CaResponseError::Certificate(IdentityError::Authority),
         ),
     ] {
         assert_eq!(refused(&der, &root, NOW), expected);
     }
     let good = issue(&of(Role::Manager));
     let foreign = refused(&good, &Root::of(2, NOW), NOW);
-    assert_eq!(foreign, AnswerError::Certificate(IdentityError::UnknownIssuer));
+    assert_eq!(foreign, CaResponseError::Certificate(IdentityError::UnknownIssuer));
     let late = refused(&good, &root, NOW + DAY + 1);
-    assert_eq!(late, AnswerError::Certificate(IdentityError::Expired { secs: 1 }));
+    assert_eq!(late, CaResponseError::Certificate(IdentityError::Expired { secs: 1 }));
     let short = refused(&good, &root, NOW + DAY - 2 * HOUR + 1);
-    assert_eq!(short, AnswerError::Lifetime { left_secs: 2 * HOUR - 1 });
-    assert_eq!(refused(&good, &root, NOW + DAY / 2), AnswerError::Due);
+    assert_eq!(short, CaResponseError::Lifetime { left_secs: 2 * HOUR - 1 });
+    assert_eq!(refused(&good, &root, NOW + DAY / 2), CaResponseError::Due);
     let endless = forge(|params| params.not_after = rcgen::date_time_ymd(4_000, 1, 1));
     let refusal = refused(&endless, &root, NOW);
-    assert!(matches!(refusal, AnswerError::Lifetime { .. }), "{refusal}");
+    assert!(matches!(refusal, CaResponseError::Lifetime { .. }), "{refusal}");
 }
 
 #[test]
@@ -106,23 +108,23 @@ fn response_without_certificate_gives_specific_error() {
     let of =
         |certificate: &str| json!({ "success": true, "result": { "certificate": certificate } });
     for (body, expected) in [
-        (String::new(), AnswerError::Form),
-        ("<html>".to_owned(), AnswerError::Form),
-        ("{}".to_owned(), AnswerError::Form),
-        (json!({ "success": true, "result": null }).to_string(), AnswerError::Form),
-        ("[".repeat(100_000), AnswerError::Form),
-        (json!({ "success": false }).to_string(), AnswerError::Refused { code: None }),
+        (String::new(), CaResponseError::Form),
+        ("<html>".to_owned(), CaResponseError::Form),
+        ("{}".to_owned(), CaResponseError::Form),
+        (json!({ "success": true, "result": null }).to_string(), CaResponseError::Form),
+        ("[".repeat(100_000), CaResponseError::Form),
+        (json!({ "success": false }).to_string(), CaResponseError::Refused { code: None }),
         (
             json!({ "success": false, "errors": [{ "code": 1003, "message": "no" }] }).to_string(),
-            AnswerError::Refused { code: Some(1003) },
+            CaResponseError::Refused { code: Some(1003) },
         ),
-        (of("no").to_string(), AnswerError::Pem(PemError::Outside { line: 1 })),
-        (of(&leaf.repeat(2)).to_string(), AnswerError::Count { count: 2 }),
+        (of("no").to_string(), CaResponseError::Pem(PemError::Outside { line: 1 })),
+        (of(&leaf.repeat(2)).to_string(), CaResponseError::Count { count: 2 }),
     ] {
-        let refused = take(body.as_bytes(), &WANTED, &key, &root.pem, NOW);
+        let refused = parse_response(body.as_bytes(), &REQUESTED, &key, &root.pem, NOW);
         assert_eq!(refused, Err(expected), "{body:.80}");
     }
-    let refused = AnswerError::Refused { code: Some(1003) }.to_string();
+    let refused = CaResponseError::Refused { code: Some(1003) }.to_string();
     assert_eq!(refused, "the CA rejected the request with code 1003: check the CA's log");
 }
 
@@ -132,7 +134,7 @@ fn external_cross_certificate_is_validated() {
     let plan =
         RootPlan { cluster: CLUSTER, generation: 2, now_secs: NOW, serial: [9; SERIAL_BYTES] };
     let new = issue_printable_root(&plan, &key).unwrap();
-    let asked: Value = serde_json::from_str(&ask_cross(&new, &key).unwrap()).unwrap();
+    let asked: Value = serde_json::from_str(&cross_sign_request(&new, &key).unwrap()).unwrap();
     assert_eq!(
         (&asked["profile"], &asked["subject"]["names"]),
         (&json!("CA"), &json!([{ "O": CLUSTER }]))
@@ -144,21 +146,21 @@ fn external_cross_certificate_is_validated() {
 
     let new = Root { pem: new, key };
     let taken = |der: &[u8], new: &str, old: &str| {
-        take_cross(answer(der).as_bytes(), new, old, NOW).map(|pem| fixture::only(&pem))
+        parse_cross_response(response(der).as_bytes(), new, old, NOW).map(|pem| fixture::only(&pem))
     };
     let cross = new.crossed_by(&old, NOW);
     assert_eq!(taken(&cross, &new.pem, &old.pem), Ok(cross.clone()));
     let other = Root::of(3, NOW);
-    assert_eq!(taken(&cross, &other.pem, &old.pem), Err(AnswerError::Key));
+    assert_eq!(taken(&cross, &other.pem, &old.pem), Err(CaResponseError::Key));
     let foreign = taken(&cross, &new.pem, &other.pem);
-    assert_eq!(foreign, Err(AnswerError::Certificate(IdentityError::Signature)));
+    assert_eq!(foreign, Err(CaResponseError::Certificate(IdentityError::Signature)));
     // The subject has the same text but a different encoding.
     let renamed = Root { pem: issue_root(&plan, &new.key).unwrap(), key: new_key() };
-    assert_eq!(taken(&cross, &renamed.pem, &old.pem), Err(AnswerError::Subject));
+    assert_eq!(taken(&cross, &renamed.pem, &old.pem), Err(CaResponseError::Subject));
     let leaf = old.leaf(&fixture::plan(Role::Manager), &new_key().public_key());
     let no_root = taken(&leaf, &new.pem, &old.pem);
     assert!(
-        matches!(no_root, Err(AnswerError::Certificate(IdentityError::Root(_)))),
+        matches!(no_root, Err(CaResponseError::Certificate(IdentityError::Root(_)))),
         "{no_root:?}"
     );
 }

@@ -14,15 +14,15 @@ use rcgen::{
 type Change = fn(&mut CertificateParams);
 
 /// Issues a certificate with `change` applied, and verifies it at the root's creation time.
-fn judged(root: &Root, change: Change) -> Result<Claim, IdentityError> {
+fn verify_with(root: &Root, change: Change) -> Result<Claim, IdentityError> {
     verify_chain(&[&root.forge(change)], &root.pem, NOW)
 }
 
 #[track_caller]
-fn assert_judged(rows: &[(&str, Change, Result<(), IdentityError>)]) {
+fn assert_verification(rows: &[(&str, Change, Result<(), IdentityError>)]) {
     let root = Root::new();
     for (name, change, expected) in rows {
-        assert_eq!(judged(&root, *change).map(|_| ()), *expected, "{name}");
+        assert_eq!(verify_with(&root, *change).map(|_| ()), *expected, "{name}");
     }
 }
 
@@ -48,7 +48,7 @@ fn dns(params: &mut CertificateParams, name: &str) {
 #[test]
 fn subject_requires_each_attribute_exactly_once() {
     let subject = Err(IdentityError::Subject);
-    assert_judged(&[
+    assert_verification(&[
         ("nothing", |_| {}, Ok(())),
         ("two units", |params| add_unit(params, "swarm-manager"), subject),
         (
@@ -101,10 +101,14 @@ fn subject_requires_each_attribute_exactly_once() {
 #[test]
 fn subject_ids_must_be_lowercase_alphanumeric() {
     let (subject, id) = (Err(IdentityError::Subject), Err(IdentityError::Id));
-    assert_judged(&[
+    assert_verification(&[
         ("trailing space", |params| common_name(params, "n0de56789abcdefghijklmnop "), id),
         ("capitals", |params| common_name(params, "N0DE56789ABCDEFGHIJKLMNOP"), id),
-        ("lookalike character", |params| common_name(params, "n0de56789abcdefghijklmn\u{43e}p"), id),
+        (
+            "lookalike character",
+            |params| common_name(params, "n0de56789abcdefghijklmn\u{43e}p"),
+            id,
+        ),
         ("nul", |params| common_name(params, "n0de56789abcdefghijklmnop\0"), id),
         ("long", |params| common_name(params, "n".repeat(64)), id),
         ("none", |params| common_name(params, ""), id),
@@ -151,7 +155,7 @@ fn alternative_names_must_match_the_subject() {
         let leaf = root.forge(|params| uri(params, &other));
         assert_eq!(verify_chain(&[&leaf], &root.pem, NOW).map(|_| ()), wrong, "{other}");
     }
-    assert_judged(&[
+    assert_verification(&[
         (
             "extra URI",
             |params| {
@@ -210,15 +214,23 @@ fn key_usages_must_match_the_node_profile() {
     let purpose = Err(IdentityError::Purpose);
     let usage = Err(IdentityError::KeyUsage);
     let authority = Err(IdentityError::Authority);
-    assert_judged(&[
+    assert_verification(&[
         ("server only", |params| params.extended_key_usages = vec![ServerAuth], purpose),
         ("client only", |params| params.extended_key_usages = vec![ClientAuth], purpose),
         ("any", |params| params.extended_key_usages = vec![Any], purpose),
         ("none", |params| params.extended_key_usages.clear(), purpose),
         ("no usage", |params| params.key_usages.clear(), usage),
         ("other usage", |params| params.key_usages = vec![KeyUsagePurpose::KeyAgreement], usage),
-        ("certificate signing", |params| params.key_usages.push(KeyUsagePurpose::KeyCertSign), usage),
-        ("key encipherment, as in Swarm", |params| params.key_usages.push(KeyUsagePurpose::KeyEncipherment), Ok(())),
+        (
+            "certificate signing",
+            |params| params.key_usages.push(KeyUsagePurpose::KeyCertSign),
+            usage,
+        ),
+        (
+            "key encipherment, as in Swarm",
+            |params| params.key_usages.push(KeyUsagePurpose::KeyEncipherment),
+            Ok(()),
+        ),
         ("authority", |params| params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained), authority),
         ("no basic constraints", |params| params.is_ca = IsCa::NoCa, authority),
     ]);
@@ -227,7 +239,7 @@ fn key_usages_must_match_the_node_profile() {
 #[test]
 fn unsupported_critical_and_duplicate_extensions_are_rejected() {
     let refused = Err(IdentityError::Certificate(CertificateError::Extension));
-    assert_judged(&[
+    assert_verification(&[
         (
             "unknown",
             |params| {
@@ -436,7 +448,8 @@ fn cross_certificates_bridge_missed_rotations() {
     let [first, second, third] = &roots;
     let leaf = third.leaf(&plan(Role::Manager), &new_key().public_key());
     let (by_second, by_first) = (third.crossed_by(second, NOW), second.crossed_by(first, NOW));
-    let judged = |chain: &[&[u8]], root: &Root| verify_chain(chain, &root.pem, NOW).map(|_| ());
+    let verify_with =
+        |chain: &[&[u8]], root: &Root| verify_chain(chain, &root.pem, NOW).map(|_| ());
     let both: [&[u8]; 3] = [&leaf, &by_second, &by_first];
     for (name, chain, root, expected) in [
         ("its own root", &[leaf.as_slice()][..], third, Ok(())),
@@ -447,14 +460,18 @@ fn cross_certificates_bridge_missed_rotations() {
         ("a link is missing", &both[..2], first, Err(IdentityError::UnknownIssuer)),
         ("no link", &both[..1], second, Err(IdentityError::UnknownIssuer)),
     ] {
-        assert_eq!(judged(chain, root), expected, "{name}");
+        assert_eq!(verify_with(chain, root), expected, "{name}");
     }
     // A cycle of cross-signed roots does not establish trust.
     let round =
         [&leaf[..], &by_second, &second.crossed_by(third, NOW), &third.crossed_by(second, NOW)];
-    assert_eq!(judged(&round, first), Err(IdentityError::UnknownIssuer));
+    assert_eq!(verify_with(&round, first), Err(IdentityError::UnknownIssuer));
     let ended = verify_chain(&both, &first.pem, ROOT_END + 1);
-    assert_eq!(ended, Err(IdentityError::UnknownIssuer), "expired cross certificates should be ignored");
+    assert_eq!(
+        ended,
+        Err(IdentityError::UnknownIssuer),
+        "expired cross certificates should be ignored"
+    );
 }
 
 // Case 19.
@@ -500,7 +517,11 @@ fn intermediate_must_be_a_ca_and_the_actual_signer() {
     }
     let anchor = [fixture::to_pem(&leaf), old.pem.clone()].concat();
     let no_authority = IdentityError::Root(CertificateError::NoAuthority);
-    assert_eq!(refused(&[&leaf, &link], &anchor), no_authority, "a leaf must not be a trust anchor");
+    assert_eq!(
+        refused(&[&leaf, &link], &anchor),
+        no_authority,
+        "a leaf must not be a trust anchor"
+    );
 }
 
 // Case C40.

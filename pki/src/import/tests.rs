@@ -21,12 +21,12 @@ fn params() -> CertificateParams {
     params.distinguished_name.push(DnType::CommonName, "root");
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
-    crate::profile::number_and_date(&mut params, [9; SERIAL_BYTES], NOW - HOUR, ROOT_END);
+    crate::profile::set_serial_and_validity(&mut params, [9; SERIAL_BYTES], NOW - HOUR, ROOT_END);
     params
 }
 
 /// Generates a root with `change` applied, and returns its certificate and key as PEM.
-fn made(change: Change) -> (String, String) {
+fn generate_root(change: Change) -> (String, String) {
     let mut params = params();
     change(&mut params);
     let document = KeyDocument::generate(&SystemRandom::new()).unwrap();
@@ -47,7 +47,7 @@ fn refused(certificate_pem: &str, key_pem: Option<&str>, current: &Root, now_sec
 
 #[test]
 fn valid_root_is_accepted_with_or_without_key() {
-    let (root, key) = made(|_| {});
+    let (root, key) = generate_root(|_| {});
     let current = Root::new();
     let taken = |key_pem| {
         let (certificate_pem, current_pem) = (root.as_str(), current.pem.as_str());
@@ -69,8 +69,12 @@ fn each_root_defect_has_a_specific_error() {
     let rows: [(&str, Change); 9] = [
         ("not marked as a CA", |params| params.is_ca = IsCa::ExplicitNoCa),
         ("not marked as a CA", |params| params.is_ca = IsCa::NoCa),
-        ("path length constraint of 0", |params| params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0))),
-        ("cannot sign other certificates", |params| params.key_usages = vec![KeyUsagePurpose::CrlSign]),
+        ("path length constraint of 0", |params| {
+            params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0))
+        }),
+        ("cannot sign other certificates", |params| {
+            params.key_usages = vec![KeyUsagePurpose::CrlSign]
+        }),
         ("cannot sign other certificates", |params| params.key_usages.clear()),
         ("has name constraints", |params| {
             let permitted_subtrees = vec![GeneralSubtree::DnsName("internal".to_owned())];
@@ -86,16 +90,16 @@ fn each_root_defect_has_a_specific_error() {
         ("no subject", |params| params.distinguished_name = DistinguishedName::new()),
         ("expires too soon: 31535999 s", |params| {
             let end_secs = NOW + ROOT_LEFT_MIN_SECS - 1;
-            crate::profile::number_and_date(params, [9; SERIAL_BYTES], NOW, end_secs);
+            crate::profile::set_serial_and_validity(params, [9; SERIAL_BYTES], NOW, end_secs);
         }),
     ];
     for (text, change) in rows {
-        let said = refused(&made(change).0, None, &current, NOW);
+        let said = refused(&generate_root(change).0, None, &current, NOW);
         assert!(said.contains(text), "{text}: {said:?}");
     }
-    let (root, key) = made(|_| {});
+    let (root, key) = generate_root(|_| {});
     let twice = [root.as_str(), &root].concat();
-    let other = made(|_| {}).1;
+    let other = generate_root(|_| {}).1;
     let sec1 = key.replace("PRIVATE", "EC PRIVATE");
     let own = Root::of(2, NOW);
     let twin = own.forged_twin();
@@ -164,7 +168,7 @@ fn p384_and_rsa_roots_can_issue_and_cross_sign() {
         let (old_leaf, back) =
             (current.leaf(&plan(Role::Worker), &node), link(current_pem, pem, &key));
         verify_chain(&[&old_leaf, &back], pem, NOW).unwrap();
-        issue_crl(&CrlPlan { now_secs: NOW, number: 1, taken: &[] }, pem, &key).unwrap();
+        issue_crl(&CrlPlan { now_secs: NOW, number: 1, revoked: &[] }, pem, &key).unwrap();
     }
 }
 
@@ -193,7 +197,10 @@ fn unsupported_root_formats_have_specific_errors() {
         ("a 1024-bit RSA key", include_str!("../../vectors/root-rsa-1024.pem")),
         ("an unsupported key type (1.3.101.112)", include_str!("../../vectors/root-ed25519.pem")),
         ("multi-valued RDN", include_str!("../../vectors/root-multi-valued.pem")),
-        ("duplicate attribute in its subject", include_str!("../../vectors/root-repeated-name.pem")),
+        (
+            "duplicate attribute in its subject",
+            include_str!("../../vectors/root-repeated-name.pem"),
+        ),
     ] {
         let said = refused(pem, None, &current, NOW);
         assert!(said.contains(text), "{text}: {said:?}");
@@ -203,7 +210,7 @@ fn unsupported_root_formats_have_specific_errors() {
 #[test]
 fn changing_any_byte_invalidates_the_root() {
     let current = Root::new();
-    let (root, _) = made(|_| {});
+    let (root, _) = generate_root(|_| {});
     let der = only(&root).unwrap();
     for at in 0..der.len() {
         let mut changed = der.clone();

@@ -6,8 +6,8 @@ use proptest::prelude::*;
 use super::*;
 use crate::tests::fixture::{DAY, HOUR, NODE, NOW, Root, new_key, plan, to_pem};
 
-fn facts(number: u8) -> Facts {
-    Facts {
+fn facts(number: u8) -> CertificateSummary {
+    CertificateSummary {
         subject: Subject::Node { id: NODE.to_owned(), role: Role::Worker },
         certificate: Digest([number; DIGEST_BYTES]),
         key: Digest([number; DIGEST_BYTES]),
@@ -39,7 +39,7 @@ fn summary_holds_the_identifying_fields() {
     let key = new_key().public_key();
     for role in [Role::Worker, Role::Manager] {
         let der = root.leaf(&plan(role), &key);
-        let facts = Facts::of(&to_pem(&der));
+        let facts = CertificateSummary::of(&to_pem(&der));
         assert_eq!(facts.subject, Subject::Node { id: NODE.to_owned(), role });
         assert_eq!(
             (facts.certificate, facts.key),
@@ -48,14 +48,14 @@ fn summary_holds_the_identifying_fields() {
         assert_eq!((facts.not_before_secs, facts.not_after_secs), (NOW - HOUR, NOW + DAY));
         assert!(!facts.serial.is_empty() && facts.serial[0] != 0, "{:?}", facts.serial);
     }
-    assert_eq!(Facts::of(&root.pem).subject, Subject::Authority);
+    assert_eq!(CertificateSummary::of(&root.pem).subject, Subject::Authority);
     let odd = root.forge(|params| params.extended_key_usages.clear());
-    let facts = Facts::of(&to_pem(&odd));
+    let facts = CertificateSummary::of(&to_pem(&odd));
     assert_eq!((facts.subject, facts.certificate), (Subject::Unread, Digest::of(&odd)));
     for text in
         ["", "nothing that reads", "-----BEGIN CERTIFICATE-----\nAAEC\n-----END CERTIFICATE-----\n"]
     {
-        let facts = Facts::of(text);
+        let facts = CertificateSummary::of(text);
         assert_eq!(
             (facts.subject, facts.certificate),
             (Subject::Unread, Digest::of(text.as_bytes()))
@@ -71,8 +71,12 @@ fn record_encoding_is_stable_and_canonical() {
         Subject::Node { id: NODE.to_owned(), role: Role::Worker },
         Subject::Node { id: NODE.to_owned(), role: Role::Manager },
     ] {
-        let record =
-            Record::after(6, Digest([3; DIGEST_BYTES]), NOW, Facts { subject, ..facts(7) });
+        let record = Record::after(
+            6,
+            Digest([3; DIGEST_BYTES]),
+            NOW,
+            CertificateSummary { subject, ..facts(7) },
+        );
         let bytes = record.encode();
         assert_eq!(Record::decode(&bytes), Some(record.clone()));
         for cut in 0..bytes.len() {
@@ -89,7 +93,8 @@ fn record_encoding_is_stable_and_canonical() {
         assert_eq!(Record::decode(&named), None, "{kind}");
     }
     for (serial, reads) in [(vec![1; 20], true), (vec![1; 21], false), (vec![0, 1], false)] {
-        let bytes = Record::after(6, CHAIN_START, NOW, Facts { serial, ..facts(7) }).encode();
+        let bytes =
+            Record::after(6, CHAIN_START, NOW, CertificateSummary { serial, ..facts(7) }).encode();
         assert_eq!(Record::decode(&bytes).is_some(), reads, "{bytes:?}");
     }
     let digest = HEXLOWER.encode(&Digest::of(&bytes).0);

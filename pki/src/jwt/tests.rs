@@ -12,7 +12,8 @@ use crate::pem::encode_url;
 assert_not_impl_any!(Jwt<'_>: Clone, std::fmt::Debug, std::fmt::Display, PartialEq);
 
 const NOW: u64 = 1_800_000_000;
-const EXPECTED: Expected<'_> = Expected { issuer: "https://ci", audience: "coffer:c", nonce: None };
+const EXPECTED: ExpectedClaims<'_> =
+    ExpectedClaims { issuer: "https://ci", audience: "coffer:c", nonce: None };
 
 /// A token signed with `openssl dgst -sha256 -sign`, using the key whose modulus follows.
 const BY_OPENSSL: &str = "\
@@ -141,7 +142,11 @@ fn each_header_check_is_enforced() {
         );
     }
     let unnamed = signer.sign(json!({"kid": null}), json!({}));
-    assert_eq!(verified(&unnamed, &keys(&[signer.jwk()]).unwrap()), Ok(()), "the key ID should be optional with a single key");
+    assert_eq!(
+        verified(&unnamed, &keys(&[signer.jwk()]).unwrap()),
+        Ok(()),
+        "the key ID should be optional with a single key"
+    );
 }
 
 #[test]
@@ -198,7 +203,7 @@ fn id_token_nonce_must_match_the_session_key() {
     {
         let token = signer.sign(json!({}), json!({"nonce": said.map(nonce)}));
         let (jwt, for_own) =
-            (Jwt::parse(&token).unwrap(), Expected { nonce: Some(&own), ..EXPECTED });
+            (Jwt::parse(&token).unwrap(), ExpectedClaims { nonce: Some(&own), ..EXPECTED });
         assert_eq!(jwt.verify(&signer.keys(), for_own, NOW).map(drop), expected);
     }
 }

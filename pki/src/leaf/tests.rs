@@ -41,7 +41,7 @@ fn node_certificate_encoding_is_stable() {
         (Role::Manager, (618, "c94fc5e9abe11cfbad987d3be1629e3bc27f24f99e2c3fa77ca5c9091294e4fa")),
     ] {
         let leaf = issue_leaf(&plan(role), &public, &root, &root_key).unwrap();
-        let (length, digest) = fixture::said(&leaf);
+        let (length, digest) = fixture::signed_part_digest(&leaf);
         assert_eq!((length, digest.as_str()), expected, "{role:?}");
     }
 }
@@ -58,7 +58,11 @@ fn certificate_has_expected_names_and_issuer() {
         let der = root.leaf(&plan(role), &new_key().public_key());
         let leaf = Certificate::read(&der).unwrap();
         let issuer = leaf.parsed.issuer().as_raw();
-        assert_eq!(issuer, root_read.parsed.subject().as_raw(), "the issuer must match byte for byte");
+        assert_eq!(
+            issuer,
+            root_read.parsed.subject().as_raw(),
+            "the issuer must match byte for byte"
+        );
         assert_eq!(
             leaf.parsed.subject().to_string(),
             format!("O={CLUSTER}, OU={subject}, CN={NODE}")
@@ -71,7 +75,11 @@ fn certificate_has_expected_names_and_issuer() {
         expected.push(format!("URI(spiffe://{CLUSTER}.coffer.internal/node/{NODE})"));
         assert_eq!(found, expected);
         let usage = leaf.parsed.key_usage().unwrap().unwrap();
-        assert_eq!((usage.critical, usage.value.flags), (true, 1), "the only key usage should be digital signature");
+        assert_eq!(
+            (usage.critical, usage.value.flags),
+            (true, 1),
+            "the only key usage should be digital signature"
+        );
         let constraints = leaf.parsed.basic_constraints().unwrap().unwrap();
         assert_eq!((constraints.critical, constraints.value.ca), (true, false));
     }
@@ -161,8 +169,22 @@ fn issuance_fails_with_unusable_root_or_key() {
             "a node cannot use the same key as the root CA",
         ),
         ("two roots", worker(), &both, &root.key, public, "expected one root certificate, found 2"),
-        ("invalid PEM", worker(), &String::new(), &root.key, public, "root certificate is not valid PEM"),
-        ("a leaf", worker(), &leaf, &root.key, public, "root certificate cannot be used for signing"),
+        (
+            "invalid PEM",
+            worker(),
+            &String::new(),
+            &root.key,
+            public,
+            "root certificate is not valid PEM",
+        ),
+        (
+            "a leaf",
+            worker(),
+            &leaf,
+            &root.key,
+            public,
+            "root certificate cannot be used for signing",
+        ),
         (
             "expired",
             LeafPlan { now_secs: ROOT_END + 5, ..worker() },
@@ -235,7 +257,7 @@ fn root_with_duplicate_subject_attribute_is_rejected() {
     params.distinguished_name = subject;
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign];
-    profile::number_and_date(&mut params, [1; SERIAL_BYTES], NOW, NOW + DAY);
+    profile::set_serial_and_validity(&mut params, [1; SERIAL_BYTES], NOW, NOW + DAY);
     let root = params.self_signed(&key).unwrap().pem();
     let made = issue_leaf(&plan(Role::Worker), &new_key().public_key(), &root, &key);
     assert!(matches!(made, Err(LeafError::IssuerName)), "{made:?}");

@@ -12,21 +12,25 @@ const OPTIONS: Options = Options { grace_secs: DAY, is_for_all: false };
 const OLD: Generation = Generation(1);
 const NEW: Generation = Generation(2);
 
-fn rotation(manner: Manner, phase: Phase) -> Rotation {
+fn rotation(manner: RotationMode, phase: Phase) -> Rotation {
     Rotation { id: 7, from: OLD, to: NEW, manner, phase, since_secs: NOW }
 }
 
-fn node(rank: Rank, issuer: Generation, turn: u32) -> Standing {
+fn node(rank: RenewalRank, issuer: Generation, turn: u32) -> NodeProgress {
     let ack = (turn > 0).then_some(Ack { rotation: 7, turn });
-    Standing { rank, seen_secs: NOW, issuer, asked_secs: None, ack }
+    NodeProgress { rank, seen_secs: NOW, issuer, asked_secs: None, ack }
 }
 
-fn nodes<const N: usize>(all: [Standing; N]) -> BTreeMap<u32, Standing> {
+fn nodes<const N: usize>(all: [NodeProgress; N]) -> BTreeMap<u32, NodeProgress> {
     (0..).zip(all).collect()
 }
 
-fn step(rotation: Rotation, nodes: &BTreeMap<u32, Standing>, now_secs: u64) -> Step<u32> {
-    rotation.look(nodes, &OPTIONS, now_secs).step
+fn step(
+    rotation: Rotation,
+    nodes: &BTreeMap<u32, NodeProgress>,
+    now_secs: u64,
+) -> RotationAction<u32> {
+    rotation.evaluate(nodes, &OPTIONS, now_secs).step
 }
 
 #[test]
@@ -39,16 +43,16 @@ fn each_phase_has_expected_signer_trust_and_ack() {
         (Retiring, NEW, (false, true), Some(2)),
         (Withdrawing, OLD, (true, false), Some(2)),
     ] {
-        let rotation = rotation(Manner::Careful, phase);
+        let rotation = rotation(RotationMode::Careful, phase);
         assert_eq!((rotation.signer(), rotation.trusted()), (signer, trusted), "{phase:?}");
         assert_eq!(rotation.turn().map(|ack| ack.turn), turn, "{phase:?}");
         assert!(rotation.trusts(rotation.signer()), "the signer should be trusted in {phase:?}");
         assert!(!rotation.trusts(Generation(3)));
     }
     for (manner, old, new) in [
-        (Manner::Careful, None, Some(OLD)),
-        (Manner::Reversed, Some(NEW), Some(OLD)),
-        (Manner::Compromised, None, None),
+        (RotationMode::Careful, None, Some(OLD)),
+        (RotationMode::Reversed, Some(NEW), Some(OLD)),
+        (RotationMode::Compromised, None, None),
     ] {
         let rotation = rotation(manner, Reissuing);
         assert_eq!((rotation.voucher(OLD), rotation.voucher(NEW)), (old, new), "{manner:?}");
@@ -62,22 +66,22 @@ fn phases_advance_in_order_and_stale_transitions_fail() {
     let all = [Prepared, Trusting, Reissuing, Retiring, Withdrawing];
     let follows = [(Prepared, Trusting), (Trusting, Reissuing), (Reissuing, Retiring)];
     for (before, after) in all.into_iter().flat_map(|one| all.map(|other| (one, other))) {
-        let entered = rotation(Manner::Careful, before).enter(7, after, NOW + 1);
-        let expected = Rotation { since_secs: NOW + 1, ..rotation(Manner::Careful, after) };
+        let entered = rotation(RotationMode::Careful, before).enter(7, after, NOW + 1);
+        let expected = Rotation { since_secs: NOW + 1, ..rotation(RotationMode::Careful, after) };
         let may = follows.contains(&(before, after));
         assert_eq!(
             entered,
             if may { Ok(expected) } else { Err(OutOfStep) },
             "{before:?} {after:?}"
         );
-        assert_eq!(rotation(Manner::Careful, before).enter(6, after, NOW), Err(OutOfStep));
+        assert_eq!(rotation(RotationMode::Careful, before).enter(6, after, NOW), Err(OutOfStep));
     }
 }
 
 #[test]
 fn rotations_are_exclusive_and_never_reuse_generations() {
     let begin = |running: Option<&Rotation>, last| {
-        Rotation::begin(running, 9, (OLD, Generation(last)), Manner::Careful, NOW)
+        Rotation::begin(running, 9, (OLD, Generation(last)), RotationMode::Careful, NOW)
     };
     let begun = begin(None, 4).unwrap();
     assert_eq!((begun.from, begun.to, begun.phase), (OLD, Generation(5), Phase::Prepared));
@@ -90,76 +94,88 @@ fn rotations_are_exclusive_and_never_reuse_generations() {
 fn abort_result_depends_on_mode_and_phase() {
     use Phase::{Prepared, Reissuing, Retiring, Trusting, Withdrawing};
     let since_secs = NOW + 1;
-    let back = |phase| Ok(Some(Rotation { id: 8, since_secs, ..rotation(Manner::Careful, phase) }));
-    let reversed = rotation(Manner::Reversed, Reissuing);
+    let back =
+        |phase| Ok(Some(Rotation { id: 8, since_secs, ..rotation(RotationMode::Careful, phase) }));
+    let reversed = rotation(RotationMode::Reversed, Reissuing);
     let reversed = Rotation { id: 8, from: NEW, to: OLD, since_secs, ..reversed };
     for (manner, phase, expected) in [
-        (Manner::Careful, Prepared, Ok(None)),
-        (Manner::Careful, Trusting, back(Withdrawing)),
-        (Manner::Careful, Reissuing, Ok(Some(reversed))),
-        (Manner::Careful, Retiring, Err(AbortError::TooLate)),
-        (Manner::Careful, Withdrawing, Err(AbortError::TakenBack)),
-        (Manner::Reversed, Reissuing, Err(AbortError::TakenBack)),
-        (Manner::Compromised, Prepared, Ok(None)),
-        (Manner::Compromised, Trusting, Err(AbortError::Compromised)),
-        (Manner::Compromised, Retiring, Err(AbortError::Compromised)),
+        (RotationMode::Careful, Prepared, Ok(None)),
+        (RotationMode::Careful, Trusting, back(Withdrawing)),
+        (RotationMode::Careful, Reissuing, Ok(Some(reversed))),
+        (RotationMode::Careful, Retiring, Err(AbortError::TooLate)),
+        (RotationMode::Careful, Withdrawing, Err(AbortError::AlreadyAborted)),
+        (RotationMode::Reversed, Reissuing, Err(AbortError::AlreadyAborted)),
+        (RotationMode::Compromised, Prepared, Ok(None)),
+        (RotationMode::Compromised, Trusting, Err(AbortError::Compromised)),
+        (RotationMode::Compromised, Retiring, Err(AbortError::Compromised)),
     ] {
         let aborted = rotation(manner, phase).abort(7, 8, since_secs);
         assert_eq!(aborted, expected, "{manner:?} {phase:?}");
     }
-    assert_eq!(rotation(Manner::Careful, Trusting).abort(6, 8, NOW), Err(AbortError::Other));
+    assert_eq!(rotation(RotationMode::Careful, Trusting).abort(6, 8, NOW), Err(AbortError::Other));
 }
 
 #[test]
 fn rotation_waits_for_live_nodes_and_reports_stale_ones() {
-    let careful = |phase| rotation(Manner::Careful, phase);
-    let worker = |issuer, turn| node(Rank::Worker, issuer, turn);
+    let careful = |phase| rotation(RotationMode::Careful, phase);
+    let worker = |issuer, turn| node(RenewalRank::Worker, issuer, turn);
     let both = nodes([worker(OLD, 1), worker(OLD, 0)]);
-    assert_eq!(step(careful(Phase::Prepared), &both, NOW), Step::Enter(Phase::Trusting));
-    assert_eq!(step(careful(Phase::Trusting), &both, NOW + 599), Step::Wait);
+    assert_eq!(step(careful(Phase::Prepared), &both, NOW), RotationAction::Enter(Phase::Trusting));
+    assert_eq!(step(careful(Phase::Trusting), &both, NOW + 599), RotationAction::Wait);
     let late = step(careful(Phase::Trusting), &both, NOW + 600);
-    assert_eq!(late, Step::Enter(Phase::Reissuing), "cross certificates should cover the late node");
-    let told = nodes([worker(OLD, 1), worker(OLD, 1)]);
-    assert_eq!(step(careful(Phase::Trusting), &told, NOW), Step::Enter(Phase::Reissuing));
+    assert_eq!(
+        late,
+        RotationAction::Enter(Phase::Reissuing),
+        "cross certificates should cover the late node"
+    );
+    let acked = nodes([worker(OLD, 1), worker(OLD, 1)]);
+    assert_eq!(
+        step(careful(Phase::Trusting), &acked, NOW),
+        RotationAction::Enter(Phase::Reissuing)
+    );
     let half = nodes([worker(NEW, 1), worker(OLD, 1)]);
-    let outlook = careful(Phase::Reissuing).look(&half, &OPTIONS, NOW + DAY);
-    assert_eq!(outlook.step, Step::Renew(vec![1]));
+    let outlook = careful(Phase::Reissuing).evaluate(&half, &OPTIONS, NOW + DAY);
+    assert_eq!(outlook.step, RotationAction::Renew(vec![1]));
     assert_eq!((outlook.counted, outlook.trusting, outlook.certified), (2, 2, 1));
     assert_eq!(outlook.missing, [1]);
     // After its grace period, a node no longer blocks the rotation and catches up on its own.
     let mut away = half.clone();
     away.get_mut(&0).unwrap().seen_secs = NOW + 1;
-    let outlook = careful(Phase::Reissuing).look(&away, &OPTIONS, NOW + DAY + 1);
-    assert_eq!((outlook.step, outlook.stale), (Step::Enter(Phase::Retiring), vec![1]));
+    let outlook = careful(Phase::Reissuing).evaluate(&away, &OPTIONS, NOW + DAY + 1);
+    assert_eq!((outlook.step, outlook.stale), (RotationAction::Enter(Phase::Retiring), vec![1]));
     let for_all = Options { is_for_all: true, ..OPTIONS };
-    let outlook = careful(Phase::Reissuing).look(&away, &for_all, NOW + 30 * DAY);
-    assert_eq!((outlook.step, outlook.stale), (Step::Renew(vec![1]), vec![]));
+    let outlook = careful(Phase::Reissuing).evaluate(&away, &for_all, NOW + 30 * DAY);
+    assert_eq!((outlook.step, outlook.stale), (RotationAction::Renew(vec![1]), vec![]));
     // The node reconnects while the old root is being retired.
-    assert_eq!(step(careful(Phase::Retiring), &half, NOW), Step::Renew(vec![1]));
+    assert_eq!(step(careful(Phase::Retiring), &half, NOW), RotationAction::Renew(vec![1]));
     let retired = nodes([worker(NEW, 2), worker(NEW, 1)]);
-    assert_eq!(step(careful(Phase::Retiring), &retired, NOW + 600), Step::Wait);
+    assert_eq!(step(careful(Phase::Retiring), &retired, NOW + 600), RotationAction::Wait);
     let finish = Finish { signer: NEW, dropped: OLD, is_denied: false };
     let done = nodes([worker(NEW, 2), worker(NEW, 2)]);
-    assert_eq!(step(careful(Phase::Retiring), &done, NOW), Step::Finish(finish));
+    assert_eq!(step(careful(Phase::Retiring), &done, NOW), RotationAction::Finish(finish));
     let finish = Finish { signer: OLD, dropped: NEW, is_denied: false };
-    assert_eq!(step(careful(Phase::Withdrawing), &retired, NOW), Step::Wait);
-    assert_eq!(step(careful(Phase::Withdrawing), &done, NOW), Step::Finish(finish));
+    assert_eq!(step(careful(Phase::Withdrawing), &retired, NOW), RotationAction::Wait);
+    assert_eq!(step(careful(Phase::Withdrawing), &done, NOW), RotationAction::Finish(finish));
     assert_eq!(
         step(careful(Phase::Reissuing), &BTreeMap::new(), NOW),
-        Step::Enter(Phase::Retiring)
+        RotationAction::Enter(Phase::Retiring)
     );
 }
 
 // Case C60.
 #[test]
 fn acks_from_other_rotations_are_ignored() {
-    let trusting = rotation(Manner::Careful, Phase::Trusting);
+    let trusting = rotation(RotationMode::Careful, Phase::Trusting);
     let said = |rotation, turn| {
         let ack = Some(Ack { rotation, turn });
-        nodes([Standing { ack, ..node(Rank::Worker, OLD, 0) }])
+        nodes([NodeProgress { ack, ..node(RenewalRank::Worker, OLD, 0) }])
     };
-    assert_eq!(step(trusting, &said(6, 2), NOW), Step::Wait, "an old acknowledgment should be ignored");
-    assert_eq!(step(trusting, &said(7, 1), NOW), Step::Enter(Phase::Reissuing));
+    assert_eq!(
+        step(trusting, &said(6, 2), NOW),
+        RotationAction::Wait,
+        "an old acknowledgment should be ignored"
+    );
+    assert_eq!(step(trusting, &said(7, 1), NOW), RotationAction::Enter(Phase::Reissuing));
     // With late, duplicate or reordered acknowledgments, the highest one wins.
     let acks = [Some(Ack { rotation: 7, turn: 2 }), None, Some(Ack { rotation: 6, turn: 2 })];
     assert_eq!(acks.into_iter().max().unwrap(), Some(Ack { rotation: 7, turn: 2 }));
@@ -167,24 +183,33 @@ fn acks_from_other_rotations_are_ignored() {
 
 #[test]
 fn managers_renew_first_and_the_leader_last() {
-    let reissuing = rotation(Manner::Careful, Phase::Reissuing);
-    let ranks = [Rank::Leader, Rank::Worker, Rank::Manager, Rank::Worker];
+    let reissuing = rotation(RotationMode::Careful, Phase::Reissuing);
+    let ranks =
+        [RenewalRank::Leader, RenewalRank::Worker, RenewalRank::Manager, RenewalRank::Worker];
     let mut all = nodes(ranks.map(|rank| node(rank, OLD, 1)));
-    assert_eq!(step(reissuing, &all, NOW), Step::Renew(vec![2, 1, 3]));
+    assert_eq!(step(reissuing, &all, NOW), RotationAction::Renew(vec![2, 1, 3]));
     for id in [1, 2, 3] {
         all.get_mut(&id).unwrap().asked_secs = Some(NOW);
     }
-    assert_eq!(step(reissuing, &all, NOW + 59), Step::Wait);
-    assert_eq!(step(reissuing, &all, NOW + 60), Step::Renew(vec![2, 1, 3]), "the request should be repeated");
+    assert_eq!(step(reissuing, &all, NOW + 59), RotationAction::Wait);
+    assert_eq!(
+        step(reissuing, &all, NOW + 60),
+        RotationAction::Renew(vec![2, 1, 3]),
+        "the request should be repeated"
+    );
     for id in [1, 2, 3] {
         all.get_mut(&id).unwrap().issuer = NEW;
     }
-    assert_eq!(step(reissuing, &all, NOW + 60), Step::Renew(vec![0]));
-    let many: BTreeMap<_, _> = (0..100).map(|id| (id, node(Rank::Worker, OLD, 1))).collect();
-    let Step::Renew(batch) = step(reissuing, &many, NOW) else { panic!("expected a renewal batch") };
+    assert_eq!(step(reissuing, &all, NOW + 60), RotationAction::Renew(vec![0]));
+    let many: BTreeMap<_, _> = (0..100).map(|id| (id, node(RenewalRank::Worker, OLD, 1))).collect();
+    let RotationAction::Renew(batch) = step(reissuing, &many, NOW) else {
+        panic!("expected a renewal batch")
+    };
     assert_eq!(batch, (0..30).collect::<Vec<_>>());
-    let harsh = rotation(Manner::Compromised, Phase::Reissuing);
-    let Step::Renew(batch) = step(harsh, &many, NOW) else { panic!("expected a renewal batch") };
+    let harsh = rotation(RotationMode::Compromised, Phase::Reissuing);
+    let RotationAction::Renew(batch) = step(harsh, &many, NOW) else {
+        panic!("expected a renewal batch")
+    };
     assert_eq!(batch.len(), 100);
 }
 
@@ -192,11 +217,11 @@ fn managers_renew_first_and_the_leader_last() {
 #[test]
 fn compromised_root_is_denied_within_a_minute() {
     let mut world = World::new(3);
-    world.begin(Manner::Compromised);
+    world.begin(RotationMode::Compromised);
     let started = world.now_secs;
     while world.rotation.is_some() {
         // Only the first node syncs. The others are silent, but still counted.
-        world.hear(0);
+        world.sync(0);
         world.drive();
         world.now_secs += 1;
         assert!(world.now_secs - started < 60, "{:?}", world.rotation);
@@ -243,7 +268,7 @@ impl World {
         Self { nodes, rotation, steady, voucher, last_used, last_id, denied, now_secs }
     }
 
-    fn begin(&mut self, manner: Manner) {
+    fn begin(&mut self, manner: RotationMode) {
         let (of, id) = ((self.steady, self.last_used), self.last_id + 1);
         let begun = Rotation::begin(self.rotation.as_ref(), id, of, manner, self.now_secs);
         if let Ok(rotation) = begun {
@@ -262,7 +287,7 @@ impl World {
 
     /// Syncs a node with the current state. A node whose certificate is no longer trusted recovers
     /// and gets a new one.
-    fn hear(&mut self, n: usize) {
+    fn sync(&mut self, n: usize) {
         let (steady, rotation) = (self.steady, self.rotation);
         let signer = rotation.map_or(steady, |rotation| rotation.signer());
         let trusts = |generation| {
@@ -280,9 +305,9 @@ impl World {
         }
     }
 
-    fn standings(&self) -> BTreeMap<usize, Standing> {
-        let standing = |node: &Node| Standing {
-            rank: Rank::Worker,
+    fn progress(&self) -> BTreeMap<usize, NodeProgress> {
+        let standing = |node: &Node| NodeProgress {
+            rank: RenewalRank::Worker,
             seen_secs: node.seen_secs,
             issuer: node.leaf,
             asked_secs: node.asked_secs,
@@ -294,17 +319,17 @@ impl World {
     /// Evaluates the rotation as the leader would, and performs the next action.
     fn drive(&mut self) {
         let Some(rotation) = self.rotation else { return };
-        match rotation.look(&self.standings(), &OPTIONS, self.now_secs).step {
-            Step::Enter(phase) => {
+        match rotation.evaluate(&self.progress(), &OPTIONS, self.now_secs).step {
+            RotationAction::Enter(phase) => {
                 self.rotation = Some(rotation.enter(rotation.id, phase, self.now_secs).unwrap());
             }
-            Step::Renew(asked) => {
+            RotationAction::Renew(asked) => {
                 for n in asked {
                     self.nodes[n].asked_secs = Some(self.now_secs);
                 }
             }
-            Step::Wait => {}
-            Step::Finish(Finish { signer, dropped, is_denied }) => {
+            RotationAction::Wait => {}
+            RotationAction::Finish(Finish { signer, dropped, is_denied }) => {
                 self.voucher = rotation.voucher(signer).filter(|_| !is_denied);
                 self.steady = signer;
                 if is_denied {
@@ -316,7 +341,7 @@ impl World {
     }
 
     /// Returns whether all live nodes trust each other's certificates.
-    fn is_whole(&self) -> bool {
+    fn is_connected(&self) -> bool {
         let is_there = |node: &&Node| self.now_secs - node.seen_secs <= OPTIONS.grace_secs;
         let there: Vec<_> = self.nodes.iter().filter(is_there).collect();
         let believes = |by: &Node, of: &Node| {
@@ -329,7 +354,7 @@ impl World {
 
 #[derive(Clone, Debug)]
 enum Event {
-    Hear(usize),
+    Sync(usize),
     Drive,
     Pass(u64),
     Begin,
@@ -338,7 +363,7 @@ enum Event {
 
 fn event() -> impl Strategy<Value = Event> {
     prop_oneof![
-        6 => (0..4_usize).prop_map(Event::Hear),
+        6 => (0..4_usize).prop_map(Event::Sync),
         6 => Just(Event::Drive),
         2 => prop_oneof![1..700_u64, Just(DAY / 2), Just(DAY + 1)].prop_map(Event::Pass),
         1 => Just(Event::Begin),
@@ -357,22 +382,22 @@ proptest! {
         let mut world = World::new(4);
         for event in &events {
             match event {
-                Event::Hear(n) => world.hear(*n),
+                Event::Sync(n) => world.sync(*n),
                 Event::Drive => world.drive(),
                 Event::Pass(secs) => world.now_secs += secs,
-                Event::Begin => world.begin(Manner::Careful),
+                Event::Begin => world.begin(RotationMode::Careful),
                 Event::Abort => world.abort(),
             }
-            prop_assert!(world.is_whole(), "after {event:?}: {world:?}");
+            prop_assert!(world.is_connected(), "after {event:?}: {world:?}");
         }
         // Once all nodes are reachable again, the rotation must finish with every node in the same
         // state.
         for _ in 0..40 {
-            (0..4).for_each(|n| world.hear(n));
+            (0..4).for_each(|n| world.sync(n));
             world.drive();
             world.now_secs += 1;
         }
-        (0..4).for_each(|n| world.hear(n));
+        (0..4).for_each(|n| world.sync(n));
         prop_assert_eq!(world.rotation, None);
         for node in &world.nodes {
             prop_assert_eq!((node.leaf, &node.trust), (world.steady, &BTreeSet::from([world.steady])));

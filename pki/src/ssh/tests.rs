@@ -65,6 +65,6 @@ fn hardware_key_requires_user_presence() {
         let signed =
             [digest(&SHA256, b"ssh:").as_ref(), &token, digest(&SHA256, MESSAGE).as_ref()].concat();
         let signature = [strings(&[kind, pair.sign(&signed).as_ref()]), token.to_vec()].concat();
-        assert_eq!(holds(&key, &signature, MESSAGE), expected, "{flags}");
+        assert_eq!(is_valid(&key, &signature, MESSAGE), expected, "{flags}");
     }
 }

@@ -131,7 +131,7 @@ pub(crate) fn to_pem(der: &[u8]) -> String {
 
 /// Returns the length and digest of a certificate's signed part, which excludes the randomized
 /// signature.
-pub(crate) fn said(pem: &str) -> (usize, String) {
+pub(crate) fn signed_part_digest(pem: &str) -> (usize, String) {
     let der = only(pem);
     let certificate = Certificate::read(&der).unwrap();
     let signed = certificate.parsed.tbs_certificate.as_ref();

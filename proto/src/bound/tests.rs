@@ -18,8 +18,8 @@ fn many(one: &[u8]) -> Vec<u8> {
     one.repeat((4 << 20) / one.len() - 10)
 }
 
-fn taken(shape: &Shape, bytes: &[u8]) -> usize {
-    let mut room = Room(1 << 30);
+fn estimated_bytes(shape: &Shape, bytes: &[u8]) -> usize {
+    let mut room = MemoryBudget(1 << 30);
     assert!(room.message(shape, bytes).is_ok());
     (1 << 30) - room.0
 }
@@ -39,7 +39,7 @@ fn messages_with_millions_of_elements_are_rejected() {
         ("reports split across fields", field(2, &many(&field(16, &field(2, b""))))),
     ] {
         let refused = decode_stored::<stored::Entry>(&message[..]).unwrap_err();
-        let is_bound = matches!(refused, BoundError::TooMuch(STORED_MEMORY_BYTES_MAX));
+        let is_bound = matches!(refused, BoundError::TooLarge(STORED_MEMORY_BYTES_MAX));
         assert!(is_bound, "{what}: {refused:?}");
     }
 }
@@ -79,8 +79,8 @@ fn largest_request_fits_the_storage_limit() {
     });
     let stored = stored::CreateValues { class: 1, values: stored.collect() };
     let (called, stored) = (called.encode_to_vec(), stored.encode_to_vec());
-    let called = taken(v1::CreateValuesRequest::SHAPE, &called);
-    let stored = taken(stored::CreateValues::SHAPE, &stored);
+    let called = estimated_bytes(v1::CreateValuesRequest::SHAPE, &called);
+    let stored = estimated_bytes(stored::CreateValues::SHAPE, &stored);
     assert!(called < MESSAGE_MEMORY_BYTES_MAX, "{called}");
     let more = stored.saturating_sub(called);
     assert!(more < STORED_MEMORY_BYTES_MAX - MESSAGE_MEMORY_BYTES_MAX, "{more} bytes more");
@@ -160,8 +160,16 @@ fn each_field_kind_has_the_expected_cost() {
         ("two", [field(3, b""), field(3, b"")].concat(), 2 * (4 * 100 + 32)),
         ("a map's first entry", field(2, b""), 12 * 100 + 32),
         ("two entries in one map", [field(2, b""), field(2, b"")].concat(), 15 * 100 + 2 * 32),
-        ("the first entries of two maps", [field(1, b""), field(2, b"")].concat(), 2 * (12 * 100 + 32)),
-        ("map entries in two messages", [field(4, &label), field(4, &label)].concat(), 2 * (12 * 100 + 32)),
+        (
+            "the first entries of two maps",
+            [field(1, b""), field(2, b"")].concat(),
+            2 * (12 * 100 + 32),
+        ),
+        (
+            "map entries in two messages",
+            [field(4, &label), field(4, &label)].concat(),
+            2 * (12 * 100 + 32),
+        ),
         ("a string", field(5, b"abc"), 32),
         ("an empty string", field(5, b""), 0),
         ("a string in a list", field(6, b"abc"), 4 * 24 + 32),
@@ -176,33 +184,36 @@ fn each_field_kind_has_the_expected_cost() {
         ("an unknown length-delimited field", field(8, &[0xff; 300]), 0),
         ("a group, which is skipped", [number(8, 3, b""), number(8, 4, b"")].concat(), 0),
     ] {
-        assert_eq!(taken(&OUTSIDE, &message), room, "{what}");
+        assert_eq!(estimated_bytes(&OUTSIDE, &message), room, "{what}");
         // The next field must still be parsed correctly.
         let followed = [message, field(5, b"abc")].concat();
-        assert_eq!(taken(&OUTSIDE, &followed), room + 32, "{what}, followed by a string");
+        assert_eq!(estimated_bytes(&OUTSIDE, &followed), room + 32, "{what}, followed by a string");
     }
 }
 
 #[test]
 fn message_exactly_at_the_limit_is_accepted() {
     let one = field(3, b"");
-    assert!(Room(432).message(&OUTSIDE, &one).is_ok());
-    assert!(matches!(Room(431).message(&OUTSIDE, &one), Err(Refused::Full)));
+    assert!(MemoryBudget(432).message(&OUTSIDE, &one).is_ok());
+    assert!(matches!(MemoryBudget(431).message(&OUTSIDE, &one), Err(BudgetError::Full)));
 }
 
 #[test]
 fn truncated_numbers_are_malformed() {
     for (wire_type, bytes) in [(0, &[0x80][..]), (1, &[0; 7]), (5, &[0; 3]), (6, &[0; 8]), (7, &[])]
     {
-        let refused = Room(1 << 30).message(&OUTSIDE, &number(7, wire_type, bytes));
-        assert!(matches!(refused, Err(Refused::Malformed)), "wire type {wire_type}");
+        let refused = MemoryBudget(1 << 30).message(&OUTSIDE, &number(7, wire_type, bytes));
+        assert!(matches!(refused, Err(BudgetError::Malformed)), "wire type {wire_type}");
     }
 }
 
 #[test]
 fn only_messages_above_the_threshold_are_scanned() {
     let broken = vec![0xff; SMALL_BYTES + 1];
-    assert!(bound::<stored::Entry>(&broken[1..], 0).is_ok(), "small malformed messages are left for prost to reject");
+    assert!(
+        bound::<stored::Entry>(&broken[1..], 0).is_ok(),
+        "small malformed messages are left for prost to reject"
+    );
     assert!(matches!(bound::<stored::Entry>(&broken, 1 << 30), Err(BoundError::Malformed)));
 }
 
@@ -218,9 +229,9 @@ fn non_contiguous_buffers_are_rejected() {
 #[test]
 fn errors_have_expected_messages_and_sources() {
     use std::error::Error;
-    let most = BoundError::TooMuch(MESSAGE_MEMORY_BYTES_MAX);
+    let most = BoundError::TooLarge(MESSAGE_MEMORY_BYTES_MAX);
     assert!(most.to_string().ends_with("more than 40 MiB: split it into smaller ones"), "{most}");
-    assert!(BoundError::TooMuch(STORED_MEMORY_BYTES_MAX).to_string().contains(" 56 MiB"));
+    assert!(BoundError::TooLarge(STORED_MEMORY_BYTES_MAX).to_string().contains(" 56 MiB"));
     assert_eq!(BoundError::Malformed.to_string(), "the message is not valid protobuf");
     assert!(most.source().is_none() && BoundError::Malformed.source().is_none());
     let other = decode_stored::<stored::Entry>(&b"\x0a"[..]).unwrap_err();

@@ -16,61 +16,63 @@ pub struct ServiceSpec {
     pub grants: ::prost::alloc::vec::Vec<Grant>,
     #[prost(uint64, tag = "6")]
     pub replicas: u64,
-    /// Absent for "/".
+    /// Defaults to "/".
     #[prost(string, tag = "7")]
     pub workdir: ::prost::alloc::string::String,
-    /// Absent for a user of the task's own.
+    /// Defaults to a dedicated user for each task.
     #[prost(message, optional, tag = "8")]
     pub user: ::core::option::Option<RunAs>,
-    /// Absent for the node's.
+    /// Defaults to the node's host name.
     #[prost(string, tag = "9")]
     pub hostname: ::prost::alloc::string::String,
-    /// Absent for SIGTERM and 10 s.
+    /// Defaults to SIGTERM with a 10 s grace period.
     #[prost(message, optional, tag = "10")]
     pub stop: ::core::option::Option<Stop>,
-    /// Absent for any end, after 5 s, without end.
+    /// Defaults to restarting 5 s after any exit, with unlimited attempts.
     #[prost(message, optional, tag = "11")]
     pub restart: ::core::option::Option<Restart>,
     #[prost(bool, tag = "12")]
     pub is_global: bool,
-    /// As they are typed.
+    /// In the syntax that the user typed.
     #[prost(string, repeated, tag = "13")]
     pub constraints: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, repeated, tag = "14")]
     pub preferences: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Absent for one slot at a time, watched for 5 s, and a pause at the first failure.
+    /// Defaults to updating one slot at a time, monitoring it for 5 s, and pausing on the first
+    /// failure.
     #[prost(message, optional, tag = "15")]
     pub update: ::core::option::Option<UpdateRules>,
     #[prost(message, optional, tag = "16")]
     pub rollback: ::core::option::Option<UpdateRules>,
-    /// Absent for files that change under a task, without a signal.
+    /// Defaults to updating the files in place, without sending a signal.
     #[prost(message, optional, tag = "17")]
     pub follow: ::core::option::Option<Follow>,
-    /// Counts how often tasks were replaced for no other reason.
+    /// The number of forced updates, which replace tasks without any other change.
     #[prost(uint64, tag = "18")]
     pub forced: u64,
-    /// Absent if nobody asks.
+    /// Absent if there is no health check.
     #[prost(message, optional, tag = "19")]
     pub health: ::core::option::Option<Health>,
     /// 0 shared, 1 strict, 2 memory.
     #[prost(uint32, tag = "20")]
     pub delivery: u32,
-    /// Absent for a command of the node. Of an image `command` are the arguments.
+    /// Absent for a command that runs directly on the node. With an image, `command` holds the
+    /// arguments.
     #[prost(message, optional, boxed, tag = "21")]
     pub image: ::core::option::Option<::prost::alloc::boxed::Box<Image>>,
-    /// 0 for any number.
+    /// 0 means unlimited.
     #[prost(uint64, tag = "22")]
     pub max_per_node: u64,
-    /// Of a command; absent for none. Those of an image stand in its options.
+    /// Optional resource limits for a command. The limits for an image are in its options.
     #[prost(message, optional, tag = "23")]
     pub limits: ::core::option::Option<Limits>,
-    /// A task that completed is not started again.
+    /// If set, completed tasks are not restarted.
     #[prost(bool, tag = "24")]
     pub is_job: bool,
-    /// Of a replicated job: how many tasks run at once; 0 for all.
+    /// The number of tasks that a replicated job runs at once, or 0 for all.
     #[prost(uint64, tag = "25")]
     pub max_concurrent: u64,
-    /// Empty for any.
+    /// Empty allows any platform.
     #[prost(message, repeated, tag = "26")]
     pub platforms: ::prost::alloc::vec::Vec<Platform>,
 }
@@ -81,10 +83,10 @@ pub struct Platform {
     #[prost(string, tag = "2")]
     pub architecture: ::prost::alloc::string::String,
 }
-/// 0 for no limit.
+/// In each field, 0 means unlimited.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Limits {
-    /// Billionths of a processor.
+    /// Billionths of a CPU.
     #[prost(uint64, tag = "1")]
     pub nano_cpus: u64,
     #[prost(uint64, tag = "2")]
@@ -100,7 +102,7 @@ pub struct Grant {
     pub name: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
     pub target: ::prost::alloc::string::String,
-    /// Absent: the task's own user.
+    /// Defaults to the task's user.
     #[prost(uint32, optional, tag = "4")]
     pub uid: ::core::option::Option<u32>,
     #[prost(uint32, optional, tag = "5")]
@@ -110,13 +112,13 @@ pub struct Grant {
     /// A number or a label.
     #[prost(string, tag = "7")]
     pub version: ::prost::alloc::string::String,
-    /// Whether it is a secret (0) or a config (1).
+    /// 0 for a secret, 1 for a config.
     #[prost(uint32, tag = "8")]
     pub class: u32,
-    /// Not for the task, but to fetch its image with.
+    /// If set, the secret is used to pull the image and is not given to the task.
     #[prost(bool, tag = "9")]
     pub is_for_registry: bool,
-    /// The command finds it in this environment variable, too; empty for none.
+    /// An optional environment variable that also receives the value.
     #[prost(string, tag = "10")]
     pub variable: ::prost::alloc::string::String,
 }
@@ -131,7 +133,7 @@ pub struct RunAs {
 pub struct Stop {
     #[prost(uint32, tag = "1")]
     pub signal: u32,
-    /// Nanoseconds, as all times of a service.
+    /// In nanoseconds, like all durations in a service spec.
     #[prost(uint64, tag = "2")]
     pub grace: u64,
 }
@@ -140,7 +142,7 @@ pub struct Follow {
     /// 0 live, 1 restart, 2 pinned.
     #[prost(uint32, tag = "1")]
     pub how: u32,
-    /// 0 for none.
+    /// 0 sends no signal.
     #[prost(uint32, tag = "2")]
     pub signal: u32,
 }
@@ -195,11 +197,11 @@ pub struct Image {
     pub entrypoint: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, tag = "3")]
     pub user: ::prost::alloc::string::String,
-    /// Absent where nothing is said.
+    /// Absent if no options are set.
     #[prost(message, optional, tag = "4")]
     pub options: ::core::option::Option<ContainerOptions>,
 }
-/// What an engine is asked for around a container.
+/// The container options passed to the engine.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ContainerOptions {
     #[prost(btree_map = "string, string", tag = "1")]
@@ -209,12 +211,12 @@ pub struct ContainerOptions {
     >,
     #[prost(message, repeated, tag = "2")]
     pub mounts: ::prost::alloc::vec::Vec<Mount>,
-    /// 0 the runner's, 1 the node's, 2 none.
+    /// 0 for the runner's network, 1 for the host's, 2 for none.
     #[prost(uint32, tag = "3")]
     pub network: u32,
     #[prost(message, repeated, tag = "4")]
     pub ports: ::prost::alloc::vec::Vec<Port>,
-    /// Billionths of a processor; 0 for no limit, as all of these.
+    /// Billionths of a CPU. For this and the following limits, 0 means unlimited.
     #[prost(uint64, tag = "5")]
     pub limit_nano_cpus: u64,
     #[prost(uint64, tag = "6")]
@@ -231,7 +233,7 @@ pub struct ContainerOptions {
     pub capabilities_dropped: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, repeated, tag = "12")]
     pub groups: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// NAME:ADDRESS.
+    /// Entries of the form NAME:ADDRESS.
     #[prost(string, repeated, tag = "13")]
     pub hosts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, repeated, tag = "14")]
@@ -249,10 +251,10 @@ pub struct ContainerOptions {
     pub ulimits: ::prost::alloc::vec::Vec<Ulimit>,
     #[prost(bool, tag = "19")]
     pub is_read_only: bool,
-    /// Absent for the engine's own way.
+    /// If absent, the engine's default applies.
     #[prost(bool, optional, tag = "20")]
     pub init: ::core::option::Option<bool>,
-    /// The check that an image brings is not used.
+    /// Disables the image's health check.
     #[prost(bool, tag = "21")]
     pub has_no_health_check: bool,
     /// From -1000 to 1000.
@@ -260,7 +262,7 @@ pub struct ContainerOptions {
     pub oom_score_adj: i32,
     #[prost(message, repeated, tag = "23")]
     pub networks: ::prost::alloc::vec::Vec<Attachment>,
-    /// Empty for the engine's own choice.
+    /// If empty, the engine's default applies.
     #[prost(string, tag = "24")]
     pub log_driver: ::prost::alloc::string::String,
     #[prost(btree_map = "string, string", tag = "25")]
@@ -273,7 +275,7 @@ pub struct ContainerOptions {
     #[prost(bool, tag = "27")]
     pub is_stdin_open: bool,
 }
-/// A service's place in a network with a name.
+/// A service's attachment to a named network.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Attachment {
     #[prost(string, tag = "1")]
@@ -287,7 +289,7 @@ pub struct Mount {
     pub target: ::prost::alloc::string::String,
     #[prost(bool, tag = "2")]
     pub is_read_only: bool,
-    /// One of these.
+    /// Exactly one of the following is set.
     #[prost(message, optional, tag = "3")]
     pub bind: ::core::option::Option<BindMount>,
     #[prost(message, optional, tag = "4")]
@@ -299,16 +301,16 @@ pub struct Mount {
 pub struct BindMount {
     #[prost(string, tag = "1")]
     pub path: ::prost::alloc::string::String,
-    /// Empty for "rprivate".
+    /// Defaults to "rprivate".
     #[prost(string, tag = "2")]
     pub propagation: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct VolumeMount {
-    /// Empty for one that goes with the container.
+    /// Empty for an anonymous volume, which is removed with the container.
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// Begins without what the image has there.
+    /// If set, the image's files at the target path are not copied into the volume.
     #[prost(bool, tag = "2")]
     pub skips_copy: bool,
     #[prost(btree_map = "string, string", tag = "3")]
@@ -316,7 +318,7 @@ pub struct VolumeMount {
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
-    /// Empty for the engine's own.
+    /// If empty, the engine's default applies.
     #[prost(string, tag = "4")]
     pub driver: ::prost::alloc::string::String,
     #[prost(btree_map = "string, string", tag = "5")]
@@ -327,7 +329,7 @@ pub struct VolumeMount {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TmpfsMount {
-    /// 0 for what the kernel gives.
+    /// 0 uses the kernel's default size.
     #[prost(uint64, tag = "1")]
     pub bytes: u64,
     #[prost(uint32, tag = "2")]
@@ -340,14 +342,15 @@ pub struct Port {
     pub protocol: u32,
     #[prost(uint32, tag = "2")]
     pub target: u32,
-    /// 0 for one that the engine picks.
+    /// 0 lets the engine pick a port.
     #[prost(uint32, tag = "3")]
     pub published: u32,
-    /// Asked for as a port of a routing mesh. There is none, but whoever asked looks for it by that.
+    /// Whether the port was requested in routing mesh mode. Coffer has no mesh, but clients expect to
+    /// find the port under that mode.
     #[prost(bool, tag = "4")]
     pub is_mesh: bool,
 }
-/// A task's container, as its node's engine knows it.
+/// A task's container, as reported by its node's engine.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ContainerStatus {
     #[prost(string, tag = "1")]
@@ -364,7 +367,7 @@ pub struct Ulimit {
     #[prost(int64, tag = "3")]
     pub hard: i64,
 }
-/// The last replacement of a service's tasks.
+/// The status of a service's most recent update.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UpdateStatus {
     #[prost(uint64, tag = "1")]
@@ -372,7 +375,7 @@ pub struct UpdateStatus {
     /// 0 specification, 1 rollback, 2 values.
     #[prost(uint32, tag = "2")]
     pub cause: u32,
-    /// 0 going, 1 paused, 2 done.
+    /// 0 in progress, 1 paused, 2 done.
     #[prost(uint32, tag = "3")]
     pub progress: u32,
     #[prost(uint64, tag = "4")]

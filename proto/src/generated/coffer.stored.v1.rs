@@ -8,7 +8,7 @@ pub struct LogId {
     #[prost(uint64, tag = "3")]
     pub index: u64,
 }
-/// One entry of the log.
+/// A log entry.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Entry {
     #[prost(oneof = "entry::Payload", tags = "1, 2, 3")]
@@ -47,7 +47,7 @@ pub struct Member {
     pub node_id: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub addr: ::prost::alloc::string::String,
-    /// Digests of its peer keys: two while one replaces the other.
+    /// The digests of the member's peer keys. There are two during a key rotation.
     #[prost(bytes = "vec", repeated, tag = "3")]
     pub keys: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
 }
@@ -55,12 +55,12 @@ pub struct Member {
 pub struct Command {
     #[prost(uint64, tag = "1")]
     pub at: u64,
-    /// Absent, or sixteen bytes.
+    /// An optional 16-byte request ID.
     #[prost(bytes = "vec", tag = "2")]
     pub request: ::prost::alloc::vec::Vec<u8>,
     #[prost(message, optional, tag = "3")]
     pub actor: ::core::option::Option<Actor>,
-    /// The feature level that a node must know to apply it; absent for 1.
+    /// The feature level required to apply the command. Defaults to 1.
     #[prost(uint32, tag = "4")]
     pub level: u32,
     #[prost(
@@ -158,7 +158,7 @@ pub mod command {
         Access(super::AccessStep),
         #[prost(message, tag = "91")]
         SetApiRoot(super::SetApiRoot),
-        /// The versions of secrets that somebody is given.
+        /// Records the secret versions returned to a caller.
         #[prost(message, tag = "92")]
         Read(super::Rotated),
         #[prost(message, tag = "105")]
@@ -167,7 +167,7 @@ pub mod command {
         PublishAudit(super::AuditManager),
         #[prost(message, tag = "120")]
         Configure(super::ChangeSettings),
-        /// The ID of a node that is to renew its certificate.
+        /// The ID of a node that must renew its certificate.
         #[prost(string, tag = "150")]
         RequestRenewal(::prost::alloc::string::String),
         #[prost(message, tag = "130")]
@@ -178,7 +178,7 @@ pub mod command {
         ReportVolumes(super::NodeVolumes),
     }
 }
-/// Who asked: absent for the daemon's own commands.
+/// The caller that requested a command. Absent for the daemon's own commands.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Actor {
     #[prost(uint32, tag = "1")]
@@ -187,24 +187,25 @@ pub struct Actor {
     pub pid: u32,
     #[prost(uint32, tag = "3")]
     pub call: u32,
-    /// The manager that took the call; empty if it is not known.
+    /// The manager that received the call, or empty if unknown.
     #[prost(string, tag = "4")]
     pub node: ::prost::alloc::string::String,
-    /// Of a caller on another machine: the name in its certificate, and the serial number.
+    /// The name and serial number from a remote caller's certificate.
     #[prost(string, tag = "7")]
     pub client: ::prost::alloc::string::String,
     #[prost(bytes = "vec", tag = "8")]
     pub serial: ::prost::alloc::vec::Vec<u8>,
-    /// What the caller is there: 1 an operator, 2 root, 3 the user of a daemon without root, 4 a key on another machine. 0 if it was not said.
+    /// The type of caller: 0 unspecified, 1 an operator, 2 root, 3 the user of a rootless daemon, 4 a
+    /// remote key.
     #[prost(uint32, tag = "5")]
     pub caller: u32,
-    /// The digest of that key.
+    /// The digest of a remote caller's key.
     #[prost(bytes = "vec", tag = "9")]
     pub key: ::prost::alloc::vec::Vec<u8>,
-    /// The IP address of a caller on another machine.
+    /// A remote caller's IP address.
     #[prost(string, tag = "50")]
     pub address: ::prost::alloc::string::String,
-    /// For the audit record: printable ASCII, 255 bytes at most.
+    /// A note for the audit record, up to 255 bytes of printable ASCII.
     #[prost(string, tag = "51")]
     pub note: ::prost::alloc::string::String,
     /// The user who logged in, for a local caller.
@@ -301,7 +302,7 @@ pub mod volume_use {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Consumer {
-    /// Otherwise it is a container.
+    /// True for a systemd unit, false for a container.
     #[prost(bool, tag = "1")]
     pub is_unit: bool,
     #[prost(string, tag = "2")]
@@ -319,7 +320,7 @@ pub struct CreateCluster {
     #[prost(message, optional, tag = "2")]
     pub node: ::core::option::Option<Node>,
 }
-/// Whether an object is a secret (0) or a config (1).
+/// `class` is 0 for secrets and 1 for configs.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CreateValues {
     #[prost(uint32, tag = "1")]
@@ -342,22 +343,22 @@ pub struct NewValue {
     pub limit: u32,
     #[prost(message, optional, tag = "5")]
     pub sealed: ::core::option::Option<Sealed>,
-    /// Whether its values are filled in for each task.
+    /// Whether the value is a template that is rendered for each task.
     #[prost(bool, tag = "6")]
     pub is_template: bool,
-    /// Absent if people give its values.
+    /// Absent if users supply the values.
     #[prost(message, optional, tag = "7")]
     pub driver: ::core::option::Option<Driver>,
 }
-/// A plugin that a secret has its values from.
+/// A plugin that supplies a secret's values.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Driver {
-    /// Of the secret; empty where that is plain.
+    /// The secret's ID, or empty if the enclosing message identifies it.
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub name: ::prost::alloc::string::String,
-    /// Seconds; 0 for never.
+    /// The refresh interval in seconds, or 0 for never.
     #[prost(uint32, tag = "3")]
     pub refresh: u32,
 }
@@ -385,12 +386,12 @@ pub struct NewVersion {
     pub sealed: ::core::option::Option<Sealed>,
     #[prost(bool, tag = "4")]
     pub activate: bool,
-    /// Empty for none.
+    /// An optional label for the version.
     #[prost(string, tag = "5")]
     pub label: ::prost::alloc::string::String,
     #[prost(uint64, optional, tag = "6")]
     pub expected: ::core::option::Option<u64>,
-    /// How many tasks of each service read it while it waits.
+    /// The number of tasks per service that read the version while it is pending.
     #[prost(uint32, tag = "7")]
     pub canary: u32,
 }
@@ -424,7 +425,7 @@ pub struct DestroyVersion {
     pub id: ::prost::alloc::string::String,
     #[prost(uint32, tag = "3")]
     pub number: u32,
-    /// Also if tasks hold it.
+    /// Destroys the version even if tasks hold it.
     #[prost(bool, tag = "4")]
     pub force: bool,
 }
@@ -467,10 +468,10 @@ pub mod resealed {
     pub enum What {
         #[prost(message, tag = "1")]
         Version(super::VersionAt),
-        /// The kind's number.
+        /// One of the cluster's own values, identified by its kind number.
         #[prost(uint32, tag = "2")]
         Own(u32),
-        /// The generation of a root after the first.
+        /// The key of a root CA other than the first, identified by its generation.
         #[prost(uint32, tag = "4")]
         Root(u32),
     }
@@ -550,10 +551,10 @@ pub struct CreateTask {
     pub slot: u64,
     #[prost(string, tag = "4")]
     pub node: ::prost::alloc::string::String,
-    /// Which successor in a row it is; 0 where that is not counted.
+    /// The number of consecutive restarts, or 0 if they are not counted.
     #[prost(uint32, tag = "5")]
     pub attempt: u32,
-    /// Tasks of the slot that may still run beside it.
+    /// The tasks in the same slot that may still run alongside this one.
     #[prost(string, repeated, tag = "6")]
     pub beside: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -561,13 +562,13 @@ pub struct CreateTask {
 pub struct TurnUpdate {
     #[prost(string, tag = "1")]
     pub service: ::prost::alloc::string::String,
-    /// The entry that began what it is about; 0 for none.
+    /// The log index at which the update started, or 0 if there is none.
     #[prost(uint64, tag = "2")]
     pub since: u64,
-    /// 0 begin, 1 finish, 2 pause, 3 go back.
+    /// 0 begin, 1 finish, 2 pause, 3 roll back.
     #[prost(uint32, tag = "3")]
     pub turn: u32,
-    /// The one that failed last; for 2 and 3.
+    /// The most recently failed task, when pausing or rolling back.
     #[prost(string, tag = "4")]
     pub task: ::prost::alloc::string::String,
 }
@@ -591,7 +592,7 @@ pub struct TaskReport {
     pub id: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "2")]
     pub status: ::core::option::Option<TaskStatus>,
-    /// All that the task holds; absent if that did not change.
+    /// All versions that the task holds. Absent if unchanged.
     #[prost(message, optional, tag = "3")]
     pub held: ::core::option::Option<HeldVersions>,
 }
@@ -599,11 +600,11 @@ pub struct TaskReport {
 pub struct HeldVersions {
     #[prost(message, repeated, tag = "1")]
     pub versions: ::prost::alloc::vec::Vec<Held>,
-    /// The last change of values that the node had seen.
+    /// The last value change that the node had seen.
     #[prost(uint64, tag = "2")]
     pub seen: u64,
 }
-/// A version that a task has.
+/// A version held by a task.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Held {
     #[prost(string, tag = "1")]
@@ -611,7 +612,7 @@ pub struct Held {
     #[prost(uint32, tag = "2")]
     pub version: u32,
 }
-/// A value under a data key.
+/// A value encrypted with a data key.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Sealed {
     #[prost(uint32, tag = "1")]
@@ -638,17 +639,17 @@ pub struct Cluster {
     pub meta: ::core::option::Option<Meta>,
     #[prost(string, tag = "3")]
     pub root_certificate: ::prost::alloc::string::String,
-    /// Absent where an external CA alone has it.
+    /// Absent if only an external CA has the key.
     #[prost(message, optional, tag = "4")]
     pub root_key: ::core::option::Option<Sealed>,
     #[prost(message, optional, tag = "5")]
     pub worker_token: ::core::option::Option<Sealed>,
     #[prost(message, optional, tag = "6")]
     pub manager_token: ::core::option::Option<Sealed>,
-    /// The feature level; absent for 1.
+    /// The feature level. Defaults to 1.
     #[prost(uint32, tag = "7")]
     pub level: u32,
-    /// The version of cofferd that raised it last.
+    /// The cofferd version that last raised the level.
     #[prost(string, tag = "8")]
     pub level_version: ::prost::alloc::string::String,
     /// Absent while autolock is off.
@@ -656,13 +657,13 @@ pub struct Cluster {
     pub unlock_key: ::core::option::Option<Sealed>,
     #[prost(uint32, tag = "10")]
     pub lock_version: u32,
-    /// Absent unless a new unlock key is waiting for its activation.
+    /// Absent unless a new unlock key is awaiting activation.
     #[prost(message, optional, tag = "140")]
     pub pending_unlock_key: ::core::option::Option<VersionedUnlockKey>,
-    /// Absent while nobody ever asked for backups.
+    /// Absent if backups were never scheduled.
     #[prost(message, optional, tag = "11")]
     pub backups: ::core::option::Option<Backups>,
-    /// Absent while the first root was never changed.
+    /// Absent if the root CA was never changed.
     #[prost(message, optional, tag = "12")]
     pub roots: ::core::option::Option<Roots>,
     /// Absent before the first invitation.
@@ -670,7 +671,7 @@ pub struct Cluster {
     pub api_root: ::core::option::Option<ApiRoot>,
     #[prost(message, optional, tag = "50")]
     pub audit: ::core::option::Option<AuditHeads>,
-    /// Absent while nothing was set.
+    /// Absent if all settings have their defaults.
     #[prost(message, optional, tag = "60")]
     pub settings: ::core::option::Option<Settings>,
 }
@@ -686,7 +687,7 @@ pub struct Settings {
     #[prost(uint64, tag = "3")]
     pub force_rotate: u64,
 }
-/// What is absent stays.
+/// Absent fields are left unchanged.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ChangeSettings {
     #[prost(uint32, optional, tag = "1")]
@@ -700,7 +701,7 @@ pub struct ChangeSettings {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AuditHeads {
-    /// Signs checkpoints.
+    /// The key that signs checkpoints.
     #[prost(message, optional, tag = "1")]
     pub key: ::core::option::Option<Sealed>,
     #[prost(message, repeated, tag = "2")]
@@ -714,10 +715,10 @@ pub struct AuditManager {
     pub node: ::prost::alloc::string::String,
     #[prost(uint64, tag = "2")]
     pub keep_secs: u64,
-    /// Changes, reads, calls.
+    /// The changes, reads and calls logs, in that order.
     #[prost(message, repeated, tag = "3")]
     pub chains: ::prost::alloc::vec::Vec<AuditChain>,
-    /// Not in a command.
+    /// Not set in commands.
     #[prost(uint64, tag = "4")]
     pub raft_id: u64,
     #[prost(uint64, tag = "5")]
@@ -735,7 +736,7 @@ pub struct AuditChain {
     pub digest: ::prost::alloc::vec::Vec<u8>,
     #[prost(uint64, tag = "5")]
     pub broken_at: u64,
-    /// An earlier head, and the digest that the files have there now.
+    /// The number of an earlier head, and the digest now found at that position in the files.
     #[prost(uint64, tag = "6")]
     pub earlier: u64,
     #[prost(bytes = "vec", tag = "7")]
@@ -749,7 +750,7 @@ pub struct AuditFinding {
     pub hostname: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
     pub log: ::prost::alloc::string::String,
-    /// 1 cut off, 2 rewritten, 3 dropped too early.
+    /// 1 truncated, 2 rewritten, 3 dropped too early.
     #[prost(uint32, tag = "4")]
     pub loss: u32,
     #[prost(uint64, tag = "5")]
@@ -763,7 +764,7 @@ pub struct ApiRoot {
     pub certificate: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "2")]
     pub key: ::core::option::Option<Sealed>,
-    /// A manager that had its key was removed or demoted.
+    /// Set if a manager that had this key was removed or demoted.
     #[prost(bool, tag = "3")]
     pub is_known_to_former: bool,
 }
@@ -774,7 +775,7 @@ pub struct SetApiRoot {
     #[prost(bool, tag = "2")]
     pub replaces: bool,
 }
-/// The end of a binding or an identity is stored one higher than it is: 0 is none.
+/// For bindings and identities, `until` stores the expiry plus one, so that 0 can mean no expiry.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Binding {
     #[prost(string, tag = "1")]
@@ -816,7 +817,7 @@ pub struct Login {
 pub mod login {
     #[derive(Clone, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Way {
-        /// Its fingerprint.
+        /// The key's fingerprint.
         #[prost(bytes, tag = "1")]
         SshKey(::prost::alloc::vec::Vec<u8>),
         #[prost(message, tag = "2")]
@@ -833,17 +834,18 @@ pub struct LocalUser {
     #[prost(uint32, tag = "2")]
     pub uid: u32,
 }
-/// Keys and codes are kept as their SHA-256.
+/// Keys and codes are stored as SHA-256 digests.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Session {
     #[prost(bytes = "vec", tag = "1")]
     pub key: ::prost::alloc::vec::Vec<u8>,
-    /// The SSH key that vouched for it.
+    /// The SSH key that authorized the session.
     #[prost(bytes = "vec", tag = "2")]
     pub by: ::prost::alloc::vec::Vec<u8>,
     #[prost(uint64, tag = "3")]
     pub until: u64,
-    /// In place of `by`: the place of a login by JWT among those of its identity, or of a token among its tokens, from 0.
+    /// Used instead of `by` for other login methods. Each is a zero-based index into the identity's
+    /// logins or tokens, respectively.
     #[prost(uint32, optional, tag = "40")]
     pub jwt: ::core::option::Option<u32>,
     #[prost(uint32, optional, tag = "41")]
@@ -851,7 +853,7 @@ pub struct Session {
     #[prost(string, repeated, tag = "42")]
     pub groups: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
-/// It comes behind its identity.
+/// A program's session. In a snapshot, it comes after its identity.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ProgramSession {
     #[prost(string, tag = "1")]
@@ -865,7 +867,7 @@ pub struct AccessToken {
     pub digest: ::prost::alloc::vec::Vec<u8>,
     #[prost(uint64, tag = "2")]
     pub until: u64,
-    /// As `10.0.0.0/8`.
+    /// Networks in CIDR notation, such as `10.0.0.0/8`.
     #[prost(string, repeated, tag = "3")]
     pub from: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(uint64, optional, tag = "4")]
@@ -875,7 +877,7 @@ pub struct AccessToken {
 pub struct Issuer {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// The word that people type.
+    /// The issuer's kind, as spelled on the command line.
     #[prost(string, tag = "2")]
     pub kind: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
@@ -910,14 +912,14 @@ pub struct RemoveIssuer {
 pub struct JwtLogIn {
     #[prost(bytes = "vec", tag = "1")]
     pub session: ::prost::alloc::vec::Vec<u8>,
-    /// As `Login.jwt`.
+    /// In the same format as `Login.jwt`.
     #[prost(string, tag = "2")]
     pub login: ::prost::alloc::string::String,
     #[prost(string, repeated, tag = "3")]
     pub groups: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(bytes = "vec", optional, tag = "4")]
     pub code: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
-    /// Both or none: the identity that is created.
+    /// The name and ID of an identity to create. Set both or neither.
     #[prost(string, tag = "5")]
     pub new_name: ::prost::alloc::string::String,
     #[prost(string, tag = "6")]
@@ -979,16 +981,16 @@ pub mod access_step {
         Apply(super::AccessBatch),
     }
 }
-/// What applying a policy file does: all of the steps, or none.
+/// The steps from a policy file, which are applied atomically.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AccessBatch {
-    /// It is refused unless this is still the policy's index.
+    /// The batch is rejected unless this is still the policy's index.
     #[prost(uint64, tag = "1")]
     pub index: u64,
     #[prost(message, repeated, tag = "2")]
     pub steps: ::prost::alloc::vec::Vec<BatchStep>,
 }
-/// Those of `AccessStep` that a file can say.
+/// The subset of `AccessStep` that a policy file can express.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BatchStep {
     #[prost(oneof = "batch_step::Step", tags = "1, 2, 3, 4, 5")]
@@ -1038,7 +1040,7 @@ pub struct AccessRequest {
     pub wanted: ::core::option::Option<WantedRole>,
     #[prost(uint64, tag = "4")]
     pub until: u64,
-    /// Absent while it is open.
+    /// Absent while the request is open.
     #[prost(message, optional, tag = "5")]
     pub decision: ::core::option::Option<Decision>,
 }
@@ -1068,7 +1070,7 @@ pub struct Decision {
 pub struct IdentityChange {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// Counts if the identity is new.
+    /// Used only if the identity is new.
     #[prost(string, tag = "2")]
     pub id: ::prost::alloc::string::String,
     #[prost(bytes = "vec", optional, tag = "3")]
@@ -1106,7 +1108,7 @@ pub struct LogIn {
     #[prost(bytes = "vec", optional, tag = "3")]
     pub code: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
 }
-/// Which root is in use, and what came before it.
+/// The current root CA and its history.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Roots {
     #[prost(uint32, tag = "1")]
@@ -1115,20 +1117,20 @@ pub struct Roots {
     pub last_used: u32,
     #[prost(uint64, tag = "3")]
     pub last_rotation: u64,
-    /// Absent while no rotation goes on.
+    /// Absent unless a rotation is in progress.
     #[prost(message, optional, tag = "4")]
     pub change: ::core::option::Option<RootChange>,
-    /// In PEM, the newest first.
+    /// Cross certificates in PEM, newest first.
     #[prost(string, repeated, tag = "5")]
     pub links: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Digests of keys.
+    /// The digests of root keys that are no longer trusted.
     #[prost(bytes = "vec", repeated, tag = "6")]
     pub denied: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
     #[prost(uint64, optional, tag = "7")]
     pub lifetime_secs: ::core::option::Option<u64>,
     #[prost(uint64, tag = "8")]
     pub woke_secs: u64,
-    /// URLs of the external CA that signs by the root in use.
+    /// The URLs of the external CA that signs with the current root.
     #[prost(string, repeated, tag = "9")]
     pub external: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -1152,23 +1154,23 @@ pub struct RootChange {
     pub grace_secs: u64,
     #[prost(bool, tag = "8")]
     pub for_all: bool,
-    /// Of the root beside the one in use.
+    /// This and the following fields describe the rotation's other root, which is not the current one.
     #[prost(uint32, tag = "9")]
     pub generation: u32,
     #[prost(string, tag = "10")]
     pub certificate: ::prost::alloc::string::String,
-    /// Absent where an external CA alone has it.
+    /// Absent if only an external CA has the key.
     #[prost(message, optional, tag = "11")]
     pub key: ::core::option::Option<Sealed>,
     #[prost(string, tag = "12")]
     pub link: ::prost::alloc::string::String,
     #[prost(string, tag = "13")]
     pub back_link: ::prost::alloc::string::String,
-    /// URLs of the external CA that signs by it.
+    /// The URLs of the external CA that signs with this root.
     #[prost(string, repeated, tag = "14")]
     pub external: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
-/// A step of a rotation of the root.
+/// A step in a root CA rotation.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RootStep {
     #[prost(oneof = "root_step::Step", tags = "1, 2, 3, 4, 5, 6, 7")]
@@ -1186,7 +1188,7 @@ pub mod root_step {
         Ask(super::AskRoot),
         #[prost(message, tag = "4")]
         Acknowledge(super::AcknowledgeRoot),
-        /// The rotation.
+        /// The ID of the rotation to abort.
         #[prost(uint64, tag = "5")]
         Abort(u64),
         #[prost(message, tag = "6")]
@@ -1195,7 +1197,7 @@ pub mod root_step {
         SignBy(super::ExternalRoot),
     }
 }
-/// Who signs by the root in use; nobody where the managers do it.
+/// The external CA that signs with the current root. Empty if the managers sign.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExternalRoot {
     #[prost(string, repeated, tag = "1")]
@@ -1260,13 +1262,13 @@ pub struct FinishRoot {
     pub id: u64,
     #[prost(uint32, tag = "2")]
     pub phase: u32,
-    /// Both or none.
+    /// Either both tokens are set or neither is.
     #[prost(message, optional, tag = "3")]
     pub worker_token: ::core::option::Option<Sealed>,
     #[prost(message, optional, tag = "4")]
     pub manager_token: ::core::option::Option<Sealed>,
 }
-/// What is known of a node's trust and certificate.
+/// The known state of a node's trust bundle and certificate.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct NodeTrust {
     #[prost(uint32, tag = "1")]
@@ -1280,10 +1282,10 @@ pub struct NodeTrust {
     #[prost(uint64, tag = "5")]
     pub returns_until_secs: u64,
 }
-/// Scheduled backups. Times are nanoseconds since 1970.
+/// Scheduled backups. Times are nanoseconds since the Unix epoch.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Backups {
-    /// Absent while there are none.
+    /// Absent if no backups are scheduled.
     #[prost(message, optional, tag = "1")]
     pub schedule: ::core::option::Option<BackupSchedule>,
     #[prost(uint64, tag = "2")]
@@ -1301,7 +1303,7 @@ pub struct BackupSchedule {
     pub every_secs: u64,
     #[prost(uint32, tag = "2")]
     pub keep: u32,
-    /// Public keys of age.
+    /// The recipients' age public keys.
     #[prost(string, repeated, tag = "3")]
     pub recipients: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, tag = "4")]
@@ -1320,7 +1322,7 @@ pub struct BackupMade {
     pub node: ::prost::alloc::string::String,
     #[prost(uint64, tag = "2")]
     pub at: u64,
-    /// The log index that it reflects.
+    /// The log index that the backup reflects.
     #[prost(uint64, tag = "3")]
     pub index: u64,
     #[prost(uint64, tag = "4")]
@@ -1339,7 +1341,7 @@ pub struct BackupFailed {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SetBackups {
-    /// Absent to turn them off.
+    /// If absent, scheduled backups are disabled.
     #[prost(message, optional, tag = "1")]
     pub schedule: ::core::option::Option<BackupSchedule>,
 }
@@ -1364,10 +1366,10 @@ pub mod report_backup {
 pub struct UseKey {
     #[prost(uint32, tag = "1")]
     pub epoch: u32,
-    /// Absent, or the key's digest.
+    /// The key's digest, which is optional.
     #[prost(bytes = "vec", tag = "2")]
     pub digest: ::prost::alloc::vec::Vec<u8>,
-    /// The entries of the pending actions for which the key was made.
+    /// The log indexes of the pending actions that the key was generated for.
     #[prost(uint64, repeated, tag = "3")]
     pub fulfils: ::prost::alloc::vec::Vec<u64>,
 }
@@ -1410,7 +1412,7 @@ pub struct Node {
     /// 0 unknown, 1 down, 2 ready.
     #[prost(uint32, tag = "9")]
     pub status: u32,
-    /// 0 while it is no manager.
+    /// 0 unless the node is a manager.
     #[prost(uint64, tag = "10")]
     pub raft_id: u64,
     #[prost(bytes = "vec", repeated, tag = "11")]
@@ -1419,31 +1421,32 @@ pub struct Node {
     pub certificate: ::prost::alloc::string::String,
     #[prost(uint64, tag = "13")]
     pub certificate_end_secs: u64,
-    /// Absent for 1.
+    /// Defaults to 1.
     #[prost(uint32, tag = "14")]
     pub level: u32,
-    /// The further token that it joined with; absent for a standing one.
+    /// The ID of the token that the node joined with. Absent for a default token.
     #[prost(string, tag = "15")]
     pub token: ::prost::alloc::string::String,
-    /// Absent while it told nothing.
+    /// Absent until the node reports its details.
     #[prost(message, optional, tag = "20")]
     pub machine: ::core::option::Option<Machine>,
     /// Absent for a node that runs cofferd.
     #[prost(message, optional, tag = "21")]
     pub engine: ::core::option::Option<Engine>,
-    /// Absent if nothing of it differs from a node that was never told of another root.
+    /// Absent if all fields still have their initial values, as before any root rotation.
     #[prost(message, optional, tag = "16")]
     pub trust: ::core::option::Option<NodeTrust>,
-    /// Absent while it says what it said when it was believed without a question. Empty if nobody confirmed anything.
+    /// Absent while the node still reports the details that were trusted without confirmation. Empty
+    /// if an operator has not confirmed any.
     #[prost(message, optional, tag = "45")]
     pub confirmed: ::core::option::Option<Confirmed>,
-    /// Absent for a worker, and for a manager that was not admitted yet.
+    /// Absent for a worker, and for a manager that has not been admitted yet.
     #[prost(message, optional, tag = "130")]
     pub seat: ::core::option::Option<Seat>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Seat {
-    /// Digests of peer keys. Empty if there is none.
+    /// The digests of the current and next peer keys. Each is empty if there is no such key.
     #[prost(bytes = "vec", tag = "1")]
     pub peer_key: ::prost::alloc::vec::Vec<u8>,
     #[prost(bytes = "vec", tag = "2")]
@@ -1509,17 +1512,17 @@ pub struct Machine {
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
-    /// Whether it has an engine for containers.
+    /// Whether the node has a container engine.
     #[prost(bool, tag = "6")]
     pub runs_images: bool,
-    /// Since when that engine does not answer; absent while it does.
+    /// When the engine stopped responding. Unset while it responds.
     #[prost(uint64, tag = "50")]
     pub engine_silent_since: u64,
-    /// Whether its daemon runs as an ordinary user.
+    /// Whether the node's daemon runs as an unprivileged user.
     #[prost(bool, tag = "45")]
     pub is_rootless: bool,
 }
-/// What a node says of itself, and an operator confirmed.
+/// A node's self-reported details, as confirmed by an operator.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Confirmed {
     #[prost(string, tag = "1")]
@@ -1540,7 +1543,7 @@ pub struct ConfirmNode {
 /// A stock Docker Engine.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Engine {
-    /// Its latest certificate request.
+    /// The engine's latest certificate request.
     #[prost(bytes = "vec", tag = "1")]
     pub request: ::prost::alloc::vec::Vec<u8>,
 }
@@ -1552,7 +1555,7 @@ pub struct DescribeNode {
     pub hostname: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
     pub engine_version: ::prost::alloc::string::String,
-    /// Absent for 1.
+    /// Defaults to 1.
     #[prost(uint32, tag = "4")]
     pub level: u32,
     #[prost(message, optional, tag = "5")]
@@ -1577,13 +1580,13 @@ pub struct RenewNode {
     pub end_secs: u64,
     #[prost(uint32, tag = "5")]
     pub role: u32,
-    /// The key that the node proved itself with, if it did.
+    /// The key that the node authenticated with, if any.
     #[prost(bytes = "vec", tag = "6")]
     pub proven: ::prost::alloc::vec::Vec<u8>,
-    /// What a stock engine asked with.
+    /// The certificate request from a stock engine.
     #[prost(bytes = "vec", tag = "7")]
     pub request: ::prost::alloc::vec::Vec<u8>,
-    /// The generation of the root that signed it; absent for the first.
+    /// The generation of the issuing root. Defaults to the first.
     #[prost(uint32, tag = "8")]
     pub issuer: u32,
 }
@@ -1597,10 +1600,10 @@ pub struct PlaceManager {
     pub hostname: ::prost::alloc::string::String,
     #[prost(string, tag = "4")]
     pub engine_version: ::prost::alloc::string::String,
-    /// Absent for 1.
+    /// Defaults to 1.
     #[prost(uint32, tag = "5")]
     pub level: u32,
-    /// Absent if nothing is said of it.
+    /// Absent if no machine details were reported.
     #[prost(message, optional, tag = "6")]
     pub machine: ::core::option::Option<Machine>,
 }
@@ -1612,13 +1615,13 @@ pub struct CreateToken {
     pub role: u32,
     #[prost(bytes = "vec", tag = "3")]
     pub digest: ::prost::alloc::vec::Vec<u8>,
-    /// Seconds; absent for no end.
+    /// The lifetime in seconds. If absent, the token never expires.
     #[prost(uint64, optional, tag = "4")]
     pub ttl: ::core::option::Option<u64>,
-    /// Absent for any number.
+    /// Absent if uses are unlimited.
     #[prost(uint32, optional, tag = "5")]
     pub uses_max: ::core::option::Option<u32>,
-    /// The node that it is for; empty for a new one.
+    /// The existing node that the token is for, or empty for new nodes.
     #[prost(string, tag = "6")]
     pub node: ::prost::alloc::string::String,
 }
@@ -1645,7 +1648,7 @@ pub struct Token {
     #[prost(string, tag = "10")]
     pub node: ::prost::alloc::string::String,
 }
-/// A node may come back until then: seconds since 1970.
+/// Allows a node to rejoin until a deadline, in seconds since the Unix epoch.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LetReturn {
     #[prost(string, tag = "1")]
@@ -1653,7 +1656,7 @@ pub struct LetReturn {
     #[prost(uint64, tag = "2")]
     pub until_secs: u64,
 }
-/// A node proved its newest key: those before it end.
+/// Retires a node's older keys after it has authenticated with its newest one.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct EndFormerKeys {
     #[prost(string, tag = "1")]
@@ -1715,7 +1718,7 @@ pub struct Value {
     >,
     #[prost(message, repeated, tag = "5")]
     pub versions: ::prost::alloc::vec::Vec<Version>,
-    /// Label to number.
+    /// Maps each label to a version number.
     #[prost(btree_map = "string, uint32", tag = "6")]
     pub tags: ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, u32>,
     #[prost(uint32, tag = "7")]
@@ -1724,12 +1727,12 @@ pub struct Value {
     pub limit: u32,
     #[prost(uint32, tag = "9")]
     pub class: u32,
-    /// The last move of each label away from each version that is kept.
+    /// For each retained version, the last time that each label was moved off it.
     #[prost(message, repeated, tag = "10")]
     pub moves: ::prost::alloc::vec::Vec<Move>,
     #[prost(bool, tag = "11")]
     pub is_template: bool,
-    /// How many tasks of each service read `pending` in place of `current`.
+    /// The number of tasks per service that read `pending` instead of `current`.
     #[prost(uint32, tag = "12")]
     pub canary: u32,
 }
@@ -1760,7 +1763,7 @@ pub struct Service {
     pub meta: ::core::option::Option<Meta>,
     #[prost(message, optional, tag = "3")]
     pub spec: ::core::option::Option<super::super::spec::v1::ServiceSpec>,
-    /// The entry that brought what its tasks are; 0 if that never changed.
+    /// The log index of the last change to the task spec, or 0 if it never changed.
     #[prost(uint64, tag = "4")]
     pub spec_index: u64,
     #[prost(message, repeated, tag = "5")]
@@ -1775,7 +1778,8 @@ pub struct Service {
     #[prost(string, optional, tag = "9")]
     pub team: ::core::option::Option<::prost::alloc::string::String>,
 }
-/// What tasks were, by the entry that brought it: of the specification only what is said of tasks.
+/// An earlier task spec, with the log index that introduced it. Only the task-related fields are
+/// set.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct FormerTask {
     #[prost(uint64, tag = "1")]
@@ -1816,15 +1820,16 @@ pub struct Task {
     pub desired: i32,
     #[prost(message, repeated, tag = "9")]
     pub held: ::prost::alloc::vec::Vec<Held>,
-    /// The last change of values that the node had seen; 0: the one that made the task.
+    /// The last value change that the node had seen. 0 means the entry that created the task.
     #[prost(uint64, tag = "10")]
     pub seen: u64,
-    /// When its node said first that it runs; absent if it did not, or before that was kept.
+    /// When the node first reported the task as running. Absent if it has not, or if the task predates
+    /// this field.
     #[prost(uint64, optional, tag = "11")]
     pub started: ::core::option::Option<u64>,
     #[prost(uint32, tag = "12")]
     pub attempt: u32,
-    /// By which specification of its service it runs; 0 for the first.
+    /// The version of the service spec that the task runs, or 0 for the first.
     #[prost(uint64, tag = "13")]
     pub spec_index: u64,
     #[prost(uint64, optional, tag = "14")]
@@ -1832,7 +1837,7 @@ pub struct Task {
     #[prost(message, optional, tag = "15")]
     pub claim: ::core::option::Option<Claim>,
 }
-/// What a container takes of its node for itself alone.
+/// The node resources that a container reserves for its exclusive use.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Claim {
     #[prost(uint64, tag = "1")]
@@ -1842,7 +1847,7 @@ pub struct Claim {
     #[prost(message, repeated, tag = "3")]
     pub ports: ::prost::alloc::vec::Vec<super::super::spec::v1::Port>,
 }
-/// An answer that is remembered. Refusals are kept as what they are about.
+/// The cached outcome of a request. Rejections are stored in structured form.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Request {
     #[prost(bytes = "vec", tag = "1")]
@@ -1969,7 +1974,8 @@ pub mod refusal {
         NodeIsEngine(::prost::alloc::string::String),
         #[prost(uint64, tag = "28")]
         TokensTooMany(u64),
-        /// 1 running, 2 exhausted, 3 none, 4 out of step, 5 too late, 6 taken back, 7 compromised, 8 another signer.
+        /// 1 running, 2 exhausted, 3 none, 4 out of step, 5 too late, 6 aborted, 7 compromised, 8
+        /// another signer.
         #[prost(uint32, tag = "29")]
         Root(u32),
         #[prost(string, tag = "70")]
@@ -1980,7 +1986,7 @@ pub mod refusal {
         GrantedConfigsMissing(super::Names),
         #[prost(message, tag = "85")]
         NodesAlike(super::NodesAlike),
-        /// What it is that only root may do.
+        /// The action that requires root.
         #[prost(string, tag = "86")]
         RootOnly(::prost::alloc::string::String),
         #[prost(message, tag = "90")]
@@ -2067,7 +2073,7 @@ pub struct Names {
     #[prost(string, repeated, tag = "1")]
     pub names: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
-/// One record of a snapshot.
+/// A record in a snapshot.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SnapshotRecord {
     #[prost(
@@ -2118,7 +2124,7 @@ pub mod snapshot_record {
         ProgramSession(super::ProgramSession),
         #[prost(message, tag = "60")]
         AccessRequest(super::AccessRequest),
-        /// The entry that last changed rights or logins. Absent for 0.
+        /// The index of the last log entry that changed permissions or logins. Omitted if 0.
         #[prost(uint64, tag = "61")]
         PolicyIndex(u64),
         #[prost(message, tag = "62")]
@@ -2129,7 +2135,7 @@ pub mod snapshot_record {
         CanaryAuthor(super::CanaryAuthor),
     }
 }
-/// Who started the canary that is running for an object.
+/// The subject that started an object's running canary.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CanaryAuthor {
     #[prost(string, tag = "1")]
@@ -2137,14 +2143,14 @@ pub struct CanaryAuthor {
     #[prost(string, tag = "2")]
     pub subject: ::prost::alloc::string::String,
 }
-/// A certificate that was issued.
+/// An issued certificate.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Issued {
-    /// As pki writes it.
+    /// The record, as encoded by the pki crate.
     #[prost(bytes = "vec", tag = "1")]
     pub record: ::prost::alloc::vec::Vec<u8>,
 }
-/// A certificate that was taken back before its end.
+/// A revoked certificate.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Revoked {
     #[prost(bytes = "vec", tag = "1")]
@@ -2172,23 +2178,23 @@ pub struct SnapshotStart {
     pub wanted_epoch: u32,
     #[prost(uint32, tag = "8")]
     pub oldest_epoch: u32,
-    /// Absent, or the digest of the key in use.
+    /// The digest of the current key, which is optional.
     #[prost(bytes = "vec", tag = "9")]
     pub key_digest: ::prost::alloc::vec::Vec<u8>,
-    /// The entries that pending actions came with; 0 for none.
+    /// The log index that triggered each pending action, or 0 if it is not pending.
     #[prost(uint64, tag = "10")]
     pub key_after_loss: u64,
     #[prost(uint64, tag = "11")]
     pub key_after_lock: u64,
     #[prost(uint64, tag = "12")]
     pub manager_token: u64,
-    /// The rotation of the root that a removed manager waits for; 0 for none.
+    /// The root rotation that is due because a manager was removed, or 0 if none is.
     #[prost(uint64, tag = "13")]
     pub root_rotation: u64,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SnapshotEnd {
-    /// How many records came between start and end.
+    /// The number of records between the start and end markers.
     #[prost(uint64, tag = "1")]
     pub records: u64,
 }

@@ -11,7 +11,7 @@ pub struct Binding {
     pub subject: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub role: ::prost::alloc::string::String,
-    /// `*`, `shop-*` or `shop-db`.
+    /// A name pattern, such as `*`, `shop-*` or `shop-db`.
     #[prost(string, tag = "3")]
     pub names: ::prost::alloc::string::String,
     #[prost(int64, tag = "4")]
@@ -19,7 +19,7 @@ pub struct Binding {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ChallengeRequest {
-    /// Asks for the provider of OIDC with this name, too; empty for the only one.
+    /// Also returns the OIDC provider with this name. An empty name selects the only provider.
     #[prost(string, optional, tag = "40")]
     pub provider: ::core::option::Option<::prost::alloc::string::String>,
 }
@@ -32,24 +32,25 @@ pub struct ChallengeResponse {
     #[prost(message, optional, tag = "40")]
     pub provider: ::core::option::Option<Issuer>,
 }
-/// With a token, or else a JWT, or else a challenge and its signature.
+/// Carries an access token, a JWT, or a signed challenge, in that order of precedence.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LoginRequest {
     #[prost(bytes = "vec", tag = "1")]
     pub challenge: ::prost::alloc::vec::Vec<u8>,
-    /// What `ssh-keygen -Y sign` printed for `pki::login::message`. It holds the public key.
+    /// The output of `ssh-keygen -Y sign` for `pki::login::message`. It includes the public key.
     #[prost(string, tag = "2")]
     pub ssh_signature: ::prost::alloc::string::String,
-    /// The code of an invitation; empty if the SSH key is known.
+    /// An invitation code, or empty if the SSH key is already registered.
     #[prost(string, tag = "3")]
     pub code: ::prost::alloc::string::String,
-    /// A program's, for the audience `coffer:CLUSTER-ID`; or a person's ID token, whose nonce is `pki::jwt::nonce`.
+    /// Either a program's JWT for the audience `coffer:CLUSTER-ID`, or a user's ID token with the
+    /// nonce from `pki::jwt::nonce`.
     #[prost(string, tag = "40")]
     pub jwt: ::prost::alloc::string::String,
-    /// For a person's: the issuer that it is from.
+    /// The issuer of a user's ID token.
     #[prost(string, optional, tag = "41")]
     pub provider: ::core::option::Option<::prost::alloc::string::String>,
-    /// For a program's: the identity that is meant, if it fits several.
+    /// The identity to use if a program's JWT matches several.
     #[prost(string, optional, tag = "42")]
     pub identity: ::core::option::Option<::prost::alloc::string::String>,
     #[prost(string, tag = "43")]
@@ -61,10 +62,10 @@ pub struct LoginResponse {
     pub identity: ::prost::alloc::string::String,
     #[prost(int64, tag = "2")]
     pub session_until: i64,
-    /// What Docker's client needs as `ca.pem`.
+    /// The contents of `ca.pem` for the Docker client.
     #[prost(string, tag = "3")]
     pub docker_ca: ::prost::alloc::string::String,
-    /// Where the other managers are, if they serve on the same port as this one.
+    /// The addresses of the other managers, assuming that they use the same port as this one.
     #[prost(string, repeated, tag = "4")]
     pub other_addrs: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -77,17 +78,18 @@ pub struct WhoAmIResponse {
     /// Empty for a caller without an identity.
     #[prost(string, tag = "1")]
     pub identity: ::prost::alloc::string::String,
-    /// How the caller is known: "root on host-1", "user 1000 on host-1", "session 3fa2c1d0 by SSH key SHA256:...".
+    /// How the caller authenticated, such as "root on host-1", "user 1000 on host-1" or "session
+    /// 3fa2c1d0 by SSH key SHA256:...".
     #[prost(string, tag = "2")]
     pub login: ::prost::alloc::string::String,
-    /// May do everything, without a binding.
+    /// Whether the caller has all permissions without needing a binding.
     #[prost(bool, tag = "3")]
     pub is_root: bool,
     #[prost(bool, tag = "4")]
     pub is_suspended: bool,
     #[prost(string, repeated, tag = "5")]
     pub groups: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Those that hold now: the caller's own and its groups'.
+    /// The active bindings of the caller and its groups.
     #[prost(message, repeated, tag = "6")]
     pub bindings: ::prost::alloc::vec::Vec<Binding>,
     #[prost(int64, tag = "7")]
@@ -96,20 +98,20 @@ pub struct WhoAmIResponse {
     pub identity_until: i64,
     #[prost(string, tag = "9")]
     pub cluster_id: ::prost::alloc::string::String,
-    /// On the manager that answers. Root has none.
+    /// The caller's rate limits on the responding manager. Root has none.
     #[prost(message, repeated, tag = "10")]
     pub limits: ::prost::alloc::vec::Vec<RateLimit>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RateLimit {
-    /// "reads of secrets", "logins".
+    /// The limited operation, such as "reads of secrets" or "logins".
     #[prost(string, tag = "1")]
     pub what: ::prost::alloc::string::String,
     #[prost(uint64, tag = "2")]
     pub left: u64,
     #[prost(uint32, tag = "3")]
     pub burst: u32,
-    /// One more is allowed after so many seconds.
+    /// The interval in seconds at which the allowance grows by one.
     #[prost(uint64, tag = "4")]
     pub every_secs: u64,
 }
@@ -119,10 +121,10 @@ pub struct CanIRequest {
     pub verb: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub kind: ::prost::alloc::string::String,
-    /// Empty for kinds without names. For `access`, the names of a binding.
+    /// The object's name, or empty for kinds without names. For `access`, a binding's name pattern.
     #[prost(string, tag = "3")]
     pub name: ::prost::alloc::string::String,
-    /// Answers for this identity or group instead; needs `see` on `access` over the name.
+    /// Checks this identity or group instead of the caller. Requires `see` on `access` for the name.
     #[prost(string, tag = "4")]
     pub subject: ::prost::alloc::string::String,
 }
@@ -130,16 +132,16 @@ pub struct CanIRequest {
 pub struct CanIResponse {
     #[prost(bool, tag = "1")]
     pub allowed: bool,
-    /// The binding that allows it; absent for root, and if it is not allowed.
+    /// The binding that allows the action. Absent for root, or if the action is denied.
     #[prost(message, optional, tag = "2")]
     pub binding: ::core::option::Option<Binding>,
-    /// If it is not allowed: the roles that have the right, the smallest first.
+    /// If denied, the roles that have the permission, least privileged first.
     #[prost(string, repeated, tag = "3")]
     pub roles: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// If it is not allowed: some identities who may grant it. Root on a manager always may.
+    /// If denied, some identities that can grant the permission. Root on a manager always can.
     #[prost(string, repeated, tag = "4")]
     pub granters: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// If it is allowed to write a secret or config: the services that read it.
+    /// For an allowed write to a secret or config, the services that read it.
     #[prost(string, repeated, tag = "5")]
     pub services: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -156,7 +158,7 @@ pub struct WhoRequest {
 pub struct WhoResponse {
     #[prost(message, repeated, tag = "1")]
     pub holders: ::prost::alloc::vec::Vec<RightHolder>,
-    /// There are more than one answer holds.
+    /// Whether the list was truncated to fit in one response.
     #[prost(bool, tag = "2")]
     pub is_cut: bool,
 }
@@ -167,7 +169,7 @@ pub struct RightHolder {
     pub subject: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "2")]
     pub binding: ::core::option::Option<Binding>,
-    /// It has only `use`, and gets the value by a service that it deploys.
+    /// Set if the subject has only `use`, and can get the value by deploying a service.
     #[prost(bool, tag = "3")]
     pub by_use: bool,
 }
@@ -175,7 +177,7 @@ pub struct RightHolder {
 pub struct ListAccessRequest {
     #[prost(uint32, tag = "1")]
     pub limit: u32,
-    /// `next` of the page before.
+    /// The `next` value from the previous page.
     #[prost(string, tag = "2")]
     pub after: ::prost::alloc::string::String,
 }
@@ -189,7 +191,7 @@ pub struct ListAccessResponse {
     #[prost(uint64, tag = "3")]
     pub index: u64,
 }
-/// All behind `bindings` is given only to those who may see `access` over `*`.
+/// The fields after `bindings` are set only for callers who may see `access` for `*`.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct Subject {
     #[prost(string, tag = "1")]
@@ -198,10 +200,11 @@ pub struct Subject {
     pub is_group: bool,
     #[prost(message, repeated, tag = "3")]
     pub bindings: ::prost::alloc::vec::Vec<Binding>,
-    /// Of an identity.
+    /// The groups that an identity belongs to.
     #[prost(string, repeated, tag = "4")]
     pub groups: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// "SHA256:..." for an SSH key, "host-1:1000" for a user of a manager, "jwt ISSUER CLAIM=VALUE ...".
+    /// Each is "SHA256:..." for an SSH key, "host-1:1000" for a local user on a manager, or "jwt
+    /// ISSUER CLAIM=VALUE ...".
     #[prost(string, repeated, tag = "5")]
     pub logins: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(uint32, tag = "6")]
@@ -210,7 +213,7 @@ pub struct Subject {
     pub is_suspended: bool,
     #[prost(int64, tag = "8")]
     pub until: i64,
-    /// 0 unless an invitation is open.
+    /// When the pending invitation expires, or 0 if there is none.
     #[prost(int64, tag = "9")]
     pub invited_until: i64,
     #[prost(string, tag = "10")]
@@ -222,7 +225,7 @@ pub struct Subject {
 pub struct GrantRequest {
     #[prost(message, optional, tag = "1")]
     pub binding: ::core::option::Option<Binding>,
-    /// Changes nothing: says whether the call would be refused, and what it would reach.
+    /// Reports whether the grant would succeed and what it would cover, without changing anything.
     #[prost(bool, tag = "2")]
     pub dry_run: bool,
 }
@@ -230,7 +233,8 @@ pub struct GrantRequest {
 pub struct GrantResponse {
     #[prost(uint64, tag = "1")]
     pub index: u64,
-    /// The identities that get it, and what its names fit today.
+    /// The number of identities that get the binding, and of objects that its pattern currently
+    /// matches.
     #[prost(uint64, tag = "2")]
     pub identities: u64,
     #[prost(uint64, tag = "3")]
@@ -239,13 +243,13 @@ pub struct GrantResponse {
     pub configs: u64,
     #[prost(uint64, tag = "5")]
     pub services: u64,
-    /// The end of the same binding, if there was one. The grant replaces it.
+    /// The expiry of the existing binding that this grant replaces, if any.
     #[prost(int64, optional, tag = "60")]
     pub replaced_until: ::core::option::Option<i64>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RevokeRequest {
-    /// Its end does not count.
+    /// The binding's expiry is ignored.
     #[prost(message, optional, tag = "1")]
     pub binding: ::core::option::Option<Binding>,
 }
@@ -253,14 +257,14 @@ pub struct RevokeRequest {
 pub struct InviteRequest {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// Both or none: a binding for it, with its end.
+    /// An optional binding for the identity, with its expiry. Set both `role` and `names`, or neither.
     #[prost(string, tag = "2")]
     pub role: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
     pub names: ::prost::alloc::string::String,
     #[prost(int64, tag = "4")]
     pub until: i64,
-    /// "HOST:PORT" for the line; empty for where this manager serves.
+    /// The "HOST:PORT" to put in the login URL. Defaults to this manager's address.
     #[prost(string, tag = "5")]
     pub addr: ::prost::alloc::string::String,
 }
@@ -277,18 +281,19 @@ pub struct InviteResponse {
 pub struct UpdateIdentityRequest {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// Suspending ends its sessions and its invitation.
+    /// Suspending an identity revokes its sessions and its invitation.
     #[prost(bool, optional, tag = "2")]
     pub suspended: ::core::option::Option<bool>,
     #[prost(int64, optional, tag = "3")]
     pub until: ::core::option::Option<i64>,
-    /// "host-1:1000": this user of this manager is the identity, which is created if it is new.
+    /// Maps a manager's local user, such as "host-1:1000", to the identity. Creates the identity if
+    /// needed.
     #[prost(string, tag = "4")]
     pub add_user: ::prost::alloc::string::String,
-    /// As `Subject.logins` has it. The sessions that came by it end.
+    /// A login to remove, in the format of `Subject.logins`. Its sessions are revoked.
     #[prost(string, tag = "5")]
     pub remove_login: ::prost::alloc::string::String,
-    /// The ID of a token. The same holds.
+    /// The ID of a token to remove. Its sessions are revoked.
     #[prost(string, tag = "40")]
     pub remove_token: ::prost::alloc::string::String,
 }
@@ -313,10 +318,11 @@ pub struct AccessToken {
     /// In a request, 0 means 90 days from now.
     #[prost(int64, tag = "2")]
     pub until: i64,
-    /// The networks that it and its sessions may be used from, as `10.0.0.0/8`. None means anywhere.
+    /// The networks from which the token and its sessions may be used, such as `10.0.0.0/8`. Empty
+    /// means anywhere.
     #[prost(string, repeated, tag = "3")]
     pub from: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The first login on the last day that had one; 0 for never.
+    /// The time of the first login on the most recent day of use, or 0 if never used.
     #[prost(int64, tag = "4")]
     pub used_at: i64,
 }
@@ -324,7 +330,7 @@ pub struct AccessToken {
 pub struct AddLoginRequest {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// Is granted along with it. Its subject does not count.
+    /// A binding to grant together with the login. Its subject is ignored.
     #[prost(message, optional, tag = "2")]
     pub binding: ::core::option::Option<Binding>,
     /// As in `InviteRequest`.
@@ -348,15 +354,15 @@ pub mod add_login_request {
 pub struct AddLoginResponse {
     #[prost(uint64, tag = "1")]
     pub index: u64,
-    /// For `coffer login`. It is no secret.
+    /// The URL for `coffer login`. It is not secret.
     #[prost(string, tag = "2")]
     pub line: ::prost::alloc::string::String,
-    /// What a program's JWT has to have as `aud`.
+    /// The `aud` claim that a program's JWT must have.
     #[prost(string, tag = "3")]
     pub audience: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "4")]
     pub token: ::core::option::Option<AccessToken>,
-    /// Is told this once.
+    /// The token itself, which is returned only once.
     #[prost(string, tag = "5")]
     pub token_secret: ::prost::alloc::string::String,
 }
@@ -364,19 +370,19 @@ pub struct AddLoginResponse {
 pub struct Issuer {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// github, gitlab, kubernetes, jwt or oidc.
+    /// One of github, gitlab, kubernetes, jwt or oidc.
     #[prost(string, tag = "2")]
     pub kind: ::prost::alloc::string::String,
-    /// What its tokens have as `iss`.
+    /// The `iss` claim in this issuer's tokens.
     #[prost(string, tag = "3")]
     pub url: ::prost::alloc::string::String,
-    /// Certificates in PEM that it is known by, in place of the system's.
+    /// PEM CA certificates to trust for this issuer instead of the system's.
     #[prost(string, optional, tag = "4")]
     pub ca: ::core::option::Option<::prost::alloc::string::String>,
-    /// It may be asked at a private address.
+    /// Whether the issuer may be contacted at a private address.
     #[prost(bool, tag = "5")]
     pub is_private: bool,
-    /// These three are for the kind oidc alone. `openid` is asked for beside the scopes.
+    /// These three fields apply only to the oidc kind. The `openid` scope is always requested as well.
     #[prost(string, tag = "6")]
     pub client_id: ::prost::alloc::string::String,
     #[prost(string, tag = "7")]
@@ -388,7 +394,7 @@ pub struct Issuer {
 pub struct SetIssuerRequest {
     #[prost(message, optional, tag = "1")]
     pub issuer: ::core::option::Option<Issuer>,
-    /// A JWKS. The issuer is never asked then.
+    /// A JWKS. If set, the issuer is never contacted.
     #[prost(bytes = "vec", optional, tag = "2")]
     pub keys: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
 }
@@ -405,10 +411,10 @@ pub struct ListedIssuer {
     pub issuer: ::core::option::Option<Issuer>,
     #[prost(bool, tag = "2")]
     pub are_keys_given: bool,
-    /// How many the manager that answers can use now.
+    /// The number of keys currently available on the responding manager.
     #[prost(uint32, tag = "3")]
     pub keys: u32,
-    /// Why its last fetch failed, if it did.
+    /// The error from the last key fetch, if it failed.
     #[prost(string, tag = "4")]
     pub error: ::prost::alloc::string::String,
 }
@@ -416,7 +422,8 @@ pub struct ListedIssuer {
 pub struct RemoveIssuerRequest {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// Also if it is in use: its logins, their sessions and the bindings of its groups go with it.
+    /// Removes the issuer even if it is in use, along with its logins, their sessions, and its groups'
+    /// bindings.
     #[prost(bool, tag = "2")]
     pub force: bool,
 }
@@ -425,7 +432,7 @@ pub struct LoginLineRequest {
     /// As in `InviteRequest`.
     #[prost(string, tag = "1")]
     pub addr: ::prost::alloc::string::String,
-    /// Replaces the API root first. All sessions end, and everybody needs the new line.
+    /// Rotates the API root first. This revokes all sessions, and everyone needs the new login URL.
     #[prost(bool, tag = "2")]
     pub rotate: bool,
 }
@@ -514,7 +521,8 @@ pub mod access_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// What an SSH key has to sign for the key of this connection. Good for two minutes, on this manager.
+        /// Returns a challenge that an SSH key must sign to authorize this connection's key. It is valid
+        /// for two minutes, and only on this manager.
         pub async fn challenge(
             &mut self,
             request: impl tonic::IntoRequest<super::ChallengeRequest>,
@@ -539,7 +547,7 @@ pub mod access_client {
                 .insert(GrpcMethod::new("coffer.v1.Access", "Challenge"));
             self.inner.unary(req, path, codec).await
         }
-        /// Makes the key of this connection a session. Further calls need a new connection.
+        /// Creates a session for this connection's key. Further calls need a new connection.
         pub async fn login(
             &mut self,
             request: impl tonic::IntoRequest<super::LoginRequest>,
@@ -558,7 +566,7 @@ pub mod access_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Access", "Login"));
             self.inner.unary(req, path, codec).await
         }
-        /// Ends the session of this connection.
+        /// Ends this connection's session.
         pub async fn logout(
             &mut self,
             request: impl tonic::IntoRequest<super::LogoutRequest>,
@@ -613,7 +621,7 @@ pub mod access_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Access", "CanI"));
             self.inner.unary(req, path, codec).await
         }
-        /// Everybody who has a right, and by which binding.
+        /// Lists everyone who has a permission, with the binding that grants it.
         pub async fn who(
             &mut self,
             request: impl tonic::IntoRequest<super::WhoRequest>,
@@ -632,7 +640,7 @@ pub mod access_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Access", "Who"));
             self.inner.unary(req, path, codec).await
         }
-        /// Identities and groups with their bindings, as far as the caller may see them.
+        /// Lists the identities, groups and bindings that the caller may see.
         pub async fn list(
             &mut self,
             request: impl tonic::IntoRequest<super::ListAccessRequest>,
@@ -654,7 +662,7 @@ pub mod access_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Access", "List"));
             self.inner.unary(req, path, codec).await
         }
-        /// Adds a binding, or gives an existing one another end.
+        /// Adds a binding, or changes the expiry of an existing one.
         pub async fn grant(
             &mut self,
             request: impl tonic::IntoRequest<super::GrantRequest>,
@@ -691,7 +699,7 @@ pub mod access_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Access", "Revoke"));
             self.inner.unary(req, path, codec).await
         }
-        /// Creates the identity if it is new, and gives the line by which it registers an SSH key, once.
+        /// Returns a single-use URL for registering an SSH key. Creates the identity if needed.
         pub async fn invite(
             &mut self,
             request: impl tonic::IntoRequest<super::InviteRequest>,
@@ -731,7 +739,7 @@ pub mod access_client {
                 .insert(GrpcMethod::new("coffer.v1.Access", "UpdateIdentity"));
             self.inner.unary(req, path, codec).await
         }
-        /// Creates the group if it is new.
+        /// Changes a group's members. Creates the group if needed.
         pub async fn update_group(
             &mut self,
             request: impl tonic::IntoRequest<super::UpdateGroupRequest>,
@@ -772,7 +780,8 @@ pub mod access_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Access", "Remove"));
             self.inner.unary(req, path, codec).await
         }
-        /// The line without a code: for those whose SSH key is known already.
+        /// Returns the login URL without an invitation code, for users whose SSH key is already
+        /// registered.
         pub async fn login_line(
             &mut self,
             request: impl tonic::IntoRequest<super::LoginLineRequest>,
@@ -797,7 +806,7 @@ pub mod access_client {
                 .insert(GrpcMethod::new("coffer.v1.Access", "LoginLine"));
             self.inner.unary(req, path, codec).await
         }
-        /// Gives an identity a login by JWT, or a token. Creates the identity if it is new.
+        /// Adds a JWT login or an access token to an identity. Creates the identity if needed.
         pub async fn add_login(
             &mut self,
             request: impl tonic::IntoRequest<super::AddLoginRequest>,
@@ -821,7 +830,8 @@ pub mod access_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Access", "AddLogin"));
             self.inner.unary(req, path, codec).await
         }
-        /// Adds an issuer of JWTs, or replaces the one of its name. Unless its keys are given, they are fetched first.
+        /// Adds a JWT issuer, or replaces the one with the same name. If no keys are supplied, they are
+        /// fetched first.
         pub async fn set_issuer(
             &mut self,
             request: impl tonic::IntoRequest<super::SetIssuerRequest>,
@@ -843,7 +853,7 @@ pub mod access_client {
                 .insert(GrpcMethod::new("coffer.v1.Access", "SetIssuer"));
             self.inner.unary(req, path, codec).await
         }
-        /// All of them: there are 64 at most.
+        /// Lists all issuers. There are at most 64.
         pub async fn list_issuers(
             &mut self,
             request: impl tonic::IntoRequest<super::ListIssuersRequest>,
@@ -904,7 +914,8 @@ pub mod access_server {
     /// Generated trait containing gRPC methods that should be implemented for use with AccessServer.
     #[async_trait]
     pub trait Access: std::marker::Send + std::marker::Sync + 'static {
-        /// What an SSH key has to sign for the key of this connection. Good for two minutes, on this manager.
+        /// Returns a challenge that an SSH key must sign to authorize this connection's key. It is valid
+        /// for two minutes, and only on this manager.
         async fn challenge(
             &self,
             request: tonic::Request<super::ChallengeRequest>,
@@ -912,12 +923,12 @@ pub mod access_server {
             tonic::Response<super::ChallengeResponse>,
             tonic::Status,
         >;
-        /// Makes the key of this connection a session. Further calls need a new connection.
+        /// Creates a session for this connection's key. Further calls need a new connection.
         async fn login(
             &self,
             request: tonic::Request<super::LoginRequest>,
         ) -> std::result::Result<tonic::Response<super::LoginResponse>, tonic::Status>;
-        /// Ends the session of this connection.
+        /// Ends this connection's session.
         async fn logout(
             &self,
             request: tonic::Request<super::LogoutRequest>,
@@ -930,12 +941,12 @@ pub mod access_server {
             &self,
             request: tonic::Request<super::CanIRequest>,
         ) -> std::result::Result<tonic::Response<super::CanIResponse>, tonic::Status>;
-        /// Everybody who has a right, and by which binding.
+        /// Lists everyone who has a permission, with the binding that grants it.
         async fn who(
             &self,
             request: tonic::Request<super::WhoRequest>,
         ) -> std::result::Result<tonic::Response<super::WhoResponse>, tonic::Status>;
-        /// Identities and groups with their bindings, as far as the caller may see them.
+        /// Lists the identities, groups and bindings that the caller may see.
         async fn list(
             &self,
             request: tonic::Request<super::ListAccessRequest>,
@@ -943,7 +954,7 @@ pub mod access_server {
             tonic::Response<super::ListAccessResponse>,
             tonic::Status,
         >;
-        /// Adds a binding, or gives an existing one another end.
+        /// Adds a binding, or changes the expiry of an existing one.
         async fn grant(
             &self,
             request: tonic::Request<super::GrantRequest>,
@@ -952,7 +963,7 @@ pub mod access_server {
             &self,
             request: tonic::Request<super::RevokeRequest>,
         ) -> std::result::Result<tonic::Response<super::AccessChanged>, tonic::Status>;
-        /// Creates the identity if it is new, and gives the line by which it registers an SSH key, once.
+        /// Returns a single-use URL for registering an SSH key. Creates the identity if needed.
         async fn invite(
             &self,
             request: tonic::Request<super::InviteRequest>,
@@ -961,7 +972,7 @@ pub mod access_server {
             &self,
             request: tonic::Request<super::UpdateIdentityRequest>,
         ) -> std::result::Result<tonic::Response<super::AccessChanged>, tonic::Status>;
-        /// Creates the group if it is new.
+        /// Changes a group's members. Creates the group if needed.
         async fn update_group(
             &self,
             request: tonic::Request<super::UpdateGroupRequest>,
@@ -971,7 +982,8 @@ pub mod access_server {
             &self,
             request: tonic::Request<super::RemoveSubjectRequest>,
         ) -> std::result::Result<tonic::Response<super::AccessChanged>, tonic::Status>;
-        /// The line without a code: for those whose SSH key is known already.
+        /// Returns the login URL without an invitation code, for users whose SSH key is already
+        /// registered.
         async fn login_line(
             &self,
             request: tonic::Request<super::LoginLineRequest>,
@@ -979,7 +991,7 @@ pub mod access_server {
             tonic::Response<super::LoginLineResponse>,
             tonic::Status,
         >;
-        /// Gives an identity a login by JWT, or a token. Creates the identity if it is new.
+        /// Adds a JWT login or an access token to an identity. Creates the identity if needed.
         async fn add_login(
             &self,
             request: tonic::Request<super::AddLoginRequest>,
@@ -987,12 +999,13 @@ pub mod access_server {
             tonic::Response<super::AddLoginResponse>,
             tonic::Status,
         >;
-        /// Adds an issuer of JWTs, or replaces the one of its name. Unless its keys are given, they are fetched first.
+        /// Adds a JWT issuer, or replaces the one with the same name. If no keys are supplied, they are
+        /// fetched first.
         async fn set_issuer(
             &self,
             request: tonic::Request<super::SetIssuerRequest>,
         ) -> std::result::Result<tonic::Response<super::AccessChanged>, tonic::Status>;
-        /// All of them: there are 64 at most.
+        /// Lists all issuers. There are at most 64.
         async fn list_issuers(
             &self,
             request: tonic::Request<super::ListIssuersRequest>,
@@ -1907,15 +1920,15 @@ pub mod access_server {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AuditQuery {
-    /// "changes", "reads", "calls", "opens".
+    /// Any of "changes", "reads", "calls" and "opens".
     #[prost(string, repeated, tag = "1")]
     pub logs: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Nanoseconds since 1970.
+    /// Nanoseconds since the Unix epoch.
     #[prost(int64, optional, tag = "2")]
     pub since: ::core::option::Option<i64>,
     #[prost(int64, optional, tag = "3")]
     pub until: ::core::option::Option<i64>,
-    /// Within each of these lists, any one has to match.
+    /// A record must match at least one entry in each non-empty list.
     #[prost(string, repeated, tag = "4")]
     pub who: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, repeated, tag = "5")]
@@ -1924,21 +1937,22 @@ pub struct AuditQuery {
     pub calls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(bool, tag = "7")]
     pub refused: bool,
-    /// A host name, an ID, or "self". Empty for all.
+    /// A host name, a node ID, or "self". Empty selects all nodes.
     #[prost(string, tag = "8")]
     pub node: ::prost::alloc::string::String,
-    /// With `since` or `after`: the first so many, 0 for all. Else the last so many, 0 for 100.
+    /// With `since` or `after`, returns the first `limit` records (0 means all). Otherwise returns the
+    /// last `limit` records (0 means 100).
     #[prost(uint32, tag = "9")]
     pub limit: u32,
     #[prost(bool, tag = "10")]
     pub follow: bool,
-    /// Where an earlier answer ended.
+    /// The cursor from an earlier response.
     #[prost(message, optional, tag = "11")]
     pub after: ::core::option::Option<AuditCursor>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AuditCursor {
-    /// The last record that was looked at, by "NODE/LOG".
+    /// The number of the last record scanned, keyed by "NODE/LOG".
     #[prost(btree_map = "string, uint64", tag = "1")]
     pub numbers: ::prost::alloc::collections::BTreeMap<
         ::prost::alloc::string::String,
@@ -1956,21 +1970,22 @@ pub mod audit_answer {
     pub enum Answer {
         #[prost(message, tag = "1")]
         Record(super::AuditRecord),
-        /// Records that may have matched are missing: a node does not answer, or they were dropped before they were read.
+        /// Warns that matching records may be missing, because a node is unreachable or the records were
+        /// dropped before being read.
         #[prost(string, tag = "2")]
         Missing(::prost::alloc::string::String),
-        /// Nothing is wrong, but the reader should know it.
+        /// An informational message for the user.
         #[prost(string, tag = "3")]
         Notice(::prost::alloc::string::String),
-        /// All before this has been sent.
+        /// All records up to this cursor have been sent.
         #[prost(message, tag = "4")]
         Cursor(super::AuditCursor),
     }
 }
-/// Who called what, or which process opened what, with what outcome. Values are never in it.
+/// A record of an API call or a file open, with its caller and outcome. It never contains values.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AuditRecord {
-    /// The node whose files it was read from, which of its logs, and the number there.
+    /// The node and log that the record was read from, and its number in that log.
     #[prost(string, tag = "52")]
     pub source: ::prost::alloc::string::String,
     #[prost(string, tag = "53")]
@@ -1983,51 +1998,52 @@ pub struct AuditRecord {
     pub uid: u32,
     #[prost(uint32, tag = "4")]
     pub pid: u32,
-    /// "/coffer.v1.Secrets/Create", or "open".
+    /// A method such as "/coffer.v1.Secrets/Create", or "open".
     #[prost(string, tag = "5")]
     pub call: ::prost::alloc::string::String,
     #[prost(message, repeated, tag = "6")]
     pub objects: ::prost::alloc::vec::Vec<AuditObject>,
-    /// gRPC's code, 0 for done.
+    /// The gRPC status code, where 0 means success.
     #[prost(uint32, tag = "7")]
     pub outcome: u32,
-    /// Hexadecimal; empty if the caller gave none.
+    /// The request ID in hexadecimal, or empty if the caller sent none.
     #[prost(string, tag = "8")]
     pub request_id: ::prost::alloc::string::String,
-    /// The index in Raft's log; 0 for calls that did not go through it.
+    /// The Raft log index, or 0 for calls that did not go through Raft.
     #[prost(uint64, tag = "9")]
     pub index: u64,
-    /// The manager that took the call and answers for what it says of the caller; empty if it is not known.
+    /// The manager that received the call and identified the caller, or empty if unknown.
     #[prost(string, tag = "10")]
     pub node: ::prost::alloc::string::String,
-    /// Its host name, or that of the node where a file was opened.
+    /// The host name of that manager, or of the node where the file was opened.
     #[prost(string, tag = "54")]
     pub hostname: ::prost::alloc::string::String,
-    /// Of a caller on another machine: the name in its certificate, which may be empty.
+    /// The name in a remote caller's certificate, which may be empty.
     #[prost(string, tag = "40")]
     pub client: ::prost::alloc::string::String,
-    /// The serial number in hexadecimal; empty for callers of the manager's own machine.
+    /// The certificate's serial number in hexadecimal, or empty for local callers.
     #[prost(string, tag = "41")]
     pub client_serial: ::prost::alloc::string::String,
-    /// How many calls it stands for.
+    /// The number of calls that this record represents.
     #[prost(uint64, tag = "42")]
     pub times: u64,
-    /// Who it was, if the caller has an identity.
+    /// The caller's identity, if it has one.
     #[prost(string, tag = "43")]
     pub identity: ::prost::alloc::string::String,
-    /// By what: "session 3fa2c1d0", "SSH key SHA256:...". Empty for callers of the manager's own machine.
+    /// How the caller authenticated, such as "session 3fa2c1d0" or "SSH key SHA256:...". Empty for
+    /// local callers.
     #[prost(string, tag = "44")]
     pub login: ::prost::alloc::string::String,
-    /// The binding that allowed it, as "shop-team developer shop-*"; empty for root.
+    /// The binding that allowed the call, such as "shop-team developer shop-*". Empty for root.
     #[prost(string, tag = "45")]
     pub binding: ::prost::alloc::string::String,
-    /// What changed about access, as "grant alice reader shop-*"; or the right that was missing.
+    /// The access change, such as "grant alice reader shop-*", or the missing permission.
     #[prost(string, tag = "46")]
     pub detail: ::prost::alloc::string::String,
-    /// The IP address of a caller on another machine.
+    /// A remote caller's IP address.
     #[prost(string, tag = "50")]
     pub address: ::prost::alloc::string::String,
-    /// Text that the caller or its provider chose, escaped.
+    /// Escaped text supplied by the caller or its provider.
     #[prost(string, tag = "51")]
     pub note: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "55")]
@@ -2040,16 +2056,16 @@ pub struct AuditRecord {
 pub struct AuditObject {
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
-    /// Both empty where they are not known, or not for the reader to see.
+    /// The kind and name are empty if they are unknown or hidden from the reader.
     #[prost(string, tag = "2")]
     pub kind: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
     pub name: ::prost::alloc::string::String,
-    /// The version that was read, written or activated; 0 if the call is not about one.
+    /// The version that was read, written or activated, or 0 if none applies.
     #[prost(uint32, tag = "4")]
     pub version: u32,
 }
-/// A process of a task opened a secret or config, or tried to.
+/// An attempt by a task's process to open a secret or config.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AuditOpen {
     #[prost(string, tag = "1")]
@@ -2058,17 +2074,17 @@ pub struct AuditOpen {
     pub service: ::core::option::Option<AuditObject>,
     #[prost(uint64, tag = "3")]
     pub version: u64,
-    /// The file that the process runs.
+    /// The process's executable.
     #[prost(string, tag = "4")]
     pub program: ::prost::alloc::string::String,
     /// Set for a reader that is not a task, as in "container web-1" or "unit shop.service".
     #[prost(string, tag = "5")]
     pub reader: ::prost::alloc::string::String,
-    /// Set if this is no open, but a note that opens may be missing. It says why.
+    /// If set, this record marks a gap in which opens may be missing, and this field gives the reason.
     #[prost(string, tag = "6")]
     pub gap: ::prost::alloc::string::String,
 }
-/// A bounded piece of one log of one node.
+/// Requests one page of a node's log.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AuditPageRequest {
     #[prost(string, tag = "1")]
@@ -2077,14 +2093,14 @@ pub struct AuditPageRequest {
     pub log: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "3")]
     pub filter: ::core::option::Option<AuditFilter>,
-    /// The first number to look at.
+    /// The first record number to scan.
     #[prost(uint64, tag = "4")]
     pub from: u64,
     #[prost(bool, tag = "5")]
     pub backwards: bool,
     #[prost(uint32, tag = "6")]
     pub limit: u32,
-    /// Write what waits first.
+    /// Flushes pending records first.
     #[prost(bool, tag = "7")]
     pub sync: bool,
 }
@@ -2102,7 +2118,7 @@ pub struct AuditFilter {
     pub calls: ::prost::alloc::vec::Vec<u32>,
     #[prost(bool, tag = "7")]
     pub refused: bool,
-    /// Only the removal of an object with this name or ID.
+    /// Matches only the removal of the object with this name or ID.
     #[prost(string, tag = "8")]
     pub removed: ::prost::alloc::string::String,
 }
@@ -2110,26 +2126,26 @@ pub struct AuditFilter {
 pub struct AuditPage {
     #[prost(message, repeated, tag = "1")]
     pub records: ::prost::alloc::vec::Vec<AuditRecord>,
-    /// The number to go on from.
+    /// The record number to continue from.
     #[prost(uint64, tag = "2")]
     pub next: u64,
-    /// What the log holds.
+    /// The range of records in the log.
     #[prost(uint64, tag = "3")]
     pub first: u64,
     #[prost(uint64, tag = "4")]
     pub first_at: u64,
     #[prost(uint64, tag = "5")]
     pub last: u64,
-    /// Why a worker cannot read it.
+    /// The error, if a worker cannot read the log.
     #[prost(string, tag = "6")]
     pub error: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VerifyAuditRequest {
-    /// This node's records of opened secrets instead.
+    /// Verifies this node's log of opened secrets instead.
     #[prost(bool, tag = "1")]
     pub opens: bool,
-    /// Lines of Checkpoint.
+    /// Lines returned by Checkpoint.
     #[prost(string, repeated, tag = "2")]
     pub checkpoints: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -2137,10 +2153,10 @@ pub struct VerifyAuditRequest {
 pub struct VerifyAuditResponse {
     #[prost(message, repeated, tag = "5")]
     pub logs: ::prost::alloc::vec::Vec<VerifiedLog>,
-    /// What is wrong, in words.
+    /// Descriptions of the problems found.
     #[prost(string, repeated, tag = "6")]
     pub problems: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// What the cluster found more than a week ago.
+    /// Problems that the cluster found more than a week ago.
     #[prost(string, repeated, tag = "7")]
     pub past: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -2165,10 +2181,10 @@ pub struct VerifiedLog {
 pub struct CheckpointRequest {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CheckpointResponse {
-    /// One for each manager.
+    /// One line per manager.
     #[prost(string, repeated, tag = "1")]
     pub lines: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Managers that did not publish their heads now.
+    /// The managers that failed to publish their heads.
     #[prost(string, repeated, tag = "2")]
     pub problems: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -2252,7 +2268,8 @@ pub mod audit_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Records of all nodes, or of one, oldest first. A worker answers for its own opens.
+        /// Streams records from one node or all nodes, oldest first. Each worker serves its own open
+        /// records.
         pub async fn query(
             &mut self,
             request: impl tonic::IntoRequest<super::AuditQuery>,
@@ -2274,7 +2291,7 @@ pub mod audit_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Audit", "Query"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// Has the managers read all their records, and compares them with the heads that they published.
+        /// Makes each manager read all its records, and checks them against the heads that it published.
         pub async fn verify(
             &mut self,
             request: impl tonic::IntoRequest<super::VerifyAuditRequest>,
@@ -2296,7 +2313,7 @@ pub mod audit_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Audit", "Verify"));
             self.inner.unary(req, path, codec).await
         }
-        /// Has the managers publish their heads now, and signs them.
+        /// Makes the managers publish their current heads, and signs them.
         pub async fn checkpoint(
             &mut self,
             request: impl tonic::IntoRequest<super::CheckpointRequest>,
@@ -2342,12 +2359,13 @@ pub mod audit_server {
             >
             + std::marker::Send
             + 'static;
-        /// Records of all nodes, or of one, oldest first. A worker answers for its own opens.
+        /// Streams records from one node or all nodes, oldest first. Each worker serves its own open
+        /// records.
         async fn query(
             &self,
             request: tonic::Request<super::AuditQuery>,
         ) -> std::result::Result<tonic::Response<Self::QueryStream>, tonic::Status>;
-        /// Has the managers read all their records, and compares them with the heads that they published.
+        /// Makes each manager read all its records, and checks them against the heads that it published.
         async fn verify(
             &self,
             request: tonic::Request<super::VerifyAuditRequest>,
@@ -2355,7 +2373,7 @@ pub mod audit_server {
             tonic::Response<super::VerifyAuditResponse>,
             tonic::Status,
         >;
-        /// Has the managers publish their heads now, and signs them.
+        /// Makes the managers publish their current heads, and signs them.
         async fn checkpoint(
             &self,
             request: tonic::Request<super::CheckpointRequest>,
@@ -2623,7 +2641,8 @@ pub mod audit_relay_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Workers have no port: they call whoever leads, and answer its questions one by one.
+    /// Workers do not listen on a port, so they connect to the leader and answer its requests one at a
+    /// time.
     #[derive(Debug, Clone)]
     pub struct AuditRelayClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -2743,7 +2762,8 @@ pub mod audit_relay_server {
             request: tonic::Request<tonic::Streaming<super::AuditPage>>,
         ) -> std::result::Result<tonic::Response<Self::ServeStream>, tonic::Status>;
     }
-    /// Workers have no port: they call whoever leads, and answer its questions one by one.
+    /// Workers do not listen on a port, so they connect to the leader and answer its requests one at a
+    /// time.
     #[derive(Debug)]
     pub struct AuditRelayServer<T> {
         inner: Arc<T>,
@@ -2910,7 +2930,7 @@ pub struct CreateAccessRequest {
     pub role: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub names: ::prost::alloc::string::String,
-    /// Counted from the approval.
+    /// The binding's lifetime, starting at approval.
     #[prost(uint64, tag = "3")]
     pub lasts_secs: u64,
     #[prost(string, tag = "4")]
@@ -2920,7 +2940,7 @@ pub struct CreateAccessRequest {
 pub struct CreateAccessResponse {
     #[prost(message, optional, tag = "1")]
     pub request: ::core::option::Option<AccessRequest>,
-    /// Some identities that can approve it.
+    /// Some of the identities that can approve the request.
     #[prost(string, repeated, tag = "2")]
     pub approvers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -2934,7 +2954,7 @@ pub struct ListRequestsResponse {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CloseAccessRequest {
-    /// The whole ID.
+    /// The full request ID.
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
 }
@@ -2942,33 +2962,33 @@ pub struct CloseAccessRequest {
 pub struct AccessRequest {
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
-    /// Its end is the one that an approval now would give.
+    /// The binding, with the expiry that it would get if approved now.
     #[prost(message, optional, tag = "2")]
     pub binding: ::core::option::Option<Binding>,
     #[prost(uint64, tag = "3")]
     pub lasts_secs: u64,
-    /// Printable ASCII: all else is escaped.
+    /// Anything other than printable ASCII is escaped.
     #[prost(string, tag = "4")]
     pub reason: ::prost::alloc::string::String,
-    /// When the request ends.
+    /// When the request expires.
     #[prost(int64, tag = "5")]
     pub until: i64,
     /// "open", "approved", "denied" or "withdrawn".
     #[prost(string, tag = "6")]
     pub status: ::prost::alloc::string::String,
-    /// Empty while it is open, and if the caller had no identity.
+    /// Empty while the request is open, or if it was closed by a caller without an identity.
     #[prost(string, tag = "7")]
     pub closed_by: ::prost::alloc::string::String,
-    /// What it adds to the requester's rights, while it is open.
+    /// The permissions that the requester would gain. Set while the request is open.
     #[prost(message, repeated, tag = "8")]
     pub effects: ::prost::alloc::vec::Vec<Effect>,
 }
-/// Verbs on some names that some identities gain or lose.
+/// A set of permissions that some identities gain or lose.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Effect {
     #[prost(bool, tag = "1")]
     pub is_gain: bool,
-    /// Identities, and built-in groups.
+    /// The affected identities and built-in groups.
     #[prost(message, optional, tag = "2")]
     pub subjects: ::core::option::Option<Sample>,
     #[prost(string, repeated, tag = "3")]
@@ -2978,10 +2998,11 @@ pub struct Effect {
     /// Empty for kinds without names.
     #[prost(string, tag = "5")]
     pub names: ::prost::alloc::string::String,
-    /// Narrower names on which nothing changes.
+    /// Narrower name patterns that are unaffected.
     #[prost(string, repeated, tag = "6")]
     pub except: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Present if another binding gives the same until then; 0 if that moment is not told.
+    /// Set if another binding grants the same permissions until this time. 0 if the time is not
+    /// disclosed.
     #[prost(int64, optional, tag = "7")]
     pub from: ::core::option::Option<i64>,
     #[prost(int64, tag = "8")]
@@ -2996,30 +3017,31 @@ pub struct Sample {
     pub first: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(uint64, tag = "2")]
     pub count: u64,
-    /// Counting stopped: there may be more.
+    /// Set if counting stopped early, so the real count may be higher.
     #[prost(bool, tag = "3")]
     pub is_cut: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExportPolicyRequest {
-    /// Only the bindings within these names. Empty for all that the caller may see.
+    /// Limits the export to bindings within these name patterns. If empty, exports everything that the
+    /// caller may see.
     #[prost(string, repeated, tag = "1")]
     pub scope: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// `next` of the page before.
+    /// The `next` value from the previous page.
     #[prost(string, tag = "2")]
     pub after: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ExportPolicyResponse {
-    /// Empty if the lines are about the whole cluster.
+    /// Empty if the export covers the whole cluster.
     #[prost(string, repeated, tag = "1")]
     pub scope: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Sorted.
+    /// The policy lines, in sorted order.
     #[prost(string, repeated, tag = "2")]
     pub lines: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, tag = "3")]
     pub next: ::prost::alloc::string::String,
-    /// As in `PolicyPlan`. Pages belong together only if it is the same.
+    /// As in `PolicyPlan`. Pages are consistent only if they have the same index.
     #[prost(uint64, tag = "4")]
     pub index: u64,
 }
@@ -3030,7 +3052,7 @@ pub struct PlanPolicyRequest {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct PolicyPlan {
-    /// The entry of the log that last changed rights or logins.
+    /// The index of the last log entry that changed permissions or logins.
     #[prost(uint64, tag = "1")]
     pub index: u64,
     #[prost(message, repeated, tag = "2")]
@@ -3041,18 +3063,19 @@ pub struct PolicyPlan {
     pub has_more_effects: bool,
     #[prost(string, repeated, tag = "5")]
     pub notes: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Why the caller may not apply it; empty if it may.
+    /// The reason why the caller may not apply the plan, or empty if it may.
     #[prost(string, tag = "6")]
     pub refusal: ::prost::alloc::string::String,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct FactChange {
-    /// As lines of a file. The first is empty for what comes, the second for what goes.
+    /// The policy line before and after the change. `before` is empty for an addition, and `after` for
+    /// a removal.
     #[prost(string, tag = "1")]
     pub before: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub after: ::prost::alloc::string::String,
-    /// It goes, or ends earlier.
+    /// Whether the change removes access or makes it expire sooner.
     #[prost(bool, tag = "3")]
     pub takes_away: bool,
 }
@@ -3060,7 +3083,8 @@ pub struct FactChange {
 pub struct ApplyPolicyRequest {
     #[prost(string, tag = "1")]
     pub file: ::prost::alloc::string::String,
-    /// Of the plan. If access has changed since and the file would change anything, the call is refused.
+    /// The plan's index. The call is rejected if access has changed since then and the file would make
+    /// any changes.
     #[prost(uint64, tag = "2")]
     pub index: u64,
 }
@@ -3071,7 +3095,7 @@ pub struct ReachRequest {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReachResponse {
-    /// One for each of the widest names, with their objects.
+    /// One entry for each of the broadest name patterns, with the objects that it matches.
     #[prost(message, repeated, tag = "1")]
     pub effects: ::prost::alloc::vec::Vec<Effect>,
 }
@@ -3086,7 +3110,8 @@ pub mod requests_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// An identity asks for a binding, and another one approves it. A request cannot be changed, and ends after an hour.
+    /// Lets one identity request a binding and another approve it. A request is immutable and expires
+    /// after an hour.
     #[derive(Debug, Clone)]
     pub struct RequestsClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -3179,7 +3204,8 @@ pub mod requests_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Requests", "Create"));
             self.inner.unary(req, path, codec).await
         }
-        /// Those of the last hour: the caller's own, and those within names whose access it may see.
+        /// Lists the last hour's requests that are the caller's own, or that concern names whose access
+        /// the caller may see.
         pub async fn list(
             &mut self,
             request: impl tonic::IntoRequest<super::ListAccessRequest>,
@@ -3201,7 +3227,8 @@ pub mod requests_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Requests", "List"));
             self.inner.unary(req, path, codec).await
         }
-        /// Makes the binding. It needs what granting it needs, and an identity other than the requester's.
+        /// Creates the requested binding. The approver needs permission to grant it, and must not be the
+        /// requester.
         pub async fn approve(
             &mut self,
             request: impl tonic::IntoRequest<super::CloseAccessRequest>,
@@ -3241,7 +3268,7 @@ pub mod requests_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Requests", "Deny"));
             self.inner.unary(req, path, codec).await
         }
-        /// For the requester.
+        /// Lets the requester withdraw a request.
         pub async fn withdraw(
             &mut self,
             request: impl tonic::IntoRequest<super::CloseAccessRequest>,
@@ -3285,7 +3312,8 @@ pub mod requests_server {
             tonic::Response<super::CreateAccessResponse>,
             tonic::Status,
         >;
-        /// Those of the last hour: the caller's own, and those within names whose access it may see.
+        /// Lists the last hour's requests that are the caller's own, or that concern names whose access
+        /// the caller may see.
         async fn list(
             &self,
             request: tonic::Request<super::ListAccessRequest>,
@@ -3293,7 +3321,8 @@ pub mod requests_server {
             tonic::Response<super::ListRequestsResponse>,
             tonic::Status,
         >;
-        /// Makes the binding. It needs what granting it needs, and an identity other than the requester's.
+        /// Creates the requested binding. The approver needs permission to grant it, and must not be the
+        /// requester.
         async fn approve(
             &self,
             request: tonic::Request<super::CloseAccessRequest>,
@@ -3302,13 +3331,14 @@ pub mod requests_server {
             &self,
             request: tonic::Request<super::CloseAccessRequest>,
         ) -> std::result::Result<tonic::Response<super::AccessRequest>, tonic::Status>;
-        /// For the requester.
+        /// Lets the requester withdraw a request.
         async fn withdraw(
             &self,
             request: tonic::Request<super::CloseAccessRequest>,
         ) -> std::result::Result<tonic::Response<super::AccessRequest>, tonic::Status>;
     }
-    /// An identity asks for a binding, and another one approves it. A request cannot be changed, and ends after an hour.
+    /// Lets one identity request a binding and another approve it. A request is immutable and expires
+    /// after an hour.
     #[derive(Debug)]
     pub struct RequestsServer<T> {
         inner: Arc<T>,
@@ -3661,7 +3691,7 @@ pub mod policy_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Policy files: `docs/how-to/access.md` has their lines.
+    /// Manages policy files. `docs/how-to/access.md` describes their syntax.
     #[derive(Debug, Clone)]
     pub struct PolicyClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -3752,7 +3782,7 @@ pub mod policy_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Policy", "Export"));
             self.inner.unary(req, path, codec).await
         }
-        /// Changes nothing.
+        /// Computes the changes that a file would make, without applying them.
         pub async fn plan(
             &mut self,
             request: impl tonic::IntoRequest<super::PlanPolicyRequest>,
@@ -3771,7 +3801,7 @@ pub mod policy_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Policy", "Plan"));
             self.inner.unary(req, path, codec).await
         }
-        /// Makes all changes of the plan in one entry of the log, or none.
+        /// Applies all changes in the plan atomically, as one log entry.
         pub async fn apply(
             &mut self,
             request: impl tonic::IntoRequest<super::ApplyPolicyRequest>,
@@ -3790,7 +3820,8 @@ pub mod policy_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Policy", "Apply"));
             self.inner.unary(req, path, codec).await
         }
-        /// The secrets that an identity or a group may read or use, also while it is suspended: what to rotate when it leaves.
+        /// Returns the secrets that an identity or group may read or use, even if it is suspended. These
+        /// are the secrets to rotate when offboarding it.
         pub async fn reach(
             &mut self,
             request: impl tonic::IntoRequest<super::ReachRequest>,
@@ -3831,23 +3862,24 @@ pub mod policy_server {
             tonic::Response<super::ExportPolicyResponse>,
             tonic::Status,
         >;
-        /// Changes nothing.
+        /// Computes the changes that a file would make, without applying them.
         async fn plan(
             &self,
             request: tonic::Request<super::PlanPolicyRequest>,
         ) -> std::result::Result<tonic::Response<super::PolicyPlan>, tonic::Status>;
-        /// Makes all changes of the plan in one entry of the log, or none.
+        /// Applies all changes in the plan atomically, as one log entry.
         async fn apply(
             &self,
             request: tonic::Request<super::ApplyPolicyRequest>,
         ) -> std::result::Result<tonic::Response<super::AccessChanged>, tonic::Status>;
-        /// The secrets that an identity or a group may read or use, also while it is suspended: what to rotate when it leaves.
+        /// Returns the secrets that an identity or group may read or use, even if it is suspended. These
+        /// are the secrets to rotate when offboarding it.
         async fn reach(
             &self,
             request: tonic::Request<super::ReachRequest>,
         ) -> std::result::Result<tonic::Response<super::ReachResponse>, tonic::Status>;
     }
-    /// Policy files: `docs/how-to/access.md` has their lines.
+    /// Manages policy files. `docs/how-to/access.md` describes their syntax.
     #[derive(Debug)]
     pub struct PolicyServer<T> {
         inner: Arc<T>,
@@ -4142,21 +4174,22 @@ pub mod policy_server {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct InitRequest {
-    /// "IP" or "IP:PORT"; empty for what the daemon was started with.
+    /// "IP" or "IP:PORT". Defaults to the address that the daemon was started with.
     #[prost(string, tag = "1")]
     pub advertise_addr: ::prost::alloc::string::String,
-    /// Makes a cluster of what this manager holds: the others are lost for good.
+    /// Creates a new cluster from this manager's state, when the other managers are permanently lost.
     #[prost(bool, tag = "2")]
     pub force_new_cluster: bool,
     /// Whether managers lock their disks.
     #[prost(bool, tag = "3")]
     pub autolock: bool,
-    /// Where the node port is to listen: "IP", "IP:PORT" or an interface. Refused if the daemon's flag names another place; empty
-    /// for wherever the daemon listens.
+    /// The listen address for the node port, as "IP", "IP:PORT" or an interface. It must not conflict
+    /// with the daemon's flag. Defaults to the daemon's listen address.
     #[prost(string, tag = "40")]
     pub listen_addr: ::prost::alloc::string::String,
-    /// Changes nothing: says what a new cluster would be made of, and which other managers answer. Asked without
-    /// `force_new_cluster`, which a daemon that does not know this field would act on.
+    /// Reports the state that a forced cluster would start from and which other managers respond,
+    /// without changing anything. Send it without `force_new_cluster`, because a daemon that does not
+    /// know this field would act on that flag.
     #[prost(bool, tag = "50")]
     pub only_ask: bool,
     /// Serves volumes to this node's Docker Engine, now and after restarts.
@@ -4165,18 +4198,19 @@ pub struct InitRequest {
     #[prost(message, optional, tag = "4")]
     pub settings: ::core::option::Option<SwarmSettings>,
 }
-/// In a request, what is absent stays as it is. An answer has all of them.
+/// In a request, absent fields are left unchanged. In a response, all fields are set.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct SwarmSettings {
-    /// Tasks that are kept for each slot of a service.
+    /// The number of tasks retained for each service slot.
     #[prost(int64, optional, tag = "1")]
     pub task_history_limit: ::core::option::Option<i64>,
-    /// How long node certificates live that are issued from now on.
+    /// The lifetime of newly issued node certificates.
     #[prost(uint64, optional, tag = "2")]
     pub cert_expiry_secs: ::core::option::Option<u64>,
     #[prost(message, optional, tag = "3")]
     pub labels: ::core::option::Option<Labels>,
-    /// What Docker's clients count up to ask for a new root. It is only kept: `Roots.Rotate` rotates.
+    /// The counter that Docker clients increment to request a new root CA. It is only stored here.
+    /// `Roots.Rotate` performs the rotation.
     #[prost(uint64, optional, tag = "4")]
     pub force_rotate: ::core::option::Option<u64>,
 }
@@ -4186,7 +4220,7 @@ pub struct UpdateSwarmRequest {
     pub autolock: ::core::option::Option<bool>,
     #[prost(message, optional, tag = "2")]
     pub settings: ::core::option::Option<SwarmSettings>,
-    /// Changes nothing: says whether the call would be refused.
+    /// Checks whether the call would succeed, without changing anything.
     #[prost(bool, tag = "40")]
     pub dry_run: bool,
 }
@@ -4202,7 +4236,7 @@ pub struct UpdateSwarmResponse {
 pub struct UnlockKeyRequest {
     #[prost(bool, tag = "1")]
     pub rotate: bool,
-    /// Changes nothing: says whether the call would be refused.
+    /// Checks whether the call would succeed, without changing anything.
     #[prost(bool, tag = "40")]
     pub dry_run: bool,
 }
@@ -4240,7 +4274,7 @@ pub struct UnlockResponse {}
 pub struct AwaitLockRequest {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AwaitLockResponse {
-    /// Whether records of the audit are still under a disk key that lay in the clear.
+    /// Whether some audit records are still encrypted with a disk key that was stored in plaintext.
     #[prost(bool, tag = "1")]
     pub old_audit: bool,
     /// Host names of the other managers that have not confirmed the change.
@@ -4253,7 +4287,7 @@ pub struct InitResponse {
     pub node_id: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub worker_token: ::prost::alloc::string::String,
-    /// Where others reach this manager: "IP:PORT".
+    /// The "IP:PORT" at which other nodes reach this manager.
     #[prost(string, tag = "3")]
     pub advertise_addr: ::prost::alloc::string::String,
     #[prost(uint64, tag = "4")]
@@ -4261,7 +4295,7 @@ pub struct InitResponse {
     /// Set with autolock. The disk already uses this key; activating it confirms that it was shown.
     #[prost(message, optional, tag = "140")]
     pub pending_key: ::core::option::Option<PendingUnlockKey>,
-    /// What was found, if a new cluster was forced.
+    /// The existing state that was found, if a new cluster was forced.
     #[prost(message, optional, tag = "5")]
     pub found: ::core::option::Option<RemainsFound>,
 }
@@ -4275,7 +4309,7 @@ pub struct RemainsFound {
     pub at: i64,
     #[prost(string, repeated, tag = "4")]
     pub members: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// The other managers, if they were only asked.
+    /// The result of contacting the other managers, if `only_ask` was set.
     #[prost(message, repeated, tag = "50")]
     pub asked: ::prost::alloc::vec::Vec<ManagerAsked>,
 }
@@ -4289,7 +4323,7 @@ pub struct ManagerAsked {
     pub addr: ::prost::alloc::string::String,
     #[prost(bool, tag = "4")]
     pub answers: bool,
-    /// A manager of this cluster answers at its address, but with a key that is not known here.
+    /// Set if a manager of this cluster responds at the address, but with an unknown key.
     #[prost(bool, tag = "6")]
     pub is_stranger: bool,
 }
@@ -4307,13 +4341,13 @@ pub struct InspectSwarmResponse {
     pub advertise_addr: ::prost::alloc::string::String,
     #[prost(uint64, tag = "5")]
     pub index: u64,
-    /// PEM of the root certificate.
+    /// The root certificate in PEM.
     #[prost(string, tag = "6")]
     pub root_certificate: ::prost::alloc::string::String,
-    /// How long this manager's disk has not answered; 0 while it does.
+    /// How long this manager's disk has been unresponsive, or 0 if it is responding.
     #[prost(uint64, tag = "7")]
     pub disk_hangs_ms: u64,
-    /// Counts changes of the cluster itself: its root, its tokens, its lock.
+    /// Increases whenever the cluster's own record changes, such as its root CA, tokens or autolock.
     #[prost(uint64, tag = "8")]
     pub version_index: u64,
     #[prost(message, optional, tag = "9")]
@@ -4321,17 +4355,17 @@ pub struct InspectSwarmResponse {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct JoinRequest {
-    /// Where a manager is reached: "IP:PORT".
+    /// The "IP:PORT" of an existing manager.
     #[prost(string, tag = "1")]
     pub remote: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub token: ::prost::alloc::string::String,
-    /// "IP" or "IP:PORT"; empty for what the daemon was started with.
+    /// "IP" or "IP:PORT". Defaults to the address that the daemon was started with.
     #[prost(string, tag = "3")]
     pub advertise_addr: ::prost::alloc::string::String,
     #[prost(enumeration = "Availability", tag = "4")]
     pub availability: i32,
-    /// Both as in `InitRequest`.
+    /// This field and the next work as in `InitRequest`.
     #[prost(string, tag = "40")]
     pub listen_addr: ::prost::alloc::string::String,
     #[prost(bool, tag = "5")]
@@ -4343,7 +4377,7 @@ pub struct JoinResponse {
     pub node_id: ::prost::alloc::string::String,
     #[prost(enumeration = "NodeRole", tag = "2")]
     pub role: i32,
-    /// Whether it takes part already.
+    /// Whether the join has completed.
     #[prost(bool, tag = "3")]
     pub done: bool,
 }
@@ -4354,7 +4388,7 @@ pub struct LeaveRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct LeaveResponse {
-    /// Set if this manager left without reaching the others, so that they still count it.
+    /// Set if this manager left without reaching the others, so they still count it as a member.
     #[prost(bool, tag = "1")]
     pub is_still_listed: bool,
 }
@@ -4362,7 +4396,7 @@ pub struct LeaveResponse {
 pub struct RotateTokenRequest {
     #[prost(enumeration = "NodeRole", tag = "1")]
     pub role: i32,
-    /// Changes nothing: says whether the call would be refused.
+    /// Checks whether the call would succeed, without changing anything.
     #[prost(bool, tag = "40")]
     pub dry_run: bool,
 }
@@ -4378,7 +4412,7 @@ pub struct StatusResponse {
     pub version: ::prost::alloc::string::String,
     #[prost(uint64, tag = "4")]
     pub term: u64,
-    /// Empty if this node knows of none.
+    /// Empty if this node knows of no leader.
     #[prost(string, tag = "5")]
     pub leader_id: ::prost::alloc::string::String,
     #[prost(uint64, tag = "6")]
@@ -4389,7 +4423,7 @@ pub struct StatusResponse {
     pub snapshot: u64,
     #[prost(message, repeated, tag = "9")]
     pub managers: ::prost::alloc::vec::Vec<ManagerState>,
-    /// What somebody should look at, most urgent first.
+    /// Problems that need attention, most urgent first.
     #[prost(message, repeated, tag = "10")]
     pub warnings: ::prost::alloc::vec::Vec<Warning>,
     #[prost(uint64, tag = "11")]
@@ -4398,7 +4432,7 @@ pub struct StatusResponse {
     pub memory_used: u64,
     #[prost(uint64, tag = "13")]
     pub memory_budget: u64,
-    /// Seconds since 1970.
+    /// Seconds since the Unix epoch.
     #[prost(uint64, tag = "14")]
     pub certificate_end: u64,
     #[prost(uint64, tag = "15")]
@@ -4413,35 +4447,35 @@ pub struct StatusResponse {
     pub services: u64,
     #[prost(uint64, tag = "20")]
     pub nodes: u64,
-    /// This node's disk is locked: nothing else is known.
+    /// Whether this node's disk is locked, in which case no other status is available.
     #[prost(bool, tag = "21")]
     pub locked: bool,
     /// Whether managers lock their disks.
     #[prost(bool, tag = "22")]
     pub autolock: bool,
-    /// Whether a new unlock key is waiting for its activation.
+    /// Whether a new unlock key is awaiting activation.
     #[prost(bool, tag = "140")]
     pub unlock_key_pending: bool,
-    /// Bytes of the disk that stay free: below, writes are refused.
+    /// The reserved disk space in bytes. Writes are rejected when free space drops below it.
     #[prost(uint64, tag = "23")]
     pub disk_reserve: u64,
-    /// How long this manager's disk has not answered; 0 while it does.
+    /// How long this manager's disk has been unresponsive, or 0 if it is responding.
     #[prost(uint64, tag = "24")]
     pub disk_hangs_ms: u64,
     #[prost(uint32, tag = "25")]
     pub level: u32,
     #[prost(message, optional, tag = "26")]
     pub backups: ::core::option::Option<BackupState>,
-    /// The loops that keep the cluster as it should be, as they do on this manager.
+    /// The status of the reconciliation loops on this manager.
     #[prost(message, repeated, tag = "27")]
     pub controllers: ::prost::alloc::vec::Vec<ControllerState>,
     #[prost(message, optional, tag = "28")]
     pub settings: ::core::option::Option<SwarmSettings>,
-    /// Of a worker, which knows little more.
+    /// Set on a worker, which leaves most other fields empty.
     #[prost(message, optional, tag = "40")]
     pub worker: ::core::option::Option<WorkerState>,
 }
-/// Times are nanoseconds since 1970, and 0 for never.
+/// Times are nanoseconds since the Unix epoch, or 0 for never.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ControllerState {
     #[prost(string, tag = "1")]
@@ -4450,19 +4484,19 @@ pub struct ControllerState {
     pub succeeded_at: i64,
     #[prost(int64, tag = "3")]
     pub failed_at: i64,
-    /// Why, when it failed last.
+    /// The error from the most recent failure.
     #[prost(string, tag = "4")]
     pub failure: ::prost::alloc::string::String,
-    /// How often since it last succeeded.
+    /// The number of failures since the last success.
     #[prost(uint32, tag = "5")]
     pub failures: u32,
-    /// 0 while it waits for a change.
+    /// The next scheduled run, or 0 while waiting for a change.
     #[prost(int64, tag = "6")]
     pub next_at: i64,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WorkerState {
-    /// The manager that it has a session through; empty while it has none.
+    /// The manager that the worker is connected to, or empty if it has no session.
     #[prost(string, tag = "1")]
     pub manager_addr: ::prost::alloc::string::String,
 }
@@ -4478,15 +4512,15 @@ pub struct ManagerState {
     pub leader: bool,
     #[prost(bool, tag = "5")]
     pub voter: bool,
-    /// The leader alone knows the rest.
+    /// Only the leader knows the remaining fields.
     #[prost(uint64, optional, tag = "6")]
     pub matched: ::core::option::Option<u64>,
     #[prost(uint64, optional, tag = "7")]
     pub silent_ms: ::core::option::Option<u64>,
     #[prost(uint64, tag = "8")]
     pub certificate_end: u64,
-    /// How far its clock is ahead of that of the node that answers, and what is not known of that; absent
-    /// while it has not been heard of.
+    /// How far this manager's clock is ahead of the responding node's, followed by the margin of
+    /// error. Absent until the manager has been heard from.
     #[prost(sint64, optional, tag = "9")]
     pub clock_ahead_ms: ::core::option::Option<i64>,
     #[prost(uint64, tag = "10")]
@@ -4496,10 +4530,10 @@ pub struct ManagerState {
 pub struct Warning {
     #[prost(string, tag = "1")]
     pub text: ::prost::alloc::string::String,
-    /// What to do about it.
+    /// A hint on how to fix the problem.
     #[prost(string, tag = "2")]
     pub cure: ::prost::alloc::string::String,
-    /// Whether something is lost or about to be: the cluster is not healthy.
+    /// Set if something is lost or about to be, which makes the cluster unhealthy.
     #[prost(bool, tag = "3")]
     pub urgent: bool,
 }
@@ -4533,7 +4567,8 @@ pub struct UpdateNodeRequest {
     #[prost(uint64, optional, tag = "6")]
     pub expected: ::core::option::Option<u64>,
 }
-/// What the operator has seen: if the node says something else by then, that is not confirmed.
+/// The details that the operator reviewed. If the node has since reported different ones, they are
+/// not confirmed.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ConfirmNodeRequest {
     #[prost(string, tag = "1")]
@@ -4562,7 +4597,7 @@ pub struct RenewNodeRequest {
 pub struct ReenrollNodeRequest {
     #[prost(string, tag = "1")]
     pub reference: ::prost::alloc::string::String,
-    /// Seconds from now on.
+    /// The validity period, in seconds from now.
     #[prost(uint64, tag = "2")]
     pub ttl_secs: u64,
 }
@@ -4570,10 +4605,10 @@ pub struct ReenrollNodeRequest {
 pub struct ReenrollNodeResponse {
     #[prost(string, tag = "1")]
     pub node_id: ::prost::alloc::string::String,
-    /// Until then it may come back by itself, with the files that it has.
+    /// The deadline for the node to rejoin on its own with its existing files.
     #[prost(int64, tag = "2")]
     pub returns_until: i64,
-    /// Whoever joins with it is this node. Empty for a manager.
+    /// A join token that grants this node's identity. Empty for a manager.
     #[prost(string, tag = "3")]
     pub token: ::prost::alloc::string::String,
     #[prost(string, tag = "4")]
@@ -4587,14 +4622,14 @@ pub struct JoinTokensRequest {}
 pub struct JoinTokensResponse {
     #[prost(string, tag = "1")]
     pub worker: ::prost::alloc::string::String,
-    /// Empty unless root asks.
+    /// Empty unless the caller is root.
     #[prost(string, tag = "2")]
     pub manager: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
     pub advertise_addr: ::prost::alloc::string::String,
     #[prost(uint64, tag = "4")]
     pub index: u64,
-    /// Why there is no managers' token.
+    /// The reason why the manager token was withheld.
     #[prost(string, tag = "30")]
     pub manager_withheld: ::prost::alloc::string::String,
 }
@@ -4602,10 +4637,10 @@ pub struct JoinTokensResponse {
 pub struct CreateTokenRequest {
     #[prost(enumeration = "NodeRole", tag = "1")]
     pub role: i32,
-    /// Seconds from now on; absent for no end.
+    /// The lifetime in seconds. If absent, the token never expires.
     #[prost(uint64, optional, tag = "2")]
     pub ttl_secs: ::core::option::Option<u64>,
-    /// Nodes that it lets in; absent for any number.
+    /// The number of nodes that may join with the token. Unlimited if absent.
     #[prost(uint32, optional, tag = "3")]
     pub uses: ::core::option::Option<u32>,
 }
@@ -4645,21 +4680,21 @@ pub struct Token {
     pub standing: i32,
     #[prost(int64, tag = "4")]
     pub created_at: i64,
-    /// Absent for no end.
+    /// Absent if the token never expires.
     #[prost(int64, optional, tag = "5")]
     pub ends_at: ::core::option::Option<i64>,
     #[prost(uint32, tag = "6")]
     pub uses: u32,
-    /// Absent for any number.
+    /// Absent if uses are unlimited.
     #[prost(uint32, optional, tag = "7")]
     pub uses_max: ::core::option::Option<u32>,
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CertificateLogRequest {
-    /// 0 for what is usual.
+    /// The page size, or 0 for the default.
     #[prost(uint32, tag = "1")]
     pub limit: u32,
-    /// Those before this number; 0 for the newest.
+    /// Returns certificates before this number. 0 returns the newest.
     #[prost(uint64, tag = "2")]
     pub before: u64,
 }
@@ -4668,7 +4703,7 @@ pub struct CertificateLogResponse {
     /// Oldest first.
     #[prost(message, repeated, tag = "1")]
     pub certificates: ::prost::alloc::vec::Vec<Certificate>,
-    /// How many there were in all, and what their chain comes to.
+    /// The total number of certificates issued, and the head of their hash chain.
     #[prost(uint64, tag = "2")]
     pub count: u64,
     #[prost(bytes = "vec", tag = "3")]
@@ -4678,12 +4713,12 @@ pub struct CertificateLogResponse {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Certificate {
-    /// Counted from 1, without holes.
+    /// The sequence number, which starts at 1 and has no gaps.
     #[prost(uint64, tag = "1")]
     pub number: u64,
     #[prost(int64, tag = "2")]
     pub issued_at: i64,
-    /// Whose it is; empty for one that may sign others.
+    /// The node that the certificate was issued to. Empty for a CA certificate.
     #[prost(string, tag = "3")]
     pub node: ::prost::alloc::string::String,
     #[prost(enumeration = "CertificateKind", tag = "4")]
@@ -4706,14 +4741,14 @@ pub struct Certificate {
 pub struct VerifyCertificateLogRequest {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct VerifyCertificateLogResponse {
-    /// The chain holds from this number on.
+    /// The first record number from which the chain was verified.
     #[prost(uint64, tag = "1")]
     pub first: u64,
     #[prost(uint64, tag = "2")]
     pub count: u64,
     #[prost(bytes = "vec", tag = "3")]
     pub head: ::prost::alloc::vec::Vec<u8>,
-    /// What does not hold, if anything.
+    /// The verification error, if any.
     #[prost(string, tag = "4")]
     pub broken: ::prost::alloc::string::String,
     #[prost(uint64, tag = "5")]
@@ -4723,7 +4758,7 @@ pub struct VerifyCertificateLogResponse {
 pub struct CrlRequest {}
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CrlResponse {
-    /// In PEM.
+    /// The CRL in PEM.
     #[prost(string, tag = "1")]
     pub list: ::prost::alloc::string::String,
     #[prost(uint64, tag = "2")]
@@ -4768,10 +4803,10 @@ pub struct Node {
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
-    /// Seconds since 1970.
+    /// Seconds since the Unix epoch.
     #[prost(uint64, tag = "13")]
     pub certificate_end: u64,
-    /// Of a worker: what it said of its machine.
+    /// Machine details, as reported by a worker.
     #[prost(string, tag = "14")]
     pub os: ::prost::alloc::string::String,
     #[prost(string, tag = "15")]
@@ -4785,16 +4820,17 @@ pub struct Node {
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
-    /// A stock Docker Engine.
+    /// Whether the node is a stock Docker Engine.
     #[prost(bool, tag = "19")]
     pub is_engine: bool,
-    /// Whether it runs images as well as commands.
+    /// Whether the node can run images as well as commands.
     #[prost(bool, tag = "20")]
     pub runs_images: bool,
-    /// Since when its Docker Engine does not answer, in nanoseconds since 1970; absent while it does.
+    /// When the node's Docker Engine stopped responding, in nanoseconds since the Unix epoch. Unset
+    /// while it responds.
     #[prost(int64, tag = "65")]
     pub engine_silent_since: i64,
-    /// Whether its host name or engine labels are its own word alone.
+    /// Whether the host name or engine labels are self-reported and not yet confirmed.
     #[prost(bool, tag = "30")]
     pub unconfirmed: bool,
     /// The node was asked to renew its certificate, and no new one has been issued since.
@@ -4810,7 +4846,7 @@ pub struct ListNodesRequest {}
 pub struct ListNodesResponse {
     #[prost(message, repeated, tag = "1")]
     pub nodes: ::prost::alloc::vec::Vec<Node>,
-    /// The node that answered.
+    /// The ID of the responding node.
     #[prost(string, tag = "2")]
     pub self_id: ::prost::alloc::string::String,
     #[prost(uint64, tag = "3")]
@@ -4818,39 +4854,39 @@ pub struct ListNodesResponse {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RotateRootRequest {
-    /// A root of the operator's own, in PEM; empty for a new one.
+    /// An operator-supplied root certificate in PEM, or empty to generate one.
     #[prost(string, tag = "1")]
     pub certificate: ::prost::alloc::string::String,
-    /// Its key: PKCS #8 in PEM.
+    /// The root's private key, as PKCS #8 PEM.
     #[prost(bytes = "vec", tag = "2")]
     pub key: ::prost::alloc::vec::Vec<u8>,
-    /// How long certificates live from now on.
+    /// The lifetime of newly issued certificates.
     #[prost(uint64, optional, tag = "3")]
     pub lifetime_secs: ::core::option::Option<u64>,
-    /// Nodes that are down are waited for, too.
+    /// Also waits for nodes that are down.
     #[prost(bool, tag = "4")]
     pub for_all: bool,
-    /// Somebody has the old key.
+    /// Treats the old key as compromised.
     #[prost(bool, tag = "5")]
     pub compromised: bool,
-    /// URLs of an external CA that signs by the root that is brought, by CFSSL's protocol.
+    /// The CFSSL URLs of an external CA that signs with the supplied root.
     #[prost(string, repeated, tag = "6")]
     pub external: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RotateRootResponse {
-    /// Which rotation it is.
+    /// The rotation's ID.
     #[prost(uint64, tag = "1")]
     pub rotation: u64,
     #[prost(uint64, tag = "2")]
     pub index: u64,
-    /// The managers that were demoted first, because the root is compromised and they did not answer.
+    /// The unreachable managers that were demoted first, because the root is compromised.
     #[prost(string, repeated, tag = "3")]
     pub demoted: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SignByRequest {
-    /// URLs of an external CA, by CFSSL's protocol; none for the managers themselves.
+    /// The CFSSL URLs of an external CA. If empty, the managers sign.
     #[prost(string, repeated, tag = "1")]
     pub external: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -4863,27 +4899,29 @@ pub struct SignByResponse {
 pub struct RootStatusRequest {}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RootStatusResponse {
-    /// In PEM: the one in the join tokens.
+    /// The root certificate that join tokens refer to, in PEM.
     #[prost(string, tag = "1")]
     pub certificate: ::prost::alloc::string::String,
-    /// Absent while none goes on.
+    /// Absent unless a rotation is in progress.
     #[prost(message, optional, tag = "2")]
     pub rotation: ::core::option::Option<RootRotation>,
-    /// The last one that was begun, or taken back.
+    /// The ID of the most recently started or aborted rotation.
     #[prost(uint64, tag = "3")]
     pub last_rotation: u64,
-    /// Managers that are down: their disks may hold the key of an earlier root.
+    /// Managers that are down, whose disks may still hold an earlier root's key.
     #[prost(message, repeated, tag = "4")]
     pub away: ::prost::alloc::vec::Vec<RootNode>,
-    /// When the newest scheduled backup was made: nanoseconds since 1970; 0 for none.
+    /// The time of the latest scheduled backup in nanoseconds since the Unix epoch, or 0 if there is
+    /// none.
     #[prost(int64, tag = "5")]
     pub backup_at: i64,
     #[prost(uint64, tag = "6")]
     pub index: u64,
-    /// URLs of the external CA that signs certificates now; none while the managers do.
+    /// The URLs of the external CA that currently signs certificates. Empty if the managers sign.
     #[prost(string, repeated, tag = "7")]
     pub external: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// All roots that nodes' certificates may be of now, in PEM: two while a rotation goes on.
+    /// All roots that may have issued current node certificates, in PEM. There are two during a
+    /// rotation.
     #[prost(string, tag = "8")]
     pub bundle: ::prost::alloc::string::String,
 }
@@ -4893,27 +4931,29 @@ pub struct RootRotation {
     pub id: u64,
     #[prost(enumeration = "RootPhase", tag = "2")]
     pub phase: i32,
-    /// SHA-256 of the root's certificate that it leads to, as it stands in PEM.
+    /// The SHA-256 digest of the target root certificate's PEM text.
     #[prost(bytes = "vec", tag = "3")]
     pub digest: ::prost::alloc::vec::Vec<u8>,
-    /// Nodes that are waited for, and of these those with a new certificate, and with the trust of now.
+    /// The number of nodes that the rotation waits for, followed by how many of them have a new
+    /// certificate and how many have the current trust bundle.
     #[prost(uint64, tag = "4")]
     pub nodes: u64,
     #[prost(uint64, tag = "5")]
     pub certified: u64,
     #[prost(uint64, tag = "6")]
     pub trusting: u64,
-    /// Not waited for: they come back by themselves.
+    /// The nodes that the rotation does not wait for. They catch up on their own.
     #[prost(message, repeated, tag = "7")]
     pub stale: ::prost::alloc::vec::Vec<RootNode>,
     #[prost(bool, tag = "8")]
     pub is_taken_back: bool,
     #[prost(bool, tag = "9")]
     pub is_compromised: bool,
-    /// The old root does not vouch for the new one: an external CA has its key, or somebody else.
+    /// Set if the old root does not cross-sign the new one, because its key is held by an external CA
+    /// or is compromised.
     #[prost(bool, tag = "10")]
     pub is_unvouched: bool,
-    /// Waited for now: some of them, if there are many.
+    /// The nodes that the rotation is waiting for. A long list is truncated.
     #[prost(message, repeated, tag = "11")]
     pub missing: ::prost::alloc::vec::Vec<RootNode>,
 }
@@ -4928,7 +4968,7 @@ pub struct RootNode {
 pub struct AbortRootRequest {}
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AbortRootResponse {
-    /// The rotation that is taken back.
+    /// The ID of the aborted rotation.
     #[prost(uint64, tag = "1")]
     pub rotation: u64,
     #[prost(uint64, tag = "2")]
@@ -4957,7 +4997,7 @@ pub struct KeyStatus {
     /// The epoch that new values are sealed under.
     #[prost(uint32, tag = "1")]
     pub epoch: u32,
-    /// Values still under an older one.
+    /// The number of values still sealed under an older epoch.
     #[prost(uint64, tag = "2")]
     pub values_left: u64,
     /// Epochs whose keys are still kept.
@@ -4973,13 +5013,13 @@ pub struct ValueSpec {
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
-    /// `golang`: its values are filled in for each task. Empty: they are taken as they are.
+    /// `golang` renders the value as a template for each task. If empty, the value is used as is.
     #[prost(string, tag = "3")]
     pub template_driver: ::prost::alloc::string::String,
-    /// A plugin that gives the values; none comes with the request then.
+    /// A plugin that supplies the values. If set, the request carries no value.
     #[prost(string, tag = "4")]
     pub driver: ::prost::alloc::string::String,
-    /// Seconds after which the plugin is asked again; 0 for never.
+    /// The interval in seconds for refreshing from the plugin, or 0 for never.
     #[prost(uint32, tag = "5")]
     pub driver_refresh: u32,
 }
@@ -4989,10 +5029,10 @@ pub struct Version {
     pub number: u32,
     #[prost(int64, tag = "2")]
     pub created_at: i64,
-    /// `current`, `previous`, `pending`, and the user's own.
+    /// `current`, `previous`, `pending`, and any user-defined labels.
     #[prost(string, repeated, tag = "3")]
     pub labels: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
-    /// Bytes of the value; 0 for those who may neither read nor write it.
+    /// The value's size in bytes, or 0 if the caller may neither read nor write it.
     #[prost(uint64, tag = "4")]
     pub size: u64,
 }
@@ -5012,22 +5052,23 @@ pub struct Value {
     /// The number of the version that tasks read.
     #[prost(uint32, tag = "6")]
     pub current: u32,
-    /// Oldest first. Only where one object was asked for.
+    /// Oldest first. Set only when a single object is requested.
     #[prost(message, repeated, tag = "7")]
     pub versions: ::prost::alloc::vec::Vec<Version>,
     #[prost(uint32, tag = "8")]
     pub version_limit: u32,
-    /// Configs alone: the current version's value, for those who may read it.
+    /// The current value. Set only for configs, and only if the caller may read it.
     #[prost(bytes = "vec", tag = "9")]
     pub data: ::prost::alloc::vec::Vec<u8>,
-    /// Who holds which version; a thousand entries at most. A list may have several for one service.
+    /// The holders of each version, up to 1,000 entries. In a list response, a service may appear more
+    /// than once.
     #[prost(message, repeated, tag = "10")]
     pub holders: ::prost::alloc::vec::Vec<Holder>,
-    /// The rest is set only where one object was asked for.
-    /// The running canary, or else the last one.
+    /// The running or most recent canary. This and the following fields are set only when a single
+    /// object is requested.
     #[prost(message, optional, tag = "11")]
     pub canary: ::core::option::Option<Canary>,
-    /// The holders that should have another version by now; a thousand at most.
+    /// Up to 1,000 holders that should have switched to another version by now.
     #[prost(message, repeated, tag = "12")]
     pub lagging: ::prost::alloc::vec::Vec<LaggingHolder>,
     /// Reasons why holders may be missing or out of date.
@@ -5041,10 +5082,10 @@ pub struct Canary {
     /// "running", "passed", "failed" or "aborted".
     #[prost(string, tag = "2")]
     pub state: ::prost::alloc::string::String,
-    /// Why it failed.
+    /// The reason for the failure.
     #[prost(string, tag = "3")]
     pub reason: ::prost::alloc::string::String,
-    /// 0 while it runs.
+    /// 0 while the canary is running.
     #[prost(int64, tag = "4")]
     pub ended_at: i64,
 }
@@ -5052,27 +5093,28 @@ pub struct Canary {
 pub struct LaggingHolder {
     #[prost(uint32, tag = "1")]
     pub version: u32,
-    /// As in "unit shop.service on host-2".
+    /// For example, "unit shop.service on host-2".
     #[prost(string, tag = "2")]
     pub holder: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
     pub reason: ::prost::alloc::string::String,
-    /// Set if a restart has failed, so that waiting will not help.
+    /// Set if a restart has failed, in which case waiting will not help.
     #[prost(bool, tag = "4")]
     pub has_failed: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Holder {
-    /// The number of the version.
+    /// The version number.
     #[prost(uint32, tag = "1")]
     pub version: u32,
-    /// Its ID once it was removed and only its tasks are still there.
+    /// The service's name, or its ID if it was removed and only its tasks remain.
     #[prost(string, tag = "2")]
     pub service: ::prost::alloc::string::String,
-    /// For a volume: the nodes on which it shows this version.
+    /// For a volume, the number of nodes on which it serves this version.
     #[prost(uint64, tag = "3")]
     pub tasks: u64,
-    /// The containers and systemd units that have it through that service or volume.
+    /// The number of containers and systemd units that hold the version through this service or
+    /// volume.
     #[prost(uint64, tag = "4")]
     pub containers: u64,
     #[prost(uint64, tag = "5")]
@@ -5084,7 +5126,7 @@ pub struct Holder {
 pub struct NewValue {
     #[prost(message, optional, tag = "1")]
     pub spec: ::core::option::Option<ValueSpec>,
-    /// The plain value. Sealed by the manager before anything is kept or sent on.
+    /// The plaintext value. The manager seals it before storing or forwarding it.
     #[prost(bytes = "vec", tag = "2")]
     pub value: ::prost::alloc::vec::Vec<u8>,
     /// How many versions are kept; 0 for the default.
@@ -5095,13 +5137,13 @@ pub struct NewValue {
 pub struct CreateValuesRequest {
     #[prost(message, repeated, tag = "1")]
     pub values: ::prost::alloc::vec::Vec<NewValue>,
-    /// Sixteen random bytes; the same request sent again acts once. Empty: no such protection.
+    /// Sixteen random bytes that make retries idempotent. If empty, retries are not deduplicated.
     #[prost(bytes = "vec", tag = "2")]
     pub request_id: ::prost::alloc::vec::Vec<u8>,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CreateValuesResponse {
-    /// In the order of the request.
+    /// In request order.
     #[prost(string, repeated, tag = "1")]
     pub ids: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(uint64, tag = "2")]
@@ -5109,7 +5151,7 @@ pub struct CreateValuesResponse {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Filter {
-    /// `id`, `name`, `names` (secrets alone), `label`.
+    /// One of `id`, `name`, `names` (secrets only) or `label`.
     #[prost(string, tag = "1")]
     pub key: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
@@ -5117,10 +5159,10 @@ pub struct Filter {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListValuesRequest {
-    /// 0: the server's page size.
+    /// The page size, or 0 for the server's default.
     #[prost(uint32, tag = "1")]
     pub limit: u32,
-    /// `next` of the page before; empty for the first page.
+    /// The `next` value from the previous page, or empty for the first page.
     #[prost(string, tag = "2")]
     pub after: ::prost::alloc::string::String,
     #[prost(message, repeated, tag = "3")]
@@ -5128,7 +5170,7 @@ pub struct ListValuesRequest {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListValuesResponse {
-    /// Ordered by name, without case.
+    /// Ordered by name, ignoring case.
     #[prost(message, repeated, tag = "1")]
     pub values: ::prost::alloc::vec::Vec<Value>,
     /// Empty on the last page.
@@ -5164,7 +5206,7 @@ pub struct ReadValue {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ReadValuesResponse {
-    /// In the order of the request.
+    /// In request order.
     #[prost(message, repeated, tag = "1")]
     pub values: ::prost::alloc::vec::Vec<PlainValue>,
     #[prost(uint64, tag = "2")]
@@ -5176,7 +5218,7 @@ pub struct PlainValue {
     pub name: ::prost::alloc::string::String,
     #[prost(uint32, tag = "2")]
     pub number: u32,
-    /// The secret's version index: what a rotation names as `expected`.
+    /// The secret's version index, to pass as `expected` when rotating it.
     #[prost(uint64, tag = "3")]
     pub version_index: u64,
     #[prost(bytes = "vec", tag = "4")]
@@ -5187,7 +5229,7 @@ pub struct RemoveValueRequest {
     #[prost(string, tag = "1")]
     pub reference: ::prost::alloc::string::String,
 }
-/// The answer of calls that only change something.
+/// The response to calls that make a change and return no data.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ChangeResponse {
     #[prost(uint64, tag = "1")]
@@ -5199,7 +5241,7 @@ pub struct NewVersion {
     pub reference: ::prost::alloc::string::String,
     #[prost(bytes = "vec", tag = "2")]
     pub value: ::prost::alloc::vec::Vec<u8>,
-    /// The version index that the caller has seen; 0 if it does not matter.
+    /// The version index that the caller last saw, or 0 to skip the check.
     #[prost(uint64, tag = "3")]
     pub expected: u64,
 }
@@ -5207,24 +5249,25 @@ pub struct NewVersion {
 pub struct RotateValuesRequest {
     #[prost(message, repeated, tag = "1")]
     pub versions: ::prost::alloc::vec::Vec<NewVersion>,
-    /// Leaves the new versions waiting as `pending`.
+    /// Leaves the new versions `pending` instead of activating them.
     #[prost(bool, tag = "2")]
     pub keep_pending: bool,
-    /// A label of the user's own for the new versions; empty for none.
+    /// An optional user-defined label for the new versions.
     #[prost(string, tag = "3")]
     pub label: ::prost::alloc::string::String,
     #[prost(bytes = "vec", tag = "4")]
     pub request_id: ::prost::alloc::vec::Vec<u8>,
-    /// So many tasks of each service, 255 at most, read the new versions first; all do once these have done well.
+    /// The number of tasks per service (at most 255) that get the new versions first. The rest follow
+    /// once these prove healthy.
     #[prost(uint32, tag = "5")]
     pub canary: u32,
-    /// Makes no version of a value that is the current one already.
+    /// Skips values that are identical to the current version.
     #[prost(bool, tag = "6")]
     pub only_changed: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RotateValuesResponse {
-    /// Numbers of the new versions, in the order of the request; 0 for what had not changed.
+    /// The new version numbers in request order, with 0 for unchanged values.
     #[prost(uint32, repeated, tag = "1")]
     pub numbers: ::prost::alloc::vec::Vec<u32>,
     #[prost(uint64, tag = "2")]
@@ -5252,7 +5295,7 @@ pub struct RollbackValuesRequest {
 pub struct RollbackValuesResponse {
     #[prost(uint64, tag = "1")]
     pub index: u64,
-    /// In the order of the request.
+    /// In request order.
     #[prost(message, repeated, tag = "2")]
     pub steps: ::prost::alloc::vec::Vec<RollbackStep>,
 }
@@ -5262,7 +5305,7 @@ pub struct RollbackStep {
     pub from: u32,
     #[prost(uint32, tag = "2")]
     pub to: u32,
-    /// Set if a canary was aborted: `to` was current all along.
+    /// Set if a canary was aborted, in which case `to` was already the current version.
     #[prost(bool, tag = "3")]
     pub was_canary: bool,
 }
@@ -5272,7 +5315,7 @@ pub struct DestroyVersionRequest {
     pub reference: ::prost::alloc::string::String,
     #[prost(uint32, tag = "2")]
     pub number: u32,
-    /// Also if tasks hold it: they keep what they have.
+    /// Destroys the version even if tasks hold it. Those tasks keep their copy.
     #[prost(bool, tag = "3")]
     pub force: bool,
 }
@@ -5280,16 +5323,16 @@ pub struct DestroyVersionRequest {
 pub struct UpdateValueRequest {
     #[prost(string, tag = "1")]
     pub reference: ::prost::alloc::string::String,
-    /// The version index that the caller has seen; 0 if it does not matter.
+    /// The version index that the caller last saw, or 0 to skip the check.
     #[prost(uint64, tag = "2")]
     pub expected: u64,
     /// Replaces all labels, if set.
     #[prost(message, optional, tag = "3")]
     pub labels: ::core::option::Option<Labels>,
-    /// 0: stays.
+    /// 0 leaves the limit unchanged.
     #[prost(uint32, tag = "4")]
     pub version_limit: u32,
-    /// How the caller knows the object: refused if it is another one by now. Absent: not looked at.
+    /// If set, the update is rejected unless the object still has this name and value.
     #[prost(message, optional, tag = "5")]
     pub same: ::core::option::Option<SameValue>,
 }
@@ -5297,7 +5340,7 @@ pub struct UpdateValueRequest {
 pub struct SameValue {
     #[prost(string, tag = "1")]
     pub name: ::prost::alloc::string::String,
-    /// Of the current version; empty if the caller does not know it.
+    /// The current version's value, or empty if the caller does not know it.
     #[prost(bytes = "vec", tag = "2")]
     pub value: ::prost::alloc::vec::Vec<u8>,
 }
@@ -5311,13 +5354,15 @@ pub struct Labels {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct WatchEventsRequest {
-    /// Events behind this log index; 0 for all that are remembered; absent for only what comes.
+    /// Returns events after this log index. 0 returns all retained events. If absent, only new events
+    /// are returned.
     #[prost(uint64, optional, tag = "1")]
     pub after: ::core::option::Option<u64>,
-    /// Ends with what is remembered, instead of waiting for what comes.
+    /// Stops after the retained events instead of waiting for new ones.
     #[prost(bool, tag = "2")]
     pub only_past: bool,
-    /// Ends at this moment, in nanoseconds since 1970; what is past means `only_past`.
+    /// Stops at this time, in nanoseconds since the Unix epoch. A time in the past implies
+    /// `only_past`.
     #[prost(int64, optional, tag = "3")]
     pub until: ::core::option::Option<i64>,
 }
@@ -5327,59 +5372,59 @@ pub struct Event {
     pub index: u64,
     #[prost(int64, tag = "2")]
     pub at: i64,
-    /// `secret`, `config`, `service`, `node`, `swarm`.
+    /// One of `secret`, `config`, `service`, `node` or `swarm`.
     #[prost(string, tag = "3")]
     pub kind: ::prost::alloc::string::String,
-    /// `create`, `update`, `remove`.
+    /// One of `create`, `update` or `remove`.
     #[prost(string, tag = "4")]
     pub action: ::prost::alloc::string::String,
     #[prost(string, tag = "5")]
     pub id: ::prost::alloc::string::String,
     #[prost(string, tag = "6")]
     pub name: ::prost::alloc::string::String,
-    /// Of a node or a service, as Swarm says it: "role.old", "role.new", and so on.
+    /// The changes to a node or service, with Swarm's keys such as "role.old" and "role.new".
     #[prost(btree_map = "string, string", tag = "7")]
     pub changes: ::prost::alloc::collections::BTreeMap<
         ::prost::alloc::string::String,
         ::prost::alloc::string::String,
     >,
-    /// Root on a manager did it, who needs no binding.
+    /// Set if the change was made by root on a manager, who needs no binding.
     #[prost(bool, tag = "8")]
     pub is_by_root: bool,
 }
-/// Recipients of age (age1...) or a passphrase.
+/// Specify either age recipients (age1...) or a passphrase.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SaveBackupRequest {
     #[prost(string, repeated, tag = "1")]
     pub recipients: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(bytes = "vec", tag = "2")]
     pub passphrase: ::prost::alloc::vec::Vec<u8>,
-    /// The view of this manager alone, also without a majority.
+    /// Uses this manager's local state, which works even without a quorum.
     #[prost(bool, tag = "3")]
     pub stale: bool,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct SaveBackupResponse {
-    /// In the first message alone.
+    /// Set only in the first message.
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<BackupHeader>,
     #[prost(bytes = "vec", tag = "2")]
     pub data: ::prost::alloc::vec::Vec<u8>,
 }
-/// What is absent stays as it is.
+/// Absent fields are left unchanged.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ScheduleBackupsRequest {
-    /// 0: none from now on.
+    /// 0 disables scheduled backups.
     #[prost(uint64, optional, tag = "1")]
     pub every_secs: ::core::option::Option<u64>,
     #[prost(uint32, optional, tag = "2")]
     pub keep: ::core::option::Option<u32>,
-    /// All of them from now on, if there are any.
+    /// If not empty, replaces all recipients.
     #[prost(string, repeated, tag = "3")]
     pub recipients: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(string, optional, tag = "4")]
     pub dir: ::core::option::Option<::prost::alloc::string::String>,
-    /// Changes nothing: says whether the call would be refused.
+    /// Checks whether the call would succeed, without changing anything.
     #[prost(bool, tag = "40")]
     pub dry_run: bool,
 }
@@ -5388,10 +5433,10 @@ pub struct ScheduleBackupsResponse {
     #[prost(uint64, tag = "1")]
     pub index: u64,
 }
-/// Scheduled backups, as the cluster knows of them. Times are nanoseconds since 1970; 0 for never.
+/// The status of scheduled backups. Times are nanoseconds since the Unix epoch, or 0 for never.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BackupState {
-    /// 0 while there are none.
+    /// 0 if no backups are scheduled.
     #[prost(uint64, tag = "1")]
     pub every_secs: u64,
     #[prost(uint32, tag = "2")]
@@ -5400,7 +5445,7 @@ pub struct BackupState {
     pub dir: ::prost::alloc::string::String,
     #[prost(uint32, tag = "4")]
     pub recipients: u32,
-    /// The last that was written and verified, as far as that goes without the key.
+    /// The last backup that was written and verified, to the extent possible without the key.
     #[prost(int64, tag = "5")]
     pub verified_at: i64,
     #[prost(string, tag = "6")]
@@ -5409,7 +5454,7 @@ pub struct BackupState {
     pub verified_index: u64,
     #[prost(uint64, tag = "8")]
     pub verified_bytes: u64,
-    /// The last failure, unless one was made since.
+    /// The last failure, unless a backup has succeeded since.
     #[prost(int64, tag = "9")]
     pub failed_at: i64,
     #[prost(string, tag = "10")]
@@ -5423,7 +5468,7 @@ pub struct BackupState {
 pub struct BackupHeader {
     #[prost(string, tag = "1")]
     pub cluster_id: ::prost::alloc::string::String,
-    /// The manager that it was taken from.
+    /// The manager that took the backup.
     #[prost(string, tag = "2")]
     pub node_id: ::prost::alloc::string::String,
     #[prost(uint32, tag = "3")]
@@ -5441,15 +5486,16 @@ pub struct BackupHeader {
     #[prost(uint64, tag = "9")]
     pub nodes: u64,
 }
-/// A file on its way to the daemon. The first message brings what it is opened with.
+/// A chunk of a backup being uploaded to the daemon. The first message carries the decryption
+/// credentials.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct BackupPiece {
-    /// The lines of an identity file of age.
+    /// The contents of an age identity file.
     #[prost(bytes = "vec", tag = "1")]
     pub identity: ::prost::alloc::vec::Vec<u8>,
     #[prost(bytes = "vec", tag = "2")]
     pub passphrase: ::prost::alloc::vec::Vec<u8>,
-    /// For Restore: "IP" or "IP:PORT"; empty for what the daemon was started with.
+    /// The "IP" or "IP:PORT" for Restore. Defaults to the address that the daemon was started with.
     #[prost(string, tag = "3")]
     pub advertise_addr: ::prost::alloc::string::String,
     #[prost(bytes = "vec", tag = "4")]
@@ -5459,7 +5505,7 @@ pub struct BackupPiece {
 pub struct InspectBackupResponse {
     #[prost(message, optional, tag = "1")]
     pub header: ::core::option::Option<BackupHeader>,
-    /// Verify: how many sealed values were opened.
+    /// The number of values that Verify decrypted.
     #[prost(uint64, tag = "2")]
     pub values: u64,
 }
@@ -5489,31 +5535,31 @@ pub struct Service {
     pub spec: ::core::option::Option<super::spec::v1::ServiceSpec>,
     #[prost(uint64, tag = "6")]
     pub running_tasks: u64,
-    /// Absent if it was never changed, or rolled back by itself.
+    /// Absent if the service was never updated, or was rolled back automatically.
     #[prost(message, optional, tag = "7")]
     pub previous: ::core::option::Option<super::spec::v1::ServiceSpec>,
-    /// Absent if its tasks were never replaced.
+    /// Absent if the service's tasks were never replaced.
     #[prost(message, optional, tag = "8")]
     pub update: ::core::option::Option<super::spec::v1::UpdateStatus>,
     #[prost(uint64, tag = "9")]
     pub desired_tasks: u64,
-    /// Why no node takes another task of it; empty if one does.
+    /// The reason why no node can accept another task, or empty if one can.
     #[prost(string, tag = "10")]
     pub obstacle: ::prost::alloc::string::String,
-    /// Absent unless it is a job.
+    /// Set only for jobs.
     #[prost(message, optional, tag = "11")]
     pub job: ::core::option::Option<JobRun>,
 }
-/// How far the current run of a job is. Each update begins another one.
+/// The progress of a job's current run. Each update starts a new run.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct JobRun {
-    /// Greater than that of the run before.
+    /// Increases with each run.
     #[prost(uint64, tag = "1")]
     pub iteration: u64,
-    /// Of its desired tasks.
+    /// The number of desired tasks that have completed.
     #[prost(uint64, tag = "2")]
     pub completed: u64,
-    /// Those that are not tried again.
+    /// The number of failed tasks that will not be retried.
     #[prost(uint64, tag = "3")]
     pub failed: u64,
 }
@@ -5521,10 +5567,10 @@ pub struct JobRun {
 pub struct UpdateServiceRequest {
     #[prost(string, tag = "1")]
     pub reference: ::prost::alloc::string::String,
-    /// All of it.
+    /// The complete new spec.
     #[prost(message, optional, tag = "2")]
     pub spec: ::core::option::Option<super::spec::v1::ServiceSpec>,
-    /// The version index that the caller has seen; 0 if it does not matter.
+    /// The version index that the caller last saw, or 0 to skip the check.
     #[prost(uint64, tag = "3")]
     pub expected: u64,
 }
@@ -5555,7 +5601,7 @@ pub struct ListServicesRequest {
     pub limit: u32,
     #[prost(string, tag = "2")]
     pub after: ::prost::alloc::string::String,
-    /// Also lists the services that exist only to be volumes.
+    /// Also lists the services that only back a volume.
     #[prost(bool, tag = "3")]
     pub with_volumes: bool,
 }
@@ -5585,7 +5631,7 @@ pub struct InspectServiceResponse {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct VolumeStatus {
-    /// Ten thousand at most.
+    /// At most 10,000 entries.
     #[prost(message, repeated, tag = "1")]
     pub consumers: ::prost::alloc::vec::Vec<VolumeConsumer>,
     /// Reasons why consumers may be missing or out of date.
@@ -5625,10 +5671,10 @@ pub struct HeldVersion {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ListTasksRequest {
-    /// The service; empty for those of all.
+    /// The service, or empty for all services.
     #[prost(string, tag = "1")]
     pub reference: ::prost::alloc::string::String,
-    /// Only those on this node; empty for all nodes, `self` for the one that answers.
+    /// Filters by node. Empty selects all nodes, and `self` selects the responding node.
     #[prost(string, tag = "2")]
     pub node: ::prost::alloc::string::String,
 }
@@ -5653,23 +5699,24 @@ pub struct Task {
     pub status_at: i64,
     #[prost(string, tag = "9")]
     pub error: ::prost::alloc::string::String,
-    /// Set once the task has ended by itself.
+    /// Set once the task has exited on its own.
     #[prost(int32, optional, tag = "10")]
     pub exit_code: ::core::option::Option<i32>,
     #[prost(string, tag = "11")]
     pub command: ::prost::alloc::string::String,
-    /// It runs by an earlier specification.
+    /// Whether the task runs with an earlier spec.
     #[prost(bool, tag = "12")]
     pub is_outdated: bool,
     #[prost(string, tag = "13")]
     pub service_name: ::prost::alloc::string::String,
     #[prost(int64, tag = "14")]
     pub created_at: i64,
-    /// Absent for a command, and until the container is there. Its ports, while it runs.
+    /// Absent for command tasks, and until the container exists. Includes ports while the container
+    /// runs.
     #[prost(message, optional, tag = "15")]
     pub container: ::core::option::Option<super::spec::v1::ContainerStatus>,
-    /// The versions of secrets and configs that it holds. Empty in an answer whose tasks hold
-    /// more than 20,000 together: ask for one service or node then.
+    /// The secret and config versions that the task holds. Empty if the tasks in the response hold
+    /// more than 20,000 in total. In that case, query a single service or node.
     #[prost(message, repeated, tag = "16")]
     pub held: ::prost::alloc::vec::Vec<HeldVersion>,
 }
@@ -5712,7 +5759,8 @@ pub struct KillTasksRequest {
 pub struct KillTasksResponse {
     #[prost(uint64, tag = "1")]
     pub killed: u64,
-    /// The host names of stock Docker Engines with such tasks. Those cannot be told to kill them.
+    /// The host names of stock Docker Engines that have stopping tasks. They do not support kill
+    /// requests.
     #[prost(string, repeated, tag = "2")]
     pub engines: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -5722,10 +5770,10 @@ pub struct LogsRequest {
     pub reference: ::prost::alloc::string::String,
     #[prost(bool, tag = "2")]
     pub follow: bool,
-    /// Only the last so many lines of each task; absent for all that is kept.
+    /// The number of most recent lines per task. If absent, all retained lines are returned.
     #[prost(uint32, optional, tag = "3")]
     pub tail: ::core::option::Option<u32>,
-    /// Only what was written since then; 0 for all.
+    /// Returns only lines written since this time. 0 returns all.
     #[prost(int64, tag = "4")]
     pub since: i64,
 }
@@ -5741,7 +5789,7 @@ pub struct LogsChunk {
     pub stream: i32,
     #[prost(int64, tag = "5")]
     pub at: i64,
-    /// One line, without its end.
+    /// One line, without its line ending.
     #[prost(bytes = "vec", tag = "6")]
     pub line: ::prost::alloc::vec::Vec<u8>,
 }
@@ -5784,7 +5832,7 @@ pub enum CertificateKind {
     Authority = 1,
     Worker = 2,
     Manager = 3,
-    /// A root that another one vouches for.
+    /// A root that is cross-signed by another root.
     Cross = 4,
 }
 impl CertificateKind {
@@ -5964,7 +6012,7 @@ impl RootPhase {
         }
     }
 }
-/// Numbers and order are Swarm's; a task's state only ever grows.
+/// The values and their order match Swarm's. A task's state never decreases.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
 #[repr(i32)]
 pub enum TaskState {
@@ -6155,7 +6203,7 @@ pub mod swarm_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Swarm", "Init"));
             self.inner.unary(req, path, codec).await
         }
-        /// What the cluster is, and where this node stands in it.
+        /// Describes the cluster and this node's place in it.
         pub async fn inspect(
             &mut self,
             request: impl tonic::IntoRequest<super::InspectSwarmRequest>,
@@ -6177,8 +6225,8 @@ pub mod swarm_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Swarm", "Inspect"));
             self.inner.unary(req, path, codec).await
         }
-        /// Makes this node one of a cluster's. Answers once it takes part, or after 20 s, when it goes on by
-        /// itself.
+        /// Joins this node to a cluster. Returns once it has joined, or after 20 s, in which case the join
+        /// continues in the background.
         pub async fn join(
             &mut self,
             request: impl tonic::IntoRequest<super::JoinRequest>,
@@ -6197,7 +6245,7 @@ pub mod swarm_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Swarm", "Join"));
             self.inner.unary(req, path, codec).await
         }
-        /// This node goes, and forgets the cluster.
+        /// Leaves the cluster and discards this node's cluster state.
         pub async fn leave(
             &mut self,
             request: impl tonic::IntoRequest<super::LeaveRequest>,
@@ -6216,7 +6264,7 @@ pub mod swarm_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Swarm", "Leave"));
             self.inner.unary(req, path, codec).await
         }
-        /// Makes one of the standing tokens anew.
+        /// Rotates one of the default join tokens.
         pub async fn rotate_token(
             &mut self,
             request: impl tonic::IntoRequest<super::RotateTokenRequest>,
@@ -6241,7 +6289,7 @@ pub mod swarm_client {
                 .insert(GrpcMethod::new("coffer.v1.Swarm", "RotateToken"));
             self.inner.unary(req, path, codec).await
         }
-        /// How the cluster stands, as this node sees it: answers without a majority, too.
+        /// Returns the cluster's status as this node sees it. Works even without a quorum.
         pub async fn status(
             &mut self,
             request: impl tonic::IntoRequest<super::StatusRequest>,
@@ -6260,7 +6308,7 @@ pub mod swarm_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Swarm", "Status"));
             self.inner.unary(req, path, codec).await
         }
-        /// Changes what holds for the whole cluster.
+        /// Changes cluster-wide settings.
         pub async fn update(
             &mut self,
             request: impl tonic::IntoRequest<super::UpdateSwarmRequest>,
@@ -6331,7 +6379,8 @@ pub mod swarm_client {
                 .insert(GrpcMethod::new("coffer.v1.Swarm", "ActivateUnlockKey"));
             self.inner.unary(req, path, codec).await
         }
-        /// Opens this manager's disk. Answers as soon as it is open, whatever the other managers do.
+        /// Unlocks this manager's disk. Returns as soon as it is unlocked, without waiting for other
+        /// managers.
         pub async fn unlock(
             &mut self,
             request: impl tonic::IntoRequest<super::UnlockRequest>,
@@ -6374,7 +6423,7 @@ pub mod swarm_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Swarm", "AwaitLock"));
             self.inner.unary(req, path, codec).await
         }
-        /// The two standing join tokens.
+        /// Returns the two default join tokens.
         pub async fn join_tokens(
             &mut self,
             request: impl tonic::IntoRequest<super::JoinTokensRequest>,
@@ -6399,8 +6448,8 @@ pub mod swarm_client {
                 .insert(GrpcMethod::new("coffer.v1.Swarm", "JoinTokens"));
             self.inner.unary(req, path, codec).await
         }
-        /// Makes a new data key and seals every value anew under it. Answers at once; the work goes on, also
-        /// after a restart. Asked again while it goes on, it only answers.
+        /// Generates a new data key and re-encrypts every value with it. Returns immediately while the
+        /// work continues, even across restarts. During a rotation, it only returns the status.
         pub async fn rotate_keys(
             &mut self,
             request: impl tonic::IntoRequest<super::RotateKeysRequest>,
@@ -6425,7 +6474,7 @@ pub mod swarm_client {
                 .insert(GrpcMethod::new("coffer.v1.Swarm", "RotateKeys"));
             self.inner.unary(req, path, codec).await
         }
-        /// How far the rotation is.
+        /// Returns the progress of the data key rotation.
         pub async fn key_status(
             &mut self,
             request: impl tonic::IntoRequest<super::KeyStatusRequest>,
@@ -6449,7 +6498,7 @@ pub mod swarm_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Swarm", "KeyStatus"));
             self.inner.unary(req, path, codec).await
         }
-        /// The same without an index, at once and after each change.
+        /// Streams the key status, without an index, immediately and after each change.
         pub async fn watch_keys(
             &mut self,
             request: impl tonic::IntoRequest<super::KeyStatusRequest>,
@@ -6493,7 +6542,7 @@ pub mod swarm_server {
             &self,
             request: tonic::Request<super::InitRequest>,
         ) -> std::result::Result<tonic::Response<super::InitResponse>, tonic::Status>;
-        /// What the cluster is, and where this node stands in it.
+        /// Describes the cluster and this node's place in it.
         async fn inspect(
             &self,
             request: tonic::Request<super::InspectSwarmRequest>,
@@ -6501,18 +6550,18 @@ pub mod swarm_server {
             tonic::Response<super::InspectSwarmResponse>,
             tonic::Status,
         >;
-        /// Makes this node one of a cluster's. Answers once it takes part, or after 20 s, when it goes on by
-        /// itself.
+        /// Joins this node to a cluster. Returns once it has joined, or after 20 s, in which case the join
+        /// continues in the background.
         async fn join(
             &self,
             request: tonic::Request<super::JoinRequest>,
         ) -> std::result::Result<tonic::Response<super::JoinResponse>, tonic::Status>;
-        /// This node goes, and forgets the cluster.
+        /// Leaves the cluster and discards this node's cluster state.
         async fn leave(
             &self,
             request: tonic::Request<super::LeaveRequest>,
         ) -> std::result::Result<tonic::Response<super::LeaveResponse>, tonic::Status>;
-        /// Makes one of the standing tokens anew.
+        /// Rotates one of the default join tokens.
         async fn rotate_token(
             &self,
             request: tonic::Request<super::RotateTokenRequest>,
@@ -6520,12 +6569,12 @@ pub mod swarm_server {
             tonic::Response<super::JoinTokensResponse>,
             tonic::Status,
         >;
-        /// How the cluster stands, as this node sees it: answers without a majority, too.
+        /// Returns the cluster's status as this node sees it. Works even without a quorum.
         async fn status(
             &self,
             request: tonic::Request<super::StatusRequest>,
         ) -> std::result::Result<tonic::Response<super::StatusResponse>, tonic::Status>;
-        /// Changes what holds for the whole cluster.
+        /// Changes cluster-wide settings.
         async fn update(
             &self,
             request: tonic::Request<super::UpdateSwarmRequest>,
@@ -6549,7 +6598,8 @@ pub mod swarm_server {
             tonic::Response<super::ActivateUnlockKeyResponse>,
             tonic::Status,
         >;
-        /// Opens this manager's disk. Answers as soon as it is open, whatever the other managers do.
+        /// Unlocks this manager's disk. Returns as soon as it is unlocked, without waiting for other
+        /// managers.
         async fn unlock(
             &self,
             request: tonic::Request<super::UnlockRequest>,
@@ -6562,7 +6612,7 @@ pub mod swarm_server {
             tonic::Response<super::AwaitLockResponse>,
             tonic::Status,
         >;
-        /// The two standing join tokens.
+        /// Returns the two default join tokens.
         async fn join_tokens(
             &self,
             request: tonic::Request<super::JoinTokensRequest>,
@@ -6570,8 +6620,8 @@ pub mod swarm_server {
             tonic::Response<super::JoinTokensResponse>,
             tonic::Status,
         >;
-        /// Makes a new data key and seals every value anew under it. Answers at once; the work goes on, also
-        /// after a restart. Asked again while it goes on, it only answers.
+        /// Generates a new data key and re-encrypts every value with it. Returns immediately while the
+        /// work continues, even across restarts. During a rotation, it only returns the status.
         async fn rotate_keys(
             &self,
             request: tonic::Request<super::RotateKeysRequest>,
@@ -6579,7 +6629,7 @@ pub mod swarm_server {
             tonic::Response<super::RotateKeysResponse>,
             tonic::Status,
         >;
-        /// How far the rotation is.
+        /// Returns the progress of the data key rotation.
         async fn key_status(
             &self,
             request: tonic::Request<super::KeyStatusRequest>,
@@ -6593,7 +6643,7 @@ pub mod swarm_server {
             >
             + std::marker::Send
             + 'static;
-        /// The same without an index, at once and after each change.
+        /// Streams the key status, without an index, immediately and after each change.
         async fn watch_keys(
             &self,
             request: tonic::Request<super::KeyStatusRequest>,
@@ -7378,7 +7428,7 @@ pub mod tokens_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Join tokens beside the two standing ones: shown once, kept as a digest.
+    /// Join tokens other than the two defaults. Each is displayed once and stored only as a digest.
     #[derive(Debug, Clone)]
     pub struct TokensClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -7469,7 +7519,7 @@ pub mod tokens_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Tokens", "Create"));
             self.inner.unary(req, path, codec).await
         }
-        /// Those that ended within a week, too.
+        /// Lists tokens, including those that became invalid within the last week.
         pub async fn list(
             &mut self,
             request: impl tonic::IntoRequest<super::ListTokensRequest>,
@@ -7491,7 +7541,7 @@ pub mod tokens_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Tokens", "List"));
             self.inner.unary(req, path, codec).await
         }
-        /// It lets nobody in from now on. Nodes that it let in stay.
+        /// Revokes a token. Nodes that already joined with it are not affected.
         pub async fn revoke(
             &mut self,
             request: impl tonic::IntoRequest<super::RevokeTokenRequest>,
@@ -7532,7 +7582,7 @@ pub mod tokens_server {
             tonic::Response<super::CreateTokenResponse>,
             tonic::Status,
         >;
-        /// Those that ended within a week, too.
+        /// Lists tokens, including those that became invalid within the last week.
         async fn list(
             &self,
             request: tonic::Request<super::ListTokensRequest>,
@@ -7540,13 +7590,13 @@ pub mod tokens_server {
             tonic::Response<super::ListTokensResponse>,
             tonic::Status,
         >;
-        /// It lets nobody in from now on. Nodes that it let in stay.
+        /// Revokes a token. Nodes that already joined with it are not affected.
         async fn revoke(
             &self,
             request: tonic::Request<super::RevokeTokenRequest>,
         ) -> std::result::Result<tonic::Response<super::ChangeResponse>, tonic::Status>;
     }
-    /// Join tokens beside the two standing ones: shown once, kept as a digest.
+    /// Join tokens other than the two defaults. Each is displayed once and stored only as a digest.
     #[derive(Debug)]
     pub struct TokensServer<T> {
         inner: Arc<T>,
@@ -7807,7 +7857,7 @@ pub mod certificates_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// What the cluster's root signed, and what of it was taken back.
+    /// The certificates that the root CA has issued and revoked.
     #[derive(Debug, Clone)]
     pub struct CertificatesClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -7877,7 +7927,7 @@ pub mod certificates_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// One page, the newest at the end.
+        /// Returns one page of the issuance log, newest last.
         pub async fn log(
             &mut self,
             request: impl tonic::IntoRequest<super::CertificateLogRequest>,
@@ -7902,7 +7952,8 @@ pub mod certificates_client {
                 .insert(GrpcMethod::new("coffer.v1.Certificates", "Log"));
             self.inner.unary(req, path, codec).await
         }
-        /// Reads the chain back as far as this manager has it, its audit included.
+        /// Verifies the hash chain as far back as this manager has it, including the part in its audit
+        /// log.
         pub async fn verify_log(
             &mut self,
             request: impl tonic::IntoRequest<super::VerifyCertificateLogRequest>,
@@ -7927,7 +7978,7 @@ pub mod certificates_client {
                 .insert(GrpcMethod::new("coffer.v1.Certificates", "VerifyLog"));
             self.inner.unary(req, path, codec).await
         }
-        /// The list of what was taken back, signed now.
+        /// Returns a freshly signed certificate revocation list.
         pub async fn crl(
             &mut self,
             request: impl tonic::IntoRequest<super::CrlRequest>,
@@ -7964,7 +8015,7 @@ pub mod certificates_server {
     /// Generated trait containing gRPC methods that should be implemented for use with CertificatesServer.
     #[async_trait]
     pub trait Certificates: std::marker::Send + std::marker::Sync + 'static {
-        /// One page, the newest at the end.
+        /// Returns one page of the issuance log, newest last.
         async fn log(
             &self,
             request: tonic::Request<super::CertificateLogRequest>,
@@ -7972,7 +8023,8 @@ pub mod certificates_server {
             tonic::Response<super::CertificateLogResponse>,
             tonic::Status,
         >;
-        /// Reads the chain back as far as this manager has it, its audit included.
+        /// Verifies the hash chain as far back as this manager has it, including the part in its audit
+        /// log.
         async fn verify_log(
             &self,
             request: tonic::Request<super::VerifyCertificateLogRequest>,
@@ -7980,13 +8032,13 @@ pub mod certificates_server {
             tonic::Response<super::VerifyCertificateLogResponse>,
             tonic::Status,
         >;
-        /// The list of what was taken back, signed now.
+        /// Returns a freshly signed certificate revocation list.
         async fn crl(
             &self,
             request: tonic::Request<super::CrlRequest>,
         ) -> std::result::Result<tonic::Response<super::CrlResponse>, tonic::Status>;
     }
-    /// What the cluster's root signed, and what of it was taken back.
+    /// The certificates that the root CA has issued and revoked.
     #[derive(Debug)]
     pub struct CertificatesServer<T> {
         inner: Arc<T>,
@@ -8376,7 +8428,7 @@ pub mod nodes_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Nodes", "Update"));
             self.inner.unary(req, path, codec).await
         }
-        /// An operator knows that a node is what it says.
+        /// Records an operator's confirmation of a node's self-reported details.
         pub async fn confirm(
             &mut self,
             request: impl tonic::IntoRequest<super::ConfirmNodeRequest>,
@@ -8395,7 +8447,7 @@ pub mod nodes_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Nodes", "Confirm"));
             self.inner.unary(req, path, codec).await
         }
-        /// A manager is demoted first; a node that is not down goes only by force.
+        /// Removes a node. A manager is demoted first, and a node that is not down requires `force`.
         pub async fn remove(
             &mut self,
             request: impl tonic::IntoRequest<super::RemoveNodeRequest>,
@@ -8414,7 +8466,7 @@ pub mod nodes_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Nodes", "Remove"));
             self.inner.unary(req, path, codec).await
         }
-        /// Lets a node come back whose certificate ended long ago, or whose files are gone.
+        /// Lets a node rejoin after its certificate has long expired or its files were lost.
         pub async fn reenroll(
             &mut self,
             request: impl tonic::IntoRequest<super::ReenrollNodeRequest>,
@@ -8488,17 +8540,17 @@ pub mod nodes_server {
             &self,
             request: tonic::Request<super::UpdateNodeRequest>,
         ) -> std::result::Result<tonic::Response<super::ChangeResponse>, tonic::Status>;
-        /// An operator knows that a node is what it says.
+        /// Records an operator's confirmation of a node's self-reported details.
         async fn confirm(
             &self,
             request: tonic::Request<super::ConfirmNodeRequest>,
         ) -> std::result::Result<tonic::Response<super::ChangeResponse>, tonic::Status>;
-        /// A manager is demoted first; a node that is not down goes only by force.
+        /// Removes a node. A manager is demoted first, and a node that is not down requires `force`.
         async fn remove(
             &self,
             request: tonic::Request<super::RemoveNodeRequest>,
         ) -> std::result::Result<tonic::Response<super::ChangeResponse>, tonic::Status>;
-        /// Lets a node come back whose certificate ended long ago, or whose files are gone.
+        /// Lets a node rejoin after its certificate has long expired or its files were lost.
         async fn reenroll(
             &self,
             request: tonic::Request<super::ReenrollNodeRequest>,
@@ -8942,7 +8994,7 @@ pub mod secrets_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Secrets. A value comes out by `Read` alone.
+    /// Manages secrets. Only `Read` returns their values.
     #[derive(Debug, Clone)]
     pub struct SecretsClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -9012,7 +9064,8 @@ pub mod secrets_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Values, each an entry of the log before it leaves. Gives as many of the first ones as fit one answer.
+        /// Reads values, logging each read before it is returned. Returns as many of the requested values
+        /// as fit in one response, in order.
         pub async fn read(
             &mut self,
             request: impl tonic::IntoRequest<super::ReadValuesRequest>,
@@ -9034,7 +9087,7 @@ pub mod secrets_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Secrets", "Read"));
             self.inner.unary(req, path, codec).await
         }
-        /// One, or many in one request: all or none.
+        /// Creates one or more secrets atomically.
         pub async fn create(
             &mut self,
             request: impl tonic::IntoRequest<super::CreateValuesRequest>,
@@ -9118,7 +9171,8 @@ pub mod secrets_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Secrets", "Remove"));
             self.inner.unary(req, path, codec).await
         }
-        /// Adds the next version of one or several: all or none, and tasks see all of them or none.
+        /// Adds a new version to one or more secrets atomically. Tasks see either all of the new versions
+        /// or none.
         pub async fn rotate(
             &mut self,
             request: impl tonic::IntoRequest<super::RotateValuesRequest>,
@@ -9238,7 +9292,8 @@ pub mod secrets_server {
     /// Generated trait containing gRPC methods that should be implemented for use with SecretsServer.
     #[async_trait]
     pub trait Secrets: std::marker::Send + std::marker::Sync + 'static {
-        /// Values, each an entry of the log before it leaves. Gives as many of the first ones as fit one answer.
+        /// Reads values, logging each read before it is returned. Returns as many of the requested values
+        /// as fit in one response, in order.
         async fn read(
             &self,
             request: tonic::Request<super::ReadValuesRequest>,
@@ -9246,7 +9301,7 @@ pub mod secrets_server {
             tonic::Response<super::ReadValuesResponse>,
             tonic::Status,
         >;
-        /// One, or many in one request: all or none.
+        /// Creates one or more secrets atomically.
         async fn create(
             &self,
             request: tonic::Request<super::CreateValuesRequest>,
@@ -9272,7 +9327,8 @@ pub mod secrets_server {
             &self,
             request: tonic::Request<super::RemoveValueRequest>,
         ) -> std::result::Result<tonic::Response<super::ChangeResponse>, tonic::Status>;
-        /// Adds the next version of one or several: all or none, and tasks see all of them or none.
+        /// Adds a new version to one or more secrets atomically. Tasks see either all of the new versions
+        /// or none.
         async fn rotate(
             &self,
             request: tonic::Request<super::RotateValuesRequest>,
@@ -9300,7 +9356,7 @@ pub mod secrets_server {
             request: tonic::Request<super::UpdateValueRequest>,
         ) -> std::result::Result<tonic::Response<super::ChangeResponse>, tonic::Status>;
     }
-    /// Secrets. A value comes out by `Read` alone.
+    /// Manages secrets. Only `Read` returns their values.
     #[derive(Debug)]
     pub struct SecretsServer<T> {
         inner: Arc<T>,
@@ -9878,7 +9934,7 @@ pub mod configs_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Configs: the same, but `Inspect` and `List` give the value.
+    /// Manages configs. They work like secrets, except that `Inspect` and `List` return the value.
     #[derive(Debug, Clone)]
     pub struct ConfigsClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -10202,7 +10258,7 @@ pub mod configs_server {
             request: tonic::Request<super::UpdateValueRequest>,
         ) -> std::result::Result<tonic::Response<super::ChangeResponse>, tonic::Status>;
     }
-    /// Configs: the same, but `Inspect` and `List` give the value.
+    /// Manages configs. They work like secrets, except that `Inspect` and `List` return the value.
     #[derive(Debug)]
     pub struct ConfigsServer<T> {
         inner: Arc<T>,
@@ -10735,7 +10791,7 @@ pub mod events_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// What happens to objects, as it happens.
+    /// A live stream of changes to objects.
     #[derive(Debug, Clone)]
     pub struct EventsClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -10805,8 +10861,8 @@ pub mod events_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Everything behind an index, then what comes. Refused with OUT_OF_RANGE if that is no longer
-        /// remembered: list anew, and go on from the list's index.
+        /// Streams all events after an index, followed by new ones. Fails with OUT_OF_RANGE if that index
+        /// is no longer retained. In that case, list the objects again and resume from the list's index.
         pub async fn watch(
             &mut self,
             request: impl tonic::IntoRequest<super::WatchEventsRequest>,
@@ -10849,14 +10905,14 @@ pub mod events_server {
             >
             + std::marker::Send
             + 'static;
-        /// Everything behind an index, then what comes. Refused with OUT_OF_RANGE if that is no longer
-        /// remembered: list anew, and go on from the list's index.
+        /// Streams all events after an index, followed by new ones. Fails with OUT_OF_RANGE if that index
+        /// is no longer retained. In that case, list the objects again and resume from the list's index.
         async fn watch(
             &self,
             request: tonic::Request<super::WatchEventsRequest>,
         ) -> std::result::Result<tonic::Response<Self::WatchStream>, tonic::Status>;
     }
-    /// What happens to objects, as it happens.
+    /// A live stream of changes to objects.
     #[derive(Debug)]
     pub struct EventsServer<T> {
         inner: Arc<T>,
@@ -11030,7 +11086,7 @@ pub mod backup_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Backups: the whole cluster in one sealed file.
+    /// Backups, each of which holds the whole cluster in one encrypted file.
     #[derive(Debug, Clone)]
     pub struct BackupClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -11100,7 +11156,7 @@ pub mod backup_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// A view of the cluster and its data keys, sealed by the daemon. Root alone.
+        /// Streams a snapshot of the cluster and its data keys, encrypted by the daemon. Requires root.
         pub async fn save(
             &mut self,
             request: impl tonic::IntoRequest<super::SaveBackupRequest>,
@@ -11122,7 +11178,7 @@ pub mod backup_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Backup", "Save"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// What a backup says of itself. The start of the file is enough.
+        /// Returns a backup's header. Only the start of the file is needed.
         pub async fn inspect(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::BackupPiece>,
@@ -11144,8 +11200,8 @@ pub mod backup_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Backup", "Inspect"));
             self.inner.client_streaming(req, path, codec).await
         }
-        /// Reads all of a backup and opens every value in it. Changes nothing; answers on a node without a cluster,
-        /// too.
+        /// Reads a whole backup and decrypts every value, without changing anything. Also works on a node
+        /// that is not in a cluster.
         pub async fn verify(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::BackupPiece>,
@@ -11167,7 +11223,8 @@ pub mod backup_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Backup", "Verify"));
             self.inner.client_streaming(req, path, codec).await
         }
-        /// Brings the cluster back with this node, which must be in none, as its only manager. Root alone.
+        /// Restores the cluster with this node as its only manager. The node must not already be in a
+        /// cluster. Requires root.
         pub async fn restore(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::BackupPiece>,
@@ -11189,7 +11246,8 @@ pub mod backup_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Backup", "Restore"));
             self.inner.client_streaming(req, path, codec).await
         }
-        /// Has backups made regularly, or no more. Root alone: whoever names the recipients reads every secret.
+        /// Configures or disables scheduled backups. Requires root, because a caller who sets the
+        /// recipients can read every secret.
         pub async fn schedule(
             &mut self,
             request: impl tonic::IntoRequest<super::ScheduleBackupsRequest>,
@@ -11234,12 +11292,12 @@ pub mod backup_server {
             >
             + std::marker::Send
             + 'static;
-        /// A view of the cluster and its data keys, sealed by the daemon. Root alone.
+        /// Streams a snapshot of the cluster and its data keys, encrypted by the daemon. Requires root.
         async fn save(
             &self,
             request: tonic::Request<super::SaveBackupRequest>,
         ) -> std::result::Result<tonic::Response<Self::SaveStream>, tonic::Status>;
-        /// What a backup says of itself. The start of the file is enough.
+        /// Returns a backup's header. Only the start of the file is needed.
         async fn inspect(
             &self,
             request: tonic::Request<tonic::Streaming<super::BackupPiece>>,
@@ -11247,8 +11305,8 @@ pub mod backup_server {
             tonic::Response<super::InspectBackupResponse>,
             tonic::Status,
         >;
-        /// Reads all of a backup and opens every value in it. Changes nothing; answers on a node without a cluster,
-        /// too.
+        /// Reads a whole backup and decrypts every value, without changing anything. Also works on a node
+        /// that is not in a cluster.
         async fn verify(
             &self,
             request: tonic::Request<tonic::Streaming<super::BackupPiece>>,
@@ -11256,7 +11314,8 @@ pub mod backup_server {
             tonic::Response<super::InspectBackupResponse>,
             tonic::Status,
         >;
-        /// Brings the cluster back with this node, which must be in none, as its only manager. Root alone.
+        /// Restores the cluster with this node as its only manager. The node must not already be in a
+        /// cluster. Requires root.
         async fn restore(
             &self,
             request: tonic::Request<tonic::Streaming<super::BackupPiece>>,
@@ -11264,7 +11323,8 @@ pub mod backup_server {
             tonic::Response<super::RestoreBackupResponse>,
             tonic::Status,
         >;
-        /// Has backups made regularly, or no more. Root alone: whoever names the recipients reads every secret.
+        /// Configures or disables scheduled backups. Requires root, because a caller who sets the
+        /// recipients can read every secret.
         async fn schedule(
             &self,
             request: tonic::Request<super::ScheduleBackupsRequest>,
@@ -11273,7 +11333,7 @@ pub mod backup_server {
             tonic::Status,
         >;
     }
-    /// Backups: the whole cluster in one sealed file.
+    /// Backups, each of which holds the whole cluster in one encrypted file.
     #[derive(Debug)]
     pub struct BackupServer<T> {
         inner: Arc<T>,
@@ -11789,7 +11849,7 @@ pub mod services_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Services", "Tasks"));
             self.inner.unary(req, path, codec).await
         }
-        /// A service and its tasks, at once and after each change.
+        /// Streams a service and its tasks, immediately and after each change.
         pub async fn watch(
             &mut self,
             request: impl tonic::IntoRequest<super::InspectServiceRequest>,
@@ -11811,7 +11871,8 @@ pub mod services_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Services", "Watch"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// Another specification in place of the one that the caller has seen. Tasks are replaced by its rules.
+        /// Replaces the spec that the caller last saw. Tasks are replaced according to the new spec's
+        /// update rules.
         pub async fn update_service(
             &mut self,
             request: impl tonic::IntoRequest<super::UpdateServiceRequest>,
@@ -11833,7 +11894,7 @@ pub mod services_client {
                 .insert(GrpcMethod::new("coffer.v1.Services", "UpdateService"));
             self.inner.unary(req, path, codec).await
         }
-        /// The previous specification comes back.
+        /// Restores the previous spec.
         pub async fn rollback(
             &mut self,
             request: impl tonic::IntoRequest<super::RollbackServiceRequest>,
@@ -11878,7 +11939,7 @@ pub mod services_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Services", "Remove"));
             self.inner.unary(req, path, codec).await
         }
-        /// Kills the tasks of a service that were told to stop. The service may have been removed.
+        /// Kills a service's tasks that are already stopping. Also works after the service was removed.
         pub async fn kill(
             &mut self,
             request: impl tonic::IntoRequest<super::KillTasksRequest>,
@@ -11900,7 +11961,8 @@ pub mod services_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Services", "Kill"));
             self.inner.unary(req, path, codec).await
         }
-        /// What the service's tasks wrote, oldest first. Ends when the kept output is sent, unless `follow`.
+        /// Streams the output of the service's tasks, oldest first. Unless `follow` is set, it stops after
+        /// the retained output.
         pub async fn logs(
             &mut self,
             request: impl tonic::IntoRequest<super::LogsRequest>,
@@ -11971,17 +12033,18 @@ pub mod services_server {
             >
             + std::marker::Send
             + 'static;
-        /// A service and its tasks, at once and after each change.
+        /// Streams a service and its tasks, immediately and after each change.
         async fn watch(
             &self,
             request: tonic::Request<super::InspectServiceRequest>,
         ) -> std::result::Result<tonic::Response<Self::WatchStream>, tonic::Status>;
-        /// Another specification in place of the one that the caller has seen. Tasks are replaced by its rules.
+        /// Replaces the spec that the caller last saw. Tasks are replaced according to the new spec's
+        /// update rules.
         async fn update_service(
             &self,
             request: tonic::Request<super::UpdateServiceRequest>,
         ) -> std::result::Result<tonic::Response<super::ChangeResponse>, tonic::Status>;
-        /// The previous specification comes back.
+        /// Restores the previous spec.
         async fn rollback(
             &self,
             request: tonic::Request<super::RollbackServiceRequest>,
@@ -11993,7 +12056,7 @@ pub mod services_server {
             tonic::Response<super::RemoveServiceResponse>,
             tonic::Status,
         >;
-        /// Kills the tasks of a service that were told to stop. The service may have been removed.
+        /// Kills a service's tasks that are already stopping. Also works after the service was removed.
         async fn kill(
             &self,
             request: tonic::Request<super::KillTasksRequest>,
@@ -12007,7 +12070,8 @@ pub mod services_server {
             >
             + std::marker::Send
             + 'static;
-        /// What the service's tasks wrote, oldest first. Ends when the kept output is sent, unless `follow`.
+        /// Streams the output of the service's tasks, oldest first. Unless `follow` is set, it stops after
+        /// the retained output.
         async fn logs(
             &self,
             request: tonic::Request<super::LogsRequest>,
@@ -12592,7 +12656,7 @@ pub mod roots_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// The cluster's root, and its rotation.
+    /// Manages the cluster's root CA and its rotation.
     #[derive(Debug, Clone)]
     pub struct RootsClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -12662,7 +12726,7 @@ pub mod roots_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// Begins a rotation. Answers at once; the work goes on, also after a restart.
+        /// Starts a rotation. Returns immediately while the work continues, even across restarts.
         pub async fn rotate(
             &mut self,
             request: impl tonic::IntoRequest<super::RotateRootRequest>,
@@ -12684,7 +12748,7 @@ pub mod roots_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Roots", "Rotate"));
             self.inner.unary(req, path, codec).await
         }
-        /// The root in use, and how far a rotation is.
+        /// Returns the current root CA and the progress of any rotation.
         pub async fn status(
             &mut self,
             request: impl tonic::IntoRequest<super::RootStatusRequest>,
@@ -12706,7 +12770,7 @@ pub mod roots_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Roots", "Status"));
             self.inner.unary(req, path, codec).await
         }
-        /// The same without an index, at once and after each change.
+        /// Streams the status, without an index, immediately and after each change.
         pub async fn watch(
             &mut self,
             request: impl tonic::IntoRequest<super::RootStatusRequest>,
@@ -12728,7 +12792,7 @@ pub mod roots_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Roots", "Watch"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// Takes the rotation back that goes on. Answers at once.
+        /// Aborts the rotation in progress. Returns immediately.
         pub async fn abort(
             &mut self,
             request: impl tonic::IntoRequest<super::AbortRootRequest>,
@@ -12750,7 +12814,7 @@ pub mod roots_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Roots", "Abort"));
             self.inner.unary(req, path, codec).await
         }
-        /// Says who signs by the root in use.
+        /// Chooses whether the managers or an external CA sign with the current root.
         pub async fn sign_by(
             &mut self,
             request: impl tonic::IntoRequest<super::SignByRequest>,
@@ -12784,7 +12848,7 @@ pub mod roots_server {
     /// Generated trait containing gRPC methods that should be implemented for use with RootsServer.
     #[async_trait]
     pub trait Roots: std::marker::Send + std::marker::Sync + 'static {
-        /// Begins a rotation. Answers at once; the work goes on, also after a restart.
+        /// Starts a rotation. Returns immediately while the work continues, even across restarts.
         async fn rotate(
             &self,
             request: tonic::Request<super::RotateRootRequest>,
@@ -12792,7 +12856,7 @@ pub mod roots_server {
             tonic::Response<super::RotateRootResponse>,
             tonic::Status,
         >;
-        /// The root in use, and how far a rotation is.
+        /// Returns the current root CA and the progress of any rotation.
         async fn status(
             &self,
             request: tonic::Request<super::RootStatusRequest>,
@@ -12806,12 +12870,12 @@ pub mod roots_server {
             >
             + std::marker::Send
             + 'static;
-        /// The same without an index, at once and after each change.
+        /// Streams the status, without an index, immediately and after each change.
         async fn watch(
             &self,
             request: tonic::Request<super::RootStatusRequest>,
         ) -> std::result::Result<tonic::Response<Self::WatchStream>, tonic::Status>;
-        /// Takes the rotation back that goes on. Answers at once.
+        /// Aborts the rotation in progress. Returns immediately.
         async fn abort(
             &self,
             request: tonic::Request<super::AbortRootRequest>,
@@ -12819,13 +12883,13 @@ pub mod roots_server {
             tonic::Response<super::AbortRootResponse>,
             tonic::Status,
         >;
-        /// Says who signs by the root in use.
+        /// Chooses whether the managers or an external CA sign with the current root.
         async fn sign_by(
             &self,
             request: tonic::Request<super::SignByRequest>,
         ) -> std::result::Result<tonic::Response<super::SignByResponse>, tonic::Status>;
     }
-    /// The cluster's root, and its rotation.
+    /// Manages the cluster's root CA and its rotation.
     #[derive(Debug)]
     pub struct RootsServer<T> {
         inner: Arc<T>,
@@ -13160,7 +13224,7 @@ pub mod roots_server {
         const NAME: &'static str = SERVICE_NAME;
     }
 }
-/// A vote of some manager in some term.
+/// A manager's vote in one term.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RaftVote {
     #[prost(uint64, tag = "1")]
@@ -13176,10 +13240,10 @@ pub struct RaftVoteRequest {
     pub vote: ::core::option::Option<RaftVote>,
     #[prost(message, optional, tag = "2")]
     pub last: ::core::option::Option<super::stored::v1::LogId>,
-    /// Only asks whether it would be granted.
+    /// Marks a pre-vote, which only checks whether the vote would be granted.
     #[prost(bool, tag = "3")]
     pub is_rehearsal: bool,
-    /// The leader itself asked for this election.
+    /// Set if the leader requested this election to transfer leadership.
     #[prost(bool, tag = "4")]
     pub is_hand_over: bool,
 }
@@ -13210,8 +13274,8 @@ pub struct RaftAppendRequest {
     pub entries: ::prost::alloc::vec::Vec<RaftEntry>,
     #[prost(message, optional, tag = "4")]
     pub committed: ::core::option::Option<super::stored::v1::LogId>,
-    /// The leader's keyring, with the first entries of a stream and whenever it has changed. The
-    /// follower flushes it before it accepts the entries.
+    /// The leader's keyring, sent with the first entries of a stream and whenever it changes. The
+    /// follower flushes it before accepting the entries.
     #[prost(message, repeated, tag = "5")]
     pub keys: ::prost::alloc::vec::Vec<DataKey>,
 }
@@ -13224,10 +13288,10 @@ pub struct RaftAppendResponse {
 pub mod raft_append_response {
     #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Oneof)]
     pub enum Answer {
-        /// Kept on disk up to here; without an ID: nothing yet.
+        /// The log is durable up to this entry. No ID means that nothing is stored yet.
         #[prost(message, tag = "1")]
         Kept(super::RaftKept),
-        /// The entry before these is not there.
+        /// The follower does not have the preceding entry.
         #[prost(message, tag = "2")]
         Conflict(super::RaftConflict),
         #[prost(message, tag = "3")]
@@ -13255,7 +13319,7 @@ pub mod raft_snapshot_piece {
     pub enum Piece {
         #[prost(message, tag = "1")]
         Head(super::RaftSnapshotHead),
-        /// The file's next bytes, sealed as they are.
+        /// The next chunk of the file, still sealed.
         #[prost(bytes, tag = "2")]
         Bytes(::prost::alloc::vec::Vec<u8>),
     }
@@ -13290,7 +13354,7 @@ pub struct RaftHandOverRequest {
 }
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct RaftHandOverResponse {
-    /// Whether it is taken up.
+    /// Whether the transfer was accepted.
     #[prost(bool, tag = "1")]
     pub taken: bool,
 }
@@ -13315,17 +13379,17 @@ pub struct ProposeResponse {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct AdmitRequest {
-    /// Where others reach it: "IP:PORT".
+    /// The "IP:PORT" at which other nodes reach the caller.
     #[prost(string, tag = "1")]
     pub addr: ::prost::alloc::string::String,
     #[prost(string, tag = "2")]
     pub hostname: ::prost::alloc::string::String,
     #[prost(string, tag = "3")]
     pub engine_version: ::prost::alloc::string::String,
-    /// The feature level that it knows.
+    /// The feature level that the caller supports.
     #[prost(uint32, tag = "4")]
     pub level: u32,
-    /// The digest of its peer key.
+    /// The digest of the caller's peer key.
     #[prost(bytes = "vec", tag = "5")]
     pub peer_key: ::prost::alloc::vec::Vec<u8>,
 }
@@ -13351,8 +13415,8 @@ pub struct AdmitResponse {
 pub struct ListManagersRequest {}
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ListManagersResponse {
-    /// How the node keys of this manager followed each other, oldest first. Each has an old key's point,
-    /// the new key's digest, and the old key's signature.
+    /// This manager's node key rollovers, oldest first. Each holds the old key's point, the new key's
+    /// digest, and the old key's signature.
     #[prost(bytes = "vec", repeated, tag = "1")]
     pub rollovers: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
     #[prost(message, repeated, tag = "2")]
@@ -13367,7 +13431,7 @@ pub struct ListedManager {
     /// "IP:PORT".
     #[prost(string, tag = "3")]
     pub addr: ::prost::alloc::string::String,
-    /// Digests of the keys that prove it.
+    /// The digests of the keys that the manager authenticates with.
     #[prost(bytes = "vec", repeated, tag = "4")]
     pub keys: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
 }
@@ -13406,7 +13470,7 @@ pub struct ProbeRequest {
     /// The node IDs and Raft IDs of the members that the caller knows, including itself.
     #[prost(message, repeated, tag = "3")]
     pub members: ::prost::alloc::vec::Vec<ListedManager>,
-    /// The caller, and each of its earlier peer keys' signature on its successor, oldest first.
+    /// The caller's node ID and its peer key rollovers, oldest first.
     #[prost(string, tag = "4")]
     pub node_id: ::prost::alloc::string::String,
     #[prost(bytes = "vec", repeated, tag = "5")]
@@ -13425,13 +13489,13 @@ pub struct ProbeResponse {
     /// The Raft IDs in the request whose removal this manager has applied.
     #[prost(uint64, repeated, tag = "5")]
     pub removed: ::prost::alloc::vec::Vec<u64>,
-    /// Each earlier peer key's signature on its successor, oldest first.
+    /// This manager's peer key rollovers, oldest first.
     #[prost(bytes = "vec", repeated, tag = "6")]
     pub rollovers: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
-    /// With the addresses at which this manager dials them. Absent for unknown callers.
+    /// The members, with the addresses at which this manager dials them. Absent for unknown callers.
     #[prost(message, optional, tag = "7")]
     pub membership: ::core::option::Option<MemberList>,
-    /// Those of `removed` whose node records were deleted as well.
+    /// The subset of `removed` whose node records were also deleted.
     #[prost(uint64, repeated, tag = "8")]
     pub deleted: ::prost::alloc::vec::Vec<u64>,
 }
@@ -13449,19 +13513,20 @@ pub struct ReportRequest {}
 pub struct ReportResponse {
     #[prost(uint64, tag = "1")]
     pub term: u64,
-    /// The leader's node ID, as far as this manager knows. Its own: a majority has answered it lately.
+    /// The leader's node ID, as far as this manager knows. It names itself only if a majority has
+    /// responded to it recently.
     #[prost(string, tag = "2")]
     pub leader_id: ::prost::alloc::string::String,
-    /// The last entry of its log.
+    /// The index of this manager's last log entry.
     #[prost(uint64, tag = "3")]
     pub last_index: u64,
-    /// What it knows of the others, if it leads.
+    /// The state of each follower, if this manager is the leader.
     #[prost(message, repeated, tag = "4")]
     pub followers: ::prost::alloc::vec::Vec<FollowerState>,
-    /// What is to be looked at on its node, and to be seen there alone.
+    /// Warnings that can be detected only on this node.
     #[prost(message, repeated, tag = "5")]
     pub warnings: ::prost::alloc::vec::Vec<Warning>,
-    /// The last change of autolock or of the unlock key that it has applied to its disk.
+    /// The last autolock or unlock key change that this manager has applied to its disk.
     #[prost(uint32, tag = "140")]
     pub lock_version: u32,
 }
@@ -13469,7 +13534,7 @@ pub struct ReportResponse {
 pub struct FollowerState {
     #[prost(string, tag = "1")]
     pub node_id: ::prost::alloc::string::String,
-    /// The last entry that it is known to have on disk.
+    /// The last entry that the follower is known to have on disk.
     #[prost(uint64, optional, tag = "2")]
     pub matched: ::core::option::Option<u64>,
     #[prost(uint64, optional, tag = "3")]
@@ -13477,13 +13542,13 @@ pub struct FollowerState {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct CheckAuditRequest {
-    /// Numbers of records, in threes: of changes, reads and calls.
+    /// Record numbers in groups of three, for the changes, reads and calls logs.
     #[prost(uint64, repeated, tag = "1")]
     pub numbers: ::prost::alloc::vec::Vec<u64>,
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct CheckAuditResponse {
-    /// One for each number.
+    /// One report per requested number.
     #[prost(message, repeated, tag = "1")]
     pub reports: ::prost::alloc::vec::Vec<super::stored::v1::AuditChain>,
 }
@@ -13497,13 +13562,14 @@ pub struct HelloRequest {}
 pub struct HelloResponse {
     #[prost(string, tag = "1")]
     pub node_id: ::prost::alloc::string::String,
-    /// Its clock: nanoseconds since 1970.
+    /// This manager's time, in nanoseconds since the Unix epoch.
     #[prost(uint64, tag = "2")]
     pub clock: u64,
-    /// Index of the last entry that it has applied.
+    /// The index of the last applied entry.
     #[prost(uint64, tag = "3")]
     pub applied: u64,
-    /// SHA-256 of the public keys that it serves Docker's API with: no client of that API may prove one of them.
+    /// The SHA-256 digests of this manager's Docker API server keys. Clients of that API must not
+    /// authenticate with any of them.
     #[prost(bytes = "vec", repeated, tag = "40")]
     pub served_keys: ::prost::alloc::vec::Vec<::prost::alloc::vec::Vec<u8>>,
 }
@@ -13518,7 +13584,7 @@ pub mod raft_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Raft, and what is handed on to the leader.
+    /// Raft messages, and requests forwarded to the leader.
     #[derive(Debug, Clone)]
     pub struct RaftClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -13609,7 +13675,7 @@ pub mod raft_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Raft", "Vote"));
             self.inner.unary(req, path, codec).await
         }
-        /// One append alone: heartbeats.
+        /// Sends a single append request, as used for heartbeats.
         pub async fn heartbeat(
             &mut self,
             request: impl tonic::IntoRequest<super::RaftAppendRequest>,
@@ -13631,7 +13697,7 @@ pub mod raft_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Raft", "Heartbeat"));
             self.inner.unary(req, path, codec).await
         }
-        /// Appends in order; an answer for each, until one of them is a refusal.
+        /// Streams append requests in order. Each gets a response, up to the first rejection.
         pub async fn append(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::RaftAppendRequest>,
@@ -13653,7 +13719,7 @@ pub mod raft_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Raft", "Append"));
             self.inner.streaming(req, path, codec).await
         }
-        /// One snapshot: its head, then its file in pieces.
+        /// Transfers a snapshot as a header followed by chunks of its file.
         pub async fn snapshot(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::RaftSnapshotPiece>,
@@ -13675,7 +13741,7 @@ pub mod raft_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Raft", "Snapshot"));
             self.inner.client_streaming(req, path, codec).await
         }
-        /// The leader hands its office over.
+        /// Transfers leadership to another manager.
         pub async fn hand_over(
             &mut self,
             request: impl tonic::IntoRequest<super::RaftHandOverRequest>,
@@ -13697,7 +13763,7 @@ pub mod raft_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Raft", "HandOver"));
             self.inner.unary(req, path, codec).await
         }
-        /// How far a view must have come to reflect everything acknowledged before this call.
+        /// Returns the index that a view must reach to reflect every write acknowledged before this call.
         pub async fn read_index(
             &mut self,
             request: impl tonic::IntoRequest<super::ReadIndexRequest>,
@@ -13719,7 +13785,7 @@ pub mod raft_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Raft", "ReadIndex"));
             self.inner.unary(req, path, codec).await
         }
-        /// Has the leader take a command, sealed and complete but for its time.
+        /// Forwards a command to the leader. The command is already sealed and lacks only its timestamp.
         pub async fn propose(
             &mut self,
             request: impl tonic::IntoRequest<super::ProposeRequest>,
@@ -13763,7 +13829,7 @@ pub mod raft_server {
             tonic::Response<super::RaftVoteResponse>,
             tonic::Status,
         >;
-        /// One append alone: heartbeats.
+        /// Sends a single append request, as used for heartbeats.
         async fn heartbeat(
             &self,
             request: tonic::Request<super::RaftAppendRequest>,
@@ -13777,12 +13843,12 @@ pub mod raft_server {
             >
             + std::marker::Send
             + 'static;
-        /// Appends in order; an answer for each, until one of them is a refusal.
+        /// Streams append requests in order. Each gets a response, up to the first rejection.
         async fn append(
             &self,
             request: tonic::Request<tonic::Streaming<super::RaftAppendRequest>>,
         ) -> std::result::Result<tonic::Response<Self::AppendStream>, tonic::Status>;
-        /// One snapshot: its head, then its file in pieces.
+        /// Transfers a snapshot as a header followed by chunks of its file.
         async fn snapshot(
             &self,
             request: tonic::Request<tonic::Streaming<super::RaftSnapshotPiece>>,
@@ -13790,7 +13856,7 @@ pub mod raft_server {
             tonic::Response<super::RaftSnapshotResponse>,
             tonic::Status,
         >;
-        /// The leader hands its office over.
+        /// Transfers leadership to another manager.
         async fn hand_over(
             &self,
             request: tonic::Request<super::RaftHandOverRequest>,
@@ -13798,7 +13864,7 @@ pub mod raft_server {
             tonic::Response<super::RaftHandOverResponse>,
             tonic::Status,
         >;
-        /// How far a view must have come to reflect everything acknowledged before this call.
+        /// Returns the index that a view must reach to reflect every write acknowledged before this call.
         async fn read_index(
             &self,
             request: tonic::Request<super::ReadIndexRequest>,
@@ -13806,13 +13872,13 @@ pub mod raft_server {
             tonic::Response<super::ReadIndexResponse>,
             tonic::Status,
         >;
-        /// Has the leader take a command, sealed and complete but for its time.
+        /// Forwards a command to the leader. The command is already sealed and lacks only its timestamp.
         async fn propose(
             &self,
             request: tonic::Request<super::ProposeRequest>,
         ) -> std::result::Result<tonic::Response<super::ProposeResponse>, tonic::Status>;
     }
-    /// Raft, and what is handed on to the leader.
+    /// Raft messages, and requests forwarded to the leader.
     #[derive(Debug)]
     pub struct RaftServer<T> {
         inner: Arc<T>,
@@ -14250,7 +14316,7 @@ pub mod managers_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// What a manager gives to another manager, besides Raft.
+    /// Calls between managers that are not part of Raft.
     #[derive(Debug, Clone)]
     pub struct ManagersClient<T> {
         inner: tonic::client::Grpc<T>,
@@ -14320,8 +14386,8 @@ pub mod managers_client {
             self.inner = self.inner.max_encoding_message_size(limit);
             self
         }
-        /// A node whose record says manager registers its peer key, and gets the keys that it needs. The
-        /// leader then dials it and adds it to Raft.
+        /// Registers the peer key of a node whose record has the manager role, and returns the keys that
+        /// it needs. The leader then dials the node and adds it to Raft.
         pub async fn admit(
             &mut self,
             request: impl tonic::IntoRequest<super::AdmitRequest>,
@@ -14340,7 +14406,7 @@ pub mod managers_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Managers", "Admit"));
             self.inner.unary(req, path, codec).await
         }
-        /// The data keys of the cluster.
+        /// Returns the cluster's data keys.
         pub async fn keyring(
             &mut self,
             request: impl tonic::IntoRequest<super::KeyringRequest>,
@@ -14406,7 +14472,8 @@ pub mod managers_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Managers", "Hello"));
             self.inner.unary(req, path, codec).await
         }
-        /// Who the managers are: for nodes that were away. Whoever asks and whoever answers prove keys that the other one knows.
+        /// Lists the managers, for nodes that have been offline. Each side authenticates with a key that
+        /// the other already knows.
         pub async fn list(
             &mut self,
             request: impl tonic::IntoRequest<super::ListManagersRequest>,
@@ -14428,7 +14495,8 @@ pub mod managers_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Managers", "List"));
             self.inner.unary(req, path, codec).await
         }
-        /// What this manager alone knows: every manager asks all others, so that each tells the same of the cluster.
+        /// Returns this manager's local status. Every manager queries all the others, so that they all
+        /// report the same cluster status.
         pub async fn report(
             &mut self,
             request: impl tonic::IntoRequest<super::ReportRequest>,
@@ -14449,7 +14517,7 @@ pub mod managers_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Managers", "Report"));
             self.inner.unary(req, path, codec).await
         }
-        /// What tasks of a service wrote on this manager's node, and on workers that have their sessions with it.
+        /// Streams a service's task output from this manager's node and from the workers connected to it.
         pub async fn logs(
             &mut self,
             request: impl tonic::IntoRequest<super::LogsRequest>,
@@ -14471,7 +14539,7 @@ pub mod managers_client {
             req.extensions_mut().insert(GrpcMethod::new("coffer.v1.Managers", "Logs"));
             self.inner.server_streaming(req, path, codec).await
         }
-        /// Audit records of this manager, or of a worker that has its session with it.
+        /// Reads audit records from this manager or from a worker connected to it.
         pub async fn read_audit(
             &mut self,
             request: impl tonic::IntoRequest<super::AuditPageRequest>,
@@ -14493,7 +14561,7 @@ pub mod managers_client {
                 .insert(GrpcMethod::new("coffer.v1.Managers", "ReadAudit"));
             self.inner.unary(req, path, codec).await
         }
-        /// Reads all audit records, and says what stands at earlier heads.
+        /// Reads all audit records, and returns the digests at the given earlier heads.
         pub async fn check_audit(
             &mut self,
             request: impl tonic::IntoRequest<super::CheckAuditRequest>,
@@ -14518,7 +14586,7 @@ pub mod managers_client {
                 .insert(GrpcMethod::new("coffer.v1.Managers", "CheckAudit"));
             self.inner.unary(req, path, codec).await
         }
-        /// Puts the heads of its audit into the state now.
+        /// Publishes this manager's current audit heads to the cluster state.
         pub async fn publish_audit(
             &mut self,
             request: impl tonic::IntoRequest<super::PublishAuditRequest>,
@@ -14558,13 +14626,13 @@ pub mod managers_server {
     /// Generated trait containing gRPC methods that should be implemented for use with ManagersServer.
     #[async_trait]
     pub trait Managers: std::marker::Send + std::marker::Sync + 'static {
-        /// A node whose record says manager registers its peer key, and gets the keys that it needs. The
-        /// leader then dials it and adds it to Raft.
+        /// Registers the peer key of a node whose record has the manager role, and returns the keys that
+        /// it needs. The leader then dials the node and adds it to Raft.
         async fn admit(
             &self,
             request: tonic::Request<super::AdmitRequest>,
         ) -> std::result::Result<tonic::Response<super::AdmitResponse>, tonic::Status>;
-        /// The data keys of the cluster.
+        /// Returns the cluster's data keys.
         async fn keyring(
             &self,
             request: tonic::Request<super::KeyringRequest>,
@@ -14582,7 +14650,8 @@ pub mod managers_server {
             &self,
             request: tonic::Request<super::HelloRequest>,
         ) -> std::result::Result<tonic::Response<super::HelloResponse>, tonic::Status>;
-        /// Who the managers are: for nodes that were away. Whoever asks and whoever answers prove keys that the other one knows.
+        /// Lists the managers, for nodes that have been offline. Each side authenticates with a key that
+        /// the other already knows.
         async fn list(
             &self,
             request: tonic::Request<super::ListManagersRequest>,
@@ -14590,7 +14659,8 @@ pub mod managers_server {
             tonic::Response<super::ListManagersResponse>,
             tonic::Status,
         >;
-        /// What this manager alone knows: every manager asks all others, so that each tells the same of the cluster.
+        /// Returns this manager's local status. Every manager queries all the others, so that they all
+        /// report the same cluster status.
         async fn report(
             &self,
             request: tonic::Request<super::ReportRequest>,
@@ -14601,17 +14671,17 @@ pub mod managers_server {
             >
             + std::marker::Send
             + 'static;
-        /// What tasks of a service wrote on this manager's node, and on workers that have their sessions with it.
+        /// Streams a service's task output from this manager's node and from the workers connected to it.
         async fn logs(
             &self,
             request: tonic::Request<super::LogsRequest>,
         ) -> std::result::Result<tonic::Response<Self::LogsStream>, tonic::Status>;
-        /// Audit records of this manager, or of a worker that has its session with it.
+        /// Reads audit records from this manager or from a worker connected to it.
         async fn read_audit(
             &self,
             request: tonic::Request<super::AuditPageRequest>,
         ) -> std::result::Result<tonic::Response<super::AuditPage>, tonic::Status>;
-        /// Reads all audit records, and says what stands at earlier heads.
+        /// Reads all audit records, and returns the digests at the given earlier heads.
         async fn check_audit(
             &self,
             request: tonic::Request<super::CheckAuditRequest>,
@@ -14619,7 +14689,7 @@ pub mod managers_server {
             tonic::Response<super::CheckAuditResponse>,
             tonic::Status,
         >;
-        /// Puts the heads of its audit into the state now.
+        /// Publishes this manager's current audit heads to the cluster state.
         async fn publish_audit(
             &self,
             request: tonic::Request<super::PublishAuditRequest>,
@@ -14628,7 +14698,7 @@ pub mod managers_server {
             tonic::Status,
         >;
     }
-    /// What a manager gives to another manager, besides Raft.
+    /// Calls between managers that are not part of Raft.
     #[derive(Debug)]
     pub struct ManagersServer<T> {
         inner: Arc<T>,

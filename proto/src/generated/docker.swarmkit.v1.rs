@@ -167,7 +167,7 @@ pub struct GetRootCaCertificateRequest {}
 pub struct GetRootCaCertificateResponse {
     #[prost(bytes = "vec", tag = "1")]
     pub certificate: ::prost::alloc::vec::Vec<u8>,
-    /// Ours, and skipped by others: the manager's clock, in seconds since 1970.
+    /// Coffer extension: the manager's time, in seconds since the Unix epoch. Docker ignores it.
     #[prost(uint64, tag = "1000")]
     pub coffer_now_secs: u64,
 }
@@ -181,7 +181,8 @@ pub struct IssueNodeCertificateRequest {
     pub token: ::prost::alloc::string::String,
     #[prost(enumeration = "node_spec::Availability", tag = "4")]
     pub availability: i32,
-    /// Ours, and skipped by others: the feature level of a node that runs cofferd. A stock engine has none.
+    /// Coffer extension: the feature level of a node that runs cofferd. A stock engine neither sets
+    /// nor reads it.
     #[prost(uint32, tag = "1000")]
     pub coffer_level: u32,
 }
@@ -921,16 +922,17 @@ pub struct NodeDescription {
     pub engine: ::core::option::Option<EngineDescription>,
     #[prost(message, optional, tag = "5")]
     pub tls_info: ::core::option::Option<NodeTlsInfo>,
-    /// Ours, and skipped by others: the feature level of a node that runs cofferd.
+    /// Coffer extension: the feature level of a node that runs cofferd. Docker ignores it.
     #[prost(uint32, tag = "1000")]
     pub coffer_level: u32,
-    /// Whether that node runs images as well as commands.
+    /// Whether the node can run images as well as commands.
     #[prost(bool, tag = "1001")]
     pub coffer_runs_images: bool,
-    /// Since when its Docker Engine does not answer, in nanoseconds since 1970; absent while it does.
+    /// When the node's Docker Engine stopped responding, in nanoseconds since the Unix epoch. Unset
+    /// while it responds.
     #[prost(uint64, tag = "1040")]
     pub coffer_engine_silent_since: u64,
-    /// Whether its daemon runs as an ordinary user.
+    /// Whether the node's daemon runs as an unprivileged user.
     #[prost(bool, tag = "1030")]
     pub coffer_is_rootless: bool,
 }
@@ -975,7 +977,7 @@ pub struct SessionMessage {
     #[prost(bytes = "vec", tag = "5")]
     pub root_ca: ::prost::alloc::vec::Vec<u8>,
 }
-/// The wire's "Node".
+/// Called "Node" in SwarmKit.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct NodeObject {
     #[prost(string, tag = "1")]
@@ -1059,13 +1061,14 @@ pub struct Peer {
 pub struct HeartbeatRequest {
     #[prost(string, tag = "1")]
     pub session_id: ::prost::alloc::string::String,
-    /// Ours, and skipped by others: the node leaves the cluster with this.
+    /// Coffer extension: announces that the node is leaving the cluster. Docker ignores it.
     #[prost(bool, tag = "1000")]
     pub coffer_leaves: bool,
-    /// Ours: the bundle that the node has on its disk now, if that changed.
+    /// Coffer extension: the trust bundle on the node's disk, if it has changed.
     #[prost(bytes = "vec", tag = "1001")]
     pub coffer_trusts: ::prost::alloc::vec::Vec<u8>,
-    /// Ours: what the node is now. One with a Docker Engine says it each time: that engine may stop to answer.
+    /// Coffer extension: the node's current description. A node with a Docker Engine sends it in every
+    /// heartbeat, because the engine may stop responding.
     #[prost(message, optional, tag = "1041")]
     pub coffer_description: ::core::option::Option<NodeDescription>,
 }
@@ -1074,7 +1077,7 @@ pub struct HeartbeatResponse {
     #[prost(message, optional, tag = "1")]
     pub period: ::core::option::Option<Period>,
 }
-/// The wire's google.protobuf.Duration.
+/// Wire-compatible with google.protobuf.Duration.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Period {
     #[prost(int64, tag = "1")]
@@ -1088,7 +1091,7 @@ pub struct UpdateTaskStatusRequest {
     pub session_id: ::prost::alloc::string::String,
     #[prost(message, repeated, tag = "3")]
     pub updates: ::prost::alloc::vec::Vec<TaskStatusUpdate>,
-    /// Ours: the node's containers and units, as a `coffer.stored.v1.VolumeReport`.
+    /// Coffer extension: the node's containers and units, as a `coffer.stored.v1.VolumeReport`.
     #[prost(bytes = "vec", optional, tag = "1000")]
     pub coffer_volumes: ::core::option::Option<::prost::alloc::vec::Vec<u8>>,
 }
@@ -1098,7 +1101,8 @@ pub struct TaskStatusUpdate {
     pub task_id: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "2")]
     pub status: ::core::option::Option<TaskStatus>,
-    /// Ours: which versions the task has, and the last change of what it was granted that its node accounts for.
+    /// Coffer extension: the versions that the task holds, and the last change to its granted values
+    /// that the node has processed.
     #[prost(message, repeated, tag = "1000")]
     pub coffer_held: ::prost::alloc::vec::Vec<HeldVersion>,
     #[prost(uint64, tag = "1001")]
@@ -1113,7 +1117,7 @@ pub struct HeldVersion {
 }
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct TaskStatus {
-    /// Swarm's number.
+    /// A task state, using Swarm's numbering.
     #[prost(int32, tag = "2")]
     pub state: i32,
     #[prost(string, tag = "4")]
@@ -1137,7 +1141,7 @@ pub struct ContainerStatus {
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct UpdateTaskStatusResponse {
-    /// Ours: the volumes whose containers and units the node may restart now.
+    /// Coffer extension: the volumes whose containers and units the node may restart now.
     #[prost(string, repeated, tag = "1000")]
     pub coffer_restart_turns: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
 }
@@ -1156,7 +1160,8 @@ pub struct AssignmentsMessage {
     pub results_in: ::prost::alloc::string::String,
     #[prost(message, repeated, tag = "4")]
     pub changes: ::prost::alloc::vec::Vec<AssignmentChange>,
-    /// Ours: the next message belongs to this one, and nothing of it counts before that.
+    /// Coffer extension: this message continues in the next one, and must not be applied until that
+    /// arrives.
     #[prost(bool, tag = "1000")]
     pub coffer_goes_on: bool,
 }
@@ -1266,40 +1271,41 @@ pub mod assignment {
 pub struct Task {
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
-    /// For a stock engine alone, which knows nothing of ours.
+    /// Set only for stock engines, which do not understand Coffer's extensions.
     #[prost(message, optional, tag = "3")]
     pub spec: ::core::option::Option<TaskSpec>,
     #[prost(string, tag = "4")]
     pub service_id: ::prost::alloc::string::String,
-    /// Counted from 1; 0 for a task of a global service.
+    /// Slots start at 1. A task of a global service has slot 0.
     #[prost(uint64, tag = "5")]
     pub slot: u64,
     #[prost(string, tag = "6")]
     pub node_id: ::prost::alloc::string::String,
-    /// What the service is called, with its labels.
+    /// The service's name and labels.
     #[prost(message, optional, tag = "8")]
     pub service_annotations: ::core::option::Option<Annotations>,
     #[prost(message, optional, tag = "9")]
     pub status: ::core::option::Option<TaskStatus>,
-    /// Swarm's number.
+    /// A task state, using Swarm's numbering.
     #[prost(int32, tag = "10")]
     pub desired_state: i32,
-    /// For a stock engine: those that it has of its own, and ports of its address.
+    /// For a stock engine, its node-local networks and the ports published on its address.
     #[prost(message, repeated, tag = "11")]
     pub networks: ::prost::alloc::vec::Vec<NetworkAttachment>,
     #[prost(message, optional, tag = "12")]
     pub endpoint: ::core::option::Option<Endpoint>,
     #[prost(message, optional, tag = "13")]
     pub log_driver: ::core::option::Option<Driver>,
-    /// Ours: what the task is, as it stands in the log.
+    /// Coffer extension: the task's spec, encoded as in the log.
     #[prost(bytes = "vec", tag = "1000")]
     pub coffer_spec: ::prost::alloc::vec::Vec<u8>,
-    /// For each grant the version that the task is to have; 0 where it keeps what it has, or where there is none.
+    /// The version that the task should have for each grant. 0 means that it keeps its current
+    /// version, or that none exists.
     #[prost(uint32, repeated, tag = "1001")]
     pub coffer_versions: ::prost::alloc::vec::Vec<u32>,
     #[prost(uint64, tag = "1002")]
     pub coffer_seen: u64,
-    /// The prefix whose share of the node the task takes.
+    /// The name prefix whose share of the node's resources the task counts against.
     #[prost(string, tag = "1003")]
     pub coffer_team: ::prost::alloc::string::String,
 }
@@ -1336,7 +1342,7 @@ pub struct PortConfig {
     pub target_port: u32,
     #[prost(uint32, tag = "4")]
     pub published_port: u32,
-    /// 1 for the node's own address.
+    /// 1 publishes on the node's own address.
     #[prost(int32, tag = "5")]
     pub publish_mode: i32,
 }
@@ -1420,7 +1426,7 @@ pub struct EngineUlimit {
     #[prost(int64, tag = "3")]
     pub hard: i64,
 }
-/// The wire's "google.protobuf.BoolValue".
+/// Wire-compatible with google.protobuf.BoolValue.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct Flag {
     #[prost(bool, tag = "1")]
@@ -1463,7 +1469,7 @@ pub struct ContainerSpec {
     pub dns_config: ::core::option::Option<DnsConfig>,
     #[prost(message, optional, tag = "16")]
     pub healthcheck: ::core::option::Option<HealthConfig>,
-    /// "ADDRESS NAME".
+    /// Entries of the form "ADDRESS NAME".
     #[prost(string, repeated, tag = "17")]
     pub hosts: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     #[prost(bool, tag = "18")]
@@ -1492,7 +1498,7 @@ pub struct ContainerSpec {
     #[prost(int64, tag = "30")]
     pub oom_score_adj: i64,
 }
-/// The wire's "SecretReference" and "ConfigReference".
+/// Wire-compatible with SwarmKit's "SecretReference" and "ConfigReference".
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct ValueReference {
     #[prost(string, tag = "1")]
@@ -1528,10 +1534,11 @@ pub struct HealthConfig {
     #[prost(message, optional, tag = "6")]
     pub start_interval: ::core::option::Option<Period>,
 }
-/// The wire's "Secret" and "Config".
+/// Wire-compatible with SwarmKit's "Secret" and "Config".
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct AssignedValue {
-    /// The object's ID, ".v" and the version: whoever speaks this protocol takes a value to never change under an ID.
+    /// The object's ID, followed by ".v" and the version. The protocol assumes that the value for an
+    /// ID never changes.
     #[prost(string, tag = "1")]
     pub id: ::prost::alloc::string::String,
     #[prost(message, optional, tag = "2")]
@@ -2100,7 +2107,7 @@ pub struct SubscriptionMessage {
     pub selector: ::core::option::Option<LogSelector>,
     #[prost(message, optional, tag = "3")]
     pub options: ::core::option::Option<LogSubscriptionOptions>,
-    /// Nobody wants it any more.
+    /// Cancels the subscription.
     #[prost(bool, tag = "4")]
     pub close: bool,
 }
@@ -2282,7 +2289,7 @@ pub mod log_broker_client {
                 );
             self.inner.server_streaming(req, path, codec).await
         }
-        /// One subscription's lines, until there are no more.
+        /// Streams all the log lines for one subscription.
         pub async fn publish_logs(
             &mut self,
             request: impl tonic::IntoStreamingRequest<
@@ -2337,7 +2344,7 @@ pub mod log_broker_server {
             tonic::Response<Self::ListenSubscriptionsStream>,
             tonic::Status,
         >;
-        /// One subscription's lines, until there are no more.
+        /// Streams all the log lines for one subscription.
         async fn publish_logs(
             &self,
             request: tonic::Request<tonic::Streaming<super::PublishLogsMessage>>,

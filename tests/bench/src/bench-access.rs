@@ -92,7 +92,7 @@ async fn main() -> Result<()> {
 
 /// Returns the manager's CPU time per create and per read, for a non-root caller.
 async fn cpu_us(program: &Path, dir: &Path, has_rights: bool, secs: f64) -> Result<[f64; 2]> {
-    let daemon = Daemon::found(program, dir).await?;
+    let daemon = Daemon::init(program, dir).await?;
     if has_rights {
         bind_all(&daemon).await?;
     }
@@ -177,7 +177,7 @@ fn decision_us() -> Result<f64> {
 
 /// Returns the list latency for a caller who may see only the 1% of secrets that sort last.
 async fn list_us(program: &Path, dir: &Path) -> Result<f64> {
-    let daemon = Daemon::found(program, dir).await?;
+    let daemon = Daemon::init(program, dir).await?;
     bind_all(&daemon).await?;
     for prefix in (0..99).map(|n| format!("other{n}")).chain([OWN.to_owned()]) {
         Creator::new(daemon.connect().await?, prefix, 1_000, 64).create().await?;

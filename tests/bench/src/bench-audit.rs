@@ -46,8 +46,8 @@ struct Args {
 async fn main() -> Result<()> {
     let args = Args::parse();
     let cofferd = std::path::absolute(args.cofferd.clone().unwrap_or_else(|| sibling("cofferd")))?;
-    let mut daemon = Daemon::found(&cofferd, &std::path::absolute(&args.dir)?).await?;
-    daemon.end(Signal::TERM)?;
+    let mut daemon = Daemon::init(&cofferd, &std::path::absolute(&args.dir)?).await?;
+    daemon.stop(Signal::TERM)?;
     let socket = daemon.socket();
     let coffer = |line: &str| -> Result<(f64, usize)> {
         let begun = Instant::now();
@@ -70,7 +70,7 @@ async fn main() -> Result<()> {
     let begun = Instant::now();
     daemon.start_again()?;
     let empty = succeeds("secret create --generate 16 one", begun).await?;
-    daemon.end(Signal::TERM)?;
+    daemon.stop(Signal::TERM)?;
     fill(&daemon.state_dir(), args.records)?;
     let begun = Instant::now();
     daemon.start_again()?;
@@ -137,7 +137,7 @@ fn fill(state_dir: &Path, count: u64) -> Result<()> {
             call: call.number(),
             node,
             address: Some([10, 0, 0, 9].into()),
-            ..Actor::NOBODY
+            ..Actor::CLUSTER
         };
         let identity = format!("user-{}", drawn / SECRETS % IDENTITIES);
         let (login, binding) = ("session 3fa2c1d0".to_owned(), "team developer shop-*".to_owned());
@@ -146,7 +146,7 @@ fn fill(state_dir: &Path, count: u64) -> Result<()> {
         Record { index: 1_000 + number, touched: vec![secret(drawn % SECRETS)], ..record }
     };
     for first in (0..count).step_by(10_000) {
-        audit.written((first..count.min(first + 10_000)).map(record).collect());
+        audit.record_applied((first..count.min(first + 10_000)).map(record).collect());
     }
     Ok(audit.flush()?)
 }

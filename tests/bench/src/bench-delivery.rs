@@ -9,9 +9,9 @@ use std::time::{Duration, Instant};
 
 use bench::daemon::{self, Daemon, sibling};
 use bench::figures::{Latencies, Table};
-use bench::reader::{self, CHANGING, SIZES, Seen, now_ns};
+use bench::reader::{self, CHANGING, Observation, SIZES, now_ns};
 use bench::wire::Wire;
-use bench::{Failure, told};
+use bench::{Failure, delivery_workers};
 use clap::Parser;
 use coffer_proto::spec::{Grant, ServiceSpec};
 use coffer_proto::v1::secrets_client::SecretsClient;
@@ -83,15 +83,15 @@ fn row(table: &mut Table, what: &str, mut latencies: Latencies) {
 
 /// Measures the time and memory needed to publish and mount 1,000 subtrees.
 fn mounts(table: &mut Table) -> Result<(), Failure> {
-    struct Nobody;
-    impl coffer_fusefs::Opens for Nobody {
+    struct AcceptAll;
+    impl coffer_fusefs::OpenObserver for AcceptAll {
         fn opened(&self, _: coffer_fusefs::OpenRecord) -> coffer_fusefs::Recorded {
             coffer_fusefs::Recorded::Kept
         }
     }
     let threads = std::num::NonZeroUsize::MIN;
     let options =
-        coffer_fusefs::Options { key: [7; 16], threads, opens: Arc::new(Nobody), alone: None };
+        coffer_fusefs::Options { key: [7; 16], threads, opens: Arc::new(AcceptAll), alone: None };
     let system = coffer_fusefs::FileSystem::start(options)?;
     let content = Arc::new(coffer_memory::Guarded::filled(64, |room| room.fill(1))?);
     let (before, kernel) = (own_memory(), kernel_memory());
@@ -216,14 +216,15 @@ impl<'a> Bench<'a> {
 
     /// Compares read latency with tmpfs.
     async fn opens(&self, table: &mut Table) -> Result<(), Failure> {
-        let daemon = Daemon::found(&self.cofferd, &self.args.dir).await?;
+        let daemon = Daemon::init(&self.cofferd, &self.args.dir).await?;
         let secrets = SIZES.map(|(name, size)| (name, vec![0xa5; size]));
         let out = self.serve(&daemon.connect().await?, "opens", &secrets).await?;
         wait("the comparison", || written(&out).contains("done")).await?;
         for line in written(&out).lines().filter(|line| *line != "done") {
             let figures: Vec<f64> = line.split(' ').filter_map(|word| word.parse().ok()).collect();
             let [size, threads, ours, theirs] = figures[..] else { return Err("figures".into()) };
-            let what = format!("open, read and close {size} B, {threads} threads, relative to tmpfs");
+            let what =
+                format!("open, read and close {size} B, {threads} threads, relative to tmpfs");
             let (ratio, us) = (json!(ours / theirs), json!(ours / 1e3));
             table.row(vec![json!(what), ratio, us, json!(null), json!(null), json!("x, us")]);
         }
@@ -232,7 +233,7 @@ impl<'a> Bench<'a> {
 
     /// Measures how long a reader stalls when its daemon is killed.
     async fn takeover(&self, table: &mut Table) -> Result<(), Failure> {
-        let daemon = Daemon::found_held(&self.cofferd, &self.args.dir).await?;
+        let daemon = Daemon::init_supervised(&self.cofferd, &self.args.dir).await?;
         let out =
             self.serve(&daemon.connect().await?, "gaps", &[(CHANGING, b"0".to_vec())]).await?;
         wait("the reader", || fs::read_dir(&out).is_ok_and(|mut files| files.next().is_some()))
@@ -264,8 +265,10 @@ impl<'a> Bench<'a> {
         wait("all tasks", || written(&out).lines().count() == managers.len()).await?;
         let (acknowledged, sent) = self.rotate(&wire).await?;
         let expected = managers.len() * (sent.len() + 1);
-        wait("all tasks to see the new value", || written(&out).lines().count() >= expected).await.ok();
-        let read = |text: &String| -> Vec<Seen> {
+        wait("all tasks to see the new value", || written(&out).lines().count() >= expected)
+            .await
+            .ok();
+        let read = |text: &String| -> Vec<Observation> {
             let seen = |line: &str| {
                 let (value, at) = line.split_once(' ')?;
                 Some((value.parse().ok()?, at.parse().ok()?))
@@ -288,7 +291,13 @@ impl<'a> Bench<'a> {
         let (sender, mut seen) = mpsc::unbounded_channel();
         for (number, manager) in (0..self.args.agents).zip(managers.iter().cycle()) {
             let sender = sender.clone();
-            let live = told::live(manager.addr(), token.clone(), roots.clone(), number, sender);
+            let live = delivery_workers::run_worker(
+                manager.addr(),
+                token.clone(),
+                roots.clone(),
+                number,
+                sender,
+            );
             tokio::spawn(async move {
                 if let Err(error) = live.await {
                     eprintln!("a worker failed: {error}");
@@ -315,7 +324,7 @@ impl<'a> Bench<'a> {
     }
 
     /// Rotates the secret repeatedly. Returns the latency and start time of each request.
-    async fn rotate(&self, wire: &Wire) -> Result<(Latencies, Vec<Seen>), Failure> {
+    async fn rotate(&self, wire: &Wire) -> Result<(Latencies, Vec<Observation>), Failure> {
         let mut client = SecretsClient::new(wire.clone());
         let (mut latencies, mut sent) = (Latencies::default(), Vec::new());
         for number in 1..=self.args.rotations {
@@ -338,13 +347,15 @@ impl<'a> Bench<'a> {
 }
 
 /// Returns the time from each request until every reader had seen that value or a later one.
-fn last(seen: &[Vec<Seen>], sent: &[Seen]) -> Result<Latencies, Failure> {
+fn last(seen: &[Vec<Observation>], sent: &[Observation]) -> Result<Latencies, Failure> {
     let mut latencies = Latencies::default();
     for (value, asked) in sent {
-        let first = |one: &Vec<Seen>| one.iter().find(|(seen, _)| seen >= value).map(|(_, at)| *at);
+        let first =
+            |one: &Vec<Observation>| one.iter().find(|(seen, _)| seen >= value).map(|(_, at)| *at);
         let ends: Option<Vec<u128>> = seen.iter().map(first).collect();
-        let end =
-            ends.and_then(|ends| ends.into_iter().max()).ok_or("a rotation did not reach every reader")?;
+        let end = ends
+            .and_then(|ends| ends.into_iter().max())
+            .ok_or("a rotation did not reach every reader")?;
         latencies.push(Duration::from_nanos(end.saturating_sub(*asked).try_into()?));
     }
     Ok(latencies)

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use bench::daemon::{Daemon, Scratch, sibling};
 use bench::etcd::{self, Etcd};
+use bench::failover::{self, FailoverCluster};
 use bench::figures::{Table, median};
-use bench::office::{self, Office};
 use bench::probes;
 use clap::Parser;
 use rustix::process::Signal;
@@ -87,12 +87,16 @@ async fn measure(args: &Args) -> Result<(), Box<dyn Error>> {
 }
 
 /// Triggers one failover, and waits until all nodes are serving again.
-async fn change<O: Office>(args: &Args, nodes: &mut O, round: usize) -> io::Result<Duration> {
-    let leader = office::leader(nodes).await?;
+async fn change<O: FailoverCluster>(
+    args: &Args,
+    nodes: &mut O,
+    round: usize,
+) -> io::Result<Duration> {
+    let leader = failover::leader(nodes).await?;
     let writers = probes::start(nodes, leader, args.clients, round).await?;
     let signal = if args.planned { Signal::TERM } else { Signal::KILL };
     let at = writers.settled().await?;
-    nodes.end(leader, signal)?;
+    nodes.stop(leader, signal)?;
     let gap =
         if args.planned { writers.longest_gap(at).await? } else { writers.first_after(at).await? };
     drop(writers);

@@ -14,7 +14,7 @@ use bench::load::{Client, load};
 use bench::wire::Wire;
 use clap::Parser;
 use coffer_pki::key::{KeyDocument, SigningKey};
-use coffer_pki::login::{Issuing, SERVER_NAME};
+use coffer_pki::login::{IssueParams, SERVER_NAME};
 use coffer_pki::pem::{encode_url, pem_to_der};
 use coffer_proto::v1;
 use coffer_proto::v1::access_client::AccessClient;
@@ -66,7 +66,7 @@ async fn main() -> Result<()> {
     let cofferd = args.cofferd.clone().unwrap_or_else(|| sibling("cofferd"));
     let mut managers = Daemon::cluster(&cofferd, &std::path::absolute(&args.dir)?, 3).await?;
     for manager in &mut managers {
-        manager.serve_people().await?;
+        manager.enable_remote_api().await?;
     }
     let jwts: Arc<[String]> = trust(&managers[0], args.pipelines).await?.into();
     let pids: Vec<_> = managers.iter().map(Daemon::pid).collect();
@@ -159,8 +159,9 @@ impl Client for Job {
         let tls = new_session().map_err(|error| Status::internal(error.to_string()))?;
         let tcp = TcpStream::connect(&self.addr).await?;
         tcp.set_nodelay(true)?;
-        let stream =
-            tls.connect(ServerName::try_from(SERVER_NAME).expect("the server name is valid"), tcp).await?;
+        let stream = tls
+            .connect(ServerName::try_from(SERVER_NAME).expect("the server name is valid"), tcp)
+            .await?;
         let wire = Wire::over(stream, &Uri::from_static("https://coffer-api")).await?;
         self.next += 1;
         let jwt = self.jwts[self.next % self.jwts.len()].clone();
@@ -174,11 +175,12 @@ impl Client for Job {
 fn new_session() -> Result<TlsConnector> {
     let random = SystemRandom::new();
     let key = KeyDocument::generate(&random)?;
-    let issuing = Issuing { now_secs: UNIX_EPOCH.elapsed()?.as_secs(), serial: [1; 20] };
+    let issuing = IssueParams { now_secs: UNIX_EPOCH.elapsed()?.as_secs(), serial: [1; 20] };
     let chain = pem_to_der(&issuing.session(&SigningKey::parse(key.expose(), &random)?)?)?;
     let key = PrivatePkcs8KeyDer::from(key.expose().to_vec());
-    let config =
-        ClientConfig::builder().dangerous().with_custom_certificate_verifier(Arc::new(Anybody));
+    let config = ClientConfig::builder()
+        .dangerous()
+        .with_custom_certificate_verifier(Arc::new(NoVerification));
     let config =
         config.with_client_auth_cert(chain.into_iter().map(Into::into).collect(), key.into())?;
     Ok(TlsConnector::from(Arc::new(config)))
@@ -187,11 +189,11 @@ fn new_session() -> Result<TlsConnector> {
 /// Skips certificate verification, because the clients compete with the managers for CPU on one
 /// machine.
 #[derive(Debug)]
-struct Anybody;
+struct NoVerification;
 
 type Verified<T> = std::result::Result<T, rustls::Error>;
 
-impl ServerCertVerifier for Anybody {
+impl ServerCertVerifier for NoVerification {
     fn verify_server_cert(
         &self,
         _: &CertificateDer<'_>,

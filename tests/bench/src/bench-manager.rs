@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 
 /// The operation to measure.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-enum What {
+enum Workload {
     /// Durable creates on the leader
     Create,
     /// Linearizable reads on the leader
@@ -41,8 +41,8 @@ struct Args {
     #[arg(long, default_value_t = 1)]
     servers: u16,
     /// Operation to measure
-    #[arg(long, value_enum, default_value_t = What::Create)]
-    what: What,
+    #[arg(long, value_enum, default_value_t = Workload::Create)]
+    what: Workload,
     /// Client counts to measure
     #[arg(long, value_delimiter = ',', default_values_t = [1, 64, 256])]
     clients: Vec<usize>,
@@ -130,7 +130,7 @@ async fn ours(
     idle: Option<&Etcd>,
     clients: usize,
 ) -> Result<Cell, Box<dyn Error>> {
-    let asked = usize::from(args.what == What::ReadFollower && managers.len() > 1);
+    let asked = usize::from(args.what == Workload::ReadFollower && managers.len() > 1);
     let mut channels = Vec::new();
     for _ in 0..connections(clients) {
         channels.push(managers[asked].connect().await?);
@@ -139,7 +139,7 @@ async fn ours(
     let idle = idle.map_or_else(Vec::new, Etcd::pids);
     let secs = Duration::from_secs_f64(args.secs);
     let own = pids(managers);
-    Ok(if args.what == What::Create {
+    Ok(if args.what == Workload::Create {
         let client = |number: usize| {
             let prefix = format!("c{clients}-{number}");
             Creator::new(channel(number), prefix, args.batch, args.size)
@@ -157,7 +157,7 @@ async fn theirs(
     idle: &[Daemon],
     clients: usize,
 ) -> Result<Cell, Box<dyn Error>> {
-    let to_follower = args.what == What::ReadFollower && idle.len() > 1;
+    let to_follower = args.what == Workload::ReadFollower && idle.len() > 1;
     let mut channels = Vec::new();
     for _ in 0..connections(clients) {
         channels.push(match to_follower {
@@ -168,7 +168,7 @@ async fn theirs(
     let channel = |number: usize| channels[number % channels.len()].clone();
     let secs = Duration::from_secs_f64(args.secs);
     let (own, idle) = (etcd.pids(), pids(idle));
-    Ok(if args.what == What::Create {
+    Ok(if args.what == Workload::Create {
         let client =
             |number: usize| Putter::new(channel(number), format!("c{clients}-{number}"), args.size);
         load((0..clients).map(client).collect(), secs, &own, &idle).await?

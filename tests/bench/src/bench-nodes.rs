@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bench::Failure;
-use bench::agents::{self, Wish};
+use bench::agents::{self, WorkerControl};
 use bench::creates::Creator;
 use bench::daemon::{Daemon, sibling};
 use bench::figures::{Latencies, Table};
@@ -75,11 +75,17 @@ async fn measure(args: &Args, elsewhere: &Handle) -> Result<Table, Failure> {
     let mut swarm = SwarmClient::new(managers[0].connect().await?);
     let token = swarm.join_tokens(JoinTokensRequest {}).await?.into_inner().worker;
     let roots = swarm.inspect(InspectSwarmRequest {}).await?.into_inner().root_certificate;
-    let (wishes, wished) = watch::channel(Wish::default());
+    let (wishes, wished) = watch::channel(WorkerControl::default());
     let renewed = Arc::new(AtomicU64::new(0));
     for (_, manager) in (0..args.nodes).zip(managers.iter().cycle()) {
         let (addr, token, roots) = (manager.addr(), token.clone(), roots.clone());
-        elsewhere.spawn(agents::live(addr, token, roots, wished.clone(), Arc::clone(&renewed)));
+        elsewhere.spawn(agents::run_worker(
+            addr,
+            token,
+            roots,
+            wished.clone(),
+            Arc::clone(&renewed),
+        ));
         // Stagger the joins, so that they do not all fail in the first second.
         sleep(Duration::from_millis(2)).await;
     }

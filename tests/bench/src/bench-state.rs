@@ -83,7 +83,7 @@ fn main() -> Result<(), Box<dyn Error>> {
 
 async fn measure(args: &Args, report: &mut Report) -> Result<(), Box<dyn Error>> {
     let program = args.cofferd.clone().unwrap_or_else(|| sibling("cofferd"));
-    let mut manager = Daemon::found(&program, &std::path::absolute(&args.dir)?).await?;
+    let mut manager = Daemon::init(&program, &std::path::absolute(&args.dir)?).await?;
     tokio::time::sleep(SETTLE).await;
     memory(report, &manager, "idle");
     let meter = Meter::start(&[manager.pid()]);

@@ -78,7 +78,7 @@ async fn measure(args: &Args) -> Result<(), Box<dyn Error>> {
     if let Some(listed) = args.api {
         let managers = Daemon::cluster(&cofferd, &dir, args.servers).await?;
         let swarm = Swarm::start(&engines, &dir, args.servers).await?;
-        let wanted = api::Wanted { secs: args.secs, rounds: args.rounds, listed };
+        let wanted = api::ApiOptions { secs: args.secs, rounds: args.rounds, listed };
         api::measure(&wanted, &managers, &swarm).await?.print(args.json);
         return Ok(());
     }

@@ -13,19 +13,19 @@ use std::sync::atomic::{AtomicI64, AtomicPtr, AtomicU64, Ordering};
 pub const EPOCH_SECS: u64 = 1_800_000_000;
 
 thread_local! {
-    static IS_DECIDED: Cell<bool> = const { Cell::new(false) };
+    static IS_DETERMINISTIC: Cell<bool> = const { Cell::new(false) };
 }
 
-static CHANCE: AtomicU64 = AtomicU64::new(0);
+static RNG_STATE: AtomicU64 = AtomicU64::new(0);
 /// Nanoseconds since the run began.
 static NOW: AtomicU64 = AtomicU64::new(0);
 /// The wall clock skew of the currently running node, in nanoseconds.
-static OFF: AtomicI64 = AtomicI64::new(0);
+static CLOCK_SKEW: AtomicI64 = AtomicI64::new(0);
 
 /// Makes this thread's clocks and randomness depend only on `seed` from now on.
-pub fn decide(seed: u64) {
-    CHANCE.store(seed, Ordering::Relaxed);
-    IS_DECIDED.set(true);
+pub fn make_deterministic(seed: u64) {
+    RNG_STATE.store(seed, Ordering::Relaxed);
+    IS_DETERMINISTIC.set(true);
 }
 
 /// Sets the time, in nanoseconds since the run began.
@@ -39,14 +39,14 @@ pub fn now() -> u64 {
 }
 
 /// Skews the wall clock by `nanos`. The monotonic clock is not affected.
-pub fn set_off(nanos: i64) {
-    OFF.store(nanos, Ordering::Relaxed);
+pub fn set_clock_skew(nanos: i64) {
+    CLOCK_SKEW.store(nanos, Ordering::Relaxed);
 }
 
 /// Returns the next number in the seeded sequence.
 pub fn number() -> u64 {
     // This is splitmix64, which produces every 64-bit value exactly once per period.
-    let mut mixed = CHANCE.fetch_add(0x9e37_79b9_7f4a_7c15, Ordering::Relaxed);
+    let mut mixed = RNG_STATE.fetch_add(0x9e37_79b9_7f4a_7c15, Ordering::Relaxed);
     mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     mixed ^ (mixed >> 31)
@@ -74,7 +74,7 @@ unsafe extern "C" {
 }
 
 /// `RTLD_NEXT`, which makes `dlsym` skip this binary's own definition.
-const NEXT: isize = -1;
+const RTLD_NEXT: isize = -1;
 
 /// Returns the real libc function with this name, caching the lookup.
 fn real(name: &CStr, found: &AtomicPtr<c_void>) -> *mut c_void {
@@ -83,15 +83,16 @@ fn real(name: &CStr, found: &AtomicPtr<c_void>) -> *mut c_void {
         return known;
     }
     // SAFETY: the name is NUL-terminated, and `RTLD_NEXT` is a documented pseudo-handle.
-    let address =
-        unsafe { dlsym(std::ptr::without_provenance_mut(NEXT.cast_unsigned()), name.as_ptr()) };
+    let address = unsafe {
+        dlsym(std::ptr::without_provenance_mut(RTLD_NEXT.cast_unsigned()), name.as_ptr())
+    };
     found.store(address, Ordering::Relaxed);
     address
 }
 
-fn is_decided() -> bool {
+fn is_deterministic() -> bool {
     // An exiting thread may have lost its thread-locals, so it uses the real functions.
-    IS_DECIDED.try_with(Cell::get).unwrap_or(false)
+    IS_DETERMINISTIC.try_with(Cell::get).unwrap_or(false)
 }
 
 /// Fills a buffer from the seeded sequence.
@@ -117,7 +118,7 @@ unsafe fn fill(bytes: *mut u8, count: usize) {
 #[unsafe(no_mangle)]
 pub unsafe extern "C" fn getrandom(bytes: *mut c_void, length: usize, flags: c_uint) -> isize {
     static REAL: AtomicPtr<c_void> = AtomicPtr::new(std::ptr::null_mut());
-    if is_decided() {
+    if is_deterministic() {
         // SAFETY: the caller guarantees that `bytes` is valid for writes of `length` bytes.
         unsafe { fill(bytes.cast(), length) };
         return length.cast_signed();
@@ -146,7 +147,7 @@ pub unsafe extern "C" fn syscall(
     f: c_long,
 ) -> c_long {
     static REAL: AtomicPtr<c_void> = AtomicPtr::new(std::ptr::null_mut());
-    if number == SYS_GETRANDOM && is_decided() {
+    if number == SYS_GETRANDOM && is_deterministic() {
         // SAFETY: the first two arguments of `getrandom` are the buffer and its length.
         unsafe {
             fill(
@@ -174,10 +175,10 @@ pub unsafe extern "C" fn syscall(
 pub unsafe extern "C" fn clock_gettime(clock: c_int, into: *mut c_void) -> c_int {
     static REAL: AtomicPtr<c_void> = AtomicPtr::new(std::ptr::null_mut());
     let nanos = match clock {
-        _ if !is_decided() => None,
+        _ if !is_deterministic() => None,
         CLOCK_REALTIME | CLOCK_REALTIME_COARSE => {
             let since = EPOCH_SECS * 1_000_000_000 + now();
-            Some(since.saturating_add_signed(OFF.load(Ordering::Relaxed)))
+            Some(since.saturating_add_signed(CLOCK_SKEW.load(Ordering::Relaxed)))
         }
         // Start well after boot, so that subtracting a short duration does not underflow.
         CLOCK_MONOTONIC | CLOCK_MONOTONIC_COARSE | CLOCK_BOOTTIME => {

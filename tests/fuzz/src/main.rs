@@ -15,10 +15,10 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use coffer_tests::disk::chance::Chance;
+use coffer_tests::disk::random::SeededRng;
 
 use mutate::mutant;
-use targets::{ALL, Hostile};
+use targets::{ALL, FuzzTarget};
 
 fn main() -> ExitCode {
     // Tools that enumerate tests pass this flag.
@@ -30,7 +30,7 @@ fn main() -> ExitCode {
         std::env::args().skip(1).filter(|word| !word.starts_with('-')).collect();
     let seconds = std::env::var("COFFER_FUZZ_SECS").ok().and_then(|text| text.parse().ok());
     let time = Duration::from_secs(seconds.unwrap_or(1));
-    let seed = Chance::seed();
+    let seed = SeededRng::seed();
     println!("COFFER_SEED={seed}, {time:?} for each target");
     let is_wanted = |name: &str| named.is_empty() || named.iter().any(|wanted| wanted == name);
     let wanted = Mutex::new(ALL.iter().filter(|(name, ..)| is_wanted(name)));
@@ -61,7 +61,7 @@ fn next<T>(all: &Mutex<impl Iterator<Item = T>>) -> Option<T> {
 /// caused a panic, if any.
 fn fuzz(
     name: &str,
-    target: Hostile,
+    target: FuzzTarget,
     inputs: &[Vec<u8>],
     time: Duration,
     seed: u64,
@@ -71,9 +71,9 @@ fn fuzz(
     if std::env::var_os("COFFER_FUZZ_INPUT").is_some() {
         return Ok(());
     }
-    let (mut chance, started, mut runs) = (Chance::new(seed), Instant::now(), 0_u64);
+    let (mut rng, started, mut runs) = (SeededRng::new(seed), Instant::now(), 0_u64);
     while started.elapsed() < time {
-        run(mutant(inputs, &mut chance))?;
+        run(mutant(inputs, &mut rng))?;
         runs += 1;
     }
     println!("{name}: {} inputs, {runs} mutants", inputs.len());
@@ -101,7 +101,8 @@ fn corpus(name: &str, vectors: &[&str]) -> Vec<Vec<u8>> {
 
 fn from_hex(text: &str) -> Vec<u8> {
     let digits: Vec<u32> = text.chars().filter_map(|digit| digit.to_digit(16)).collect();
-    let byte = |pair: &[u32]| u8::try_from(pair[0] * 16 + pair[1]).expect("two hex digits fit in a byte");
+    let byte =
+        |pair: &[u32]| u8::try_from(pair[0] * 16 + pair[1]).expect("two hex digits fit in a byte");
     digits.chunks_exact(2).map(byte).collect()
 }
 

@@ -10,14 +10,14 @@ use coffer_core::id::{ClusterId, ObjectId, ServiceId, TaskId};
 use coffer_core::labels::Labels;
 use coffer_core::name::{SecretName, ServiceName, Target};
 use coffer_core::service::assignment::Facts;
-use coffer_core::template::{Asked, Effort, Subject, Template};
+use coffer_core::template::{Subject, Template, TemplateLookup, WorkBudget};
 use coffer_core::time::Timestamp;
 use coffer_pki::access_token::AccessToken;
 use coffer_pki::csr::{self, CSR_BYTES_MAX};
-use coffer_pki::external::{self, Wanted};
+use coffer_pki::external::{self, RequestedIdentity};
 use coffer_pki::identity::{Claim, Role};
 use coffer_pki::import::{Import, import};
-use coffer_pki::jwt::{Expected, Jwt, KeySet, discovered};
+use coffer_pki::jwt::{ExpectedClaims, Jwt, KeySet, discovered};
 use coffer_pki::login::{LoginLine, SSH_NAMESPACE, certificate_pem};
 use coffer_pki::pem::{encode_url, pem_to_der};
 use coffer_pki::token::JoinToken;
@@ -34,10 +34,10 @@ use coffer_tests::disk::{FaultyDisk, Image};
 use prost::Message;
 
 /// A function that processes one fuzz input.
-pub type Hostile = fn(&[u8]);
+pub type FuzzTarget = fn(&[u8]);
 
 /// All targets, with their names and the golden vectors that seed them.
-pub const ALL: [(&str, Hostile, &[&str]); 20] = [
+pub const ALL: [(&str, FuzzTarget, &[&str]); 20] = [
     ("audit", audit, &["audit-record"]),
     ("ca_answer", ca_answer, &[]),
     ("certificate", certificate, &[]),
@@ -171,8 +171,8 @@ pub fn ca_answer(data: &[u8]) {
     let request = include_bytes!("../../../pki/vectors/plain.pem");
     let public = csr::read(request).expect("the test CSR should be valid");
     let root = include_str!("../../../pki/vectors/authority-p384.pem");
-    let wanted = Wanted { cluster: "cluster", node: "node", role: Role::Manager };
-    if let Ok(pem) = external::take(data, &wanted, &public, root, 1_800_000_000) {
+    let wanted = RequestedIdentity { cluster: "cluster", node: "node", role: Role::Manager };
+    if let Ok(pem) = external::parse_response(data, &wanted, &public, root, 1_800_000_000) {
         let der = pem_to_der(&pem).expect("our own PEM output should parse");
         let claim = Claim::of(&der[0]).expect("an accepted certificate should parse");
         assert_eq!((claim.node.as_str(), claim.key), ("node", public.digest()));
@@ -230,12 +230,13 @@ pub fn login(data: &[u8]) {
 /// Fuzzes program credentials and issuer responses. The input's lines are also encoded as the parts
 /// of a JWT with a bogus signature.
 pub fn jwt(data: &[u8]) {
-    let own = KeySet::parse(include_bytes!("../corpus/jwt/keys")).expect("the corpus keys should be valid");
+    let own = KeySet::parse(include_bytes!("../corpus/jwt/keys"))
+        .expect("the corpus keys should be valid");
     let lines = data.split(|byte| *byte == b'\n').chain([&[1; 64][..]]);
     let (made, text) =
         (lines.map(encode_url).collect::<Vec<_>>().join("."), String::from_utf8_lossy(data));
     for jwt in [Jwt::parse(&made), Jwt::parse(&text)].into_iter().flatten() {
-        let expected = Expected { issuer: jwt.claimed_issuer(), audience: "a", nonce: None };
+        let expected = ExpectedClaims { issuer: jwt.claimed_issuer(), audience: "a", nonce: None };
         assert!(jwt.verify(&own, expected, 0).is_err());
     }
     if let Ok(keys) = KeySet::parse(data) {
@@ -305,9 +306,10 @@ pub fn template(data: &[u8]) {
         os: "linux",
         architecture: "x86_64",
     };
-    let mut answers = |_: Asked, name: &str| (name.len() < 9).then(|| b"{{hunter2}}".to_vec());
+    let mut answers =
+        |_: TemplateLookup, name: &str| (name.len() < 9).then(|| b"{{hunter2}}".to_vec());
     let filled = Template::parse(data)
-        .and_then(|read| read.fill(&subject, Some(&mut answers), &Effort::default()));
+        .and_then(|read| read.render(&subject, Some(&mut answers), &WorkBudget::default()));
     if let Err(error) = filled {
         assert!(!error.to_string().contains("hunter2"));
     }

@@ -6,14 +6,14 @@ use std::fs::{self, File};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::unsafe_yet::Changes;
-use crate::disk::chance::Chance;
+use super::unflushed::Changes;
+use crate::disk::random::SeededRng;
 
 /// The root inode number in every FUSE file system.
 pub(super) const ROOT: u64 = 1;
 
 /// An unflushed directory change, with the information needed to undo it.
-enum Naming {
+enum DirectoryChange {
     Made(PathBuf),
     Renamed { from: PathBuf, to: PathBuf, replaced: Option<PathBuf> },
     Exchanged(PathBuf, PathBuf),
@@ -30,7 +30,7 @@ pub(super) struct Files {
     by_path: BTreeMap<PathBuf, u64>,
     changes: BTreeMap<u64, Changes>,
     /// The unflushed changes, each with its directory, oldest first.
-    namings: Vec<(PathBuf, Naming)>,
+    namings: Vec<(PathBuf, DirectoryChange)>,
 }
 
 impl Files {
@@ -78,25 +78,25 @@ impl Files {
     }
 
     /// Records that a file's data was flushed.
-    pub(super) fn is_safe(&mut self, number: u64) {
-        self.changes(number).are_safe();
+    pub(super) fn mark_flushed(&mut self, number: u64) {
+        self.changes(number).mark_flushed();
     }
 
     /// Records that flushing a file's data failed.
     pub(super) fn lose(&mut self, number: u64) {
         let Ok(file) = self.path(number).and_then(|path| open(&path)) else { return };
-        self.changes(number).are_lost(&file).expect("the backing directory should be usable");
+        self.changes(number).mark_lost(&file).expect("the backing directory should be usable");
     }
 
     /// Records that a directory was flushed.
-    pub(super) fn names_are_safe(&mut self, number: u64) {
+    pub(super) fn mark_directory_flushed(&mut self, number: u64) {
         let Ok(folder) = self.path(number) else { return };
         let (safe, rest): (Vec<_>, Vec<_>) =
             std::mem::take(&mut self.namings).into_iter().partition(|(own, _)| *own == folder);
         self.namings = rest;
         for (_, naming) in safe {
-            let (Naming::Removed { kept, .. } | Naming::Renamed { replaced: Some(kept), .. }) =
-                naming
+            let (DirectoryChange::Removed { kept, .. }
+            | DirectoryChange::Renamed { replaced: Some(kept), .. }) = naming
             else {
                 continue;
             };
@@ -104,21 +104,21 @@ impl Files {
         }
     }
 
-    fn note(&mut self, path: &Path, naming: Naming) {
+    fn note(&mut self, path: &Path, naming: DirectoryChange) {
         let folder = path.parent().expect("a path under the root has a parent").to_owned();
         self.namings.push((folder, naming));
     }
 
     /// Records the creation of a file or directory.
     pub(super) fn made(&mut self, path: &Path) -> u64 {
-        self.note(path, Naming::Made(path.to_owned()));
+        self.note(path, DirectoryChange::Made(path.to_owned()));
         self.number(path)
     }
 
     /// Removes a file or an empty directory.
     pub(super) fn remove(&mut self, path: &Path) -> io::Result<()> {
         let kept = self.keep(path)?;
-        self.note(path, Naming::Removed { path: path.to_owned(), kept });
+        self.note(path, DirectoryChange::Removed { path: path.to_owned(), kept });
         Ok(())
     }
 
@@ -137,14 +137,14 @@ impl Files {
         fs::rename(from, to)?;
         self.moved(from, to);
         let (from, at) = (from.to_owned(), to.to_owned());
-        self.note(to, Naming::Renamed { from, to: at, replaced });
+        self.note(to, DirectoryChange::Renamed { from, to: at, replaced });
         Ok(())
     }
 
     /// Swaps two paths.
     pub(super) fn exchange(&mut self, one: &Path, other: &Path) -> io::Result<()> {
         self.swap(one, other)?;
-        self.note(one, Naming::Exchanged(one.to_owned(), other.to_owned()));
+        self.note(one, DirectoryChange::Exchanged(one.to_owned(), other.to_owned()));
         Ok(())
     }
 
@@ -176,21 +176,21 @@ impl Files {
 
     /// Simulates a power loss, in which unflushed data and directory changes survive at random.
     /// Within a directory, a change survives only if all earlier ones do.
-    pub(super) fn after_outage(&mut self, chance: &mut Chance) {
+    pub(super) fn after_outage(&mut self, rng: &mut SeededRng) {
         for (number, changes) in std::mem::take(&mut self.changes) {
             let Ok(file) = self.path(number).and_then(|path| open(&path)) else { continue };
-            changes.after_outage(&file, chance).expect("the backing directory should be usable");
+            changes.after_outage(&file, rng).expect("the backing directory should be usable");
         }
         let mut kept: BTreeMap<PathBuf, usize> = BTreeMap::new();
         for (folder, _) in &self.namings {
             *kept.entry(folder.clone()).or_default() += 1;
         }
         let mut left = kept.clone();
-        kept.values_mut().for_each(|count| *count = chance.below(*count + 1));
+        kept.values_mut().for_each(|count| *count = rng.below(*count + 1));
         for (folder, naming) in std::mem::take(&mut self.namings).into_iter().rev() {
             let left = left.get_mut(&folder).expect("every directory was counted above");
             if *left > kept[&folder] {
-                self.take_back(naming);
+                self.undo(naming);
             }
             *left -= 1;
         }
@@ -200,21 +200,21 @@ impl Files {
     }
 
     /// Undoes a directory change. Errors are ignored, because the directory itself may be gone.
-    fn take_back(&mut self, naming: Naming) {
+    fn undo(&mut self, naming: DirectoryChange) {
         match naming {
-            Naming::Made(path) => {
+            DirectoryChange::Made(path) => {
                 fs::remove_file(&path).or_else(|_| fs::remove_dir_all(&path)).ok();
             }
-            Naming::Renamed { from, to, replaced } => {
+            DirectoryChange::Renamed { from, to, replaced } => {
                 fs::rename(&to, &from).ok();
                 if let Some(replaced) = replaced {
                     fs::rename(&replaced, &to).ok();
                 }
             }
-            Naming::Exchanged(one, other) => {
+            DirectoryChange::Exchanged(one, other) => {
                 self.swap(&one, &other).ok();
             }
-            Naming::Removed { path, kept } => {
+            DirectoryChange::Removed { path, kept } => {
                 fs::rename(&kept, &path).ok();
             }
         }

@@ -17,10 +17,10 @@ use fuser::{
     ReplyEmpty, ReplyEntry, ReplyOpen, ReplyStatfs, ReplyWrite, Request, TimeOrNow, WriteFlags,
 };
 
-use super::{Shared, Waiting, lock};
+use super::{PendingFlush, Shared, lock};
 
 /// Disables kernel caching, because anything may change after a power loss.
-const NOT_AT_ALL: Duration = Duration::ZERO;
+const NO_CACHE: Duration = Duration::ZERO;
 
 pub(super) struct Server {
     shared: Arc<Shared>,
@@ -29,7 +29,7 @@ pub(super) struct Server {
 }
 
 /// Makes file data bypass the page cache.
-const PLAIN: FopenFlags = FopenFlags::FOPEN_DIRECT_IO;
+const DIRECT_IO: FopenFlags = FopenFlags::FOPEN_DIRECT_IO;
 
 impl Server {
     pub(super) fn new(shared: Arc<Shared>) -> Self {
@@ -120,7 +120,7 @@ impl Server {
         Ok(attr(ino.0, &fs::symlink_metadata(&path)?))
     }
 
-    fn take_away(&self, parent: INodeNo, name: &OsStr, is_folder: bool) -> io::Result<()> {
+    fn remove_entry(&self, parent: INodeNo, name: &OsStr, is_folder: bool) -> io::Result<()> {
         self.may_change(false)?;
         let path = self.child(parent, name)?;
         if is_folder && fs::read_dir(&path)?.next().is_some() {
@@ -131,7 +131,7 @@ impl Server {
     }
 
     /// Completes a flush immediately, after a delay, or once the disk stops hanging.
-    fn settle(&self, waiting: Waiting) {
+    fn settle(&self, waiting: PendingFlush) {
         let trouble = self.shared.trouble();
         if trouble.hangs {
             lock(&self.shared.waiting).push(waiting);
@@ -178,7 +178,7 @@ fn answer(done: io::Result<()>, reply: ReplyEmpty) {
 
 fn answer_entry(found: io::Result<FileAttr>, reply: ReplyEntry) {
     match found {
-        Ok(attr) => reply.entry(&NOT_AT_ALL, &attr, Generation(0)),
+        Ok(attr) => reply.entry(&NO_CACHE, &attr, Generation(0)),
         Err(error) => reply.error(errno(&error)),
     }
 }
@@ -197,7 +197,7 @@ impl Filesystem for Server {
 
     fn getattr(&self, _: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
         match self.path(ino).and_then(fs::symlink_metadata) {
-            Ok(found) => reply.attr(&NOT_AT_ALL, &attr(ino.0, &found)),
+            Ok(found) => reply.attr(&NO_CACHE, &attr(ino.0, &found)),
             Err(error) => reply.error(errno(&error)),
         }
     }
@@ -221,7 +221,7 @@ impl Filesystem for Server {
         reply: ReplyAttr,
     ) {
         match self.change(ino, mode, size) {
-            Ok(attr) => reply.attr(&NOT_AT_ALL, &attr),
+            Ok(attr) => reply.attr(&NO_CACHE, &attr),
             Err(error) => reply.error(errno(&error)),
         }
     }
@@ -239,11 +239,11 @@ impl Filesystem for Server {
     }
 
     fn unlink(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        answer(self.take_away(parent, name, false), reply);
+        answer(self.remove_entry(parent, name, false), reply);
     }
 
     fn rmdir(&self, _: &Request, parent: INodeNo, name: &OsStr, reply: ReplyEmpty) {
-        answer(self.take_away(parent, name, true), reply);
+        answer(self.remove_entry(parent, name, true), reply);
     }
 
     fn rename(
@@ -270,7 +270,7 @@ impl Filesystem for Server {
     fn open(&self, _: &Request, ino: INodeNo, _: OpenFlags, reply: ReplyOpen) {
         let open = |path| File::options().read(true).write(true).open(path);
         match self.path(ino).and_then(open) {
-            Ok(file) => reply.opened(self.keep(file), PLAIN),
+            Ok(file) => reply.opened(self.keep(file), DIRECT_IO),
             Err(error) => reply.error(errno(&error)),
         }
     }
@@ -287,7 +287,7 @@ impl Filesystem for Server {
     ) {
         match self.create_file(parent, name, mode & !umask) {
             Ok((attr, file)) => {
-                reply.created(&NOT_AT_ALL, &attr, Generation(0), self.keep(file), PLAIN);
+                reply.created(&NO_CACHE, &attr, Generation(0), self.keep(file), DIRECT_IO);
             }
             Err(error) => reply.error(errno(&error)),
         }
@@ -360,11 +360,11 @@ impl Filesystem for Server {
     }
 
     fn fsync(&self, _: &Request, ino: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
-        self.settle(Waiting { ino: ino.0, is_names: false, reply });
+        self.settle(PendingFlush { ino: ino.0, is_names: false, reply });
     }
 
     fn fsyncdir(&self, _: &Request, ino: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
-        self.settle(Waiting { ino: ino.0, is_names: true, reply });
+        self.settle(PendingFlush { ino: ino.0, is_names: true, reply });
     }
 
     fn readdir(

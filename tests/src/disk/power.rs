@@ -1,7 +1,7 @@
 //! Models a disk's contents after a power loss. Everything up to the last flushes survives, along
 //! with any part of the later operations.
 
-use super::chance::Chance;
+use super::random::SeededRng;
 use super::{FaultyDisk, Image, Operation};
 
 /// The unit that a disk writes atomically.
@@ -13,7 +13,7 @@ const ALL_SUBSETS: usize = 4;
 
 /// The effect of a power loss on one unflushed operation.
 #[derive(Clone, Copy, Debug)]
-pub enum Fate {
+pub enum CrashOutcome {
     Kept,
     Lost,
     /// The write's data is lost, but the file was extended with zeros.
@@ -98,7 +98,7 @@ impl Outage {
     }
 
     /// Returns the disk's contents after a power loss, given an outcome for each pending operation.
-    pub fn image(&self, fates: &[Fate]) -> Image {
+    pub fn image(&self, fates: &[CrashOutcome]) -> Image {
         let mut image = self.safe.clone();
         for (at, fate) in self.pending.iter().zip(fates) {
             apply(&mut image, &self.operations[*at], *fate);
@@ -107,14 +107,14 @@ impl Outage {
     }
 
     /// Returns one random state that a power loss here could leave.
-    pub fn any_image(&self, chance: &mut Chance) -> Image {
-        let fates: Vec<_> = self.pending.iter().map(|_| any_fate(chance)).collect();
+    pub fn any_image(&self, rng: &mut SeededRng) -> Image {
+        let fates: Vec<_> = self.pending.iter().map(|_| random_outcome(rng)).collect();
         self.image(&fates)
     }
 
     /// Returns states that a power loss here could leave. These are all subsets of the pending
     /// operations if there are few, `random` random states, and each way of tearing the last write.
-    pub fn images(&self, chance: &mut Chance, random: usize) -> Vec<Image> {
+    pub fn images(&self, rng: &mut SeededRng, random: usize) -> Vec<Image> {
         let count = self.pending.len();
         let mut images = Vec::new();
         if count <= ALL_SUBSETS {
@@ -123,17 +123,17 @@ impl Outage {
                 images.push(self.image(&fates));
             }
         } else {
-            images.push(self.image(&vec![Fate::Kept; count]));
-            images.push(self.image(&vec![Fate::Lost; count]));
+            images.push(self.image(&vec![CrashOutcome::Kept; count]));
+            images.push(self.image(&vec![CrashOutcome::Lost; count]));
         }
         for _ in 0..random.min(count * random) {
-            let fates: Vec<_> = (0..count).map(|_| any_fate(chance)).collect();
+            let fates: Vec<_> = (0..count).map(|_| random_outcome(rng)).collect();
             images.push(self.image(&fates));
         }
         let last = self.pending.iter().rposition(|at| is_write(&self.operations[*at], None));
         if let Some(last) = last {
-            for torn in self.tears(self.pending[last], chance) {
-                let mut fates: Vec<_> = (0..count).map(|_| any_fate(chance)).collect();
+            for torn in self.tears(self.pending[last], rng) {
+                let mut fates: Vec<_> = (0..count).map(|_| random_outcome(rng)).collect();
                 fates[last] = torn;
                 images.push(self.image(&fates));
             }
@@ -141,20 +141,20 @@ impl Outage {
         images
     }
 
-    fn tears(&self, operation: usize, chance: &mut Chance) -> Vec<Fate> {
+    fn tears(&self, operation: usize, rng: &mut SeededRng) -> Vec<CrashOutcome> {
         let Operation::Write { bytes, .. } = &self.operations[operation] else {
             return Vec::new();
         };
         let step = if bytes.len() <= 3 * PAGE { SECTOR } else { PAGE };
-        let mut fates: Vec<_> = (0..bytes.len()).step_by(step).map(Fate::Prefix).collect();
+        let mut fates: Vec<_> = (0..bytes.len()).step_by(step).map(CrashOutcome::Prefix).collect();
         for unit in [SECTOR, PAGE] {
-            fates.push(Fate::Units { bytes: unit, bits: chance.number() });
+            fates.push(CrashOutcome::Units { bytes: unit, bits: rng.number() });
             // Only the first unit is missing, or only the last one.
-            fates.push(Fate::Units { bytes: unit, bits: !1 });
+            fates.push(CrashOutcome::Units { bytes: unit, bits: !1 });
             let last = bytes.len().div_ceil(unit).saturating_sub(1);
-            fates.push(Fate::Units { bytes: unit, bits: !(1 << (last % 64)) });
+            fates.push(CrashOutcome::Units { bytes: unit, bits: !(1 << (last % 64)) });
         }
-        fates.push(Fate::SizeOnly);
+        fates.push(CrashOutcome::SizeOnly);
         fates
     }
 }
@@ -174,42 +174,42 @@ fn is_name_in(operation: &Operation, folder: &str) -> bool {
     name.strip_prefix(folder).is_some_and(|rest| !rest.contains('/'))
 }
 
-fn member(subset: u32, at: usize) -> Fate {
-    if subset >> at & 1 == 1 { Fate::Kept } else { Fate::Lost }
+fn member(subset: u32, at: usize) -> CrashOutcome {
+    if subset >> at & 1 == 1 { CrashOutcome::Kept } else { CrashOutcome::Lost }
 }
 
-fn any_fate(chance: &mut Chance) -> Fate {
-    match chance.below(8) {
-        0..3 => Fate::Kept,
-        3..6 => Fate::Lost,
-        6 => Fate::SizeOnly,
-        _ => Fate::Units { bytes: SECTOR, bits: chance.number() },
+fn random_outcome(rng: &mut SeededRng) -> CrashOutcome {
+    match rng.below(8) {
+        0..3 => CrashOutcome::Kept,
+        3..6 => CrashOutcome::Lost,
+        6 => CrashOutcome::SizeOnly,
+        _ => CrashOutcome::Units { bytes: SECTOR, bits: rng.number() },
     }
 }
 
-fn apply(image: &mut Image, operation: &Operation, fate: Fate) {
+fn apply(image: &mut Image, operation: &Operation, fate: CrashOutcome) {
     let Operation::Write { file, offset, bytes } = operation else {
         // Directory operations are atomic.
-        if !matches!(fate, Fate::Lost) {
+        if !matches!(fate, CrashOutcome::Lost) {
             image.apply(operation);
         }
         return;
     };
-    if matches!(fate, Fate::Kept) {
+    if matches!(fate, CrashOutcome::Kept) {
         return image.write(*file, *offset, bytes);
     }
     let keep = |at: usize| match fate {
-        Fate::Kept => true,
-        Fate::Lost | Fate::SizeOnly => false,
-        Fate::Prefix(length) => at < length,
-        Fate::Units { bytes, bits } => bits >> (at / bytes % 64) & 1 == 1,
+        CrashOutcome::Kept => true,
+        CrashOutcome::Lost | CrashOutcome::SizeOnly => false,
+        CrashOutcome::Prefix(length) => at < length,
+        CrashOutcome::Units { bytes, bits } => bits >> (at / bytes % 64) & 1 == 1,
     };
     for (at, sector) in bytes.chunks(SECTOR).enumerate() {
         if keep(at * SECTOR) {
             image.write(*file, offset + at * SECTOR, sector);
         }
     }
-    if matches!(fate, Fate::SizeOnly) {
+    if matches!(fate, CrashOutcome::SizeOnly) {
         image.extend(*file, offset + bytes.len());
     }
 }

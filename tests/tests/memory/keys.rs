@@ -5,46 +5,54 @@ use std::fs;
 use coffer_tests::trace::regions;
 use coffer_tests::{KeyFiles, Node, Trace, skipped, wait_until, wait_until_none};
 
-use super::scan::{open_to_us, places};
+use super::scan::{find_traces, start_readable_daemon};
 
 // Case 38.
 #[test]
 fn keys_are_locked_and_excluded_from_dumps() {
     let Some(node) = Node::for_test() else { return };
-    let Some(daemon) = open_to_us(&node) else { return };
+    let Some(daemon) = start_readable_daemon(&node) else { return };
     if daemon.log().contains("memory cannot be locked") {
         skipped("the locked memory limit is too low");
-        return daemon.end();
+        return daemon.stop();
     }
     let keys = KeyFiles::of(&node);
     for (name, key) in [("disk", keys.disk_key.expose()), ("data", keys.keyring.newest().bytes)] {
-        let found = Trace::of(key).places_in(daemon.pid()).unwrap();
+        let found = Trace::of(key).matches_in(daemon.pid()).unwrap();
         assert!(found.iter().any(|place| place.is_guarded), "the {name} key: {found:?}");
     }
     for region in regions(daemon.pid()).unwrap() {
         let has = |wanted: &str| region.flags.iter().any(|flag| flag == wanted);
         assert_eq!(has("wf"), has("lo"), "guarded pages should be locked: {}", region.line);
-        assert_eq!(has("wf"), has("dd"), "guarded pages should be excluded from dumps: {}", region.line);
+        assert_eq!(
+            has("wf"),
+            has("dd"),
+            "guarded pages should be excluded from dumps: {}",
+            region.line
+        );
     }
     let status = fs::read_to_string(format!("/proc/{}/status", daemon.pid())).unwrap();
     let locked = status.lines().find_map(|line| line.strip_prefix("VmLck:")).unwrap();
     assert_ne!(locked.trim(), "0 kB");
-    daemon.end();
+    daemon.stop();
 }
 
 // Case 37.
 #[test]
 fn destroyed_data_key_is_erased_from_memory() {
     let Some(node) = Node::for_test() else { return };
-    let Some(daemon) = open_to_us(&node) else { return };
+    let Some(daemon) = start_readable_daemon(&node) else { return };
     node.secret("db", b"value");
     let old = Trace::of(KeyFiles::of(&node).keyring.newest().bytes);
-    assert!(!places(&daemon, &old).is_empty(), "the scan should find the key while it is in use");
-    node.coffer(&["swarm", "rotate-keys", "-d"]).said();
+    assert!(
+        !find_traces(&daemon, &old).is_empty(),
+        "the scan should find the key while it is in use"
+    );
+    node.coffer(&["swarm", "rotate-keys", "-d"]).assert_ok();
     wait_until("one epoch is left", || {
         let ring = KeyFiles::of(&node).keyring;
         ring.newest().epoch.0 == 2 && ring.epochs().count() == 1
     });
-    wait_until_none("traces of the old data key", || places(&daemon, &old));
-    daemon.end();
+    wait_until_none("traces of the old data key", || find_traces(&daemon, &old));
+    daemon.stop();
 }

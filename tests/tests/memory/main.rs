@@ -4,6 +4,6 @@
 //! The tests read the daemon's memory as root. `docs/keys.md` describes what they cannot see,
 //! namely kernel buffers and unsaved registers.
 
-mod closed;
 mod keys;
+mod non_dumpable;
 mod scan;

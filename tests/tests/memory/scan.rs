@@ -4,7 +4,7 @@ use std::fs;
 use std::hint::black_box;
 
 use coffer_tests::scratch::random_number;
-use coffer_tests::trace::{Place, may_read_memory_of};
+use coffer_tests::trace::{MemoryMatch, may_read_memory_of};
 use coffer_tests::{Daemon, Node, Run, Trace, skipped, wait_until, wait_until_none};
 use data_encoding::HEXLOWER;
 
@@ -13,39 +13,39 @@ const SIZES: [usize; 3] = [40, 5_000, 500_000];
 
 /// Starts a daemon whose memory we can read. If we lack permission, prints a skip message and
 /// returns `None`.
-pub(crate) fn open_to_us<'a>(node: &'a Node) -> Option<Daemon<'a>> {
+pub(crate) fn start_readable_daemon<'a>(node: &'a Node) -> Option<Daemon<'a>> {
     let daemon = node.start_cluster();
     if !may_read_memory_of(daemon.pid()) {
         skipped("cannot read another process's memory (needs root with CAP_SYS_PTRACE)");
-        daemon.end();
+        daemon.stop();
         return None;
     }
     Some(daemon)
 }
 
 /// Finds a trace in the daemon and its helpers, excluding the tasks themselves.
-pub(crate) fn places(daemon: &Daemon<'_>, trace: &Trace) -> Vec<Place> {
+pub(crate) fn find_traces(daemon: &Daemon<'_>, trace: &Trace) -> Vec<MemoryMatch> {
     let program = |pid: u32| fs::read_link(format!("/proc/{pid}/exe")).ok();
     let own = program(daemon.pid()).expect("the daemon should be running");
     let helpers = daemon.family().into_iter().map(|one| one.pid);
     let helpers = helpers.filter(|pid| program(*pid).as_ref() == Some(&own));
     // Ignore helpers that have exited in the meantime.
-    helpers.flat_map(|pid| trace.places_in(pid).unwrap_or_default()).collect()
+    helpers.flat_map(|pid| trace.matches_in(pid).unwrap_or_default()).collect()
 }
 
 /// Waits until no trace remains, which allows time for the connection to close and free its
 /// buffers.
 #[track_caller]
-fn nothing_is_left(daemon: &Daemon<'_>, trace: &Trace, when: &str) {
-    wait_until_none(&format!("traces of the value {when}"), || places(daemon, trace));
+fn assert_no_traces(daemon: &Daemon<'_>, trace: &Trace, when: &str) {
+    wait_until_none(&format!("traces of the value {when}"), || find_traces(daemon, trace));
 }
 
 /// Asserts that the value is present in guarded pages and nowhere else.
 #[track_caller]
-fn guarded_pages_alone(daemon: &Daemon<'_>, trace: &Trace, when: &str) {
+fn assert_only_in_guarded_pages(daemon: &Daemon<'_>, trace: &Trace, when: &str) {
     let mut found = Vec::new();
     wait_until_none(&format!("traces of the value outside guarded pages {when}"), || {
-        found = places(daemon, trace);
+        found = find_traces(daemon, trace);
         found.iter().filter(|place| !place.is_guarded).cloned().collect()
     });
     assert!(!found.is_empty(), "{when}: the scan should find the value");
@@ -60,69 +60,74 @@ fn refused(run: Run, text: &str) {
 #[test]
 fn api_calls_leave_no_value_in_memory() {
     let Some(node) = Node::for_test() else { return };
-    let Some(daemon) = open_to_us(&node) else { return };
+    let Some(daemon) = start_readable_daemon(&node) else { return };
     for size in SIZES {
         let trace = Trace::new();
         let value = trace.value(size);
-        let left = |when: &str| nothing_is_left(&daemon, &trace, &format!("({size} bytes) {when}"));
+        let left =
+            |when: &str| assert_no_traces(&daemon, &trace, &format!("({size} bytes) {when}"));
         let reading = |args: &[&str]| node.coffer_reading(args, &value);
-        reading(&["secret", "create", "db", "-"]).said();
+        reading(&["secret", "create", "db", "-"]).assert_ok();
         left("after creating");
-        reading(&["secret", "rotate", "db", "-"]).said();
+        reading(&["secret", "rotate", "db", "-"]).assert_ok();
         left("after rotating to the same value");
-        reading(&["secret", "rotate", "--force", "db", "-"]).said();
-        reading(&["secret", "rotate", "--activate=false", "--label", "blue", "db", "-"]).said();
+        reading(&["secret", "rotate", "--force", "db", "-"]).assert_ok();
+        reading(&["secret", "rotate", "--activate=false", "--label", "blue", "db", "-"])
+            .assert_ok();
         left("after rotating");
         refused(reading(&["secret", "create", "db", "-"]), "already exists");
         refused(reading(&["secret", "create", "not/a/name", "-"]), "invalid name");
         refused(reading(&["secret", "rotate", "missing", "-"]), "not found");
         left("after rejected requests");
-        assert_eq!(node.coffer(&["secret", "read", "db"]).said(), String::from_utf8_lossy(&value));
+        assert_eq!(
+            node.coffer(&["secret", "read", "db"]).assert_ok(),
+            String::from_utf8_lossy(&value)
+        );
         left("after its value was read");
-        node.coffer(&["secret", "ls"]).said();
-        node.coffer(&["secret", "inspect", "db"]).said();
-        node.coffer(&["secret", "rollback", "db"]).said();
+        node.coffer(&["secret", "ls"]).assert_ok();
+        node.coffer(&["secret", "inspect", "db"]).assert_ok();
+        node.coffer(&["secret", "rollback", "db"]).assert_ok();
         left("after reading and rolling back");
-        node.coffer(&["secret", "destroy", "-f", "--version", "3", "db"]).said();
-        node.coffer(&["secret", "rm", "db"]).said();
+        node.coffer(&["secret", "destroy", "-f", "--version", "3", "db"]).assert_ok();
+        node.coffer(&["secret", "rm", "db"]).assert_ok();
         left("after removing");
         configs(&node, &value);
         left("after a config was shown and removed");
     }
-    daemon.end();
+    daemon.stop();
 }
 
 /// Exercises configs, whose values also pass through memory in responses.
 fn configs(node: &Node, value: &[u8]) {
-    node.coffer_reading(&["config", "create", "c", "-"], value).said();
-    node.coffer_reading(&["config", "rotate", "--force", "c", "-"], value).said();
-    assert!(node.coffer(&["config", "inspect", "c"]).said().len() > value.len());
-    node.coffer(&["config", "ls"]).said();
-    node.coffer(&["config", "rm", "c"]).said();
+    node.coffer_reading(&["config", "create", "c", "-"], value).assert_ok();
+    node.coffer_reading(&["config", "rotate", "--force", "c", "-"], value).assert_ok();
+    assert!(node.coffer(&["config", "inspect", "c"]).assert_ok().len() > value.len());
+    node.coffer(&["config", "ls"]).assert_ok();
+    node.coffer(&["config", "rm", "c"]).assert_ok();
 }
 
 // Case 37.
 #[test]
 fn batch_create_and_key_rotation_leave_no_plaintext() {
     let Some(node) = Node::for_test() else { return };
-    let Some(daemon) = open_to_us(&node) else { return };
+    let Some(daemon) = start_readable_daemon(&node) else { return };
     let trace = Trace::new();
     let folder = node.scratch().path("many");
     fs::create_dir(&folder).unwrap();
     for count in 0..100 {
         fs::write(folder.join(format!("s{count}")), trace.value(30 + count * 100)).unwrap();
     }
-    node.coffer(&["secret", "create", "--from-dir", folder.to_str().unwrap()]).said();
-    nothing_is_left(&daemon, &trace, "after a batch");
+    node.coffer(&["secret", "create", "--from-dir", folder.to_str().unwrap()]).assert_ok();
+    assert_no_traces(&daemon, &trace, "after a batch");
     let keyring = node.state_dir().join("cluster/keyring");
     let before = fs::read(&keyring).unwrap();
-    node.coffer(&["swarm", "rotate-keys", "-d"]).said();
+    node.coffer(&["swarm", "rotate-keys", "-d"]).assert_ok();
     wait_until("the data key has been rotated", || {
         let now = fs::read(&keyring).unwrap();
         now != before && now.len() == before.len()
     });
-    nothing_is_left(&daemon, &trace, "after every value was re-encrypted");
-    daemon.end();
+    assert_no_traces(&daemon, &trace, "after every value was re-encrypted");
+    daemon.stop();
 }
 
 // Case 37.
@@ -132,28 +137,28 @@ fn task_secrets_stay_only_in_guarded_pages() {
     if fs::File::options().read(true).write(true).open("/dev/fuse").is_err() {
         return skipped("needs /dev/fuse: without it, the value is stored in in-memory files");
     }
-    let Some(daemon) = open_to_us(&node) else { return };
+    let Some(daemon) = start_readable_daemon(&node) else { return };
     let (first, second, third) = (Trace::new(), Trace::new(), Trace::new());
-    node.coffer_reading(&["secret", "create", "db", "-"], &first.value(70_000)).said();
+    node.coffer_reading(&["secret", "create", "db", "-"], &first.value(70_000)).assert_ok();
     // The task repeatedly prints the file's length, which identifies the version.
     let script = "while :; do wc -c < /run/secrets/db; sleep 0.1; done";
     let create = ["service", "create", "-q", "-d", "--name", "web", "--secret", "db", "--"];
-    node.coffer(&[&create[..], &["sh", "-c", script]].concat()).said();
+    node.coffer(&[&create[..], &["sh", "-c", script]].concat()).assert_ok();
     node.logs_with("web", "70000");
-    guarded_pages_alone(&daemon, &first, "while a task reads it");
-    node.coffer_reading(&["secret", "rotate", "db", "-"], &second.value(80_000)).said();
+    assert_only_in_guarded_pages(&daemon, &first, "while a task reads it");
+    node.coffer_reading(&["secret", "rotate", "db", "-"], &second.value(80_000)).assert_ok();
     node.logs_with("web", "80000");
-    guarded_pages_alone(&daemon, &second, "after a live rotation");
+    assert_only_in_guarded_pages(&daemon, &second, "after a live rotation");
     // The previous revision is kept for reads in progress, but older ones are not.
-    node.coffer_reading(&["secret", "rotate", "db", "-"], &third.value(90_000)).said();
+    node.coffer_reading(&["secret", "rotate", "db", "-"], &third.value(90_000)).assert_ok();
     node.logs_with("web", "90000");
-    guarded_pages_alone(&daemon, &third, "after it was rotated again");
-    nothing_is_left(&daemon, &first, "that the task no longer holds");
-    node.coffer(&["service", "rm", "web"]).said();
-    nothing_is_left(&daemon, &second, "in the previous version, after the task has stopped");
-    nothing_is_left(&daemon, &third, "after the task has stopped");
-    node.coffer(&["secret", "rm", "db"]).said();
-    daemon.end();
+    assert_only_in_guarded_pages(&daemon, &third, "after it was rotated again");
+    assert_no_traces(&daemon, &first, "that the task no longer holds");
+    node.coffer(&["service", "rm", "web"]).assert_ok();
+    assert_no_traces(&daemon, &second, "in the previous version, after the task has stopped");
+    assert_no_traces(&daemon, &third, "after the task has stopped");
+    node.coffer(&["secret", "rm", "db"]).assert_ok();
+    daemon.stop();
 }
 
 /// The task's init process also reads the value, in order to pass it to the command.
@@ -163,16 +168,16 @@ fn env_secret_is_erased_from_helper_processes() {
     if fs::File::options().read(true).write(true).open("/dev/fuse").is_err() {
         return skipped("needs /dev/fuse: without it, the value is stored in in-memory files");
     }
-    let Some(daemon) = open_to_us(&node) else { return };
+    let Some(daemon) = start_readable_daemon(&node) else { return };
     // Use text, because an environment variable cannot hold arbitrary bytes.
     let trace = Trace::of(format!("{:016x}", random_number()).repeat(9).as_bytes());
-    node.coffer_reading(&["secret", "create", "db", "-"], &trace.value(70_000)).said();
+    node.coffer_reading(&["secret", "create", "db", "-"], &trace.value(70_000)).assert_ok();
     let create = ["service", "create", "-q", "-d", "--name", "web", "--secret", "source=db,env=DB"];
     let command = ["--", "sh", "-c", "echo ${#DB}; exec sleep 1000"];
-    node.coffer(&[&create[..], &command].concat()).said();
+    node.coffer(&[&create[..], &command].concat()).assert_ok();
     node.logs_with("web", "70000");
-    guarded_pages_alone(&daemon, &trace, "while a command has it in its environment");
-    daemon.end();
+    assert_only_in_guarded_pages(&daemon, &trace, "while a command has it in its environment");
+    daemon.stop();
 }
 
 /// Guards against the other tests passing only because the scanner is broken.
@@ -189,11 +194,14 @@ fn scanner_finds_fragments_in_any_encoding() {
             let mut memory = vec![0_u8; 64];
             memory[shift..shift + piece.len()].copy_from_slice(piece);
             assert!(trace.first_in(&memory).is_some(), "piece {count} at {shift}");
-            assert!(Trace::new().first_in(&memory).is_none(), "an unrelated trace should not match");
+            assert!(
+                Trace::new().first_in(&memory).is_none(),
+                "an unrelated trace should not match"
+            );
         }
     }
     if may_read_memory_of(own) {
-        let seen = trace.places_in(own).unwrap();
+        let seen = trace.matches_in(own).unwrap();
         assert!(seen.iter().any(|place| place.region.contains("heap") || !place.is_guarded));
         let guarded = Trace::new();
         let length = value.len();
@@ -201,7 +209,7 @@ fn scanner_finds_fragments_in_any_encoding() {
             bytes.copy_from_slice(&guarded.value(length));
         });
         let pages = pages.unwrap();
-        let seen = guarded.places_in(own).unwrap();
+        let seen = guarded.matches_in(own).unwrap();
         assert_eq!(seen.iter().any(|place| place.is_guarded), pages.is_locked(), "{seen:?}");
     }
     black_box(value);

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use coffer_runner::{LaunchError, LaunchSpec, SecretVariable, StopError, TaskExit, launch};
 
-use crate::fixture::{Case, DYNAMIC, ROOT, SECRET, said, seen, shell, spec, start};
-use crate::look::{children, lives, until};
+use crate::fixture::{Case, DYNAMIC, ROOT, SECRET, run_task, shell, spec, start, task_stdout};
+use crate::inspect::{children, is_alive, until};
 
 /// Builds a table of named test cases.
 macro_rules! cases {
@@ -16,20 +16,20 @@ macro_rules! cases {
 pub(crate) use cases;
 
 pub(crate) const CASES: &[(&str, Case)] = cases![
-    a_task_ends_as_its_command_does,
-    the_first_process_ends_as_the_command_does,
+    task_reports_the_command_exit_status,
+    init_process_exits_with_the_command,
     only_three_descriptors_are_inherited,
-    nothing_of_the_daemon_is_inherited,
-    the_environment_is_what_was_given,
-    a_secret_is_in_the_environment_and_in_its_file,
-    a_host_name_is_the_tasks_own,
-    a_command_that_cannot_start_is_told,
-    a_missing_directory_is_told,
-    a_mebibyte_of_output_arrives,
-    a_long_environment_arrives,
+    daemon_process_state_is_not_inherited,
+    environment_matches_the_spec,
+    secret_is_available_as_variable_and_file,
+    task_can_have_its_own_hostname,
+    exec_failures_are_reported,
+    missing_directory_is_reported,
+    large_output_is_delivered,
+    large_environment_is_passed,
 ];
 
-async fn a_task_ends_as_its_command_does() {
+async fn task_reports_the_command_exit_status() {
     let rows = [
         ("exit 0", TaskExit::Exited(0)),
         ("exit 7", TaskExit::Exited(7)),
@@ -39,18 +39,18 @@ async fn a_task_ends_as_its_command_does() {
     ];
     for user in [DYNAMIC, ROOT] {
         for (script, expected) in &rows {
-            assert_eq!(&seen(shell(user, script)).await.exit, expected, "{script}");
+            assert_eq!(&run_task(shell(user, script)).await.exit, expected, "{script}");
         }
     }
 }
 
-async fn the_first_process_ends_as_the_command_does() {
+async fn init_process_exits_with_the_command() {
     let mut task = start(&shell(DYNAMIC, "exit 3")).await.unwrap();
     let handle = task.stop_handle();
     assert_eq!(task.wait().await, TaskExit::Exited(3));
     assert_eq!(task.wait().await, TaskExit::Exited(3));
     assert_eq!(handle.signal(1).await, Err(StopError::Ended));
-    assert!(!lives(task.init_pid()));
+    assert!(!is_alive(task.init_pid()));
 }
 
 async fn only_three_descriptors_are_inherited() {
@@ -58,7 +58,7 @@ async fn only_three_descriptors_are_inherited() {
     let open = rustix::fs::OFlags::RDONLY;
     let leaked = rustix::fs::open("/etc/passwd", open, rustix::fs::Mode::empty()).unwrap();
     for user in [DYNAMIC, ROOT] {
-        let listed = said(shell(user, "ls -l /proc/self/fd | grep -v /proc/")).await;
+        let listed = task_stdout(shell(user, "ls -l /proc/self/fd | grep -v /proc/")).await;
         let ends: Vec<&str> = listed.lines().filter_map(|l| l.split(' ').next_back()).collect();
         assert_eq!(ends.len(), 4, "{listed}");
         assert!(ends[1] == "/dev/null" && ends[2].starts_with("pipe:"), "{listed}");
@@ -66,37 +66,37 @@ async fn only_three_descriptors_are_inherited() {
     drop(leaked);
 }
 
-async fn nothing_of_the_daemon_is_inherited() {
+async fn daemon_process_state_is_not_inherited() {
     let script = "umask; ulimit -c; ulimit -Hc; pwd; cat /proc/self/oom_score_adj; \
                   ps -o sid= -p $$ | tr -d ' '; grep -E 'Sig(Blk|Ign)' /proc/self/status";
-    let out = said(LaunchSpec { workdir: "/usr".into(), ..shell(DYNAMIC, script) }).await;
+    let out = task_stdout(LaunchSpec { workdir: "/usr".into(), ..shell(DYNAMIC, script) }).await;
     let none = "0000000000000000";
     assert_eq!(out, format!("0022\n0\n0\n/usr\n0\n1\nSigBlk:\t{none}\nSigIgn:\t{none}\n"));
     // If the kernel supports keyrings, the task must hold only its own session keyring.
-    let rings = said(shell(DYNAMIC, "cat /proc/keys || true")).await;
+    let rings = task_stdout(shell(DYNAMIC, "cat /proc/keys || true")).await;
     assert!(!rings.contains("_uid"), "{rings}");
 }
 
-async fn the_environment_is_what_was_given() {
+async fn environment_matches_the_spec() {
     let env = ["A=1", "B=x=y", "A=2"].map(str::to_owned).to_vec();
-    let out = said(LaunchSpec { env, ..spec(DYNAMIC, &["env"]) }).await;
+    let out = task_stdout(LaunchSpec { env, ..spec(DYNAMIC, &["env"]) }).await;
     let mut lines: Vec<&str> = out.lines().collect();
     lines.sort_unstable();
     let path = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
     assert_eq!(lines, ["A=2", "B=x=y", "HOME=/", path]);
     let env = ["PATH=/bin", "HOME=/tmp"].map(str::to_owned).to_vec();
-    let out = said(LaunchSpec { env, ..shell(DYNAMIC, "echo $PATH $HOME") }).await;
+    let out = task_stdout(LaunchSpec { env, ..shell(DYNAMIC, "echo $PATH $HOME") }).await;
     assert_eq!(out, "/bin /tmp\n");
 }
 
-async fn a_secret_is_in_the_environment_and_in_its_file() {
+async fn secret_is_available_as_variable_and_file() {
     let with = |file: &str, spec: LaunchSpec| {
         let (name, secret) = ("PW".to_owned(), "pw".to_owned());
         let variables = vec![SecretVariable { name, secret, file: file.to_owned() }];
         LaunchSpec { variables, ..spec }
     };
     for user in [DYNAMIC, ROOT] {
-        let out = said(with("s", shell(user, "echo $PW; cat /run/secrets/s"))).await;
+        let out = task_stdout(with("s", shell(user, "echo $PW; cat /run/secrets/s"))).await;
         assert_eq!(out, format!("{SECRET}\n{SECRET}"));
     }
     let error = start(&with("none", spec(DYNAMIC, &["true"]))).await.err().unwrap();
@@ -106,17 +106,17 @@ async fn a_secret_is_in_the_environment_and_in_its_file() {
     );
 }
 
-async fn a_host_name_is_the_tasks_own() {
+async fn task_can_have_its_own_hostname() {
     let hostname = Some("web-1.example".to_owned());
     for user in [DYNAMIC, ROOT] {
         let named = LaunchSpec { hostname: hostname.clone(), ..spec(user, &["uname", "-n"]) };
-        assert_eq!(said(named).await, "web-1.example\n");
+        assert_eq!(task_stdout(named).await, "web-1.example\n");
     }
     let own = rustix::system::uname().nodename().to_string_lossy().into_owned();
-    assert_eq!(said(spec(DYNAMIC, &["uname", "-n"])).await, format!("{own}\n"));
+    assert_eq!(task_stdout(spec(DYNAMIC, &["uname", "-n"])).await, format!("{own}\n"));
 }
 
-async fn a_command_that_cannot_start_is_told() {
+async fn exec_failures_are_reported() {
     let rows = [
         ("no-such-thing", 127, "exec: \"no-such-thing\": not found in the task's PATH"),
         ("/no/such", 127, "exec: \"/no/such\": no such file, or its interpreter is missing"),
@@ -141,7 +141,7 @@ async fn a_command_that_cannot_start_is_told() {
     until("the helpers are reaped", || children() == 0).await;
 }
 
-async fn a_missing_directory_is_told() {
+async fn missing_directory_is_reported() {
     let missing = LaunchSpec { workdir: "/no/such".into(), ..spec(DYNAMIC, &["true"]) };
     let error = start(&missing).await.err().unwrap();
     assert_eq!(
@@ -156,9 +156,9 @@ async fn a_missing_directory_is_told() {
     assert!(error.to_string().starts_with("mounting the secrets: /run/secrets:"), "{error}");
 }
 
-async fn a_mebibyte_of_output_arrives() {
+async fn large_output_is_delivered() {
     let script = "head -c 1048576 /dev/zero; head -c 1048576 /dev/zero >&2";
-    let end = seen(shell(DYNAMIC, script)).await;
+    let end = run_task(shell(DYNAMIC, script)).await;
     assert_eq!((end.out.len(), end.err.len()), (1 << 20, 1 << 20));
     // A task that blocks on a full output pipe can still be stopped.
     let mut task = start(&spec(DYNAMIC, &["yes"])).await.unwrap();
@@ -169,9 +169,9 @@ async fn a_mebibyte_of_output_arrives() {
     assert_eq!(task.wait().await, TaskExit::Signalled(13), "the task should be killed by SIGPIPE");
 }
 
-async fn a_long_environment_arrives() {
+async fn large_environment_is_passed() {
     let env: Vec<String> = (0..20).map(|n| format!("V{n}={}", "x".repeat(50_000))).collect();
-    let out = said(LaunchSpec { env, ..shell(DYNAMIC, "env | wc -c") }).await;
+    let out = task_stdout(LaunchSpec { env, ..shell(DYNAMIC, "env | wc -c") }).await;
     assert!(out.trim().parse::<usize>().unwrap() > 1_000_000, "{out}");
     let too_long =
         LaunchSpec { env: vec![format!("A={}", "x".repeat(300_000))], ..spec(DYNAMIC, &["true"]) };

@@ -70,16 +70,17 @@ pub(crate) const REFUSED: &str = "umount /run/secrets: 22\numount /run: 22\n\
 pub(crate) fn attack(more: &[String]) -> ExitCode {
     coffer_memory::sys::unshare_user().unwrap();
     coffer_memory::sys::unshare_mounts().unwrap();
-    let told = |answer: Result<(), Errno>| answer.map_or_else(|errno| errno.raw_os_error(), |()| 0);
+    let errno_of =
+        |answer: Result<(), Errno>| answer.map_or_else(|errno| errno.raw_os_error(), |()| 0);
     let usual = ["/run/secrets", "/run", "/proc", "/tmp"];
     let unmount = |path: &str| {
         let answer = rustix::mount::unmount(path, UnmountFlags::DETACH);
-        println!("umount {path}: {}", told(answer));
+        println!("umount {path}: {}", errno_of(answer));
     };
     usual.into_iter().for_each(unmount);
     for path in ["/run/secrets", "/run"] {
         let answer = rustix::mount::mount_remount(path, MountFlags::BIND, c"");
-        println!("remount {path}: {}", told(answer));
+        println!("remount {path}: {}", errno_of(answer));
     }
     more.iter().map(String::as_str).for_each(unmount);
     ExitCode::SUCCESS
@@ -140,29 +141,29 @@ pub(crate) fn silent_mount() -> Option<(OwnedFd, fs::File)> {
 }
 
 pub(crate) async fn start(spec: &LaunchSpec) -> Result<RunningTask, LaunchError> {
-    launch(spec, secrets(spec.user)).await?.go().await
+    launch(spec, secrets(spec.user)).await?.start().await
 }
 
-pub(crate) struct Seen {
+pub(crate) struct FinishedTask {
     pub(crate) exit: TaskExit,
     pub(crate) out: String,
     pub(crate) err: String,
 }
 
 /// Runs a task to completion.
-pub(crate) async fn seen(spec: LaunchSpec) -> Seen {
+pub(crate) async fn run_task(spec: LaunchSpec) -> FinishedTask {
     let mut task = start(&spec).await.unwrap();
     let TaskOutput { mut stdout, mut stderr } = task.take_output().unwrap();
     let (mut out, mut err) = (String::new(), String::new());
     let (a, b) = tokio::join!(stdout.read_to_string(&mut out), stderr.read_to_string(&mut err));
     a.unwrap();
     b.unwrap();
-    Seen { exit: task.wait().await, out, err }
+    FinishedTask { exit: task.wait().await, out, err }
 }
 
 /// Runs a task, asserts that it succeeds, and returns its output.
-pub(crate) async fn said(spec: LaunchSpec) -> String {
-    let Seen { exit, out, err } = seen(spec).await;
+pub(crate) async fn task_stdout(spec: LaunchSpec) -> String {
+    let FinishedTask { exit, out, err } = run_task(spec).await;
     assert_eq!((exit, err.as_str()), (TaskExit::Exited(0), ""), "{out}");
     out
 }

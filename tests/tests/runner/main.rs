@@ -5,7 +5,7 @@
 
 mod cases;
 mod fixture;
-mod look;
+mod inspect;
 mod reach;
 mod rootless;
 mod stops;
@@ -62,7 +62,9 @@ fn run(tables: &[&[(&str, Case)]], part: &str) -> ExitCode {
     let mut failed = 0;
     for (name, case) in &chosen {
         let outcome = catch_unwind(|| {
-            runtime.block_on(async { tokio::time::timeout(LIMIT, case()).await.expect("the test case timed out") });
+            runtime.block_on(async {
+                tokio::time::timeout(LIMIT, case()).await.expect("the test case timed out")
+            });
         });
         println!("test {name} ... {}", if outcome.is_ok() { "ok" } else { "FAILED" });
         failed += usize::from(outcome.is_err());

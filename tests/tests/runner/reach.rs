@@ -8,10 +8,10 @@ use tokio::io::AsyncReadExt;
 
 use crate::cases::cases;
 use crate::fixture::{
-    BASE, Case, DYNAMIC, GID, REFUSED, ROOT, SECRET, UID, mark, program, said, secrets, seen,
-    shell, silent_mount, spec, start,
+    BASE, Case, DYNAMIC, GID, REFUSED, ROOT, SECRET, UID, mark, program, run_task, secrets, shell,
+    silent_mount, spec, start, task_stdout,
 };
-use crate::look::field;
+use crate::inspect::field;
 
 pub(crate) const CASES: &[(&str, Case)] = cases![
     dynamic_user_has_no_privileges,
@@ -28,7 +28,7 @@ pub(crate) const CASES: &[(&str, Case)] = cases![
 ];
 
 async fn dynamic_user_has_no_privileges() {
-    let status = said(spec(DYNAMIC, &["cat", "/proc/self/status"])).await;
+    let status = task_stdout(spec(DYNAMIC, &["cat", "/proc/self/status"])).await;
     for set in ["CapInh", "CapPrm", "CapEff", "CapBnd", "CapAmb"] {
         assert_eq!(field(&status, set), "0000000000000000", "{set}");
     }
@@ -55,7 +55,7 @@ async fn namespace_root_is_unprivileged_on_the_host() {
     assert!(field(&init, "Uid").starts_with(&BASE.to_string()), "{init}");
     assert_eq!(field(&init, "NoNewPrivs"), "1");
     let script = "stat -c %u /run/secrets/s; setpriv --reuid 5 --regid 5 --clear-groups id -u";
-    assert_eq!(said(shell(ROOT, script)).await, "0\n5\n");
+    assert_eq!(task_stdout(shell(ROOT, script)).await, "0\n5\n");
 }
 
 // Case 4.
@@ -66,9 +66,9 @@ async fn run_contains_only_secrets() {
     let host = std::fs::read_to_string("/proc/self/mountinfo").unwrap();
     let host: Vec<_> = host.lines().map(device).collect();
     for user in [DYNAMIC, ROOT] {
-        let out = said(shell(user, "ls -A /run /run/secrets; cat /run/secrets/s")).await;
+        let out = task_stdout(shell(user, "ls -A /run /run/secrets; cat /run/secrets/s")).await;
         assert_eq!(out, format!("/run:\nsecrets\n\n/run/secrets:\ns\n{SECRET}"));
-        let flags = said(shell(user, "grep ' /run' /proc/self/mountinfo")).await;
+        let flags = task_stdout(shell(user, "grep ' /run' /proc/self/mountinfo")).await;
         let own: Vec<_> = flags.lines().filter(|line| !host.contains(&device(line))).collect();
         for line in &own {
             let options = line.split(' ').nth(5).unwrap();
@@ -97,10 +97,10 @@ async fn secrets_cannot_be_unmounted_or_written() {
     ];
     for user in [DYNAMIC, ROOT] {
         for attempt in attempts {
-            let end = seen(shell(user, attempt)).await;
+            let end = run_task(shell(user, attempt)).await;
             assert!(!matches!(end.exit, TaskExit::Exited(0 | 127)), "{user:?} {attempt}");
         }
-        assert_eq!(said(spec(user, &[program(), "attack"])).await, REFUSED);
+        assert_eq!(task_stdout(spec(user, &[program(), "attack"])).await, REFUSED);
     }
 }
 
@@ -110,7 +110,7 @@ async fn setup_does_not_access_the_secrets_mount() {
         return;
     };
     let prepared = launch(&shell(DYNAMIC, "exit 9"), mount).await.unwrap();
-    let mut task = prepared.go().await.unwrap();
+    let mut task = prepared.start().await.unwrap();
     assert_eq!(task.wait().await, TaskExit::Exited(9));
     drop(device);
 }
@@ -136,7 +136,7 @@ async fn resolv_conf_is_present_and_read_only() {
     let script =
         "cat /etc/resolv.conf; find /run | sort; (echo x >> /run/names/below/file) 2> /dev/null";
     for user in [DYNAMIC, ROOT] {
-        let end = seen(shell(user, script)).await;
+        let end = run_task(shell(user, script)).await;
         let found = "/run\n/run/names\n/run/names/below\n/run/names/below/file\n";
         let secrets = "/run/secrets\n/run/secrets/s\n";
         assert_eq!(end.out, format!("resolver\n{found}{secrets}"));
@@ -145,11 +145,13 @@ async fn resolv_conf_is_present_and_read_only() {
 }
 
 async fn task_sees_only_its_own_processes() {
-    let out = said(shell(DYNAMIC, "ls /proc > /tmp/p; grep -cE '^[0-9]+$' /tmp/p; echo $$")).await;
+    let out =
+        task_stdout(shell(DYNAMIC, "ls /proc > /tmp/p; grep -cE '^[0-9]+$' /tmp/p; echo $$")).await;
     assert_eq!(out, "3\n2\n", "expected init, the shell and ls");
     for kind in ["pid", "mnt", "ipc"] {
         let own = std::fs::read_link(format!("/proc/self/ns/{kind}")).unwrap();
-        let theirs = said(spec(DYNAMIC, &["readlink", &format!("/proc/self/ns/{kind}")])).await;
+        let theirs =
+            task_stdout(spec(DYNAMIC, &["readlink", &format!("/proc/self/ns/{kind}")])).await;
         assert_ne!(theirs.trim_end(), own.to_str().unwrap(), "{kind}");
     }
     let prepared = launch(&spec(DYNAMIC, &["true"]), secrets(DYNAMIC)).await.unwrap();
@@ -162,10 +164,10 @@ async fn task_sees_only_its_own_processes() {
 // Case 37.
 async fn task_cannot_reach_its_init_process() {
     for user in [DYNAMIC, ROOT] {
-        let out = said(shell(user, "kill -9 1; sleep 0.05; kill -TERM 1; echo here")).await;
+        let out = task_stdout(shell(user, "kill -9 1; sleep 0.05; kill -TERM 1; echo here")).await;
         assert_eq!(out, "here\n");
         for file in ["environ", "maps", "exe", "fd/0", "mem", "root/etc/passwd"] {
-            let end = seen(shell(user, &format!("head -c1 /proc/1/{file}"))).await;
+            let end = run_task(shell(user, &format!("head -c1 /proc/1/{file}"))).await;
             assert_eq!(end.exit, TaskExit::Exited(1), "{file}: {}", end.err);
         }
     }
@@ -176,13 +178,13 @@ async fn temporary_directories_are_private() {
         let marker = format!("{place}/coffer-runner-{}", mark());
         std::fs::File::create(&marker).unwrap().write_all(b"host").unwrap();
         let script = format!("ls -A {place}; echo x > {place}/from-task; cat {place}/from-task");
-        assert_eq!(said(shell(DYNAMIC, &script)).await, "x\n", "{place}");
+        assert_eq!(task_stdout(shell(DYNAMIC, &script)).await, "x\n", "{place}");
         std::fs::remove_file(&marker).unwrap();
         assert!(!std::path::Path::new(place).join("from-task").exists());
     }
-    assert_eq!(said(shell(DYNAMIC, "ls -A /dev/pts")).await, "ptmx\n");
-    assert_eq!(said(shell(DYNAMIC, "echo x > /dev/null; ls /sys > /dev/null")).await, "");
-    let full = seen(shell(DYNAMIC, "head -c 100m /dev/zero > /tmp/full")).await;
+    assert_eq!(task_stdout(shell(DYNAMIC, "ls -A /dev/pts")).await, "ptmx\n");
+    assert_eq!(task_stdout(shell(DYNAMIC, "echo x > /dev/null; ls /sys > /dev/null")).await, "");
+    let full = run_task(shell(DYNAMIC, "head -c 100m /dev/zero > /tmp/full")).await;
     assert_eq!(full.exit, TaskExit::Exited(1), "{}", full.err);
 }
 
@@ -191,11 +193,11 @@ async fn hidden_directories_are_empty() {
     std::fs::create_dir_all(directory.join("below")).unwrap();
     let script = format!("ls -A {0}; touch {0}/x 2>&1 || echo refused", directory.display());
     let hide = vec![directory.clone()];
-    let out = said(LaunchSpec { hide: hide.clone(), ..shell(ROOT, &script) }).await;
+    let out = task_stdout(LaunchSpec { hide: hide.clone(), ..shell(ROOT, &script) }).await;
     assert!(out.contains("Read-only") && out.ends_with("refused\n"), "{out}");
     for user in [DYNAMIC, ROOT] {
         let attack = spec(user, &[program(), "attack", directory.to_str().unwrap()]);
-        let out = said(LaunchSpec { hide: hide.clone(), ..attack }).await;
+        let out = task_stdout(LaunchSpec { hide: hide.clone(), ..attack }).await;
         assert_eq!(out, format!("{REFUSED}umount {}: 22\n", directory.display()));
     }
     std::fs::remove_dir_all(&directory).unwrap();

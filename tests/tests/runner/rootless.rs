@@ -7,9 +7,10 @@ use coffer_runner::{LaunchError, LaunchSpec, TaskExit, TaskUser, launch};
 
 use crate::cases::cases;
 use crate::fixture::{
-    Case, DYNAMIC, REFUSED, ROOT, SECRET, mark, program, said, secrets, seen, shell, spec, start,
+    Case, DYNAMIC, REFUSED, ROOT, SECRET, mark, program, run_task, secrets, shell, spec, start,
+    task_stdout,
 };
-use crate::look::{children, descriptors, field, kill, parent_of, processes_with, until};
+use crate::inspect::{children, descriptors, field, kill, parent_of, processes_with, until};
 
 const USER: TaskUser = TaskUser::Rootless;
 
@@ -26,31 +27,32 @@ pub(crate) const CASES: &[(&str, Case)] = cases![
     many_tasks_leave_nothing_behind,
 ];
 
-pub(crate) const WITHOUT_PRIVILEGE: &[(&str, Case)] = cases![unprivileged_daemon_gets_a_clear_error];
+pub(crate) const WITHOUT_PRIVILEGE: &[(&str, Case)] =
+    cases![unprivileged_daemon_gets_a_clear_error];
 
 async fn task_exits_with_its_commands_status() {
-    assert_eq!(seen(shell(USER, "exit 7")).await.exit, TaskExit::Exited(7));
-    assert_eq!(seen(shell(USER, "kill -9 $$")).await.exit, TaskExit::Signalled(9));
+    assert_eq!(run_task(shell(USER, "exit 7")).await.exit, TaskExit::Exited(7));
+    assert_eq!(run_task(shell(USER, "kill -9 $$")).await.exit, TaskExit::Signalled(9));
 }
 
 async fn task_has_no_privileges() {
-    let status = said(spec(USER, &["cat", "/proc/self/status"])).await;
+    let status = task_stdout(spec(USER, &["cat", "/proc/self/status"])).await;
     for set in ["CapInh", "CapPrm", "CapEff", "CapBnd", "CapAmb"] {
         assert_eq!(field(&status, set), "0000000000000000", "{set}");
     }
     assert_eq!(field(&status, "NoNewPrivs"), "1");
-    let map = said(spec(USER, &["cat", "/proc/self/uid_map"])).await;
+    let map = task_stdout(spec(USER, &["cat", "/proc/self/uid_map"])).await;
     let numbers: Vec<&str> = map.split_whitespace().collect();
     assert_eq!(numbers[0], "0");
     assert_eq!(numbers[2], "1");
     let own = std::fs::read_link("/proc/self/ns/user").unwrap();
-    let theirs = said(spec(USER, &["readlink", "/proc/self/ns/user"])).await;
+    let theirs = task_stdout(spec(USER, &["readlink", "/proc/self/ns/user"])).await;
     assert_ne!(theirs.trim_end(), own.to_str().unwrap());
 }
 
 // Case 4.
 async fn run_contains_only_secrets() {
-    let out = said(shell(USER, "ls -A /run; cat /run/secrets/s")).await;
+    let out = task_stdout(shell(USER, "ls -A /run; cat /run/secrets/s")).await;
     assert_eq!(out, format!("secrets\n{SECRET}"));
 }
 
@@ -64,31 +66,33 @@ async fn nothing_can_be_unmounted() {
         "chmod 777 /run/secrets/s",
     ];
     for attempt in attempts {
-        let end = seen(shell(USER, attempt)).await;
+        let end = run_task(shell(USER, attempt)).await;
         assert!(!matches!(end.exit, TaskExit::Exited(0 | 127)), "{attempt}");
     }
-    assert_eq!(said(spec(USER, &[program(), "attack"])).await, REFUSED);
+    assert_eq!(task_stdout(spec(USER, &[program(), "attack"])).await, REFUSED);
 }
 
 async fn the_daemons_directories_are_hidden() {
     // Any non-empty directory will do, regardless of its owner.
     let path = "/usr/share";
     let hide = vec![path.into()];
-    let shown = said(LaunchSpec { hide, ..spec(USER, &["ls", "-A", path]) }).await;
+    let shown = task_stdout(LaunchSpec { hide, ..spec(USER, &["ls", "-A", path]) }).await;
     assert_eq!(shown, "");
     let hide = vec![path.into()];
-    let out = said(LaunchSpec { hide, ..spec(USER, &[program(), "attack", path]) }).await;
+    let out = task_stdout(LaunchSpec { hide, ..spec(USER, &[program(), "attack", path]) }).await;
     assert_eq!(out, format!("{REFUSED}umount {path}: 22\n"));
 }
 
 async fn the_daemon_is_out_of_reach() {
-    let out =
-        said(shell(USER, "ls /proc > /tmp/p; grep -cE '^[0-9]+$' /tmp/p; kill -9 1; echo here"))
-            .await;
+    let out = task_stdout(shell(
+        USER,
+        "ls /proc > /tmp/p; grep -cE '^[0-9]+$' /tmp/p; kill -9 1; echo here",
+    ))
+    .await;
     assert_eq!(out, "3\nhere\n");
     for file in ["environ", "maps", "exe", "fd/0", "mem", "root/etc/passwd"] {
         for prefix in ["", "unshare -Ur "] {
-            let end = seen(shell(USER, &format!("{prefix}head -c1 /proc/1/{file}"))).await;
+            let end = run_task(shell(USER, &format!("{prefix}head -c1 /proc/1/{file}"))).await;
             assert_eq!(end.exit, TaskExit::Exited(1), "{file}: {}", end.err);
         }
     }
@@ -113,15 +117,15 @@ async fn another_user_is_refused_clearly() {
     other.user = DYNAMIC;
     let secrets = secrets(USER);
     let error = launch(&other, secrets).await.err().unwrap();
-    assert!(matches!(error, LaunchError::Step { .. }), "{error}");
+    assert!(matches!(error, LaunchError::LaunchStep { .. }), "{error}");
 }
 
 // Case 68.
 async fn many_tasks_leave_nothing_behind() {
-    drop(seen(shell(USER, "true")).await);
+    drop(run_task(shell(USER, "true")).await);
     let before = descriptors();
     for _ in 0..20 {
-        assert_eq!(said(shell(USER, "echo x")).await, "x\n");
+        assert_eq!(task_stdout(shell(USER, "echo x")).await, "x\n");
     }
     until("all children are reaped", || children() == 0).await;
     until("all descriptors are closed", || descriptors() <= before).await;

@@ -5,15 +5,17 @@ use std::os::unix::process::CommandExt;
 use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
-use coffer_runner::{LaunchError, LaunchSpec, Probed, StopError, TaskExit, launch};
+use coffer_runner::{LaunchError, LaunchSpec, ProbeOutcome, StopError, TaskExit, launch};
 use tokio::io::AsyncReadExt;
 
 use crate::cases::cases;
-use crate::fixture::{Case, DYNAMIC, ROOT, mark, program, said, secrets, seen, shell, spec, start};
-use crate::look::{children, descriptors, kill, lives, parent_of, processes_with, until};
+use crate::fixture::{
+    Case, DYNAMIC, ROOT, mark, program, run_task, secrets, shell, spec, start, task_stdout,
+};
+use crate::inspect::{children, descriptors, is_alive, kill, parent_of, processes_with, until};
 
 /// The ID of an unprivileged user, which does not need an account.
-const SOMEBODY: u32 = 61_236;
+const UNPRIVILEGED_UID: u32 = 61_236;
 
 pub(crate) const CASES: &[(&str, Case)] = cases![
     orphans_are_reaped,
@@ -36,7 +38,7 @@ pub(crate) const CASES: &[(&str, Case)] = cases![
 async fn orphans_are_reaped() {
     let script =
         "for i in 1 2 3 4 5; do (sleep 0.01 &) ; done; sleep 0.3; ps -eo stat= | grep -c Z";
-    assert_eq!(seen(shell(DYNAMIC, script)).await.out, "0\n");
+    assert_eq!(run_task(shell(DYNAMIC, script)).await.out, "0\n");
 }
 
 async fn grandchildren_exit_with_the_command() {
@@ -118,7 +120,8 @@ async fn dropped_task_is_killed() {
     let handle = task.stop_handle();
     until("the command is running", || processes_with(&mark).len() >= 2).await;
     drop(task);
-    until("all processes have exited", || processes_with(&mark).is_empty() && children() == 0).await;
+    until("all processes have exited", || processes_with(&mark).is_empty() && children() == 0)
+        .await;
     assert_eq!(handle.signal(1).await, Err(StopError::Ended));
 }
 
@@ -126,9 +129,9 @@ async fn dropped_task_is_killed() {
 async fn dropped_prepared_task_is_killed() {
     let prepared = launch(&spec(DYNAMIC, &["true"]), secrets(DYNAMIC)).await.unwrap();
     let init = prepared.init_pid();
-    assert!(lives(init));
+    assert!(is_alive(init));
     drop(prepared);
-    until("all processes have exited", || !lives(init) && children() == 0).await;
+    until("all processes have exited", || !is_alive(init) && children() == 0).await;
 }
 
 async fn a_cancelled_launch_leaves_nothing() {
@@ -138,7 +141,8 @@ async fn a_cancelled_launch_leaves_nothing() {
         let started = tokio::time::timeout(Duration::from_micros(micros), start(&spec)).await;
         drop(started);
     }
-    until("all processes have exited", || children() == 0 && processes_with(&mark).is_empty()).await;
+    until("all processes have exited", || children() == 0 && processes_with(&mark).is_empty())
+        .await;
 }
 
 async fn task_is_lost_when_its_helper_is_killed() {
@@ -154,8 +158,8 @@ async fn task_is_lost_when_its_helper_is_killed() {
     let prepared = launch(&spec(DYNAMIC, &["true"]), secrets(DYNAMIC)).await.unwrap();
     let init = prepared.init_pid();
     kill(parent_of(init));
-    assert_eq!(prepared.go().await.err(), Some(LaunchError::HelperLost));
-    until("the init process has exited", || !lives(init)).await;
+    assert_eq!(prepared.start().await.err(), Some(LaunchError::HelperLost));
+    until("the init process has exited", || !is_alive(init)).await;
 }
 
 async fn killed_init_process_is_reported() {
@@ -166,8 +170,8 @@ async fn killed_init_process_is_reported() {
     assert!(processes_with(&mark).is_empty());
     let prepared = launch(&spec(DYNAMIC, &["true"]), secrets(DYNAMIC)).await.unwrap();
     kill(prepared.init_pid());
-    // The init process dies either before or during `go`.
-    assert!(prepared.go().await.is_err());
+    // The init process dies either before or during `start`.
+    assert!(prepared.start().await.is_err());
 }
 
 async fn killing_the_daemon_kills_its_tasks() {
@@ -185,15 +189,16 @@ async fn killing_the_daemon_kills_its_tasks() {
     daemon.kill().unwrap();
     daemon.wait().unwrap();
     until("all processes have exited", || processes_with(&mark).is_empty()).await;
-    until("the helpers are gone", || !lives(init) && !lives(helper)).await;
+    until("the helpers are gone", || !is_alive(init) && !is_alive(helper)).await;
 }
 
 // Case 68.
 async fn many_tasks_leave_nothing_behind() {
-    drop(seen(shell(DYNAMIC, "true")).await);
+    drop(run_task(shell(DYNAMIC, "true")).await);
     let before = descriptors();
     for _ in 0..4 {
-        let tasks = (0..10).map(|_| tokio::spawn(async { said(shell(DYNAMIC, "echo x")).await }));
+        let tasks =
+            (0..10).map(|_| tokio::spawn(async { task_stdout(shell(DYNAMIC, "echo x")).await }));
         for task in tasks.collect::<Vec<_>>() {
             assert_eq!(task.await.unwrap(), "x\n");
         }
@@ -205,13 +210,13 @@ async fn many_tasks_leave_nothing_behind() {
 
 async fn rootless_cases_pass() {
     let as_somebody = |command: &mut Command| {
-        command.uid(SOMEBODY).gid(SOMEBODY);
+        command.uid(UNPRIVILEGED_UID).gid(UNPRIVILEGED_UID);
     };
     if !coffer_tests::node::has_user_namespaces(as_somebody) {
         let reason = "unprivileged user namespaces are disabled";
         return coffer_tests::skipped(reason);
     }
-    let somebody = SOMEBODY.to_string();
+    let somebody = UNPRIVILEGED_UID.to_string();
     let namespaces: &[&str] = &["unshare", "--user", "--map-root-user", "--mount"];
     for (prefix, table) in [(namespaces, "inside-user-namespace"), (&[], "without-privilege")] {
         let output = Command::new("setpriv")
@@ -234,20 +239,24 @@ async fn health_check_stops_on_timeout_or_task_exit() {
     let mut output = task.take_output().unwrap();
     output.stdout.read_exact(&mut [0; 6]).await.unwrap();
     let mut prober = task.prober();
-    let patience = Duration::from_secs(10);
-    assert_eq!(prober.probe(patience).await, Ok(Probed::Exited(1)));
+    let probe_timeout = Duration::from_secs(10);
+    assert_eq!(prober.probe(probe_timeout).await, Ok(ProbeOutcome::Exited(1)));
     task.stop_handle().signal(10).await.unwrap();
-    while prober.probe(patience).await != Ok(Probed::Exited(0)) {}
+    while prober.probe(probe_timeout).await != Ok(ProbeOutcome::Exited(0)) {}
     task.stop_handle().signal(12).await.unwrap();
     assert_eq!(task.wait().await, TaskExit::Exited(6));
-    assert_eq!(prober.probe(patience).await, Err(StopError::Ended));
+    assert_eq!(prober.probe(probe_timeout).await, Err(StopError::Ended));
 
     let test = ["sleep", "1000"].map(str::to_owned).to_vec();
     let mut task = start(&LaunchSpec { test, ..spec(DYNAMIC, &["sleep", "1000"]) }).await.unwrap();
     let mut prober = task.prober();
-    assert_eq!(prober.probe(Duration::from_millis(50)).await, Ok(Probed::Late));
+    assert_eq!(prober.probe(Duration::from_millis(50)).await, Ok(ProbeOutcome::Late));
     let stop = task.stop_handle();
-    let (probed, stopped) = tokio::join!(prober.probe(patience), stop.signal(9));
-    assert_eq!((probed, stopped), (Err(StopError::Ended), Ok(())), "the probe should stop with the task");
+    let (probed, stopped) = tokio::join!(prober.probe(probe_timeout), stop.signal(9));
+    assert_eq!(
+        (probed, stopped),
+        (Err(StopError::Ended), Ok(())),
+        "the probe should stop with the task"
+    );
     assert_eq!(task.wait().await, TaskExit::Signalled(9));
 }

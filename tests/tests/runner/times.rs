@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use crate::fixture::{DYNAMIC, spec, start};
-use crate::look::{field, parent_of};
+use crate::inspect::{field, parent_of};
 
 /// Prints launch times and memory use. This is not a test.
 pub(crate) fn time_launches() -> ExitCode {

@@ -13,13 +13,13 @@ use coffer_core::state::request::RequestId;
 use coffer_manager::{CallError, Manager, NewSecret, NextVersion, Readers, RequestContext};
 use tokio::time::{sleep, timeout};
 
-use crate::history::{CallResult, Call, CallKind};
+use crate::history::{Call, CallKind, CallResult};
 use crate::stage::{below, lock, once_in, stage};
 
 /// The number of configs that clients read and write.
 pub const KEYS: usize = 3;
 /// How long a client waits for a response.
-const PATIENCE: Duration = Duration::from_secs(3);
+const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// The longest pause between a client's calls, in milliseconds.
 const PAUSE_MS: u64 = 200;
 
@@ -114,7 +114,8 @@ impl Client {
         };
         let id =
             || [coffer_fate::number().to_le_bytes(), coffer_fate::number().to_le_bytes()].concat();
-        let request = once_in(2).then(|| RequestId(id().try_into().expect("two u64 values are 16 bytes")));
+        let request =
+            once_in(2).then(|| RequestId(id().try_into().expect("two u64 values are 16 bytes")));
         let answer = if request.is_some() && once_in(2) {
             self.rotate_twice(key, value, request).await
         } else {
@@ -128,7 +129,12 @@ impl Client {
         calls[at].end = stage().moment();
     }
 
-    async fn rotate(&self, key: usize, value: u64, request: Option<RequestId>) -> Option<CallResult> {
+    async fn rotate(
+        &self,
+        key: usize,
+        value: u64,
+        request: Option<RequestId>,
+    ) -> Option<CallResult> {
         let next = NextVersion {
             reference: name(key),
             value: Plaintext::new(value.to_string().into_bytes()),
@@ -137,7 +143,7 @@ impl Client {
         let context = RequestContext { request, ..RequestContext::default() };
         let writing =
             self.manager.rotate_secrets(context, Class::Config, vec![next], Readers::All, None);
-        let changed = timeout(PATIENCE, writing).await.ok()?.ok()?;
+        let changed = timeout(CALL_TIMEOUT, writing).await.ok()?.ok()?;
         Some(CallResult { version: changed.numbers[0], index: changed.index })
     }
 
@@ -160,7 +166,7 @@ impl Client {
     /// Reads a register.
     async fn read(&self, key: usize) {
         let start = stage().moment();
-        let Ok(Ok(view)) = timeout(PATIENCE, self.manager.read()).await else { return };
+        let Ok(Ok(view)) = timeout(CALL_TIMEOUT, self.manager.read()).await else { return };
         let Ok(config) = view.state.configs().find(&name(key)) else {
             return stage().wrong(format!("register {key} is gone"));
         };

@@ -7,7 +7,7 @@ use coffer_core::id::NodeId;
 use coffer_core::node::{Availability, Role};
 use coffer_daemon::node::port::Addresses;
 use coffer_daemon::node::{Daemon, NodeChange};
-use coffer_manager::{Locked, RequestContext, RootWanted};
+use coffer_manager::{Locked, RequestContext, RootRotationOptions};
 
 use crate::clients;
 use crate::node::chain;
@@ -15,7 +15,7 @@ use crate::stage::{below, lock, once_in, stage};
 use crate::task::{Outcome, call};
 
 /// Longer than any command's own timeout, in milliseconds.
-const PATIENT_MS: u64 = 120_000;
+const COMMAND_TIMEOUT_MS: u64 = 120_000;
 
 /// A shell on one machine.
 #[derive(Clone, Copy)]
@@ -27,14 +27,14 @@ pub struct Shell {
 
 impl Shell {
     /// Returns a shell in which every command runs to completion.
-    pub fn patient(node: usize) -> Self {
-        Self { node, limit_ms: PATIENT_MS }
+    pub fn uninterrupted(node: usize) -> Self {
+        Self { node, limit_ms: COMMAND_TIMEOUT_MS }
     }
 
     /// Returns a shell in which a command is sometimes interrupted.
-    pub fn hasty(node: usize) -> Self {
+    pub fn interruptible(node: usize) -> Self {
         let most = if once_in(2) { 60 } else { 1_000 };
-        if once_in(5) { Self { node, limit_ms: below(most) } } else { Self::patient(node) }
+        if once_in(5) { Self { node, limit_ms: below(most) } } else { Self::uninterrupted(node) }
     }
 
     async fn run<T, F>(
@@ -59,7 +59,7 @@ impl Shell {
     pub async fn init(self, autolock: bool) -> Outcome {
         self.run("init", "", async move |daemon| {
             let founded = daemon.init(Addresses::default(), autolock, SettingsChange::default());
-            founded.await.map_err(chain)?.unlock_key.iter().for_each(write_down);
+            founded.await.map_err(chain)?.unlock_key.iter().for_each(save_unlock_key);
             clients::create(&*daemon.manager().map_err(chain)?).await
         })
         .await
@@ -68,7 +68,7 @@ impl Shell {
     /// Runs `swarm join-token` on a manager, and `swarm join` here.
     pub async fn join(self, manager: usize, role: Role) -> Outcome {
         let ask = async |daemon: Arc<Daemon>| daemon.join_tokens().await.map_err(chain);
-        let tokens = call(manager, PATIENT_MS, ask).await?;
+        let tokens = call(manager, COMMAND_TIMEOUT_MS, ask).await?;
         let (name, token) = match role {
             Role::Manager => ("join-manager", tokens.manager),
             Role::Worker => ("join-worker", tokens.worker),
@@ -133,7 +133,8 @@ impl Shell {
 
     /// Runs `swarm ca --rotate`.
     pub async fn rotate_root(self) -> Outcome {
-        let wanted = RootWanted { is_for_all: once_in(4), ..RootWanted::default() };
+        let wanted =
+            RootRotationOptions { is_for_all: once_in(4), ..RootRotationOptions::default() };
         self.run("rotate-root", "", async move |daemon| {
             let manager = daemon.manager().map_err(chain)?;
             manager.rotate_root(RequestContext::default(), &wanted).await.map(drop).map_err(chain)
@@ -174,7 +175,7 @@ impl Shell {
 
     /// Shows a pending unlock key and then activates it, as `coffer` does.
     async fn activate(self, pending: Locked) -> Outcome {
-        write_down(&pending);
+        save_unlock_key(&pending);
         let version = pending.version;
         self.run("activate-unlock-key", "", async move |daemon| {
             let manager = daemon.manager().map_err(chain)?;
@@ -185,7 +186,7 @@ impl Shell {
 }
 
 /// Saves an unlock key that a command has shown.
-fn write_down(locked: &Locked) {
+fn save_unlock_key(locked: &Locked) {
     lock(&stage().unlock_keys).push(locked.key.to_text().to_string());
 }
 

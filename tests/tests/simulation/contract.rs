@@ -4,9 +4,9 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use crate::faults::{self, is_up, start, stop};
 use crate::run::World;
 use crate::stage::{below, lock, now_ms, once_in, shuffled, stage};
-use crate::trouble::{self, is_up, start, stop};
 use crate::{clients, node, task};
 
 /// The contract's 10 s, and half a second to transfer a small log or snapshot.
@@ -21,7 +21,7 @@ const AFTERMATH: Duration = Duration::from_secs(1);
 
 /// Leaves only a bare majority running, and checks that it accepts writes.
 pub fn check(world: &mut World<'_>) {
-    trouble::heal(world);
+    faults::heal(world);
     // A node that is leaving must finish or abort first, because it may erase its disk.
     world.operator.leaver().into_iter().for_each(|node| stop(world, node));
     if once_in(3) {
@@ -42,7 +42,7 @@ pub fn check(world: &mut World<'_>) {
     // The second write shows that no pending change takes the majority away again.
     for pause_ms in [node::UNLOCK_MS, 1_000] {
         world.pass(Duration::from_millis(pause_ms));
-        if !takes_write(world) {
+        if !accepts_write(world) {
             let sets = lock(&stage().ledger).sets();
             return stage().wrong(format!("machines {chosen:?} of {sets:?} accept no writes"));
         }
@@ -84,7 +84,7 @@ fn start_slowly(world: &mut World<'_>, majority: &[usize]) {
     }
 }
 
-fn takes_write(world: &mut World<'_>) -> bool {
+fn accepts_write(world: &mut World<'_>) -> bool {
     // TCP would resend what the simulated network dropped; here only a keep-alive ends the wait.
     let connected_ms = now_ms().max(stage().lossy_until_ms.load(Ordering::Relaxed));
     let (since, known) = (stage().moment(), lock(&stage().calls).len());

@@ -10,8 +10,8 @@ use coffer_os::state_dir::HomeError;
 use coffer_storage::folder::{Folder, StoredFile};
 use coffer_storage::home::Home;
 use coffer_tests::disk::FaultyDisk;
-use coffer_tests::disk::chance::Chance;
 use coffer_tests::disk::power::Outage;
+use coffer_tests::disk::random::SeededRng;
 use zeroize::Zeroizing;
 
 use crate::stage::{digest_of, lock, pick, stage};
@@ -49,7 +49,7 @@ impl Disk {
     pub fn after_power_loss(&self, keeps_any: bool) -> Self {
         let (outage, folders) = (self.outage(), lock(&self.folders));
         let (image, kept) = if keeps_any {
-            (outage.any_image(&mut Chance::new(coffer_fate::number() | 1)), pick(&folders))
+            (outage.any_image(&mut SeededRng::new(coffer_fate::number() | 1)), pick(&folders))
         } else {
             (outage.image(&[]), folders.first().cloned())
         };
@@ -82,8 +82,8 @@ impl Disk {
     }
 
     /// Returns the top-level files of the state directory.
-    fn top(&self) -> Told {
-        Told { name: String::new(), inner: Arc::new(self.files.clone()) }
+    fn top(&self) -> TracedFolder {
+        TracedFolder { name: String::new(), inner: Arc::new(self.files.clone()) }
     }
 
     fn locate(&self, path: &Path) -> io::Result<String> {
@@ -96,7 +96,7 @@ impl Disk {
 /// Returns the state directory of the node that is running.
 pub fn home(_state_dir: &Path) -> Box<dyn Home> {
     let node = stage().current().expect("only nodes use a state directory");
-    Box::new(lock(&stage().spots[node].disk).clone())
+    Box::new(lock(&stage().machines[node].disk).clone())
 }
 
 impl Home for Disk {
@@ -186,17 +186,17 @@ impl Folder for Disk {
 }
 
 /// A directory whose changes appear in the trace.
-struct Told {
+struct TracedFolder {
     name: String,
     inner: Arc<dyn Folder>,
 }
 
-struct ToldFile {
+struct TracedFile {
     name: String,
     inner: Arc<dyn StoredFile>,
 }
 
-fn told<T>(what: &str, name: &str, result: io::Result<T>) -> io::Result<T> {
+fn traced<T>(what: &str, name: &str, result: io::Result<T>) -> io::Result<T> {
     stage().note(|| {
         let failed = if result.is_ok() { "" } else { ", failed" };
         format!("{what} {name}{failed}")
@@ -204,17 +204,17 @@ fn told<T>(what: &str, name: &str, result: io::Result<T>) -> io::Result<T> {
     result
 }
 
-impl Told {
+impl TracedFolder {
     fn path(&self, name: &str) -> String {
         format!("{}{name}", self.name)
     }
 
     fn file(&self, name: &str, inner: Arc<dyn StoredFile>) -> Arc<dyn StoredFile> {
-        Arc::new(ToldFile { name: self.path(name), inner })
+        Arc::new(TracedFile { name: self.path(name), inner })
     }
 }
 
-impl Folder for Told {
+impl Folder for TracedFolder {
     fn names(&self) -> io::Result<Vec<String>> {
         self.inner.names()
     }
@@ -232,20 +232,20 @@ impl Folder for Told {
     }
 
     fn create(&self, name: &str) -> io::Result<Arc<dyn StoredFile>> {
-        let file = told("create", &self.path(name), self.inner.create(name))?;
+        let file = traced("create", &self.path(name), self.inner.create(name))?;
         Ok(self.file(name, file))
     }
 
     fn rename(&self, from: &str, to: &str) -> io::Result<()> {
-        told("rename", &self.path(&format!("{from} to {to}")), self.inner.rename(from, to))
+        traced("rename", &self.path(&format!("{from} to {to}")), self.inner.rename(from, to))
     }
 
     fn remove(&self, name: &str) -> io::Result<()> {
-        told("remove", &self.path(name), self.inner.remove(name))
+        traced("remove", &self.path(name), self.inner.remove(name))
     }
 
     fn flush(&self) -> io::Result<()> {
-        told("flush names", &self.name, self.inner.flush())
+        traced("flush names", &self.name, self.inner.flush())
     }
 
     fn folder(&self, name: &str) -> io::Result<Arc<dyn Folder>> {
@@ -260,13 +260,13 @@ impl Folder for Told {
     }
 }
 
-impl StoredFile for ToldFile {
+impl StoredFile for TracedFile {
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {
         let what = format!("write {offset}+{} {:08x}", bytes.len(), digest_of(bytes));
-        told(&what, &self.name, self.inner.write_at(offset, bytes))
+        traced(&what, &self.name, self.inner.write_at(offset, bytes))
     }
 
     fn flush(&self) -> io::Result<()> {
-        told("flush", &self.name, self.inner.flush())
+        traced("flush", &self.name, self.inner.flush())
     }
 }

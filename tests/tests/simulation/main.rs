@@ -11,6 +11,7 @@ mod clients;
 mod commands;
 mod contract;
 mod disk;
+mod faults;
 #[path = "../system/faults/history.rs"]
 mod history;
 mod net;
@@ -24,7 +25,6 @@ mod seeds;
 mod settle;
 mod stage;
 mod task;
-mod trouble;
 mod voters;
 #[path = "../system/faults/wgl.rs"]
 mod wgl;

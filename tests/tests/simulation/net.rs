@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use coffer_os::simulation::{Later, Listener, Simulation, Stream};
+use coffer_os::simulation::{BoxedFuture, Listener, Simulation, Stream};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tracing::field::{Field, Visit};
 use tracing::span::{Attributes, Id, Record};
@@ -23,7 +23,7 @@ pub struct Simulated;
 struct Port(Arc<TcpListener>);
 
 impl Listener for Port {
-    fn accept(&self) -> Later<io::Result<(Box<dyn Stream>, SocketAddr)>> {
+    fn accept(&self) -> BoxedFuture<io::Result<(Box<dyn Stream>, SocketAddr)>> {
         let listener = Arc::clone(&self.0);
         Box::pin(async move {
             let (stream, from) = listener.accept().await?;
@@ -47,11 +47,15 @@ struct Resettable {
 impl Resettable {
     fn boxed(inner: TcpStream) -> Box<dyn Stream> {
         let node = stage().current().expect("only nodes have connections");
-        Box::new(Self { inner, node, resets: stage().spots[node].resets.load(Ordering::Relaxed) })
+        Box::new(Self {
+            inner,
+            node,
+            resets: stage().machines[node].resets.load(Ordering::Relaxed),
+        })
     }
 
     fn live(&mut self) -> io::Result<Pin<&mut TcpStream>> {
-        if stage().spots[self.node].resets.load(Ordering::Relaxed) != self.resets {
+        if stage().machines[self.node].resets.load(Ordering::Relaxed) != self.resets {
             return Err(io::ErrorKind::ConnectionReset.into());
         }
         Ok(Pin::new(&mut self.inner))
@@ -87,7 +91,7 @@ impl AsyncWrite for Resettable {
 }
 
 impl Simulation for Simulated {
-    fn connect(&self, addr: SocketAddr) -> Later<io::Result<Box<dyn Stream>>> {
+    fn connect(&self, addr: SocketAddr) -> BoxedFuture<io::Result<Box<dyn Stream>>> {
         Box::pin(async move {
             if !stage().may_dial(addr) {
                 // Otherwise the node would redial forever without simulated time advancing.
@@ -99,7 +103,7 @@ impl Simulation for Simulated {
         })
     }
 
-    fn listen(&self, addr: SocketAddr) -> Later<io::Result<Arc<dyn Listener>>> {
+    fn listen(&self, addr: SocketAddr) -> BoxedFuture<io::Result<Arc<dyn Listener>>> {
         Box::pin(async move {
             let listener: Arc<dyn Listener> =
                 Arc::new(Port(Arc::new(TcpListener::bind(addr).await?)));
@@ -111,12 +115,12 @@ impl Simulation for Simulated {
         Duration::from_nanos(coffer_fate::now())
     }
 
-    fn flush_takes(&self) -> Duration {
+    fn flush_latency(&self) -> Duration {
         let Some(node) = stage().current() else { return Duration::ZERO };
-        let most = stage().spots[node].flush_ms.load(Ordering::Relaxed);
+        let most = stage().machines[node].flush_ms.load(Ordering::Relaxed);
         // The disk is occasionally busy.
         let millis = if once_in(50) { 10 * most } else { below(most + 1) };
-        stage().spots[node].flushes_until_ms.fetch_max(now_ms() + millis, Ordering::Relaxed);
+        stage().machines[node].flushes_until_ms.fetch_max(now_ms() + millis, Ordering::Relaxed);
         Duration::from_millis(millis)
     }
 
@@ -127,7 +131,7 @@ impl Simulation for Simulated {
     fn end(&self, code: i32) {
         stage().note(|| format!("exits with {code}"));
         if let Some(node) = stage().current() {
-            let spot = &stage().spots[node];
+            let spot = &stage().machines[node];
             spot.has_ended.store(true, Ordering::Relaxed);
             if !spot.is_disk_bad.load(Ordering::Relaxed) {
                 stage().wrong(format!("node {node} exits with {code} on a healthy disk"));
@@ -139,7 +143,7 @@ impl Simulation for Simulated {
 /// A subscriber that tracks the running node through turmoil's spans, and optionally prints the
 /// nodes' logs.
 pub struct Watcher {
-    pub is_told: bool,
+    pub prints_logs: bool,
 }
 
 /// The node that a span names.
@@ -155,11 +159,11 @@ impl Visit for NodeName {
 
 /// The text of an event.
 #[derive(Default)]
-struct Said {
+struct EventText {
     text: String,
 }
 
-impl Visit for Said {
+impl Visit for EventText {
     fn record_debug(&mut self, field: &Field, value: &dyn std::fmt::Debug) {
         self.text += &format!(" {}={value:?}", field.name());
     }
@@ -170,7 +174,7 @@ impl Subscriber for Watcher {
         if metadata.is_span() {
             return metadata.name() == "node" && metadata.target().starts_with("turmoil");
         }
-        self.is_told
+        self.prints_logs
             && *metadata.level() <= Level::INFO
             && !metadata.target().starts_with("turmoil")
     }
@@ -186,9 +190,9 @@ impl Subscriber for Watcher {
     fn record_follows_from(&self, _span: &Id, _follows: &Id) {}
 
     fn event(&self, event: &Event<'_>) {
-        let mut said = Said::default();
+        let mut said = EventText::default();
         event.record(&mut said);
-        stage().tell(&format!(
+        stage().print(&format!(
             "{:>9} {} {}{}",
             coffer_fate::now() / 1_000,
             stage().current().unwrap_or(NODES_MAX),

@@ -26,7 +26,7 @@ pub fn host(node: usize) -> String {
 
 /// Runs the node until the simulation crashes it.
 pub async fn live(node: usize) -> turmoil::Result {
-    let spot = &stage().spots[node];
+    let spot = &stage().machines[node];
     if spot.is_away.load(Ordering::Relaxed) {
         return std::future::pending().await;
     }
@@ -56,7 +56,7 @@ async fn start(node: usize) -> Result<(), String> {
     let config = config(node);
     remove_draft(&config.state_dir).map_err(chain)?;
     let daemon = Daemon::start(config, Delivery::in_memory()).await.map_err(chain)?;
-    *lock(&stage().spots[node].process) = Some((Arc::clone(&daemon), Handle::current()));
+    *lock(&stage().machines[node].process) = Some((Arc::clone(&daemon), Handle::current()));
     stage().note(|| "started".to_owned());
     if daemon.is_locked() {
         sleep(Duration::from_millis(below(UNLOCK_MS))).await;
@@ -115,7 +115,7 @@ fn config(node: usize) -> Config {
 /// Returns the `--manager-addr` values. Two machines can lose track of each other only if both have
 /// moved.
 fn hints(node: usize) -> Vec<std::net::SocketAddr> {
-    let has_moved = |node: usize| stage().spots[node].moves.load(Ordering::Relaxed) > 0;
+    let has_moved = |node: usize| stage().machines[node].moves.load(Ordering::Relaxed) > 0;
     let others = stage().nodes().filter(|other| *other != node && has_moved(*other));
     others.filter(|_| has_moved(node)).map(|other| stage().addr(other)).collect()
 }

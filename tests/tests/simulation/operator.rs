@@ -13,7 +13,7 @@ use coffer_core::node::Role;
 use coffer_core::state::State;
 
 use crate::commands::Shell;
-use crate::stage::{MANAGERS_MAX, Request, below, lock, now_ms, once_in, pick, stage};
+use crate::stage::{MANAGERS_MAX, MachineRequest, below, lock, now_ms, once_in, pick, stage};
 use crate::task::{self, Outcome, pause, until};
 
 /// The longest that the operator waits for a command before issuing the next, in milliseconds.
@@ -33,10 +33,10 @@ pub struct Operator {
 
 /// The operator's notes, shared between commands.
 #[derive(Clone, Default)]
-struct Notes(Rc<RefCell<Written>>);
+struct Notes(Rc<RefCell<NotesInner>>);
 
 #[derive(Default)]
-struct Written {
+struct NotesInner {
     /// For each node, how many promotions were requested, and how many of them succeeded.
     promotions: BTreeMap<NodeId, (u64, u64)>,
     /// The machine of a manager that was told to leave, until its demotion is confirmed.
@@ -46,10 +46,10 @@ struct Written {
 /// Forms a cluster of managers and one worker.
 pub async fn form(managers: usize) -> Outcome {
     until(|| stage().nodes().all(|node| stage().daemon(node).is_some())).await;
-    Shell::patient(0).init(once_in(4)).await?;
+    Shell::uninterrupted(0).init(once_in(4)).await?;
     for node in 1..=managers {
         let role = if node < managers { Role::Manager } else { Role::Worker };
-        Shell::patient(node).join(0, role).await?;
+        Shell::uninterrupted(node).join(0, role).await?;
     }
     Ok(())
 }
@@ -92,24 +92,25 @@ impl Operator {
         let (manager, worker) = (pick(&managers)?, pick(&workers));
         // Occasionally pick a worker whose machine is gone.
         let candidate = worker.filter(|id| stage().machine_of(*id).is_some() || once_in(4));
-        let (shell, notes) = (Shell::hasty(by), self.notes.clone());
-        let is_off = |node: usize| stage().spots[node].stays_down.load(Ordering::Relaxed);
+        let (shell, notes) = (Shell::interruptible(by), self.notes.clone());
+        let is_off = |node: usize| stage().machines[node].stays_down.load(Ordering::Relaxed);
         if stage().nodes().any(is_off) && once_in(3) {
             // Renew keys while a manager is down, so that it misses the new ones.
             return Some(Box::pin(shell.renew(manager)));
         }
         Some(match below(30) {
             0..5 => {
-                let is_empty = |node: &usize| lock(&stage().spots[*node].disk).cluster().is_none();
+                let is_empty =
+                    |node: &usize| lock(&stage().machines[*node].disk).cluster().is_none();
                 let node = pick(&stage().nodes().filter(is_empty).collect::<Vec<_>>())?;
                 let role = if has_room && once_in(2) { Role::Manager } else { Role::Worker };
-                Box::pin(Shell::hasty(node).join(by, role))
+                Box::pin(Shell::interruptible(node).join(by, role))
             }
             5..9 if has_room => Box::pin(notes.promote(shell, candidate?)),
             9..13 if managers.len() > 1 => Box::pin(notes.demote(shell, manager)),
             13 | 14 => Box::pin(notes.replace(shell, manager, candidate?)),
             15 => Box::pin(remove(shell, worker?)),
-            16 => Box::pin(Shell::hasty(stage().machine_of(worker?)?).leave(false)),
+            16 => Box::pin(Shell::interruptible(stage().machine_of(worker?)?).leave(false)),
             17..20 => self.leave(by, &state)?,
             20..23 => Box::pin(shell.renew(if once_in(4) { worker? } else { manager })),
             23 => Box::pin(shell.rotate_root()),
@@ -139,13 +140,15 @@ impl Operator {
             && stage().lossy_until_ms.load(Ordering::Relaxed) <= now_ms()
             && ledger.sets().into_iter().flatten().all(|voter| {
                 let manager = ledger.machine_of(voter).and_then(|at| stage().manager(at));
-                manager.is_some_and(|manager| manager.consensus().standing().leader.is_some())
+                manager.is_some_and(|manager| manager.consensus().raft_status().leader.is_some())
             });
         if !is_steady || !(is_spare || is_calm) {
             return None;
         }
-        let (notes, shell) =
-            (self.notes.clone(), if is_spare { Shell::hasty(node) } else { Shell::patient(node) });
+        let (notes, shell) = (
+            self.notes.clone(),
+            if is_spare { Shell::interruptible(node) } else { Shell::uninterrupted(node) },
+        );
         notes.0.borrow_mut().leaver = Some(node);
         stage().needs_calm.store(!is_spare, Ordering::Relaxed);
         Some(Box::pin(async move {
@@ -200,7 +203,7 @@ async fn remove(shell: Shell, id: NodeId) -> Outcome {
     shell.remove(id).await?;
     match (below(3), stage().machine_of(id)) {
         (0, _) => wipe(id),
-        (1, Some(node)) => Shell::hasty(node).leave(true).await?,
+        (1, Some(node)) => Shell::interruptible(node).leave(true).await?,
         _ => {}
     }
     Ok(())
@@ -208,12 +211,12 @@ async fn remove(shell: Shell, id: NodeId) -> Outcome {
 
 fn wipe(id: NodeId) {
     if let Some(node) = stage().machine_of(id) {
-        *lock(&stage().spots[node].request) = Some(Request::Wipe);
+        *lock(&stage().machines[node].request) = Some(MachineRequest::Wipe);
     }
 }
 
 async fn move_machine(node: usize) -> Outcome {
-    lock(&stage().spots[node].request).get_or_insert(Request::Move);
+    lock(&stage().machines[node].request).get_or_insert(MachineRequest::Move);
     *lock(&stage().succeeded).entry("move").or_default() += 1;
     Ok(())
 }
@@ -221,5 +224,5 @@ async fn move_machine(node: usize) -> Outcome {
 /// Returns a shell on any manager, once one is running.
 async fn any_shell() -> Shell {
     until(|| !stage().managers().is_empty()).await;
-    Shell::patient(pick(&stage().managers()).expect("a manager is running"))
+    Shell::uninterrupted(pick(&stage().managers()).expect("a manager is running"))
 }

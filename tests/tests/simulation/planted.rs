@@ -9,10 +9,10 @@ use crate::seeds::{self, child};
 const SEEDS: u64 = 24;
 
 /// A bug, a seed that found it quickly at the time of writing, and the messages that indicate it.
-type Found = (&'static str, u64, &'static [&'static str]);
+type BugCase = (&'static str, u64, &'static [&'static str]);
 
 /// Bugs that every run looks for.
-const ALWAYS: [Found; 2] = [
+const ALWAYS: [BugCase; 2] = [
     // openraft may notice the missing entries first, and stop that manager. Such a seed takes ten
     // times as long, because it times out waiting for all managers to make progress.
     (
@@ -23,7 +23,7 @@ const ALWAYS: [Found; 2] = [
     ("stale-read-by-old-leader", 1, &["stale: "]),
 ];
 /// Bugs that are tested only if `COFFER_PLANTED_SEEDS` is set.
-const AT_LEISURE: [Found; 8] = [
+const ON_REQUEST: [BugCase; 8] = [
     ("demoted-voter-shut-out", 1, &["accept no writes", "unsettled: ", "leaves a calm cluster"]),
     ("peer-key-used-too-early", 1, &["accept no writes", "unsettled: "]),
     ("desired-role-taken-for-actual", 1, &["still has its disks", "accept no writes"]),
@@ -41,7 +41,7 @@ fn simulation_finds_planted_bugs() {
         let reason = "needs planted bugs, which release builds do not have";
         return coffer_tests::skipped(reason);
     }
-    let at_leisure = std::env::var_os("COFFER_PLANTED_SEEDS").map_or(&[][..], |_| &AT_LEISURE);
+    let at_leisure = std::env::var_os("COFFER_PLANTED_SEEDS").map_or(&[][..], |_| &ON_REQUEST);
     let mut found_by = 0;
     for (bug, first, words) in ALWAYS.iter().chain(at_leisure) {
         let start = Instant::now();
@@ -60,6 +60,10 @@ fn simulation_finds_planted_bugs() {
     }
     // Another test already runs the first seeds without a bug.
     if found_by > seeds::SEEDS {
-        assert_eq!(child(found_by, None).err(), None, "seed {found_by} should pass without a planted bug");
+        assert_eq!(
+            child(found_by, None).err(),
+            None,
+            "seed {found_by} should pass without a planted bug"
+        );
     }
 }

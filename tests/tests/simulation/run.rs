@@ -14,7 +14,7 @@ use crate::net::{Simulated, Watcher};
 use crate::operator::{self, Operator};
 use crate::stage::{MANAGERS_MAX, NODES_MAX, lock, stage};
 use crate::wgl::{self, Verdict};
-use crate::{contract, disk, node, order, settle, task, trouble, voters};
+use crate::{contract, disk, faults, node, order, settle, task, voters};
 
 /// The simulated time of one step.
 const TICK: Duration = Duration::from_millis(4);
@@ -22,12 +22,12 @@ const TICK: Duration = Duration::from_millis(4);
 const FORMED_WITHIN: Duration = Duration::from_secs(30);
 /// How long a settled cluster may take to serve every client. A connection that lost data in a
 /// partition is found dead within ten seconds, and another manager may wait for it.
-const WHOLE_WITHIN: Duration = Duration::from_secs(60);
+const RECOVERED_WITHIN: Duration = Duration::from_secs(60);
 /// How long commands and faults last, unless `COFFER_SIM_SECONDS` says otherwise.
 const TROUBLE_SECS: u64 = 8;
 
 /// The result of a run.
-pub struct Ended {
+pub struct RunResult {
     pub digest: u64,
     pub lines: u64,
     pub simulated: Duration,
@@ -50,12 +50,12 @@ impl World<'_> {
             .tick_duration(TICK)
             .simulation_duration(Duration::from_secs(3_600))
             .min_message_latency(Duration::from_millis(0))
-            .max_message_latency(trouble::LATENCY)
+            .max_message_latency(faults::LATENCY)
             .tcp_capacity(4_096)
             .enable_random_order()
             .build();
         for node in stage().nodes() {
-            stage().spots[node].flush_ms.store(trouble::FLUSH_MS, Ordering::Relaxed);
+            stage().machines[node].flush_ms.store(faults::FLUSH_MS, Ordering::Relaxed);
             sim.host(node::host(node), move || node::live(node));
             assert_eq!(sim.lookup(node::host(node)), stage().addr(node).ip());
         }
@@ -70,7 +70,7 @@ impl World<'_> {
         self.sim.step().expect("no node's software fails");
         voters::observe();
         self.operator.step();
-        trouble::tend(self);
+        faults::tend(self);
     }
 
     /// Advances simulated time by `time`.
@@ -110,7 +110,7 @@ impl World<'_> {
 }
 
 /// Returns whether every manager served a read and every register was written after `since`.
-fn all_went_on(since: u64) -> bool {
+fn all_made_progress(since: u64) -> bool {
     let calls = lock(&stage().calls);
     let done = |call: &&Call| call.start > since && call.answer().is_some();
     let reads =
@@ -136,7 +136,8 @@ fn invariant_states_are_equal() {
     for (node, state) in states.iter().enumerate().skip(1) {
         let differing = shared(state).zip(shared(&states[0])).find(|(one, other)| one != other);
         if let Some((one, other)) = differing {
-            stage().wrong(format!("manager {node} has {one:?}, but the first manager has {other:?}"));
+            stage()
+                .wrong(format!("manager {node} has {one:?}, but the first manager has {other:?}"));
         }
     }
 }
@@ -149,7 +150,7 @@ fn shared(state: &str) -> impl Iterator<Item = &str> {
 }
 
 /// Runs both history checkers.
-fn invariant_history_is_one_machines(calls: &[Call]) {
+fn invariant_history_is_linearizable(calls: &[Call]) {
     order::violations(calls).into_iter().take(10).for_each(|one| stage().wrong(one));
     for key in 0..KEYS {
         let own: Vec<Call> = calls.iter().filter(|call| call.key == key).copied().collect();
@@ -179,7 +180,7 @@ fn report_panics() {
 }
 
 /// Runs the phases of a seed, and stops after the first one that fails.
-fn live_through(world: &mut World<'_>, managers: usize) -> Option<()> {
+fn run_phases(world: &mut World<'_>, managers: usize) -> Option<()> {
     let is_sound = || lock(&stage().wrong).is_empty().then_some(());
     let formed = world.finish(FORMED_WITHIN, operator::form(managers));
     if formed != Some(Ok(())) {
@@ -187,10 +188,11 @@ fn live_through(world: &mut World<'_>, managers: usize) -> Option<()> {
     }
     is_sound()?;
     let seconds = std::env::var("COFFER_SIM_SECONDS").ok();
-    let seconds = seconds.map_or(TROUBLE_SECS, |text| text.parse().expect("COFFER_SIM_SECONDS is a number"));
+    let seconds =
+        seconds.map_or(TROUBLE_SECS, |text| text.parse().expect("COFFER_SIM_SECONDS is a number"));
     stage().has_clients.store(true, Ordering::Relaxed);
     world.operator.is_active = true;
-    trouble::make(world, Duration::from_secs(seconds));
+    faults::inject_faults(world, Duration::from_secs(seconds));
     world.operator.is_active = false;
     is_sound()?;
     contract::check(world);
@@ -201,9 +203,13 @@ fn live_through(world: &mut World<'_>, managers: usize) -> Option<()> {
     is_sound()?;
     let since = stage().moment();
     stage().has_clients.store(true, Ordering::Relaxed);
-    world.must("all clients make progress", WHOLE_WITHIN, || all_went_on(since));
+    world.must("all clients make progress", RECOVERED_WITHIN, || all_made_progress(since));
     stage().has_clients.store(false, Ordering::Relaxed);
-    world.must("all managers have applied the same entries", WHOLE_WITHIN, all_applied_the_same);
+    world.must(
+        "all managers have applied the same entries",
+        RECOVERED_WITHIN,
+        all_applied_the_same,
+    );
     invariant_states_are_equal();
     invariant_no_follower_introduces_a_key(world);
     invariant_a_repeated_request_acts_once(world);
@@ -214,7 +220,7 @@ fn live_through(world: &mut World<'_>, managers: usize) -> Option<()> {
 /// successor, which does not have the key.
 fn invariant_no_follower_introduces_a_key(world: &mut World<'_>) {
     let is_follower = |node: &usize| {
-        stage().manager(*node).is_some_and(|manager| !manager.consensus().standing().is_leader)
+        stage().manager(*node).is_some_and(|manager| !manager.consensus().raft_status().is_leader)
     };
     let Some(node) = stage().nodes().find(is_follower) else { return };
     let proposal = task::call(node, u64::from(u16::MAX), async |daemon| {
@@ -222,7 +228,7 @@ fn invariant_no_follower_introduces_a_key(world: &mut World<'_>) {
         let unknown = Action::Keys(KeysAction::UseEpoch(Epoch(u32::MAX).into()));
         manager.act(unknown).await.map(drop).map_err(node::chain)
     });
-    if world.finish(WHOLE_WITHIN, proposal) == Some(Ok(())) {
+    if world.finish(RECOVERED_WITHIN, proposal) == Some(Ok(())) {
         stage().wrong(format!("follower {node} activated a data key that no manager has"));
     }
 }
@@ -233,26 +239,28 @@ fn invariant_a_repeated_request_acts_once(world: &mut World<'_>) {
         clients::create_twice(&*daemon.manager().map_err(node::chain)?).await;
         Ok(())
     });
-    world.finish(WHOLE_WITHIN, creation);
+    world.finish(RECOVERED_WITHIN, creation);
 }
 
 /// Runs a seed on this thread, which must be new.
-pub fn run(seed: u64) -> Ended {
-    coffer_fate::decide(seed);
+pub fn run(seed: u64) -> RunResult {
+    coffer_fate::make_deterministic(seed);
     #[cfg(debug_assertions)]
     plant();
-    let managers = usize::try_from(seed % MANAGERS_MAX as u64).expect("the count fits in usize") + 1;
+    let managers =
+        usize::try_from(seed % MANAGERS_MAX as u64).expect("the count fits in usize") + 1;
     // Add one worker, and a spare machine if there is room.
     stage().set_count(NODES_MAX.min(managers + 2));
-    let is_told = std::env::var_os("COFFER_SIM_TELL").is_some();
-    tracing::subscriber::set_global_default(Watcher { is_told }).expect("no other subscriber is set");
+    let prints_logs = std::env::var_os("COFFER_SIM_TELL").is_some();
+    tracing::subscriber::set_global_default(Watcher { prints_logs })
+        .expect("no other subscriber is set");
     coffer_os::simulation::simulate(Box::new(Simulated));
     coffer_storage::home::simulate(disk::home);
     report_panics();
     let mut world = World::new(seed);
-    live_through(&mut world, managers);
+    run_phases(&mut world, managers);
     let calls = lock(&stage().calls).clone();
-    invariant_history_is_one_machines(&calls);
+    invariant_history_is_linearizable(&calls);
     if !lock(&stage().wrong).is_empty() {
         let kept = std::env::temp_dir().join(format!("coffer-simulated-{seed}.txt"));
         std::fs::write(&kept, history::text(&calls)).expect("the history file is writable");
@@ -261,5 +269,5 @@ pub fn run(seed: u64) -> Ended {
     let (digest, lines) = stage().digest();
     let wrong = lock(&stage().wrong).clone();
     let commands = format!("{:?}", lock(&stage().succeeded));
-    Ended { digest, lines, simulated: world.sim.elapsed(), calls: calls.len(), commands, wrong }
+    RunResult { digest, lines, simulated: world.sim.elapsed(), calls: calls.len(), commands, wrong }
 }

@@ -22,7 +22,7 @@ fn one_seed() {
     let (done, result) = mpsc::channel();
     thread::spawn(move || done.send(run::run(seed)).ok());
     let ended = result.recv_timeout(SPINS_AFTER).expect("the run neither panics nor spins");
-    let run::Ended { digest, lines, simulated, calls, commands, wrong } = ended;
+    let run::RunResult { digest, lines, simulated, calls, commands, wrong } = ended;
     println!(
         "seed {seed}: {calls} calls in {simulated:?}, trace {digest:016x} of {lines} lines, {commands}"
     );
@@ -53,7 +53,12 @@ fn many_seeds_keep_every_invariant() {
     println!("{count} seeds in {took:?}: {:.0} a minute", count as f64 / took.as_secs_f64() * 60.0);
     let failed = failed.into_inner().unwrap_or_else(PoisonError::into_inner);
     let again: Vec<String> = failed.iter().map(|seed| again(*seed)).collect();
-    assert!(failed.is_empty(), "{} seeds failed; reproduce with:\n{}", failed.len(), again.join("\n"));
+    assert!(
+        failed.is_empty(),
+        "{} seeds failed; reproduce with:\n{}",
+        failed.len(),
+        again.join("\n")
+    );
 }
 
 #[test]

@@ -9,13 +9,13 @@ use coffer_core::node::{Node, NodeStatus, Role};
 use coffer_core::state::State;
 use coffer_daemon::node::Daemon;
 use coffer_pki::leaf;
-use coffer_raft::Standing;
+use coffer_raft::RaftStatus;
 
 use crate::commands::{Shell, label};
+use crate::faults;
 use crate::run::World;
 use crate::stage::{lock, now_ms, pick, stage};
 use crate::task::Outcome;
-use crate::trouble;
 
 /// How long settling may take, in milliseconds. A root rotation waits 30 s for a silent node.
 const SETTLED_WITHIN_MS: u64 = 90_000;
@@ -29,8 +29,8 @@ const REPAIR_WITHIN: Duration = Duration::from_secs(10);
 pub fn check(world: &mut World<'_>) {
     stage().note(|| "settling".to_owned());
     for node in stage().nodes() {
-        stage().spots[node].stays_down.store(false, Ordering::Relaxed);
-        trouble::start(world, node);
+        stage().machines[node].stays_down.store(false, Ordering::Relaxed);
+        faults::start(world, node);
     }
     let start_ms = now_ms();
     loop {
@@ -50,10 +50,10 @@ pub fn check(world: &mut World<'_>) {
 }
 
 /// Returns the current leader's machine, state and Raft status, if there is a leader.
-fn leader() -> Option<(usize, State, Standing)> {
+fn leader() -> Option<(usize, State, RaftStatus)> {
     let leads = stage().managers().into_iter().filter_map(|node| {
         let manager = stage().manager(node)?;
-        let (view, standing) = (manager.consensus().view(), manager.consensus().standing());
+        let (view, standing) = (manager.consensus().view(), manager.consensus().raft_status());
         let is_current = standing.leader.is_some() && *manager.consensus().leads().borrow();
         is_current.then(|| (node, State::clone(&view.state), standing))
     });
@@ -73,13 +73,16 @@ fn unsettled() -> Vec<String> {
         }
     }
     let is_removed =
-        |node: &usize| lock(&stage().spots[*node].id).is_some_and(|id| state.node(id).is_none());
+        |node: &usize| lock(&stage().machines[*node].id).is_some_and(|id| state.node(id).is_none());
     open.extend(stage().nodes().filter(is_removed).map(|node| format!("{node} has not left")));
     let is_starting = |node: &usize| stage().daemon(*node).is_none_or(|daemon| daemon.is_locked());
     open.extend(stage().nodes().filter(is_starting).map(|node| format!("{node} is starting")));
     let checks = [
         (standing.is_changing, "the voters are changing"),
-        (standing.members.len() != state.managers().count(), "Raft's members differ from the managers"),
+        (
+            standing.members.len() != state.managers().count(),
+            "Raft's members differ from the managers",
+        ),
         (state.oldest_epoch() != state.wanted_epoch(), "the data key is rotating"),
         (state.cluster().is_none_or(|one| one.roots.change.is_some()), "the root is rotating"),
     ];
@@ -87,14 +90,14 @@ fn unsettled() -> Vec<String> {
     open
 }
 
-fn has_role(daemon: &Daemon, record: &Node, leader: &Standing) -> bool {
+fn has_role(daemon: &Daemon, record: &Node, leader: &RaftStatus) -> bool {
     let member = leader.of_node(record.id.as_str());
     let acts = match record.role {
         Role::Manager => daemon.manager().is_ok_and(|manager| {
             let own = manager.membership().raft_id;
             let addr = stage().machine_of(record.id).map(|node| stage().addr(node).to_string());
             member.is_some_and(|member| member.is_voter && member.raft_id == own)
-                && manager.consensus().standing().leader == leader.leader
+                && manager.consensus().raft_status().leader == leader.leader
                 && addr.as_ref() == Some(&record.addr)
         }),
         Role::Worker => {
@@ -108,7 +111,7 @@ fn has_role(daemon: &Daemon, record: &Node, leader: &Standing) -> bool {
 async fn repair(is_late: bool) -> Outcome {
     let (at, state, standing) = leader().ok_or("no leader")?;
     for node in stage().nodes() {
-        let Some((id, daemon)) = lock(&stage().spots[node].id).zip(stage().daemon(node)) else {
+        let Some((id, daemon)) = lock(&stage().machines[node].id).zip(stage().daemon(node)) else {
             continue;
         };
         let is_voter = standing.of_node(id.as_str()).is_some_and(|member| member.is_voter);
@@ -117,25 +120,25 @@ async fn repair(is_late: bool) -> Outcome {
             Some(_) => is_late && !is_voter && is_stranded(&daemon, &state, &standing),
         };
         if must_leave {
-            return Shell::patient(node).leave(true).await;
+            return Shell::uninterrupted(node).leave(true).await;
         }
         if is_late && state.node(id).is_some_and(|record| needs_reenrollment(&daemon, record)) {
-            return Shell::patient(at).reenroll(id).await;
+            return Shell::uninterrupted(at).reenroll(id).await;
         }
     }
     let alive = || state.managers().filter(|record| stage().machine_of(record.id).is_some());
     if alive().all(|record| record.desired_role() == Role::Worker) {
         // Their successors are gone, so one demotion has to be canceled.
         let kept = stage().manager(at).ok_or("no leader")?.node_id();
-        return Shell::patient(at).set_role(kept, Role::Manager).await;
+        return Shell::uninterrupted(at).set_role(kept, Role::Manager).await;
     }
     // The machine has left, was wiped, or gave up joining.
     let gone = state.nodes().filter(|record| stage().machine_of(record.id).is_none());
     let Some(gone) = pick(&gone.collect::<Vec<_>>()) else { return Ok(()) };
     if gone.role == Role::Manager {
-        Shell::patient(at).set_role(gone.id, Role::Worker).await?;
+        Shell::uninterrupted(at).set_role(gone.id, Role::Worker).await?;
     }
-    Shell::patient(at).remove(gone.id).await
+    Shell::uninterrupted(at).remove(gone.id).await
 }
 
 /// Returns whether a former manager has no session and still holds a manager's certificate. If the
@@ -149,7 +152,7 @@ fn needs_reenrollment(daemon: &Daemon, record: &Node) -> bool {
 }
 
 /// Returns whether a non-voter has no way, by design, to discover the current managers.
-fn is_stranded(daemon: &Daemon, state: &State, leader: &Standing) -> bool {
+fn is_stranded(daemon: &Daemon, state: &State, leader: &RaftStatus) -> bool {
     let current = |id: &str, addr: &str| {
         leader.of_node(id).filter(|member| member.is_voter && member.addr == addr)
     };
@@ -169,7 +172,7 @@ fn is_stranded(daemon: &Daemon, state: &State, leader: &Standing) -> bool {
     }
     // A manager that missed its demotion never erases its state on one peer's word. A peer that was
     // demoted and promoted again is a new member with an unrelated peer key.
-    let members = manager.consensus().standing().members;
+    let members = manager.consensus().raft_status().members;
     let others = members.iter().filter(|one| one.is_voter && one.raft_id != own.raft_id);
     let witnesses = others.clone().filter(|one| {
         current(&one.node_id, &one.addr).is_some_and(|member| member.raft_id == one.raft_id)

@@ -27,11 +27,11 @@ pub const FIRST_PORT: u16 = 2377;
 /// short pause.
 const DIALS_MAX: u64 = 220;
 /// The marker for "no node", used while the simulator itself is running.
-const NOBODY: usize = usize::MAX;
+const NO_NODE: usize = usize::MAX;
 
 /// One machine, across restarts.
 #[derive(Default)]
-pub struct Spot {
+pub struct Machine {
     pub disk: Mutex<Disk>,
     /// The running daemon and its runtime.
     pub process: Mutex<Option<(Arc<Daemon>, Handle)>>,
@@ -40,7 +40,7 @@ pub struct Spot {
     /// How many times the daemon has moved to the next port.
     pub moves: AtomicU16,
     /// The operator's pending request, which is carried out in the next step.
-    pub request: Mutex<Option<Request>>,
+    pub request: Mutex<Option<MachineRequest>>,
     /// Whether the daemon has exited on its own.
     pub has_ended: AtomicBool,
     /// Whether the machine is up without a running daemon.
@@ -61,7 +61,7 @@ pub struct Spot {
 
 /// An operation on a machine that only the simulator can perform.
 #[derive(Clone, Copy, Debug)]
-pub enum Request {
+pub enum MachineRequest {
     /// Restarts the daemon with another address.
     Move,
     /// Restarts the daemon on an empty disk.
@@ -75,7 +75,7 @@ type Dials = BTreeMap<(Option<usize>, SocketAddr), u64>;
 #[derive(Default)]
 pub struct Stage {
     current: AtomicUsize,
-    pub spots: [Spot; NODES_MAX],
+    pub machines: [Machine; NODES_MAX],
     /// How many machines this run has.
     count: AtomicUsize,
     pub calls: Mutex<Vec<Call>>,
@@ -104,7 +104,7 @@ pub struct Stage {
     /// The current simulated second, and the number of dials in it by node and address.
     dials: Mutex<(u64, Dials)>,
     trace: Mutex<Trace>,
-    is_told: bool,
+    prints_logs: bool,
 }
 
 #[derive(Default)]
@@ -118,9 +118,9 @@ static STAGE: OnceLock<Stage> = OnceLock::new();
 /// Returns this process's shared simulation state.
 pub fn stage() -> &'static Stage {
     STAGE.get_or_init(|| Stage {
-        current: AtomicUsize::new(NOBODY),
+        current: AtomicUsize::new(NO_NODE),
         values: AtomicU64::new(1),
-        is_told: std::env::var_os("COFFER_SIM_TELL").is_some(),
+        prints_logs: std::env::var_os("COFFER_SIM_TELL").is_some(),
         ..Stage::default()
     })
 }
@@ -133,9 +133,9 @@ pub fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 impl Stage {
     /// Sets the running node.
     pub fn enter(&self, node: Option<usize>) {
-        self.current.store(node.unwrap_or(NOBODY), Ordering::Relaxed);
-        let off = node.map_or(0, |node| self.spots[node].off.load(Ordering::Relaxed));
-        coffer_fate::set_off(off);
+        self.current.store(node.unwrap_or(NO_NODE), Ordering::Relaxed);
+        let off = node.map_or(0, |node| self.machines[node].off.load(Ordering::Relaxed));
+        coffer_fate::set_clock_skew(off);
     }
 
     /// Sets the number of machines.
@@ -166,7 +166,7 @@ impl Stage {
 
     /// Returns the running node.
     pub fn current(&self) -> Option<usize> {
-        Some(self.current.load(Ordering::Relaxed)).filter(|node| *node != NOBODY)
+        Some(self.current.load(Ordering::Relaxed)).filter(|node| *node != NO_NODE)
     }
 
     /// Adds an event to the trace, which is identical for two runs of one seed.
@@ -177,15 +177,15 @@ impl Stage {
             self.current().map_or_else(|| "-".to_owned(), |node| node.to_string()),
             what()
         );
-        self.tell(&line);
+        self.print(&line);
         let mut trace = lock(&self.trace);
         line.hash(&mut trace.hasher);
         trace.lines += 1;
     }
 
     /// Prints a line if `COFFER_SIM_TELL` is set, without adding it to the trace.
-    pub fn tell(&self, line: &str) {
-        if self.is_told {
+    pub fn print(&self, line: &str) {
+        if self.prints_logs {
             println!("{line}");
         }
     }
@@ -224,7 +224,7 @@ impl Stage {
 
     /// Returns the daemon that runs on a machine.
     pub fn daemon(&self, node: usize) -> Option<Arc<Daemon>> {
-        lock(&self.spots[node].process).as_ref().map(|(daemon, _)| Arc::clone(daemon))
+        lock(&self.machines[node].process).as_ref().map(|(daemon, _)| Arc::clone(daemon))
     }
 
     /// Returns the manager that runs on a machine.
@@ -239,13 +239,16 @@ impl Stage {
 
     /// Returns the machine whose disk belongs to a node.
     pub fn machine_of(&self, id: NodeId) -> Option<usize> {
-        self.nodes().find(|node| *lock(&self.spots[*node].id) == Some(id))
+        self.nodes().find(|node| *lock(&self.machines[*node].id) == Some(id))
     }
 
     /// Returns a machine's current address.
     pub fn addr(&self, node: usize) -> SocketAddr {
-        let port = FIRST_PORT + self.spots[node].moves.load(Ordering::Relaxed);
-        SocketAddr::from(([192, 168, 0, u8::try_from(node + 1).expect("the node number fits in u8")], port))
+        let port = FIRST_PORT + self.machines[node].moves.load(Ordering::Relaxed);
+        SocketAddr::from((
+            [192, 168, 0, u8::try_from(node + 1).expect("the node number fits in u8")],
+            port,
+        ))
     }
 
     /// Returns a machine whose manager believes that it is the leader.

@@ -38,7 +38,7 @@ pub fn spawn<F>(node: usize, work: impl FnOnce(Arc<Daemon>) -> F) -> Outcome<Joi
 where
     F: Future<Output: Send> + Send + 'static,
 {
-    let process = lock(&stage().spots[node].process).clone();
+    let process = lock(&stage().machines[node].process).clone();
     let (daemon, runtime) = process.ok_or("the daemon is not running")?;
     Ok(runtime.spawn(work(daemon)))
 }

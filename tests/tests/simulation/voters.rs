@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use coffer_raft::{MemberStatus, Standing};
+use coffer_raft::{MemberStatus, RaftStatus};
 
 use crate::stage::{NODES_MAX, lock, stage};
 
@@ -24,7 +24,7 @@ pub struct Ledger {
 }
 
 impl Ledger {
-    fn record(&mut self, node: usize, standing: &Standing) {
+    fn record(&mut self, node: usize, standing: &RaftStatus) {
         self.last_indexes[node] = standing.last_index;
         let index = standing.membership_index;
         let is_applied = index <= standing.applied_index;
@@ -64,7 +64,7 @@ impl Ledger {
     /// Returns the machine that still has a voter's files.
     pub fn machine_of(&self, raft_id: u64) -> Option<usize> {
         let (node, folder) = *self.places.get(&raft_id)?;
-        (lock(&stage().spots[node].disk).cluster() == folder).then_some(node)
+        (lock(&stage().machines[node].disk).cluster() == folder).then_some(node)
     }
 
     /// Returns whether these machines hold a majority of each active voter set.
@@ -75,7 +75,7 @@ impl Ledger {
 }
 
 /// Returns the voters before and after the change that is under way.
-fn voter_sets(standing: &Standing) -> Vec<VoterSet> {
+fn voter_sets(standing: &RaftStatus) -> Vec<VoterSet> {
     let without = |is_out: fn(&MemberStatus) -> bool| {
         let voters = standing.members.iter().filter(|member| member.is_voter && !is_out(member));
         voters.map(|member| member.raft_id).collect()
@@ -89,7 +89,7 @@ fn voter_sets(standing: &Standing) -> Vec<VoterSet> {
 pub fn observe() {
     let mut ledger = lock(&stage().ledger);
     for node in stage().nodes() {
-        let spot = &stage().spots[node];
+        let spot = &stage().machines[node];
         let folder = lock(&spot.disk).cluster();
         if folder.is_none() {
             *lock(&spot.id) = None;
@@ -98,7 +98,7 @@ pub fn observe() {
         if let Ok(manager) = daemon.manager() {
             *lock(&spot.id) = Some(manager.node_id());
             ledger.places.entry(manager.membership().raft_id).or_insert((node, folder));
-            ledger.record(node, &manager.consensus().standing());
+            ledger.record(node, &manager.consensus().raft_status());
         } else if let Some(worker) = daemon.worker() {
             *lock(&spot.id) = Some(worker.node_id());
         }

@@ -6,11 +6,11 @@ use std::collections::BTreeSet;
 use crate::tree::{assert_none, read, rust_files};
 
 /// A case number, such as `37` or `c5`.
-type Number = String;
+type CaseNumber = String;
 
 /// A row of the attack list, with its case numbers (if any) and test names.
 struct Row {
-    cases: Vec<Number>,
+    cases: Vec<CaseNumber>,
     tests: Vec<String>,
 }
 
@@ -37,46 +37,47 @@ fn tests_named_in_security_md_exist() {
 
 #[test]
 fn attack_tests_cite_their_case_numbers() {
-    let said = said();
-    let says = |name: &String, case: &Number| {
-        said.iter().any(|(test, cases)| test == name && cases.contains(case))
+    let cited_cases = cited_cases();
+    let says = |name: &String, case: &CaseNumber| {
+        cited_cases.iter().any(|(test, cases)| test == name && cases.contains(case))
     };
     let rows = rows().into_iter().filter(|row| !row.cases.is_empty());
     let silent = rows.flat_map(|row| {
         let tests = row.tests.into_iter();
         tests.filter(|name| !row.cases.iter().any(|case| says(name, case))).collect::<Vec<_>>()
     });
-    assert_none(
-        "tests in docs/attacks.md that do not cite their case number",
-        silent.collect(),
-    );
+    assert_none("tests in docs/attacks.md that do not cite their case number", silent.collect());
 }
 
 #[test]
 fn numbered_tests_appear_in_the_attack_list() {
     let listed: BTreeSet<String> = rows().into_iter().flat_map(|row| row.tests).collect();
-    let said = said();
-    assert!(said.len() > 200, "too few numbered tests were found");
-    let unlisted = said.into_iter().map(|(name, _)| name).filter(|name| !listed.contains(name));
-    assert_none("tests with a case number that are missing from docs/attacks.md", unlisted.collect());
+    let cited_cases = cited_cases();
+    assert!(cited_cases.len() > 200, "too few numbered tests were found");
+    let unlisted =
+        cited_cases.into_iter().map(|(name, _)| name).filter(|name| !listed.contains(name));
+    assert_none(
+        "tests with a case number that are missing from docs/attacks.md",
+        unlisted.collect(),
+    );
 }
 
 /// Returns each test with the cases cited above it, as in `// Cases 22, C5.`
-fn said() -> Vec<(String, Vec<Number>)> {
-    let mut said = Vec::new();
+fn cited_cases() -> Vec<(String, Vec<CaseNumber>)> {
+    let mut cited_cases = Vec::new();
     for file in rust_files() {
         let mut cases = Vec::new();
         for line in file.text.lines().map(str::trim) {
-            let told = line.strip_prefix("// Cases ").or_else(|| line.strip_prefix("// Case "));
-            if let Some(told) = told {
-                cases = told.trim_end_matches('.').split(", ").map(str::to_lowercase).collect();
+            let list = line.strip_prefix("// Cases ").or_else(|| line.strip_prefix("// Case "));
+            if let Some(list) = list {
+                cases = list.trim_end_matches('.').split(", ").map(str::to_lowercase).collect();
             } else if let Some((_, rest)) = line.split_once("fn ").filter(|_| !cases.is_empty()) {
                 let name = rest.split(['(', '<']).next().unwrap_or_default();
-                said.push((name.to_owned(), std::mem::take(&mut cases)));
+                cited_cases.push((name.to_owned(), std::mem::take(&mut cases)));
             }
         }
     }
-    said
+    cited_cases
 }
 
 fn rows() -> Vec<Row> {
@@ -86,7 +87,7 @@ fn rows() -> Vec<Row> {
 }
 
 /// Parses a cell such as `22, 50`, `C5 to C8`, `35a` or `D3`.
-fn numbers(cell: &str) -> Vec<Number> {
+fn numbers(cell: &str) -> Vec<CaseNumber> {
     let parts = cell.split(", ").flat_map(|part| {
         let (kind, part) = match part.split_at_checked(1) {
             Some(("C", rest)) => ("c", rest),

@@ -12,7 +12,8 @@ fn paths(text: &str) -> BTreeSet<String> {
         let rest = line.trim_start().strip_prefix(before)?;
         Some(rest.split([' ', '(', ';']).next()?.to_owned())
     };
-    let package = text.lines().find_map(|line| word(line, "package ")).expect("the file declares a package");
+    let package =
+        text.lines().find_map(|line| word(line, "package ")).expect("the file declares a package");
     let mut service = String::new();
     let mut paths = BTreeSet::new();
     for line in text.lines() {

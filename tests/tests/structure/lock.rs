@@ -35,10 +35,7 @@ const TWICE: &[(&str, &str)] = &[
     ("rand", "a build script in openraft's dependencies uses the older version"),
     ("rand_core", "one for each version of rand, one for imbl"),
     ("r-efi", "comes with getrandom; not built on Linux"),
-    (
-        "sha2",
-        "age uses the older version, and its build-time message embedding the newer",
-    ),
+    ("sha2", "age uses the older version, and its build-time message embedding the newer"),
     ("syn", "derive macros are migrating between versions; build time only"),
     ("thiserror", "used by age's localization settings parser; build time only"),
     ("thiserror-impl", "used by age's localization settings parser; build time only"),
@@ -134,7 +131,9 @@ fn duplicate_crate_versions_have_a_reason() {
     let new = versions.iter().filter(|(name, _)| !reasoned.contains(*name));
     let mut wrong: Vec<String> = new.map(|(name, them)| format!("{name}: {them:?}")).collect();
     let gone = reasoned.iter().filter(|name| !versions.contains_key(*name));
-    wrong.extend(gone.map(|name| format!("{name} is no longer duplicated; remove it from the list")));
+    wrong.extend(
+        gone.map(|name| format!("{name} is no longer duplicated; remove it from the list")),
+    );
     assert_none("crates in more than one version", wrong);
     assert!(TWICE.iter().all(|(_, reason)| reason.len() > 10), "every entry needs a reason");
 }

@@ -3,7 +3,7 @@
 
 mod calls;
 mod issuer;
-mod lasting;
+mod lifecycle;
 mod login;
 mod noisy_neighbor;
 mod oidc;

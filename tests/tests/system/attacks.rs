@@ -4,21 +4,21 @@
 mod audit;
 mod certificates;
 mod copied_disks;
-pub(crate) mod doors;
 mod entries;
-mod fire;
+mod floods;
 mod frames;
 mod identity;
-mod judges;
 mod liars;
+pub(crate) mod listeners;
 mod members;
 mod old_managers;
-mod open;
+mod open_connections;
+mod openssl;
 mod reads;
 mod rights;
 mod serials;
 mod snapshots;
-mod strangers;
+mod tls_tools;
 mod tokens;
 
 use coffer_tests::cluster::{id, listed, voters};
@@ -33,7 +33,7 @@ const FAR_TERM: u64 = 1_000_000;
 struct Empty {}
 
 /// Waits until all nodes are voters and listed as ready.
-fn settled(nodes: &[Node]) {
+fn wait_settled(nodes: &[Node]) {
     for node in nodes {
         let own = id(node);
         wait_until("all managers are voters", || voters(node) == nodes.len());
@@ -42,9 +42,9 @@ fn settled(nodes: &[Node]) {
 }
 
 /// Asserts that the daemons are still running, accept a write and replicate it.
-fn go_on(nodes: &[&Node], daemons: &mut [&mut Daemon], name: &str) {
+fn assert_serving(nodes: &[&Node], daemons: &mut [&mut Daemon], name: &str) {
     for daemon in daemons {
-        assert!(!daemon.has_ended(), "a manager exited:\n{}", daemon.log());
+        assert!(!daemon.has_exited(), "a manager exited:\n{}", daemon.log());
     }
     wait_until("a write succeeds", || {
         let run = nodes[0].coffer_reading(&["config", "create", name, "-"], b"value");

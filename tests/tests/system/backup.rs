@@ -25,7 +25,7 @@ fn text(path: &Path) -> String {
 
 fn save(node: &Node, name: &str) -> PathBuf {
     let path = node.scratch().path(name);
-    node.coffer(&["backup", "save", "-r", RECIPIENT, &text(&path)]).said();
+    node.coffer(&["backup", "save", "-r", RECIPIENT, &text(&path)]).assert_ok();
     path
 }
 
@@ -60,17 +60,17 @@ fn restore_recovers_the_whole_cluster_on_an_empty_node() {
     let (Some(old), Some(new)) = (Node::for_test(), Node::for_test()) else { return };
     let daemon = old.start_cluster();
     old.secret("pw", b"first");
-    old.coffer_reading(&["secret", "rotate", "pw", "-"], b"a secret that comes back").said();
-    old.coffer_reading(&["config", "create", "motd", "-"], b"a config").said();
+    old.coffer_reading(&["secret", "rotate", "pw", "-"], b"a secret that comes back").assert_ok();
+    old.coffer_reading(&["config", "create", "motd", "-"], b"a config").assert_ok();
     let create = ["service", "create", "-d", "--name", "web", "--secret", "pw", "--secret"];
     let script = format!(
         "cat /run/secrets/pw /run/secrets/old; echo; exec sleep 1000; : {}",
         new.scratch().name()
     );
     let pinned = "source=pw@1,target=old";
-    old.coffer(&[&create[..], &[pinned, "--", "sh", "-c", &script]].concat()).said();
-    old.coffer(&["swarm", "rotate-keys"]).said();
-    let shown = |node: &Node, args: &[&str]| node.coffer(args).said();
+    old.coffer(&[&create[..], &[pinned, "--", "sh", "-c", &script]].concat()).assert_ok();
+    old.coffer(&["swarm", "rotate-keys"]).assert_ok();
+    let shown = |node: &Node, args: &[&str]| node.coffer(args).assert_ok();
     let config = shown(&old, &["config", "inspect", "motd"]);
     let versions = ["secret", "inspect", "--format", "{{json .Versions}}", "pw"];
     let secret = shown(&old, &versions);
@@ -79,7 +79,10 @@ fn restore_recovers_the_whole_cluster_on_an_empty_node() {
     let backup = save(&old, "cluster.age");
     let bytes = fs::read(&backup).unwrap();
     let found = |text: &[u8]| bytes.windows(text.len()).any(|window| window == text);
-    assert!(!found(b"a secret that comes back") && !found(b"motd"), "the backup should be encrypted");
+    assert!(
+        !found(b"a secret that comes back") && !found(b"motd"),
+        "the backup should be encrypted"
+    );
     let key = file(&new, "key.txt", IDENTITY.as_bytes());
     let backup = text(&backup);
 
@@ -103,20 +106,20 @@ fn restore_recovers_the_whole_cluster_on_an_empty_node() {
     new.coffer(&["backup", "restore", "-i", &key, &backup])
         .refused_by_daemon("This node is already part of a swarm. Use \"coffer swarm leave\" to leave this swarm and join another one.");
 
-    let calls = |node: &Node| node.coffer(&["audit", "tail", "--format", "{{.Call}}"]).said();
+    let calls = |node: &Node| node.coffer(&["audit", "tail", "--format", "{{.Call}}"]).assert_ok();
     wait_until("the audit log records the save", || calls(&old).contains("Backup/Save"));
     wait_until("the audit log records the restore", || calls(&new).contains("Backup/Restore"));
 
     // The restored cluster behaves like any other. It accepts writes, survives a restart and can be
     // backed up.
     new.secret("more", b"more");
-    other.end();
+    other.stop();
     let other = new.start();
     assert_eq!(shown(&new, &["config", "inspect", "motd"]), config);
     new.logs_with("web", "a secret that comes backfirst");
     save(&new, "again.age");
-    other.end();
-    daemon.end();
+    other.stop();
+    daemon.stop();
 }
 
 // Case 70.
@@ -125,7 +128,7 @@ fn damaged_or_foreign_backup_is_rejected_without_changes() {
     let (Some(old), Some(new)) = (Node::for_test(), Node::for_test()) else { return };
     let daemon = old.start_cluster();
     for n in 0..3 {
-        old.coffer_reading(&["config", "create", &format!("c{n}"), "-"], &[n; 100_000]).said();
+        old.coffer_reading(&["config", "create", &format!("c{n}"), "-"], &[n; 100_000]).assert_ok();
     }
     let backup = save(&old, "cluster.age");
     let bytes = fs::read(&backup).unwrap();
@@ -172,11 +175,11 @@ fn damaged_or_foreign_backup_is_rejected_without_changes() {
     // Restoring into an existing cluster also fails. The empty node still accepts a valid backup.
     let said = refusal(&old, "restore", &key, &text(&backup));
     assert!(said.contains("already part of a swarm"), "{said}");
-    assert_eq!(old.coffer(&["config", "ls", "-q"]).said().lines().count(), 3);
-    new.coffer(&["backup", "restore", "-i", &key, &text(&backup)]).said();
-    assert_eq!(new.coffer(&["config", "ls", "-q"]).said().lines().count(), 3);
-    other.end();
-    daemon.end();
+    assert_eq!(old.coffer(&["config", "ls", "-q"]).assert_ok().lines().count(), 3);
+    new.coffer(&["backup", "restore", "-i", &key, &text(&backup)]).assert_ok();
+    assert_eq!(new.coffer(&["config", "ls", "-q"]).assert_ok().lines().count(), 3);
+    other.stop();
+    daemon.stop();
 }
 
 #[test]
@@ -185,18 +188,18 @@ fn follower_saves_backups_and_old_managers_must_rejoin() {
     let Some(new) = Node::for_test() else { return };
     let (one, two) = (first.start_cluster(), second.start());
     let joining = |node: &Node| {
-        let said = node.coffer(&["swarm", "join-token", "manager"]).said();
+        let said = node.coffer(&["swarm", "join-token", "manager"]).assert_ok();
         let line = said.lines().find(|line| line.contains("swarm join --token")).unwrap();
         let words: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
         (words[words.len() - 2].clone(), words[words.len() - 1].clone())
     };
     let (old_token, addr) = joining(&first);
-    second.coffer(&["swarm", "join", "--token", &old_token, &addr]).said();
+    second.coffer(&["swarm", "join", "--token", &old_token, &addr]).assert_ok();
     first.secret("pw", b"value");
     // A follower's backup includes every write that any manager has acknowledged.
     let pass = file(&new, "pass.txt", b"a passphrase of some length\n");
     let path = text(&new.scratch().path("cluster.age"));
-    let said = second.coffer(&["backup", "save", "--passphrase-file", &pass, &path]).said();
+    let said = second.coffer(&["backup", "save", "--passphrase-file", &pass, &path]).assert_ok();
     assert!(said.contains("1 secret,") && said.contains("2 nodes"), "{said}");
     let three = new.start();
     let wrong = file(&new, "wrong.txt", b"another passphrase\n");
@@ -205,24 +208,24 @@ fn follower_saves_backups_and_old_managers_must_rejoin() {
     let key = file(&new, "key.txt", IDENTITY.as_bytes());
     let said = refusal(&new, "verify", &key, &path);
     assert!(said.contains("encrypted with a passphrase"), "{said}");
-    new.coffer(&["backup", "restore", "--passphrase-file", &pass, &path]).said();
+    new.coffer(&["backup", "restore", "--passphrase-file", &pass, &path]).assert_ok();
 
     // The old cluster keeps running. Neither cluster knows about the other.
-    assert_eq!(new.coffer(&["node", "ls", "-q"]).said().lines().count(), 1);
+    assert_eq!(new.coffer(&["node", "ls", "-q"]).assert_ok().lines().count(), 1);
     first.secret("later", b"value");
-    assert_eq!(new.coffer(&["secret", "ls", "-q"]).said().lines().count(), 1);
+    assert_eq!(new.coffer(&["secret", "ls", "-q"]).assert_ok().lines().count(), 1);
     let (token, addr) = joining(&new);
-    second.coffer(&["swarm", "leave", "--force"]).said();
+    second.coffer(&["swarm", "leave", "--force"]).assert_ok();
     let run = second.coffer(&["swarm", "join", "--token", &old_token, &addr]);
     assert!(run.stderr.contains("A valid join token is necessary"), "{run:?}");
-    second.coffer(&["swarm", "join", "--token", &token, &addr]).said();
+    second.coffer(&["swarm", "join", "--token", &token, &addr]).assert_ok();
     wait_until("the manager has rejoined as a new node", || {
         second.coffer(&["node", "ls", "-q"]).stdout.lines().count() == 2
     });
-    assert_eq!(second.coffer(&["secret", "ls", "-q"]).said().lines().count(), 1);
-    two.end();
-    three.end();
-    one.end();
+    assert_eq!(second.coffer(&["secret", "ls", "-q"]).assert_ok().lines().count(), 1);
+    two.stop();
+    three.stop();
+    one.stop();
 }
 
 #[test]
@@ -234,8 +237,8 @@ fn generated_key_pair_encrypts_and_decrypts_a_backup() {
     assert_eq!(made.code, Some(0), "{made:?}");
     assert!(made.stderr.contains(&key), "{made:?}");
     assert_eq!(fs::metadata(&key).unwrap().permissions().mode() & 0o777, 0o600);
-    node.coffer(&["backup", "save", "-r", made.stdout.trim_end(), &backup]).said();
-    let said = node.coffer(&["backup", "verify", "-i", &key, &backup]).said();
+    node.coffer(&["backup", "save", "-r", made.stdout.trim_end(), &backup]).assert_ok();
+    let said = node.coffer(&["backup", "verify", "-i", &key, &backup]).assert_ok();
     assert!(said.contains("Verified    intact"), "{said}");
     node.coffer(&["backup", "keygen", &key])
         .refused(&format!("{key} already exists; nothing was saved"));
@@ -243,7 +246,7 @@ fn generated_key_pair_encrypts_and_decrypts_a_backup() {
     let piped = node.coffer(&["backup", "keygen", "-"]);
     assert!(piped.stdout.contains("\nAGE-SECRET-KEY-1"), "stdout should contain the private key");
     assert!(piped.stderr.starts_with("age1") && piped.stderr.lines().count() == 1);
-    daemon.end();
+    daemon.stop();
 }
 
 // Case 70.
@@ -266,13 +269,13 @@ fn invalid_save_request_writes_no_file() {
     save(&node, "cluster.age");
     let run = node.coffer(&["backup", "save", "-r", RECIPIENT, &path]);
     run.refused(&format!("{path} already exists; nothing was saved"));
-    daemon.end();
+    daemon.stop();
     // A node that is not in a cluster has nothing to save.
     let empty = Node::for_test().unwrap();
     let daemon = empty.start();
     let run = empty.coffer(&["backup", "save", "-r", RECIPIENT, &path.replace(".age", ".2")]);
     assert!(run.stderr.contains("not a swarm manager"), "{run:?}");
-    daemon.end();
+    daemon.stop();
 }
 
 mod locked;

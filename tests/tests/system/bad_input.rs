@@ -13,7 +13,7 @@ use coffer_tests::node::is_root;
 use coffer_tests::{Node, Run, binaries, skipped};
 
 /// The ID of an unprivileged user, which does not need an account.
-const SOMEBODY: u32 = 61_237;
+const UNPRIVILEGED_UID: u32 = 61_237;
 
 const BAD_NAME: &str = "invalid name, only 64 [a-zA-Z0-9-_.] characters allowed, and the start and \
                         end character must be [a-zA-Z0-9]";
@@ -21,9 +21,9 @@ const BAD_SIZE: &str = "secret data must be larger than 0 and less than 512000 b
 
 /// Lists the cluster's secrets, services and nodes as text.
 fn contents(node: &Node) -> String {
-    let secrets = node.coffer(&["secret", "ls", "--format", "{{.ID}} {{.Name}}"]).said();
-    let services = node.coffer(&["service", "ls", "--format", "{{.ID}} {{.Name}}"]).said();
-    let nodes = node.coffer(&["node", "ls", "-q"]).said();
+    let secrets = node.coffer(&["secret", "ls", "--format", "{{.ID}} {{.Name}}"]).assert_ok();
+    let services = node.coffer(&["service", "ls", "--format", "{{.ID}} {{.Name}}"]).assert_ok();
+    let nodes = node.coffer(&["node", "ls", "-q"]).assert_ok();
     format!("{secrets}{services}{nodes}")
 }
 
@@ -44,7 +44,7 @@ fn secret_names_follow_swarm_rules() {
     for name in ["a", "A.b_c-D9", &"n".repeat(64)] {
         node.secret(name, b"value");
     }
-    daemon.end();
+    daemon.stop();
 }
 
 // Case 2.
@@ -59,7 +59,7 @@ fn name_conflicts_are_case_insensitive() {
         run.refused_by_daemon(&format!("secret {name} already exists"));
     }
     assert_eq!(contents(&node), before);
-    daemon.end();
+    daemon.stop();
 }
 
 #[test]
@@ -84,7 +84,7 @@ fn value_sizes_follow_swarm_limits() {
         node.secret(name, &vec![b'x'; size]);
     }
     assert_eq!(sizes_in_a_task(&node), "1\n511999\n");
-    daemon.end();
+    daemon.stop();
 }
 
 /// Returns the sizes of the two secrets as a task sees them.
@@ -113,7 +113,7 @@ fn unreadable_file_errors_name_the_file() {
         "error reading from the value itself: open the value itself: no such file or directory",
     );
     assert_eq!(contents(&node), before);
-    daemon.end();
+    daemon.stop();
 }
 
 #[test]
@@ -140,7 +140,7 @@ fn not_found_errors_match_swarm() {
     // The existing secret is removed even though the other one is missing.
     let run = node.coffer(&["secret", "rm", "missing", "there"]);
     assert_eq!((run.code, run.stdout.as_str()), (Some(1), "there\n"), "{run:?}");
-    daemon.end();
+    daemon.stop();
 }
 
 // Case 1.
@@ -171,7 +171,7 @@ fn service_validation_follows_swarm_rules() {
     );
     run.refused("duplicate secret target for pw not allowed");
     assert_eq!(contents(&node), before);
-    daemon.end();
+    daemon.stop();
 }
 
 #[test]
@@ -201,8 +201,12 @@ fn commands_before_init_explain_what_to_do() {
     }
     let left = fs::read_dir(node.state_dir()).unwrap().flatten();
     let left: BTreeSet<_> = left.map(|entry| entry.file_name()).collect();
-    assert_eq!(left, ["lock", "opens"].map(Into::into).into(), "expected only the lock file and the directory for open records");
-    daemon.end();
+    assert_eq!(
+        left,
+        ["lock", "opens"].map(Into::into).into(),
+        "expected only the lock file and the directory for open records"
+    );
+    daemon.stop();
 }
 
 #[test]
@@ -218,7 +222,7 @@ fn second_init_is_rejected_with_swarms_error() {
         );
     }
     assert_eq!(contents(&node), before);
-    daemon.end();
+    daemon.stop();
 }
 
 #[test]
@@ -235,8 +239,8 @@ fn init_with_invalid_address_creates_no_cluster() {
         node.coffer(&["swarm", "init", "--advertise-addr", address]).refused_by_daemon(text);
     }
     assert!(!node.state_dir().join("cluster").exists());
-    node.coffer(&["swarm", "init"]).said();
-    daemon.end();
+    node.coffer(&["swarm", "init"]).assert_ok();
+    daemon.stop();
 }
 
 // Case 8.
@@ -250,13 +254,14 @@ fn unprivileged_user_is_denied_with_a_hint() {
     node.secret("pw", b"value");
     let (coffer, _) = binaries::installed(node.scratch());
     for args in [&["secret", "ls"][..], &["secret", "rm", "pw"], &["swarm", "init"]] {
-        let run = Run::of(node.coffer_at(&coffer, args).uid(SOMEBODY).gid(SOMEBODY), b"");
+        let run =
+            Run::of(node.coffer_at(&coffer, args).uid(UNPRIVILEGED_UID).gid(UNPRIVILEGED_UID), b"");
         run.refused(&format!(
             "cannot reach cofferd at unix://{}: permission denied; run this as root, or join the \
              group coffer and log in again",
             node.socket().display()
         ));
     }
-    assert_eq!(node.coffer(&["secret", "ls", "--format", "{{.Name}}"]).said(), "pw\n");
-    daemon.end();
+    assert_eq!(node.coffer(&["secret", "ls", "--format", "{{.Name}}"]).assert_ok(), "pw\n");
+    daemon.stop();
 }

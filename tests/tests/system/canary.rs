@@ -1,7 +1,7 @@
 //! Checks that a secret value appears only where it was requested, and never on disk, in a log, or
 //! in any process's arguments or environment.
 
-mod later;
+mod rotation;
 mod search;
 
 use std::process::Command;
@@ -16,75 +16,75 @@ use search::Marker;
 // Case 57.
 #[test]
 fn values_do_not_leak_with_text_logs() {
-    a_value_is_nowhere_but_in_its_task("text");
+    check_for_leaks("text");
 }
 
 #[test]
 fn values_do_not_leak_with_json_logs() {
-    a_value_is_nowhere_but_in_its_task("json");
+    check_for_leaks("json");
 }
 
 /// Starts the daemon with trace logging.
-fn talkative<'a>(node: &'a Node, format: &str) -> Daemon<'a> {
+fn start_with_trace_logs<'a>(node: &'a Node, format: &str) -> Daemon<'a> {
     let mut command = node.cofferd();
     command.args(["--log-level", "trace", "--log-format", format]);
     Daemon::start(node, command)
 }
 
-fn a_value_is_nowhere_but_in_its_task(format: &str) {
+fn check_for_leaks(format: &str) {
     let Some(node) = Node::for_test() else { return };
     let markers = [Marker::new(), Marker::new()];
     let is_over = AtomicBool::new(false);
     thread::scope(|scope| {
         // Scan continuously, because an argument or variable may exist only briefly.
         let watch = scope.spawn(|| search::watch_processes(&markers, &is_over));
-        let passed = Passed(&is_over);
-        the_way_of_a_value(&node, &markers, format);
+        let passed = StopWatcher(&is_over);
+        run_value_lifecycle(&node, &markers, format);
         drop(passed);
         assert_eq!(watch.join().unwrap(), Vec::<String>::new());
     });
 }
 
 /// A guard that stops the process watcher even if the test fails.
-struct Passed<'a>(&'a AtomicBool);
+struct StopWatcher<'a>(&'a AtomicBool);
 
-impl Drop for Passed<'_> {
+impl Drop for StopWatcher<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::Relaxed);
     }
 }
 
-fn the_way_of_a_value(node: &Node, markers: &[Marker; 2], format: &str) {
-    let daemon = talkative(node, format);
-    node.coffer(&["swarm", "init"]).said();
+fn run_value_lifecycle(node: &Node, markers: &[Marker; 2], format: &str) {
+    let daemon = start_with_trace_logs(node, format);
+    node.coffer(&["swarm", "init"]).assert_ok();
     node.secret("by-stdin", markers[0].text().as_bytes());
     // The user's own copy goes in a separate directory, which is not searched.
     let own = Scratch::new();
     let file = own.file("value", markers[1].text().as_bytes()).display().to_string();
     node.coffer(&["secret", "create", "by-file", &file]).word();
-    nothing_is_found(node, markers, "after creating");
-    reading(node, markers);
-    nothing_is_found(node, markers, "while a task has it");
+    assert_no_leaks(node, markers, "after creating");
+    read_in_task(node, markers);
+    assert_no_leaks(node, markers, "while a task has it");
     daemon.kill();
-    nothing_is_found(node, markers, "after a kill");
+    assert_no_leaks(node, markers, "after a kill");
 
-    let daemon = talkative(node, format);
+    let daemon = start_with_trace_logs(node, format);
     wait_until("the task has read the values again", || {
         let out = node.coffer(&["service", "logs", "reader"]).stdout;
         markers.iter().all(|marker| out.contains(marker.text()))
     });
-    node.coffer(&["service", "rm", "reader"]).said();
-    node.coffer(&["secret", "rm", "by-stdin", "by-file"]).said();
+    node.coffer(&["service", "rm", "reader"]).assert_ok();
+    node.coffer(&["secret", "rm", "by-stdin", "by-file"]).assert_ok();
     let name = node.scratch().name();
     wait_until("the task is gone", || with_argument(name).iter().all(|pid| *pid == daemon.pid()));
-    nothing_is_found(node, markers, "after removing");
+    assert_no_leaks(node, markers, "after removing");
     assert!(daemon.log().contains("cluster created"), "there is a log to search");
-    daemon.end();
-    nothing_is_found(node, markers, "after shutdown");
+    daemon.stop();
+    assert_no_leaks(node, markers, "after shutdown");
 }
 
 /// Reads the values from a task, which proves that they were present and could have leaked.
-fn reading(node: &Node, markers: &[Marker; 2]) {
+fn read_in_task(node: &Node, markers: &[Marker; 2]) {
     let script = format!(
         "cat /run/secrets/by-stdin; echo; cat /run/secrets/by-file; echo; exec sleep 1000; : {}",
         node.scratch().name()
@@ -97,7 +97,7 @@ fn reading(node: &Node, markers: &[Marker; 2]) {
 }
 
 /// Searches all of the node's files, including the daemon's output, and all processes.
-fn nothing_is_found(node: &Node, markers: &[Marker], when: &str) {
+fn assert_no_leaks(node: &Node, markers: &[Marker], when: &str) {
     let (files, searched) = search::files_with(markers, node.scratch().folder());
     assert_eq!(files, Vec::<String>::new(), "{when}");
     assert!(searched > 0, "there are files to search");

@@ -2,7 +2,6 @@
 //! while managers are killed, stopped, demoted or offline.
 
 mod audit;
-mod away;
 mod external;
 mod forced;
 mod interrupted;
@@ -12,9 +11,10 @@ mod leaders;
 mod learner;
 mod members;
 mod moved;
+mod offline;
+mod old_root_key;
 mod outages;
 mod reenrollment;
-mod remains;
 mod removed;
 mod renewal;
 mod roles;

@@ -2,6 +2,7 @@
 //! corruption at any byte, and failing calls. The tests use an in-memory disk that models what a
 //! real one may lose.
 
+mod atomic_replace;
 mod damage;
 mod faults;
 mod hang;
@@ -10,4 +11,3 @@ mod nonces;
 mod rotation;
 mod sweep;
 mod values;
-mod whole;

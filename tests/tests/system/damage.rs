@@ -23,16 +23,16 @@ fn cluster(node: &Node) -> PathBuf {
 }
 
 /// Returns a stopped node that has run three times, so that its log has three segments.
-fn ended_cluster() -> Option<Node> {
+fn stopped_cluster() -> Option<Node> {
     // Keep segments small, because each start reads them in full.
     let node = Node::for_test()?.with_log_segments_of(64 << 10);
-    node.start_cluster().end();
+    node.start_cluster().stop();
     for life in 0..2 {
         let daemon = node.start();
         for count in 0..4 {
             node.secret(&format!("s-{life}-{count}"), &vec![b'v'; 1 + 900 * count]);
         }
-        daemon.end();
+        daemon.stop();
     }
     Some(node)
 }

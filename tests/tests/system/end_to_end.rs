@@ -35,28 +35,28 @@ use serde_json::Value;
 
 const ID_CHARS: usize = 25;
 /// A user and group ID that does not exist on the host.
-const SOMEBODY: u32 = 61_241;
+const UNPRIVILEGED_UID: u32 = 61_241;
 
 /// Follows a secret through its usual lifecycle.
 #[test]
 fn secret_lifecycle_survives_a_daemon_kill() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start();
-    let said = node.coffer(&["swarm", "init"]).said();
+    let said = node.coffer(&["swarm", "init"]).assert_ok();
     assert!(said.starts_with("Swarm initialized: current node ("), "{said}");
-    let ids = creating_two_secrets(&node);
-    listing_them(&node, &ids);
+    let ids = create_two_secrets(&node);
+    list_secrets(&node, &ids);
     daemon.kill();
 
     let daemon = node.start();
-    listing_them(&node, &ids);
-    reading_them_in_a_task(&node);
-    removing_what_is_used_is_refused(&node);
-    removing_the_service_and_the_secrets(&node);
-    daemon.end();
+    list_secrets(&node, &ids);
+    read_secrets_in_task(&node);
+    assert_used_secrets_cannot_be_removed(&node);
+    remove_service_and_secrets(&node);
+    daemon.stop();
 }
 
-fn creating_two_secrets(node: &Node) -> [String; 2] {
+fn create_two_secrets(node: &Node) -> [String; 2] {
     let file = node.scratch().file("value", b"from a file").display().to_string();
     let by_file = node.coffer(&["secret", "create", "-l", "env=prod", "by-file", &file]).word();
     let by_stdin = node.secret("by-stdin", b"from standard input");
@@ -68,20 +68,20 @@ fn creating_two_secrets(node: &Node) -> [String; 2] {
     ids
 }
 
-fn listing_them(node: &Node, ids: &[String; 2]) {
-    let listed = node.coffer(&["secret", "ls", "--format", "{{.ID}} {{.Name}}"]).said();
+fn list_secrets(node: &Node, ids: &[String; 2]) {
+    let listed = node.coffer(&["secret", "ls", "--format", "{{.ID}} {{.Name}}"]).assert_ok();
     assert_eq!(listed, format!("{} by-file\n{} by-stdin\n", ids[0], ids[1]));
-    let shown = node.coffer(&["secret", "inspect", "by-file"]).said();
+    let shown = node.coffer(&["secret", "inspect", "by-file"]).assert_ok();
     let shown: Value = serde_json::from_str(&shown).unwrap();
     let field = |pointer| shown.pointer(pointer).unwrap().as_str().unwrap();
     assert_eq!(field("/0/ID"), ids[0]);
     assert_eq!(field("/0/Spec/Name"), "by-file");
     assert_eq!(field("/0/Spec/Labels/env"), "prod");
-    let nodes = node.coffer(&["node", "ls"]).said();
+    let nodes = node.coffer(&["node", "ls"]).assert_ok();
     assert!(nodes.contains("Ready") && nodes.contains("Leader"), "{nodes}");
 }
 
-fn reading_them_in_a_task(node: &Node) {
+fn read_secrets_in_task(node: &Node) {
     let script = format!(
         "ls /run/secrets; cat /run/secrets/by-file; echo; cat /run/secrets/pw; echo; stat -Lc %a /run/secrets/pw; \
          echo done; exec sleep 1000; : {}",
@@ -90,7 +90,7 @@ fn reading_them_in_a_task(node: &Node) {
     // Without `--detach`, the command waits until the service is stable.
     let secret = "source=by-stdin,target=pw,mode=0404";
     let create = ["service", "create", "--name", "web", "--secret", "by-file", "--secret", secret];
-    let said = node.coffer(&[&create[..], &["--", "sh", "-c", &script]].concat()).said();
+    let said = node.coffer(&[&create[..], &["--", "sh", "-c", &script]].concat()).assert_ok();
     assert!(said.contains("overall progress: 1 out of 1 tasks"), "{said}");
     assert!(said.trim_end().ends_with("converged"), "{said}");
     let (out, err) = node.logs_with("web", "done");
@@ -98,35 +98,39 @@ fn reading_them_in_a_task(node: &Node) {
         out.lines().filter_map(|line| Some(line.split_once("    | ")?.1)).collect();
     let expected = ["by-file", "pw", "from a file", "from standard input", "404", "done"];
     assert_eq!((texts.as_slice(), err.as_str()), (&expected[..], ""));
-    let services = node.coffer(&["service", "ls", "--format", "{{.Name}} {{.Replicas}}"]).said();
+    let services =
+        node.coffer(&["service", "ls", "--format", "{{.Name}} {{.Replicas}}"]).assert_ok();
     assert_eq!(services, "web 1/1\n");
-    let tasks = node.coffer(&["service", "ps", "web"]).said();
+    let tasks = node.coffer(&["service", "ps", "web"]).assert_ok();
     assert!(tasks.contains("web.1") && tasks.contains("Running"), "{tasks}");
 }
 
-fn removing_what_is_used_is_refused(node: &Node) {
+fn assert_used_secrets_cannot_be_removed(node: &Node) {
     for name in ["by-file", "by-stdin"] {
         let text = format!("secret '{name}' is in use by the following service: web");
         node.coffer(&["secret", "rm", name]).refused_by_daemon(&text);
     }
-    assert_eq!(node.coffer(&["secret", "ls", "-q"]).said().lines().count(), 2);
+    assert_eq!(node.coffer(&["secret", "ls", "-q"]).assert_ok().lines().count(), 2);
 }
 
-fn removing_the_service_and_the_secrets(node: &Node) {
+fn remove_service_and_secrets(node: &Node) {
     assert_eq!(node.coffer(&["service", "rm", "web"]).word(), "web");
     node.coffer(&["service", "ps", "web"]).refused_by_daemon("service web not found");
     let name = node.scratch().name();
     let sleeps = || coffer_tests::processes::with_argument(&format!("exec sleep 1000; : {name}"));
     wait_until("the task is gone", || sleeps().is_empty());
-    assert_eq!(node.coffer(&["secret", "rm", "by-file", "by-stdin"]).said(), "by-file\nby-stdin\n");
-    assert_eq!(node.coffer(&["secret", "ls", "-q"]).said(), "");
+    assert_eq!(
+        node.coffer(&["secret", "rm", "by-file", "by-stdin"]).assert_ok(),
+        "by-file\nby-stdin\n"
+    );
+    assert_eq!(node.coffer(&["secret", "ls", "-q"]).assert_ok(), "");
 }
 
 #[test]
 fn sigint_and_sigterm_both_shut_down_cleanly() {
     let Some(node) = Node::for_test() else { return };
     for signal in [Signal::INT, Signal::TERM] {
-        let ended = node.start().end_by(signal);
+        let ended = node.start().stop_with(signal);
         assert!(ended.status.success(), "{signal:?}: {}", ended.log);
         node.assert_nothing_runs();
     }
@@ -143,7 +147,7 @@ fn daemon_flags_can_be_set_in_the_environment() {
     command.env("COFFERD_LOG_FORMAT", "json").env("COFFERD_LOG_LEVEL", "debug");
     command.env("COFFERD_ROOTLESS", if coffer_tests::node::is_root() { "false" } else { "true" });
     let daemon = Daemon::start(&node, command);
-    let said = node.coffer(&["swarm", "init"]).said();
+    let said = node.coffer(&["swarm", "init"]).assert_ok();
     assert!(said.contains(" 192.0.2.1:2377\n"), "{said}");
     let log = daemon.log();
     // The last line may be incomplete.
@@ -151,7 +155,7 @@ fn daemon_flags_can_be_set_in_the_environment() {
     for line in lines.lines() {
         assert!(serde_json::from_str::<Value>(line).is_ok(), "not JSON: {line}");
     }
-    daemon.end();
+    daemon.stop();
 }
 
 // Case D10.
@@ -159,9 +163,7 @@ fn daemon_flags_can_be_set_in_the_environment() {
 fn failure_to_lock_memory_is_logged() {
     let Some(node) = Node::for_test() else { return };
     if !coffer_tests::node::is_root() {
-        return coffer_tests::skipped(
-            "needs root to drop the capability to lock memory",
-        );
+        return coffer_tests::skipped("needs root to drop the capability to lock memory");
     }
     let daemon = node.cofferd();
     let mut shell = coffer_tests::node::clean(Path::new("sh"));
@@ -170,9 +172,9 @@ fn failure_to_lock_memory_is_logged() {
     shell.args(["-c", lines]).arg(daemon.get_program()).args(daemon.get_args());
     let daemon = Daemon::start(&node, shell);
     assert!(daemon.log().contains("memory cannot be locked"), "{}", daemon.log());
-    node.coffer(&["swarm", "init"]).said();
+    node.coffer(&["swarm", "init"]).assert_ok();
     node.secret("pw", b"value");
-    daemon.end();
+    daemon.stop();
 }
 
 /// An operator may create the group only after starting the daemon.
@@ -192,12 +194,12 @@ fn group_created_after_startup_gets_socket_access() {
     let (coffer, _) = coffer_tests::binaries::installed(node.scratch());
     let answer = || {
         let mut command = node.coffer_at(&coffer, &["status"]);
-        Run::of(command.uid(SOMEBODY).gid(SOMEBODY), b"").stderr
+        Run::of(command.uid(UNPRIVILEGED_UID).gid(UNPRIVILEGED_UID), b"").stderr
     };
     assert!(answer().contains("permission denied"), "{}", answer());
-    std::fs::write(&groups, format!("root:x:0:\ncoffer:x:{SOMEBODY}:\n")).unwrap();
+    std::fs::write(&groups, format!("root:x:0:\ncoffer:x:{UNPRIVILEGED_UID}:\n")).unwrap();
     wait_until("the group's members can connect", || answer().contains("not a swarm manager"));
-    daemon.end();
+    daemon.stop();
 }
 
 #[test]
@@ -205,14 +207,14 @@ fn leave_keeps_only_the_files_listed_in_help() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     node.secret("pw", b"value");
-    node.coffer(&["swarm", "leave", "--force"]).said();
+    node.coffer(&["swarm", "leave", "--force"]).assert_ok();
     let entries = std::fs::read_dir(node.state_dir()).unwrap().flatten();
     let left = entries.map(|entry| entry.file_name().into_string().unwrap());
     let left: BTreeSet<String> = left.collect();
     assert_eq!(left, BTreeSet::from(["lock", "opens"].map(str::to_owned)));
-    let help = node.coffer(&["swarm", "leave", "--help"]).said();
+    let help = node.coffer(&["swarm", "leave", "--help"]).assert_ok();
     assert!(left.iter().all(|name| help.contains(name)), "{help}");
-    daemon.end();
+    daemon.stop();
 }
 
 #[test]
@@ -221,8 +223,8 @@ fn stale_socket_is_replaced() {
     node.start_cluster().kill();
     assert!(node.socket().exists());
     let daemon = node.start();
-    assert!(node.coffer(&["node", "ls"]).said().contains("Ready"));
-    daemon.end();
+    assert!(node.coffer(&["node", "ls"]).assert_ok().contains("Ready"));
+    daemon.stop();
     drop(UnixListener::bind(node.socket()).unwrap());
-    node.start().end();
+    node.start().stop();
 }

@@ -2,6 +2,7 @@
 
 mod client;
 mod consumers;
+mod failures;
 mod images;
 mod import;
 mod mixed;
@@ -9,7 +10,6 @@ mod real_stacks;
 mod stacks;
 mod suites;
 mod swarm;
-mod troubled;
 mod tutorial;
 mod volumes;
 
@@ -28,7 +28,7 @@ fn manager(engine: &Engine) -> Option<Node> {
 }
 
 fn inspect(by: &Node, id: &str) -> Value {
-    let said = by.coffer(&["node", "inspect", id]).said();
+    let said = by.coffer(&["node", "inspect", id]).assert_ok();
     let all: Value = serde_json::from_str(&said).expect("the output is valid JSON");
     all[0].clone()
 }
@@ -68,18 +68,20 @@ fn engine_joins_as_worker_and_is_drained_and_removed() {
     let rotated = node.coffer(&["swarm", "ca", "--rotate"]);
     assert!(rotated.stdout.contains("rotated TLS certificates: 2/2 nodes"), "{rotated:?}");
     cluster::wait_listed(&node, &id, "Ready");
-    let kinds = node.coffer(&["swarm", "ca", "log", "--format", "{{.Kind}}"]).said();
+    let kinds = node.coffer(&["swarm", "ca", "log", "--format", "{{.Kind}}"]).assert_ok();
     assert_eq!(kinds.lines().filter(|kind| *kind == "root").count(), 2, "{kinds}");
-    let renewed = node.coffer(&["node", "renew", &id]).said();
+    let renewed = node.coffer(&["node", "renew", &id]).assert_ok();
     assert!(renewed.ends_with("has a new certificate.\n"), "{renewed}");
     let promoted = node.coffer(&["node", "promote", &id]);
     assert!(promoted.stderr.contains("is a Docker Engine"), "{promoted:?}");
-    node.coffer(&["node", "update", "--availability", "drain", &id]).said();
+    node.coffer(&["node", "update", "--availability", "drain", &id]).assert_ok();
     assert_eq!(inspect(&node, &id)["Spec"]["Availability"], "drain");
     let kept = node.coffer(&["node", "rm", &id]);
     assert!(kept.stderr.contains("is not down and can't be removed"), "{kept:?}");
-    node.coffer(&["node", "rm", "--force", &id]).said();
-    wait_until("the removed engine is rejected", || engine.log().contains("may not make this call"));
+    node.coffer(&["node", "rm", "--force", &id]).assert_ok();
+    wait_until("the removed engine is rejected", || {
+        engine.log().contains("may not make this call")
+    });
     assert_eq!(worker(&node), None);
     assert_eq!(engine.leave().status, 200);
     // The engine rejoins as a new node. The token was rotated along with the root CA.
@@ -87,7 +89,7 @@ fn engine_joins_as_worker_and_is_drained_and_removed() {
     assert_eq!(engine.join(&engine.host(PORT), &token).status, 200);
     let again = wait_for("the engine is listed", || worker(&node));
     assert_ne!(again, id);
-    daemon.end();
+    daemon.stop();
 }
 
 /// The manager issues the certificate with its clock 75 days behind, so four fifths of the lifetime
@@ -131,9 +133,9 @@ fn engine_runs_services_and_rotates_by_replacing_tasks() {
     let id = wait_for("the engine is listed", || worker(&node));
     cluster::wait_listed(&node, &id, "Ready");
     node.secret("pw", b"one");
-    node.coffer_reading(&["config", "create", "conf", "-"], b"port=1").said();
+    node.coffer_reading(&["config", "create", "conf", "-"], b"port=1").assert_ok();
     let template = ["config", "create", "--template-driver", "golang", "plain", "-"];
-    node.coffer_reading(&template, b"{{if secret `pw`}}plain{{end}}").said();
+    node.coffer_reading(&template, b"{{if secret `pw`}}plain{{end}}").assert_ok();
     let grants =
         ["--secret", "pw", "--config", "source=conf,target=/etc/conf", "--config", "plain"];
     let create = ["service", "create", "-d", "--name", "web", "-e", "A={{.Service.Name}}"];
@@ -141,52 +143,55 @@ fn engine_runs_services_and_rotates_by_replacing_tasks() {
     wait_until("the cluster supports images", || node.coffer(&all).code == Some(0));
     node.logs_with("web", "reads one port=1 plain web");
     wait_until("the task is healthy", || states(&node, "web").starts_with("Running"));
-    node.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").said();
+    node.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").assert_ok();
     node.logs_with("web", "reads two port=1 plain web");
     let running = || {
         let running = |container: &Value| container["State"] == "running";
         containers(&engine).into_iter().filter(running).count()
     };
     wait_until("only the new container is running", || running() == 1);
-    let holders = node.coffer(&["secret", "versions", "pw"]).said();
+    let holders = node.coffer(&["secret", "versions", "pw"]).assert_ok();
     assert!(holders.lines().any(|line| line.starts_with('2') && line.contains("web")), "{holders}");
     // An exit status from the engine is shown like any other task's.
     let once = ["service", "create", "-d", "--restart-condition", "none", "--name"];
     node.coffer(&[&once[..], &["code", image, "sh", "-c", "echo last words; exit 3"]].concat())
-        .said();
+        .assert_ok();
     wait_until("the task has failed", || states(&node, "code").contains("task: non-zero exit (3)"));
     node.logs_with("code", "last words");
     // The engine must never evaluate a template, whether a tenant wrote it or a tenant's template
     // produced it.
     let quoted = ["quoted", "-e", "A={{`{{.Task.ID}}`}}", image, "sh", "-c", "echo $A"];
-    node.coffer(&[&once[..], &quoted].concat()).said();
+    node.coffer(&[&once[..], &quoted].concat()).assert_ok();
     node.logs_with("quoted", "{{.Task.ID}}");
     let bomb = "A={{$a := `0123456789`}}{{range 30}}{{$a = print $a $a}}{{end}}";
-    node.coffer(&[&once[..], &["bomb", "-e", bomb, image, "true"]].concat()).said();
-    wait_until("the manager rejects the template", || states(&node, "bomb").contains("MiB of work"));
-    node.coffer(&["service", "rm", "quoted", "bomb"]).said();
+    node.coffer(&[&once[..], &["bomb", "-e", bomb, image, "true"]].concat()).assert_ok();
+    wait_until("the manager rejects the template", || {
+        states(&node, "bomb").contains("MiB of work")
+    });
+    node.coffer(&["service", "rm", "quoted", "bomb"]).assert_ok();
     // The engine accepts a TTY and a log driver, and reports each task's container ID.
     let around = ["service", "create", "-d", "--name", "tty", "--tty", "--log-driver", "local"];
     node.coffer(&[&around[..], &["--stop-grace-period", "0s", image, "sleep", "1000"]].concat())
-        .said();
+        .assert_ok();
     let container = wait_for("the container ID is reported", || {
-        let shown = node.coffer(&["service", "ps", "--format", "{{.ContainerID}}", "tty"]).said();
+        let shown =
+            node.coffer(&["service", "ps", "--format", "{{.ContainerID}}", "tty"]).assert_ok();
         Some(shown.trim().to_owned()).filter(|id| !id.is_empty())
     });
     let known = engine.call("GET", &format!("/containers/{container}/json"), "").unwrap().body;
     assert!(known.contains(r#""Tty":true"#) && known.contains(r#""Type":"local""#), "{known}");
-    node.coffer(&["service", "rm", "tty"]).said();
+    node.coffer(&["service", "rm", "tty"]).assert_ok();
     // Draining the node stops its containers.
-    node.coffer(&["node", "update", "--availability", "drain", &id]).said();
+    node.coffer(&["node", "update", "--availability", "drain", &id]).assert_ok();
     wait_until("no container is running", || running() == 0);
-    node.coffer(&["node", "update", "--availability", "active", &id]).said();
+    node.coffer(&["node", "update", "--availability", "active", &id]).assert_ok();
     wait_until("the task is running again", || states(&node, "web").starts_with("Running"));
-    node.coffer(&["service", "rm", "web", "code"]).said();
+    node.coffer(&["service", "rm", "web", "code"]).assert_ok();
     wait_until("no container is left", || containers(&engine).is_empty());
-    let tasks = || node.coffer(&["node", "ps", "-q", &id]).said();
+    let tasks = || node.coffer(&["node", "ps", "-q", &id]).assert_ok();
     wait_until("no task is listed", || tasks().is_empty());
-    node.coffer(&["secret", "destroy", "-f", "--version", "1", "pw"]).said();
-    daemon.end();
+    node.coffer(&["secret", "destroy", "-f", "--version", "1", "pw"]).assert_ok();
+    daemon.stop();
 }
 
 #[test]

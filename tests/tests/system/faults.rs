@@ -7,16 +7,16 @@
 mod checks;
 mod clients;
 mod history;
+mod injector;
 mod order;
 mod ring;
 mod tasks;
-mod trouble;
 mod wgl;
 
 use std::path::PathBuf;
 use std::time::Duration;
 
-use coffer_tests::disk::chance::Chance;
+use coffer_tests::disk::random::SeededRng;
 
 use history::Call;
 use wgl::Verdict;
@@ -28,13 +28,13 @@ const SHORT_OF_FIVE: Duration = Duration::from_secs(25);
 // Cases 44, 46.
 #[test]
 fn three_managers_stay_linearizable_under_faults() {
-    run::<3>("three_managers_stay_one_machine_whatever_happens_to_them", SHORT);
+    run::<3>("three_managers_stay_linearizable_under_faults", SHORT);
 }
 
 // Cases 44, 46.
 #[test]
 fn five_managers_stay_linearizable_under_faults() {
-    run::<5>("five_managers_stay_one_machine_whatever_happens_to_them", SHORT_OF_FIVE);
+    run::<5>("five_managers_stay_linearizable_under_faults", SHORT_OF_FIVE);
 }
 
 /// Without libfaketime, the tests above silently omit clock faults. This test makes that visible.
@@ -42,7 +42,9 @@ fn five_managers_stay_linearizable_under_faults() {
 fn faketime_shifts_a_single_process_clock() {
     let Some(node) = coffer_tests::Node::for_test() else { return };
     let Some(environment) = coffer_tests::faketime::environment(&node) else {
-        return coffer_tests::skipped("needs libfaketime, which is not installed and cannot be downloaded");
+        return coffer_tests::skipped(
+            "needs libfaketime, which is not installed and cannot be downloaded",
+        );
     };
     coffer_tests::faketime::step(&node, -3_600);
     let seconds = |environment: Vec<(String, String)>| {
@@ -57,7 +59,8 @@ fn faketime_shifts_a_single_process_clock() {
 /// Returns how long to inject faults: `COFFER_FAULTS_MINUTES` if it is set, and `short` otherwise.
 fn length(short: Duration) -> Duration {
     let minutes = std::env::var("COFFER_FAULTS_MINUTES").ok();
-    let minutes = minutes.map(|text| text.parse::<u64>().expect("COFFER_FAULTS_MINUTES is a number"));
+    let minutes =
+        minutes.map(|text| text.parse::<u64>().expect("COFFER_FAULTS_MINUTES is a number"));
     minutes.map_or(short, |minutes| Duration::from_secs(60 * minutes))
 }
 
@@ -66,17 +69,17 @@ fn run<const COUNT: usize>(test: &str, short: Duration) {
         return coffer_tests::skipped("needs root: the proxies identify a caller through /proc");
     }
     let length = length(short);
-    let seed = Chance::seed();
+    let seed = SeededRng::seed();
     println!(
         "reproduce with: COFFER_SEED={seed} COFFER_FAULTS_MINUTES={} cargo test -p coffer-tests --test system {test} -- --nocapture",
         length.as_secs().div_ceil(60)
     );
     let nodes = ring::nodes::<COUNT>();
     let Some(nodes) = nodes else { return };
-    let ring = ring::Ring::form(&nodes, seed);
-    let mut chance = Chance::new(seed);
-    let make = || trouble::make(&ring, &mut chance, length);
-    let (calls, stuck) = clients::during(ring.nodes, make);
+    let ring = ring::FaultyCluster::form(&nodes, seed);
+    let mut rng = SeededRng::new(seed);
+    let make = || injector::inject_faults(&ring, &mut rng, length);
+    let (calls, stuck) = clients::run_during(ring.nodes, make);
     drop(ring);
     judge(test, &calls, stuck, seed);
 }

@@ -119,7 +119,7 @@ fn the_newest_format_has_a_golden_directory() {
 
 fn fill(node: &Node, folder: &Path) {
     let daemon = node.start_cluster();
-    let say = |args: &[&str], input: &[u8]| node.coffer_reading(args, input).said();
+    let say = |args: &[&str], input: &[u8]| node.coffer_reading(args, input).assert_ok();
     let create = ["secret", "create", "-l", "env=prod", "-l", "team=storage", "db-password", "-"];
     say(&create, b"one");
     say(&["secret", "rotate", "db-password", "-"], b"two");
@@ -133,12 +133,12 @@ fn fill(node: &Node, folder: &Path) {
     say(&[&service[..], &["--secret", "db-password", "--", "sleep", "1"]].concat(), b"");
     // This also writes a snapshot.
     say(&["swarm", "rotate-keys"], b"");
-    daemon.end();
+    daemon.stop();
     let daemon = node.start();
     say(&["secret", "rotate", "late", "-"], b"behind the snapshot");
     say(&["secret", "activate", "db-password@3"], b"");
     say(&["secret", "rotate", "--activate=false", "db-password", "-"], b"four");
-    daemon.end();
+    daemon.stop();
     let mut lengths = String::new();
     for (path, mut bytes) in files_below(&node.state_dir()) {
         if path == "lock" {

@@ -15,13 +15,14 @@ use coffer_tests::{Daemon, Node};
 /// Returns a field of `/proc/PID/status`, in KiB.
 fn kib(daemon: &Daemon<'_>, field: &str) -> u64 {
     let status = fs::read_to_string(format!("/proc/{}/status", daemon.pid())).unwrap();
-    let line = status.lines().find_map(|line| line.strip_prefix(field)).expect("the field is present");
+    let line =
+        status.lines().find_map(|line| line.strip_prefix(field)).expect("the field is present");
     line.trim_matches([':', ' ', '\t']).trim_end_matches(" kB").trim().parse().unwrap()
 }
 
 /// Asserts that the daemon still accepts writes and has not panicked.
 #[track_caller]
-fn goes_on(node: &Node, daemon: &Daemon<'_>, name: &str) {
+fn assert_still_serving(node: &Node, daemon: &Daemon<'_>, name: &str) {
     node.secret(name, b"value");
     assert!(!daemon.log().contains("panicked"), "{}", daemon.log());
 }

@@ -44,13 +44,13 @@ fn opens_are_checked_through_rotation_and_takeover() {
         return coffer_tests::skipped("needs root and /dev/fuse");
     }
     let supervisor = Daemon::start(&node, node.supervisor());
-    node.coffer(&["swarm", "init"]).said();
+    node.coffer(&["swarm", "init"]).assert_ok();
     node.secret("pw", b"one");
     let tasks = ISOLATIONS.map(|isolation| start_reader(&node, isolation, isolation, "one"));
     let readable = tasks.map(|pid| fs::read(format!("/proc/{pid}/root/run/secrets/pw")).is_ok());
     assert_eq!(readable, [false, false, true], "the host's root, in {ISOLATIONS:?}");
     wait_until("admitted and refused opens are audited", || {
-        let opens = node.coffer(&["audit", "opens", "-n", "1000", "--format", "json"]).said();
+        let opens = node.coffer(&["audit", "opens", "-n", "1000", "--format", "json"]).assert_ok();
         opens.contains("\"OK\"") && opens.contains("\"PermissionDenied\"")
     });
     for _ in 0..100 {
@@ -58,7 +58,7 @@ fn opens_are_checked_through_rotation_and_takeover() {
     }
 
     kill_daemon(&node);
-    node.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").said();
+    node.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").assert_ok();
     for (service, pid) in ISOLATIONS.into_iter().zip(tasks) {
         node.logs_with(service, "reads two");
         assert_eq!(reader(&node, service), pid, "{service} was restarted");
@@ -68,7 +68,7 @@ fn opens_are_checked_through_rotation_and_takeover() {
     });
     assert!(supervisor.log().matches("open refused").count() < 100, "refusals flood the log");
     start_reader(&node, "later", "shared", "two");
-    supervisor.end();
+    supervisor.stop();
     node.assert_nothing_runs();
 }
 
@@ -76,7 +76,7 @@ fn opens_are_checked_through_rotation_and_takeover() {
 fn start_reader(node: &Node, name: &str, isolation: &str, value: &str) -> u32 {
     let script = format!("{READER} # {}", marker(node, name));
     let create = ["service", "create", "-d", "--name", name, "--secret", "pw", "--isolation"];
-    node.coffer(&[&create[..], &[isolation, "--", "sh", "-c", &script]].concat()).said();
+    node.coffer(&[&create[..], &[isolation, "--", "sh", "-c", &script]].concat()).assert_ok();
     node.logs_with(name, &format!("reads {value}"));
     reader(node, name)
 }

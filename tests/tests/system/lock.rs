@@ -12,7 +12,7 @@ use std::os::unix::net::UnixStream;
 
 use coffer_core::keys::unlock::UnlockKey;
 use coffer_storage::diskkey::{self, DiskKey};
-use coffer_tests::wait::PATIENCE;
+use coffer_tests::wait::WAIT_TIMEOUT;
 use coffer_tests::{Node, Run, wait_until};
 
 const LOCKED: &str = "Swarm is encrypted and needs to be unlocked before it can be used. \
@@ -48,7 +48,7 @@ fn try_unlock(node: &Node, key: &str) -> Run {
 
 #[track_caller]
 fn unlock(node: &Node, key: &str) {
-    assert_eq!(try_unlock(node, key).said(), "");
+    assert_eq!(try_unlock(node, key).assert_ok(), "");
 }
 
 fn disk_key_file(node: &Node) -> Vec<u8> {
@@ -72,7 +72,7 @@ fn is_locked(node: &Node) -> bool {
 /// Sends a request to Docker's API without reading the response.
 fn docker_send(node: &Node, request: &str, body: &str) -> UnixStream {
     let mut connection = UnixStream::connect(node.socket()).unwrap();
-    connection.set_read_timeout(Some(PATIENCE)).unwrap();
+    connection.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
     let length = body.len();
     let request = format!("{request} HTTP/1.0\r\nContent-Length: {length}\r\n\r\n{body}");
     connection.write_all(request.as_bytes()).unwrap();
@@ -89,7 +89,8 @@ fn docker(node: &Node, request: &str, body: &str) -> String {
 /// Returns the request line of an update to the swarm's current version.
 fn docker_update(node: &Node, query: &str) -> String {
     let shown = docker(node, "GET /swarm", "");
-    let (_, index) = shown.split_once(r#""Version":{"Index":"#).expect("the response has a version");
+    let (_, index) =
+        shown.split_once(r#""Version":{"Index":"#).expect("the response has a version");
     let index: String = index.chars().take_while(char::is_ascii_digit).collect();
     format!("POST /swarm/update?version={index}{query}")
 }

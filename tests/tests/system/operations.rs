@@ -20,8 +20,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use coffer_tests::Node;
-use coffer_tests::disk::chance::Chance;
-use coffer_tests::wait::Over;
+use coffer_tests::disk::random::SeededRng;
+use coffer_tests::wait::StopOnDrop;
 
 use journal::Journal;
 use machine::{Machine, Vote};
@@ -43,11 +43,11 @@ fn a_running_majority_serves_through_random_operations() {
     let Some(nodes) = coffer_tests::cluster::nodes::<NODES>() else { return };
     let size = std::env::var("COFFER_OPERATIONS")
         .map_or(SHORT_RUN, |text| text.parse().expect("COFFER_OPERATIONS is a number"));
-    let seed = Chance::seed();
+    let seed = SeededRng::seed();
     println!("repeat with: COFFER_SEED={seed} COFFER_OPERATIONS={size} .ci/long operations");
     let (writes, is_over) = (Writes::default(), AtomicBool::new(false));
     thread::scope(|scope| {
-        let _over = Over(&is_over);
+        let _over = StopOnDrop(&is_over);
         let mut cluster = Cluster::form(&nodes, &writes, seed);
         for node in &nodes {
             scope.spawn(|| writes.keep_writing(node, &is_over));
@@ -62,7 +62,7 @@ fn a_running_majority_serves_through_random_operations() {
 struct Cluster<'a> {
     machines: Vec<Machine<'a>>,
     writes: &'a Writes,
-    random: Chance,
+    random: SeededRng,
     journal: Journal,
     /// Collects the output of autolock commands. A restart may need a key before they exit.
     printed_keys: PathBuf,
@@ -86,7 +86,7 @@ impl<'a> Cluster<'a> {
         let mut cluster = Self {
             machines: nodes.iter().map(Machine::new).collect(),
             writes,
-            random: Chance::new(seed),
+            random: SeededRng::new(seed),
             journal: Journal::new(seed),
             printed_keys: nodes[0].scratch().file("printed-keys", b""),
             episode: Episode::default(),
@@ -138,7 +138,9 @@ impl<'a> Cluster<'a> {
     /// Starts machines in random order until a majority runs, and waits for a write.
     fn check_majority_serves(&mut self) {
         while !self.has_majority() {
-            let down = self.pick(|machine| !machine.is_running()).expect("a machine is down if there is no majority");
+            let down = self
+                .pick(|machine| !machine.is_running())
+                .expect("a machine is down if there is no majority");
             self.start(down);
         }
         let start = Instant::now();

@@ -2,15 +2,15 @@
 //! by its check in time, and the same binary must pass with no bug enabled
 //! (`docs/notes/faults.md`).
 
-mod alone;
 mod disks;
 mod peers;
 mod several;
+mod single_manager;
 mod upgrade;
 
 use std::time::{Duration, Instant};
 
-use coffer_tests::wait::PATIENCE;
+use coffer_tests::wait::WAIT_TIMEOUT;
 use coffer_tests::{BadDisk, Node, binaries};
 
 /// The time limit for finding a bug on two busy CPUs.
@@ -28,7 +28,7 @@ impl Planted {
     /// Returns how long to watch for a violation. The wait is shorter without a bug, because there
     /// is nothing to find.
     fn look_for(&self, sound: Duration) -> Duration {
-        if self.bug.is_some() { PATIENCE } else { sound }
+        if self.bug.is_some() { WAIT_TIMEOUT } else { sound }
     }
 
     fn node(&self) -> Node {
@@ -56,12 +56,14 @@ fn has_bugs() -> bool {
 }
 
 /// Runs a check once without a bug, and once with each of `bugs`.
-fn proves(check: &str, bugs: &[&'static str], run: fn(&Planted) -> Verdict) {
+fn assert_check_finds(check: &str, bugs: &[&'static str], run: fn(&Planted) -> Verdict) {
     if !has_bugs() {
         return;
     }
     if !coffer_tests::node::is_root() {
-        return coffer_tests::skipped("needs root for faulty disks and for running programs as other users");
+        return coffer_tests::skipped(
+            "needs root for faulty disks and for running programs as other users",
+        );
     }
     if !std::path::Path::new("/dev/fuse").exists() {
         return coffer_tests::skipped("needs /dev/fuse: faulty disks are FUSE file systems");
@@ -71,7 +73,9 @@ fn proves(check: &str, bugs: &[&'static str], run: fn(&Planted) -> Verdict) {
         let verdict = run(&Planted { bug });
         let took = start.elapsed();
         match (bug, verdict) {
-            (None, verdict) => assert_eq!(verdict, Ok(()), "{check} should pass without a planted bug"),
+            (None, verdict) => {
+                assert_eq!(verdict, Ok(()), "{check} should pass without a planted bug")
+            }
             (Some(bug), Ok(())) => panic!("{check} does not find {bug}"),
             (Some(bug), Err(found)) => {
                 println!("{bug}: found by {check} in {took:.1?}: {found}");
@@ -84,40 +88,40 @@ fn proves(check: &str, bugs: &[&'static str], run: fn(&Planted) -> Verdict) {
 /// Each bug with the check that finds it, matching the table in `docs/notes/faults.md`.
 #[cfg(debug_assertions)]
 const FOUND_BY: [(&str, &str); 24] = [
-    ("acknowledged-before-flush", "nothing_acknowledged_is_lost_when_the_power_goes"),
-    ("flush-error-forgiven", "nothing_is_acknowledged_after_a_flush_that_failed"),
-    ("vote-answered-before-stored", "nobody_is_elected_by_a_vote_that_is_not_on_a_disk"),
-    ("vote-forgotten-at-restart", "a_vote_outlives_a_restart"),
-    ("stale-read-by-old-leader", "a_manager_that_is_cut_off_reads_nothing_old"),
-    ("stale-read-by-follower", "a_manager_that_is_cut_off_reads_nothing_old"),
-    ("sealed-without-its-place", "what_an_older_version_sealed_opens"),
-    ("snapshot-without-newest", "everything_is_there_after_a_snapshot"),
-    ("retry-applied-twice", "a_request_that_is_sent_again_acts_once"),
-    ("forwarded-caller-believed", "who_hands_a_call_on_is_named_in_the_audit"),
+    ("acknowledged-before-flush", "acknowledged_writes_survive_power_loss"),
+    ("flush-error-forgiven", "nothing_is_acknowledged_after_a_failed_flush"),
+    ("vote-answered-before-stored", "unpersisted_vote_elects_no_leader"),
+    ("vote-forgotten-at-restart", "raft_vote_survives_a_restart"),
+    ("stale-read-by-old-leader", "partitioned_manager_serves_no_stale_reads"),
+    ("stale-read-by-follower", "partitioned_manager_serves_no_stale_reads"),
+    ("sealed-without-its-place", "values_sealed_by_an_older_version_still_open"),
+    ("snapshot-without-newest", "snapshot_preserves_all_objects"),
+    ("retry-applied-twice", "retried_request_is_applied_once"),
+    ("forwarded-caller-believed", "audit_names_the_manager_that_forwarded_a_call"),
     ("version-number-used-again", "no_version_number_is_used_twice"),
-    ("damage-taken-for-torn-tail", "damage_in_the_log_is_refused"),
-    ("epoch-lost-at-restart", "every_value_opens_after_a_rotation_and_a_restart"),
-    ("removed-member-believed", "who_was_removed_is_not_heard"),
-    ("demoted-member-believed", "who_was_demoted_is_not_heard"),
-    ("name-not-looked-at", "a_name_is_taken_once"),
-    ("apply-differs-by-node", "all_managers_hold_the_same"),
-    ("grant-outlives-granter", "people_who_work_together_never_gain_what_none_of_them_had"),
-    ("use-of-new-grants-alone", "nobody_changes_a_service_that_reads_what_they_may_not_use"),
-    ("fold-forgotten", "a_right_is_explained_exactly_when_the_command_succeeds"),
-    ("rights-judged-at-the-door-alone", "a_right_that_goes_between_the_door_and_the_log_is_gone"),
-    ("demoted-voter-shut-out", "the_simulation_finds_bugs"),
-    ("peer-key-used-too-early", "the_simulation_finds_bugs"),
-    ("desired-role-taken-for-actual", "the_simulation_finds_bugs"),
+    ("damage-taken-for-torn-tail", "damaged_log_prevents_startup"),
+    ("epoch-lost-at-restart", "values_open_after_key_rotation_and_restart"),
+    ("removed-member-believed", "raft_calls_from_a_removed_manager_are_rejected"),
+    ("demoted-member-believed", "raft_calls_from_a_demoted_manager_are_rejected"),
+    ("name-not-looked-at", "duplicate_config_name_is_rejected"),
+    ("apply-differs-by-node", "all_managers_have_identical_state"),
+    ("grant-outlives-granter", "colluding_users_cannot_gain_new_rights"),
+    ("use-of-new-grants-alone", "changing_a_service_requires_use_of_its_secrets"),
+    ("fold-forgotten", "right_is_explained_exactly_when_the_command_succeeds"),
+    ("rights-judged-at-the-door-alone", "right_revoked_before_apply_is_enforced"),
+    ("demoted-voter-shut-out", "simulation_finds_planted_bugs"),
+    ("peer-key-used-too-early", "simulation_finds_planted_bugs"),
+    ("desired-role-taken-for-actual", "simulation_finds_planted_bugs"),
 ];
 
 #[cfg(debug_assertions)]
 #[test]
 fn every_planted_bug_has_a_documented_check() {
     assert_eq!(coffer_core::planted::Bug::ALL.map(|(_, bug)| bug), FOUND_BY.map(|(bug, _)| bug));
-    let told = binaries::source_tree().join("docs/notes/faults.md");
-    let told = std::fs::read_to_string(told).expect("docs/notes/faults.md exists");
+    let notes = binaries::source_tree().join("docs/notes/faults.md");
+    let notes = std::fs::read_to_string(notes).expect("docs/notes/faults.md exists");
     for (bug, check) in FOUND_BY {
-        let row = told.lines().find(|line| line.contains(&format!("`{bug}`")));
+        let row = notes.lines().find(|line| line.contains(&format!("`{bug}`")));
         let row = row.unwrap_or_else(|| panic!("docs/notes/faults.md leaves out {bug}"));
         assert!(row.contains(&format!("`{check}`")), "{row}");
     }

@@ -17,7 +17,7 @@ use coffer_tests::cluster::{form, leader, nodes, status, voters};
 use coffer_tests::messages::{
     CreateValuesRequest, NewValue, NewVersion, RotateValuesRequest, ValueSpec,
 };
-use coffer_tests::wait::Over;
+use coffer_tests::wait::StopOnDrop;
 use coffer_tests::{Node, Wire, wait_until};
 use prost::Message;
 use rustix::process::Signal;
@@ -27,7 +27,7 @@ const SHORT: Duration = Duration::from_secs(15);
 const WRITERS: usize = 16;
 /// A log segment size small enough to cause constant snapshots and purges.
 const SEGMENT_BYTES: u32 = 64 << 10;
-const PATIENCE: Duration = Duration::from_secs(3);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(3);
 
 fn length() -> Duration {
     let minutes = std::env::var("COFFER_SOAK_MINUTES").ok();
@@ -58,7 +58,7 @@ fn write(node: &Node, class: &str, writer: usize, is_over: &AtomicBool, done: &A
     };
     let request = request.encode_to_vec();
     while !is_over.load(Ordering::Relaxed) {
-        let answer = wire.call_within(PATIENCE, &path, request.clone());
+        let answer = wire.call_within(WRITE_TIMEOUT, &path, request.clone());
         if answer.is_some_and(|answer| answer.is_ok()) {
             done.fetch_add(1, Ordering::Relaxed);
         }
@@ -86,12 +86,12 @@ fn raft_survives_heavy_writes_snapshots_and_paused_followers() {
             let snapshot = status(&nodes[first]).and_then(|one| one["SnapshotIndex"].as_u64());
             done.load(Ordering::Relaxed) > 100 && snapshot.is_some_and(|index| index > 100)
         };
-        let _over = Over(&is_over);
+        let _over = StopOnDrop(&is_over);
         let mut round = 0;
         // A busy machine needs longer to produce enough writes and a snapshot.
         while (start.elapsed() < length
-            || start.elapsed() < coffer_tests::wait::PATIENCE && !is_enough())
-            && daemons.iter_mut().all(|daemon| !daemon.has_ended())
+            || start.elapsed() < coffer_tests::wait::WAIT_TIMEOUT && !is_enough())
+            && daemons.iter_mut().all(|daemon| !daemon.has_exited())
         {
             let away = (first + 1 + round % 2) % 3;
             // Some pauses are long enough for the entries that the follower needs to be purged.
@@ -104,7 +104,7 @@ fn raft_survives_heavy_writes_snapshots_and_paused_followers() {
     });
     let took = start.elapsed();
     for daemon in &mut daemons {
-        assert!(!daemon.has_ended(), "a manager exited:\n{}", daemon.log());
+        assert!(!daemon.has_exited(), "a manager exited:\n{}", daemon.log());
         assert!(!daemon.log().contains("stopped unexpectedly"), "{}", daemon.log());
     }
     let index = |node| status(node).and_then(|status| status["SnapshotIndex"].as_u64());

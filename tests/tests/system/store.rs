@@ -1,9 +1,9 @@
 //! Tests the store through the real binaries: versions, batches, configs, events, the audit log,
 //! keys, limits and retried calls.
 
-mod again;
 mod bounds;
 mod keys;
+mod retries;
 mod versions;
 
 use coffer_tests::Node;
@@ -11,7 +11,7 @@ use serde_json::Value;
 
 /// Runs a command and returns its output lines.
 fn lines(node: &Node, args: &[&str]) -> Vec<String> {
-    node.coffer(args).said().lines().map(str::to_owned).collect()
+    node.coffer(args).assert_ok().lines().map(str::to_owned).collect()
 }
 
 /// Returns each version's number, holding services and task count, newest first.
@@ -26,7 +26,7 @@ fn versions_of(node: &Node, secret: &str) -> Vec<(String, String)> {
         let (number, labels) = line.split_once(' ').unwrap_or((line, ""));
         (number.to_owned(), labels.to_owned())
     };
-    said.said().lines().map(pair).collect()
+    said.assert_ok().lines().map(pair).collect()
 }
 
 fn pair(number: &str, labels: &str) -> (String, String) {
@@ -35,6 +35,6 @@ fn pair(number: &str, labels: &str) -> (String, String) {
 
 /// Returns the audit records, oldest first.
 fn audit(node: &Node) -> Vec<Value> {
-    let said = node.coffer(&["audit", "tail", "-n", "1000", "--format", "json"]).said();
+    let said = node.coffer(&["audit", "tail", "-n", "1000", "--format", "json"]).assert_ok();
     said.lines().map(|line| serde_json::from_str(line).expect("a record is JSON")).collect()
 }

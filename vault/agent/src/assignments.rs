@@ -27,11 +27,11 @@ use super::Value;
 /// One assignment message from a manager. A `None` entry means that the task or value was removed.
 pub struct AssignmentUpdate {
     /// Whether this update replaces all earlier ones.
-    pub is_whole: bool,
+    pub is_complete: bool,
     pub tasks: Vec<(TaskId, Option<Assignment>)>,
     pub values: Vec<(ValueKey, Option<Value>)>,
     /// Whether the next message continues this update.
-    pub goes_on: bool,
+    pub has_more: bool,
 }
 
 /// The stream of this node's assignments from a manager.
@@ -51,14 +51,14 @@ impl Assignments {
         let message = self.stream.message().await?;
         let message =
             message.ok_or_else(|| Status::unavailable("the manager ended the session"))?;
-        let is_whole = message.r#type() == Type::Complete;
-        if !is_whole && message.applies_to != self.reached {
+        let is_complete = message.r#type() == Type::Complete;
+        if !is_complete && message.applies_to != self.reached {
             return Err(Status::data_loss("missed an assignment update from the manager"));
         }
         self.reached = message.results_in;
-        let goes_on = message.coffer_goes_on;
+        let has_more = message.coffer_goes_on;
         let mut given =
-            AssignmentUpdate { is_whole, tasks: Vec::new(), values: Vec::new(), goes_on };
+            AssignmentUpdate { is_complete, tasks: Vec::new(), values: Vec::new(), has_more };
         for change in message.changes {
             let is_there = change.action() == AssignmentAction::Update;
             let (class, value) = match change.assignment.unwrap_or_default().item {
@@ -161,13 +161,14 @@ fn update_to(report: &TaskReport) -> swarmkit::TaskStatusUpdate {
     let (held, container) = (report.held.iter().flatten(), status.container.as_ref());
     // A container status always includes an exit code. Omit it for a task that stopped without one,
     // which would otherwise look like a success.
-    let is_told = status.exit_code.is_some() || container.is_some() && !status.state.has_ended();
+    let has_container_status =
+        status.exit_code.is_some() || container.is_some() && !status.state.has_ended();
     swarmkit::TaskStatusUpdate {
         task_id: report.task.to_string(),
         status: Some(swarmkit::TaskStatus {
             state: status.state.number(),
             err: status.error.clone(),
-            container: is_told.then(|| swarmkit::ContainerStatus {
+            container: has_container_status.then(|| swarmkit::ContainerStatus {
                 container_id: container.map_or_else(String::new, |known| known.id.clone()),
                 exit_code: status.exit_code.unwrap_or(0),
             }),

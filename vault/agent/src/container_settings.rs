@@ -24,8 +24,8 @@ pub(super) fn filled(
         }
     }
     // Validate again, because a template may have expanded to something forbidden.
-    options.refuse_unfit()?;
-    filler.spec().refuse_links(&options)?;
+    options.validate()?;
+    filler.spec().validate_links(&options)?;
     Ok(options)
 }
 
@@ -89,7 +89,7 @@ pub(super) fn settings(options: &ContainerOptions) -> Value {
     if *log != LogDriver::default() {
         host.insert("LogConfig".to_owned(), json!({"Type": log.name, "Config": log.options}));
     }
-    let exposed = ports.iter().map(|port| (inside(*port), json!({}))).collect::<Map<_, _>>();
+    let exposed = ports.iter().map(|port| (port_key(*port), json!({}))).collect::<Map<_, _>>();
     let mut settings = json!({"HostConfig": host, "ExposedPorts": exposed});
     for (name, _) in [("Tty", has_tty), ("OpenStdin", is_stdin_open)].iter().filter(|one| *one.1) {
         settings[name] = true.into();
@@ -112,7 +112,7 @@ pub(super) fn with_network(
     settings
 }
 
-fn inside(port: Port) -> String {
+fn port_key(port: Port) -> String {
     let protocol = match port.protocol {
         Protocol::Tcp => "tcp",
         Protocol::Udp => "udp",
@@ -127,7 +127,7 @@ fn bindings(ports: &[Port]) -> Value {
     for port in ports {
         let published =
             if port.published == 0 { String::new() } else { port.published.to_string() };
-        let known = bindings.entry(inside(*port)).or_insert_with(|| json!([]));
+        let known = bindings.entry(port_key(*port)).or_insert_with(|| json!([]));
         if let Value::Array(known) = known {
             known.push(json!({"HostPort": published}));
         }
@@ -187,9 +187,9 @@ mod tests {
             },
         });
         // Unlike other `false` options, an explicit `Init: false` is sent.
-        let mut told = settings(&options);
-        assert_eq!(told["HostConfig"]["Init"].take(), json!(false));
-        told["HostConfig"].as_object_mut().unwrap().remove("Init");
-        assert_eq!(told, expected);
+        let mut actual = settings(&options);
+        assert_eq!(actual["HostConfig"]["Init"].take(), json!(false));
+        actual["HostConfig"].as_object_mut().unwrap().remove("Init");
+        assert_eq!(actual, expected);
     }
 }

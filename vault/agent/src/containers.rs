@@ -19,16 +19,16 @@ use tokio::time::sleep;
 
 /// The name prefix of the directories, next to the socket, where a container's files are staged
 /// while it starts.
-pub(super) const WAY: &str = "way-";
+pub(super) const STAGING_PREFIX: &str = "way-";
 /// The retry interval while the engine is unreachable.
-const AGAIN: Duration = Duration::from_secs(5);
+const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 pub(super) struct Containers {
     pub engine: Engine,
     pub node_id: String,
     pool: NetworkPool,
     /// The tasks that may have a container, with the names of their networks.
-    ours: Mutex<BTreeMap<TaskId, Vec<String>>>,
+    claimed: Mutex<BTreeMap<TaskId, Vec<String>>>,
     /// Held while bridges are created or removed, so that a sweep cannot remove one that a task has
     /// just found.
     bridges: tokio::sync::Mutex<()>,
@@ -37,7 +37,7 @@ pub(super) struct Containers {
 }
 
 /// A guard that protects a task's container from the sweep until it is dropped.
-pub(super) struct Ours {
+pub(super) struct ContainerClaim {
     all: Arc<Containers>,
     task: TaskId,
 }
@@ -50,33 +50,34 @@ impl Containers {
         pool: NetworkPool,
         held: impl Iterator<Item = TaskId>,
     ) -> Arc<Self> {
-        let ours = Mutex::new(held.map(|task| (task, Vec::new())).collect());
+        let claimed = Mutex::new(held.map(|task| (task, Vec::new())).collect());
         let (bridges, ended) = Default::default();
-        let all = Arc::new(Self { engine, node_id, pool, ours, bridges, ended });
+        let all = Arc::new(Self { engine, node_id, pool, claimed, bridges, ended });
         tokio::spawn(sweep(Arc::downgrade(&all)));
         all
     }
 
     /// Registers a task, so that its container and networks are not swept.
-    pub(super) fn have(self: &Arc<Self>, task: TaskId, networks: &[Attachment]) -> Ours {
-        self.ours.lock().insert(task, networks.iter().map(|one| one.network.clone()).collect());
-        Ours { all: Arc::clone(self), task }
+    pub(super) fn claim(self: &Arc<Self>, task: TaskId, networks: &[Attachment]) -> ContainerClaim {
+        self.claimed.lock().insert(task, networks.iter().map(|one| one.network.clone()).collect());
+        ContainerClaim { all: Arc::clone(self), task }
     }
 
     /// Creates any missing bridge networks for a task that was registered with `claim`.
     pub(super) async fn make_bridges(&self, networks: &[Attachment]) -> Result<(), BridgeError> {
         for Attachment { network, .. } in networks {
             let _alone = self.bridges.lock().await;
-            self.engine.make_bridge(network, &self.node_id, self.pool).await?;
+            self.engine.create_bridge(network, &self.node_id, self.pool).await?;
         }
         Ok(())
     }
 
     async fn sweep(&self) -> Result<(), LocalError> {
-        let is_held =
-            |task: &str| TaskId::parse(task).is_ok_and(|task| self.ours.lock().contains_key(&task));
+        let is_held = |task: &str| {
+            TaskId::parse(task).is_ok_and(|task| self.claimed.lock().contains_key(&task))
+        };
         self.engine.sweep(&self.node_id, is_held).await?;
-        let is_wanted = |name: &str| self.ours.lock().values().flatten().any(|one| one == name);
+        let is_wanted = |name: &str| self.claimed.lock().values().flatten().any(|one| one == name);
         let _alone = self.bridges.lock().await;
         self.engine.sweep_bridges(&self.node_id, is_wanted).await
     }
@@ -88,19 +89,20 @@ impl Drop for Containers {
     }
 }
 
-impl Drop for Ours {
+impl Drop for ContainerClaim {
     fn drop(&mut self) {
-        self.all.ours.lock().remove(&self.task);
+        self.all.claimed.lock().remove(&self.task);
         self.all.ended.notify_one();
     }
 }
 
 /// Removes the staging mounts that a previous daemon's helpers left behind.
-pub(super) fn clear_ways(run_dir: &Path) {
+pub(super) fn clear_staging_dirs(run_dir: &Path) {
     let entries = fs::read_dir(run_dir).into_iter().flatten().flatten();
-    let is_way =
-        |entry: &fs::DirEntry| entry.file_name().as_encoded_bytes().starts_with(WAY.as_bytes());
-    for way in entries.filter(is_way).map(|entry| entry.path()) {
+    let is_staging = |entry: &fs::DirEntry| {
+        entry.file_name().as_encoded_bytes().starts_with(STAGING_PREFIX.as_bytes())
+    };
+    for way in entries.filter(is_staging).map(|entry| entry.path()) {
         // The directory may have nothing mounted on it.
         rustix::mount::unmount(&way, UnmountFlags::DETACH).ok();
         if let Err(error) = fs::remove_dir(&way) {
@@ -111,7 +113,7 @@ pub(super) fn clear_ways(run_dir: &Path) {
 
 /// Removes unclaimed containers and bridges, at startup and whenever a task finishes.
 async fn sweep(all: Weak<Containers>) {
-    let mut said = String::new();
+    let mut last_error = String::new();
     while let Some(containers) = all.upgrade() {
         let swept = containers.sweep().await;
         let ended = Arc::clone(&containers.ended);
@@ -120,11 +122,11 @@ async fn sweep(all: Weak<Containers>) {
             Ok(()) => ended.notified().await,
             Err(error) => {
                 let error = coffer_os::error_chain::chain(&error);
-                if said != error {
+                if last_error != error {
                     tracing::warn!(error, "cannot list containers");
-                    said = error;
+                    last_error = error;
                 }
-                sleep(AGAIN).await;
+                sleep(RETRY_INTERVAL).await;
             }
         }
     }

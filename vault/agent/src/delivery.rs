@@ -13,16 +13,16 @@ use coffer_core::id::{ServiceId, TaskId};
 use coffer_core::service::Delivery as Wanted;
 use coffer_fusefs::ram::RamFiles;
 use coffer_fusefs::{
-    Alone, File, FileSystem, Inside, Options, PublishError, StartError, SubtreeId,
+    AccessScope, ExclusiveOwner, File, FileSystem, Options, PublishError, StartError, SubtreeId,
 };
 use coffer_os::entropy;
 use coffer_runner::supervisor::FILES;
 use coffer_runner::supervisor::client::SupervisorClient;
 
 /// The maximum number of dedicated file systems per node. Each one has its own threads.
-const ALONE_MAX: usize = 200;
+const DEDICATED_MAX: usize = 200;
 /// How often to check whether a dedicated file system was aborted.
-const LOOK_EVERY: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// The name under which the supervisor stores the shared file system's poll waiters.
 pub(super) const WAITERS: &str = "waiters";
 
@@ -34,10 +34,10 @@ pub enum DeliveryError {
     #[error("cannot mount the task's files")]
     Mount(#[source] io::Error),
     #[error("cannot start a dedicated file system for the task")]
-    Alone(#[from] StartError),
+    Dedicated(#[from] StartError),
     #[error("--isolation strict needs FUSE, which this node does not have")]
     NoFuse,
-    #[error("at most {ALONE_MAX} tasks per node can use --isolation strict")]
+    #[error("at most {DEDICATED_MAX} tasks per node can use --isolation strict")]
     TooMany,
 }
 
@@ -53,7 +53,7 @@ pub(super) enum ReplaceError {
 /// The state that all delivery methods share, including the log of opens and the supervisor
 /// connection.
 #[derive(Clone, Default)]
-pub struct Means {
+pub struct DeliveryContext {
     pub opens: OpenLog,
     pub supervisor: SupervisorClient,
     /// The number of dedicated file systems.
@@ -61,22 +61,22 @@ pub struct Means {
 }
 
 /// A guard that counts one dedicated file system until it is dropped.
-struct Counted(Arc<AtomicUsize>);
+struct CountGuard(Arc<AtomicUsize>);
 
-impl Counted {
-    fn one_more(of: &Arc<AtomicUsize>) -> Self {
+impl CountGuard {
+    fn increment(of: &Arc<AtomicUsize>) -> Self {
         of.fetch_add(1, Ordering::Relaxed);
         Self(Arc::clone(of))
     }
 }
 
-impl Drop for Counted {
+impl Drop for CountGuard {
     fn drop(&mut self) {
         self.0.fetch_sub(1, Ordering::Relaxed);
     }
 }
 
-impl Means {
+impl DeliveryContext {
     pub fn new(opens: OpenLog, supervisor: SupervisorClient) -> Self {
         Self { opens, supervisor, alone: Arc::default() }
     }
@@ -87,12 +87,12 @@ pub struct Delivery {
     /// The shared file system, or `None` if files are delivered in memory.
     shared: Option<Arc<FileSystem>>,
     has_fuse: bool,
-    means: Means,
+    context: DeliveryContext,
 }
 
 /// The task that a set of files belongs to.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Reader {
+pub(super) struct TaskIdentity {
     pub task: TaskId,
     pub service: Option<ServiceId>,
     /// The user and group that the task runs as.
@@ -102,7 +102,7 @@ pub(super) struct Reader {
 /// A directory of one task's secrets or configs. Dropping it removes the files.
 pub(super) struct DeliveredDirectory {
     pub(super) backend: FileBackend,
-    means: Means,
+    context: DeliveryContext,
     /// Whether dropping this removes the files. It is `false` until the daemon has fully adopted an
     /// inherited task, because the next daemon must find the files if this one fails to start.
     is_ours: bool,
@@ -111,28 +111,32 @@ pub(super) struct DeliveredDirectory {
 /// The backend that serves a task's files.
 pub(super) enum FileBackend {
     Shared(Arc<FileSystem>, SubtreeId),
-    Alone(OwnFileSystem),
+    Dedicated(DedicatedFileSystem),
     Memory(RamFiles),
 }
 
 /// A file system with the files of one task.
-pub(super) struct OwnFileSystem {
+pub(super) struct DedicatedFileSystem {
     /// `None` only during drop.
     system: Option<FileSystem>,
-    pub alone: Alone,
+    pub alone: ExclusiveOwner,
     pub key: [u8; 16],
-    _counted: Counted,
+    _counted: CountGuard,
 }
 
 impl Delivery {
     /// Starts the best delivery method that the kernel supports, or uses memory if `is_in_memory`
     /// is set. Saves the state that the next daemon needs with the supervisor.
-    pub fn start(has_fuse: bool, is_in_memory: bool, means: Means) -> Result<Self, StartError> {
+    pub fn start(
+        has_fuse: bool,
+        is_in_memory: bool,
+        context: DeliveryContext,
+    ) -> Result<Self, StartError> {
         let mut shared = None;
         if has_fuse && !is_in_memory {
             let key = entropy::random();
-            let system = FileSystem::start(options(key, None, &means))?;
-            leave(&means.supervisor, &system, &key).map_err(StartError::Device)?;
+            let system = FileSystem::start(options(key, None, &context))?;
+            save_to_supervisor(&context.supervisor, &system, &key).map_err(StartError::Device)?;
             if !system.resends() {
                 tracing::info!(
                     "this kernel cannot resend FUSE requests: a call that a task has in progress when cofferd restarts fails once, with ECONNABORTED"
@@ -140,17 +144,17 @@ impl Delivery {
             }
             shared = Some(Arc::new(system));
         }
-        Ok(Self { shared, has_fuse, means })
+        Ok(Self { shared, has_fuse, context })
     }
 
     /// Resumes delivery with a file system that tasks already have mounted.
-    pub fn of(shared: Arc<FileSystem>, means: Means) -> Self {
-        Self { shared: Some(shared), has_fuse: true, means }
+    pub fn of(shared: Arc<FileSystem>, context: DeliveryContext) -> Self {
+        Self { shared: Some(shared), has_fuse: true, context }
     }
 
     /// Delivers files in memory, with no log of opens and no supervisor.
     pub fn in_memory() -> Self {
-        Self { shared: None, has_fuse: false, means: Means::default() }
+        Self { shared: None, has_fuse: false, context: DeliveryContext::default() }
     }
 
     /// Returns the name of the delivery method, for logging.
@@ -165,12 +169,12 @@ impl Delivery {
 
     /// Returns the log of opens.
     pub(super) fn opens(&self) -> &OpenLog {
-        &self.means.opens
+        &self.context.opens
     }
 
     /// Returns whether the shared file system was aborted, in which case no task can read from it.
     pub fn has_ended(&self) -> bool {
-        self.shared.as_ref().is_some_and(|shared| shared.has_ended())
+        self.shared.as_ref().is_some_and(|shared| shared.is_closed())
     }
 
     /// Stops the shared file system, which removes its files from all tasks.
@@ -186,11 +190,11 @@ impl Delivery {
         &self,
         wanted: Wanted,
         files: Vec<File>,
-        reader: Reader,
+        reader: TaskIdentity,
     ) -> Result<(DeliveredDirectory, OwnedFd), DeliveryError> {
         let id = SubtreeId::from_random(entropy::random());
         let backend = match (wanted, &self.shared) {
-            (Wanted::Strict, _) => FileBackend::Alone(self.own(id, files, reader)?),
+            (Wanted::Strict, _) => FileBackend::Dedicated(self.dedicated(id, files, reader)?),
             (Wanted::Shared, Some(shared)) => {
                 shared.publish(id, files)?;
                 FileBackend::Shared(Arc::clone(shared), id)
@@ -199,64 +203,79 @@ impl Delivery {
                 FileBackend::Memory(RamFiles::publish(&files).map_err(DeliveryError::Mount)?)
             }
         };
-        let delivered = DeliveredDirectory { backend, means: self.means.clone(), is_ours: true };
+        let delivered =
+            DeliveredDirectory { backend, context: self.context.clone(), is_ours: true };
         delivered.read_by(reader);
         let mount = delivered.tree().map_err(DeliveryError::Mount)?;
         Ok((delivered, mount))
     }
 
-    fn own(
+    fn dedicated(
         &self,
         id: SubtreeId,
         files: Vec<File>,
-        reader: Reader,
-    ) -> Result<OwnFileSystem, DeliveryError> {
+        reader: TaskIdentity,
+    ) -> Result<DedicatedFileSystem, DeliveryError> {
         if !self.has_fuse {
             return Err(DeliveryError::NoFuse);
         }
-        let counted = Counted::one_more(&self.means.alone);
-        if self.means.alone.load(Ordering::Relaxed) > ALONE_MAX {
+        let counted = CountGuard::increment(&self.context.alone);
+        if self.context.alone.load(Ordering::Relaxed) > DEDICATED_MAX {
             return Err(DeliveryError::TooMany);
         }
         let (key, (uid, gid)) = (entropy::random(), reader.user);
-        let alone = Alone { id, uid, gid };
-        let system = FileSystem::start(options(key, Some(alone), &self.means))?;
+        let alone = ExclusiveOwner { id, uid, gid };
+        let system = FileSystem::start(options(key, Some(alone), &self.context))?;
         system.publish(id, files)?;
-        Ok(OwnFileSystem { system: Some(system), alone, key, _counted: counted })
+        Ok(DedicatedFileSystem { system: Some(system), alone, key, _counted: counted })
     }
 }
 
 /// Returns the name under which the supervisor stores a file system's poll waiters.
-pub(super) fn waiters(alone: Option<Alone>) -> String {
+pub(super) fn waiters(alone: Option<ExclusiveOwner>) -> String {
     alone.map_or_else(|| WAITERS.to_owned(), |alone| format!("{WAITERS}-{}", alone.id.number()))
 }
 
-pub(super) fn options(key: [u8; 16], alone: Option<Alone>, means: &Means) -> Options {
+pub(super) fn options(
+    key: [u8; 16],
+    alone: Option<ExclusiveOwner>,
+    context: &DeliveryContext,
+) -> Options {
     let cpus = std::thread::available_parallelism().map_or(1, NonZeroUsize::get);
     // One thread is enough for a single task.
     let threads = if alone.is_some() { 1 } else { cpus.min(4) };
     let threads = NonZeroUsize::new(threads).unwrap_or(NonZeroUsize::MIN);
-    let (supervisor, name) = (means.supervisor.clone(), waiters(alone));
+    let (supervisor, name) = (context.supervisor.clone(), waiters(alone));
     let save_waiters = move |waiters: &[u64]| {
         let note: Vec<u8> = waiters.iter().flat_map(|waiter| waiter.to_le_bytes()).collect();
         let kept = supervisor.keep(&name, &note, &[]);
         kept.inspect_err(|error| tracing::warn!(%error, "the supervisor is not responding")).is_ok()
     };
-    Options { key, threads, opens: means.opens.teller(Box::new(save_waiters)), alone }
+    Options { key, threads, opens: context.opens.hook(Box::new(save_waiters)), alone }
 }
 
 /// Saves the file system's descriptors with the supervisor. The one that releases blocked readers
 /// must come last.
-fn leave(supervisor: &SupervisorClient, system: &FileSystem, key: &[u8; 16]) -> io::Result<()> {
+fn save_to_supervisor(
+    supervisor: &SupervisorClient,
+    system: &FileSystem,
+    key: &[u8; 16],
+) -> io::Result<()> {
     let note = [&key[..], &system.offered().to_le_bytes()].concat();
-    let files = [Some(system.device()), Some(system.root()), system.namespace(), system.valve()];
+    let files =
+        [Some(system.device()), Some(system.root()), system.namespace(), system.abort_handle()];
     let files: Vec<_> = files.into_iter().flatten().collect();
     supervisor.keep(FILES, &note, &files)
 }
 
-impl OwnFileSystem {
-    pub(super) fn resumed(system: FileSystem, alone: Alone, key: [u8; 16], means: &Means) -> Self {
-        Self { system: Some(system), alone, key, _counted: Counted::one_more(&means.alone) }
+impl DedicatedFileSystem {
+    pub(super) fn resumed(
+        system: FileSystem,
+        alone: ExclusiveOwner,
+        key: [u8; 16],
+        context: &DeliveryContext,
+    ) -> Self {
+        Self { system: Some(system), alone, key, _counted: CountGuard::increment(&context.alone) }
     }
 
     pub(super) fn system(&self) -> &FileSystem {
@@ -266,8 +285,8 @@ impl OwnFileSystem {
 
 impl DeliveredDirectory {
     /// Wraps files that a previous daemon delivered.
-    pub(super) fn again(backend: FileBackend, means: &Means) -> Self {
-        Self { backend, means: means.clone(), is_ours: false }
+    pub(super) fn inherited(backend: FileBackend, context: &DeliveryContext) -> Self {
+        Self { backend, context: context.clone(), is_ours: false }
     }
 
     /// Takes ownership of the files, so that dropping this removes them.
@@ -275,17 +294,19 @@ impl DeliveredDirectory {
         self.is_ours = true;
     }
 
-    fn read_by(&self, reader: Reader) {
+    fn read_by(&self, reader: TaskIdentity) {
         if let Some((_, id)) = self.system() {
-            self.means.opens.reads(id, reader.task, reader.service);
+            self.context.opens.register(id, reader.task, reader.service);
         }
     }
 
     /// Waits until the task's dedicated file system is aborted. Never completes for other backends.
     pub(super) async fn ended(&self) {
-        let FileBackend::Alone(own) = &self.backend else { return std::future::pending().await };
-        while !own.system().has_ended() {
-            tokio::time::sleep(LOOK_EVERY).await;
+        let FileBackend::Dedicated(dedicated) = &self.backend else {
+            return std::future::pending().await;
+        };
+        while !dedicated.system().is_closed() {
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -293,7 +314,7 @@ impl DeliveredDirectory {
     fn system(&self) -> Option<(&FileSystem, SubtreeId)> {
         match &self.backend {
             FileBackend::Shared(system, id) => Some((system.as_ref(), *id)),
-            FileBackend::Alone(own) => Some((own.system(), own.alone.id)),
+            FileBackend::Dedicated(dedicated) => Some((dedicated.system(), dedicated.alone.id)),
             FileBackend::Memory(_) => None,
         }
     }
@@ -301,7 +322,7 @@ impl DeliveredDirectory {
     fn tree(&self) -> io::Result<OwnedFd> {
         match &self.backend {
             FileBackend::Memory(files) => files.tree(),
-            FileBackend::Shared(..) | FileBackend::Alone(_) => {
+            FileBackend::Shared(..) | FileBackend::Dedicated(_) => {
                 let (system, id) = self.system().ok_or(io::ErrorKind::NotFound)?;
                 system.tree_of(id)
             }
@@ -313,13 +334,15 @@ impl DeliveredDirectory {
     pub(super) fn descriptors(&self) -> Vec<BorrowedFd<'_>> {
         match &self.backend {
             FileBackend::Shared(..) => Vec::new(),
-            FileBackend::Alone(own) => vec![own.system().device(), own.system().root()],
+            FileBackend::Dedicated(dedicated) => {
+                vec![dedicated.system().device(), dedicated.system().root()]
+            }
             FileBackend::Memory(files) => vec![files.root()],
         }
     }
 
     /// Allows only the task's processes to open the files.
-    pub(super) fn admit(&self, inside: &Inside) -> io::Result<()> {
+    pub(super) fn admit(&self, inside: &AccessScope) -> io::Result<()> {
         let Some((system, id)) = self.system() else { return Ok(()) };
         system.admit(id, inside.clone()).map_err(io::Error::other)
     }
@@ -328,7 +351,7 @@ impl DeliveredDirectory {
         match &self.backend {
             FileBackend::Memory(files) => files.old_bytes(),
             FileBackend::Shared(system, id) => system.old_bytes(*id),
-            FileBackend::Alone(own) => own.system().old_bytes(own.alone.id),
+            FileBackend::Dedicated(dedicated) => dedicated.system().old_bytes(dedicated.alone.id),
         }
     }
 
@@ -337,7 +360,7 @@ impl DeliveredDirectory {
         match &self.backend {
             FileBackend::Memory(files) => files.empty(),
             FileBackend::Shared(system, id) => system.withdraw(*id),
-            FileBackend::Alone(own) => own.system().withdraw(own.alone.id),
+            FileBackend::Dedicated(dedicated) => dedicated.system().withdraw(dedicated.alone.id),
         }
     }
 
@@ -346,7 +369,9 @@ impl DeliveredDirectory {
         match &self.backend {
             FileBackend::Memory(kept) => Ok(kept.replace(&files)?),
             FileBackend::Shared(system, id) => Ok(system.replace(*id, files)?),
-            FileBackend::Alone(own) => Ok(own.system().replace(own.alone.id, files)?),
+            FileBackend::Dedicated(dedicated) => {
+                Ok(dedicated.system().replace(dedicated.alone.id, files)?)
+            }
         }
     }
 }
@@ -361,12 +386,12 @@ impl Drop for DeliveredDirectory {
             FileBackend::Memory(files) => files.empty(),
             FileBackend::Shared(system, id) => {
                 system.withdraw(*id);
-                self.means.opens.forget(*id);
+                self.context.opens.forget(*id);
             }
-            FileBackend::Alone(own) => {
-                self.means.opens.forget(own.alone.id);
-                self.means.supervisor.forget(&waiters(Some(own.alone)));
-                if let Some(Err(error)) = own.system.take().map(FileSystem::stop) {
+            FileBackend::Dedicated(dedicated) => {
+                self.context.opens.forget(dedicated.alone.id);
+                self.context.supervisor.forget(&waiters(Some(dedicated.alone)));
+                if let Some(Err(error)) = dedicated.system.take().map(FileSystem::stop) {
                     tracing::warn!(%error, "a task's dedicated file system did not stop cleanly");
                 }
             }

@@ -10,7 +10,7 @@ use coffer_core::limits::{CONFIG_BYTES_END, SECRET_BYTES_END};
 use coffer_core::secret::Class;
 use coffer_core::service::assignment::Facts;
 use coffer_core::service::{Grant, TaskSpec};
-use coffer_core::template::{self, Asked, Effort, Subject, Template, TemplateError};
+use coffer_core::template::{self, Subject, Template, TemplateError, TemplateLookup, WorkBudget};
 use coffer_memory::{GuardError, Guarded};
 use coffer_os::simulation::blocking_or_never;
 use ring::digest::{Context, SHA256};
@@ -20,7 +20,7 @@ use super::work::Value;
 
 /// The node's details that templates can refer to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Here {
+pub struct TemplateNode {
     pub node_id: String,
     pub hostname: String,
 }
@@ -39,7 +39,7 @@ pub enum FillError {
 }
 
 /// A value that the task was granted, at the version that it should have.
-pub struct Part<'a> {
+pub struct GrantedValue<'a> {
     /// The index among the task's grants.
     pub position: usize,
     pub grant: &'a Grant,
@@ -48,7 +48,7 @@ pub struct Part<'a> {
 }
 
 /// A value as the task sees it, after rendering.
-pub struct Filled {
+pub struct RenderedValue {
     pub value: Value,
     /// A hash of the versions that the template refers to. It changes when any of them does.
     pub blend: u64,
@@ -60,7 +60,7 @@ pub struct Recipient {
     pub task: TaskId,
     pub spec: Arc<TaskSpec>,
     pub facts: Option<Arc<Facts>>,
-    pub here: Here,
+    pub here: TemplateNode,
     /// The operating system and architecture, if they are not this machine's.
     pub platform: Option<(String, String)>,
 }
@@ -68,13 +68,13 @@ pub struct Recipient {
 /// A template renderer for one recipient, with a single work limit for all its templates.
 pub struct Filler<'a> {
     of: &'a Recipient,
-    work: Effort,
+    work: WorkBudget,
     /// The task's environment variables by name, built on first use.
     env: OnceCell<BTreeMap<&'a str, &'a str>>,
 }
 
 impl Recipient {
-    pub(crate) fn filler(&self, work: Effort) -> Filler<'_> {
+    pub(crate) fn filler(&self, work: WorkBudget) -> Filler<'_> {
         Filler { of: self, work, env: OnceCell::new() }
     }
 
@@ -88,7 +88,7 @@ impl Recipient {
     ) -> T {
         static EXPENSIVE: Semaphore = Semaphore::const_new(1);
         {
-            let quick = self.filler(Effort::quick());
+            let quick = self.filler(WorkBudget::quick());
             let filled = fill(&quick);
             if !quick.work.is_exhausted() {
                 return filled;
@@ -97,7 +97,7 @@ impl Recipient {
         let turn = EXPENSIVE.acquire().await;
         blocking_or_never(move || {
             let _turn = turn;
-            fill(&self.filler(Effort::default()))
+            fill(&self.filler(WorkBudget::default()))
         })
         .await
     }
@@ -127,7 +127,7 @@ impl Filler<'_> {
         if !text.contains("{{") {
             return Ok(text.to_owned());
         }
-        Ok(template::fill_text(text, &self.subject()?, &self.work)?)
+        Ok(template::render_text(text, &self.subject()?, &self.work)?)
     }
 
     /// Renders the environment. Only the values may contain templates.
@@ -145,17 +145,17 @@ impl Filler<'_> {
         &self,
         class: Class,
         value: &Value,
-        all: &[Part<'_>],
-    ) -> Result<Filled, FillError> {
+        all: &[GrantedValue<'_>],
+    ) -> Result<RenderedValue, FillError> {
         if !value.is_template {
-            return Ok(Filled { value: value.clone(), blend: 0 });
+            return Ok(RenderedValue { value: value.clone(), blend: 0 });
         }
         let (mut created_at, mut blend) = (value.created_at, Context::new(&SHA256));
         // If a variable is set twice, the last value wins.
         let env = || self.of.spec.env.iter().filter_map(|entry| entry.split_once('=')).collect();
-        let mut answer = |asked: Asked, name: &str| match asked {
-            Asked::Value(class) => {
-                let is_it = |part: &&Part<'_>| {
+        let mut answer = |asked: TemplateLookup, name: &str| match asked {
+            TemplateLookup::Value(class) => {
+                let is_it = |part: &&GrantedValue<'_>| {
                     (part.grant.class, part.grant.target.as_str()) == (class, name)
                 };
                 let part = all.iter().find(is_it)?;
@@ -164,11 +164,13 @@ impl Filler<'_> {
                 blend.update(&part.version.to_le_bytes());
                 Some(part.value.content.expose().to_vec())
             }
-            Asked::Variable => self.env.get_or_init(env).get(name).map(|value| (*value).into()),
+            TemplateLookup::Variable => {
+                self.env.get_or_init(env).get(name).map(|value| (*value).into())
+            }
         };
         let template = Template::parse_within(value.content.expose(), &self.work)?;
         // Intermediate buffers are wiped when they are freed.
-        let filled = template.fill(&self.subject()?, Some(&mut answer), &self.work)?;
+        let filled = template.render(&self.subject()?, Some(&mut answer), &self.work)?;
         let end = if class.is_secret() { SECRET_BYTES_END } else { CONFIG_BYTES_END };
         if filled.len() >= end {
             return Err(FillError::Long { class, end });
@@ -177,7 +179,7 @@ impl Filler<'_> {
         let value = Value { created_at, is_template: false, content: Arc::new(content) };
         let blend = blend.finish();
         let blend = blend.as_ref().first_chunk().copied().map_or(0, u64::from_le_bytes);
-        Ok(Filled { value, blend })
+        Ok(RenderedValue { value, blend })
     }
 }
 
@@ -223,16 +225,17 @@ mod tests {
         let service = ServiceId::from_entropy([4; 17]);
         let facts =
             Facts { service, service_name: "web".to_owned(), labels, slot: 2, team: String::new() };
-        let here = Here { node_id: "n".to_owned(), hostname: "one".to_owned() };
+        let here = TemplateNode { node_id: "n".to_owned(), hostname: "one".to_owned() };
         let task = TaskId::from_entropy([5; 17]);
         let (spec, facts) = (Arc::new(spec), Some(Arc::new(facts)));
         let recipient = Recipient { task, spec, facts, here, platform: None };
-        let filler = recipient.filler(Effort::default());
+        let filler = recipient.filler(WorkBudget::default());
         let (password, plain) = (grant(Class::Secret, "password"), grant(Class::Config, "plain"));
         let values = [value("{{raw}}", 7, true), value("plain", 3, false)];
         let all = |version| {
-            let password = Part { position: 0, grant: &password, version, value: &values[0] };
-            [password, Part { position: 1, grant: &plain, version: 1, value: &values[1] }]
+            let password =
+                GrantedValue { position: 0, grant: &password, version, value: &values[0] };
+            [password, GrantedValue { position: 1, grant: &plain, version: 1, value: &values[1] }]
         };
         let text = "{{env \"AT\"}} {{secret \"password\"}} {{config \"plain\"}}{{env \"NO\"}}";
         let filled =
@@ -251,7 +254,7 @@ mod tests {
         assert!(matches!(long, Err(FillError::Long { end: SECRET_BYTES_END, .. })));
         assert_eq!(filler.env().unwrap()[2], "HOST=one-1");
         let unknown = Recipient { facts: None, ..recipient.clone() };
-        let unknown = unknown.filler(Effort::default());
+        let unknown = unknown.filler(WorkBudget::default());
         assert!(matches!(unknown.env(), Err(FillError::Unknown)));
         assert_eq!(unknown.text("as it is").unwrap(), "as it is");
     }

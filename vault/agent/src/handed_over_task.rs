@@ -12,18 +12,18 @@ use coffer_core::labels::Labels;
 use coffer_core::secret::Class;
 use coffer_core::service::assignment::{Facts, ValueKey};
 use coffer_core::service::{Grant, TaskSpec};
-use coffer_core::template::Effort;
+use coffer_core::template::WorkBudget;
 use coffer_core::time::Timestamp;
-use coffer_fusefs::{Alone, PidNamespace, SubtreeId};
-use coffer_memory::{Guarded, unseen};
+use coffer_fusefs::{ExclusiveOwner, PidNamespace, SubtreeId};
+use coffer_memory::{Guarded, memfd_secret};
 use coffer_proto::processes as wire;
 use coffer_proto::processes::task_files::Kind as FilesKind;
 use coffer_runner::supervisor::client::{SavedDescriptors, SupervisorClient};
-use coffer_runner::{DecodeError, Ties, message};
+use coffer_runner::{DecodeError, TaskDescriptors, message};
 use coffer_service_spec::message::{task_from, task_to};
 
 use super::delivery::{DeliveredDirectory, FileBackend};
-use super::filling::{Here, Recipient};
+use super::filling::{Recipient, TemplateNode};
 use super::task_files::{self, DeliveredFiles, Files};
 use super::task_versions::{FileVersions, TaskVersions};
 use super::work::Value;
@@ -34,10 +34,10 @@ const KEY: &str = "task-";
 const TIES: usize = 5;
 
 /// The saved description of a task.
-pub(super) struct Record {
+pub(super) struct SavedTaskRecord {
     pub spec: Arc<TaskSpec>,
     pub facts: Option<Arc<Facts>>,
-    pub here: Here,
+    pub here: TemplateNode,
     pub init_pid: u32,
     /// The task's dynamic user ID, which is also its group ID.
     pub uid: u32,
@@ -50,7 +50,7 @@ pub(super) struct Record {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum SavedBackend {
     Shared(SubtreeId),
-    Alone { alone: Alone, key: [u8; 16], offered: u64 },
+    Dedicated { alone: ExclusiveOwner, key: [u8; 16], offered: u64 },
     Memory,
 }
 
@@ -58,8 +58,8 @@ impl SavedBackend {
     pub(super) fn of(delivered: &DeliveredDirectory) -> Self {
         match &delivered.backend {
             FileBackend::Shared(_, id) => Self::Shared(*id),
-            FileBackend::Alone(own) => {
-                Self::Alone { alone: own.alone, key: own.key, offered: own.system().offered() }
+            FileBackend::Dedicated(own) => {
+                Self::Dedicated { alone: own.alone, key: own.key, offered: own.system().offered() }
             }
             FileBackend::Memory(_) => Self::Memory,
         }
@@ -67,7 +67,7 @@ impl SavedBackend {
 
     pub(super) fn subtree(self) -> Option<SubtreeId> {
         match self {
-            Self::Shared(id) | Self::Alone { alone: Alone { id, .. }, .. } => Some(id),
+            Self::Shared(id) | Self::Dedicated { alone: ExclusiveOwner { id, .. }, .. } => Some(id),
             Self::Memory => None,
         }
     }
@@ -76,7 +76,7 @@ impl SavedBackend {
     fn descriptors(self) -> usize {
         match self {
             Self::Shared(_) => 0,
-            Self::Alone { .. } => 2,
+            Self::Dedicated { .. } => 2,
             Self::Memory => 1,
         }
     }
@@ -84,7 +84,7 @@ impl SavedBackend {
     fn to_message(self) -> wire::TaskFiles {
         let kind = match self {
             Self::Shared(id) => FilesKind::Shared(id.number()),
-            Self::Alone { alone: Alone { id, uid, gid }, key, offered } => {
+            Self::Dedicated { alone: ExclusiveOwner { id, uid, gid }, key, offered } => {
                 let (id, key) = (id.number(), key.to_vec());
                 FilesKind::Alone(wire::OwnFileSystem { id, uid, gid, key, offered })
             }
@@ -99,7 +99,7 @@ impl SavedBackend {
             FilesKind::Shared(id) => Self::Shared(tree(id)),
             FilesKind::Alone(wire::OwnFileSystem { id, uid, gid, key, offered }) => {
                 let key = key.try_into().map_err(|_| DecodeError)?;
-                Self::Alone { alone: Alone { id: tree(id), uid, gid }, key, offered }
+                Self::Dedicated { alone: ExclusiveOwner { id: tree(id), uid, gid }, key, offered }
             }
             FilesKind::Memory(_) => Self::Memory,
         })
@@ -109,8 +109,8 @@ impl SavedBackend {
 /// A task that outlived the daemon that started it, and whose files are being served again.
 pub struct HandedOverTask {
     pub(super) id: TaskId,
-    pub(super) record: Record,
-    pub(super) ties: Ties,
+    pub(super) record: SavedTaskRecord,
+    pub(super) ties: TaskDescriptors,
     pub(super) files: DeliveredFiles,
 }
 
@@ -126,13 +126,13 @@ pub(super) struct VisibleFiles {
 /// A task that the supervisor kept, before its files are served again.
 pub(super) struct SavedTask {
     pub id: TaskId,
-    pub record: Record,
-    pub ties: Ties,
+    pub record: SavedTaskRecord,
+    pub ties: TaskDescriptors,
     /// The descriptors for its secrets and for its configs.
     pub descriptors: [Vec<OwnedFd>; 2],
 }
 
-impl Record {
+impl SavedTaskRecord {
     /// Encodes a length-prefixed message followed by the raw values, so that the values are copied
     /// only once.
     fn encode(&self) -> Vec<u8> {
@@ -197,7 +197,7 @@ impl Record {
         Ok(Self {
             spec: Arc::new(spec),
             facts: message.facts.map(facts_from).transpose()?.map(Arc::new),
-            here: Here { node_id: message.node_id, hostname: message.hostname },
+            here: TemplateNode { node_id: message.node_id, hostname: message.hostname },
             init_pid: message.init_pid,
             uid: message.uid,
             versions,
@@ -211,19 +211,19 @@ impl Record {
         &self,
         supervisor: &SupervisorClient,
         id: TaskId,
-        ties: &Ties,
+        ties: &TaskDescriptors,
         files: &DeliveredFiles,
     ) -> io::Result<()> {
         let bytes = self.encode();
-        let record = match unseen::make(&bytes) {
+        let record = match memfd_secret::make(&bytes) {
             // `memfd_secret` is off by default before Linux 6.5. On those kernels, tasks' secrets
             // are ordinary in-memory files anyway.
             Err(error) if error.kind() == io::ErrorKind::Unsupported => {
-                coffer_fusefs::ram::nameless_file(&bytes)
+                coffer_fusefs::ram::anonymous_file(&bytes)
             }
             made => made,
         }?;
-        let Ties { socket, stdout, stderr, namespace } = ties;
+        let TaskDescriptors { socket, stdout, stderr, namespace } = ties;
         let mut all = [&record, socket, stdout, stderr, namespace].map(AsFd::as_fd).to_vec();
         all.extend(files.secrets.descriptors());
         all.extend(files.configs.iter().flat_map(DeliveredDirectory::descriptors));
@@ -281,9 +281,9 @@ impl SavedTask {
         let files: Result<[OwnedFd; TIES], _> = files.try_into();
         let [record, socket, stdout, stderr, namespace] =
             files.map_err(|_| io::ErrorKind::InvalidData)?;
-        let record = unseen::read(record.as_fd(), Record::decode)??;
+        let record = memfd_secret::read(record.as_fd(), SavedTaskRecord::decode)??;
         let configs = own.split_off(record.secrets.descriptors().min(own.len()));
-        let ties = Ties { socket, stdout, stderr, namespace };
+        let ties = TaskDescriptors { socket, stdout, stderr, namespace };
         Ok(Some(Self { id, record, ties, descriptors: [own, configs] }))
     }
 
@@ -295,12 +295,12 @@ impl SavedTask {
 
     /// Rebuilds the task's files, and identifies the namespace that may open them.
     pub(super) fn visible_files(&self) -> io::Result<VisibleFiles> {
-        let Record { spec, uid, versions, facts, here, .. } = &self.record;
+        let SavedTaskRecord { spec, uid, versions, facts, here, .. } = &self.record;
         let (facts, here) = (facts.clone(), here.clone());
         let recipient =
             Recipient { task: self.id, spec: Arc::clone(spec), facts, here, platform: None };
         let files = |version: fn(&FileVersions) -> Option<u32>| {
-            let filler = recipient.filler(Effort::default());
+            let filler = recipient.filler(WorkBudget::default());
             task_files::files(&filler, task_files::owner(spec, *uid), versions, version)
         };
         let now = files(|file| file.shown)
@@ -334,7 +334,7 @@ mod tests {
         let object = ObjectId::from_entropy([1; 17]);
         let key = ValueKey { class: Class::Config, object, version: 2 };
         let value = Value { created_at: Timestamp::from_nanos(5), is_template: true, content };
-        let grant = Grant::of_registry(object.as_str(), "a").unwrap();
+        let grant = Grant::for_registry(object.as_str(), "a").unwrap();
         let file = FileVersions { grant, wanted: Some(2), shown: Some(2), former: Some(1) };
         let none = FileVersions { wanted: None, shown: None, former: None, ..file.clone() };
         let grants = vec![file.grant.clone(), none.grant.clone()];
@@ -351,22 +351,22 @@ mod tests {
         let facts =
             Facts { service, service_name: "web".to_owned(), labels, slot: 2, team: String::new() };
         let id = SubtreeId::from_random([1; 8]);
-        let record = Record {
+        let record = SavedTaskRecord {
             spec: Arc::new(spec),
             init_pid: 7,
             uid: 8,
             versions,
             facts: Some(Arc::new(facts)),
-            here: Here { node_id: "n".to_owned(), hostname: "h".to_owned() },
-            secrets: SavedBackend::Alone {
-                alone: Alone { id, uid: 5, gid: 6 },
+            here: TemplateNode { node_id: "n".to_owned(), hostname: "h".to_owned() },
+            secrets: SavedBackend::Dedicated {
+                alone: ExclusiveOwner { id, uid: 5, gid: 6 },
                 key: [3; 16],
                 offered: 4,
             },
             configs: Some(SavedBackend::Shared(id)),
         };
         let bytes = record.encode();
-        let again = Record::decode(&bytes).unwrap();
+        let again = SavedTaskRecord::decode(&bytes).unwrap();
         assert_eq!(again.encode(), bytes);
         assert_eq!((&again.facts, again.secrets), (&record.facts, record.secrets));
         let TaskVersions { files, values, .. } = &again.versions;
@@ -374,9 +374,9 @@ mod tests {
         assert_eq!((versions, again.init_pid), (vec![(Some(2), Some(1)), (None, None)], 7));
         assert_eq!((values[&key].content.expose(), &again.here), (&b"abc"[..], &record.here));
         for length in 0..bytes.len() {
-            assert!(Record::decode(&bytes[..length]).is_err(), "{length}");
+            assert!(SavedTaskRecord::decode(&bytes[..length]).is_err(), "{length}");
         }
         // If a record is unreadable, the task is stopped and replaced.
-        assert!(Record::decode(&[3; 99]).is_err());
+        assert!(SavedTaskRecord::decode(&[3; 99]).is_err());
     }
 }

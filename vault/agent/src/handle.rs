@@ -5,11 +5,11 @@ use coffer_os::side_runtime::SideRuntime;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use super::{HandedOverTask, Seat, Setup};
+use super::{AgentSetup, HandedOverTask, RoleHandle};
 
 /// A running agent.
 pub struct AgentHandle {
-    seat: watch::Sender<Option<Seat>>,
+    role: watch::Sender<Option<RoleHandle>>,
     stop: watch::Sender<bool>,
     task: JoinHandle<()>,
 }
@@ -18,20 +18,20 @@ impl AgentHandle {
     /// Starts the agent, which takes over the `held` tasks of the previous daemon.
     pub fn start(
         runtime: &SideRuntime,
-        seat: Seat,
-        setup: Setup,
+        role: RoleHandle,
+        setup: AgentSetup,
         held: Vec<HandedOverTask>,
     ) -> Self {
-        let node_id = seat.node_id();
-        let (seat, seats) = watch::channel(Some(seat));
+        let node_id = role.node_id();
+        let (role, roles) = watch::channel(Some(role));
         let (stop, stopped) = watch::channel(false);
-        let task = runtime.spawn(super::serve((node_id, seats), setup, held, stopped));
-        Self { seat, stop, task }
+        let task = runtime.spawn(super::serve((node_id, roles), setup, held, stopped));
+        Self { role, stop, task }
     }
 
     /// Replaces the role handle. While there is none, reports are queued.
-    pub fn set_seat(&self, seat: Option<Seat>) {
-        self.seat.send_replace(seat);
+    pub fn set_role(&self, role: Option<RoleHandle>) {
+        self.role.send_replace(role);
     }
 
     /// Stops all tasks, and reports their final states if a manager is reachable.
@@ -39,6 +39,6 @@ impl AgentHandle {
         self.stop.send_replace(true);
         // A panic in the agent was already logged.
         self.task.await.ok();
-        self.seat.send_replace(None);
+        self.role.send_replace(None);
     }
 }

@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use coffer_core::limits::HEALTH_TIME_NS_MIN;
 use coffer_core::service::{Checks, Health, Verdict};
-use coffer_runner::{Engine, Probed, Prober};
+use coffer_runner::{Engine, ProbeOutcome, Prober};
 use serde_json::Value;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
 
 /// A task's last known health.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Condition {
+pub(super) enum HealthState {
     /// No check has passed yet.
     Starting,
     Healthy,
@@ -24,14 +24,14 @@ pub(super) fn of_image(check: &Value) -> Option<Health> {
     let test = Some(coffer_runner::test_of(check)).filter(|test| !test.is_empty())?;
     let usual = Health::of(test);
     let time = |name: &str, usual: u64| {
-        let said = check[name].as_u64().filter(|said| *said > 0);
-        said.map_or(usual, |said| said.max(HEALTH_TIME_NS_MIN))
+        let value = check[name].as_u64().filter(|value| *value > 0);
+        value.map_or(usual, |value| value.max(HEALTH_TIME_NS_MIN))
     };
-    let retries = check["Retries"].as_u64().and_then(|said| u32::try_from(said).ok());
+    let retries = check["Retries"].as_u64().and_then(|value| u32::try_from(value).ok());
     Some(Health {
         interval_ns: time("Interval", usual.interval_ns),
         timeout_ns: time("Timeout", usual.timeout_ns),
-        retries: retries.filter(|said| *said > 0).unwrap_or(usual.retries),
+        retries: retries.filter(|value| *value > 0).unwrap_or(usual.retries),
         start_period_ns: check["StartPeriod"].as_u64().unwrap_or(0),
         start_interval_ns: time("StartInterval", usual.start_interval_ns),
         test: usual.test,
@@ -44,27 +44,27 @@ pub(super) fn watch(
     health: Option<Health>,
     (prober, engine): (Prober, Option<Engine>),
     was_healthy: bool,
-) -> watch::Receiver<Condition> {
+) -> watch::Receiver<HealthState> {
     let is_healthy = was_healthy || health.is_none();
-    let first = if is_healthy { Condition::Healthy } else { Condition::Starting };
+    let first = if is_healthy { HealthState::Healthy } else { HealthState::Starting };
     let (condition, watched) = watch::channel(first);
     if let Some(health) = health {
-        tokio::spawn(ask(health, prober, engine, was_healthy, condition));
+        tokio::spawn(run_checks(health, prober, engine, was_healthy, condition));
     }
     watched
 }
 
 /// Runs checks until the task exits, the receiver is dropped, or the task is found unhealthy.
-async fn ask(
+async fn run_checks(
     health: Health,
     mut prober: Prober,
     engine: Option<Engine>,
     was_healthy: bool,
-    condition: watch::Sender<Condition>,
+    condition: watch::Sender<HealthState>,
 ) {
     let start = Instant::now();
     let since = || u64::try_from(start.elapsed().as_nanos()).unwrap_or(u64::MAX);
-    let mut checks = if was_healthy { Checks::of_healthy() } else { Checks::default() };
+    let mut checks = if was_healthy { Checks::healthy() } else { Checks::default() };
     loop {
         let pause = Duration::from_nanos(checks.pause_ns(&health, since()));
         tokio::select! {
@@ -73,25 +73,25 @@ async fn ask(
         }
         let timeout = Duration::from_nanos(health.timeout_ns);
         let Ok(probed) = prober.probe(timeout).await else { return };
-        if probed != Probed::Exited(0)
+        if probed != ProbeOutcome::Exited(0)
             && let Some(engine) = &engine
             && engine.ping().await.is_err()
         {
             // The engine is unreachable, so the failure says nothing about the container.
             continue;
         }
-        match checks.take(&health, probed == Probed::Exited(0), since()) {
+        match checks.take(&health, probed == ProbeOutcome::Exited(0), since()) {
             Verdict::Unsure => {}
             Verdict::Healthy => {
                 condition.send_if_modified(|now| {
-                    let is_news = *now != Condition::Healthy;
-                    *now = Condition::Healthy;
+                    let is_news = *now != HealthState::Healthy;
+                    *now = HealthState::Healthy;
                     is_news
                 });
             }
             Verdict::Unhealthy => {
                 let why = format!("task: unhealthy: {} {}", failures(health.retries), last(probed));
-                condition.send_replace(Condition::Unhealthy(why));
+                condition.send_replace(HealthState::Unhealthy(why));
                 return;
             }
         }
@@ -106,10 +106,10 @@ fn failures(retries: u32) -> String {
     }
 }
 
-fn last(probed: Probed) -> String {
+fn last(probed: ProbeOutcome) -> String {
     match probed {
-        Probed::Exited(code) => format!("exited with code {code}"),
-        Probed::Signalled(signal) => format!("was killed by signal {signal}"),
-        Probed::Late => "timed out".to_owned(),
+        ProbeOutcome::Exited(code) => format!("exited with code {code}"),
+        ProbeOutcome::Signalled(signal) => format!("was killed by signal {signal}"),
+        ProbeOutcome::Late => "timed out".to_owned(),
     }
 }

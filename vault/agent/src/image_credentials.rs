@@ -71,7 +71,7 @@ fn of_login(image: &ImageRef, known: &Value) -> Result<Value, NoCredentials> {
 mod tests {
     use super::*;
 
-    fn told(image: &str, secret: &str) -> Result<Value, NoCredentials> {
+    fn decoded_header(image: &str, secret: &str) -> Result<Value, NoCredentials> {
         let header = header(&ImageRef::parse(image).unwrap(), secret.as_bytes())?;
         Ok(serde_json::from_slice(&URL_SAFE.decode(header).unwrap()).unwrap())
     }
@@ -90,7 +90,7 @@ mod tests {
             ("ghcr.io/team/nginx:1", &login("ghcr.io")),
             ("localhost:5000/x", &login("localhost:5000")),
         ] {
-            assert_eq!(told(image, secret), Ok(expected.clone()), "{image}");
+            assert_eq!(decoded_header(image, secret), Ok(expected.clone()), "{image}");
         }
         let of = |address: &str| json!({"username": "u", "serveraddress": address}).to_string();
         for (image, address, is_shown) in [
@@ -104,7 +104,7 @@ mod tests {
             assert_eq!(!header.is_empty(), is_shown, "{image} {address}");
         }
         for (image, secret) in [("nginx", "password"), ("nginx", &login("ghcr.io")), ("a", "")] {
-            assert_eq!(told(image, secret), Err(NoCredentials), "{image}");
+            assert_eq!(decoded_header(image, secret), Err(NoCredentials), "{image}");
         }
     }
 }

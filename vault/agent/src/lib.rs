@@ -45,20 +45,20 @@ use volumes::Volumes;
 
 pub use budget::Budget;
 use containers::Containers;
-pub use delivery::{Delivery, DeliveryError, Means};
-use filling::Here;
+pub use delivery::{Delivery, DeliveryContext, DeliveryError};
+use filling::TemplateNode;
 pub use handed_over_task::HandedOverTask;
 pub use handle::AgentHandle;
-pub use logs::{LINE_KIB_MAX, LogLine, Logs, Range, Wanted};
-pub use reports::Seat;
-use reports::{Reports, Seats};
-use run::{Beginning, Order};
-pub use takeover::{HeldError, Inherited, inherit};
+pub use logs::{LINE_KIB_MAX, LogLine, Logs, Range, TaskSelection};
+pub use reports::RoleHandle;
+use reports::{Reports, RoleReceiver};
+use run::{Order, TaskOrigin};
+pub use takeover::{InheritedTasks, TakeoverError, inherit};
 pub(crate) use work::Work;
 pub use work::{Value, Values};
 
 /// The settings and resources for running tasks on this node.
-pub struct Setup {
+pub struct AgentSetup {
     pub delivery: Arc<Delivery>,
     pub logs: Logs,
     pub budget: Budget,
@@ -88,7 +88,7 @@ pub struct Setup {
 struct Agent {
     /// The assignments and values that running tasks follow. Empty while the role changes.
     works: watch::Sender<Arc<Work>>,
-    setup: Arc<Setup>,
+    setup: Arc<AgentSetup>,
     reports: Reports,
     /// The channel for sending orders to each running task.
     running: BTreeMap<TaskId, watch::Sender<Order>>,
@@ -97,28 +97,28 @@ struct Agent {
     started: BTreeSet<TaskId>,
     users: run::Users,
     /// Tasks from a previous daemon that have not been adopted yet.
-    held: BTreeMap<TaskId, (HandedOverTask, run::LentUser)>,
+    held: BTreeMap<TaskId, (HandedOverTask, run::UserLease)>,
     /// Whether the cluster has confirmed this node's assignments.
     is_known: bool,
-    here: Here,
+    here: TemplateNode,
     containers: Option<Arc<Containers>>,
 }
 
 /// Runs the node's tasks, across any role changes, until `stop` is set. Then stops them.
 async fn serve(
-    (node_id, mut seats): (NodeId, Seats),
-    setup: Setup,
+    (node_id, mut roles): (NodeId, RoleReceiver),
+    setup: AgentSetup,
     held: Vec<HandedOverTask>,
     mut stop: watch::Receiver<bool>,
 ) {
-    let here = Here { node_id: node_id.to_string(), hostname: coffer_os::hostname() };
+    let here = TemplateNode { node_id: node_id.to_string(), hostname: coffer_os::hostname() };
     let mut readers = Box::pin(volumes::watch(
         setup.volumes.clone(),
-        seats.clone(),
+        roles.clone(),
         setup.delivery.is_in_memory(),
     ));
     let containers = setup.engine.clone().map(|engine| {
-        containers::clear_ways(&setup.run_dir);
+        containers::clear_staging_dirs(&setup.run_dir);
         Containers::start(
             engine,
             here.node_id.clone(),
@@ -128,7 +128,7 @@ async fn serve(
     });
     let mut agent = Agent {
         works: watch::Sender::new(Arc::default()),
-        reports: Reports::start(seats.clone()),
+        reports: Reports::start(roles.clone()),
         here,
         containers,
         setup: Arc::new(setup),
@@ -140,16 +140,16 @@ async fn serve(
     };
     for task in held {
         // Reserve the task's user before any new task can be given it.
-        let lent = agent.users.lend_again(task.record.uid);
+        let lent = agent.users.reserve(task.record.uid);
         agent.held.insert(task.id, (task, lent));
     }
     let mut is_first = true;
     loop {
-        let seat = seats.borrow_and_update().clone();
+        let role = roles.borrow_and_update().clone();
         tokio::select! {
-            () = agent.follow_seat(seat, is_first) => {}
+            () = agent.follow_role(role, is_first) => {}
             () = &mut readers => {}
-            changed = seats.changed() => if changed.is_err() { break },
+            changed = roles.changed() => if changed.is_err() { break },
             _ = stop.wait_for(|stop| *stop) => break,
         }
         // The previous assignments may keep a manager alive that needs to close its files.
@@ -162,20 +162,20 @@ async fn serve(
 impl Agent {
     /// Follows the assignments from one role handle, and never returns. Without a handle, tasks
     /// keep running with their current values.
-    async fn follow_seat(&mut self, seat: Option<Seat>, is_first: bool) {
-        let Some(seat) = seat else { return std::future::pending().await };
+    async fn follow_role(&mut self, role: Option<RoleHandle>, is_first: bool) {
+        let Some(role) = role else { return std::future::pending().await };
         if !is_first {
             // Right after a role change, the new handle has no assignments yet or is replaying old
             // ones. Following them would stop the running tasks.
-            seat.known().await;
+            role.known().await;
             self.is_known = true;
         }
-        let mut works = seat.works();
-        let mut known = Box::pin(seat.known());
+        let mut works = role.works();
+        let mut known = Box::pin(role.known());
         loop {
             let work = Arc::clone(&works.borrow_and_update());
             self.works.send_replace(Arc::clone(&work));
-            self.follow(&seat, &work);
+            self.follow(&role, &work);
             let volumes_due = self.keep_volumes(&work);
             drop(work);
             let at = volumes_due.unwrap_or_else(Instant::now);
@@ -190,18 +190,18 @@ impl Agent {
     }
 
     /// Reconciles the running tasks with the node's assignments.
-    fn follow(&mut self, seat: &Seat, work: &Arc<Work>) {
+    fn follow(&mut self, role: &RoleHandle, work: &Arc<Work>) {
         self.running.retain(|_, order| !order.is_closed());
         let tasks = &work.assignments;
         self.started.retain(|id| tasks.contains_key(id));
         for (id, task) in tasks {
-            self.task(seat, work, *id, task);
+            self.task(role, work, *id, task);
         }
         if self.is_known {
             // Stop inherited tasks that the cluster no longer knows.
-            let gone = self.held.extract_if(.., |id, _| !seat.has(*id));
+            let gone = self.held.extract_if(.., |id, _| !role.has(*id));
             for (_, held) in gone.collect::<Vec<_>>() {
-                self.go_on(held, Order::Revoke);
+                self.adopt(held, Order::Revoke);
             }
         }
         for (id, order) in &self.running {
@@ -223,10 +223,10 @@ impl Agent {
             .values()
             .filter(|task| !task.reached.has_ended() && Order::of(task) != Order::Revoke);
         let services = live.filter_map(|task| task.facts.as_ref());
-        volumes.keep(&services.map(|facts| facts.service_name.as_str()).collect())
+        volumes.expire_orphans(&services.map(|facts| facts.service_name.as_str()).collect())
     }
 
-    fn task(&mut self, seat: &Seat, work: &Arc<Work>, id: TaskId, task: &Assignment) {
+    fn task(&mut self, role: &RoleHandle, work: &Arc<Work>, id: TaskId, task: &Assignment) {
         if self.started.contains(&id) && !self.running.contains_key(&id) {
             return;
         }
@@ -235,17 +235,18 @@ impl Agent {
                 order.send_replace(Order::of(task));
             }
         } else if let Some(held) = self.held.remove(&id) {
-            self.go_on(held, Order::of(task));
-        } else if let Some((state, error)) = end_of_stranger(task.reached, task.desired) {
+            self.adopt(held, Order::of(task));
+        } else if let Some((state, error)) = final_state_of_lost_task(task.reached, task.desired) {
             self.reports.ended(id, state, error, None);
         } else if !task.reached.has_ended() {
-            self.start(seat, work, id, task);
+            self.start(role, work, id, task);
         }
     }
 
-    fn start(&mut self, seat: &Seat, work: &Arc<Work>, id: TaskId, task: &Assignment) {
+    fn start(&mut self, role: &RoleHandle, work: &Arc<Work>, id: TaskId, task: &Assignment) {
         let Some(spec) = &task.spec else {
-            let unknown = "the service was changed, and this task's specification is no longer available";
+            let unknown =
+                "the service was changed, and this task's specification is no longer available";
             return self.reports.ended(id, TaskState::Rejected, unknown, None);
         };
         if !self.setup.starts_tasks {
@@ -256,17 +257,17 @@ impl Agent {
             volumes.expect(&facts.service_name, id);
         }
         let job = self.job(id, Arc::clone(spec), task.facts.clone(), self.users.lend());
-        let job = run::Job { node_ports: seat.node_ports(), ..job };
-        self.begin(job, Beginning::New(Arc::clone(work)), Order::Run);
+        let job = run::Job { node_ports: role.node_ports(), ..job };
+        self.begin(job, TaskOrigin::New(Arc::clone(work)), Order::Run);
     }
 
     /// Adopts a running task from a previous daemon.
-    fn go_on(&mut self, (held, lent): (HandedOverTask, run::LentUser), order: Order) {
+    fn adopt(&mut self, (held, lent): (HandedOverTask, run::UserLease), order: Order) {
         let (spec, facts) = (Arc::clone(&held.record.spec), held.record.facts.clone());
         // Keep the node details that the task's templates were rendered with.
         let here = held.record.here.clone();
         let job = run::Job { here, ..self.job(held.id, spec, facts, lent) };
-        self.begin(job, Beginning::Held(Box::new(held)), order);
+        self.begin(job, TaskOrigin::Held(Box::new(held)), order);
     }
 
     fn job(
@@ -274,7 +275,7 @@ impl Agent {
         task: TaskId,
         spec: Arc<TaskSpec>,
         facts: Option<Arc<Facts>>,
-        lent: run::LentUser,
+        lent: run::UserLease,
     ) -> run::Job {
         let (setup, reports) = (Arc::clone(&self.setup), self.reports.clone());
         let containers = self.containers.clone().filter(|_| spec.image.is_some());
@@ -285,7 +286,7 @@ impl Agent {
         run::Job { task, spec, facts, setup, reports, lent, charge, here, node_ports, containers }
     }
 
-    fn begin(&mut self, job: run::Job, beginning: Beginning, first: Order) {
+    fn begin(&mut self, job: run::Job, beginning: TaskOrigin, first: Order) {
         let (order, orders) = watch::channel(first);
         self.running.insert(job.task, order);
         self.started.insert(job.task);
@@ -297,7 +298,7 @@ impl Agent {
     async fn end(mut self) {
         // Adopt any remaining inherited tasks first, or they would keep running unmanaged.
         for (_, held) in std::mem::take(&mut self.held) {
-            self.go_on(held, Order::Stop);
+            self.adopt(held, Order::Stop);
         }
         for order in self.running.values() {
             order.send_replace(Order::End);
@@ -312,7 +313,10 @@ impl Agent {
 /// Returns the final state to report for a task that this process never ran and whose exit was
 /// never reported. The task did not exit on its own, so restart and update policies do not count
 /// it.
-fn end_of_stranger(reached: TaskState, desired: TaskState) -> Option<(TaskState, &'static str)> {
+fn final_state_of_lost_task(
+    reached: TaskState,
+    desired: TaskState,
+) -> Option<(TaskState, &'static str)> {
     if reached.has_ended() {
         None
     } else if desired != TaskState::Running {
@@ -339,7 +343,7 @@ mod tests {
             (Running, Shutdown, Some((Shutdown, ""))),
             (Complete, Running, None),
         ] {
-            assert_eq!(end_of_stranger(state, desired), expected, "{state:?} {desired:?}");
+            assert_eq!(final_state_of_lost_task(state, desired), expected, "{state:?} {desired:?}");
         }
     }
 }

@@ -16,17 +16,17 @@ const LINES_WAITING_MAX: usize = 4;
 
 /// A request for the log lines of some tasks.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Wish {
+pub struct LogQuery {
     pub tasks: Vec<TaskId>,
     pub range: Range,
 }
 
 /// A message to a listening node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Word {
-    Say(u64, Wish),
+pub enum SubscriptionEvent {
+    Open(u64, LogQuery),
     /// The reader has gone away.
-    Enough(u64),
+    Close(u64),
 }
 
 #[derive(Default)]
@@ -35,23 +35,23 @@ pub struct Broker(Mutex<Inner>);
 #[derive(Default)]
 struct Inner {
     last: u64,
-    nodes: BTreeMap<NodeId, (u64, mpsc::UnboundedSender<Word>)>,
-    wishes: BTreeMap<u64, Asked>,
+    nodes: BTreeMap<NodeId, (u64, mpsc::UnboundedSender<SubscriptionEvent>)>,
+    pending: BTreeMap<u64, PendingQuery>,
 }
 
-struct Asked {
+struct PendingQuery {
     node: NodeId,
     /// The listener that the query was sent to.
     listener: u64,
     tasks: Vec<TaskId>,
     /// The node takes this sender when it responds. Dropping it closes the stream.
-    lines: mpsc::Sender<Said>,
+    lines: mpsc::Sender<LogItem>,
 }
 
-enum Said {
+enum LogItem {
     Line(LogLine),
     /// The node has sent all lines.
-    All,
+    End,
 }
 
 impl Inner {
@@ -63,118 +63,124 @@ impl Inner {
 
 impl Broker {
     /// Registers a node as a listener, replacing its previous registration.
-    pub fn listen(self: &Arc<Self>, node: NodeId) -> Listening {
+    pub fn listen(self: &Arc<Self>, node: NodeId) -> LogListener {
         // The channel is bounded in practice, because each query comes from a person at a terminal.
-        let (sender, words) = mpsc::unbounded_channel();
+        let (sender, events) = mpsc::unbounded_channel();
         let mut inner = self.0.lock();
         let number = inner.number();
         inner.nodes.insert(node, (number, sender));
-        Listening { broker: Arc::clone(self), node, number, words }
+        LogListener { broker: Arc::clone(self), node, number, events }
     }
 
     /// Sends a query to a node. Returns `None` if the node is not listening on this manager.
-    pub fn ask(self: &Arc<Self>, node: NodeId, wish: Wish) -> Option<Answer> {
+    pub fn subscribe(self: &Arc<Self>, node: NodeId, query: LogQuery) -> Option<LogReceiver> {
         let (lines, answer) = mpsc::channel(LINES_WAITING_MAX);
         let mut inner = self.0.lock();
         let number = inner.number();
-        let tasks = wish.tasks.clone();
+        let tasks = query.tasks.clone();
         let (listener, sender) = inner.nodes.get(&node)?;
         let listener = *listener;
-        sender.send(Word::Say(number, wish)).ok()?;
-        inner.wishes.insert(number, Asked { node, listener, tasks, lines });
-        Some(Answer { broker: Arc::clone(self), node, number, lines: answer, is_whole: false })
+        sender.send(SubscriptionEvent::Open(number, query)).ok()?;
+        inner.pending.insert(number, PendingQuery { node, listener, tasks, lines });
+        Some(LogReceiver {
+            broker: Arc::clone(self),
+            node,
+            number,
+            lines: answer,
+            is_complete: false,
+        })
     }
 
     /// Starts a node's response to a query. Returns `None` if the query was not sent to this node
     /// or already has a response.
-    pub fn answers(&self, node: NodeId, number: u64) -> Option<Answering> {
+    pub fn publisher(&self, node: NodeId, number: u64) -> Option<LogPublisher> {
         let mut inner = self.0.lock();
-        inner.wishes.get(&number).filter(|asked| asked.node == node)?;
-        let Asked { tasks, lines, .. } = inner.wishes.remove(&number)?;
-        Some(Answering { tasks, lines })
+        inner.pending.get(&number).filter(|asked| asked.node == node)?;
+        let PendingQuery { tasks, lines, .. } = inner.pending.remove(&number)?;
+        Some(LogPublisher { tasks, lines })
     }
 }
 
 /// A node's registration for log queries.
-pub struct Listening {
+pub struct LogListener {
     broker: Arc<Broker>,
     node: NodeId,
     number: u64,
-    words: mpsc::UnboundedReceiver<Word>,
+    events: mpsc::UnboundedReceiver<SubscriptionEvent>,
 }
 
-impl Listening {
-    pub async fn next(&mut self) -> Option<Word> {
-        self.words.recv().await
+impl LogListener {
+    pub async fn next(&mut self) -> Option<SubscriptionEvent> {
+        self.events.recv().await
     }
 }
 
-impl Drop for Listening {
+impl Drop for LogListener {
     /// Cancels the queries that the node has not started to answer.
     fn drop(&mut self) {
         let mut inner = self.broker.0.lock();
         if inner.nodes.get(&self.node).is_some_and(|(number, _)| *number == self.number) {
             inner.nodes.remove(&self.node);
         }
-        inner.wishes.retain(|_, asked| asked.listener != self.number);
+        inner.pending.retain(|_, asked| asked.listener != self.number);
     }
 }
 
 /// The receiving side of a node's response.
-pub struct Answer {
+pub struct LogReceiver {
     broker: Arc<Broker>,
     node: NodeId,
     number: u64,
-    lines: mpsc::Receiver<Said>,
-    is_whole: bool,
+    lines: mpsc::Receiver<LogItem>,
+    is_complete: bool,
 }
 
-impl Answer {
+impl LogReceiver {
     /// Returns the next line, or `None` at the end of the stream.
     pub async fn next(&mut self) -> Option<LogLine> {
         match self.lines.recv().await? {
-            Said::Line(line) => Some(line),
-            Said::All => {
-                self.is_whole = true;
+            LogItem::Line(line) => Some(line),
+            LogItem::End => {
+                self.is_complete = true;
                 None
             }
         }
     }
 
     /// Returns whether the node confirmed that it sent all lines.
-    pub fn is_whole(&self) -> bool {
-        self.is_whole
+    pub fn is_complete(&self) -> bool {
+        self.is_complete
     }
 }
 
-impl Drop for Answer {
+impl Drop for LogReceiver {
     fn drop(&mut self) {
         let mut inner = self.broker.0.lock();
-        inner.wishes.remove(&self.number);
-        if let Some((_, words)) = inner.nodes.get(&self.node) {
+        inner.pending.remove(&self.number);
+        if let Some((_, events)) = inner.nodes.get(&self.node) {
             // The node may have disconnected.
-            words.send(Word::Enough(self.number)).ok();
+            events.send(SubscriptionEvent::Close(self.number)).ok();
         }
     }
 }
 
 /// The sending side of a node's response.
-pub struct Answering {
+pub struct LogPublisher {
     tasks: Vec<TaskId>,
-    lines: mpsc::Sender<Said>,
+    lines: mpsc::Sender<LogItem>,
 }
 
-impl Answering {
+impl LogPublisher {
     /// Forwards a line if its task is part of the query. Returns `false` if the reader has gone
     /// away.
     pub async fn line(&self, line: LogLine) -> bool {
-        !self.tasks.contains(&line.task) || self.lines.send(Said::Line(line)).await.is_ok()
+        !self.tasks.contains(&line.task) || self.lines.send(LogItem::Line(line)).await.is_ok()
     }
 
     /// Marks the response as complete.
     pub async fn end(self) {
         // The reader may have gone away.
-        self.lines.send(Said::All).await.ok();
+        self.lines.send(LogItem::End).await.ok();
     }
 }
 
@@ -188,9 +194,9 @@ mod tests {
         NodeId::from_entropy([n; 17])
     }
 
-    fn wish(n: u8) -> Wish {
+    fn query(n: u8) -> LogQuery {
         let range = Range { tail: None, since: 0, follow: false };
-        Wish { tasks: vec![TaskId::from_entropy([n; 17])], range }
+        LogQuery { tasks: vec![TaskId::from_entropy([n; 17])], range }
     }
 
     fn line(n: u8) -> LogLine {
@@ -201,32 +207,37 @@ mod tests {
     #[tokio::test]
     async fn only_requested_lines_from_the_queried_node_are_accepted() {
         let broker = Arc::new(Broker::default());
-        assert!(broker.ask(node(1), wish(1)).is_none(), "the node is not listening yet");
+        assert!(broker.subscribe(node(1), query(1)).is_none(), "the node is not listening yet");
         let mut listening = broker.listen(node(1));
-        let mut answer = broker.ask(node(1), wish(1)).unwrap();
-        let Some(Word::Say(number, asked)) = listening.next().await else { panic!("expected a query") };
-        assert_eq!(asked, wish(1));
-        assert!(broker.answers(node(2), number).is_none());
-        let answering = broker.answers(node(1), number).unwrap();
-        assert!(broker.answers(node(1), number).is_none(), "once");
+        let mut answer = broker.subscribe(node(1), query(1)).unwrap();
+        let Some(SubscriptionEvent::Open(number, asked)) = listening.next().await else {
+            panic!("expected a query")
+        };
+        assert_eq!(asked, query(1));
+        assert!(broker.publisher(node(2), number).is_none());
+        let answering = broker.publisher(node(1), number).unwrap();
+        assert!(broker.publisher(node(1), number).is_none(), "once");
         assert!(answering.line(line(2)).await && answering.line(line(1)).await);
         answering.end().await;
         assert_eq!(answer.next().await.unwrap().task, line(1).task);
-        assert!(answer.next().await.is_none() && answer.is_whole());
+        assert!(answer.next().await.is_none() && answer.is_complete());
         drop(answer);
-        assert_eq!(listening.next().await, Some(Word::Enough(number)));
+        assert_eq!(listening.next().await, Some(SubscriptionEvent::Close(number)));
     }
 
     #[tokio::test]
     async fn pending_query_is_canceled_when_its_listener_drops() {
         let broker = Arc::new(Broker::default());
         let first = broker.listen(node(1));
-        let mut answer = broker.ask(node(1), wish(1)).unwrap();
+        let mut answer = broker.subscribe(node(1), query(1)).unwrap();
         let again = broker.listen(node(1));
         drop(first);
-        assert!(answer.next().await.is_none() && !answer.is_whole());
-        assert!(broker.ask(node(1), wish(1)).is_some(), "the new listener should still be registered");
+        assert!(answer.next().await.is_none() && !answer.is_complete());
+        assert!(
+            broker.subscribe(node(1), query(1)).is_some(),
+            "the new listener should still be registered"
+        );
         drop(again);
-        assert!(broker.ask(node(1), wish(1)).is_none());
+        assert!(broker.subscribe(node(1), query(1)).is_none());
     }
 }

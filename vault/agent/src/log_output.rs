@@ -15,7 +15,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
 use tonic::transport::Channel;
 
-use super::{LogLine, Logs, Range, Wanted, Work};
+use super::{LogLine, Logs, Range, TaskSelection, Work};
 
 /// The maximum number of lines in the queue and in one message. A manager buffers one message per
 /// responding node.
@@ -35,30 +35,31 @@ async fn listen(
 ) -> Result<(), Status> {
     let mut client = LogBrokerClient::new(channel);
     let asked = swarmkit::ListenSubscriptionsRequest {};
-    let mut wishes = client.listen_subscriptions(asked).await?.into_inner();
-    let (mut saying, mut running) = (JoinSet::new(), BTreeMap::new());
-    while let Some(wish) = wishes.message().await? {
+    let mut subscriptions = client.listen_subscriptions(asked).await?.into_inner();
+    let (mut publishers, mut running) = (JoinSet::new(), BTreeMap::new());
+    while let Some(subscription) = subscriptions.message().await? {
         // Reap the publishers that have finished.
-        while saying.try_join_next().is_some() {}
-        if wish.close {
-            let ended = running.remove(&wish.id);
+        while publishers.try_join_next().is_some() {}
+        if subscription.close {
+            let ended = running.remove(&subscription.id);
             ended.inspect(tokio::task::AbortHandle::abort);
             continue;
         }
-        let id = wish.id.clone();
-        let handle = saying.spawn(say(client.clone(), logs.clone(), works.clone(), wish));
+        let id = subscription.id.clone();
+        let handle =
+            publishers.spawn(publish(client.clone(), logs.clone(), works.clone(), subscription));
         running.insert(id, handle);
     }
     Ok(())
 }
 
-async fn say(
+async fn publish(
     mut client: LogBrokerClient<Channel>,
     logs: Logs,
     works: watch::Receiver<Arc<Work>>,
-    wish: swarmkit::SubscriptionMessage,
+    subscription: swarmkit::SubscriptionMessage,
 ) {
-    let swarmkit::SubscriptionMessage { id, selector, options, .. } = wish;
+    let swarmkit::SubscriptionMessage { id, selector, options, .. } = subscription;
     let ids = selector.unwrap_or_default().task_ids;
     let tasks: Vec<TaskId> = ids.iter().filter_map(|id| TaskId::parse(id).ok()).collect();
     let swarmkit::LogSubscriptionOptions { follow, tail, since } = options.unwrap_or_default();
@@ -78,9 +79,9 @@ async fn say(
         let work = works.borrow();
         work.assignments.get(task).is_some_and(|task| !task.reached.has_ended())
     };
-    let wanted = || Wanted { tasks: tasks.clone(), goes_on: tasks.iter().any(runs) };
-    let telling = logs.tell(range, wanted, lines);
-    let (published, ()) = tokio::join!(publishing, telling);
+    let wanted = || TaskSelection { tasks: tasks.clone(), has_more: tasks.iter().any(runs) };
+    let streaming = logs.stream_lines(range, wanted, lines);
+    let (published, ()) = tokio::join!(publishing, streaming);
     if let Err(status) = published {
         tracing::debug!(error = status.message(), "cannot publish task logs");
     }

@@ -27,13 +27,13 @@ pub struct LogLine {
 }
 
 /// How often a follower checks whether more output can still arrive.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The tasks whose lines are requested.
-pub struct Wanted {
+pub struct TaskSelection {
     pub tasks: Vec<TaskId>,
     /// Whether the tasks may still produce output.
-    pub goes_on: bool,
+    pub has_more: bool,
 }
 
 /// The range of lines to read from each task.
@@ -121,7 +121,7 @@ impl Logs {
     }
 
     /// Finds the first retained line in `positions` that was written at or after `since`.
-    fn next(&self, task: TaskId, positions: Positions, since: u64) -> Option<Next> {
+    fn next(&self, task: TaskId, positions: Positions, since: u64) -> Option<NextLine> {
         let rings = self.rings.lock();
         let mut lines = rings.get(&task)?.since(positions.start);
         let line = lines.find(|line| line.at_nanos >= since)?;
@@ -140,15 +140,15 @@ impl Logs {
 /// A range of line positions in a task's ring buffer.
 type Positions = std::ops::Range<u64>;
 /// The time of a task's next line, and the positions still to be sent, starting with that line.
-type Next = ((u64, TaskId), Positions);
+type NextLine = ((u64, TaskId), Positions);
 
 impl Logs {
     /// Sends the tasks' output, oldest first. When following, continues until the receiver is
     /// dropped or no more output can arrive.
-    pub async fn tell(
+    pub async fn stream_lines(
         &self,
         range: Range,
-        tasks: impl Fn() -> Wanted,
+        tasks: impl Fn() -> TaskSelection,
         lines: mpsc::Sender<LogLine>,
     ) {
         let tail =
@@ -157,21 +157,21 @@ impl Logs {
         let mut ends = BTreeMap::new();
         loop {
             changes.borrow_and_update();
-            let Wanted { tasks, goes_on } = tasks();
+            let TaskSelection { tasks, has_more: goes_on } = tasks();
             let mut fresh = BTreeMap::new();
             for task in tasks {
                 let Positions { start, end } = self.last(task, tail);
                 let start = ends.insert(task, end).unwrap_or(start);
                 fresh.extend(self.next(task, start..end, range.since));
             }
-            let said = say(self, fresh, range.since, &lines).await;
+            let said = send_lines(self, fresh, range.since, &lines).await;
             if said.is_none() || !goes_on || !range.follow {
                 return;
             }
             tokio::select! {
                 changed = changes.changed() => if changed.is_err() { return },
                 () = lines.closed() => return,
-                () = sleep(LOOK_EVERY) => {}
+                () = sleep(POLL_INTERVAL) => {}
             }
         }
     }
@@ -179,7 +179,7 @@ impl Logs {
 
 /// Sends lines one at a time, so that unsent lines stay only in the ring buffers. Returns `None` if
 /// the receiver was dropped.
-async fn say(
+async fn send_lines(
     logs: &Logs,
     mut fresh: BTreeMap<(u64, TaskId), Positions>,
     since: u64,
@@ -223,8 +223,8 @@ mod tests {
 
     async fn said(logs: &Logs, tail: Option<u32>, since: u64) -> Vec<String> {
         let (lines, waiting) = mpsc::channel(100);
-        let wanted = || Wanted { tasks: vec![task(1), task(2), task(3)], goes_on: false };
-        logs.tell(Range { tail, since, follow: false }, wanted, lines).await;
+        let wanted = || TaskSelection { tasks: vec![task(1), task(2), task(3)], has_more: false };
+        logs.stream_lines(Range { tail, since, follow: false }, wanted, lines).await;
         all(waiting).await
     }
 
@@ -262,15 +262,16 @@ mod tests {
         write(&logs, 1, 1, "first");
         write(&logs, 1, 2, "second");
         let (lines, waiting) = mpsc::channel(1);
-        let wanted = || Wanted { tasks: vec![task(1)], goes_on: false };
-        let telling = logs.tell(Range { tail: None, since: 0, follow: false }, wanted, lines);
+        let wanted = || TaskSelection { tasks: vec![task(1)], has_more: false };
+        let streaming =
+            logs.stream_lines(Range { tail: None, since: 0, follow: false }, wanted, lines);
         let reading = async {
             tokio::task::yield_now().await;
             // Clearing the ring drops the lines that the reader has not received.
             logs.keep(|_| false);
             all(waiting).await
         };
-        let ((), said) = tokio::join!(telling, reading);
+        let ((), said) = tokio::join!(streaming, reading);
         assert_eq!(said, ["first"]);
     }
 }

@@ -10,13 +10,13 @@ use coffer_runner::supervisor::client::SupervisorClient;
 
 use super::Delivery;
 
-const EVERY: Duration = Duration::from_secs(5);
+const POLL_INTERVAL: Duration = Duration::from_secs(5);
 
 /// Starts a thread that polls until the `Delivery` is dropped.
 pub fn start(delivery: Weak<Delivery>, supervisor: SupervisorClient) -> io::Result<()> {
     let look = move || {
         loop {
-            std::thread::sleep(EVERY);
+            std::thread::sleep(POLL_INTERVAL);
             let Some(has_ended) = delivery.upgrade().map(|delivery| delivery.has_ended()) else {
                 return;
             };

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use coffer_core::id::{NodeId, TaskId};
 use coffer_core::limits::{HELD_REPORTED_MAX, TASK_CHANGES_MAX};
-use coffer_core::service::task::{ContainerStatus, Held, TaskState, TaskStatus};
+use coffer_core::service::task::{ContainerStatus, HeldVersion, TaskState, TaskStatus};
 use coffer_core::service::volume::VolumeReport;
 use coffer_core::state::command::{Action, ServiceAction, TaskReport};
 use coffer_manager::{CallError, Manager};
@@ -20,20 +20,20 @@ use super::worker::Worker;
 /// The retry interval while there is no leader.
 const RETRY: Duration = Duration::from_millis(200);
 /// How long an exiting daemon tries to report its tasks' final states.
-const FLUSH_PATIENCE: Duration = Duration::from_secs(3);
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// A handle to the node's current role, which supplies assignments and accepts reports.
 #[derive(Clone)]
-pub enum Seat {
+pub enum RoleHandle {
     /// A manager reads its assignments from its own state.
     Manager(Arc<Manager>),
     Worker(Arc<Worker>),
 }
 
 /// The agent's current role handle, which is `None` during a role change.
-pub(super) type Seats = watch::Receiver<Option<Seat>>;
+pub(super) type RoleReceiver = watch::Receiver<Option<RoleHandle>>;
 
-impl Seat {
+impl RoleHandle {
     pub(super) fn node_id(&self) -> NodeId {
         match self {
             Self::Manager(manager) => manager.node_id(),
@@ -73,7 +73,7 @@ impl Seat {
             Self::Worker(worker) => {
                 let mut works = worker.assigned().works();
                 // This cannot fail, because the worker owns the sender.
-                works.wait_for(|work| work.is_told).await.ok();
+                works.wait_for(|work| work.is_synced).await.ok();
             }
         }
     }
@@ -101,7 +101,10 @@ impl Seat {
                 manager.restart_turns(node, news).await.map_err(text)
             }
             Self::Worker(worker) => {
-                let mut reporter = worker.assigned().reporter().ok_or("this node has no session with a manager")?;
+                let mut reporter = worker
+                    .assigned()
+                    .reporter()
+                    .ok_or("this node has no session with a manager")?;
                 reporter.report_volumes(report).await.map_err(|status| status.message().to_owned())
             }
         }
@@ -134,11 +137,11 @@ pub(super) struct Reports {
 }
 
 impl Reports {
-    pub(super) fn start(seats: Seats) -> Self {
+    pub(super) fn start(roles: RoleReceiver) -> Self {
         // The channel is bounded in practice, because each of the node's tasks goes through only a
         // few states.
         let (sender, receiver) = mpsc::unbounded_channel();
-        tokio::spawn(forward(seats, receiver));
+        tokio::spawn(forward(roles, receiver));
         Self { items: sender, container: None }
     }
 
@@ -149,7 +152,7 @@ impl Reports {
 
     /// Reports that a task is running or starting, and holds exactly `held` as of the value change
     /// `seen`.
-    pub(super) fn runs(&self, task: TaskId, state: TaskState, held: Vec<Held>, seen: u64) {
+    pub(super) fn runs(&self, task: TaskId, state: TaskState, held: Vec<HeldVersion>, seen: u64) {
         let status = status(state, "", None);
         self.send(TaskReport { task, status, held: Some(held), seen });
     }
@@ -176,7 +179,7 @@ impl Reports {
         let (sender, flushed) = oneshot::channel();
         // The receiver lives until the process exits.
         self.items.send(Item::Flush(sender)).is_err()
-            || tokio::time::timeout(FLUSH_PATIENCE, flushed).await.is_ok()
+            || tokio::time::timeout(FLUSH_TIMEOUT, flushed).await.is_ok()
     }
 }
 
@@ -184,7 +187,7 @@ fn status(state: TaskState, error: &str, exit_code: Option<i32>) -> TaskStatus {
     TaskStatus { state, at: clock::now(), error: error.to_owned(), exit_code, container: None }
 }
 
-async fn forward(mut seats: Seats, mut items: mpsc::UnboundedReceiver<Item>) {
+async fn forward(mut roles: RoleReceiver, mut items: mpsc::UnboundedReceiver<Item>) {
     let mut waiting = Vec::new();
     while items.recv_many(&mut waiting, TASK_CHANGES_MAX).await > 0 {
         let mut reports = Vec::new();
@@ -195,8 +198,8 @@ async fn forward(mut seats: Seats, mut items: mpsc::UnboundedReceiver<Item>) {
                 Item::Flush(done) => flushes.push(done),
             }
         }
-        for reports in bounded(reports) {
-            tell(&mut seats, reports, || items.is_closed()).await;
+        for reports in split_batches(reports) {
+            send_with_retry(&mut roles, reports, || items.is_closed()).await;
         }
         for done in flushes {
             done.send(()).ok();
@@ -206,7 +209,7 @@ async fn forward(mut seats: Seats, mut items: mpsc::UnboundedReceiver<Item>) {
 
 /// Splits reports into ordered batches, so that each command stays small no matter how many
 /// versions the tasks hold.
-fn bounded(reports: Vec<TaskReport>) -> Vec<Vec<TaskReport>> {
+fn split_batches(reports: Vec<TaskReport>) -> Vec<Vec<TaskReport>> {
     let mut parts: Vec<Vec<TaskReport>> = Vec::new();
     let mut room = 0_usize;
     for report in reports {
@@ -227,16 +230,20 @@ fn bounded(reports: Vec<TaskReport>) -> Vec<Vec<TaskReport>> {
 
 /// Retries until the reports are accepted or the agent stops, because no other node has this
 /// information.
-async fn tell(seats: &mut Seats, reports: Vec<TaskReport>, is_over: impl Fn() -> bool) {
+async fn send_with_retry(
+    roles: &mut RoleReceiver,
+    reports: Vec<TaskReport>,
+    is_over: impl Fn() -> bool,
+) {
     loop {
-        let seat = seats.borrow_and_update().clone();
+        let role = roles.borrow_and_update().clone();
         let sent = async {
-            let seat = seat.ok_or("this node is changing its role")?;
-            seat.report(reports.clone()).await
+            let role = role.ok_or("this node is changing its role")?;
+            role.report(reports.clone()).await
         };
         let sent = tokio::select! {
             sent = sent => sent,
-            Ok(()) = seats.changed() => continue,
+            Ok(()) = roles.changed() => continue,
         };
         let Err(error) = sent else { return };
         if is_over() {
@@ -264,13 +271,13 @@ mod tests {
             (&[full + 1, full + 1, 0], &[1, 2]),
         ] {
             let report = |(number, held): (u8, &usize)| {
-                let one = Held { object: ObjectId::from_entropy([1; 17]), version: 1 };
+                let one = HeldVersion { object: ObjectId::from_entropy([1; 17]), version: 1 };
                 let (task, held) = (TaskId::from_entropy([number; 17]), Some(vec![one; *held]));
                 let status = status(TaskState::Running, "", None);
                 TaskReport { task, status, held, seen: 0 }
             };
             let reports: Vec<_> = (0..).zip(held).map(report).collect();
-            let parts = bounded(reports.clone());
+            let parts = split_batches(reports.clone());
             assert_eq!(parts.iter().map(Vec::len).collect::<Vec<_>>(), expected, "{held:?}");
             assert_eq!(parts.concat(), reports, "{held:?}");
         }

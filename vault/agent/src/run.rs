@@ -10,18 +10,18 @@ use coffer_core::service::task::{ContainerStatus, TaskState};
 use coffer_core::service::{Health, Stop, TaskSpec};
 use coffer_runner::output::Stream;
 use coffer_runner::supervisor::client::SupervisorClient;
-use coffer_runner::{RunningTask, StopHandle, TaskExit, Ties};
+use coffer_runner::{RunningTask, StopHandle, TaskDescriptors, TaskExit};
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until};
 
-use super::Setup;
+use super::AgentSetup;
 use super::budget::Charge;
 use super::containers::Containers;
-use super::filling::Here;
-use super::handed_over_task::{self, HandedOverTask, Record, SavedBackend};
-use super::health::{self, Condition};
+use super::filling::TemplateNode;
+use super::handed_over_task::{self, HandedOverTask, SavedBackend, SavedTaskRecord};
+use super::health::{self, HealthState};
 use super::logs::Logs;
 use super::reports::Reports;
 use super::task_files::{DeliveredFiles, Files};
@@ -80,28 +80,28 @@ impl Order {
 pub(super) struct Users(Arc<Mutex<BTreeSet<u32>>>);
 
 /// A dynamic user that is reserved for one task until this is dropped.
-pub(super) struct LentUser {
+pub(super) struct UserLease {
     users: Users,
     pub(super) uid: u32,
 }
 
 impl Users {
-    pub(super) fn lend(&self) -> LentUser {
+    pub(super) fn lend(&self) -> UserLease {
         let mut taken = self.0.lock();
         let free = (USERS_FIRST..u32::MAX).find(|uid| !taken.contains(uid));
         let uid = free.expect("a node runs far fewer tasks than there are user IDs");
         taken.insert(uid);
-        LentUser { users: self.clone(), uid }
+        UserLease { users: self.clone(), uid }
     }
 
     /// Reserves a user ID that a running task already has.
-    pub(super) fn lend_again(&self, uid: u32) -> LentUser {
+    pub(super) fn reserve(&self, uid: u32) -> UserLease {
         self.0.lock().insert(uid);
-        LentUser { users: self.clone(), uid }
+        UserLease { users: self.clone(), uid }
     }
 }
 
-impl Drop for LentUser {
+impl Drop for UserLease {
     fn drop(&mut self) {
         self.users.0.lock().remove(&self.uid);
     }
@@ -112,11 +112,11 @@ pub(super) struct Job {
     pub task: TaskId,
     pub spec: Arc<TaskSpec>,
     pub facts: Option<Arc<Facts>>,
-    pub setup: Arc<Setup>,
+    pub setup: Arc<AgentSetup>,
     pub reports: Reports,
-    pub lent: LentUser,
+    pub lent: UserLease,
     pub charge: Charge,
-    pub here: Here,
+    pub here: TemplateNode,
     /// The managers' node ports at the time the task starts.
     pub node_ports: Vec<u16>,
     /// Set if the task is a container and this node has an engine.
@@ -124,20 +124,20 @@ pub(super) struct Job {
 }
 
 /// The origin of a task: newly assigned or inherited.
-pub(super) enum Beginning {
+pub(super) enum TaskOrigin {
     New(Arc<Work>),
     /// A running task inherited from a previous daemon.
     Held(Box<HandedOverTask>),
 }
 
 /// A task that was started or adopted.
-pub(super) struct Begun {
+pub(super) struct StartedTask {
     pub delivered: DeliveredFiles,
     /// The contents of the delivered files, if the task was just started.
     pub files: Option<Files>,
     pub running: RunningTask,
     /// The descriptors to save with the supervisor, if there is one.
-    pub ties: Option<Ties>,
+    pub ties: Option<TaskDescriptors>,
     /// The image's health check, if the service does not specify one.
     pub own_health: Option<Health>,
     /// The container's status, if the task is a container that was just started.
@@ -149,14 +149,14 @@ impl Job {
     /// open.
     pub(super) async fn run(
         mut self,
-        beginning: Beginning,
+        beginning: TaskOrigin,
         works: watch::Receiver<Arc<Work>>,
         mut orders: watch::Receiver<Order>,
     ) {
         let id = self.task;
         let mut versions = TaskVersions::new(&self.spec.grants);
         let _ours =
-            self.containers.as_ref().map(|containers| containers.have(id, self.spec.networks()));
+            self.containers.as_ref().map(|containers| containers.claim(id, self.spec.networks()));
         let begun = self.begin(beginning, &mut versions, &works, &mut orders).await;
         let Some(mut begun) = begun else { return self.leave_volumes() };
         self.reports.name_container(begun.container.take());
@@ -171,7 +171,7 @@ impl Job {
 
     async fn live(
         self,
-        Begun { delivered, mut running, ties, .. }: Begun,
+        StartedTask { delivered, mut running, ties, .. }: StartedTask,
         mut versions: TaskVersions,
         mut works: watch::Receiver<Arc<Work>>,
         mut orders: watch::Receiver<Order>,
@@ -181,13 +181,13 @@ impl Job {
         let asked = (running.prober(), engine);
         // The previous daemon may already have found the task healthy.
         let mut health = health::watch(self.spec.health.clone(), asked, versions.is_healthy);
-        versions.is_healthy = *health.borrow_and_update() == Condition::Healthy;
+        versions.is_healthy = *health.borrow_and_update() == HealthState::Healthy;
         let init_pid = running.init_pid();
         self.keep(&versions, &delivered, init_pid, ties.as_ref());
         self.report(&versions);
         let outputs = gather(&self.setup.logs, id, &mut running);
         let stop = running.stop_handle();
-        let (mut told, mut revoke_at) = (Order::Run, None);
+        let (mut last_order, mut revoke_at) = (Order::Run, None);
         if versions.unhealthy.is_some() {
             // The previous daemon may have exited before it could stop the task.
             self.stop(&stop, self.spec.stop.grace_ns).await;
@@ -197,12 +197,12 @@ impl Job {
                 |versions: &TaskVersions| self.keep(versions, &delivered, init_pid, ties.as_ref());
             tokio::select! {
                 exit = running.wait() => break exit,
-                work = self.next_news(&mut works, &versions), if told < Order::Revoke => {
+                work = self.next_change(&mut works, &versions), if last_order < Order::Revoke => {
                     let signal = tokio::select! {
                         biased;
-                        signal = self.deliver_again(work, &delivered, &mut versions, keep) => signal,
+                        signal = self.redeliver(work, &delivered, &mut versions, keep) => signal,
                         // Stay responsive to orders while the task's templates are queued.
-                        _ = next_order(&mut orders, told) => None,
+                        _ = next_order(&mut orders, last_order) => None,
                     };
                     if let Some(signal) = signal {
                         stop.signal(signal.number().into()).await.ok();
@@ -214,24 +214,24 @@ impl Job {
                     keep(&versions);
                 }
                 now = next_condition(&mut health, &delivered), if versions.unhealthy.is_none() => {
-                    let why = if let Condition::Unhealthy(why) = now { Some(why) } else { None };
+                    let why = if let HealthState::Unhealthy(why) = now { Some(why) } else { None };
                     (versions.is_healthy, versions.unhealthy) = (why.is_none(), why);
                     // Save the state first, or the next daemon would misreport why the task exited.
                     keep(&versions);
-                    if let Some(why) = versions.unhealthy.as_ref().filter(|_| told == Order::Run) {
+                    if let Some(why) = versions.unhealthy.as_ref().filter(|_| last_order == Order::Run) {
                         tracing::info!(task = %id, why, "stopping an unhealthy task");
                         self.stop(&stop, self.spec.stop.grace_ns).await;
                     } else if versions.unhealthy.is_none() {
                         self.report(&versions);
                     }
                 }
-                order = next_order(&mut orders, told), if told < Order::Kill => {
+                order = next_order(&mut orders, last_order), if last_order < Order::Kill => {
                     if order == Order::Revoke {
                         revoke_at = Some(Instant::now() + REVOKE_AFTER);
                     }
                     // Do not signal again, because many programs treat a second signal as a request
                     // to abort.
-                    if (std::mem::replace(&mut told, order), order) != (Order::Stop, Order::Revoke) {
+                    if (std::mem::replace(&mut last_order, order), order) != (Order::Stop, Order::Revoke) {
                         self.stop(&stop, order.grace_ns(self.spec.stop)).await;
                     }
                 }
@@ -241,7 +241,7 @@ impl Job {
         drop(delivered);
         self.setup.logs.end(id, self.setup.budget.for_ended());
         self.leave_volumes();
-        self.report_end(&exit, told > Order::Run, versions.unhealthy, ties.is_some()).await;
+        self.report_end(&exit, last_order > Order::Run, versions.unhealthy, ties.is_some()).await;
     }
 
     /// Reports how the task exited. `is_kept` is set if the supervisor has a record of it.
@@ -253,7 +253,7 @@ impl Job {
         is_kept: bool,
     ) {
         let id = self.task;
-        let (state, error, code) = match (ending(exit, is_stopped), unhealthy) {
+        let (state, error, code) = match (final_status(exit, is_stopped), unhealthy) {
             ((_, _, code), Some(why)) if !is_stopped => (TaskState::Failed, why, code),
             (end, _) => end,
         };
@@ -265,21 +265,21 @@ impl Job {
             if reports.flush().await {
                 return handed_over_task::forget(&supervisor, id);
             }
-            tokio::spawn(forget_once_said(supervisor, reports, id));
+            tokio::spawn(forget_once_reported(supervisor, reports, id));
         }
     }
 
     /// Starts or adopts the task. If that does not succeed, reports the outcome and returns `None`.
     async fn begin(
         &self,
-        beginning: Beginning,
+        beginning: TaskOrigin,
         versions: &mut TaskVersions,
         works: &watch::Receiver<Arc<Work>>,
         orders: &mut watch::Receiver<Order>,
-    ) -> Option<Begun> {
+    ) -> Option<StartedTask> {
         let id = self.task;
         let begun = match beginning {
-            Beginning::New(work) => {
+            TaskOrigin::New(work) => {
                 let Some(begun) = self.start_unless_stopped(work, versions, works, orders).await
                 else {
                     self.reports.ended(id, TaskState::Shutdown, "", None);
@@ -288,8 +288,8 @@ impl Job {
                 begun
             }
             // A task that cannot be adopted stops when its last descriptor is closed.
-            Beginning::Held(held) => self
-                .go_on(*held, versions)
+            TaskOrigin::Held(held) => self
+                .adopt(*held, versions)
                 .inspect_err(|_| handed_over_task::forget(&self.setup.supervisor, id)),
         };
         let failed = match begun {
@@ -299,7 +299,7 @@ impl Job {
                     None => self.resume_files(versions).await,
                 };
                 if let Some(files) = files.filter(|_| *orders.borrow() == Order::Run) {
-                    self.tell_volumes(files);
+                    self.publish_to_volumes(files);
                 }
                 return Some(begun);
             }
@@ -323,7 +323,7 @@ impl Job {
         versions: &mut TaskVersions,
         works: &watch::Receiver<Arc<Work>>,
         orders: &mut watch::Receiver<Order>,
-    ) -> Option<Result<Begun, RunError>> {
+    ) -> Option<Result<StartedTask, RunError>> {
         let preparing = async {
             let start = self.charge.begin_start().await;
             (start, self.prepare(newest(works, self.task, work), versions).await)
@@ -348,13 +348,13 @@ impl Job {
 
     /// Waits until one of the task's granted values changes, and then for the task's turn. Never
     /// returns once the agent has stopped.
-    async fn next_news(
+    async fn next_change(
         &self,
         works: &mut watch::Receiver<Arc<Work>>,
         versions: &TaskVersions,
     ) -> Arc<Work> {
         let is_news = |work: &Arc<Work>| {
-            work.assignments.get(&self.task).is_some_and(|one| versions.is_news(one))
+            work.assignments.get(&self.task).is_some_and(|one| versions.is_changed_by(one))
         };
         let Ok(work) = works.wait_for(is_news).await.map(|work| Arc::clone(&work)) else {
             return std::future::pending().await;
@@ -378,14 +378,18 @@ impl Job {
     }
 
     /// Adopts a running task from a previous daemon.
-    fn go_on(&self, held: HandedOverTask, versions: &mut TaskVersions) -> Result<Begun, RunError> {
+    fn adopt(
+        &self,
+        held: HandedOverTask,
+        versions: &mut TaskVersions,
+    ) -> Result<StartedTask, RunError> {
         let HandedOverTask { record, ties, files: mut delivered, .. } = held;
         delivered.take();
         *versions = record.versions;
-        let running = RunningTask::go_on(&ties, record.init_pid).map_err(RunError::Admit)?;
+        let running = RunningTask::adopt(&ties, record.init_pid).map_err(RunError::Admit)?;
         self.note_gap(versions, "cofferd was killed or reloaded, and lost its latest records");
         tracing::info!(task = %self.task, "the task continues under this daemon");
-        Ok(Begun {
+        Ok(StartedTask {
             delivered,
             files: None,
             running,
@@ -401,7 +405,7 @@ impl Job {
         versions: &TaskVersions,
         delivered: &DeliveredFiles,
         init_pid: u32,
-        ties: Option<&Ties>,
+        ties: Option<&TaskDescriptors>,
     ) {
         let Some(ties) = ties else { return };
         let kinds = [Some(&delivered.secrets), delivered.configs.as_ref()];
@@ -415,7 +419,7 @@ impl Job {
             versions.files.iter_mut().for_each(|file| file.former = None);
             versions.drop_unused();
         }
-        let record = Record {
+        let record = SavedTaskRecord {
             spec: Arc::clone(&self.spec),
             init_pid,
             uid: self.lent.uid,
@@ -434,7 +438,7 @@ impl Job {
 }
 
 /// Keeps the supervisor's record of a finished task until a manager has accepted its final report.
-async fn forget_once_said(supervisor: SupervisorClient, reports: Reports, id: TaskId) {
+async fn forget_once_reported(supervisor: SupervisorClient, reports: Reports, id: TaskId) {
     while !reports.flush().await {}
     handed_over_task::forget(&supervisor, id);
 }
@@ -448,9 +452,9 @@ fn newest(works: &watch::Receiver<Arc<Work>>, task: TaskId, earlier: Arc<Work>) 
 /// Waits for the task's health to change, or for its secrets file system to be aborted. Once the
 /// checks have stopped, only the latter can happen.
 async fn next_condition(
-    health: &mut watch::Receiver<Condition>,
+    health: &mut watch::Receiver<HealthState>,
     files: &DeliveredFiles,
-) -> Condition {
+) -> HealthState {
     let changed = async {
         match health.changed().await {
             Ok(()) => health.borrow_and_update().clone(),
@@ -460,16 +464,16 @@ async fn next_condition(
     tokio::select! {
         changed = changed => changed,
         () = files.secrets.ended() => {
-            Condition::Unhealthy("task: its secrets file system was aborted on the node".to_owned())
+            HealthState::Unhealthy("task: its secrets file system was aborted on the node".to_owned())
         }
     }
 }
 
 /// Waits for an order that overrides `last_order`. Returns `Order::End` if the agent is gone.
-async fn next_order(orders: &mut watch::Receiver<Order>, told: Order) -> Order {
-    match orders.wait_for(|order| *order > told).await.map(|order| *order) {
+async fn next_order(orders: &mut watch::Receiver<Order>, last_order: Order) -> Order {
+    match orders.wait_for(|order| *order > last_order).await.map(|order| *order) {
         Ok(order) => order,
-        Err(_) if told < Order::End => Order::End,
+        Err(_) if last_order < Order::End => Order::End,
         Err(_) => std::future::pending().await,
     }
 }
@@ -500,7 +504,7 @@ async fn copy(logs: Logs, id: TaskId, stream: Stream, mut from: impl AsyncRead +
 }
 
 /// Converts a task's exit into Swarm's state, error message and exit code.
-fn ending(exit: &TaskExit, stopping: bool) -> (TaskState, String, Option<i32>) {
+fn final_status(exit: &TaskExit, stopping: bool) -> (TaskState, String, Option<i32>) {
     let (failure, code) = match exit {
         TaskExit::Exited(0) => (None, Some(0)),
         TaskExit::Exited(code) => (Some(format!("task: non-zero exit ({code})")), Some(*code)),

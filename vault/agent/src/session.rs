@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use coffer_core::limits::{ASSIGNMENT_BYTES_MAX, MANAGERS_TOLD_MAX, NODE_MESSAGE_BYTES_MAX};
-use coffer_core::node::{Availability, Described, Role};
+use coffer_core::limits::{ASSIGNMENT_BYTES_MAX, MANAGERS_LISTED_MAX, NODE_MESSAGE_BYTES_MAX};
+use coffer_core::node::{Availability, Role, WorkerDescription};
 use coffer_core::time::Timestamp;
 use coffer_proto::swarmkit::dispatcher_client::DispatcherClient;
 use coffer_proto::swarmkit::{self, node_spec};
@@ -20,10 +20,10 @@ pub struct Session {
 }
 
 /// The stream of session updates from the leader.
-pub struct Tidings(Streaming<swarmkit::SessionMessage>);
+pub struct SessionUpdates(Streaming<swarmkit::SessionMessage>);
 
 /// An update that the leader sends to a node.
-pub struct News {
+pub struct SessionUpdate {
     pub role: Role,
     pub availability: Availability,
     pub managers: Vec<Peer>,
@@ -33,7 +33,7 @@ pub struct News {
     pub is_renewal_wanted: bool,
 }
 
-fn description(said: &Described) -> swarmkit::NodeDescription {
+fn description(said: &WorkerDescription) -> swarmkit::NodeDescription {
     let machine = &said.machine;
     let signed = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
     swarmkit::NodeDescription {
@@ -62,9 +62,9 @@ fn description(said: &Described) -> swarmkit::NodeDescription {
 /// returns the first update.
 pub async fn begin(
     channel: Channel,
-    said: &Described,
+    said: &WorkerDescription,
     trusted: &str,
-) -> Result<(Session, Tidings, News), Status> {
+) -> Result<(Session, SessionUpdates, SessionUpdate), Status> {
     let mut client =
         DispatcherClient::new(channel).max_decoding_message_size(NODE_MESSAGE_BYTES_MAX);
     let tls_info = Some(swarmkit::NodeTlsInfo { trust_root: trusted.as_bytes().to_vec() });
@@ -74,17 +74,17 @@ pub async fn begin(
     let mut stream = client.session(request).await?.into_inner();
     let first = stream.message().await?.ok_or_else(ended)?;
     let session = Session { client, id: first.session_id.clone() };
-    Ok((session, Tidings(stream), news(first)?))
+    Ok((session, SessionUpdates(stream), parse_update(first)?))
 }
 
 fn ended() -> Status {
     Status::unavailable("the manager closed the session")
 }
 
-impl Tidings {
+impl SessionUpdates {
     /// Waits for the next update.
-    pub(crate) async fn next(&mut self) -> Result<News, Status> {
-        news(self.0.message().await?.ok_or_else(ended)?)
+    pub(crate) async fn next(&mut self) -> Result<SessionUpdate, Status> {
+        parse_update(self.0.message().await?.ok_or_else(ended)?)
     }
 }
 
@@ -113,7 +113,7 @@ impl Session {
 
     /// Sends a heartbeat, along with the node's description if that can change. Returns the delay
     /// until the next heartbeat.
-    pub async fn beat(&mut self, said: &Described) -> Result<Duration, Status> {
+    pub async fn heartbeat(&mut self, said: &WorkerDescription) -> Result<Duration, Status> {
         let request = swarmkit::HeartbeatRequest {
             session_id: self.id.clone(),
             coffer_description: said.machine.runs_images.then(|| description(said)),
@@ -127,7 +127,7 @@ impl Session {
 
 impl Session {
     /// Reports that this node has saved the given root CA bundle to disk.
-    pub(crate) async fn trusts(&mut self, roots: &str) -> Result<(), Status> {
+    pub(crate) async fn report_trusted_roots(&mut self, roots: &str) -> Result<(), Status> {
         let request = swarmkit::HeartbeatRequest {
             session_id: self.id.clone(),
             coffer_trusts: roots.as_bytes().to_vec(),
@@ -138,7 +138,7 @@ impl Session {
     }
 }
 
-fn news(message: swarmkit::SessionMessage) -> Result<News, Status> {
+fn parse_update(message: swarmkit::SessionMessage) -> Result<SessionUpdate, Status> {
     let garbled = || Status::internal("cannot parse the manager's session message");
     let node = message.node.ok_or_else(garbled)?;
     let role = match swarmkit::NodeRole::try_from(node.role).map_err(|_| garbled())? {
@@ -157,10 +157,10 @@ fn news(message: swarmkit::SessionMessage) -> Result<News, Status> {
     let peers = message.managers.into_iter().filter_map(|one| one.peer);
     let peers = peers.map(|peer| Peer { node_id: peer.node_id, addr: peer.addr });
     let roots = String::from_utf8(message.root_ca).map_err(|_| garbled())?;
-    Ok(News {
+    Ok(SessionUpdate {
         role,
         availability,
-        managers: peers.take(MANAGERS_TOLD_MAX).collect(),
+        managers: peers.take(MANAGERS_LISTED_MAX).collect(),
         roots,
         is_renewal_wanted: issuance == rotate,
     })

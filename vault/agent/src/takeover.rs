@@ -7,19 +7,20 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 
 use coffer_fusefs::ram::RamFiles;
-use coffer_fusefs::{File, FileSystem, PidNamespace, Published, StartError};
+use coffer_fusefs::{File, FileSystem, PidNamespace, PublishedSubtree, StartError};
 use coffer_runner::supervisor::FILES;
 use coffer_runner::supervisor::client::SavedDescriptors;
 
 use super::delivery::{
-    DeliveredDirectory, FileBackend, Means, OwnFileSystem, WAITERS, options, waiters,
+    DedicatedFileSystem, DeliveredDirectory, DeliveryContext, FileBackend, WAITERS, options,
+    waiters,
 };
 use super::handed_over_task::{HandedOverTask, SavedBackend, SavedTask, VisibleFiles};
 use super::task_files::DeliveredFiles;
 
 /// An error from taking over the tasks' file systems.
 #[derive(Debug, thiserror::Error)]
-pub enum HeldError {
+pub enum TakeoverError {
     #[error(transparent)]
     Start(#[from] StartError),
     #[error("cannot take over the previous daemon's tasks")]
@@ -27,19 +28,22 @@ pub enum HeldError {
 }
 
 /// Everything that could be recovered from the previous daemon.
-pub struct Inherited {
+pub struct InheritedTasks {
     /// The file system that tasks share, if there was one.
     pub shared: Option<Arc<FileSystem>>,
     pub tasks: Vec<HandedOverTask>,
 }
 
 /// The readers that are waiting for changes, indexed by their key in the supervisor.
-type Waiting = BTreeMap<String, Vec<u64>>;
+type WaitersByKey = BTreeMap<String, Vec<u64>>;
 
 /// Resumes serving the files that the previous daemon served to tasks. Readers block until this is
 /// done. A task whose files cannot be restored is stopped.
-pub fn inherit(kept: Vec<SavedDescriptors>, means: &Means) -> Result<Inherited, HeldError> {
-    let (mut waiting, mut files, mut left) = (Waiting::new(), None, Vec::new());
+pub fn inherit(
+    kept: Vec<SavedDescriptors>,
+    means: &DeliveryContext,
+) -> Result<InheritedTasks, TakeoverError> {
+    let (mut waiting, mut files, mut left) = (WaitersByKey::new(), None, Vec::new());
     for one in kept {
         if one.key == FILES {
             files = Some(one);
@@ -70,13 +74,13 @@ pub fn inherit(kept: Vec<SavedDescriptors>, means: &Means) -> Result<Inherited, 
     for (task, _) in &shown {
         let service = task.record.facts.as_ref().map(|facts| facts.service);
         for tree in [Some(task.record.secrets), task.record.configs].into_iter().flatten() {
-            tree.subtree().into_iter().for_each(|id| means.opens.reads(id, task.id, service));
+            tree.subtree().into_iter().for_each(|id| means.opens.register(id, task.id, service));
         }
     }
     let shared = files.map(|files| resume(files, &shown, &waiting, means)).transpose()?;
     let tasks = shown.into_iter().filter_map(|(task, seen)| {
         let id = task.id;
-        again(task, seen, (shared.as_ref(), &waiting), means)
+        restore_task(task, seen, (shared.as_ref(), &waiting), means)
             .inspect_err(|error| {
                 tracing::error!(task = %id, %error, "cannot restore a task's files");
                 super::handed_over_task::forget(&means.supervisor, id);
@@ -84,16 +88,16 @@ pub fn inherit(kept: Vec<SavedDescriptors>, means: &Means) -> Result<Inherited, 
             .ok()
     });
     let tasks = tasks.collect();
-    Ok(Inherited { shared, tasks })
+    Ok(InheritedTasks { shared, tasks })
 }
 
 /// Resumes the shared file system with the files of all its tasks.
 fn resume(
     kept: SavedDescriptors,
     tasks: &[(SavedTask, VisibleFiles)],
-    waiting: &Waiting,
-    means: &Means,
-) -> Result<Arc<FileSystem>, HeldError> {
+    waiting: &WaitersByKey,
+    means: &DeliveryContext,
+) -> Result<Arc<FileSystem>, TakeoverError> {
     let broken = || io::Error::from(io::ErrorKind::InvalidData);
     let (key, offered) = kept.note.split_first_chunk::<16>().ok_or_else(broken)?;
     let offered = offered.first_chunk().copied().map(u64::from_le_bytes).ok_or_else(broken)?;
@@ -105,17 +109,17 @@ fn resume(
         [Some(secrets), configs].into_iter().flatten().filter_map(|(kind, files, former)| {
             let (files, former, namespace) = (files.clone(), former.cloned(), namespace.clone());
             match kind {
-                SavedBackend::Shared(id) => Some(Published { id, files, former, namespace }),
-                SavedBackend::Alone { .. } | SavedBackend::Memory => None,
+                SavedBackend::Shared(id) => Some(PublishedSubtree { id, files, former, namespace }),
+                SavedBackend::Dedicated { .. } | SavedBackend::Memory => None,
             }
         })
     });
-    let left = left_of(kept.files, offered, waiting.get(WAITERS))?;
+    let left = saved_file_system(kept.files, offered, waiting.get(WAITERS))?;
     let system = FileSystem::resume(options(*key, None, means), left, published.collect())?;
     Ok(Arc::new(system))
 }
 
-fn left_of(
+fn saved_file_system(
     files: Vec<OwnedFd>,
     offered: u64,
     waiters: Option<&Vec<u64>>,
@@ -134,16 +138,16 @@ fn left_of(
 }
 
 /// Restores a task and its files, whichever backend serves them.
-fn again(
+fn restore_task(
     left: SavedTask,
     VisibleFiles { now, former, namespace }: VisibleFiles,
-    seen: (Option<&Arc<FileSystem>>, &Waiting),
-    means: &Means,
-) -> Result<HandedOverTask, HeldError> {
+    seen: (Option<&Arc<FileSystem>>, &WaitersByKey),
+    means: &DeliveryContext,
+) -> Result<HandedOverTask, TakeoverError> {
     let SavedTask { id, record, ties, descriptors: [of_secrets, of_configs] } = left;
     let show = |kind, files, descriptors| {
         let backend = backend(kind, files, descriptors, &namespace, seen, means)?;
-        Ok::<_, HeldError>(DeliveredDirectory::again(backend, means))
+        Ok::<_, TakeoverError>(DeliveredDirectory::inherited(backend, means))
     };
     let (secrets_before, configs_before) =
         former.map_or((None, None), |former| (Some(former.secrets), former.configs));
@@ -159,21 +163,22 @@ fn backend(
     (files, former): (Vec<File>, Option<Vec<File>>),
     descriptors: Vec<OwnedFd>,
     namespace: &PidNamespace,
-    (shared, waiting): (Option<&Arc<FileSystem>>, &Waiting),
-    means: &Means,
-) -> Result<FileBackend, HeldError> {
+    (shared, waiting): (Option<&Arc<FileSystem>>, &WaitersByKey),
+    means: &DeliveryContext,
+) -> Result<FileBackend, TakeoverError> {
     match kind {
         SavedBackend::Shared(id) => {
             // If the shared file system was aborted, the task's reads only return errors.
             let shared = shared.ok_or_else(|| io::Error::from(io::ErrorKind::NotConnected))?;
             Ok(FileBackend::Shared(Arc::clone(shared), id))
         }
-        SavedBackend::Alone { alone, key, offered } => {
-            let left = left_of(descriptors, offered, waiting.get(&waiters(Some(alone))))?;
-            let published = Published { id: alone.id, files, former, namespace: namespace.clone() };
+        SavedBackend::Dedicated { alone, key, offered } => {
+            let left = saved_file_system(descriptors, offered, waiting.get(&waiters(Some(alone))))?;
+            let published =
+                PublishedSubtree { id: alone.id, files, former, namespace: namespace.clone() };
             let system =
                 FileSystem::resume(options(key, Some(alone), means), left, vec![published])?;
-            Ok(FileBackend::Alone(OwnFileSystem::resumed(system, alone, key, means)))
+            Ok(FileBackend::Dedicated(DedicatedFileSystem::resumed(system, alone, key, means)))
         }
         SavedBackend::Memory => {
             let root = descriptors.into_iter().next();

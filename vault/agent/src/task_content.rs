@@ -86,7 +86,7 @@ impl Job {
     }
 
     /// Publishes the task's files to the volume named after its service.
-    pub(super) fn tell_volumes(&self, Files { mut secrets, configs }: Files) {
+    pub(super) fn publish_to_volumes(&self, Files { mut secrets, configs }: Files) {
         let (Some(volumes), Some(facts)) = (&self.setup.volumes, &self.facts) else { return };
         if self.spec.delivery == Delivery::Strict {
             return volumes.refuse(&facts.service_name);
@@ -102,7 +102,7 @@ impl Job {
             file.gid = Some(file.gid).filter(|gid| *gid != own.1).unwrap_or(0);
         }
         let source = Source { task: self.task, service: facts.service, files: secrets };
-        volumes.tell(&facts.service_name, source);
+        volumes.publish(&facts.service_name, source);
     }
 
     /// Records an audit gap if the task's files are plain in-memory files, because opens of those
@@ -123,7 +123,7 @@ impl Job {
 
     /// Atomically replaces the task's files after one of its secrets or configs was rotated.
     /// Returns the signal to notify the task with.
-    pub(super) async fn deliver_again(
+    pub(super) async fn redeliver(
         &self,
         work: Arc<Work>,
         delivered: &DeliveredFiles,
@@ -152,11 +152,11 @@ impl Job {
             keep(&next);
             delivered.replace(files.clone()).map(|()| (next, files)).map_err(|error| chain(&error))
         });
-        let told = match changed {
+        let signal_to_send = match changed {
             Ok((next, files)) => {
                 *versions = next;
                 self.note_unaudited(delivered, versions);
-                self.tell_volumes(files);
+                self.publish_to_volumes(files);
                 tracing::info!(task = %id, "the task's secrets changed");
                 signal
             }
@@ -168,7 +168,7 @@ impl Job {
             }
         };
         self.report(versions);
-        told
+        signal_to_send
     }
 }
 

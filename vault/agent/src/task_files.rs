@@ -3,10 +3,10 @@
 
 use coffer_core::secret::Class;
 use coffer_core::service::{Grant, RunAs, TaskSpec};
-use coffer_fusefs::{File, FileName, Inside};
+use coffer_fusefs::{AccessScope, File, FileName};
 
 use super::delivery::{DeliveredDirectory, ReplaceError};
-use super::filling::{Filled, Filler, Part};
+use super::filling::{Filler, GrantedValue, RenderedValue};
 use super::task_start::RunError;
 use super::task_versions::{FileVersions, TaskVersions};
 
@@ -40,7 +40,7 @@ impl DeliveredFiles {
         self.configs.iter_mut().for_each(DeliveredDirectory::take);
     }
 
-    pub(super) fn admit(&self, inside: &Inside) -> std::io::Result<()> {
+    pub(super) fn admit(&self, inside: &AccessScope) -> std::io::Result<()> {
         self.secrets.admit(inside)?;
         self.configs.iter().try_for_each(|configs| configs.admit(inside))
     }
@@ -90,7 +90,7 @@ pub(super) fn files(
             let (class, name) = name(&file.grant);
             return Err(RunError::Missing(class, name));
         };
-        all.push(Part { position, grant: &file.grant, version: key.version, value });
+        all.push(GrantedValue { position, grant: &file.grant, version: key.version, value });
     }
     let (mut secrets, mut configs) = (Vec::new(), Vec::new());
     for part in &all {
@@ -126,8 +126,8 @@ pub(super) fn links(spec: &TaskSpec) -> Vec<(String, String)> {
 }
 
 fn file(
-    &Part { position, grant, version, .. }: &Part<'_>,
-    Filled { value, blend }: Filled,
+    &GrantedValue { position, grant, version, .. }: &GrantedValue<'_>,
+    RenderedValue { value, blend }: RenderedValue,
     (owner, group): (u32, u32),
 ) -> Result<File, RunError> {
     Ok(File {

@@ -12,7 +12,7 @@ use coffer_core::service::{
     ContainerError, ContainerOptions, Delivery, Grant, Hostname, Image, Port, RunAs, SpecError,
     TaskSpec,
 };
-use coffer_fusefs::{FileNameError, Inside, PidNamespace};
+use coffer_fusefs::{AccessScope, FileNameError, PidNamespace};
 use coffer_manager::ValueError;
 use coffer_runner::{
     BridgeError, Container, ContainerSpec, LaunchError, LaunchSpec, LimitError, RunningTask,
@@ -21,12 +21,12 @@ use coffer_runner::{
 use tokio::sync::watch;
 
 use super::budget::OverBudget;
-use super::containers::WAY;
-use super::delivery::{DeliveryError, Reader, ReplaceError};
+use super::containers::STAGING_PREFIX;
+use super::delivery::{DeliveryError, ReplaceError, TaskIdentity};
 use super::filling::{FillError, Filler};
 use super::image_credentials::{self, NoCredentials};
 use super::private_images::{self, Credential, ImageError};
-use super::run::{Begun, Job};
+use super::run::{Job, StartedTask};
 use super::task_files::{DeliveredFiles, Files, links, owner};
 use super::task_versions::TaskVersions;
 use super::work::Work;
@@ -78,20 +78,20 @@ pub(super) enum RunError {
 }
 
 /// A task whose templates have been rendered.
-pub(super) struct Prepared {
-    texts: Texts,
+pub(super) struct RenderedTask {
+    texts: RenderedSettings,
     files: Files,
     registry: Option<Credential>,
 }
 
-struct Texts {
+struct RenderedSettings {
     hostname: Option<String>,
     env: Vec<String>,
     /// The container's name and options.
     container: Option<(String, ContainerOptions)>,
 }
 
-impl Texts {
+impl RenderedSettings {
     fn fill(filler: &Filler<'_>) -> Result<Self, RunError> {
         let spec = filler.spec();
         let hostname = spec.hostname.as_ref().map(|name| filler.text(name.as_str())).transpose()?;
@@ -116,7 +116,7 @@ impl Job {
         &self,
         work: Arc<Work>,
         versions: &mut TaskVersions,
-    ) -> Result<Prepared, RunError> {
+    ) -> Result<RenderedTask, RunError> {
         if let Some(assignment) = work.assignments.get(&self.task) {
             versions.set_wanted(assignment);
         }
@@ -124,20 +124,20 @@ impl Job {
         let registry = self.registry(&work)?;
         // `work` may hold a reference to the manager, which a demotion needs to close.
         drop(work);
-        let texts = self.recipient().fill(Texts::fill).await?;
+        let texts = self.recipient().fill(RenderedSettings::fill).await?;
         let files = self.files(cost + texts.bytes(), versions).await?;
-        Ok(Prepared { texts, files, registry })
+        Ok(RenderedTask { texts, files, registry })
     }
 
     pub(super) async fn start(
         &self,
-        Prepared { texts, mut files, registry }: Prepared,
+        RenderedTask { texts, mut files, registry }: RenderedTask,
         versions: &mut TaskVersions,
         works: &watch::Receiver<Arc<Work>>,
-    ) -> Result<Begun, RunError> {
-        let Texts { hostname, env, container } = texts;
+    ) -> Result<StartedTask, RunError> {
+        let RenderedSettings { hostname, env, container } = texts;
         let service = self.facts.as_ref().map(|facts| facts.service);
-        let reader = Reader { task: self.task, service, user: self.owner() };
+        let reader = TaskIdentity { task: self.task, service, user: self.owner() };
         let (delivery, wanted) = (&self.setup.delivery, self.spec.delivery);
         let (secrets, mount) = delivery.deliver(wanted, files.secrets.clone(), reader)?;
         // Configs are not sensitive, so they do not need a private file system.
@@ -152,7 +152,7 @@ impl Job {
         let mut running = match self.spec.image.as_ref().zip(container) {
             None => self.command(env, hostname, mounts, &delivered).await?,
             Some((image, (name, options))) => {
-                let container = self.contained(image, &options, name, env, hostname);
+                let container = self.container_spec(image, &options, name, env, hostname);
                 let made = self.container(&container, registry, mounts, &delivered).await?;
                 own_health = health::of_image(made.check());
                 // Pulling the image may have taken an hour, so check for newer versions.
@@ -164,12 +164,19 @@ impl Job {
                 running
             }
         };
-        let ties = self.setup.supervisor.is_there().then(|| running.ties()).transpose();
+        let ties = self.setup.supervisor.is_connected().then(|| running.descriptors()).transpose();
         let ties = ties.unwrap_or_else(|error| {
             tracing::warn!(task = %self.task, %error, "the task will stop when this daemon exits");
             None
         });
-        Ok(Begun { delivered, files: Some(files), running, ties, own_health, container: started })
+        Ok(StartedTask {
+            delivered,
+            files: Some(files),
+            running,
+            ties,
+            own_health,
+            container: started,
+        })
     }
 
     async fn command(
@@ -198,10 +205,10 @@ impl Job {
         let prepared = coffer_runner::launch(&spec, mounts).await?;
         let namespace = PidNamespace::of(prepared.init_pid()).map_err(RunError::Admit)?;
         files.admit(&namespace.into()).map_err(RunError::Admit)?;
-        Ok(prepared.go().await?)
+        Ok(prepared.start().await?)
     }
 
-    fn contained(
+    fn container_spec(
         &self,
         image: &Image,
         options: &ContainerOptions,
@@ -227,7 +234,7 @@ impl Job {
                 self.service_name(),
             ),
             links: links(&self.spec),
-            way: self.setup.run_dir.join(format!("{WAY}{}", self.task)),
+            staging_dir: self.setup.run_dir.join(format!("{STAGING_PREFIX}{}", self.task)),
             test: self.test(),
             uses_own_test: self.spec.health.is_none() && !image.options.has_no_health_check,
             name,
@@ -262,12 +269,12 @@ impl Job {
         private_images::authorize(&containers.engine, folder, &spec.image, registry.as_ref())
             .await?;
         let header = registry.map(|credential| credential.header);
-        let container = Container::make(&containers.engine, spec, header, mounts).await?;
+        let container = Container::create(&containers.engine, spec, header, mounts).await?;
         for other in self.spec.networks().iter().skip(1) {
             let names = other.names(self.service_name());
             containers.engine.connect(container.id(), &other.network, names).await?;
         }
-        files.admit(&Inside::Container(container.id().into())).map_err(RunError::Admit)?;
+        files.admit(&AccessScope::Container(container.id().into())).map_err(RunError::Admit)?;
         Ok(container)
     }
 

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use coffer_core::service::Grant;
 use coffer_core::service::assignment::{Assignment, ValueKey};
-use coffer_core::service::task::Held;
+use coffer_core::service::task::HeldVersion;
 
 use super::task_start::RunError;
 use super::work::{Value, Values};
@@ -59,7 +59,7 @@ impl TaskVersions {
         Self { files: grants.iter().map(file).collect(), ..Self::default() }
     }
 
-    pub(super) fn is_news(&self, assignment: &Assignment) -> bool {
+    pub(super) fn is_changed_by(&self, assignment: &Assignment) -> bool {
         let mut said = assignment.versions.iter().zip(&self.files);
         // A manager that has just started may be behind the previous one.
         assignment.seen > self.seen
@@ -119,9 +119,9 @@ impl TaskVersions {
     }
 
     /// Returns the distinct versions currently in the task's files.
-    pub(super) fn held(&self) -> Vec<Held> {
+    pub(super) fn held(&self) -> Vec<HeldVersion> {
         let keys = self.files.iter().filter_map(|file| file.key(file.shown));
-        let held = keys.map(|key| Held { object: key.object, version: key.version });
+        let held = keys.map(|key| HeldVersion { object: key.object, version: key.version });
         held.collect::<BTreeSet<_>>().into_iter().collect()
     }
 }
@@ -135,7 +135,7 @@ mod tests {
     #[test]
     fn each_file_tracks_its_previous_version_independently() {
         let object = ObjectId::from_entropy([1; 17]).to_string();
-        let grant = Grant::of_registry(&object, "a").unwrap();
+        let grant = Grant::for_registry(&object, "a").unwrap();
         let mut versions = TaskVersions::new(&[grant.clone(), grant]);
         for (wanted, former) in [
             ([1, 1], [1, 1]),

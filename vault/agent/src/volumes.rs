@@ -8,8 +8,8 @@
 mod containers;
 pub mod credentials;
 mod ledger;
+mod mount_points;
 mod observer;
-mod place;
 mod plugin;
 mod source;
 mod survey;
@@ -24,10 +24,10 @@ use std::sync::Arc;
 use std::time::Duration;
 use std::{fs, io};
 
-use coffer_audit::secret_access::{OpenLog, What};
+use coffer_audit::secret_access::{OpenDetails, OpenLog};
 use coffer_core::id::TaskId;
 use coffer_core::name::ServiceName;
-use coffer_core::service::task::Held;
+use coffer_core::service::task::HeldVersion;
 use coffer_fusefs::ram::RamFiles;
 use coffer_http::unix::LocalError;
 use coffer_os::clock;
@@ -39,8 +39,8 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
 use ledger::Ledger;
-use observer::{Observer, Pending};
-pub use plugin::Serving;
+use observer::{Observer, PendingOpens};
+pub use plugin::ListenerGuard;
 pub use source::Source;
 use source::Volume;
 pub(super) use watch::watch;
@@ -51,13 +51,13 @@ const DRIVER: &str = "coffer";
 const FOLDER: &str = "volumes";
 /// How long a volume keeps its files after its service's last local task is gone, in case a
 /// replacement is about to start.
-const OUTLIVES_TASKS: Duration = Duration::from_secs(15);
+const ORPHAN_GRACE_PERIOD: Duration = Duration::from_secs(15);
 /// How long a mount request waits for a task that is about to start. The engine itself times out
 /// after 30 seconds.
-const PATIENCE: Duration = Duration::from_secs(20);
+const MOUNT_TIMEOUT: Duration = Duration::from_secs(20);
 /// The shorter timeout that applies if this node has not been assigned a task of the service. A
 /// newly created task may still be on its way.
-const ABSENT_PATIENCE: Duration = Duration::from_secs(2);
+const UNASSIGNED_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The file in the run directory that records which versions containers and units hold.
 const LEDGER: &str = "consumers.json";
@@ -104,16 +104,16 @@ pub struct Volumes {
     /// Serializes mounts for the engine, because concurrent ones would interfere with each other.
     showing: Mutex<()>,
     /// Notified when a local task publishes its files.
-    told: Notify,
+    published: Notify,
     engine: Engine,
     plugin_dir: PathBuf,
     /// Set while the driver is on.
-    serving: Mutex<Option<(Serving, JoinSet<()>)>>,
+    serving: Mutex<Option<(ListenerGuard, JoinSet<()>)>>,
     /// Notified when a container starts or stops, a unit loads a credential, or a volume's contents
     /// change.
     changed: Notify,
     opens: OpenLog,
-    pending: Mutex<Pending>,
+    pending: Mutex<PendingOpens>,
     /// Notified when there are pending opens.
     opened: Notify,
     /// The ledger's path and its last saved contents.
@@ -153,16 +153,16 @@ pub struct Directories<'a> {
 }
 
 /// A predicate that checks whether the named service's files are available.
-type IsThere = fn(&Inner, &str) -> bool;
+type AvailabilityCheck = fn(&Inner, &str) -> bool;
 
 impl Inner {
     /// Returns whether a task of this service has published its files.
-    fn is_read(&self, name: &str) -> bool {
+    fn has_source(&self, name: &str) -> bool {
         self.read.contains_key(name)
     }
 
     fn has(&self, name: &str) -> bool {
-        self.is_read(name) || self.volumes.get(name).is_some_and(|one| !one.is_empty)
+        self.has_source(name) || self.volumes.get(name).is_some_and(|one| !one.is_empty)
     }
 
     /// Returns whether this node is known to have no task of this service assigned.
@@ -176,7 +176,7 @@ impl Inner {
     }
 
     /// Returns the versions that a consumer would get if it started now.
-    fn shown(&self, name: &str) -> Vec<Held> {
+    fn shown(&self, name: &str) -> Vec<HeldVersion> {
         let mounted = self.ledger.shown.get(name).filter(|_| self.volumes.contains_key(name));
         let mounted = mounted.map(|shown| shown.now.clone());
         mounted.or_else(|| self.source(name).map(Source::held)).unwrap_or_default()
@@ -193,7 +193,7 @@ impl Inner {
     }
 
     /// Revokes a volume's secrets, even from processes that have its files open.
-    fn take(&mut self, name: &str) {
+    fn revoke(&mut self, name: &str) {
         self.read.remove(name);
         self.alone.remove(name);
         let Some(volume) = self.volumes.get_mut(name).filter(|volume| !volume.is_empty) else {
@@ -203,7 +203,10 @@ impl Inner {
         volume.is_empty = true;
         self.ledger.shown.remove(name);
         match volume.files.replace(&[]) {
-            Ok(()) => tracing::info!(name, "emptied a volume because its service has no task on this node"),
+            Ok(()) => tracing::info!(
+                name,
+                "emptied a volume because its service has no task on this node"
+            ),
             Err(error) => {
                 tracing::warn!(name, %error, "emptied a volume's files but cannot remove them");
             }
@@ -221,7 +224,7 @@ impl Volumes {
             Ledger::default()
         });
         let mut inner = Inner { ledger: ledger.clone(), ..Inner::default() };
-        for (name, root) in place::left(&folder)? {
+        for (name, root) in mount_points::existing(&folder)? {
             match RamFiles::resume(root).and_then(Volume::of) {
                 Ok(volume) => drop(inner.volumes.insert(name, volume)),
                 Err(error) => tracing::warn!(name, %error, "cannot update a volume's secrets"),
@@ -232,7 +235,7 @@ impl Volumes {
             known: directories.state.join(FOLDER),
             inner: Mutex::new(inner),
             showing: Mutex::default(),
-            told: Notify::new(),
+            published: Notify::new(),
             engine,
             plugin_dir: directories.plugins.to_owned(),
             serving: Mutex::default(),
@@ -297,7 +300,7 @@ impl Volumes {
     pub fn abandon(&self) {
         let mut inner = self.inner.lock();
         for name in inner.volumes.keys().cloned().collect::<Vec<_>>() {
-            inner.take(&name);
+            inner.revoke(&name);
         }
         inner.volumes.clear();
         inner.ledger.containers.clear();
@@ -309,7 +312,7 @@ impl Volumes {
     }
 
     /// Publishes a task's current files.
-    pub fn tell(&self, service: &str, source: Source) {
+    pub fn publish(&self, service: &str, source: Source) {
         let mut inner = self.inner.lock();
         inner.starting.remove(&source.task);
         if inner.refused.contains(&source.task) {
@@ -322,7 +325,7 @@ impl Volumes {
         }
         self.show(&mut inner, service);
         drop(inner);
-        self.told.notify_waiters();
+        self.published.notify_waiters();
     }
 
     fn show(&self, inner: &mut Inner, name: &str) {
@@ -353,7 +356,7 @@ impl Volumes {
 
     /// Returns the audit record for an opened volume file. If the file cannot be identified,
     /// records an audit gap instead.
-    fn identify(&self, file: &Stat) -> Option<What> {
+    fn identify(&self, file: &Stat) -> Option<OpenDetails> {
         let inner = self.inner.lock();
         let (name, volume) = inner.volumes.iter().find(|(_, volume)| volume.contains(file))?;
         let what = volume.identify(file).cloned();
@@ -389,7 +392,7 @@ impl Volumes {
         inner.refused.extend(starting.map(|(task, _)| task));
         let earlier = inner.read.remove(service).into_iter().flatten();
         inner.refused.extend(earlier.map(|source| source.task));
-        inner.take(service);
+        inner.revoke(service);
     }
 
     /// Sets the services that have tasks assigned to this node.
@@ -399,7 +402,7 @@ impl Volumes {
 
     /// Empties the volumes whose services have had no local task for a while. Returns when to check
     /// again.
-    pub fn keep(&self, services: &BTreeSet<&str>) -> Option<Instant> {
+    pub fn expire_orphans(&self, services: &BTreeSet<&str>) -> Option<Instant> {
         let mut inner = self.inner.lock();
         let names: BTreeSet<String> = inner.volumes.keys().cloned().collect();
         let is_alone = |name: &String| !services.contains(name.as_str());
@@ -408,10 +411,10 @@ impl Volumes {
         for name in names.into_iter().filter(|name| is_alone(name) && inner.has(name)) {
             alone.entry(name).or_insert_with(Instant::now);
         }
-        for name in alone.extract_if(.., |_, since| since.elapsed() >= OUTLIVES_TASKS) {
-            inner.take(&name.0);
+        for name in alone.extract_if(.., |_, since| since.elapsed() >= ORPHAN_GRACE_PERIOD) {
+            inner.revoke(&name.0);
         }
-        let due = alone.values().map(|since| *since + OUTLIVES_TASKS).min();
+        let due = alone.values().map(|since| *since + ORPHAN_GRACE_PERIOD).min();
         inner.alone = alone;
         due
     }
@@ -422,7 +425,7 @@ impl Volumes {
         inner.assigned = Some(BTreeSet::new());
         let names: Vec<String> = inner.volumes.keys().chain(inner.read.keys()).cloned().collect();
         for name in names {
-            inner.take(&name);
+            inner.revoke(&name);
         }
     }
 
@@ -430,7 +433,7 @@ impl Volumes {
     /// container.
     async fn mount(&self, name: &str, engine: i32) -> Result<PathBuf, VolumeError> {
         self.path(name)?;
-        if !self.comes(name, Inner::has, PATIENCE).await {
+        if !self.wait_for_files(name, Inner::has, MOUNT_TIMEOUT).await {
             let mut inner = self.inner.lock();
             inner.has_refused_mount = true;
             inner.ledger.failed_mounts.insert(name.to_owned());
@@ -443,28 +446,33 @@ impl Volumes {
         }
         let tree = self.tree_of(name)?;
         let _alone = self.showing.lock();
-        Ok(place::show(&self.folder, name, &tree, engine)?)
+        Ok(mount_points::mount_for_engine(&self.folder, name, &tree, engine)?)
     }
 
     /// Waits for a service's files, and returns whether they became available. Waits only briefly
     /// if no task of the service is assigned to this node.
-    async fn comes(&self, name: &str, is_there: IsThere, patience: Duration) -> bool {
+    async fn wait_for_files(
+        &self,
+        name: &str,
+        is_there: AvailabilityCheck,
+        max_wait: Duration,
+    ) -> bool {
         let begun = Instant::now();
         let mut filled = pin!(self.filled(name, is_there));
-        if timeout_at(begun + ABSENT_PATIENCE, &mut filled).await.is_ok() {
+        if timeout_at(begun + UNASSIGNED_TIMEOUT, &mut filled).await.is_ok() {
             return true;
         }
         let is_absent = self.inner.lock().is_absent(name);
-        !is_absent && timeout_at(begun + patience, filled).await.is_ok()
+        !is_absent && timeout_at(begun + max_wait, filled).await.is_ok()
     }
 
-    async fn filled(&self, name: &str, is_there: IsThere) {
+    async fn filled(&self, name: &str, is_there: AvailabilityCheck) {
         loop {
-            let told = self.told.notified();
+            let published = self.published.notified();
             if is_there(&self.inner.lock(), name) {
                 return;
             }
-            told.await;
+            published.await;
         }
     }
 
@@ -478,7 +486,7 @@ impl Volumes {
         // The service's last task may have just exited.
         inner.source(name).ok_or_else(|| VolumeError::NotYet(name.to_owned()))?;
         let files = RamFiles::publish(&[])?;
-        place::keep(&self.folder, name, files.root())?;
+        mount_points::mount_for_daemon(&self.folder, name, files.root())?;
         let tree = files.tree()?;
         inner.volumes.insert(name.to_owned(), Volume::of(files)?);
         inner.show(name, &self.opens)?;
@@ -499,7 +507,7 @@ impl Volumes {
         let known = ServiceName::parse(name).ok();
         let known = known.filter(|name| self.known.join(name.as_str()).exists());
         let known = known.ok_or_else(|| VolumeError::NotFound(name.to_owned()))?;
-        Ok(place::shown_at(&self.folder, known.as_str()))
+        Ok(mount_points::engine_path(&self.folder, known.as_str()))
     }
 
     fn names(&self) -> Vec<String> {
@@ -523,7 +531,7 @@ impl Volumes {
         inner.ledger.shown.remove(name);
         if let Some(volume) = inner.volumes.remove(name) {
             volume.files.empty();
-            place::forget(&self.folder, name);
+            mount_points::unmount_volume(&self.folder, name);
         }
         Ok(())
     }

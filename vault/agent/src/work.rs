@@ -18,13 +18,13 @@ pub(crate) struct Work {
     pub values: Values,
     /// Whether the assignments have been received from the cluster. Until then, a worker does not
     /// know its tasks.
-    pub is_told: bool,
+    pub is_synced: bool,
 }
 
 impl Default for Work {
     fn default() -> Self {
         let values = Values::Opened(BTreeMap::new());
-        Self { assignments: Assignments::new(), values, is_told: false }
+        Self { assignments: Assignments::new(), values, is_synced: false }
     }
 }
 
@@ -85,7 +85,7 @@ pub(super) fn of_manager(manager: Arc<Manager>) -> watch::Receiver<Arc<Work>> {
     let assignments = first.state.assignments(manager.node_id());
     drop(first);
     let values = Values::Sealed(Arc::clone(&manager));
-    let (sender, works) = watch::channel(Arc::new(Work { assignments, values, is_told: true }));
+    let (sender, works) = watch::channel(Arc::new(Work { assignments, values, is_synced: true }));
     tokio::spawn(async move {
         loop {
             let next = async {
@@ -107,7 +107,7 @@ pub(super) fn of_manager(manager: Arc<Manager>) -> watch::Receiver<Arc<Work>> {
             sender.send_if_modified(|before| {
                 let is_news = before.assignments != assignments;
                 let values = Values::Sealed(Arc::clone(&manager));
-                *before = Arc::new(Work { assignments, values, is_told: true });
+                *before = Arc::new(Work { assignments, values, is_synced: true });
                 is_news
             });
             // Without throttling, thousands of changing tasks would monopolize the agent's thread.

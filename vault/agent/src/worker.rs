@@ -14,17 +14,17 @@ use std::time::Duration;
 
 use coffer_core::id::NodeId;
 use coffer_core::limits::{
-    HEALTH_READ_TIMEOUT, RENEW_LOOK_EVERY, RENEW_RETRY, SESSION_RETRY_FIRST,
+    HEALTH_READ_TIMEOUT, RENEW_CHECK_INTERVAL, RENEW_RETRY, SESSION_RETRY_FIRST,
 };
-use coffer_core::node::manager_list::{ListedManager, Remembered};
+use coffer_core::node::manager_list::{ListedManager, TrustedManagers};
 use coffer_core::node::{Availability, Role};
 use coffer_manager::client::certificate::certify;
-use coffer_manager::manager_poll::Asker;
+use coffer_manager::manager_poll::ManagerPoller;
 use coffer_manager::{CLUSTER, ManagerError};
 use coffer_memory::GuardError;
 use coffer_os::state_dir::HomeError;
 use coffer_os::{clock, entropy, simulation};
-use coffer_pki::csr::{Fresh, MakeError};
+use coffer_pki::csr::{CreateCsrError, KeyAndCsr};
 use coffer_pki::identity::{Claim, IdentityError, verify_chain};
 use coffer_pki::pem::{PemError, pem_to_der};
 use coffer_pki::public::KeyDigest;
@@ -42,13 +42,13 @@ use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 use zeroize::Zeroizing;
 
-pub use assigned::Assigned;
-pub use coffer_storage::worker::Known;
-pub use session::{Ended, Said, Word, keep_session};
+pub use assigned::WorkerAssignments;
+pub use coffer_storage::worker::WorkerAddresses;
+pub use session::{LoopExit, WorkerControl, WorkerInfo, keep_session};
 
 /// The initial and maximum intervals between refreshes of the manager list.
-const MANAGERS_AGAIN: Duration = Duration::from_secs(1);
-const MANAGERS_AGAIN_MAX: Duration = Duration::from_secs(30);
+const MANAGER_REFRESH_INTERVAL: Duration = Duration::from_secs(1);
+const MANAGER_REFRESH_INTERVAL_MAX: Duration = Duration::from_secs(30);
 
 /// An error from renewing a worker's certificate. The current certificate stays in use.
 #[derive(Debug, thiserror::Error)]
@@ -56,7 +56,7 @@ pub enum WorkerError {
     #[error("cannot write this node's files")]
     Io(#[from] io::Error),
     #[error(transparent)]
-    Request(#[from] MakeError),
+    Request(#[from] CreateCsrError),
     #[error(transparent)]
     Tls(#[from] TlsError),
     #[error("a certificate is not valid PEM")]
@@ -77,13 +77,13 @@ pub struct WorkerFiles {
     pub disk_key: DiskKey,
     pub membership: Membership,
     pub credentials: Credentials,
-    pub known: Known,
-    pub remembered: Remembered,
+    pub known: WorkerAddresses,
+    pub remembered: TrustedManagers,
 }
 
 /// The status of a worker's session with the managers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Seen {
+pub struct SessionStatus {
     /// The manager that the session goes through, or `None` if there is no session.
     pub through: Option<Peer>,
     pub availability: Option<Availability>,
@@ -95,17 +95,17 @@ pub struct Worker {
     folder: Arc<dyn Folder>,
     disk_key: DiskKey,
     tls: Tls,
-    known: Mutex<Known>,
+    known: Mutex<WorkerAddresses>,
     /// The trusted managers and their keys.
-    remembered: Mutex<Remembered>,
+    remembered: Mutex<TrustedManagers>,
     /// The addresses from `--manager-addr`. A server at one of them must still prove that it holds
     /// a known key.
     hints: Vec<SocketAddr>,
     /// The manager list from the latest session. It comes from a single manager, so it only prompts
     /// a query to all of them.
-    told: watch::Sender<Vec<Peer>>,
-    seen: watch::Sender<Seen>,
-    assigned: Assigned,
+    announced: watch::Sender<Vec<Peer>>,
+    seen: watch::Sender<SessionStatus>,
+    assigned: WorkerAssignments,
     /// Notified to request a certificate renewal.
     wants_renewal: Notify,
     /// Counts renewals. Each one makes the worker reconnect.
@@ -146,7 +146,7 @@ impl WorkerFiles {
         let credentials = identity::parse(disk_key.expose(), &read(identity::NAME)?)?;
         let known = read(known_file::NAME)?;
         let context = membership.context();
-        let known = Known::parse(disk_key.expose(), &context, &known)?;
+        let known = WorkerAddresses::parse(disk_key.expose(), &context, &known)?;
         let remembered = managers::parse(disk_key.expose(), &context, &read(managers::NAME)?)?;
         Ok(Self { folder, disk_key, membership, credentials, known, remembered })
     }
@@ -164,9 +164,9 @@ impl Worker {
             known: Mutex::new(known),
             remembered: Mutex::new(remembered),
             hints: Vec::new(),
-            told: watch::Sender::new(Vec::new()),
-            seen: watch::Sender::new(Seen::default()),
-            assigned: Assigned::default(),
+            announced: watch::Sender::new(Vec::new()),
+            seen: watch::Sender::new(SessionStatus::default()),
+            assigned: WorkerAssignments::default(),
             wants_renewal: Notify::new(),
             renewed: watch::Sender::new(0),
             renewing: tokio::sync::Mutex::new(None),
@@ -204,12 +204,12 @@ impl Worker {
     }
 
     /// Returns this worker's assignments.
-    pub fn assigned(&self) -> &Assigned {
+    pub fn assigned(&self) -> &WorkerAssignments {
         &self.assigned
     }
 
     /// Returns the status of the session with the managers.
-    pub fn seen(&self) -> Seen {
+    pub fn seen(&self) -> SessionStatus {
         self.seen.borrow().clone()
     }
 
@@ -232,7 +232,7 @@ impl Worker {
     }
 
     /// Returns this worker's own address and the managers' addresses.
-    pub fn known(&self) -> Known {
+    pub fn known(&self) -> WorkerAddresses {
         self.known.lock().clone()
     }
 
@@ -250,7 +250,7 @@ impl Worker {
     }
 
     /// Returns the managers that this worker trusts, with their keys.
-    fn remembered(&self) -> Remembered {
+    fn remembered(&self) -> TrustedManagers {
         self.remembered.lock().clone()
     }
 
@@ -263,7 +263,7 @@ impl Worker {
     }
 
     /// Returns whether the given list matches this worker's known managers.
-    fn obeys(&self, managers: &[Peer]) -> bool {
+    fn has_same_managers(&self, managers: &[Peer]) -> bool {
         let places = |managers: &[Peer]| -> BTreeSet<(String, String)> {
             let reached = managers.iter().filter(|one| !one.addr.is_empty());
             reached.map(|one| (one.node_id.clone(), one.addr.clone())).collect()
@@ -273,7 +273,7 @@ impl Worker {
 
     /// Refreshes the manager list by querying the known managers. No single manager can replace the
     /// list on its own.
-    pub(crate) async fn ask_managers(&self) -> io::Result<()> {
+    pub(crate) async fn refresh_managers(&self) -> io::Result<()> {
         let (before, known) = (self.remembered(), self.known().managers);
         let addrs = before
             .known()
@@ -282,7 +282,7 @@ impl Worker {
             .chain(known.into_iter().map(|one| one.addr))
             .chain(self.hints.iter().map(ToString::to_string));
         let addrs = addrs.filter(|addr| !addr.is_empty()).collect();
-        let asker = Asker { tls: &self.tls, cluster: self.membership.cluster };
+        let asker = ManagerPoller { tls: &self.tls, cluster: self.membership.cluster };
         let said = asker.ask_known(&before.known(), addrs).await;
         let after = before.clone().after(&said);
         let is_known = after == before && self.known().managers == peers(&after.managers);
@@ -294,7 +294,7 @@ impl Worker {
         self.remember(after)
     }
 
-    fn remember(&self, remembered: Remembered) -> io::Result<()> {
+    fn remember(&self, remembered: TrustedManagers) -> io::Result<()> {
         let (key, context) = (self.disk_key.expose(), self.membership.context());
         let file = managers::to_file(&remembered, key, &context, entropy::random());
         replace(self.folder.as_ref(), managers::NAME, &file)?;
@@ -317,7 +317,7 @@ impl Worker {
     }
 
     /// Switches to a new root CA bundle, provided that it validates this worker's own certificate.
-    async fn believe(&self, roots: &str) -> Result<(), WorkerError> {
+    async fn trust_roots(&self, roots: &str) -> Result<(), WorkerError> {
         let _alone = self.renewing.lock().await;
         if roots.is_empty() || *self.tls.roots() == *roots {
             return Ok(());
@@ -331,7 +331,7 @@ impl Worker {
         self.write(&credentials)
     }
 
-    fn take_up(&self, credentials: &Credentials) -> Result<(), WorkerError> {
+    fn install_credentials(&self, credentials: &Credentials) -> Result<(), WorkerError> {
         self.write(credentials)?;
         self.renewed.send_modify(|count| *count += 1);
         Ok(())
@@ -353,21 +353,21 @@ impl Worker {
         let mut unwritten = self.renewing.lock().await;
         let credentials = match unwritten.take() {
             Some(credentials) => credentials,
-            None => Arc::new(self.issued().await?),
+            None => Arc::new(self.request_certificate().await?),
         };
         *unwritten = Some(Arc::clone(&credentials));
-        self.take_up(&credentials)?;
+        self.install_credentials(&credentials)?;
         *unwritten = None;
         tracing::info!("this worker has a new certificate");
         Ok(())
     }
 
-    async fn issued(&self) -> Result<Credentials, WorkerError> {
-        let own = Fresh::draw(&entropy::source())?;
+    async fn request_certificate(&self) -> Result<Credentials, WorkerError> {
+        let own = KeyAndCsr::generate(&entropy::source())?;
         let mut why = "no managers are known".to_owned();
         for peer in self.managers() {
             match certify(&peer.addr, &self.tls, self.node_id(), &own).await {
-                Ok((issued, _)) => return Ok(issued),
+                Ok((request_certificate, _)) => return Ok(request_certificate),
                 Err(error) => why = coffer_os::error_chain::chain(&error),
             }
         }
@@ -393,17 +393,24 @@ pub fn peers(managers: &[ListedManager]) -> Vec<Peer> {
 /// Keeps refreshing the manager list while it differs from the one in the session, since some
 /// managers learn of a change later than others. Never returns.
 pub async fn keep_managers(worker: &Worker) {
-    let mut told = worker.told.subscribe();
-    let mut pause = MANAGERS_AGAIN;
+    let mut announced = worker.announced.subscribe();
+    let mut pause = MANAGER_REFRESH_INTERVAL;
     loop {
         // This cannot fail, because the worker owns the sender.
-        told.wait_for(|told| !told.is_empty() && !worker.obeys(told)).await.ok();
-        if let Err(error) = worker.ask_managers().await {
+        announced
+            .wait_for(|announced| !announced.is_empty() && !worker.has_same_managers(announced))
+            .await
+            .ok();
+        if let Err(error) = worker.refresh_managers().await {
             tracing::warn!(%error, "cannot save the manager list");
         }
         sleep(pause).await;
-        let is_settled = worker.obeys(&told.borrow());
-        pause = if is_settled { MANAGERS_AGAIN } else { (pause * 2).min(MANAGERS_AGAIN_MAX) };
+        let is_settled = worker.has_same_managers(&announced.borrow());
+        pause = if is_settled {
+            MANAGER_REFRESH_INTERVAL
+        } else {
+            (pause * 2).min(MANAGER_REFRESH_INTERVAL_MAX)
+        };
     }
 }
 
@@ -417,7 +424,7 @@ pub async fn keep_certificate(worker: &Worker) {
             true
         } else {
             let wanted = worker.wants_renewal.notified();
-            timeout(left.min(RENEW_LOOK_EVERY), wanted).await.is_ok()
+            timeout(left.min(RENEW_CHECK_INTERVAL), wanted).await.is_ok()
         };
         if !is_wanted {
             continue;
@@ -433,7 +440,7 @@ pub async fn keep_certificate(worker: &Worker) {
 }
 
 /// Writes a new worker's files on a blocking thread, and returns the worker.
-pub async fn found(files: WorkerFiles) -> Result<Worker, WorkerError> {
+pub async fn create_worker(files: WorkerFiles) -> Result<Worker, WorkerError> {
     let files = simulation::blocking(move || files.write().map(|()| files)).await;
     Ok(Worker::of(files.map_err(|_| WorkerError::Stopped)??)?)
 }

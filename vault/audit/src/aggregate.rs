@@ -24,9 +24,9 @@ const RECORDS: Rate = Rate { burst: 10_000, every_secs: 10 };
 
 /// The aggregation state of each caller.
 #[derive(Default)]
-pub(super) struct Aggregator(BTreeMap<LimitKey, Lines>);
+pub(super) struct Aggregator(BTreeMap<LimitKey, CallerRecords>);
 
-struct Lines {
+struct CallerRecords {
     /// The number of individual records since the last batch.
     single: usize,
     bucket: TokenBucket,
@@ -44,7 +44,7 @@ impl Aggregator {
         record: Record,
     ) -> Option<Record> {
         let Some(key) = key else { return Some(record) };
-        let lines = self.0.entry(key).or_insert_with(|| Lines {
+        let lines = self.0.entry(key).or_insert_with(|| CallerRecords {
             single: 0,
             bucket: TokenBucket::new(RECORDS, now_secs),
             counted: BTreeMap::new(),
@@ -109,7 +109,7 @@ mod tests {
     use super::*;
 
     fn record(call: u16) -> Record {
-        let actor = Actor { uid: 1000, pid: 9, call, ..Actor::NOBODY };
+        let actor = Actor { uid: 1000, pid: 9, call, ..Actor::CLUSTER };
         Record::new(Timestamp::default(), actor, None)
     }
 

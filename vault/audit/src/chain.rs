@@ -13,8 +13,8 @@ use coffer_core::time::Timestamp;
 use coffer_os::entropy;
 use coffer_storage::folder::Folder;
 use coffer_storage::log::{
-    self, Chance, Fault, LogError, LogKey, LogReader, LogWriter, Position, Record as Stored,
-    Renewal, Submission,
+    self, Fault, LogError, LogKey, LogReader, LogWriter, Position, Record as Stored, Renewal,
+    Submission, WriterHooks,
 };
 use coffer_storage::watch::Pulse;
 use parking_lot::Mutex;
@@ -93,7 +93,8 @@ impl Index {
         if !self.summaries.back().is_some_and(|summary| summary.has_room(at)) {
             self.summaries.push_back(Summary::new(number, at));
         }
-        let summary = self.summaries.back_mut().expect("a summary was added above if there was none");
+        let summary =
+            self.summaries.back_mut().expect("a summary was added above if there was none");
         summary.last = number;
         record.inspect(|record| summary.add(record));
     }
@@ -121,7 +122,7 @@ impl Index {
 impl Chain {
     /// Opens the log, reading every file and passing each record to `show`.
     pub(super) fn open(
-        place: log::Place,
+        place: log::LogLocation,
         key: LogKey,
         (fault, pulse): (fn(&Fault), Pulse),
         show: &mut dyn FnMut(&Record),
@@ -141,7 +142,7 @@ impl Chain {
             place,
             key.clone(),
             OPTIONS,
-            Chance { entropy, fault, pulse },
+            WriterHooks { entropy, fault, pulse },
             &mut visit,
         )?;
         index.drop_up_to(recovered.purged.map_or(0, number_at));

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use coffer_core::audit::Log;
-use coffer_storage::log::{Fault, LogError, LogKey, MarkFile, Place};
+use coffer_storage::log::{Fault, LogError, LogKey, LogLocation, MarkFile};
 use coffer_storage::watch::Pulse;
 
 use super::Record;
@@ -17,8 +17,8 @@ use super::sink::Sinks;
 const FILES_AWAITED_MAX: usize = 48;
 
 /// Everything needed to open the logs. The changes log is in the top-level directory.
-pub(super) struct Home {
-    pub place: Place,
+pub(super) struct AuditDirectory {
+    pub place: LogLocation,
     pub key: LogKey,
     pub fault: fn(&Fault),
     pub pulses: [Pulse; 3],
@@ -33,7 +33,7 @@ pub(super) struct Files {
 
 /// A cell that holds the logs once they have been loaded.
 #[derive(Default)]
-pub(super) struct Opened {
+pub(super) struct FilesCell {
     /// Holds `None` if loading failed.
     files: OnceLock<Option<Files>>,
     is_renewal_due: AtomicBool,
@@ -43,7 +43,7 @@ pub(super) fn failed(call: &'static str) -> impl Fn(io::Error) -> LogError {
     move |source| LogError::Io { call, file: "audit".into(), source }
 }
 
-impl Home {
+impl AuditDirectory {
     fn names(&self) -> Result<Vec<String>, LogError> {
         self.place.folder.names().map_err(failed("listing"))
     }
@@ -87,8 +87,10 @@ impl Home {
     ) -> Result<Writer, LogError> {
         let mark =
             MarkFile { folder: Arc::clone(&self.place.folder), name: format!("{name}.mark") };
-        let place =
-            Place { folder: self.place.folder.folder(name).map_err(failed("opening"))?, mark };
+        let place = LogLocation {
+            folder: self.place.folder.folder(name).map_err(failed("opening"))?,
+            mark,
+        };
         let context = [&self.key.context, name.as_bytes()].concat();
         let (key, pulse) = (LogKey { context, ..self.key.clone() }, log.of(&self.pulses).clone());
         Chain::open(place, key, (self.fault, pulse), show)
@@ -101,7 +103,7 @@ impl Files {
     }
 }
 
-impl Opened {
+impl FilesCell {
     pub(super) fn get(&self) -> Option<&Files> {
         self.files.get()?.as_ref()
     }
@@ -120,6 +122,9 @@ impl Opened {
     /// Switches each log to the newest disk key, either now or as soon as it is open.
     pub(super) fn renew(&self) {
         self.is_renewal_due.store(true, Ordering::SeqCst);
-        self.get().into_iter().flat_map(Files::all_chains).for_each(|chain| chain.renewal.order());
+        self.get()
+            .into_iter()
+            .flat_map(Files::all_chains)
+            .for_each(|chain| chain.renewal.request());
     }
 }

@@ -13,14 +13,14 @@ mod aggregate;
 mod chain;
 mod files;
 mod filter;
-mod keeper;
+mod queue;
 mod record;
 mod refusal;
 mod rescue;
 pub mod secret_access;
 mod sink;
 mod summary;
-mod waiting;
+mod writer_thread;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -41,13 +41,13 @@ use coffer_storage::watch::Pulse;
 use parking_lot::Mutex;
 
 pub use chain::Chain;
-use files::{Files, Home, Opened};
+use files::{AuditDirectory, Files, FilesCell};
 pub use filter::{Filter, OPEN_CALL, Page, Span};
-use keeper::{Keeper, Running};
-pub use record::{Record, Removed};
+use queue::RecordQueue;
+pub use record::{Record, RemovedObject};
 pub use refusal::code_of;
 pub use sink::Sink;
-use waiting::Waiting;
+use writer_thread::{WriterGuard, WriterThread};
 
 /// The default retention period.
 pub const KEEP_DAYS_DEFAULT: u64 = 365;
@@ -74,7 +74,7 @@ impl Default for Settings {
 }
 
 /// A call that did not go through the Raft log.
-pub struct Called {
+pub struct RecordedCall {
     pub record: Record,
     /// The caller's rate limit key. Calls over the limit are aggregated.
     pub key: Option<LimitKey>,
@@ -82,7 +82,7 @@ pub struct Called {
 
 /// Details that a handler collects for its call's audit record.
 #[derive(Debug, Default)]
-pub struct Audited {
+pub struct AuditContext {
     /// Set once the call will be recorded through the Raft log.
     pub is_logged: AtomicBool,
     pub note: Mutex<Note>,
@@ -95,9 +95,9 @@ pub struct Audited {
 pub struct Audit(Option<Arc<Shared>>);
 
 struct Shared {
-    waiting: Arc<Waiting>,
+    waiting: Arc<RecordQueue>,
     thread: Option<JoinHandle<()>>,
-    opened: Arc<Opened>,
+    opened: Arc<FilesCell>,
     /// The liveness monitors of the three log writers. Monitoring starts before the writers exist.
     pulses: [Pulse; 3],
     keep_secs: u64,
@@ -124,7 +124,7 @@ impl Audit {
     /// in the background. Until that finishes, new records are queued in memory, and readers and
     /// snapshots block.
     pub fn open(
-        place: log::Place,
+        place: log::LogLocation,
         key: &LogKey,
         settings: Settings,
         fault: fn(&Fault),
@@ -133,7 +133,7 @@ impl Audit {
             // The writer needs a real thread, and the simulation does not test auditing.
             return Ok(Self::none());
         }
-        let home = Home { place, key: key.clone(), fault, pulses: Default::default() };
+        let home = AuditDirectory { place, key: key.clone(), fault, pulses: Default::default() };
         let is_large = home.is_large()?;
         Self::start(home, settings, is_large.then_some(|| ()))
     }
@@ -141,24 +141,24 @@ impl Audit {
     /// Starts the writer thread. If `in_background` is set, the thread calls it and then loads the
     /// files itself.
     fn start(
-        home: Home,
+        home: AuditDirectory,
         settings: Settings,
         in_background: Option<impl FnOnce() + Send + 'static>,
     ) -> Result<Self, LogError> {
-        let (waiting, opened) = (Arc::<Waiting>::default(), Arc::<Opened>::default());
+        let (waiting, opened) = (Arc::<RecordQueue>::default(), Arc::<FilesCell>::default());
         let (pulses, keep_secs) = (home.pulses.clone(), settings.keep_secs);
-        let running = Running { waiting: Arc::clone(&waiting), opened: Arc::clone(&opened) };
+        let running = WriterGuard { waiting: Arc::clone(&waiting), opened: Arc::clone(&opened) };
         let builder = std::thread::Builder::new().name("audit".into());
         let spawned = if let Some(first) = in_background {
             builder.spawn(move || {
                 first();
-                match Keeper::open(home, settings, running) {
+                match WriterThread::open(home, settings, running) {
                     Ok(keeper) => keeper.run(),
                     Err(error) => fail_stop::after_audit_unreadable(&error),
                 }
             })
         } else {
-            let keeper = Keeper::open(home, settings, running)?;
+            let keeper = WriterThread::open(home, settings, running)?;
             builder.spawn(move || keeper.run())
         };
         let thread = Some(spawned.map_err(files::failed("starting the writer of"))?);
@@ -177,8 +177,11 @@ impl Audit {
     }
 
     /// Sends a checkpoint to every sink. A lagging sink writes only the newest one.
-    pub fn tell_sinks(&self, checkpoint: &str) {
-        self.files().iter().flat_map(|files| &files.sinks.all).for_each(|one| one.tell(checkpoint));
+    pub fn send_checkpoint(&self, checkpoint: &str) {
+        self.files()
+            .iter()
+            .flat_map(|files| &files.sinks.all)
+            .for_each(|one| one.set_checkpoint(checkpoint));
     }
 
     /// Returns the retention period in seconds.
@@ -217,11 +220,11 @@ impl Audit {
 
     /// Records applied commands exactly once. Entries that are replayed after a restart are
     /// skipped.
-    pub fn written(&self, records: Vec<Record>) {
+    pub fn record_applied(&self, records: Vec<Record>) {
         let Some(shared) = &self.0 else { return };
-        let key = |record: &Record| (record.outcome != 0).then(|| counted_for(record)).flatten();
+        let key = |record: &Record| (record.outcome != 0).then(|| limit_key_for(record)).flatten();
         let records = records.into_iter().flat_map(Record::split);
-        shared.push(records.map(|record| Called { key: key(&record), record }));
+        shared.push(records.map(|record| RecordedCall { key: key(&record), record }));
     }
 
     /// Returns the status code to record for an outcome.
@@ -235,7 +238,7 @@ impl Audit {
     }
 
     /// Records a call that did not go through the Raft log.
-    pub fn called(&self, called: Called) {
+    pub fn called(&self, called: RecordedCall) {
         if let Some(shared) = &self.0 {
             shared.push([called]);
         }
@@ -271,7 +274,7 @@ impl Audit {
 
 impl Shared {
     /// Queues records. If the queue is full, this blocks rather than dropping any.
-    fn push(&self, calls: impl IntoIterator<Item = Called>) {
+    fn push(&self, calls: impl IntoIterator<Item = RecordedCall>) {
         if self.waiting.push(calls).is_err() {
             fail_stop::after_audit_ended();
         }
@@ -279,7 +282,7 @@ impl Shared {
 }
 
 /// Returns the rate limit key for a rejected change. Root and the cluster itself are not limited.
-fn counted_for(Record { actor, attribution, .. }: &Record) -> Option<LimitKey> {
+fn limit_key_for(Record { actor, attribution, .. }: &Record) -> Option<LimitKey> {
     // Use the identity's name, because each login has a different key. All unknown keys share one
     // limit.
     if actor.key.is_some() {

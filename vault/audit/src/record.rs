@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use coffer_core::access::{Call, Who};
+use coffer_core::access::{Call, CallRule};
 use coffer_core::audit::Log;
 use coffer_core::audit::attribution::{Attribution, Note};
 use coffer_core::id::{NodeId, ObjectId};
@@ -43,7 +43,7 @@ pub struct Record {
     pub index: u64,
     /// The certificates issued by the call's Raft entry.
     pub issued: Vec<Arc<Issued>>,
-    pub removed: Vec<Removed>,
+    pub removed: Vec<RemovedObject>,
     /// The number of calls that this record represents.
     pub times: u32,
 }
@@ -51,7 +51,7 @@ pub struct Record {
 /// The name of a removed object. The removal is the object's last record, so the name is retained
 /// for as long as any of its other records.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Removed {
+pub struct RemovedObject {
     pub kind: ObjectKind,
     pub id: ObjectId,
     pub name: String,
@@ -84,7 +84,7 @@ impl Record {
 
     /// Creates a notice about the audit log itself.
     pub(super) fn notice(at: Timestamp, detail: String) -> Self {
-        Self::new(at, Actor::NOBODY, Some(Attribution { detail, ..Attribution::default() }))
+        Self::new(at, Actor::CLUSTER, Some(Attribution { detail, ..Attribution::default() }))
     }
 
     /// Returns whether this is a notice that older records were dropped.
@@ -119,7 +119,7 @@ impl Record {
             matches!(call, Some(Call::BackupSave | Call::SwarmJoinTokens | Call::SwarmUnlockKey));
         let is_read = || {
             matches!(call, Some(Call::SecretsRead | Call::AccessLogout))
-                || call.map(Call::who) == Some(Who::Login)
+                || call.map(Call::who) == Some(CallRule::Login)
         };
         match self.index {
             _ if self.has_no_caller() => Log::Changes,
@@ -200,7 +200,7 @@ impl Record {
         }
         put_text(&mut bytes, self.actor.note.as_str());
         put_count(&mut bytes, self.removed.len());
-        for Removed { kind, id, name } in &self.removed {
+        for RemovedObject { kind, id, name } in &self.removed {
             bytes.extend((0..).zip(KINDS).find(|(_, known)| known == kind).map(|(place, _)| place));
             bytes.extend_from_slice(id.as_bytes());
             put_text(&mut bytes, name);
@@ -228,7 +228,7 @@ impl Record {
         take(rest).filter(|version| *version == [VERSION])?;
         take::<32>(rest)?;
         let at = Timestamp::from_nanos(u64::from_le_bytes(take(rest)?));
-        let mut record = Self { number, ..Self::new(at, Actor::NOBODY, None) };
+        let mut record = Self { number, ..Self::new(at, Actor::CLUSTER, None) };
         record.actor.uid = u32::from_le_bytes(take(rest)?);
         record.actor.pid = u32::from_le_bytes(take(rest)?);
         record.actor.call = u16::from_le_bytes(take(rest)?);
@@ -305,15 +305,15 @@ fn take_id(bytes: &mut &[u8]) -> Option<ObjectId> {
     ObjectId::parse(std::str::from_utf8(bytes.split_off(..ID_BYTES)?).ok()?).ok()
 }
 
-fn take_removed(bytes: &mut &[u8]) -> Option<Removed> {
+fn take_removed(bytes: &mut &[u8]) -> Option<RemovedObject> {
     let [place] = take(bytes)?;
     let kind = *KINDS.get(usize::from(place))?;
-    Some(Removed { kind, id: take_id(bytes)?, name: take_text(bytes)?.to_owned() })
+    Some(RemovedObject { kind, id: take_id(bytes)?, name: take_text(bytes)?.to_owned() })
 }
 
 #[cfg(test)]
 mod tests {
-    use coffer_pki::issued::{CHAIN_START, Facts};
+    use coffer_pki::issued::{CHAIN_START, CertificateSummary};
     use coffer_testkit::assert_golden;
 
     use super::*;
@@ -321,7 +321,7 @@ mod tests {
     #[test]
     fn record_round_trips_and_truncation_is_rejected() {
         let node = Some(NodeId::from_entropy([3; 17]));
-        let actor = Actor { uid: 1000, pid: 77, call: 20, node, ..Actor::NOBODY };
+        let actor = Actor { uid: 1000, pid: 77, call: 20, node, ..Actor::CLUSTER };
         let record = Record {
             number: 7,
             touched: vec![ObjectId::from_entropy([1; 17]), ObjectId::from_entropy([2; 17])],
@@ -330,7 +330,8 @@ mod tests {
             index: 42,
             ..Record::new(Timestamp::from_nanos(9), actor.clone(), None)
         };
-        let certificate = |n| Issued::after(n, CHAIN_START, 9, Facts::of("no certificate"));
+        let certificate =
+            |n| Issued::after(n, CHAIN_START, 9, CertificateSummary::of("no certificate"));
         let issued = vec![Arc::new(certificate(0)), Arc::new(certificate(1))];
         let with_issued = Record { issued, ..record.clone() };
         let client =
@@ -346,7 +347,7 @@ mod tests {
             },
             attribution,
             removed: KINDS
-                .map(|kind| Removed { kind, id: ObjectId::LEAST, name: "db".into() })
+                .map(|kind| RemovedObject { kind, id: ObjectId::LEAST, name: "db".into() })
                 .into(),
             ..with_issued
         };

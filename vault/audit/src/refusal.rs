@@ -27,10 +27,10 @@ pub fn code_of(refusal: &Refusal) -> Code {
         | Refusal::Root(
             RootRefusal::Running
             | RootRefusal::Exhausted
-            | RootRefusal::Nothing
+            | RootRefusal::NoRotation
             | RootRefusal::OutOfStep
             | RootRefusal::TooLate
-            | RootRefusal::TakenBack
+            | RootRefusal::AlreadyAborted
             | RootRefusal::Compromised
             | RootRefusal::NoKey,
         ) => Code::FailedPrecondition,

@@ -14,12 +14,12 @@ use coffer_storage::log::{BATCH_ALIGN, LogError};
 
 use super::Record;
 use super::chain::{Chain, Writer};
-use super::files::Home;
+use super::files::AuditDirectory;
 
 /// The rescue log's capacity is the main log's size limit divided by this.
-const ROOM_SHARE: u64 = 2;
+const CAPACITY_DIVISOR: u64 = 2;
 /// The minimum capacity. It is eight files, because space is freed a whole file at a time.
-const ROOM_LEAST: u64 = 16 << 20;
+const CAPACITY_MIN: u64 = 16 << 20;
 /// One caller's share is the rescue log's capacity divided by this.
 const CALLER_SHARE: u64 = 8;
 /// The number of records to hold in memory at a time.
@@ -91,7 +91,7 @@ fn in_parts(
 }
 
 impl Rescue {
-    pub(super) fn open(home: &Home, log: Log, max_bytes: u64) -> Result<Self, LogError> {
+    pub(super) fn open(home: &AuditDirectory, log: Log, max_bytes: u64) -> Result<Self, LogError> {
         let writer = home.open_rescued(log, &mut |_| {})?;
         let (mut used, mut newest) = (BTreeMap::<_, Usage>::new(), None);
         // Count in a separate pass, because opening the log also visits dropped records.
@@ -101,7 +101,7 @@ impl Rescue {
                 newest = Some(record);
             }
         }
-        Ok(Self { writer, room: (max_bytes / ROOM_SHARE).max(ROOM_LEAST), used, newest })
+        Ok(Self { writer, room: (max_bytes / CAPACITY_DIVISOR).max(CAPACITY_MIN), used, newest })
     }
 
     /// Copies the records whose callers have not used up their share.

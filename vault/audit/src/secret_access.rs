@@ -20,10 +20,10 @@ use std::time::Duration;
 
 use coffer_core::id::{ObjectId, ServiceId, TaskId};
 use coffer_core::limits::GRANTS_MAX;
-use coffer_core::service::task::Held;
+use coffer_core::service::task::HeldVersion;
 use coffer_core::time::Timestamp;
 use coffer_core::token_bucket::{Rate, TokenBucket};
-use coffer_fusefs::{OpenOutcome, OpenRecord, Opens, Recorded, SubtreeId};
+use coffer_fusefs::{OpenObserver, OpenOutcome, OpenRecord, Recorded, SubtreeId};
 use coffer_os::clock;
 use parking_lot::{Condvar, Mutex};
 
@@ -33,7 +33,7 @@ pub use pages::page;
 /// The log's subdirectory in the state directory. It is kept when the node leaves its cluster.
 pub const DIRECTORY: &str = "opens";
 /// The longest that a record is buffered, which bounds how much a crash can lose.
-const GATHER: Duration = Duration::from_secs(1);
+const FLUSH_INTERVAL: Duration = Duration::from_secs(1);
 /// The number of distinct records per task and second above which opens from different processes
 /// are merged. At twice this number, opens from different programs are merged too.
 const TASK_LINES: usize = 32;
@@ -53,17 +53,17 @@ const SEVERAL_USERS: u32 = u32::MAX;
 
 /// One line in the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Opened {
+pub struct OpenLogEntry {
     /// The sequence number, which starts at 1 and has no gaps.
     pub number: u64,
     pub at: Timestamp,
-    pub what: What,
+    pub what: OpenDetails,
     pub times: u64,
 }
 
 /// The details of an open. Opens with equal details are counted together.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct What {
+pub struct OpenDetails {
     /// `ObjectId::LEAST` if the record covers several tasks of a service.
     pub task: TaskId,
     /// `None` if the manager's message lacked it.
@@ -91,7 +91,7 @@ pub struct OpenLog(Arc<Shared>);
 
 #[derive(Default)]
 struct Shared {
-    waiting: Mutex<Waiting>,
+    waiting: Mutex<OpenBuffer>,
     changed: Condvar,
     /// The task and service that each subtree belongs to.
     readers: Mutex<BTreeMap<SubtreeId, (TaskId, Option<ServiceId>)>>,
@@ -99,11 +99,11 @@ struct Shared {
 }
 
 /// The time of the first occurrence and the count, for each distinct open.
-type Counted = BTreeMap<What, (Timestamp, u64)>;
+type OpenCounts = BTreeMap<OpenDetails, (Timestamp, u64)>;
 
 #[derive(Default)]
-struct Waiting {
-    counted: Counted,
+struct OpenBuffer {
+    counted: OpenCounts,
     /// The number of entries in `counted` for each task.
     lines: BTreeMap<TaskId, usize>,
     /// The rate limit state of each service, or of the task if its service is unknown.
@@ -114,14 +114,14 @@ struct Waiting {
 struct ServiceLines {
     bucket: TokenBucket,
     /// Opens that are held back by the rate limit.
-    held: Counted,
+    held: OpenCounts,
     /// The opens written since the bucket was last full, without process details.
-    written: BTreeSet<What>,
+    written: BTreeSet<OpenDetails>,
 }
 
-impl What {
+impl OpenDetails {
     /// Describes a permitted open of one of a task's versions by an unknown process.
-    pub fn new((task, service): (TaskId, ServiceId), held: Held) -> Self {
+    pub fn new((task, service): (TaskId, ServiceId), held: HeldVersion) -> Self {
         let (object, version) = (held.object.to_string(), held.version.into());
         let (program, reader, gap) = Default::default();
         let (service, pid, uid) = (Some(service), 0, SEVERAL_USERS);
@@ -129,18 +129,18 @@ impl What {
     }
 
     /// Removes the process details, so that the open can be merged with the task's other opens.
-    fn of_several(self) -> Self {
+    fn without_process(self) -> Self {
         Self { pid: 0, uid: SEVERAL_USERS, program: String::new(), ..self }
     }
 }
 
-impl Waiting {
-    fn count(&mut self, at: Timestamp, mut what: What, opens: u64) {
+impl OpenBuffer {
+    fn count(&mut self, at: Timestamp, mut what: OpenDetails, opens: u64) {
         let lines = self.lines.entry(what.task).or_default();
         if !self.counted.contains_key(&what) && *lines >= TASK_LINES {
             what.pid = 0;
             if !self.counted.contains_key(&what) && *lines >= 2 * TASK_LINES {
-                what = what.of_several();
+                what = what.without_process();
             }
         }
         let mut counted = &mut self.counted;
@@ -149,11 +149,11 @@ impl Waiting {
             let now_secs = at.secs();
             let service = self.services.entry(service).or_insert_with(|| ServiceLines {
                 bucket: TokenBucket::new(SERVICE_LINES, now_secs),
-                held: Counted::new(),
+                held: OpenCounts::new(),
                 written: BTreeSet::new(),
             });
             let task = what.service.map_or(what.task, |_| ObjectId::LEAST.into());
-            let general = What { task, ..what.clone().of_several() };
+            let general = OpenDetails { task, ..what.clone().without_process() };
             let is_first =
                 service.written.len() < FIRST_OPENS_MAX && service.written.insert(general.clone());
             // Except for first opens, held-back records take priority.
@@ -169,7 +169,7 @@ impl Waiting {
     }
 
     /// Returns the records that are ready to be written, oldest first.
-    fn take(&mut self, now_secs: u64) -> Vec<(What, (Timestamp, u64))> {
+    fn take(&mut self, now_secs: u64) -> Vec<(OpenDetails, (Timestamp, u64))> {
         self.lines.clear();
         let mut taken: Vec<_> = std::mem::take(&mut self.counted).into_iter().collect();
         self.services.retain(|_, service| {
@@ -210,7 +210,7 @@ pub fn shortened(program: &str) -> String {
 
 impl OpenLog {
     /// Associates a subtree's files with a task.
-    pub fn reads(&self, tree: SubtreeId, task: TaskId, service: Option<ServiceId>) {
+    pub fn register(&self, tree: SubtreeId, task: TaskId, service: Option<ServiceId>) {
         self.0.readers.lock().insert(tree, (task, service));
     }
 
@@ -238,18 +238,18 @@ impl OpenLog {
     }
 
     /// Records that opens of these versions may be missing, and why.
-    pub fn gaps(&self, of: (TaskId, ServiceId), versions: &[Held], reason: &str) {
+    pub fn gaps(&self, of: (TaskId, ServiceId), versions: &[HeldVersion], reason: &str) {
         for held in versions {
-            self.record(What { gap: reason.to_owned(), ..What::new(of, *held) });
+            self.record(OpenDetails { gap: reason.to_owned(), ..OpenDetails::new(of, *held) });
         }
     }
 
-    pub fn record(&self, what: What) {
+    pub fn record(&self, what: OpenDetails) {
         self.record_earlier(clock::now(), what, 1);
     }
 
     /// Records a number of identical opens, the first of which happened at `at`.
-    pub fn record_earlier(&self, at: Timestamp, what: What, opens: u64) {
+    pub fn record_earlier(&self, at: Timestamp, what: OpenDetails, opens: u64) {
         let mut waiting = self.0.waiting.lock();
         let is_first = waiting.is_idle();
         waiting.count(at, what, opens);
@@ -262,9 +262,9 @@ impl OpenLog {
     /// Returns an audit hook for a file system. `save_waiters` persists the readers that are
     /// waiting for changes, so that they survive a daemon restart, and returns whether it
     /// succeeded.
-    pub fn teller(&self, save_waiters: SaveWaiters) -> Arc<dyn Opens> {
+    pub fn hook(&self, save_waiters: SaveWaiters) -> Arc<dyn OpenObserver> {
         let warnings = Mutex::new(TokenBucket::new(WARNINGS, clock::now().secs()));
-        Arc::new(Teller { log: self.clone(), save_waiters, warnings })
+        Arc::new(AuditHook { log: self.clone(), save_waiters, warnings })
     }
 }
 
@@ -280,7 +280,7 @@ impl Shared {
     fn write(&self, files: &mut Files) -> bool {
         let mut waiting = self.waiting.lock();
         self.changed.wait_while(&mut waiting, |one| one.is_idle());
-        self.changed.wait_while_for(&mut waiting, |one| !one.is_ending, GATHER);
+        self.changed.wait_while_for(&mut waiting, |one| !one.is_ending, FLUSH_INTERVAL);
         let (records, is_ending) = (waiting.take(clock::now().secs()), waiting.is_ending);
         drop(waiting);
         if records.is_empty() {
@@ -295,13 +295,13 @@ impl Shared {
 type SaveWaiters = Box<dyn Fn(&[u64]) -> bool + Send + Sync>;
 
 /// The audit hook of one file system.
-struct Teller {
+struct AuditHook {
     log: OpenLog,
     save_waiters: SaveWaiters,
     warnings: Mutex<TokenBucket>,
 }
 
-impl Teller {
+impl AuditHook {
     fn may_warn(&self) -> bool {
         let mut warnings = self.warnings.lock();
         let has_tokens = warnings.has_tokens(clock::now().secs());
@@ -310,7 +310,7 @@ impl Teller {
     }
 }
 
-impl Opens for Teller {
+impl OpenObserver for AuditHook {
     fn opened(&self, record: OpenRecord) -> Recorded {
         let OpenRecord { subtree, object, version, pid, program, uid, outcome, .. } = record;
         let is_refused = outcome != OpenOutcome::Admitted;
@@ -322,7 +322,7 @@ impl Opens for Teller {
         let Some((task, service)) = reader else { return Recorded::Kept };
         let program = shortened(&program);
         let (reader, gap) = Default::default();
-        self.log.record(What {
+        self.log.record(OpenDetails {
             task,
             service,
             object,

@@ -18,15 +18,15 @@ use parking_lot::Mutex;
 use serde_json::{Value, json};
 use tonic::Code;
 
-use super::waiting::Waiting;
-use super::{Called, Chain, Filter, Record, Span};
+use super::queue::RecordQueue;
+use super::{Chain, Filter, Record, RecordedCall, Span};
 
 /// How often to poll for new records.
-const PAUSE: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A write that takes longer than this triggers a warning.
-const PATIENCE: Duration = Duration::from_secs(5);
+const STALL_THRESHOLD: Duration = Duration::from_secs(5);
 /// How long the warning about missed records stays active.
-const MISSED_WARNS: Duration = Duration::from_secs(DAY_SECS);
+const MISSED_WARNING_DURATION: Duration = Duration::from_secs(DAY_SECS);
 /// The maximum number of records from each log in one write.
 const RECORDS_MAX: usize = 1_000;
 const NAMES: [&str; 2] = ["file", "journal"];
@@ -110,14 +110,16 @@ struct State {
 /// The parts of the audit log that a sink thread uses. Holding them does not keep the writer alive.
 pub(super) struct Source {
     pub chains: [Arc<Chain>; 3],
-    pub waiting: Arc<Waiting>,
+    pub waiting: Arc<RecordQueue>,
     pub folder: Arc<dyn Folder>,
 }
 
 impl Source {
     fn notice(&self, text: String) {
         // This fails only if the audit log has shut down.
-        self.waiting.push([Called { record: Record::notice(clock::now(), text), key: None }]).ok();
+        self.waiting
+            .push([RecordedCall { record: Record::notice(clock::now(), text), key: None }])
+            .ok();
     }
 }
 
@@ -172,7 +174,7 @@ fn store(folder: &dyn Folder, sink: &Sink, cursor: Option<[u64; 3]>) -> io::Resu
 }
 
 impl Progress {
-    pub(super) fn tell(&self, checkpoint: &str) {
+    pub(super) fn set_checkpoint(&self, checkpoint: &str) {
         self.state.lock().checkpoint = Some(checkpoint.to_owned());
     }
 
@@ -180,8 +182,8 @@ impl Progress {
         let state = self.state.lock();
         let taken = chains.iter().zip(state.cursor.unwrap_or_default());
         let behind = taken.map(|(chain, taken)| chain.last().saturating_sub(taken)).sum();
-        let hangs = state.writes_since.filter(|since| since.elapsed() > PATIENCE);
-        let missed = state.missed_at.filter(|at| at.elapsed() < MISSED_WARNS);
+        let hangs = state.writes_since.filter(|since| since.elapsed() > STALL_THRESHOLD);
+        let missed = state.missed_at.filter(|at| at.elapsed() < MISSED_WARNING_DURATION);
         let trouble = (state.error.clone())
             .or_else(|| hangs.map(|_| "a write is stalled".to_owned()))
             .or_else(|| missed.map(|_| format!("it missed {} records", state.missed)));
@@ -198,7 +200,7 @@ impl Progress {
                 (copied.as_ref().err().map(ToString::to_string), None);
             drop(state);
             if !copied.unwrap_or(false) {
-                std::thread::sleep(PAUSE);
+                std::thread::sleep(POLL_INTERVAL);
             }
         }
     }
@@ -220,7 +222,7 @@ impl Progress {
         self.sink.write(&lines)?;
         let mut state = self.state.lock();
         state.cursor = Some(cursor);
-        state.checkpoint.take_if(|told| Some(&*told) == checkpoint.as_ref());
+        state.checkpoint.take_if(|pending| Some(&*pending) == checkpoint.as_ref());
         for (count, _) in &gaps {
             (state.missed, state.missed_at) = (state.missed + count, Some(Instant::now()));
         }

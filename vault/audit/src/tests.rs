@@ -34,7 +34,7 @@ fn open_at(path: &Path, settings: Settings) -> Result<Audit, LogError> {
 }
 
 fn record(call: Call, index: u64) -> Record {
-    let actor = Actor { pid: 1, call: call.number(), ..Actor::NOBODY };
+    let actor = Actor { pid: 1, call: call.number(), ..Actor::CLUSTER };
     Record { index, ..Record::new(clock::now(), actor, None) }
 }
 
@@ -42,8 +42,8 @@ fn change(index: u64) -> Record {
     record(Call::SecretsCreate, index)
 }
 
-fn listing() -> Called {
-    Called { record: record(Call::SecretsList, 0), key: None }
+fn listing() -> RecordedCall {
+    RecordedCall { record: record(Call::SecretsList, 0), key: None }
 }
 
 /// Returns records of about 25 kB each.
@@ -86,12 +86,12 @@ fn replayed_entry_is_recorded_once() {
     let entry =
         |index| record(if index % 2 == 0 { Call::SecretsRead } else { Call::SecretsCreate }, index);
     for last in [2, 3, 4] {
-        open(&folder).written((1..=last).map(entry).collect());
+        open(&folder).record_applied((1..=last).map(entry).collect());
     }
-    let told: Vec<_> =
+    let actual: Vec<_> =
         all(&open(&folder)).iter().map(|one| (one.log(), one.number, one.index)).collect();
     assert_eq!(
-        told,
+        actual,
         [(Log::Changes, 1, 1), (Log::Changes, 2, 3), (Log::Reads, 1, 2), (Log::Reads, 2, 4)]
     );
 }
@@ -102,10 +102,10 @@ fn rejected_change_is_truncated_and_logged_as_a_call() {
     let folder = coffer_testkit::folder();
     let (audit, touched) = (open(&folder), vec![ObjectId::LEAST; 1_001]);
     for (index, outcome) in [(1, 0), (2, 9)] {
-        audit.written(vec![Record { touched: touched.clone(), outcome, ..change(index) }]);
+        audit.record_applied(vec![Record { touched: touched.clone(), outcome, ..change(index) }]);
     }
-    let told: Vec<_> = all(&audit).iter().map(|one| (one.log(), one.touched.len())).collect();
-    assert_eq!(told, [(Log::Changes, 1_000), (Log::Changes, 1), (Log::Calls, 10)]);
+    let actual: Vec<_> = all(&audit).iter().map(|one| (one.log(), one.touched.len())).collect();
+    assert_eq!(actual, [(Log::Changes, 1_000), (Log::Changes, 1), (Log::Calls, 10)]);
 }
 
 // Case 55.
@@ -117,14 +117,18 @@ fn rejected_changes_are_aggregated_and_counted_once() {
         Record { actor, outcome: if index <= 900 { 6 } else { 0 }, ..change(index) }
     };
     let audit = open(&folder);
-    audit.written((1..=1_000).map(member).collect());
+    audit.record_applied((1..=1_000).map(member).collect());
     let before = all(&audit);
     assert!(before.len() < 150, "{} records", before.len());
-    assert_eq!(held(&audit, Log::Changes).len(), 100, "successful changes are recorded individually");
+    assert_eq!(
+        held(&audit, Log::Changes).len(),
+        100,
+        "successful changes are recorded individually"
+    );
     assert_eq!(before.iter().map(|one| one.times).sum::<u32>(), 1_000);
     drop(audit);
     let audit = open(&folder);
-    audit.written((1..=1_000).map(member).collect());
+    audit.record_applied((1..=1_000).map(member).collect());
     assert_eq!(all(&audit), before, "a replay after a crash adds no records");
 }
 
@@ -139,7 +143,7 @@ fn rejected_changes_are_aggregated_by_identity_across_sessions() {
     };
     let folder = coffer_testkit::folder();
     let audit = open(&folder);
-    audit.written((1..=1_000).map(refused).collect());
+    audit.record_applied((1..=1_000).map(refused).collect());
     assert!(all(&audit).len() < 150);
 }
 
@@ -147,10 +151,10 @@ fn rejected_changes_are_aggregated_by_identity_across_sessions() {
 fn identical_calls_are_merged_even_for_root() {
     let folder = coffer_testkit::folder();
     let audit = open(&folder);
-    let refused = || Called { record: Record { outcome: 5, ..listing().record }, key: None };
+    let refused = || RecordedCall { record: Record { outcome: 5, ..listing().record }, key: None };
     audit.0.as_ref().unwrap().push((0..1_000).flat_map(|_| [listing(), refused()]));
-    let told: Vec<_> = all(&audit).iter().map(|one| (one.outcome, one.times)).collect();
-    assert_eq!(told, [(0, 1_000), (5, 1_000)]);
+    let actual: Vec<_> = all(&audit).iter().map(|one| (one.outcome, one.times)).collect();
+    assert_eq!(actual, [(0, 1_000), (5, 1_000)]);
 }
 
 #[test]
@@ -168,7 +172,7 @@ fn filters_work_in_both_directions_and_after_restart() {
         }
     };
     let mut audit = open(&folder);
-    audit.written((1..=3_000).map(numbered).collect());
+    audit.record_applied((1..=3_000).map(numbered).collect());
     let of_object = Filter { objects: vec![object(5)], ..Filter::default() };
     for _ in 0..2 {
         for (filter, expected) in [
@@ -198,7 +202,7 @@ fn filters_work_in_both_directions_and_after_restart() {
 fn query_skips_runs_that_cannot_match() {
     let folder = coffer_testkit::folder();
     let audit = open(&folder);
-    audit.written(
+    audit.record_applied(
         (1..=20_000)
             .map(change)
             .chain([Record { touched: vec![ObjectId::LEAST], ..change(20_001) }])
@@ -220,8 +224,8 @@ fn read_flood_spares_changes_and_records_its_evictions() {
     let folder = coffer_testkit::folder();
     let audit =
         open_at(folder.path(), Settings { max_bytes: 4 << 20, ..Settings::default() }).unwrap();
-    audit.written(vec![change(1)]);
-    audit.written(large(Call::SecretsRead, 2..=250));
+    audit.record_applied(vec![change(1)]);
+    audit.record_applied(large(Call::SecretsRead, 2..=250));
     let changes = held(&audit, Log::Changes);
     let first = held(&audit, Log::Reads)[0].number;
     assert_eq!(changes[0].index, 1);
@@ -247,8 +251,8 @@ fn flooding_identity_cannot_evict_anothers_records() {
             drop(audit);
             let settings = Settings { max_bytes: 4 << 20, ..Settings::default() };
             audit = open_at(folder.path(), settings).unwrap();
-            audit.written(by("alice", vec![record(call, first)]));
-            audit.written(by("mallory", large(call, first + 1..=first + 299)));
+            audit.record_applied(by("alice", vec![record(call, first)]));
+            audit.record_applied(by("mallory", large(call, first + 1..=first + 299)));
             audit.flush().unwrap();
         }
         let of = |who: &str| {
@@ -278,25 +282,30 @@ fn individually_rescued_records_are_charged_for_padding() {
     assert!((400..=512).contains(&rescue.writer.chain.last()), "{}", rescue.writer.chain.last());
 }
 
-fn home(folder: &TestFolder) -> Home {
+fn home(folder: &TestFolder) -> AuditDirectory {
     let place = Arc::new(RealFolder::open(folder.path()).unwrap()).into();
-    Home { place, key: key(), fault: |fault| panic!("{fault}"), pulses: Default::default() }
+    AuditDirectory {
+        place,
+        key: key(),
+        fault: |fault| panic!("{fault}"),
+        pulses: Default::default(),
+    }
 }
 
 #[test]
 fn records_queued_during_background_load_are_written_once() {
     let folder = coffer_testkit::folder();
-    open(&folder).written(vec![change(1)]);
+    open(&folder).record_applied(vec![change(1)]);
     let home = home(&folder);
     assert!(!home.is_large().unwrap());
     (0..50).for_each(|n| std::fs::write(folder.path().join(format!("reads/{n}")), "").unwrap());
     assert!(home.is_large().unwrap());
-    let (go_on, held_back) = std::sync::mpsc::channel::<()>();
+    let (release, held_back) = std::sync::mpsc::channel::<()>();
     let audit =
         Audit::start(home, Settings::default(), Some(move || _ = held_back.recv())).unwrap();
-    audit.written(vec![change(1), change(2)]);
+    audit.record_applied(vec![change(1), change(2)]);
     assert_eq!(audit.oldest_disk_key(), Some(0), "no key may be destroyed yet");
-    drop(go_on);
+    drop(release);
     assert_eq!(held(&audit, Log::Changes).iter().map(|one| one.index).collect::<Vec<_>>(), [1, 2]);
 }
 
@@ -307,7 +316,7 @@ fn expired_records_are_dropped_except_the_newest() {
         let at = Timestamp::from_nanos(clock::now().nanos() - days * DAY_SECS * 1_000_000_000);
         Record { at, ..change(index) }
     };
-    open(&folder).written((1..).zip([400, 400, 367, 364, 0]).map(aged).collect());
+    open(&folder).record_applied((1..).zip([400, 400, 367, 364, 0]).map(aged).collect());
     let changes = held(&open(&folder), Log::Changes);
     assert_eq!(changes.iter().map(|one| one.index).collect::<Vec<_>>(), [3, 4, 5, 0]);
     assert_eq!(
@@ -322,12 +331,15 @@ fn an_edited_record_breaks_the_chain() {
     let folder = coffer_testkit::folder();
     let audit = open(&folder);
     for index in 1..=3 {
-        audit.written(vec![change(index)]);
+        audit.record_applied(vec![change(index)]);
         audit.flush().unwrap();
     }
     let chain = audit.chain(Log::Changes).unwrap();
     chain.verify(&|| true).unwrap();
-    assert!(matches!(chain.verify(&|| false), Err(LogError::Cancelled)), "verification stops when canceled");
+    assert!(
+        matches!(chain.verify(&|| false), Err(LogError::Cancelled)),
+        "verification stops when canceled"
+    );
     drop(audit);
     // Reopen the log, so that the first run's records are no longer at its tail.
     drop(open(&folder));

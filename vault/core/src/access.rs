@@ -13,20 +13,20 @@ mod issuer;
 mod jwt_login;
 mod names;
 mod policy;
+mod policy_change;
 mod program_sessions;
 mod refusal;
 mod request;
 mod rights;
 mod role;
-mod step;
 mod token;
 mod trust;
 mod visible;
 
-pub use calls::{CALLS, Call, Caller, Who, may};
+pub use calls::{CALLS, Call, CallRule, Caller, may};
 pub use explain::RightHolder;
 pub use fetched_keys::{AddressError, FetchedKeys, dialable};
-pub(crate) use file::{Fact, Said, UserLine};
+pub(crate) use file::{Declaration, Fact, UserLine};
 pub use file::{LineError, PolicyFile};
 pub use identity::{Binding, CodeDigest, FOREVER, Identity, Invitation, Login, Session, Voucher};
 pub use issuer::{Issuer, IssuerKind, IssuerKindError, OidcClient};
@@ -36,10 +36,10 @@ pub use names::{
     TLS_CA_GROUP,
 };
 pub use policy::{Credential, Policy};
+pub use policy_change::{Batch, IdentityChange, PolicyChange};
 pub use refusal::{AccessRefusal, RefusalKind};
-pub use request::{AccessRequest, Decision, RequestStep, Verdict, Wanted};
-pub use rights::{Need, Rights};
+pub use request::{AccessRequest, Decision, RequestChange, RequestedGrant, Verdict};
+pub use rights::{RequiredRight, Rights};
 pub use role::{Kind, Role, Verb, WordError};
-pub use step::{Batch, IdentityChange, Step};
 pub use token::{Network, NetworkError, Token, TokenDigest};
 pub use trust::{JwtEntry, JwtRequest, audit_note};

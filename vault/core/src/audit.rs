@@ -18,7 +18,7 @@ pub use checkpoint::{Checkpoint, CheckpointError};
 pub const DAY_SECS: u64 = 86_400;
 /// How long the warning about a finding stays active. It cannot be cleared early, because the
 /// attacker could then clear it too.
-const FINDING_WARNS_SECS: u64 = 7 * DAY_SECS;
+const FINDING_WARNING_SECS: u64 = 7 * DAY_SECS;
 /// The maximum number of findings to keep, enough for one of each kind for every log of seven
 /// managers.
 const FINDINGS_MAX: usize = 64;
@@ -156,7 +156,7 @@ impl Report {
 
 /// The chain heads that a manager last published.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Published {
+pub struct PublishedHeads {
     /// A node that is promoted again gets a new Raft ID and starts new logs.
     pub raft_id: u64,
     pub at: Timestamp,
@@ -178,13 +178,13 @@ pub struct Finding {
 impl Finding {
     /// Returns whether the finding should still produce a warning.
     pub fn is_recent(&self, now_secs: u64) -> bool {
-        self.at.secs().saturating_add(FINDING_WARNS_SECS) > now_secs
+        self.at.secs().saturating_add(FINDING_WARNING_SECS) > now_secs
     }
 }
 
 /// A change to the replicated audit state.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum AuditChange {
     /// Sets the key that signs checkpoints, unless one is already set.
     SetKey(Sealed),
     /// Publishes a manager's chains, each with its current digest at the previously published head.
@@ -195,14 +195,14 @@ pub enum Step {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Heads {
     pub key: Option<Sealed>,
-    pub managers: BTreeMap<NodeId, Published>,
+    pub managers: BTreeMap<NodeId, PublishedHeads>,
     /// Ordered oldest first.
     pub findings: Vec<Finding>,
 }
 
 impl Heads {
     /// Returns the heads that a manager published for its current logs.
-    pub fn of(&self, node: &Node) -> Option<&Published> {
+    pub fn of(&self, node: &Node) -> Option<&PublishedHeads> {
         self.managers.get(&node.id).filter(|known| Some(known.raft_id) == node.raft_id)
     }
 
@@ -235,7 +235,7 @@ impl Heads {
             }
         }
         let chains = reports.map(|report| report.chain);
-        self.managers.insert(node.id, Published { raft_id, at, keep_secs, chains });
+        self.managers.insert(node.id, PublishedHeads { raft_id, at, keep_secs, chains });
     }
 
     fn keep(&mut self, node: &Node, log: Log, losses: &[Loss], at: Timestamp) {

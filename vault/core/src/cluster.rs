@@ -243,7 +243,7 @@ impl Cluster {
 
 #[cfg(test)]
 mod tests {
-    use coffer_pki::rotation::{Manner, Options, Phase, Rotation};
+    use coffer_pki::rotation::{Options, Phase, Rotation, RotationMode};
 
     use super::*;
     use crate::state::command::{Action, ClusterAction};
@@ -254,12 +254,12 @@ mod tests {
 
     /// Creates a cluster whose root CA "old" has three predecessors. With `change`, it is rotating
     /// to "new".
-    fn cluster(change: Option<(Manner, Phase)>) -> Cluster {
+    fn cluster(change: Option<(RotationMode, Phase)>) -> Cluster {
         let Action::Cluster(ClusterAction::Create(first)) = create_cluster() else {
             unreachable!()
         };
         let change = change.map(|(manner, phase)| {
-            let (from, to) = if manner == Manner::Reversed { (NEW, OLD) } else { (OLD, NEW) };
+            let (from, to) = if manner == RotationMode::Reversed { (NEW, OLD) } else { (OLD, NEW) };
             Box::new(Change {
                 rotation: Rotation { id: 1, from, to, manner, phase, since_secs: 0 },
                 options: Options { grace_secs: 30, is_for_all: false },
@@ -278,8 +278,8 @@ mod tests {
 
     #[test]
     fn each_phase_has_the_right_signer_links_and_bundle() {
-        use Manner::{Careful, Compromised, Reversed};
         use Phase::{Prepared, Reissuing, Retiring, Trusting, Withdrawing};
+        use RotationMode::{Careful, Compromised, Reversed};
         let earlier = &["a", "b", "c"][..];
         for (change, signer, links, bundle) in [
             (None, (OLD, "old"), earlier, "old"),
@@ -312,7 +312,7 @@ mod tests {
         let tokens = [one(Kind::WorkerToken), one(Kind::ManagerToken)];
         let (still, first) = (cluster(None), (SealedAt::Root(Generation(1)), Kind::RootKey, 1));
         assert_eq!(places(&still), [&[first][..], &tokens].concat());
-        let mut changing = cluster(Some((Manner::Careful, Phase::Trusting)));
+        let mut changing = cluster(Some((RotationMode::Careful, Phase::Trusting)));
         let next = (SealedAt::Root(NEW), Kind::RootKey, 2);
         assert_eq!(places(&changing), [&[first, next][..], &tokens].concat());
         for (generation, nonce) in [(1, Some(0)), (2, Some(9)), (3, None)] {

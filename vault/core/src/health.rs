@@ -9,7 +9,7 @@ use coffer_pki::validity::Validity;
 
 use crate::audit::{Finding, Loss, SinkFacts};
 use crate::cluster::backups::Backups;
-use crate::cluster::clocks::{Difference, against_most};
+use crate::cluster::clocks::{ClockOffset, relative_to_median};
 use crate::id::NodeId;
 use crate::limits::{
     BACKUPS_WANTED_AFTER_SECS, CERTIFICATE_WARN_SECS, CLOCK_BAD_NS, CLOCK_WARN_NS,
@@ -21,6 +21,7 @@ use crate::node::peer_set::Exclusion;
 use crate::schedule::ServiceTroubles;
 use crate::state::DeliveryTroubles;
 use crate::time::Timestamp;
+use crate::time::approximate;
 
 /// The prefix of the missing-leader warning. The CLI matches on this text.
 pub const NO_LEADER: &str = "there is no leader";
@@ -46,7 +47,7 @@ pub struct ManagerFacts {
     /// The lifetime of its certificate, or the currently configured lifetime if that is shorter.
     pub certificate_lifetime_secs: u64,
     /// Its clock offset from the reporting manager, or `None` if not yet measured.
-    pub clock: Option<Difference>,
+    pub clock: Option<ClockOffset>,
     pub node: Option<NodeId>,
 }
 
@@ -121,7 +122,7 @@ pub struct Facts {
     pub services: ServiceTroubles,
     pub delivery: DeliveryTroubles,
     /// The other managers' `own_warnings`, about problems that only they can see.
-    pub told: Vec<Warning>,
+    pub peer_warnings: Vec<Warning>,
 }
 
 /// Facts about this manager's TLS listener for the Docker API.
@@ -154,7 +155,7 @@ impl StoredCertificate {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Warning {
     pub text: String,
-    pub cure: String,
+    pub hint: String,
     /// Whether the cluster counts as unhealthy, because something is broken or about to break.
     pub is_urgent: bool,
 }
@@ -176,7 +177,7 @@ pub fn warnings(facts: &Facts) -> Vec<Warning> {
     services(&facts.services, &mut all);
     delivery::warn(&facts.delivery, &mut all);
     let mut own = own_warnings(facts);
-    own.extend(facts.told.iter().cloned());
+    own.extend(facts.peer_warnings.iter().cloned());
     own.sort_by(|one, other| one.text.cmp(&other.text));
     own.dedup();
     all.append(&mut own);
@@ -195,8 +196,8 @@ pub fn own_warnings(facts: &Facts) -> Vec<Warning> {
     all
 }
 
-fn warning(is_urgent: bool, text: impl Into<String>, cure: impl Into<String>) -> Warning {
-    Warning { text: text.into(), cure: cure.into(), is_urgent }
+fn warning(is_urgent: bool, text: impl Into<String>, hint: impl Into<String>) -> Warning {
+    Warning { text: text.into(), hint: hint.into(), is_urgent }
 }
 
 fn resources(facts: &Facts, all: &mut Vec<Warning>) {
@@ -275,7 +276,7 @@ fn certificates(facts: &Facts, all: &mut Vec<Warning>) {
                 if left == 0 {
                     format!("the certificate of manager {name} has expired")
                 } else {
-                    format!("the certificate of manager {name} expires in {} days", left / 86_400)
+                    format!("the certificate of manager {name} expires in {}", approximate(left))
                 },
                 format!("check the cofferd log on {name}"),
             ));
@@ -288,7 +289,7 @@ fn certificates(facts: &Facts, all: &mut Vec<Warning>) {
             if left == 0 {
                 "the root certificate has expired".to_owned()
             } else {
-                format!("the root certificate expires in {} days", left / 86_400)
+                format!("the root certificate expires in {}", approximate(left))
             },
             "rotate it: coffer swarm ca --rotate",
         ));
@@ -331,7 +332,7 @@ fn backups(facts: &Facts, all: &mut Vec<Warning>) {
 fn audit(facts: &Facts, all: &mut Vec<Warning>) {
     for finding in facts.audit_findings.iter().filter(|one| one.is_recent(facts.now_secs)) {
         let (name, log, loss) = (&finding.hostname, finding.log.name(), finding.loss);
-        let cure = match loss {
+        let hint = match loss {
             Loss::Dropped(_) => {
                 "see why: coffer audit --call audit; if the log ran out of space, raise --audit-max-bytes"
             }
@@ -339,7 +340,7 @@ fn audit(facts: &Facts, all: &mut Vec<Warning>) {
                 "unless you did this, treat the machine as compromised; to see the other managers' copies, run: coffer audit --since 7d"
             }
         };
-        all.push(warning(false, format!("the audit log '{log}' of manager {name} {loss}"), cure));
+        all.push(warning(false, format!("the audit log '{log}' of manager {name} {loss}"), hint));
     }
 }
 
@@ -359,7 +360,9 @@ fn api(name: &str, facts: &ApiFacts, all: &mut Vec<Warning>) {
     if let Some(trouble) = &facts.trouble {
         all.push(warning(
             false,
-            format!("manager {name} cannot load the --tls-ca, --tls-cert and --tls-key files: {trouble}"),
+            format!(
+                "manager {name} cannot load the --tls-ca, --tls-cert and --tls-key files: {trouble}"
+            ),
             "fix the files; they are reloaded automatically",
         ));
     }
@@ -453,8 +456,8 @@ fn day(secs: u64) -> String {
 fn clocks(facts: &Facts, all: &mut Vec<Warning>) {
     let known = facts.managers.iter().enumerate();
     let known = known.filter_map(|(place, one)| Some((place, one.clock?)));
-    let known: BTreeMap<usize, Difference> = known.collect();
-    for (place, off) in against_most(&known) {
+    let known: BTreeMap<usize, ClockOffset> = known.collect();
+    for (place, off) in relative_to_median(&known) {
         let Some(manager) = facts.managers.get(place) else { continue };
         if off.at_least_ns() < CLOCK_WARN_NS {
             continue;
@@ -477,7 +480,7 @@ fn clocks(facts: &Facts, all: &mut Vec<Warning>) {
 }
 
 /// Formats an offset in seconds, with one decimal place.
-fn seconds(off: Difference) -> String {
+fn seconds(off: ClockOffset) -> String {
     let tenths = off.ahead_ns.unsigned_abs().div_euclid(100_000_000);
     format!("{}.{}", tenths.div_euclid(10), tenths.rem_euclid(10))
 }

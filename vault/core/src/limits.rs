@@ -78,7 +78,7 @@ pub const ISSUER_FIELD_BYTES_MAX: usize = 255;
 /// unauthenticated clients.
 pub const ISSUER_CA_BYTES_MAX: usize = 16 << 10;
 /// The maximum size of an issuer's key set or discovery document.
-pub const ISSUER_ANSWER_BYTES_MAX: usize = 256 << 10;
+pub const ISSUER_RESPONSE_BYTES_MAX: usize = 256 << 10;
 /// The maximum number of claims in one login.
 pub const LOGIN_CLAIMS_MAX: usize = 8;
 /// The maximum length of a claim name, claim value or provider group. This is the OpenID Connect
@@ -360,7 +360,7 @@ pub const AUDIT_CALL_KIB: usize = 512;
 pub const STRANGERS_MAX: usize = 128;
 /// The maximum lifetime of an unauthenticated connection. Issuing a certificate may have to wait
 /// for an election or an external CA.
-pub const STRANGER_STAYS_MAX: Duration = Duration::from_secs(30);
+pub const STRANGER_CONNECTION_TTL: Duration = Duration::from_secs(30);
 /// The maximum number of concurrent calls on an unauthenticated connection.
 pub const STRANGER_CALLS_MAX: u32 = 4;
 /// The maximum message size on an unauthenticated connection. A certificate request is under 5 KiB.
@@ -374,7 +374,7 @@ pub const CALLER_QUOTA_KIB: usize = 64 * 1024;
 /// data.
 pub const CALL_KIB: usize = 64;
 /// The timeout for receiving a complete message from a caller that has a quota.
-pub const MESSAGE_PATIENCE: Duration = Duration::from_secs(30);
+pub const MESSAGE_RECEIVE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Milliseconds of silence after which a manager counts as down.
 pub const MANAGER_SILENT_MS: u64 = 3_000;
 /// The number of renewals allowed per node in each window, far more than root CA rotations need.
@@ -397,7 +397,7 @@ pub const LOCKED_CALLS_KEPT: usize = 1_000;
 pub const KEY_AFTER_LOCK_DELAY: Duration = Duration::from_secs(4);
 /// How long a command waits for the managers to lock their disks. Locking continues after the
 /// timeout.
-pub const LOCK_PATIENCE: Duration = Duration::from_secs(30);
+pub const DISK_LOCK_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long the same command waits for unresponsive managers, which may be down or locked.
 pub const LOCK_SILENCE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The maximum number of disk keys per manager. Enabling autolock adds one, and older keys are kept
@@ -409,7 +409,7 @@ pub const BACKUPS_WANTED_AFTER_SECS: u64 = 86_400;
 /// How long a root CA rotation waits for an unresponsive node. This is longer than a restart takes.
 pub const ROOT_GRACE_SECS: u64 = 30;
 /// The timeout for each external CA URL to issue a certificate, as in Swarm.
-pub const EXTERNAL_CA_PATIENCE: Duration = Duration::from_secs(5);
+pub const EXTERNAL_CA_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long before expiry to warn about a certificate stored in a secret or config. Short-lived
 /// certificates use a quarter of their lifetime instead, since most are renewed with a third left.
 pub const STORED_CERTIFICATE_WARN_SECS: u64 = 30 * 86_400;
@@ -425,10 +425,10 @@ pub const LEADER_SILENT_MS: u64 = 2_000;
 pub const HEALTH_READ_TIMEOUT: Duration = Duration::from_millis(LEADER_SILENT_MS);
 /// How long a status request waits for the other managers' reports, far longer than they normally
 /// need.
-pub const REPORT_PATIENCE: Duration = Duration::from_secs(1);
+pub const PEER_REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long those reports are cached, since a metrics scraper and an operator may ask at the same
 /// time.
-pub const REPORT_KNOWN_FOR: Duration = Duration::from_secs(1);
+pub const REPORT_CACHE_TTL: Duration = Duration::from_secs(1);
 /// The maximum number of warnings accepted from another manager, and the maximum length of each
 /// line. Both are several times what is needed.
 pub const REPORT_WARNINGS_MAX: usize = 100;
@@ -469,14 +469,14 @@ pub const BACKUP_FAILURE_BYTES_MAX: usize = 512;
 /// interval.
 pub const BACKUP_RETRY_SECS: u64 = 30;
 /// The timeout for taking one backup, many times what the largest state needs on a slow disk.
-pub const BACKUP_TAKES_SECS_MAX: u64 = 1_800;
+pub const BACKUP_TIMEOUT_SECS: u64 = 1_800;
 /// The minimum time that a backup must be overdue to trigger an urgent warning.
 pub const BACKUP_LATE_SECS: u64 = 600;
 /// How often a manager polls the others' clocks. This catches a drifting clock well before it
 /// exceeds the limits.
-pub const CLOCK_ASK_EVERY: Duration = Duration::from_secs(5);
+pub const CLOCK_POLL_INTERVAL: Duration = Duration::from_secs(5);
 /// How long a clock measurement stays valid.
-pub const CLOCK_KNOWN_FOR: Duration = Duration::from_secs(30);
+pub const CLOCK_OFFSET_TTL: Duration = Duration::from_secs(30);
 /// The clock offset that triggers a warning. NTP stays far below this.
 pub const CLOCK_WARN_NS: u64 = 1_000_000_000;
 /// The clock offset at which the warning becomes urgent. It is twice what a timestamp may run
@@ -484,7 +484,7 @@ pub const CLOCK_WARN_NS: u64 = 1_000_000_000;
 pub const CLOCK_BAD_NS: u64 = 10_000_000_000;
 /// The longest interval between checks for certificate renewal, since clocks get adjusted and
 /// machines sleep.
-pub const RENEW_LOOK_EVERY: Duration = Duration::from_hours(1);
+pub const RENEW_CHECK_INTERVAL: Duration = Duration::from_hours(1);
 /// The retry delay after a renewal failed or could not be decided yet.
 pub const RENEW_RETRY: Duration = Duration::from_secs(5);
 /// How far a manager's clock may be ahead of the others when it issues a certificate. This is half
@@ -495,9 +495,9 @@ pub const RENEW_AHEAD_MAX_NS: u64 = 1_800_000_000_000;
 pub const JOIN_CLOCKS_APART_SECS_MAX: u64 = 1_800;
 
 /// How often a node checks that its Docker Engine is responding.
-pub const ENGINE_ASK_EVERY: Duration = Duration::from_secs(2);
+pub const ENGINE_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// The timeout for that check. An engine that is slower than this is effectively stuck.
-pub const ENGINE_ANSWER_MAX: Duration = Duration::from_secs(5);
+pub const ENGINE_RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long an engine can be unresponsive before it stops getting containers. Most restart faster
 /// than this.
 pub const ENGINE_SILENT: Duration = Duration::from_secs(5);
@@ -536,7 +536,7 @@ pub const WORKER_CALL_MAX: Duration = Duration::from_secs(5);
 /// The initial retry delay when a worker cannot reach any manager, as in Swarm.
 pub const SESSION_RETRY_FIRST: Duration = Duration::from_millis(100);
 /// The maximum retry delay, as in Swarm.
-pub const SESSION_RETRY_MOST: Duration = Duration::from_secs(8);
+pub const SESSION_RETRY_MAX: Duration = Duration::from_secs(8);
 /// The maximum size of the machine labels that a worker reports. Every manager keeps each node's
 /// record in memory.
 pub const MACHINE_LABEL_BYTES_MAX: usize = 4 * 1024;
@@ -554,18 +554,18 @@ pub const SPLICE_STALLS_MAX: Duration = Duration::from_secs(10);
 /// key rollovers.
 pub const MANAGER_LIST_BYTES_MAX: usize = 64 * 1024;
 /// The maximum number of managers that a worker is sent and remembers.
-pub const MANAGERS_TOLD_MAX: usize = 64;
+pub const MANAGERS_LISTED_MAX: usize = 64;
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    const TOLD: &str = include_str!("../../../docs/reference/limits.md");
+    const LIMITS_DOC: &str = include_str!("../../../docs/reference/limits.md");
 
     #[test]
     fn documented_limits_match_the_constants() {
         let (kib, mib, day) = (1 << 10, 1 << 20, 86_400);
-        for (row, value, told) in [
+        for (row, value, documented) in [
             ("name of a secret", NAME_BYTES_MAX, 64),
             ("name of a service", SERVICE_NAME_BYTES_MAX, 63),
             ("labels of one object", LABEL_BYTES_MAX / kib, 256),
@@ -576,9 +576,9 @@ mod tests {
             ("list of a container", CONTAINER_ENTRIES_MAX, 100),
             ("preferences of a service", PLACEMENTS_MAX, 100),
         ] {
-            let line = TOLD.lines().find(|line| line.contains(row)).unwrap();
+            let line = LIMITS_DOC.lines().find(|line| line.contains(row)).unwrap();
             let number: String = line.chars().filter(char::is_ascii_digit).collect();
-            assert!(value == told && number.starts_with(&told.to_string()), "{line}");
+            assert!(value == documented && number.starts_with(&documented.to_string()), "{line}");
         }
         assert_eq!((RETURN_SECS / day, TOKEN_TTL_SECS_MAX / day), (30, 3_650));
     }

@@ -101,7 +101,7 @@ pub struct Machine {
 
 /// A node's self-reported placement attributes, as confirmed by an operator.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Confirmed {
+pub struct ConfirmedAttributes {
     pub hostname: String,
     /// The engine labels.
     pub labels: Labels,
@@ -109,7 +109,7 @@ pub struct Confirmed {
 
 /// The description that a worker sends when it connects.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Described {
+pub struct WorkerDescription {
     pub hostname: String,
     pub engine_version: String,
     /// The highest feature level that the worker supports.
@@ -132,7 +132,7 @@ pub enum DescriptionError {
     Labels(#[from] LabelsError),
 }
 
-impl Described {
+impl WorkerDescription {
     /// Adds the engine labels, after checking that the description is within its size limits and
     /// cannot inject log lines.
     pub fn with_labels(
@@ -154,7 +154,7 @@ impl Described {
     }
 
     /// Returns whether a node's record already matches this description.
-    pub fn is_known_of(&self, node: &Node) -> bool {
+    pub fn matches_record(&self, node: &Node) -> bool {
         (&node.hostname, &node.engine_version, node.level, &node.machine)
             == (&self.hostname, &self.engine_version, self.level, &self.machine)
     }
@@ -207,7 +207,7 @@ pub struct Node {
     pub machine: Machine,
     /// `None` as long as the node reports the same attributes that were initially trusted without
     /// confirmation. An empty hostname means that nothing was ever confirmed.
-    pub confirmed: Option<Confirmed>,
+    pub confirmed: Option<ConfirmedAttributes>,
     /// `None` for a node that runs `cofferd`.
     pub engine: Option<Engine>,
     pub trust: NodeTrust,
@@ -225,29 +225,31 @@ impl Node {
     }
 
     /// Returns the placement attributes that the node currently reports.
-    pub fn said(&self) -> Confirmed {
-        Confirmed { hostname: self.hostname.clone(), labels: self.machine.labels.clone() }
+    pub fn reported(&self) -> ConfirmedAttributes {
+        ConfirmedAttributes { hostname: self.hostname.clone(), labels: self.machine.labels.clone() }
     }
 
     /// Returns whether all of the node's self-reported placement attributes are confirmed.
     pub fn is_confirmed(&self) -> bool {
-        let is_its = |known: &Confirmed| !known.hostname.is_empty() && *known == self.said();
+        let is_its =
+            |known: &ConfirmedAttributes| !known.hostname.is_empty() && *known == self.reported();
         self.confirmed.as_ref().is_none_or(is_its)
     }
 
     /// Returns whether the node's hostname is confirmed.
     pub fn has_confirmed_hostname(&self) -> bool {
-        let is_its =
-            |known: &Confirmed| !known.hostname.is_empty() && known.hostname == self.hostname;
+        let is_its = |known: &ConfirmedAttributes| {
+            !known.hostname.is_empty() && known.hostname == self.hostname
+        };
         self.confirmed.as_ref().is_none_or(is_its)
     }
 
     /// Returns whether an engine label's value, or its absence, is confirmed.
     pub fn has_confirmed_label(&self, key: &str) -> bool {
-        let is_its = |known: &Confirmed| {
-            let (known_label, said) =
+        let is_its = |known: &ConfirmedAttributes| {
+            let (known_label, reported) =
                 (known.labels.as_map().get(key), self.machine.labels.as_map());
-            !known.hostname.is_empty() && known_label == said.get(key)
+            !known.hostname.is_empty() && known_label == reported.get(key)
         };
         self.confirmed.as_ref().is_none_or(is_its)
     }
@@ -274,14 +276,18 @@ mod tests {
             ("a\n", bytes, Some(DescriptionError::Text)),
             ("a", bytes, Some(DescriptionError::LabelBytes { bytes })),
         ] {
-            let said = Described {
+            let reported = WorkerDescription {
                 hostname: "host".to_owned(),
                 engine_version: String::new(),
                 level: Level::FIRST,
                 machine: Machine { os: os.to_owned(), ..Machine::default() },
             };
             let labels = BTreeMap::from([("key".to_owned(), "v".repeat(label_bytes - 3))]);
-            assert_eq!(said.with_labels(labels).err(), refused, "{os:?} and {label_bytes} bytes");
+            assert_eq!(
+                reported.with_labels(labels).err(),
+                refused,
+                "{os:?} and {label_bytes} bytes"
+            );
         }
     }
 }

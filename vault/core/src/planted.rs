@@ -96,7 +96,7 @@ static LEVEL: OnceLock<u32> = OnceLock::new();
 
 /// Makes this process act as a later version that supports `level`. Label updates are treated as
 /// having been introduced at that level.
-pub fn know(level: u32) {
+pub fn simulate_level(level: u32) {
     LEVEL.get_or_init(|| level);
 }
 

@@ -5,11 +5,11 @@
 
 mod history;
 mod job;
-mod place;
+mod placement;
 mod rejected;
+mod resources;
 mod restart;
 mod rollout;
-mod room;
 mod trouble;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -24,11 +24,11 @@ use crate::state::State;
 use crate::state::command::{NewTask, TaskChange};
 use crate::time::Timestamp;
 pub use job::JobProgress;
-use place::{Load, Standing, choose, standing};
-pub use place::{runs_tasks, wanted_tasks};
-use rejected::{Rejecting, Row};
-use rollout::{Grounds, Rollout};
-use room::Taken;
+use placement::{Load, NodeEligibility, choose, eligibility};
+pub use placement::{runs_tasks, wanted_tasks};
+use rejected::{RejectingNodes, RejectionStreak};
+use resources::Reservations;
+use rollout::{ReplacementReasons, Rollout};
 pub use trouble::{ServiceTroubles, troubles};
 
 /// The task changes to make now, and when to run the scheduler again if nothing else triggers it.
@@ -52,8 +52,8 @@ pub fn plan(state: &State, now: Timestamp, fresh: &mut dyn FnMut() -> TaskId) ->
         fresh,
         nodes: state.nodes().filter(takes).collect(),
         load: Load::of(live.map(|task| task.node)),
-        taken: Taken::of(state),
-        rejecting: Rejecting::of(state, now),
+        taken: Reservations::of(state),
+        rejecting: RejectingNodes::of(state, now),
         plan: Plan::default(),
     };
     // `None` stands for all services that were removed.
@@ -81,7 +81,7 @@ fn first_in_plan(state: &State, count: usize) -> usize {
 
 /// Returns whether a new secret or config version could require replacing tasks, rather than just
 /// updating their files.
-pub fn is_about_values(state: &State) -> bool {
+pub fn depends_on_values(state: &State) -> bool {
     let has_engines = state.nodes().any(|node| node.engine.is_some());
     state.services().iter().any(|service| match service.spec.task.follow {
         Follow::Restart => true,
@@ -94,12 +94,12 @@ pub fn is_about_values(state: &State) -> bool {
 /// are needed.
 pub fn obstacle(state: &State, service: &Service) -> Option<String> {
     if !service.spec.is_job() {
-        return place::obstacle(state, service, wanted_tasks(state, service));
+        return placement::obstacle(state, service, wanted_tasks(state, service));
     }
     let progress = JobProgress::of(state, service);
     let to_run = progress.to_run(&service.spec);
     let is_over = progress.wanted > 0 && to_run == 0;
-    place::obstacle(state, service, to_run).filter(|_| !is_over)
+    placement::obstacle(state, service, to_run).filter(|_| !is_over)
 }
 
 /// A position for one task, identified by a number or, for a global service, by a node.
@@ -129,8 +129,8 @@ struct Planner<'a> {
     /// The nodes that accept new tasks.
     nodes: Vec<&'a Arc<Node>>,
     load: Load,
-    taken: Taken,
-    rejecting: Rejecting,
+    taken: Reservations,
+    rejecting: RejectingNodes,
     plan: Plan,
 }
 
@@ -146,7 +146,7 @@ impl<'a> Planner<'a> {
         let mut rollout = Rollout::of(service, grounds, &slots, self.now);
         if let Some(turn) = rollout.turn {
             let since = service.update.as_ref().map_or(0, |update| update.since);
-            self.push(TaskChange::Turn(service.id, since, turn));
+            self.push(TaskChange::UpdateTransition(service.id, since, turn));
         }
         rollout.wake_at.into_iter().for_each(|at| self.wake(at));
         for slot in &slots {
@@ -154,9 +154,9 @@ impl<'a> Planner<'a> {
         }
     }
 
-    fn grounds(&self, service: &Service, slots: &[Slot<'_>]) -> Grounds {
+    fn grounds(&self, service: &Service, slots: &[Slot<'_>]) -> ReplacementReasons {
         let (task, placement) = (&service.spec.task, &service.spec.placement);
-        let held = || (self.state.to_be_held(task), self.state.values_changed_at(task));
+        let held = || (self.state.initial_versions(task), self.state.values_changed_at(task));
         // Our own nodes update a task's values in place, but a task on a stock engine must be
         // replaced.
         let tasks = || slots.iter().flat_map(|slot| &slot.tasks);
@@ -168,10 +168,12 @@ impl<'a> Planner<'a> {
         let mut misfits = BTreeSet::new();
         if !placement.constraints.is_empty() || !placement.platforms.is_empty() {
             let tasks = slots.iter().flat_map(|slot| &slot.tasks);
-            let found = tasks.filter(|task| self.standing(service, task.node) == Standing::Misfits);
+            let found = tasks.filter(|task| {
+                self.eligibility_for(service, task.node) == NodeEligibility::Unsuitable
+            });
             misfits.extend(found.map(|task| task.id));
         }
-        Grounds { held: follows.then(held), live, misfits }
+        ReplacementReasons { held: follows.then(held), live, misfits }
     }
 
     /// Returns the slots that should have a task, and discards the tasks in all other slots.
@@ -188,7 +190,7 @@ impl<'a> Planner<'a> {
             let node = spec.is_global().then_some(task.node);
             // A job keeps its tasks on an unavailable node. Otherwise it would run there again.
             let stays = || {
-                self.standing(service, task.node) == Standing::Keeps
+                self.eligibility_for(service, task.node) == NodeEligibility::Keeps
                     || spec.is_job() && self.state.node(task.node).is_some()
             };
             if let Some(tasks) = places.get_mut(&(task.slot, node)) {
@@ -206,9 +208,9 @@ impl<'a> Planner<'a> {
         slots.collect()
     }
 
-    fn standing(&self, service: &Service, node: NodeId) -> Standing {
+    fn eligibility_for(&self, service: &Service, node: NodeId) -> NodeEligibility {
         let node = self.state.node(node).map(Arc::as_ref);
-        standing(node, Some(&service.spec), self.now)
+        eligibility(node, Some(&service.spec), self.now)
     }
 
     fn slot(
@@ -219,7 +221,7 @@ impl<'a> Planner<'a> {
         own: &mut Load,
     ) {
         self.trim(service, &slot.tasks);
-        let (staying, is_ending) = self.sort_out(service, slot);
+        let (staying, is_ending) = self.classify_tasks(service, slot);
         let Some((newest, older)) = staying.split_last() else {
             // Start the next task only after the previous ones have stopped.
             if !is_ending {
@@ -250,23 +252,25 @@ impl<'a> Planner<'a> {
 
     /// Returns the tasks that should keep running on their nodes, and whether any others are still
     /// stopping.
-    fn sort_out(&mut self, service: &Service, slot: &Slot<'a>) -> (Vec<&'a Arc<Task>>, bool) {
+    fn classify_tasks(&mut self, service: &Service, slot: &Slot<'a>) -> (Vec<&'a Arc<Task>>, bool) {
         let (mut staying, mut is_ending) = (Vec::new(), false);
         for task in slot.live() {
-            match self.standing(service, task.node) {
-                Standing::Gone => self.push(TaskChange::Orphan(task.id)),
+            match self.eligibility_for(service, task.node) {
+                NodeEligibility::Gone => self.push(TaskChange::Orphan(task.id)),
                 // If the node comes back, it will stop the task.
-                Standing::Lost => self.desire(task, TaskState::Shutdown),
-                Standing::Releases => {
+                NodeEligibility::Lost => self.desire(task, TaskState::Shutdown),
+                NodeEligibility::Draining => {
                     self.desire(task, TaskState::Shutdown);
                     is_ending = true;
                 }
-                Standing::Takes | Standing::Keeps | Standing::Misfits
+                NodeEligibility::Accepts | NodeEligibility::Keeps | NodeEligibility::Unsuitable
                     if task.desired > TaskState::Running =>
                 {
                     is_ending = true;
                 }
-                Standing::Takes | Standing::Keeps | Standing::Misfits => staying.push(task),
+                NodeEligibility::Accepts | NodeEligibility::Keeps | NodeEligibility::Unsuitable => {
+                    staying.push(task)
+                }
             }
         }
         (staying, is_ending)
@@ -289,14 +293,19 @@ impl<'a> Planner<'a> {
     /// Creates a slot's next task if the restart policy allows it now. Returns whether it did.
     fn fill(&mut self, service: &Service, slot: &Slot<'_>, own: &mut Load) -> bool {
         let last = slot.tasks.last().filter(|task| task.status.state.has_ended());
-        let row = Row::of(&slot.tasks);
+        let row = RejectionStreak::of(&slot.tasks);
         let attempt = last.map_or(Some(0), |last| self.attempt_after(service, last, &row));
         attempt.is_some_and(|attempt| self.create(service, slot, attempt, &row, own))
     }
 
     /// Returns the next restart attempt number, or `None` if the task should not be restarted yet
     /// or at all.
-    fn attempt_after(&mut self, service: &Service, last: &Task, row: &Row) -> Option<u32> {
+    fn attempt_after(
+        &mut self,
+        service: &Service,
+        last: &Task,
+        row: &RejectionStreak,
+    ) -> Option<u32> {
         self.desire(last, TaskState::Shutdown);
         // The spec has changed, so the restart policy for the old task does not apply.
         if last.spec_index != service.spec_index {
@@ -316,7 +325,7 @@ impl<'a> Planner<'a> {
         service: &Service,
         slot: &Slot<'_>,
         attempt: u32,
-        row: &Row,
+        row: &RejectionStreak,
         own: &mut Load,
     ) -> bool {
         if self.is_full() {
@@ -358,7 +367,7 @@ impl<'a> Planner<'a> {
     /// Stops a task, and deletes it once it is no longer running.
     fn discard(&mut self, task: &Task) {
         let node = self.state.node(task.node).map(Arc::as_ref);
-        let is_gone = || standing(node, None, self.now) == Standing::Gone;
+        let is_gone = || eligibility(node, None, self.now) == NodeEligibility::Gone;
         if task.status.state.has_ended() {
             self.push(TaskChange::Forget(task.id));
         } else if is_gone() {

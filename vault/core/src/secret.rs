@@ -79,7 +79,7 @@ pub struct VersionLimitError(u32);
 
 impl VersionLimit {
     /// The highest allowed limit.
-    pub(crate) const MOST: Self = Self(100);
+    pub(crate) const MAX: Self = Self(100);
 
     /// Accepts a limit from 1 to 100.
     pub fn parse(versions: u32) -> Result<Self, VersionLimitError> {
@@ -96,7 +96,7 @@ impl VersionLimit {
 
 impl Default for VersionLimit {
     fn default() -> Self {
-        Self::parse(VERSIONS_KEPT_DEFAULT).unwrap_or(Self::MOST)
+        Self::parse(VERSIONS_KEPT_DEFAULT).unwrap_or(Self::MAX)
     }
 }
 
@@ -170,7 +170,7 @@ impl Versioned {
     }
 
     /// Returns the number of the version that canary tasks read instead of the current one.
-    pub fn tried(&self) -> Option<u32> {
+    pub fn canary_version(&self) -> Option<u32> {
         self.pending().filter(|_| self.canary > 0).map(|version| version.number)
     }
 
@@ -193,12 +193,12 @@ impl Versioned {
     }
 
     /// Records the labels that have moved since `before`, at log index `index`. This is idempotent.
-    pub(crate) fn note_moves(&mut self, before: &Self, index: u64) {
+    pub(crate) fn record_moves(&mut self, before: &Self, index: u64) {
         // For canary tasks, `current` resolved to the pending version.
-        let tried = before
-            .tried()
-            .filter(|number| ![self.tried(), Some(self.current())].contains(&Some(*number)));
-        if let Some(number) = tried {
+        let canary_version = before.canary_version().filter(|number| {
+            ![self.canary_version(), Some(self.current())].contains(&Some(*number))
+        });
+        if let Some(number) = canary_version {
             self.moves.insert(Move { label: VersionLabel::current(), number, index });
         }
         let gone =
@@ -294,7 +294,7 @@ mod tests {
         for (versions, fits) in [(0, false), (1, true), (100, true), (101, false)] {
             assert_eq!(VersionLimit::parse(versions).is_ok(), fits, "{versions}");
         }
-        assert_eq!(VersionLimit::parse(VERSIONS_KEPT_MAX), Ok(VersionLimit::MOST));
+        assert_eq!(VersionLimit::parse(VERSIONS_KEPT_MAX), Ok(VersionLimit::MAX));
         assert_eq!(VersionLimit::default().versions(), VERSIONS_KEPT_DEFAULT);
     }
 }

@@ -52,12 +52,12 @@ pub use placement::{Attribute, Constraint, Placement, PlacementError, Platform, 
 pub use restart::{RestartCondition, RestartPolicy};
 pub use signal::{Signal, SignalError};
 pub use start::Start;
-pub use target::PlaceError;
+pub use target::TargetPathError;
 pub use task_spec::{
-    Delivery, Follow, GivenFile, Grant, GrantError, Hostname, Purpose, REGISTRY_AUTH_OF, RunAs,
-    SecretUpdate, Stop, TaskSpec, TaskSpecError, Workdir,
+    Delivery, Follow, Grant, GrantError, Hostname, Purpose, REGISTRY_AUTH_OF, RawFileOptions,
+    RunAs, SecretUpdate, Stop, TaskSpec, TaskSpecError, Workdir,
 };
-pub use unnamed::name_for_unnamed;
+pub use unnamed::random_service_name;
 pub use update::{Cause, FailureAction, Order, PERMILLE, Progress, Update, UpdateRules};
 pub use variable::VariableError;
 pub use word::Word;
@@ -86,8 +86,10 @@ pub enum SpecError {
     )]
     CommandMissing,
     #[error(transparent)]
-    Place(#[from] PlaceError),
-    #[error("--isolation strict only applies to commands, because a container's user is determined by its image")]
+    Place(#[from] TargetPathError),
+    #[error(
+        "--isolation strict only applies to commands, because a container's user is determined by its image"
+    )]
     StrictImage,
     #[error(transparent)]
     Container(#[from] ContainerError),
@@ -109,7 +111,9 @@ pub enum SpecError {
         "invalid target {path} for {class} {name}: /run/secrets is reserved for secrets and /run/configs for configs, and both must be written exactly that way"
     )]
     LinkAmongFiles { class: Class, name: SecretName, path: String },
-    #[error("command and environment are too large: {bytes} bytes, the limit is {COMMAND_BYTES_MAX}")]
+    #[error(
+        "command and environment are too large: {bytes} bytes, the limit is {COMMAND_BYTES_MAX}"
+    )]
     CommandTooLong { bytes: usize },
     #[error("too many {what}: {count}, the limit is {SERVICE_ENTRIES_MAX}")]
     EntriesTooMany { what: &'static str, count: usize },
@@ -128,7 +132,7 @@ pub enum SpecError {
     #[error("health check durations must be at least 1 ms, and retries must be at least 1")]
     HealthTimes,
     #[error("the maximum failure ratio must be a number from 0 to 1")]
-    Share,
+    FailureRatio,
     #[error(
         "these options need an image: a command can have --limit-memory, --limit-cpu and --limit-pids, but no entry point, mounts, networks, ports, reservations, ulimits or capabilities"
     )]
@@ -188,13 +192,13 @@ impl ServiceSpec {
         if let Some((what, count)) = most {
             return Err(SpecError::EntriesTooMany { what, count });
         }
-        self.task.refuse_unfit()?;
-        self.refuse_long_times()?;
+        self.task.validate()?;
+        self.validate_durations()?;
         if self.replicas > REPLICAS_MAX {
             return Err(SpecError::ReplicasTooMany { asked: self.replicas });
         }
         if [self.update, self.rollback].iter().any(|rules| rules.failures_permille > PERMILLE) {
-            return Err(SpecError::Share);
+            return Err(SpecError::FailureRatio);
         }
         if self.is_job() && [self.update, self.rollback] != [UpdateRules::default(); 2] {
             return Err(SpecError::JobRollout);
@@ -246,7 +250,7 @@ impl ServiceSpec {
     /// Returns whether a node may receive the service's secrets. It may not if it only matches the
     /// placement through self-reported attributes.
     pub fn trusts(&self, node: &Node) -> bool {
-        !self.task.reads_secrets() || self.placement.is_confirmed_of(node)
+        !self.task.reads_secrets() || self.placement.is_confirmed_for(node)
     }
 
     /// Returns whether a node can run this kind of task. Commands run on any Coffer node, and
@@ -259,7 +263,7 @@ impl ServiceSpec {
         }
     }
 
-    fn refuse_long_times(&self) -> Result<(), SpecError> {
+    fn validate_durations(&self) -> Result<(), SpecError> {
         let health = self.task.health.as_ref();
         let of_health = |time: fn(&Health) -> u64| health.map_or(0, time);
         let times = [
@@ -273,10 +277,7 @@ impl ServiceSpec {
             ("the health check interval", of_health(|health| health.interval_ns)),
             ("the health check timeout", of_health(|health| health.timeout_ns)),
             ("the health check start period", of_health(|health| health.start_period_ns)),
-            (
-                "the health check start interval",
-                of_health(|health| health.start_interval_ns),
-            ),
+            ("the health check start interval", of_health(|health| health.start_interval_ns)),
         ];
         match times.into_iter().find(|(_, ns)| *ns > SERVICE_TIME_NS_MAX) {
             Some((what, ns)) => Err(SpecError::TimeTooLong { what, secs: ns / 1_000_000_000 }),
@@ -317,7 +318,7 @@ impl TaskSpec {
         grants.fold(u64::try_from(bytes).unwrap_or(u64::MAX), u64::saturating_add)
     }
 
-    fn refuse_unfit(&self) -> Result<(), SpecError> {
+    fn validate(&self) -> Result<(), SpecError> {
         if self.image.is_none() && self.command.first().is_none_or(String::is_empty) {
             return Err(SpecError::CommandMissing);
         }
@@ -341,29 +342,29 @@ impl TaskSpec {
         if self.grants.len() > GRANTS_MAX {
             return Err(SpecError::GrantsTooMany { count: self.grants.len() });
         }
-        self.grants.iter().try_for_each(Grant::refuse_unfit)?;
-        self.refuse_variables()?;
-        self.health.as_ref().map_or(Ok(()), Health::refuse_unfit)?;
-        ContainerOptions::limited(self.limits).refuse_unfit()?;
+        self.grants.iter().try_for_each(Grant::validate)?;
+        self.validate_variables()?;
+        self.health.as_ref().map_or(Ok(()), Health::validate)?;
+        ContainerOptions::limited(self.limits).validate()?;
         if let Some(image) = &self.image {
             if self.limits != Limits::default() {
                 return Err(SpecError::ForCommands);
             }
-            image.options.refuse_unfit()?;
-            self.refuse_links(&image.options)?;
+            image.options.validate()?;
+            self.validate_links(&image.options)?;
         }
-        self.refuse_registries()?;
-        Ok(self.refuse_targets()?)
+        self.validate_registries()?;
+        Ok(self.validate_targets()?)
     }
 
     /// Rejects links that the engine cannot create safely. It cannot create a link in a read-only
     /// container, and a link inside a mount would modify files that belong to the host or to other
     /// containers.
-    pub fn refuse_links(&self, options: &ContainerOptions) -> Result<(), SpecError> {
+    pub fn validate_links(&self, options: &ContainerOptions) -> Result<(), SpecError> {
         for grant in self.files() {
             let Some(path) = grant.link() else { continue };
             let (class, name) = (grant.class, grant.name.clone());
-            if container::is_taken(&path) {
+            if container::is_reserved(&path) {
                 return Err(SpecError::LinkAmongFiles { class, name, path });
             }
             if options.is_read_only {
@@ -376,7 +377,7 @@ impl TaskSpec {
         Ok(())
     }
 
-    fn refuse_registries(&self) -> Result<(), SpecError> {
+    fn validate_registries(&self) -> Result<(), SpecError> {
         let credentials = || self.grants.iter().filter(|grant| !grant.is_file());
         let is_unfit = |grant: &&Grant| self.image.is_none() || !grant.class.is_secret();
         if let Some(grant) = credentials().find(is_unfit) {

@@ -75,7 +75,7 @@ pub use holdings::{DeliveryTroubles, Holding, Lag};
 pub use issued::{Issued, Revoked};
 use members::Members;
 pub use policy_file::{FactChange, Plan};
-pub use restore::Restoring;
+pub use restore::StateBuilder;
 pub use secrets::Values;
 pub use tasks::Tasks;
 pub use tokens::Tokens;
@@ -177,11 +177,11 @@ impl Stamp {
         id: ObjectId,
         name: impl Into<Arc<str>>,
     ) {
-        self.event_of(kind, action, (id, name), None);
+        self.event_with_changes(kind, action, (id, name), None);
     }
 
     /// Like `event`, but also records which attributes changed.
-    fn event_of(
+    fn event_with_changes(
         &mut self,
         kind: ObjectKind,
         action: EventAction,
@@ -218,7 +218,7 @@ impl State {
         let is_by_root = command.actor.is_some() && rights.is_root();
         let judged = self.judge_entry(rights, &command.action);
         let acted = judged.and_then(|rights| {
-            self.act(&mut stamp, command.action).map_err(|refusal| rights.as_seen(refusal))
+            self.act(&mut stamp, command.action).map_err(|refusal| rights.redact(refusal))
         });
         if acted.is_ok() {
             self.canary_authors.extend(canaries);
@@ -350,8 +350,8 @@ impl State {
                 }
                 return;
             }
-            TaskChange::Turn(service, since, turn) => {
-                return self.turn_update(stamp, service, since, turn);
+            TaskChange::UpdateTransition(service, since, turn) => {
+                return self.advance_update(stamp, service, since, turn);
             }
         };
         if let Some(task) = changed {
@@ -389,7 +389,7 @@ impl State {
             desired: TaskState::Running,
             stopping_since: None,
             claim: spec.task.claim().map(Arc::new),
-            held: self.to_be_held(&spec.task),
+            held: self.initial_versions(&spec.task),
             seen: stamp.index,
         })
     }
@@ -408,7 +408,7 @@ impl State {
         let known = self.tasks.get(task).filter(|task| task.node == node);
         let Some(before) = known.filter(|task| task.status.state <= status.state) else { return };
         let mut after = Task::clone(before);
-        if let Some(held) = held.and_then(|held| self.of_granted(before, held)) {
+        if let Some(held) = held.and_then(|held| self.only_granted(before, held)) {
             after.held = held;
             after.seen = before.seen.max(seen.min(stamp.index));
         }

@@ -33,7 +33,7 @@ const PARSE_COST: usize = 4;
 pub struct DriverError;
 
 /// Returns whether a driver name marks a value as a template. An empty name means a plain value.
-pub fn is_wanted(driver: &str) -> Result<bool, DriverError> {
+pub fn is_template_driver(driver: &str) -> Result<bool, DriverError> {
     if driver.is_empty() || driver == DRIVER { Ok(!driver.is_empty()) } else { Err(DriverError) }
 }
 
@@ -51,7 +51,7 @@ pub enum Fault {
     #[error("'{{{{' is not closed by '}}}}'")]
     Unclosed,
     #[error("unterminated string or comment")]
-    Endless,
+    Unterminated,
     #[error("unexpected character between '{{{{' and '}}}}'")]
     Character,
     #[error("invalid number: only 64-bit integers are supported")]
@@ -84,12 +84,14 @@ pub enum Fault {
     Kind,
     #[error("an index is out of range")]
     Range,
-    #[error("invalid 'printf' format: %s %v %d %x %X %q %t %c and %% are supported, and each verb needs one matching value")]
+    #[error(
+        "invalid 'printf' format: %s %v %d %x %X %q %t %c and %% are supported, and each verb needs one matching value"
+    )]
     Format,
     #[error("the task has no {0} with this target")]
     Target(Class),
     #[error("'secret', 'config' and 'env' can only be used in secrets and configs")]
-    Elsewhere,
+    LookupNotAllowed,
     #[error("more than 65,536 tokens between '{{{{' and '}}}}'")]
     Tokens,
     #[error("nested more than {TEMPLATE_DEPTH_MAX} levels deep")]
@@ -100,7 +102,7 @@ pub enum Fault {
 
 /// The kind of external data that a template can look up.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Asked {
+pub enum TemplateLookup {
     /// The contents of one of the task's files, looked up by target.
     Value(Class),
     /// One of the task's environment variables.
@@ -108,21 +110,21 @@ pub enum Asked {
 }
 
 /// A callback that resolves lookups. It returns `None` if the item does not exist.
-pub type Answers<'a> = dyn FnMut(Asked, &str) -> Option<Vec<u8>> + 'a;
+pub type TemplateResolver<'a> = dyn FnMut(TemplateLookup, &str) -> Option<Vec<u8>> + 'a;
 
 /// The work budget for rendering one task's templates.
-pub struct Effort {
+pub struct WorkBudget {
     spent: Cell<usize>,
     limit: usize,
 }
 
-impl Default for Effort {
+impl Default for WorkBudget {
     fn default() -> Self {
         Self { spent: Cell::new(0), limit: TEMPLATE_WORK_MAX }
     }
 }
 
-impl Effort {
+impl WorkBudget {
     /// Returns a budget that is small enough to spend on a shared thread.
     pub fn quick() -> Self {
         Self { limit: TEMPLATE_QUICK_WORK_MAX, ..Self::default() }
@@ -164,18 +166,18 @@ impl Template {
     }
 
     /// Parses a template and charges the cost to `work`.
-    pub fn parse_within(text: &[u8], work: &Effort) -> Result<Self, TemplateError> {
+    pub fn parse_within(text: &[u8], work: &WorkBudget) -> Result<Self, TemplateError> {
         let spent = work.spend(text.len().saturating_mul(PARSE_COST));
         spent.map_err(|fault| TemplateError { line: 1, fault })?;
         Self::parse(text)
     }
 
     /// Renders the template. Without `answers`, only the subject's fields are available.
-    pub fn fill(
+    pub fn render(
         &self,
         subject: &Subject<'_>,
-        answers: Option<&mut Answers<'_>>,
-        work: &Effort,
+        answers: Option<&mut TemplateResolver<'_>>,
+        work: &WorkBudget,
     ) -> Result<Vec<u8>, TemplateError> {
         // Building the subject's value copies the labels.
         let labels = usize::try_from(subject.facts.labels.memory_bytes()).unwrap_or(usize::MAX);
@@ -185,15 +187,15 @@ impl Template {
 }
 
 /// Renders a non-secret string, such as a variable or hostname, with lookups disabled.
-pub fn fill_text(
+pub fn render_text(
     text: &str,
     subject: &Subject<'_>,
-    work: &Effort,
+    work: &WorkBudget,
 ) -> Result<String, TemplateError> {
     if !text.contains("{{") {
         return Ok(text.to_owned());
     }
-    let filled = Template::parse_within(text.as_bytes(), work)?.fill(subject, None, work)?;
+    let filled = Template::parse_within(text.as_bytes(), work)?.render(subject, None, work)?;
     Ok(String::from_utf8_lossy(&filled).into_owned())
 }
 

@@ -17,16 +17,16 @@ use tokio::time::timeout;
 use crate::{Body, HttpError};
 
 /// The timeout for a request that should complete promptly.
-const CALL_MAX: Duration = Duration::from_mins(1);
+const CALL_TIMEOUT: Duration = Duration::from_mins(1);
 /// The maximum response size. A Docker Engine returns about 10 KiB per container.
-const ANSWER_BYTES_MAX: usize = 16 << 20;
+const RESPONSE_BYTES_MAX: usize = 16 << 20;
 pub const JSON: &str = "application/json";
 
 /// An error from a request over a Unix socket.
 #[derive(Debug, thiserror::Error)]
 pub enum LocalError {
     #[error("cannot connect to {}", path.display())]
-    Reach {
+    Connect {
         path: PathBuf,
         #[source]
         source: io::Error,
@@ -39,7 +39,7 @@ pub enum LocalError {
     #[error("{text}")]
     Refused { status: StatusCode, text: String },
     #[error("no response within {} s", .0.as_secs())]
-    Late(Duration),
+    Timeout(Duration),
     #[error("the response is not valid JSON")]
     Json(#[from] serde_json::Error),
     #[error("the response is missing {0}")]
@@ -81,9 +81,9 @@ impl Local {
     }
 
     async fn connect(&self) -> Result<UnixStream, LocalError> {
-        let failed = |source| LocalError::Reach { path: self.0.to_path_buf(), source };
-        let connecting = timeout(CALL_MAX, UnixStream::connect(&self.0)).await;
-        connecting.map_err(|_| LocalError::Late(CALL_MAX))?.map_err(failed)
+        let failed = |source| LocalError::Connect { path: self.0.to_path_buf(), source };
+        let connecting = timeout(CALL_TIMEOUT, UnixStream::connect(&self.0)).await;
+        connecting.map_err(|_| LocalError::Timeout(CALL_TIMEOUT))?.map_err(failed)
     }
 
     /// Sends a request and returns the response body as a stream.
@@ -120,9 +120,10 @@ impl Local {
             return Ok(answer.into_body());
         }
         let said = read(answer.into_body()).await?;
-        let told = serde_json::from_slice::<Value>(&said).ok();
-        let told = told.as_ref().and_then(|told| told["message"].as_str().map(str::to_owned));
-        let text = told.unwrap_or_else(|| format!("the server responded with {status}"));
+        let message = serde_json::from_slice::<Value>(&said).ok();
+        let message =
+            message.as_ref().and_then(|message| message["message"].as_str().map(str::to_owned));
+        let text = message.unwrap_or_else(|| format!("the server responded with {status}"));
         Err(LocalError::Refused { status, text })
     }
 
@@ -132,38 +133,38 @@ impl Local {
         method: Method,
         path: &str,
         body: (&str, String),
-        patience: Duration,
+        time_limit: Duration,
     ) -> Result<Body, LocalError> {
         let asking = async { read(self.open(method, path, body).await?).await };
-        timeout(patience, asking).await.map_err(|_| LocalError::Late(patience))?
+        timeout(time_limit, asking).await.map_err(|_| LocalError::Timeout(time_limit))?
     }
 
     /// Sends a JSON request with the default timeout. An empty response is returned as `Null`.
-    pub async fn ask(
+    pub async fn call(
         &self,
         method: Method,
         path: &str,
         body: Option<Value>,
     ) -> Result<Value, LocalError> {
         let body = body.map_or_else(String::new, |body| body.to_string());
-        let answer = self.answer(method, path, (JSON, body), CALL_MAX).await?;
+        let answer = self.answer(method, path, (JSON, body), CALL_TIMEOUT).await?;
         Ok(if answer.is_empty() { Value::Null } else { serde_json::from_slice(&answer)? })
     }
 
     /// Like `call`, but deserializes the response into `T`.
-    pub async fn ask_for<T: DeserializeOwned>(
+    pub async fn call_as<T: DeserializeOwned>(
         &self,
         method: Method,
         path: &str,
         body: Option<Value>,
     ) -> Result<T, LocalError> {
-        Ok(serde_json::from_value(self.ask(method, path, body).await?)?)
+        Ok(serde_json::from_value(self.call(method, path, body).await?)?)
     }
 }
 
 /// Reads a whole body, up to the size that Docker needs.
 pub async fn read(body: Incoming) -> Result<Body, LocalError> {
-    Ok(crate::read(body, ANSWER_BYTES_MAX).await?)
+    Ok(crate::read(body, RESPONSE_BYTES_MAX).await?)
 }
 
 #[cfg(test)]

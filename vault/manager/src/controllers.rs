@@ -64,7 +64,7 @@ pub trait Controller: Send + Sync + 'static {
     ) -> impl Future<Output = Result<Next, Self::Error>> + Send;
 
     /// Logs a failed step.
-    fn tell(error: &str) {
+    fn log_failure(error: &str) {
         tracing::debug!(controller = Self::NAME, error, "controller step failed; retrying");
     }
 }
@@ -88,7 +88,7 @@ pub async fn run<C: Controller>(mut controller: C, manager: Arc<Manager>) {
             Err(_) if views.has_changed().is_err() => return,
             Err(error) => {
                 let error = chain(&error);
-                C::tell(&error);
+                C::log_failure(&error);
                 manager.controllers().failed(C::NAME, error, C::RETRY);
                 Next::After(C::RETRY)
             }
@@ -98,7 +98,7 @@ pub async fn run<C: Controller>(mut controller: C, manager: Arc<Manager>) {
         }
         let pause = pause_of(next);
         if let Next::After(pause) = next {
-            if timeout(pause, end_of(&mut leads)).await.is_ok() {
+            if timeout(pause, consensus_stopped(&mut leads)).await.is_ok() {
                 return;
             }
             continue;
@@ -121,7 +121,7 @@ fn pause_of(next: Next) -> Option<Duration> {
 }
 
 /// Waits until consensus stops.
-async fn end_of(leads: &mut watch::Receiver<bool>) {
+async fn consensus_stopped(leads: &mut watch::Receiver<bool>) {
     while leads.changed().await.is_ok() {}
 }
 

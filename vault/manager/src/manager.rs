@@ -1,5 +1,4 @@
-//! The manager role of a node. It creates and opens the cluster's files, and turns validated
-//! requests into commands.
+//! The manager role: creates and opens the cluster's files, and turns requests into commands.
 
 mod access;
 pub mod admission;
@@ -42,7 +41,7 @@ use std::sync::atomic::Ordering;
 use coffer_core::state::command::KeysAction;
 
 pub use changed::Changed;
-use coffer_audit::{Audit, Audited, Settings};
+use coffer_audit::{Audit, AuditContext, Settings};
 use coffer_core::access::Rights;
 use coffer_core::audit::attribution::Note;
 use coffer_core::cluster::Cluster;
@@ -57,7 +56,7 @@ use coffer_core::service::volume::VolumeInUse;
 use coffer_core::service::{ChangeError, SpecError};
 use coffer_core::state::State;
 use coffer_core::state::command::{Action, Actor, Command, Refusal};
-use coffer_core::state::growth::NoRoom;
+use coffer_core::state::growth::CapacityError;
 use coffer_core::state::request::RequestId;
 use coffer_core::template::TemplateError;
 use coffer_core::time::Timestamp;
@@ -65,7 +64,7 @@ use coffer_memory::{GuardError, Guarded};
 use coffer_os::disk_space::{RESERVE_BYTES, Space};
 use coffer_os::state_dir::HomeError;
 use coffer_pki::rotation::Generation;
-use coffer_raft::{Consensus, Freshness, ProposeError, Start, StartError, View};
+use coffer_raft::{Consensus, ConsensusOptions, Freshness, ProposeError, StartError, View};
 use coffer_storage::diskkey::DiskKeyError;
 use coffer_storage::home;
 use coffer_storage::keyring::KeyringError;
@@ -73,13 +72,13 @@ use coffer_storage::keys::{KeyChangeError, Keys};
 use coffer_storage::log::{self, LogError, LogKey, MarkFile};
 use coffer_storage::node::Membership;
 use coffer_storage::seal::FileError;
-use coffer_storage::watch::Patience;
+use coffer_storage::watch::DiskTimeouts;
 use coffer_tls::{Dialer, Tls, TlsError};
 use parking_lot::Mutex;
 
 use controller_status::Controllers;
 use disk_lock::Locking;
-use growth::UnderWay;
+use growth::InFlightGrowth;
 use issuer_keys::IssuerKeys;
 use meters::Meters;
 use node_sessions::Sessions;
@@ -95,15 +94,17 @@ pub use crl::CrlRefused;
 pub use external::ExternalError;
 pub use files::Files;
 pub use https::HttpsError;
-pub use init::{DRAFT, FoundError, Founding, init_cluster, remove_draft};
+pub use init::{ClusterInitError, ClusterInitOptions, DRAFT, init_cluster, remove_draft};
 pub use issuer_keys::FetchError;
 pub use logins::{JwtLoginError, SetIssuerError};
 pub use peer_key::PeerKeyError;
 pub use peer_probe::Probes;
 pub use rate_limit::Limited;
-pub use roots::{Brought, BroughtError, RootError, RootWanted, parse_external_cas};
+pub use roots::{
+    RootError, RootRotationOptions, SuppliedRoot, SuppliedRootError, parse_external_cas,
+};
 pub use secrets::{NewSecret, NextVersion, Readers};
-pub use tokens::{Reenrolled, TokenRefused, TokenWanted};
+pub use tokens::{JoinTokenOptions, Reenrolled, TokenRefused};
 
 /// The directory for the cluster's files, inside the state directory.
 pub const CLUSTER: &str = "cluster";
@@ -113,8 +114,7 @@ pub(crate) const AUDIT: &str = "audit";
 /// The files that record the newest segment of the Raft log and of the audit log.
 pub(crate) const LOG_MARK: &str = "log.mark";
 pub(crate) const AUDIT_MARK: &str = "audit.mark";
-/// The maximum number of attempts to seal a value when its version number is taken or the data key
-/// is rotated concurrently.
+/// How often to try sealing a value while its version number or the data key keeps changing.
 const SEAL_TRIES: usize = 10;
 
 /// An error from starting a manager.
@@ -150,7 +150,7 @@ pub enum CallError {
     #[error(transparent)]
     Propose(#[from] ProposeError),
     #[error(transparent)]
-    NoRoom(#[from] NoRoom),
+    NoRoom(#[from] CapacityError),
     #[error(
         "the disk is nearly full: {free} bytes are free and {reserve} are reserved. Reads still work, and writes will resume once space is freed"
     )]
@@ -177,7 +177,7 @@ pub struct RequestContext {
     /// `None` for the cluster's own requests, which are always allowed.
     pub actor: Option<Actor>,
     pub request: Option<RequestId>,
-    pub audited: Option<Arc<Audited>>,
+    pub audited: Option<Arc<AuditContext>>,
 }
 
 impl RequestContext {
@@ -224,7 +224,7 @@ pub struct Manager {
     space: Space,
     memory_budget: u64,
     prefix_share: u8,
-    under_way: UnderWay,
+    under_way: InFlightGrowth,
     turns: Turns,
     meters: Arc<Meters>,
     sessions: Sessions,
@@ -275,11 +275,11 @@ impl Manager {
         let (disk_key, context) = (Arc::new(disk_key), membership.context());
         let log_key = LogKey { context: context.clone(), disk_key: Arc::clone(&disk_key) };
         let mark = MarkFile { folder: Arc::clone(&folder), name: LOG_MARK.to_owned() };
-        let log_place = log::Place { folder: folder.folder(LOG).map_err(io(LOG))?, mark };
+        let log_place = log::LogLocation { folder: folder.folder(LOG).map_err(io(LOG))?, mark };
         let audit = audit::open(&folder, &log_key, limits.audit)?;
         let locking = Locking::new(Arc::clone(&folder), Arc::clone(&disk_key));
         let keys = Arc::new(Keys::new(keyring, folder, disk_key, context));
-        let consensus = Consensus::start(Start {
+        let consensus = Consensus::start(ConsensusOptions {
             cluster: membership.cluster,
             raft_id: membership.raft_id,
             recovery_epoch: membership.recovery_epoch,
@@ -291,7 +291,7 @@ impl Manager {
             snapshot_folder,
             audit: audit.clone(),
             fault: Box::new(|fault| coffer_os::fail_stop::after_disk_fault(&fault)),
-            patience: Patience::default(),
+            disk_timeouts: DiskTimeouts::default(),
             lost: Box::new(coffer_os::fail_stop::after_disk_lost),
         })
         .await?;
@@ -307,7 +307,7 @@ impl Manager {
             space,
             memory_budget,
             prefix_share,
-            under_way: UnderWay::default(),
+            under_way: InFlightGrowth::default(),
             turns: Turns::default(),
             meters,
             sessions: Sessions::default(),
@@ -489,13 +489,11 @@ impl Manager {
         self.consensus.with_state(|state| state.rights(actor, now))
     }
 
-    /// Rejects an action up front if the caller lacks a right. The check is repeated when the
-    /// action is applied.
+    /// Rejects an action early if the caller lacks a right. Applying it checks again.
     pub async fn judge(&self, context: &RequestContext, action: &Action) -> Result<(), CallError> {
         let judge = || {
             let (actor, now) = (context.actor.as_ref(), self.now());
-            // Use a view, because this check can be slow and no entries are applied while the state
-            // is locked.
+            // This check can be slow, so use a view: locking the state would block new entries.
             let state = self.consensus.view().state;
             state.judge(&state.rights(actor, now), action, now)
         };

@@ -6,7 +6,7 @@ use coffer_os::disk_space::Space;
 use coffer_storage::log;
 use coffer_testkit::TestFolder;
 
-use crate::manager::{Founding, Limits, Manager, init_cluster};
+use crate::manager::{ClusterInitOptions, Limits, Manager, init_cluster};
 
 /// Small limits, with a memory budget of 1 MiB.
 pub(crate) fn limits(path: &Path) -> Limits {
@@ -25,7 +25,10 @@ pub(crate) fn limits(path: &Path) -> Limits {
 
 /// Creates a cluster of one manager.
 pub(crate) async fn manager(folder: &TestFolder) -> Manager {
-    let founding =
-        Founding { hostname: "h".into(), addr: "192.0.2.1:2377".into(), ..Founding::default() };
+    let founding = ClusterInitOptions {
+        hostname: "h".into(),
+        addr: "192.0.2.1:2377".into(),
+        ..ClusterInitOptions::default()
+    };
     init_cluster(folder.path(), founding, limits(folder.path())).await.unwrap()
 }

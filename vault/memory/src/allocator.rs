@@ -29,7 +29,7 @@ impl Heap {
     /// a quarter of its size for the secret's whole lifetime.
     fn of(layout: Layout) -> Self {
         let size = layout.size();
-        if !(SPARED.contains(&size) && layout.align() <= SYSTEM_ALIGNMENT) {
+        if !(SYSTEM_SIZES.contains(&size) && layout.align() <= SYSTEM_ALIGNMENT) {
             return Self::Jemalloc;
         }
         let step = size.next_power_of_two() / 8;
@@ -40,7 +40,7 @@ impl Heap {
 
 /// The sizes for which the system allocator is considered. Smaller blocks waste little, and larger
 /// ones are rare.
-const SPARED: std::ops::RangeInclusive<usize> = 1_025..=65_536;
+const SYSTEM_SIZES: std::ops::RangeInclusive<usize> = 1_025..=65_536;
 /// At most `1 / UNUSED_SHARE` of a block may be wasted.
 const UNUSED_SHARE: usize = 8;
 /// The C library allocator's natural alignment.
@@ -125,7 +125,7 @@ pub(crate) unsafe fn wipe(block: *mut u8, size: usize) {
 /// work.
 const LARGE: usize = 1 << 20;
 /// The number of pages queried per `mincore` call.
-const ASKED: usize = 256;
+const MINCORE_PAGES: usize = 256;
 
 /// Like `wipe`, but skips pages that are not resident. Those were either never written, or were
 /// swapped out and cannot be overwritten anyway.
@@ -143,9 +143,9 @@ unsafe fn wipe_touched(block: *mut u8, size: usize) {
     let end = unsafe { block.add(tail) };
     // SAFETY: this range is the remainder of the block.
     unsafe { libc::explicit_bzero(end.cast(), size - tail) };
-    let mut is_there = [0_u8; ASKED];
-    for first in (0..pages).step_by(ASKED) {
-        let count = ASKED.min(pages - first);
+    let mut is_there = [0_u8; MINCORE_PAGES];
+    for first in (0..pages).step_by(MINCORE_PAGES) {
+        let count = MINCORE_PAGES.min(pages - first);
         // SAFETY: the block contains `pages` whole pages after `head`.
         let start = unsafe { block.add(head + first * page) };
         // SAFETY: the range is page-aligned and mapped, and the output buffer has one byte per

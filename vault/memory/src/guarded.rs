@@ -47,12 +47,12 @@ pub struct GuardError {
 /// Secret bytes in guarded pages. The type deliberately has no `Debug`, `Clone` or comparison.
 pub struct Guarded {
     /// Always `Some` until the value is dropped.
-    room: Option<Room>,
+    room: Option<Allocation>,
     len: usize,
 }
 
 /// Zeroed memory for one value.
-enum Room {
+enum Allocation {
     Own(Pages),
     Shared(Slot),
 }
@@ -63,7 +63,7 @@ struct Slot {
     offset: usize,
 }
 
-impl Room {
+impl Allocation {
     fn take(len: usize) -> io::Result<Self> {
         if PAGES.load(Ordering::Relaxed) < OWN_PAGES_MAX || len > SLOT_BYTES_MAX {
             return Pages::take(len).map(Self::Own);
@@ -104,7 +104,7 @@ fn free_slots() -> MutexGuard<'static, BTreeMap<usize, Vec<Slot>>> {
 impl Guarded {
     /// Allocates `len` zeroed bytes and calls `fill` to write the secret in place.
     pub fn filled(len: usize, fill: impl FnOnce(&mut [u8])) -> Result<Self, GuardError> {
-        let room = Room::take(len).map_err(|source| GuardError { len, source })?;
+        let room = Allocation::take(len).map_err(|source| GuardError { len, source })?;
         let bytes = room.bytes();
         // Construct the guard first, so that partial contents are wiped if `fill` panics.
         let guarded = Self { room: Some(room), len };
@@ -143,8 +143,10 @@ impl Drop for Guarded {
         // SAFETY: we own these `len` writable bytes, and no others were ever written.
         unsafe { wipe(room.bytes(), self.len) };
         match room {
-            Room::Own(pages) => pages.give_back(),
-            Room::Shared(slot) => free_slots().entry(slot_bytes(self.len)).or_default().push(slot),
+            Allocation::Own(pages) => pages.give_back(),
+            Allocation::Shared(slot) => {
+                free_slots().entry(slot_bytes(self.len)).or_default().push(slot)
+            }
         }
     }
 }

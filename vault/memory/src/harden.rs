@@ -8,7 +8,7 @@ pub struct Shortfall {
     /// A description of the problem, for the log.
     pub what: &'static str,
     /// Advice for the operator.
-    pub cure: &'static str,
+    pub hint: &'static str,
     /// The error from the kernel.
     pub source: io::Error,
 }
@@ -28,21 +28,21 @@ pub fn harden() -> Hardening {
     let core = unsafe { libc::setrlimit(libc::RLIMIT_CORE, &raw const none) };
     let core = Shortfall {
         what: "core dumps could not be turned off",
-        cure: "start the daemon with a core limit of 0",
-        source: answer(core),
+        hint: "start the daemon with a core limit of 0",
+        source: os_error(core),
     };
     // SAFETY: a plain system call without pointers.
     let dumpable = unsafe { libc::prctl(libc::PR_SET_DUMPABLE, 0, 0, 0, 0) };
     let dumpable = Shortfall {
         what: "other processes of the same user can read this process's memory",
-        cure: "run the daemon as a dedicated user",
-        source: answer(dumpable),
+        hint: "run the daemon as a dedicated user",
+        source: os_error(dumpable),
     };
     let locked = crate::Guarded::filled(1, |_| ()).is_ok_and(|probe| probe.is_locked());
     let lock = Shortfall {
         what: "memory cannot be locked, so keys might be swapped",
-        cure: "raise the memlock limit (LimitMEMLOCK=infinity in the unit) or turn swap off",
-        source: if locked { answer(0) } else { io::ErrorKind::PermissionDenied.into() },
+        hint: "raise the memlock limit (LimitMEMLOCK=infinity in the unit) or turn swap off",
+        source: if locked { os_error(0) } else { io::ErrorKind::PermissionDenied.into() },
     };
     let refused = [core, dumpable, lock].into_iter();
     let refused = refused.filter(|s| s.source.raw_os_error() != Some(0));
@@ -50,7 +50,7 @@ pub fn harden() -> Hardening {
 }
 
 /// Converts a return code to an error. Success becomes OS error 0.
-fn answer(code: libc::c_int) -> io::Error {
+fn os_error(code: libc::c_int) -> io::Error {
     if code == 0 { io::Error::from_raw_os_error(0) } else { io::Error::last_os_error() }
 }
 

@@ -9,8 +9,8 @@ mod guarded;
 mod harden;
 
 pub mod filters;
+pub mod memfd_secret;
 pub mod sys;
-pub mod unseen;
 
 pub use allocator::WipingAllocator;
 pub use guarded::{GuardError, Guarded, unlocked_bytes};

@@ -44,7 +44,7 @@ fn unshare(namespaces: libc::c_int) -> io::Result<()> {
 ///
 /// `work` cannot capture anything, so it cannot drop a value that owns a descriptor in the main
 /// table.
-pub fn start_apart<const N: usize>(
+pub fn spawn_with_own_fds<const N: usize>(
     name: &str,
     kept: [OwnedFd; N],
     work: fn([OwnedFd; N]),
@@ -147,10 +147,10 @@ pub fn default_signals() -> io::Result<()> {
 
 /// Returns a descriptor that becomes readable when a child exits, provided that `block_sigchld` has
 /// blocked the signal.
-pub fn child_ends() -> io::Result<OwnedFd> {
-    let (anew, set, flags) = (-1, child_signal(), libc::SFD_CLOEXEC | libc::SFD_NONBLOCK);
+pub fn sigchld_fd() -> io::Result<OwnedFd> {
+    let (new_fd, set, flags) = (-1, child_signal(), libc::SFD_CLOEXEC | libc::SFD_NONBLOCK);
     // SAFETY: the set is initialized and is only read.
-    let answer = unsafe { libc::signalfd(anew, &raw const set, flags) };
+    let answer = unsafe { libc::signalfd(new_fd, &raw const set, flags) };
     checked(answer.into())?;
     // SAFETY: the kernel just created this descriptor, and nothing else owns it.
     Ok(unsafe { OwnedFd::from_raw_fd(answer) })
@@ -158,7 +158,7 @@ pub fn child_ends() -> io::Result<OwnedFd> {
 
 /// Blocks or unblocks `SIGCHLD`. Children inherit the mask, so it must be unblocked while one is
 /// spawned.
-pub fn hold_child_ends(is_held: bool) -> io::Result<()> {
+pub fn block_sigchld(is_held: bool) -> io::Result<()> {
     let (how, set) = (if is_held { libc::SIG_BLOCK } else { libc::SIG_UNBLOCK }, child_signal());
     // SAFETY: the set is initialized and is only read, and the old mask is not requested.
     checked(unsafe { libc::sigprocmask(how, &raw const set, std::ptr::null_mut()) }.into())
@@ -213,7 +213,7 @@ const PURGE_ALL: &std::ffi::CStr = c"arena.4096.purge";
 /// memory. The largest blocks get their own mappings so that they return to the kernel when freed.
 /// Value-sized blocks are reused, because faulting in a fresh page costs more than copying into it.
 /// Call this before starting any thread.
-pub fn keep_little_memory() {
+pub fn tune_system_allocator() {
     #[cfg(target_env = "gnu")]
     for (option, value) in [
         (libc::M_ARENA_MAX, HEAPS_MAX),
@@ -263,7 +263,7 @@ pub fn clone_fuse_device(fresh: BorrowedFd<'_>, original: BorrowedFd<'_>) -> io:
 
 /// Makes this mount read-only, without affecting other mounts of the same file system. It must be
 /// detached or be in the caller's mount namespace.
-pub fn close_to_writers(mount: BorrowedFd<'_>) -> io::Result<()> {
+pub fn make_mount_read_only(mount: BorrowedFd<'_>) -> io::Result<()> {
     /// The kernel's `struct mount_attr`, version 0: set, clear, propagation, user namespace.
     const READ_ONLY: [u64; 4] = [libc::MOUNT_ATTR_RDONLY, 0, 0, 0];
     let (itself, flags) = (c"".as_ptr(), libc::AT_EMPTY_PATH);
@@ -280,11 +280,11 @@ fn checked(answer: libc::c_long) -> io::Result<()> {
 }
 
 /// Returns whether the kernel considers the system clock synchronized. Needs no privileges.
-pub fn clock_is_kept() -> io::Result<bool> {
+pub fn is_clock_synchronized() -> io::Result<bool> {
     // SAFETY: the struct only contains integers, so all zeros is a valid value.
     let mut state: libc::timex = unsafe { std::mem::zeroed() };
     // SAFETY: the struct outlives the call, and nothing is changed because no mode bits are set.
-    let told = unsafe { libc::adjtimex(&raw mut state) };
-    checked(told.into())?;
-    Ok(told != libc::TIME_ERROR && state.status & libc::STA_UNSYNC == 0)
+    let clock_state = unsafe { libc::adjtimex(&raw mut state) };
+    checked(clock_state.into())?;
+    Ok(clock_state != libc::TIME_ERROR && state.status & libc::STA_UNSYNC == 0)
 }

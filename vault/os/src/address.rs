@@ -26,7 +26,7 @@ pub enum AddressError {
     #[error(
         "cofferd listens on {listen}, not on {asked}: omit the listen address, or start cofferd with --listen-addr {wanted}"
     )]
-    Elsewhere { asked: String, wanted: String, listen: SocketAddr },
+    ListenMismatch { asked: String, wanted: String, listen: SocketAddr },
     #[error(
         "listen address must be an IP address or network interface (with optional port number), not \"{0}\""
     )]
@@ -64,7 +64,10 @@ pub fn advertised(
 
 /// Returns the listen address for a node that is entering a cluster, if it differs from the
 /// daemon's. It can only differ if the daemon uses the default.
-pub fn chosen(asked: &str, configured: SocketAddr) -> Result<Option<SocketAddr>, AddressError> {
+pub fn listen_override(
+    asked: &str,
+    configured: SocketAddr,
+) -> Result<Option<SocketAddr>, AddressError> {
     match require_listener(asked, configured) {
         Err(_) if configured == DEFAULT_LISTEN => match socket_address(asked, PORT) {
             Some(address) => Ok(address),
@@ -93,7 +96,7 @@ pub fn require_listener(asked: &str, listen: SocketAddr) -> Result<(), AddressEr
         return Ok(());
     }
     let wanted = named.first().map_or_else(|| "IP:PORT".to_owned(), ToString::to_string);
-    Err(AddressError::Elsewhere { asked: asked.to_owned(), wanted, listen })
+    Err(AddressError::ListenMismatch { asked: asked.to_owned(), wanted, listen })
 }
 
 fn socket_address(text: &str, port: u16) -> Option<SocketAddr> {
@@ -159,7 +162,7 @@ fn address_of(address: &SockaddrStorage) -> Option<SocketAddr> {
 
 /// Returns whether an address belongs to a local interface. If that cannot be determined, it is
 /// assumed to.
-pub fn is_here(ip: IpAddr) -> bool {
+pub fn is_local(ip: IpAddr) -> bool {
     let bound = UdpSocket::bind((ip, 0));
     !bound.is_err_and(|error| error.kind() == io::ErrorKind::AddrNotAvailable)
 }
@@ -265,7 +268,7 @@ mod tests {
         ] {
             let expected = expected.map(|one| one.map(|one| one.parse().unwrap()));
             assert_eq!(
-                chosen(asked, configured.parse().unwrap()).map_err(drop),
+                listen_override(asked, configured.parse().unwrap()).map_err(drop),
                 expected,
                 "{asked}"
             );
@@ -274,9 +277,9 @@ mod tests {
 
     #[test]
     fn local_and_remote_addresses_are_distinguished() {
-        assert!(is_here("127.0.0.1".parse().unwrap()));
+        assert!(is_local("127.0.0.1".parse().unwrap()));
         // A documentation address: no machine has it.
-        assert!(!is_here("192.0.2.1".parse().unwrap()));
+        assert!(!is_local("192.0.2.1".parse().unwrap()));
     }
 
     #[test]

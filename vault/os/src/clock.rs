@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant, SystemTime};
 
-use coffer_core::cluster::stamp::{Readings, Stamped, Stamper, Verdict};
+use coffer_core::cluster::stamp::{ClockStatus, Readings, Stamped, Stamper};
 use coffer_core::time::Timestamp;
 use parking_lot::Mutex;
 use rustix::time::{ClockId, clock_gettime};
@@ -51,18 +51,18 @@ fn steady_ns() -> u64 {
 
 /// A generator for this manager's timestamps, which logs when the system clock jumps.
 #[derive(Default)]
-pub struct Stamps(Mutex<Told>);
+pub struct Stamps(Mutex<StamperState>);
 
 /// The timestamp generator and the last logged clock status.
 #[derive(Default)]
-struct Told {
+struct StamperState {
     stamper: Stamper,
-    state: Course,
+    state: LoggedClockStatus,
 }
 
 /// The clock's status, which is logged once per change.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Course {
+enum LoggedClockStatus {
     #[default]
     Fine,
     Ahead,
@@ -74,44 +74,44 @@ enum Course {
 impl Stamps {
     /// Returns the next timestamp. `applied` is the latest timestamp of any applied entry.
     pub fn next(&self, applied: Timestamp) -> Timestamp {
-        let mut told = self.0.lock();
+        let mut inner = self.0.lock();
         let steady_ns = steady_ns();
-        told.stamper.observe(steady_ns, applied);
+        inner.stamper.observe(steady_ns, applied);
         // Other managers' clocks are not consulted yet.
         let readings = Readings { steady_ns, wall: now(), managers: 1, others: &[] };
-        let stamped = told.stamper.stamp(readings);
-        told.say(stamped);
+        let stamped = inner.stamper.stamp(readings);
+        inner.log_change(stamped);
         stamped.at
     }
 }
 
-impl Told {
-    fn say(&mut self, stamped: Stamped) {
+impl StamperState {
+    fn log_change(&mut self, stamped: Stamped) {
         let (state, by_ns) = match (stamped.clock, stamped.is_followed) {
-            (Verdict::Fine, _) => (Course::Fine, 0),
-            (Verdict::Ahead { by_ns }, false) => (Course::Ahead, by_ns),
-            (Verdict::Ahead { by_ns }, true) => (Course::AheadFollowed, by_ns),
-            (Verdict::Behind { by_ns }, false) => (Course::Behind, by_ns),
-            (Verdict::Behind { by_ns }, true) => (Course::BehindFollowed, by_ns),
+            (ClockStatus::Fine, _) => (LoggedClockStatus::Fine, 0),
+            (ClockStatus::Ahead { by_ns }, false) => (LoggedClockStatus::Ahead, by_ns),
+            (ClockStatus::Ahead { by_ns }, true) => (LoggedClockStatus::AheadFollowed, by_ns),
+            (ClockStatus::Behind { by_ns }, false) => (LoggedClockStatus::Behind, by_ns),
+            (ClockStatus::Behind { by_ns }, true) => (LoggedClockStatus::BehindFollowed, by_ns),
         };
         if std::mem::replace(&mut self.state, state) == state {
             return;
         }
         let by = Duration::from_nanos(by_ns);
         match state {
-            Course::Fine => tracing::info!("this node's clock is back to normal"),
-            Course::Ahead => tracing::warn!(
+            LoggedClockStatus::Fine => tracing::info!("this node's clock is back to normal"),
+            LoggedClockStatus::Ahead => tracing::warn!(
                 ?by,
                 "this node's clock jumped ahead; timestamps will follow elapsed time until it is stable"
             ),
-            Course::AheadFollowed => {
+            LoggedClockStatus::AheadFollowed => {
                 tracing::warn!(?by, "this node's clock jumped ahead of the cluster's time");
             }
-            Course::Behind => tracing::warn!(
+            LoggedClockStatus::Behind => tracing::warn!(
                 ?by,
                 "this node's clock was set back; timestamps will follow elapsed time until it is stable"
             ),
-            Course::BehindFollowed => tracing::warn!(
+            LoggedClockStatus::BehindFollowed => tracing::warn!(
                 ?by,
                 "this node's clock is behind the last timestamp; timestamps will advance at half speed until it catches up"
             ),
@@ -131,7 +131,10 @@ mod tests {
         assert!(first >= before && first <= now());
         let ahead = now().plus(3_600_000_000_000);
         let next = stamps.next(ahead);
-        assert!(next >= ahead && next < ahead.plus(1_000_000_000), "timestamps advance at half speed");
+        assert!(
+            next >= ahead && next < ahead.plus(1_000_000_000),
+            "timestamps advance at half speed"
+        );
         assert!(stamps.next(Timestamp::default()) >= next);
     }
 

@@ -15,7 +15,7 @@ use tokio::time::{MissedTickBehavior, interval};
 /// snapshot.
 pub const RESERVE_BYTES: u64 = 160 << 20;
 /// The interval between free space checks.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// A monitor for the free space on the state disk. Clones share the same reading.
 #[derive(Clone)]
@@ -29,24 +29,24 @@ impl Space {
     /// Checks the disk now, and then periodically until the runtime stops.
     pub fn watch(path: PathBuf) -> io::Result<Self> {
         let space = Self { path: Arc::new(path), free: Arc::default() };
-        space.look()?;
+        space.refresh()?;
         let again = space.clone();
-        tokio::spawn(async move { again.keep_looking().await });
+        tokio::spawn(async move { again.refresh_forever().await });
         Ok(space)
     }
 
-    async fn keep_looking(&self) {
-        let mut ticks = interval(LOOK_EVERY);
+    async fn refresh_forever(&self) {
+        let mut ticks = interval(POLL_INTERVAL);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;
-            if let Err(error) = self.look() {
+            if let Err(error) = self.refresh() {
                 tracing::warn!(%error, "cannot determine the free disk space");
             }
         }
     }
 
-    fn look(&self) -> io::Result<()> {
+    fn refresh(&self) -> io::Result<()> {
         let disk = rustix::fs::statvfs(self.path.as_path())?;
         self.free.store(disk.f_bavail.saturating_mul(disk.f_frsize), Ordering::Relaxed);
         Ok(())

@@ -5,13 +5,13 @@ use std::fs;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 
-use coffer_core::node::listeners::in_the_way;
+use coffer_core::node::listeners::conflicting_inodes;
 
 /// Returns the PID and name of the process listening on `addr`.
 pub fn port_holder(addr: SocketAddr) -> Option<(u32, String)> {
     let tables = ["/proc/net/tcp", "/proc/net/tcp6"];
     let tables = tables.map(|path| fs::read_to_string(path).unwrap_or_default());
-    let sockets = tables.iter().flat_map(|table| in_the_way(table, addr));
+    let sockets = tables.iter().flat_map(|table| conflicting_inodes(table, addr));
     let sockets: Vec<PathBuf> = sockets.map(|one| format!("socket:[{one}]").into()).collect();
     let has_one = |pid: &u32| {
         let open = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();

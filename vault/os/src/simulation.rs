@@ -18,7 +18,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 pub use wire::{Port, Wire};
 
 /// A boxed future.
-pub type Later<T> = Pin<Box<dyn Future<Output = T> + Send>>;
+pub type BoxedFuture<T> = Pin<Box<dyn Future<Output = T> + Send>>;
 
 /// A bidirectional byte stream, like a TCP connection.
 pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -28,7 +28,7 @@ impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
 /// A listener for incoming connections.
 pub trait Listener: Send + Sync {
     /// Accepts the next connection and returns it with the peer's address.
-    fn accept(&self) -> Later<io::Result<(Box<dyn Stream>, SocketAddr)>>;
+    fn accept(&self) -> BoxedFuture<io::Result<(Box<dyn Stream>, SocketAddr)>>;
     /// Returns the listening address.
     fn local_addr(&self) -> io::Result<SocketAddr>;
 }
@@ -37,13 +37,13 @@ pub trait Listener: Send + Sync {
 /// is currently running.
 pub trait Simulation: Send + Sync {
     /// Opens a connection.
-    fn connect(&self, addr: SocketAddr) -> Later<io::Result<Box<dyn Stream>>>;
+    fn connect(&self, addr: SocketAddr) -> BoxedFuture<io::Result<Box<dyn Stream>>>;
     /// Listens on an address.
-    fn listen(&self, addr: SocketAddr) -> Later<io::Result<Arc<dyn Listener>>>;
+    fn listen(&self, addr: SocketAddr) -> BoxedFuture<io::Result<Arc<dyn Listener>>>;
     /// Returns the monotonic time since an arbitrary point, including time spent suspended.
     fn steady(&self) -> Duration;
     /// Returns the disk's current flush latency.
-    fn flush_takes(&self) -> Duration;
+    fn flush_latency(&self) -> Duration;
     /// Returns this node's hostname.
     fn hostname(&self) -> String;
     /// Simulates a process exit, after which this node does nothing.

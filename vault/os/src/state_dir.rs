@@ -14,7 +14,7 @@ use super::error_chain::chain;
 /// The group whose members may talk to the daemon.
 const GROUP: &str = "coffer";
 const GROUPS: &str = "/etc/group";
-const GROUP_LOOK_EVERY: Duration = Duration::from_secs(2);
+const GROUP_POLL_INTERVAL: Duration = Duration::from_secs(2);
 const LOCK: &str = "lock";
 
 /// An error for a state directory that is unsafe or unusable.
@@ -181,7 +181,7 @@ impl RunDir {
             return;
         }
         loop {
-            sleep(GROUP_LOOK_EVERY).await;
+            sleep(GROUP_POLL_INTERVAL).await;
             let Ok(groups) = fs::read_to_string(GROUPS) else { continue };
             let group = group_id(&groups);
             if group == self.group {
@@ -189,7 +189,10 @@ impl RunDir {
             }
             self.group = group;
             match self.open_to_group().and_then(|()| self.open_socket_to_group()) {
-                Ok(()) => tracing::info!(?group, "the coffer group changed: updated the socket's permissions"),
+                Ok(()) => tracing::info!(
+                    ?group,
+                    "the coffer group changed: updated the socket's permissions"
+                ),
                 Err(error) => {
                     let error = chain(&error);
                     tracing::warn!(error, "cannot give the coffer group access to the socket");
@@ -209,18 +212,19 @@ impl RunDir {
     }
 
     fn open_to_group(&self) -> Result<(), HomeError> {
-        self.give(&self.path, if self.group.is_some() { 0o710 } else { 0o700 })
+        self.set_access(&self.path, if self.group.is_some() { 0o710 } else { 0o700 })
     }
 
     /// Gives the group access to the socket, which must already exist.
     pub fn open_socket_to_group(&self) -> Result<(), HomeError> {
-        self.give(&self.socket(), if self.group.is_some() { 0o660 } else { 0o600 })
+        self.set_access(&self.socket(), if self.group.is_some() { 0o660 } else { 0o600 })
     }
 
-    fn give(&self, path: &Path, mode: u32) -> Result<(), HomeError> {
+    fn set_access(&self, path: &Path, mode: u32) -> Result<(), HomeError> {
         let failed = |call| move |source| HomeError::Io { call, path: path.to_owned(), source };
         if let Some(group) = self.group {
-            std::os::unix::fs::chown(path, None, Some(group)).map_err(failed("change the group of"))?;
+            std::os::unix::fs::chown(path, None, Some(group))
+                .map_err(failed("change the group of"))?;
         }
         let mode = fs::Permissions::from_mode(mode);
         fs::set_permissions(path, mode).map_err(failed("set the mode of"))

@@ -8,7 +8,7 @@ use tokio::time::{Instant, sleep};
 /// The maximum pause, which bounds how long a change waits for its watcher.
 const PAUSE_MAX: Duration = Duration::from_millis(250);
 /// The ratio of pause to work, which limits a watcher to a tenth of a core.
-const PAUSE_FOR_EACH: u32 = 9;
+const PAUSE_RATIO: u32 = 9;
 
 /// A timer for one scan.
 pub struct Throttle(Instant);
@@ -38,7 +38,7 @@ impl Rest {
 }
 
 fn pause(took: Duration) -> Duration {
-    took.saturating_mul(PAUSE_FOR_EACH).min(PAUSE_MAX)
+    took.saturating_mul(PAUSE_RATIO).min(PAUSE_MAX)
 }
 
 #[cfg(test)]

@@ -10,7 +10,7 @@ use coffer_core::node::manager_list::ListedManager;
 use coffer_storage::folder::Folder;
 
 use super::CodecError;
-use super::machine::{Reading, View, push_records, write_snapshot};
+use super::machine::{View, ViewRestorer, push_records, write_snapshot};
 use super::types::{StoredMembership, sole_voter};
 
 /// An error for records that do not form a complete view.
@@ -23,7 +23,7 @@ pub struct IncompleteError {
 
 /// A builder that rebuilds a view from its records.
 #[derive(Default)]
-pub struct ViewReader(Reading);
+pub struct ViewReader(ViewRestorer);
 
 impl ViewReader {
     /// Adds the next record.

@@ -55,7 +55,7 @@ pub enum CodecError {
     UnknownAction,
     #[error(
         "it needs feature level {needed}{}, but this is cofferd {VERSION}, which supports level {known}. Run the newer version on this node",
-        known_to(.version)
+        version_suffix(.version)
     )]
     NewerLevel { needed: Level, known: Level, version: String },
     #[error("id")]
@@ -77,7 +77,7 @@ pub enum CodecError {
 }
 
 /// Formats the version that supports the level, if it was recorded.
-fn known_to(version: &str) -> String {
+fn version_suffix(version: &str) -> String {
     if version.is_empty() { String::new() } else { format!(" of cofferd {version}") }
 }
 

@@ -21,8 +21,8 @@ use coffer_os::clock::Stamps;
 use coffer_os::entropy;
 use coffer_storage::folder::Folder;
 use coffer_storage::keys::Keys;
-use coffer_storage::log::{self, Chance, Fault, LogKey, Renewal, TornTail};
-use coffer_storage::watch::{DiskState, DiskWatch, Patience, Pulse};
+use coffer_storage::log::{self, Fault, LogKey, Renewal, TornTail, WriterHooks};
+use coffer_storage::watch::{DiskState, DiskTimeouts, DiskWatch, Pulse};
 use coffer_tls::Dialer;
 use openraft::async_runtime::WatchReceiver;
 use openraft::error::{ClientWriteError, InitializeError, RaftError};
@@ -30,16 +30,18 @@ use openraft::{Raft, ReadPolicy};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout, timeout_at};
 
+use super::batcher::{ProposalBatcher, RaftStopped};
 use super::config::config;
-use super::deadline::{PATIENCE, end};
+use super::deadline::{CONSENSUS_TIMEOUT, call_deadline};
 use super::events::Events;
-use super::gather::{Ended, Gather};
-use super::housekeeping::{House, keep_house};
-use super::leadership::{self, follow_office, yield_office};
-use super::machine::{Machine, Shelf, View};
-use super::members::{self, MemberChange, MemberChangeError, Standing};
-use super::network::{Door, Envelope, ForwardError, Heard, Late, Network, Peers};
-use super::reads::{Distance, Freshness, Reads};
+use super::housekeeping::{Housekeeping, run_housekeeping};
+use super::leadership::{self, step_down_on_disk_hang, watch_leadership};
+use super::machine::{Machine, SnapshotContext, View};
+use super::members::{self, MemberChange, MemberChangeError, RaftStatus};
+use super::network::{
+    Envelope, ForwardError, LastEventTime, LateResponses, Network, Peers, RpcHandler,
+};
+use super::reads::{Freshness, ReadTarget, Reads};
 use super::start::{LogKeys, OpenedLog, StartError, open_log};
 use super::types::{Member, Proposal, ServerMetrics, Types};
 
@@ -49,7 +51,7 @@ const SNAPSHOT_RETRY: Duration = Duration::from_millis(100);
 const RETRY: Duration = Duration::from_millis(20);
 
 /// The parameters for starting consensus.
-pub struct Start {
+pub struct ConsensusOptions {
     pub cluster: ClusterId,
     pub raft_id: u64,
     pub recovery_epoch: u32,
@@ -57,7 +59,7 @@ pub struct Start {
     pub dialer: Arc<Dialer>,
     pub keys: Arc<Keys>,
     pub log_key: LogKey,
-    pub log_place: log::Place,
+    pub log_place: log::LogLocation,
     pub log_options: log::Options,
     pub snapshot_folder: Arc<dyn Folder>,
     /// Notified of each applied client command.
@@ -65,12 +67,12 @@ pub struct Start {
     /// Called once if the disk fails. Nothing is acknowledged after that.
     pub fault: Box<dyn FnOnce(Fault) + Send>,
     /// The timeouts for disk operations.
-    pub patience: Patience,
+    pub disk_timeouts: DiskTimeouts,
     /// Called once if a write or flush times out.
     pub lost: Box<dyn FnOnce(&'static str, Duration) + Send>,
 }
 
-impl Start {
+impl ConsensusOptions {
     /// Returns the identity that this manager presents to its peers.
     fn envelope(&self) -> Envelope {
         let Self { cluster, raft_id, recovery_epoch, .. } = *self;
@@ -88,12 +90,12 @@ pub enum ProposeError {
     /// The request timed out on the cluster's only manager, so quorum is not the problem.
     #[error(
         "this manager did not respond within {} s because it or its disk is busy. Nothing was changed; try again",
-        PATIENCE.as_secs()
+        CONSENSUS_TIMEOUT.as_secs()
     )]
     Busy,
     #[error(
         "the managers did not respond within {} s, so the change may or may not have been applied. Check the result and run coffer status before you retry",
-        PATIENCE.as_secs()
+        CONSENSUS_TIMEOUT.as_secs()
     )]
     Unknown,
     #[error("this manager is stopping")]
@@ -104,15 +106,15 @@ pub enum ProposeError {
     DiskHangs { millis: u128 },
     #[error(
         "this manager is at log index {index} and did not reach {wanted} within {} s: try another manager, or run coffer status to find the cause",
-        PATIENCE.as_secs()
+        CONSENSUS_TIMEOUT.as_secs()
     )]
     Behind { index: u64, wanted: u64 },
 }
 
 /// The failure of a single attempt.
-enum TryError {
+enum AttemptError {
     /// The command was not applied.
-    NotTaken,
+    NotAccepted,
     /// The command may have been applied.
     Unknown,
     Stopped,
@@ -121,14 +123,14 @@ enum TryError {
 /// This manager's Raft instance.
 pub struct Consensus {
     raft: Raft<Types, Machine>,
-    gather: Gather,
+    batcher: ProposalBatcher,
     peers: Peers,
-    door: Door,
+    rpc_handler: RpcHandler,
     reads: Reads,
     stamps: Arc<Stamps>,
     leads: watch::Receiver<bool>,
     /// The time at which this manager became the leader.
-    office: Heard,
+    leader_since: LastEventTime,
     views: watch::Receiver<View>,
     events: Events,
     torn: Option<TornTail>,
@@ -138,9 +140,9 @@ pub struct Consensus {
 
 impl Consensus {
     /// Opens the log and snapshots, and starts Raft.
-    pub async fn start(start: Start) -> Result<Self, StartError> {
+    pub async fn start(start: ConsensusOptions) -> Result<Self, StartError> {
         let (own, keys) = (start.envelope(), start.keys);
-        let shelf = Shelf {
+        let shelf = SnapshotContext {
             folder: start.snapshot_folder,
             keys: Arc::clone(&keys),
             audit: start.audit.clone(),
@@ -151,54 +153,65 @@ impl Consensus {
         let machine = Machine::restore(shelf)?;
         let (views, events) = (machine.views(), machine.events());
         let (entropy, pulse) = (Box::new(entropy::random::<32>), Pulse::default());
-        let chance = Chance { entropy, fault: start.fault, pulse };
-        let (place, options) = (start.log_place, (start.log_options, chance));
+        let hooks = WriterHooks { entropy, fault: start.fault, pulse };
+        let (place, options) = (start.log_place, (start.log_options, hooks));
         let opened = open_log(place, start.log_key, options, machine.applied_index())?;
         let OpenedLog { log, keys: log_keys, unapplied, torn, segment_bytes } = opened;
         if let Some(applied) = &views.borrow().applied {
             log.vote_at_least(applied);
         }
         watched.push(("log", log.pulse()));
-        let disk = DiskWatch::start(watched, start.patience, start.lost);
+        let disk = DiskWatch::start(watched, start.disk_timeouts, start.lost);
         let disk = disk.map_err(StartError::Watch)?;
         let config = Arc::new(config(&start.cluster).map_err(StartError::Raft)?);
-        let peers =
-            Peers { own, dialer: start.dialer, keys: Arc::clone(&keys), late: Late::default() };
+        let peers = Peers {
+            own,
+            dialer: start.dialer,
+            keys: Arc::clone(&keys),
+            late: LateResponses::default(),
+        };
         let network = Network(peers.clone());
         let raft = Raft::new(start.raft_id, config, network, log.clone(), machine).await;
         let raft = raft.map_err(|fatal| StartError::Raft(fatal.to_string()))?;
-        members::show(&raft).await.map_err(|fatal| StartError::Raft(fatal.to_string()))?;
+        members::wait_for_membership_metrics(&raft)
+            .await
+            .map_err(|fatal| StartError::Raft(fatal.to_string()))?;
         members::publish_peers(&raft, Arc::clone(&peers.dialer));
-        let house =
-            House { raft: raft.clone(), log, segment_bytes, unapplied, views: views.clone() };
-        tokio::spawn(keep_house(house));
+        let house = Housekeeping {
+            raft: raft.clone(),
+            log,
+            segment_bytes,
+            unapplied,
+            views: views.clone(),
+        };
+        tokio::spawn(run_housekeeping(house));
         coffer_memory::sys::release_free_memory();
-        let gather = Gather::start(raft.clone());
+        let batcher = ProposalBatcher::start(raft.clone());
         let stamps = Arc::new(Stamps::default());
-        let door = Door {
+        let rpc_handler = RpcHandler {
             raft: raft.clone(),
             own,
             snapshots,
             keys,
             stamps: Arc::clone(&stamps),
             views: views.clone(),
-            heard: Heard::new(),
+            leader_contact: LastEventTime::new(),
             late: peers.late.clone(),
             dialer: Arc::clone(&peers.dialer),
         };
         let reads = Reads::start(raft.clone(), peers.clone());
-        tokio::spawn(yield_office(raft.clone(), disk.states()));
-        let office = Heard::new();
-        let (leads, log) = (follow_office(&raft, office.clone()), log_keys);
+        tokio::spawn(step_down_on_disk_hang(raft.clone(), disk.states()));
+        let leader_since = LastEventTime::new();
+        let (leads, log) = (watch_leadership(&raft, leader_since.clone()), log_keys);
         Ok(Self {
             raft,
-            gather,
+            batcher,
             peers,
-            door,
+            rpc_handler,
             reads,
             stamps,
             leads,
-            office,
+            leader_since,
             views,
             events,
             torn,
@@ -207,15 +220,14 @@ impl Consensus {
         })
     }
 
-    /// Returns the monitor of this manager's disk. A leader whose disk hangs must transfer
-    /// leadership.
+    /// Returns this manager's disk monitor. A leader whose disk hangs must transfer leadership.
     pub fn disk(&self) -> &DiskWatch {
         &self.disk
     }
 
     /// Returns the handler for RPCs from other managers.
-    pub fn door(&self) -> Door {
-        self.door.clone()
+    pub fn rpc_handler(&self) -> RpcHandler {
+        self.rpc_handler.clone()
     }
 
     /// Returns the torn log tail that was truncated at startup, so that the caller can report it.
@@ -224,7 +236,7 @@ impl Consensus {
     }
 
     /// Makes this manager the only voter of a new cluster.
-    pub async fn found(&self, own: ListedManager) -> Result<(), StartError> {
+    pub async fn bootstrap(&self, own: ListedManager) -> Result<(), StartError> {
         let members = BTreeMap::from([(own.raft_id, Member::from(own))]);
         match self.raft.initialize(members).await {
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
@@ -242,11 +254,10 @@ impl Consensus {
                 && metrics.changed().await.is_ok()
             {}
         };
-        timeout(PATIENCE, led).await.map_err(|_| self.unanswered())
+        timeout(CONSENSUS_TIMEOUT, led).await.map_err(|_| self.no_response_error())
     }
 
-    /// Commits and applies a command, forwarding it to the leader if necessary. Returns its index
-    /// and outcome.
+    /// Commits and applies a command through the leader, and returns its index and outcome.
     pub fn propose(
         &self,
         mut command: Command,
@@ -263,35 +274,35 @@ impl Consensus {
         // Proposals in flight keep waiting, but new ones must not queue behind them. On a follower,
         // a hung disk does not block commands that are forwarded to the leader.
         if let DiskState::Hangs { since } = self.disk.state()
-            && (self.is_alone() || self.standing().is_leader)
+            && (self.is_alone() || self.raft_status().is_leader)
         {
             return Err(ProposeError::DiskHangs { millis: since.elapsed().as_millis() });
         }
         if !self.may_forward(&command) {
             // The command cannot be forwarded, so there is no need to keep a copy for a retry.
-            let tried = timeout_at(end(), self.propose_once(command)).await;
+            let tried = timeout_at(call_deadline(), self.propose_once(command)).await;
             return match tried {
                 Ok(Ok(done)) => Ok(done),
-                Ok(Err(TryError::Stopped)) => Err(ProposeError::Stopped),
-                Ok(Err(TryError::NotTaken)) => Err(self.unanswered()),
-                Ok(Err(TryError::Unknown)) | Err(_) => Err(ProposeError::Unknown),
+                Ok(Err(AttemptError::Stopped)) => Err(ProposeError::Stopped),
+                Ok(Err(AttemptError::NotAccepted)) => Err(self.no_response_error()),
+                Ok(Err(AttemptError::Unknown)) | Err(_) => Err(ProposeError::Unknown),
             };
         }
-        let deadline = end();
+        let deadline = call_deadline();
         let mut may_be_done = false;
         loop {
             match timeout_at(deadline, self.propose_once(Arc::clone(&command))).await {
                 Ok(Ok(done)) => return Ok(done),
-                Ok(Err(TryError::Stopped)) => return Err(ProposeError::Stopped),
-                Ok(Err(TryError::NotTaken)) => {}
-                Ok(Err(TryError::Unknown)) | Err(_) => may_be_done = true,
+                Ok(Err(AttemptError::Stopped)) => return Err(ProposeError::Stopped),
+                Ok(Err(AttemptError::NotAccepted)) => {}
+                Ok(Err(AttemptError::Unknown)) | Err(_) => may_be_done = true,
             }
             if may_be_done && command.request.is_none() || Instant::now() + RETRY > deadline {
                 break;
             }
             self.pause().await?;
         }
-        Err(if may_be_done { ProposeError::Unknown } else { self.unanswered() })
+        Err(if may_be_done { ProposeError::Unknown } else { self.no_response_error() })
     }
 
     /// Returns whether the command may be forwarded to another manager.
@@ -311,32 +322,31 @@ impl Consensus {
         }
     }
 
-    async fn propose_once(&self, command: Arc<Command>) -> Result<(u64, Outcome), TryError> {
+    async fn propose_once(&self, command: Arc<Command>) -> Result<(u64, Outcome), AttemptError> {
         if members::has_lost_quorum(&self.raft) {
             // A command accepted now could be applied long after the caller has given up.
-            return Err(TryError::NotTaken);
+            return Err(AttemptError::NotAccepted);
         }
         let again = self.may_forward(&command).then(|| Arc::clone(&command));
-        let written = self.gather.write(Proposal(command)).await;
-        let leader = match written.map_err(|_: Ended| TryError::Stopped)? {
+        let written = self.batcher.write(Proposal(command)).await;
+        let leader = match written.map_err(|_: RaftStopped| AttemptError::Stopped)? {
             Ok(response) => {
                 let outcome = response.data.0.expect("a command has an outcome");
                 return Ok((response.log_id.index(), outcome));
             }
             Err(ClientWriteError::ForwardToLeader(leader)) => leader,
-            Err(_) => return Err(TryError::Unknown),
+            Err(_) => return Err(AttemptError::Unknown),
         };
         let Some((id, member)) = leader.leader_id.zip(leader.leader_node) else {
             // Leadership may have been lost after the command was appended to the log.
-            return Err(TryError::Unknown);
+            return Err(AttemptError::Unknown);
         };
-        let Some(command) = again else { return Err(TryError::NotTaken) };
-        // Boxed because the RPC future takes several kilobytes, which would otherwise also bloat
-        // the leader's own proposals.
+        let Some(command) = again else { return Err(AttemptError::NotAccepted) };
+        // Boxed, or the RPC future would add kilobytes to the leader's own proposals as well.
         match Box::pin(self.peers.propose(id, &member, &command)).await {
             Ok(done) => Ok(done),
-            Err(ForwardError::NotTaken) => Err(TryError::NotTaken),
-            Err(ForwardError::Unknown) => Err(TryError::Unknown),
+            Err(ForwardError::NotAccepted) => Err(AttemptError::NotAccepted),
+            Err(ForwardError::Unknown) => Err(AttemptError::Unknown),
         }
     }
 
@@ -356,7 +366,7 @@ impl Consensus {
     }
 
     /// Returns the error for a request that got no response and changed nothing.
-    pub(super) fn unanswered(&self) -> ProposeError {
+    pub(super) fn no_response_error(&self) -> ProposeError {
         if self.is_alone() { ProposeError::Busy } else { ProposeError::NoLeader }
     }
 
@@ -366,7 +376,7 @@ impl Consensus {
     }
 
     /// Waits until this manager is a voter and the membership change is committed.
-    pub async fn voting(&self) {
+    pub async fn wait_until_voter(&self) {
         let own = *self.raft.node_id();
         let mut metrics = self.raft.server_metrics();
         let votes = |metrics: &ServerMetrics| {
@@ -395,13 +405,13 @@ impl Consensus {
     /// Waits until the local state includes everything acknowledged before this call, and returns
     /// the last applied index.
     pub async fn catch_up(&self) -> Result<u64, ProposeError> {
-        let deadline = end();
+        let deadline = call_deadline();
         loop {
             match timeout_at(deadline, self.catch_up_once()).await {
                 Ok(Ok(())) => return Ok(self.applied_index()),
-                Ok(Err(TryError::Stopped)) => return Err(ProposeError::Stopped),
+                Ok(Err(AttemptError::Stopped)) => return Err(ProposeError::Stopped),
                 Ok(Err(_)) if Instant::now() + RETRY < deadline => self.pause().await?,
-                Ok(Err(_)) | Err(_) => return Err(self.unanswered()),
+                Ok(Err(_)) | Err(_) => return Err(self.no_response_error()),
             }
         }
     }
@@ -411,61 +421,64 @@ impl Consensus {
         match freshness {
             Freshness::Newest => return self.read().await,
             Freshness::AtLeast(wanted) if wanted > self.applied_index() => {
-                let reached = Box::pin(timeout_at(end(), self.reach(wanted))).await;
+                let reached =
+                    Box::pin(timeout_at(call_deadline(), self.wait_until_applied(wanted))).await;
                 let behind = |_| ProposeError::Behind { index: self.view().state.index(), wanted };
-                reached.map_err(behind)?.map_err(|Ended| ProposeError::Stopped)?;
+                reached.map_err(behind)?.map_err(|RaftStopped| ProposeError::Stopped)?;
             }
             Freshness::AtLeast(_) | Freshness::Own => {}
         }
         Ok(self.view())
     }
 
-    async fn catch_up_once(&self) -> Result<(), TryError> {
+    async fn catch_up_once(&self) -> Result<(), AttemptError> {
         #[cfg(debug_assertions)]
-        if planted::on(if self.standing().is_leader {
+        if planted::on(if self.raft_status().is_leader {
             Bug::StaleReadByOldLeader
         } else {
             Bug::StaleReadByFollower
         }) {
             return Ok(());
         }
-        match self.reads.distance().await {
-            Distance::Here => Ok(()),
-            Distance::Index(index) => self.reach(index).await.map_err(|Ended| TryError::Stopped),
-            Distance::Unknown => Err(TryError::NotTaken),
-            Distance::Stopped => Err(TryError::Stopped),
+        match self.reads.read_target().await {
+            ReadTarget::Reached => Ok(()),
+            ReadTarget::Index(index) => {
+                self.wait_until_applied(index).await.map_err(|RaftStopped| AttemptError::Stopped)
+            }
+            ReadTarget::Unknown => Err(AttemptError::NotAccepted),
+            ReadTarget::Stopped => Err(AttemptError::Stopped),
         }
     }
 
     /// Waits until the entry at `index` has been applied locally.
-    async fn reach(&self, index: u64) -> Result<(), Ended> {
+    async fn wait_until_applied(&self, index: u64) -> Result<(), RaftStopped> {
         let mut applied = self.raft.watch_apply_progress();
         let reached = applied.wait_until(|id| id.is_some_and(|id| id.index() >= index)).await;
-        reached.map(drop).map_err(|_| Ended)
+        reached.map(drop).map_err(|_| RaftStopped)
     }
 
     fn applied_index(&self) -> u64 {
-        self.look(View::applied_index)
+        self.with_view(View::applied_index)
     }
 
     /// Returns the Raft status as seen by this manager.
-    pub fn standing(&self) -> Standing {
-        let mut standing = members::standing(&self.raft);
-        let silent = match (standing.is_leader, standing.members.len()) {
+    pub fn raft_status(&self) -> RaftStatus {
+        let mut raft_status = members::raft_status(&self.raft);
+        let silent = match (raft_status.is_leader, raft_status.members.len()) {
             (true, 1) => 0,
-            (true, _) => standing.millis_since_quorum.unwrap_or(u64::MAX),
-            (false, _) => self.door.heard.silence(),
+            (true, _) => raft_status.millis_since_quorum.unwrap_or(u64::MAX),
+            (false, _) => self.rpc_handler.leader_contact.elapsed_millis(),
         };
         // Raft keeps reporting a leader long after it has gone.
-        standing.leader = standing.leader.filter(|_| silent < LEADER_SILENT_MS);
+        raft_status.leader = raft_status.leader.filter(|_| silent < LEADER_SILENT_MS);
         if *self.leads.borrow() {
             // A member that never responded to this leader counts as silent since the election.
-            let leads_for = self.office.silence();
-            for member in &mut standing.members {
+            let leads_for = self.leader_since.elapsed_millis();
+            for member in &mut raft_status.members {
                 member.silent_millis.get_or_insert(leads_for);
             }
         }
-        standing
+        raft_status
     }
 
     /// Returns a receiver that tracks whether this manager is the leader.
@@ -496,7 +509,7 @@ impl Consensus {
 
     /// Returns this manager's latest view, which may be stale.
     pub fn view(&self) -> View {
-        self.look(View::clone)
+        self.with_view(View::clone)
     }
 
     /// Returns the feature level in the latest view.
@@ -504,22 +517,21 @@ impl Consensus {
         self.with_state(State::level)
     }
 
-    /// Runs a closure on the latest local state without cloning it. No entries are applied while it
-    /// runs, so keep it short.
+    /// Runs a closure on the latest local state. Keep it short: no entry is applied meanwhile.
     ///
     /// The closure must not call back into consensus, even for the time, because that can deadlock
     /// with an entry being applied.
-    pub fn with_state<T>(&self, look: impl FnOnce(&State) -> T) -> T {
-        self.look(|view| look(&view.state))
+    pub fn with_state<T>(&self, with_view: impl FnOnce(&State) -> T) -> T {
+        self.with_view(|view| with_view(&view.state))
     }
 
     /// Runs a closure on the latest view. A nested call deadlocks only if another thread applies an
     /// entry at that moment, so debug builds always reject it.
-    fn look<T>(&self, look: impl FnOnce(&View) -> T) -> T {
-        thread_local!(static IS_LOOKING: Cell<bool> = const { Cell::new(false) });
-        debug_assert!(!IS_LOOKING.replace(true), "a thread must not lock the state twice");
-        let seen = look(&self.views.borrow());
-        debug_assert!(IS_LOOKING.replace(false));
+    fn with_view<T>(&self, with_view: impl FnOnce(&View) -> T) -> T {
+        thread_local!(static IS_BORROWED: Cell<bool> = const { Cell::new(false) });
+        debug_assert!(!IS_BORROWED.replace(true), "a thread must not lock the state twice");
+        let seen = with_view(&self.views.borrow());
+        debug_assert!(IS_BORROWED.replace(false));
         seen
     }
 

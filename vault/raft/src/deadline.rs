@@ -5,20 +5,22 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// How long a call waits for consensus before it fails with an unknown outcome.
-pub(super) const PATIENCE: Duration = Duration::from_secs(20);
+pub(super) const CONSENSUS_TIMEOUT: Duration = Duration::from_secs(20);
 
 tokio::task_local! {
-    static END: Instant;
+    static DEADLINE: Instant;
 }
 
 /// Runs `work` with a single deadline for all of its proposals and reads.
-pub async fn one_call<W: Future>(work: W) -> W::Output {
-    END.scope(Instant::now() + PATIENCE, work).await
+pub async fn with_call_deadline<W: Future>(work: W) -> W::Output {
+    DEADLINE.scope(Instant::now() + CONSENSUS_TIMEOUT, work).await
 }
 
 /// Returns the current call's deadline, or a new deadline if there is no such call.
-pub(super) fn end() -> Instant {
-    END.try_with(|end| *end).unwrap_or_else(|_| Instant::now() + PATIENCE)
+pub(super) fn call_deadline() -> Instant {
+    DEADLINE
+        .try_with(|call_deadline| *call_deadline)
+        .unwrap_or_else(|_| Instant::now() + CONSENSUS_TIMEOUT)
 }
 
 #[cfg(test)]
@@ -27,8 +29,9 @@ mod tests {
 
     #[tokio::test]
     async fn each_call_has_a_single_deadline() {
-        let (first, second) = one_call(async { (end(), end()) }).await;
+        let (first, second) =
+            with_call_deadline(async { (call_deadline(), call_deadline()) }).await;
         assert_eq!(first, second);
-        assert!(first <= Instant::now() + PATIENCE && first < end());
+        assert!(first <= Instant::now() + CONSENSUS_TIMEOUT && first < call_deadline());
     }
 }

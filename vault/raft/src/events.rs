@@ -20,17 +20,17 @@ pub struct EventsGone {
 
 /// A watcher's position in the event stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct EventCursor {
     /// All events up to this index have been delivered.
     pub index: u64,
     /// The number of events already delivered from the next index. Thousands may share an index.
-    told: usize,
+    delivered: usize,
 }
 
-impl Place {
+impl EventCursor {
     /// Returns the position just after all events at `index`.
-    pub fn behind(index: u64) -> Self {
-        Self { index, told: 0 }
+    pub fn after(index: u64) -> Self {
+        Self { index, delivered: 0 }
     }
 }
 
@@ -106,13 +106,17 @@ impl Events {
     }
 
     /// Returns up to `limit` events after `place`, in order, and the position to resume from.
-    pub fn since(&self, place: Place, limit: usize) -> Result<(Vec<Event>, Place), EventsGone> {
+    pub fn since(
+        &self,
+        place: EventCursor,
+        limit: usize,
+    ) -> Result<(Vec<Event>, EventCursor), EventsGone> {
         let ring = self.ring.lock();
         if place.index < ring.gone {
             return Err(EventsGone { gone: ring.gone });
         }
-        let behind = |index| ring.events.partition_point(|event| event.index <= index);
-        let start = behind(place.index).saturating_add(place.told).min(ring.events.len());
+        let after = |index| ring.events.partition_point(|event| event.index <= index);
+        let start = after(place.index).saturating_add(place.delivered).min(ring.events.len());
         let events: Vec<_> = ring.events.range(start..).take(limit).cloned().collect();
         let end = start.saturating_add(events.len());
         let Some(last) = events.last().map(|event| event.index) else {
@@ -121,9 +125,9 @@ impl Events {
         let is_cut = ring.events.get(end).is_some_and(|next| next.index == last);
         let next = if is_cut {
             let index = last.saturating_sub(1);
-            Place { index, told: end.saturating_sub(behind(index)) }
+            EventCursor { index, delivered: end.saturating_sub(after(index)) }
         } else {
-            Place::behind(last)
+            EventCursor::after(last)
         };
         Ok((events, next))
     }
@@ -151,7 +155,7 @@ mod tests {
     }
 
     fn indexes(events: &Events, since: u64, limit: usize) -> Vec<u64> {
-        let (events, _) = events.since(Place::behind(since), limit).unwrap();
+        let (events, _) = events.since(EventCursor::after(since), limit).unwrap();
         events.iter().map(|event| event.index).collect()
     }
 
@@ -163,7 +167,7 @@ mod tests {
         assert_eq!(indexes(&events, 10, 100), [11, 13, 13]);
         assert_eq!(indexes(&events, 11, 100), [13, 13]);
         assert_eq!(indexes(&events, 13, 100), [0_u64; 0]);
-        assert_eq!(events.since(Place::behind(9), 100), Err(EventsGone { gone: 10 }));
+        assert_eq!(events.since(EventCursor::after(9), 100), Err(EventsGone { gone: 10 }));
     }
 
     // Case 50.
@@ -177,15 +181,19 @@ mod tests {
         );
         events.push(14, vec![event(14)]);
         for limit in 1..=8 {
-            let (mut place, mut told) = (Place::behind(10), Vec::new());
+            let (mut place, mut delivered) = (EventCursor::after(10), Vec::new());
             for _ in 0..8 {
                 let (some, next) = events.since(place, limit).unwrap();
                 assert!(some.len() <= limit, "{limit}");
-                told.extend(some.iter().map(|event| (event.index, event.at.nanos())));
+                delivered.extend(some.iter().map(|event| (event.index, event.at.nanos())));
                 place = next;
             }
             let expected = [(11, 0), (13, 0), (13, 1), (13, 2), (13, 3), (13, 4), (14, 0)];
-            assert_eq!((told.as_slice(), place), (&expected[..], Place::behind(14)), "{limit}");
+            assert_eq!(
+                (delivered.as_slice(), place),
+                (&expected[..], EventCursor::after(14)),
+                "{limit}"
+            );
         }
     }
 
@@ -196,7 +204,7 @@ mod tests {
         for index in 1..=count {
             events.push(index, vec![Event { at: Timestamp::from_nanos(index), ..event(index) }]);
         }
-        assert_eq!(events.since(Place::behind(0), 1), Err(EventsGone { gone: 5 }));
+        assert_eq!(events.since(EventCursor::after(0), 1), Err(EventsGone { gone: 5 }));
         assert_eq!(indexes(&events, 5, 1), [6]);
         assert_eq!(events.forgotten_until(), Timestamp::from_nanos(5));
         events.restart(count, Timestamp::from_nanos(count));

@@ -23,15 +23,15 @@ const SNAPSHOT_EVERY_BYTES_MAX: u64 = 256 << 20;
 /// briefly offline can catch up without a snapshot.
 const KEEP_BYTES: u64 = 32 << 20;
 /// The number of entries to keep when the log has too many segments.
-const KEEP_FEW: u64 = 1;
+const KEEP_ENTRIES_MIN: u64 = 1;
 /// The number of segments above which the log is purged regardless of its size, since every start
 /// opens a new segment. The limit grows with the snapshot interval.
 const SEGMENTS_MAX: u64 = 4;
 /// How often the log's size is checked.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The inputs of the housekeeping task.
-pub(super) struct House {
+pub(super) struct Housekeeping {
     pub raft: Raft<Types, Machine>,
     pub log: LogStore,
     pub segment_bytes: u64,
@@ -47,16 +47,16 @@ fn snapshot_every(state_bytes: u64) -> u64 {
 
 /// Exits the process if Raft has failed. A clean stop was requested by this process and needs no
 /// action.
-fn ended(fatal: &Fatal<Types>) {
+fn exit_if_failed(fatal: &Fatal<Types>) {
     if !matches!(fatal, Fatal::Stopped) {
         coffer_os::fail_stop::after_raft_died(&fatal.to_string());
     }
 }
 
 /// Triggers snapshots and purges until Raft stops.
-pub(super) async fn keep_house(house: House) {
-    let House { raft, log, segment_bytes, unapplied, views } = house;
-    let mut ticks = interval(LOOK_EVERY);
+pub(super) async fn run_housekeeping(house: Housekeeping) {
+    let Housekeeping { raft, log, segment_bytes, unapplied, views } = house;
+    let mut ticks = interval(CHECK_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let mut at_last_snapshot = 0;
     let mut was_long = false;
@@ -80,7 +80,7 @@ pub(super) async fn keep_house(house: House) {
         was_long = is_long;
         if due {
             if let Err(fatal) = raft.trigger().snapshot().await {
-                return ended(&fatal);
+                return exit_if_failed(&fatal);
             }
             at_last_snapshot = appended;
             due = false;
@@ -91,18 +91,18 @@ pub(super) async fn keep_house(house: House) {
             let metrics = metrics.borrow_watched();
             match &metrics.running_state {
                 Ok(()) => {}
-                Err(fatal) => return ended(fatal),
+                Err(fatal) => return exit_if_failed(fatal),
             }
             (metrics.snapshot.map(|id| id.index()), metrics.purged.map(|id| id.index()))
         };
-        let few = snapshot.map_or(0, |index| index.saturating_sub(KEEP_FEW));
+        let few = snapshot.map_or(0, |index| index.saturating_sub(KEEP_ENTRIES_MIN));
         let upto = if is_long { few } else { few.min(log.before_last(KEEP_BYTES).unwrap_or(0)) };
         // Raft may defer the purge for a lagging manager, and must not be given a lower index in
         // the meantime.
         if upto > asked.max(purged.unwrap_or(0)) {
             asked = upto;
             if let Err(fatal) = raft.trigger().purge_log(upto).await {
-                return ended(&fatal);
+                return exit_if_failed(&fatal);
             }
         }
     }

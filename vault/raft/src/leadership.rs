@@ -11,20 +11,23 @@ use tokio::time::{sleep, timeout};
 
 use super::machine::Machine;
 use super::members::{self, MemberStatus};
-use super::network::Heard;
+use super::network::LastEventTime;
 use super::types::Types;
 
 /// The delay after a failed leadership transfer.
-const AGAIN: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// Managers that responded within this many milliseconds (a few heartbeats) are preferred as the
 /// next leader.
-const ANSWERED_LATELY_MS: u64 = 400;
+const RECENT_RESPONSE_MS: u64 = 400;
 /// How long a leader waits for another manager to take over.
-const HAND_OVER_PATIENCE: Duration = Duration::from_secs(2);
+const TRANSFER_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Returns a receiver that tracks whether this manager is the leader, and records in `begun` when
 /// it was elected.
-pub(super) fn follow_office(raft: &Raft<Types, Machine>, begun: Heard) -> watch::Receiver<bool> {
+pub(super) fn watch_leadership(
+    raft: &Raft<Types, Machine>,
+    begun: LastEventTime,
+) -> watch::Receiver<bool> {
     let (sender, leads) = watch::channel(false);
     let mut metrics = raft.server_metrics();
     tokio::spawn(async move {
@@ -43,7 +46,10 @@ pub(super) fn follow_office(raft: &Raft<Types, Machine>, begun: Heard) -> watch:
 }
 
 /// Gives up leadership whenever the disk hangs. Runs until the disk monitor stops.
-pub(super) async fn yield_office(raft: Raft<Types, Machine>, mut disk: watch::Receiver<DiskState>) {
+pub(super) async fn step_down_on_disk_hang(
+    raft: Raft<Types, Machine>,
+    mut disk: watch::Receiver<DiskState>,
+) {
     loop {
         if disk.wait_for(|state| matches!(state, DiskState::Hangs { .. })).await.is_err() {
             return;
@@ -53,7 +59,7 @@ pub(super) async fn yield_office(raft: Raft<Types, Machine>, mut disk: watch::Re
                 // No reachable manager accepted the transfer. Stop the heartbeats to force an
                 // election.
                 raft.runtime_config().heartbeat(false);
-                sleep(AGAIN).await;
+                sleep(RETRY_DELAY).await;
             }
         }
         if disk.wait_for(|state| !matches!(state, DiskState::Hangs { .. })).await.is_err() {
@@ -66,7 +72,7 @@ pub(super) async fn yield_office(raft: Raft<Types, Machine>, mut disk: watch::Re
 /// Transfers leadership to another voter, and returns whether another manager is now the leader.
 /// Managers whose Raft IDs are in `leaving` are chosen last.
 pub(super) async fn hand_over(raft: &Raft<Types, Machine>, leaving: &[u64]) -> bool {
-    let standing = members::standing(raft);
+    let standing = members::raft_status(raft);
     if !standing.is_leader {
         return true;
     }
@@ -74,7 +80,7 @@ pub(super) async fn hand_over(raft: &Raft<Types, Machine>, leaving: &[u64]) -> b
     let others = standing.members.iter().filter(|one| one.is_voter && one.raft_id != own);
     // Among the responsive managers, prefer the most up to date, which can take over soonest.
     let rank = |one: &&MemberStatus| {
-        let answers = one.silent_millis.is_some_and(|silent| silent < ANSWERED_LATELY_MS);
+        let answers = one.silent_millis.is_some_and(|silent| silent < RECENT_RESPONSE_MS);
         (answers, !leaving.contains(&one.raft_id), one.matched)
     };
     let Some(next) = others.max_by_key(rank) else { return false };
@@ -89,7 +95,7 @@ pub(super) async fn hand_over(raft: &Raft<Types, Machine>, leaving: &[u64]) -> b
             }
         }
     };
-    timeout(HAND_OVER_PATIENCE, handed).await.is_ok()
+    timeout(TRANSFER_TIMEOUT, handed).await.is_ok()
 }
 
 fn leads(raft: &Raft<Types, Machine>) -> bool {

@@ -2,12 +2,12 @@
 //! openraft.
 
 pub mod adopt;
+mod batcher;
 mod codec;
 mod config;
 mod consensus;
 mod deadline;
 pub mod events;
-mod gather;
 mod housekeeping;
 mod leadership;
 mod machine;
@@ -26,13 +26,13 @@ pub use adopt::{IncompleteError, ViewReader, adopt};
 pub use codec::CodecError;
 pub use codec::audit::{report_from as audit_report_from, report_to as audit_report_to};
 pub use codec::delivery::{decode_volume_report, encode_volume_report};
-pub use consensus::{Consensus, ProposeError, Start};
-pub use deadline::one_call;
+pub use consensus::{Consensus, ConsensusOptions, ProposeError};
+pub use deadline::with_call_deadline;
 pub use machine::{RestoreError, View};
-pub use members::{MemberChange, MemberChangeError, MemberStatus, Standing};
-pub use network::{Door, carried_from, carried_to};
+pub use members::{MemberChange, MemberChangeError, MemberStatus, RaftStatus};
+pub use network::{RpcHandler, carried_from, carried_to};
 pub use reads::Freshness;
-pub use recover::{Remains, Store};
+pub use recover::{SalvagedState, Store};
 pub use start::StartError;
 pub use store::EntryError;
 

@@ -1,10 +1,9 @@
-//! Implements openraft's state machine: applies entries, publishes views, and writes and reads
-//! snapshots.
+//! The Raft state machine: applies entries, publishes views, and writes and reads snapshots.
 
 use std::sync::Arc;
 use std::{fmt, io};
 
-use coffer_audit::{Audit, Removed};
+use coffer_audit::{Audit, RemovedObject};
 use coffer_core::audit::attribution::Attribution;
 use coffer_core::cluster::pending_actions::PendingActions;
 use coffer_core::id::{ClusterId, ObjectId};
@@ -15,7 +14,7 @@ use coffer_core::planted::{Bug, on};
 use coffer_core::secret::Versioned;
 use coffer_core::state::command::{Action, Actor, Applied, Command, Outcome, SecretAction};
 use coffer_core::state::event::{Change, Event, EventAction};
-use coffer_core::state::{COST_MAX, Restoring, State};
+use coffer_core::state::{COST_MAX, State, StateBuilder};
 use coffer_os::{entropy, simulation};
 use coffer_proto::stored;
 use coffer_proto::stored::snapshot_record::Record;
@@ -34,7 +33,8 @@ use tokio::sync::watch;
 use super::codec::{self, CodecError};
 use super::events::Events;
 use super::types::{
-    Answer, Entry, LogId, SnapshotMeta, StoredMembership, Types, log_id, member_list, position,
+    ApplyResponse, Entry, LogId, SnapshotMeta, StoredMembership, Types, log_id, member_list,
+    position,
 };
 
 /// The suffix of snapshot files. Names start with the last index, so the newest sorts last.
@@ -57,22 +57,20 @@ pub(crate) type Snapshot = openraft::type_config::alias::SnapshotOf<Types, Snaps
 pub(crate) struct SnapshotFile {
     pub folder: Arc<dyn Folder>,
     pub name: String,
-    /// For a received snapshot, a guard that removes the temporary file once it is no longer
-    /// needed.
-    pub draft: Option<Arc<Draft>>,
-    /// The view that was decoded when the snapshot arrived. Boxed because every internal Raft
-    /// message is sized to hold a snapshot.
+    /// A guard that removes the temporary file of a received snapshot when it is dropped.
+    pub draft: Option<Arc<DraftFile>>,
+    /// The view decoded on arrival. Boxed, since every Raft message is sized to hold a snapshot.
     pub read: Option<Box<View>>,
 }
 
 /// A temporary file that is removed when its last owner is dropped. Raft may still read a received
 /// snapshot after the RPC that delivered it has finished.
-pub(crate) struct Draft {
+pub(crate) struct DraftFile {
     folder: Arc<dyn Folder>,
     name: String,
 }
 
-impl Draft {
+impl DraftFile {
     pub(crate) fn new(folder: &Arc<dyn Folder>, name: String) -> Arc<Self> {
         Arc::new(Self { folder: Arc::clone(folder), name })
     }
@@ -82,7 +80,7 @@ impl Draft {
     }
 }
 
-impl Drop for Draft {
+impl Drop for DraftFile {
     fn drop(&mut self) {
         self.folder.remove(&self.name).ok();
     }
@@ -95,7 +93,7 @@ impl fmt::Debug for SnapshotFile {
 }
 
 /// The directory, keys and other context needed to write snapshots.
-pub(super) struct Shelf {
+pub(super) struct SnapshotContext {
     pub folder: Arc<dyn Folder>,
     pub keys: Arc<Keys>,
     pub audit: Audit,
@@ -128,16 +126,16 @@ pub enum RestoreError {
 pub(super) struct Machine {
     published: watch::Sender<View>,
     events: Events,
-    shelf: Arc<Shelf>,
-    newest: Newest,
+    shelf: Arc<SnapshotContext>,
+    newest: NewestSnapshot,
 }
 
 /// The newest snapshot, which the builder updates when it finishes.
-type Newest = Arc<Mutex<Option<(SnapshotMeta, SnapshotFile)>>>;
+type NewestSnapshot = Arc<Mutex<Option<(SnapshotMeta, SnapshotFile)>>>;
 
 impl Machine {
     /// Loads the newest snapshot, if there is one.
-    pub(super) fn restore(shelf: Shelf) -> Result<Self, RestoreError> {
+    pub(super) fn restore(shelf: SnapshotContext) -> Result<Self, RestoreError> {
         let io = |name: &str| {
             let name = name.to_owned();
             move |source| RestoreError::Io { name, source }
@@ -146,8 +144,7 @@ impl Machine {
         for draft in names.iter().filter(|name| name.ends_with(DRAFT_SUFFIX)) {
             shelf.folder.remove(draft).map_err(io(draft))?;
         }
-        // Make the snapshot's directory entry durable before relying on it. The process that wrote
-        // it may have crashed before flushing.
+        // Flush the snapshot's directory entry: its writer may have crashed before doing so.
         shelf.folder.flush().map_err(io("the directory"))?;
         let newest = names.into_iter().rfind(|name| name.ends_with(SNAPSHOT_SUFFIX));
         let mut view = View::default();
@@ -166,9 +163,8 @@ impl Machine {
         })
     }
 
-    /// Applies one entry, blocking readers only for that long. Wakes watchers if something they
-    /// watch has changed.
-    pub(super) fn apply_one(&self, entry: Entry, done: &mut Done) -> Option<Outcome> {
+    /// Applies one entry, blocking readers only for that long, and wakes affected watchers.
+    pub(super) fn apply_one(&self, entry: Entry, done: &mut ApplyEffects) -> Option<Outcome> {
         let mut outcome = None;
         self.published.send_if_modified(|view| {
             let before = view.watched();
@@ -180,7 +176,11 @@ impl Machine {
 
     /// Applies an entry as `apply_one` does. An expensive one is applied to a copy on another
     /// thread, so that it delays neither Raft's heartbeats nor readers.
-    async fn apply_any(&self, entry: Entry, done: &mut Done) -> io::Result<Option<Outcome>> {
+    async fn apply_any(
+        &self,
+        entry: Entry,
+        done: &mut ApplyEffects,
+    ) -> io::Result<Option<Outcome>> {
         let is_expensive = matches!(&entry.payload, EntryPayload::Normal(proposal)
             if self.published.borrow().state.cost(&proposal.0.action) >= COST_MAX / 4);
         if !is_expensive {
@@ -216,12 +216,12 @@ impl Machine {
 
 /// The events and audit records produced by one batch of entries.
 #[derive(Default)]
-pub(super) struct Done {
+pub(super) struct ApplyEffects {
     events: Vec<Event>,
     audited: Vec<coffer_audit::Record>,
 }
 
-impl Done {
+impl ApplyEffects {
     /// Returns the audit records.
     pub(super) fn audited(self) -> Vec<coffer_audit::Record> {
         self.audited
@@ -263,7 +263,7 @@ impl View {
         (indexes, epochs, state.lock_version(), state.pending_actions())
     }
 
-    fn apply(&mut self, entry: Entry, done: &mut Done) -> Option<Outcome> {
+    fn apply(&mut self, entry: Entry, done: &mut ApplyEffects) -> Option<Outcome> {
         let id = entry.log_id;
         self.applied = Some(id);
         match entry.payload {
@@ -280,7 +280,7 @@ impl View {
     }
 
     /// Applies a command, and produces an audit record if a client requested it.
-    fn command(&mut self, index: u64, command: Command, done: &mut Done) -> Outcome {
+    fn command(&mut self, index: u64, command: Command, done: &mut ApplyEffects) -> Outcome {
         let (at, request, actor) = (command.at, command.request, command.actor.clone());
         let is_asked =
             actor.is_some() || matches!(command.action, Action::Secret(SecretAction::EndCanary(_)));
@@ -300,7 +300,7 @@ impl View {
         let mut changes = events.iter().filter_map(|event| event.changes.as_ref()?.first());
         let canary = changes.find(|change| change.what == Change::CANARY);
         let is_news = !issued.is_empty() || canary.is_some();
-        if let Some(actor) = actor.or_else(|| is_news.then_some(Actor::NOBODY)) {
+        if let Some(actor) = actor.or_else(|| is_news.then_some(Actor::CLUSTER)) {
             let current = |id: &ObjectId| self.state.any_value(*id).map_or(0, Versioned::current);
             let versions = if activates && !matches!(outcome, Outcome::Refused(_)) {
                 touched.iter().map(current).collect()
@@ -320,7 +320,7 @@ impl View {
                 None => attribution,
             };
             let removed = events.iter().filter(|event| event.action == EventAction::Remove);
-            let removed = removed.map(|one| Removed {
+            let removed = removed.map(|one| RemovedObject {
                 kind: one.kind,
                 id: one.id,
                 // Names are compared in lowercase.
@@ -360,14 +360,14 @@ impl RaftStateMachine<Types> for Machine {
     where
         S: Stream<Item = Result<EntryResponder<Types>, io::Error>> + Unpin + OptionalSend,
     {
-        let (mut answers, mut done) = (Vec::new(), Done::default());
+        let (mut answers, mut done) = (Vec::new(), ApplyEffects::default());
         let mut last = None;
         while let Some((entry, responder)) = entries.try_next().await? {
             last = Some(entry.log_id.index());
             let outcome = self.apply_any(entry, &mut done).await?;
-            answers.extend(responder.map(|responder| (responder, Answer(outcome))));
+            answers.extend(responder.map(|responder| (responder, ApplyResponse(outcome))));
         }
-        self.shelf.audit.written(done.audited);
+        self.shelf.audit.record_applied(done.audited);
         if let Some(last) = last {
             self.events.push(last, done.events);
         }
@@ -418,8 +418,8 @@ impl RaftStateMachine<Types> for Machine {
 /// A builder that writes a snapshot of one view while entries continue to be applied.
 pub(super) struct Builder {
     view: View,
-    shelf: Arc<Shelf>,
-    newest: Newest,
+    shelf: Arc<SnapshotContext>,
+    newest: NewestSnapshot,
 }
 
 impl RaftSnapshotBuilder<Types> for Builder {
@@ -442,7 +442,7 @@ fn snapshot_name(view: &View) -> String {
 }
 
 /// Writes a snapshot of `view` and removes older snapshots. Returns the file name.
-pub(super) fn write_view(view: &View, shelf: &Shelf) -> io::Result<String> {
+pub(super) fn write_view(view: &View, shelf: &SnapshotContext) -> io::Result<String> {
     // Entries covered by a snapshot may be purged, so their audit records must be flushed first.
     shelf.audit.flush()?;
     let ring = shelf.keys.ring();
@@ -529,7 +529,7 @@ pub(crate) fn read_view(
     cluster: ClusterId,
 ) -> Result<View, RestoreError> {
     let bytes = FileReader::new(folder, name);
-    let mut reading = Reading::default();
+    let mut reading = ViewRestorer::default();
     let mut broken = None;
     let read = read_records(name, bytes, ring, cluster, |record| {
         reading.take(record).map_err(|source| broken = Some(source)).ok()
@@ -545,15 +545,15 @@ pub(crate) fn read_view(
 
 /// A view that is being restored from snapshot records.
 #[derive(Default)]
-pub(super) struct Reading {
-    state: Restoring,
+pub(super) struct ViewRestorer {
+    state: StateBuilder,
     applied: Option<LogId>,
     membership: StoredMembership,
     records: u64,
     said: Option<u64>,
 }
 
-impl Reading {
+impl ViewRestorer {
     /// Decodes and restores the next record.
     pub(super) fn take(&mut self, record: &[u8]) -> Result<(), CodecError> {
         self.record(codec::record_of(record)?)

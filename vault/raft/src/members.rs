@@ -22,7 +22,7 @@ const CHECK_EVERY: Duration = Duration::from_millis(5);
 
 /// The Raft status as seen by this manager.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Standing {
+pub struct RaftStatus {
     pub term: u64,
     /// The leader's Raft ID, if known.
     pub leader: Option<u64>,
@@ -84,7 +84,7 @@ pub enum MemberChangeError {
     Failed(String),
 }
 
-impl Standing {
+impl RaftStatus {
     /// Returns whether this manager is a leader that has not heard from a majority recently.
     pub fn has_lost_quorum(&self) -> bool {
         self.is_leader && self.millis_since_quorum.is_some_and(|millis| millis >= LEADER_SILENT_MS)
@@ -119,7 +119,9 @@ impl Standing {
 
 /// Waits until Raft's metrics reflect the membership in the log and snapshot. Until then, a manager
 /// with peers would conclude that it is the only member.
-pub(super) async fn show(raft: &Raft<Types, Machine>) -> Result<(), Fatal<Types>> {
+pub(super) async fn wait_for_membership_metrics(
+    raft: &Raft<Types, Machine>,
+) -> Result<(), Fatal<Types>> {
     let known = raft
         .with_raft_state(|state| state.membership_state.effective().membership().nodes().count())
         .await?;
@@ -153,7 +155,7 @@ pub(super) fn publish_peers(raft: &Raft<Types, Machine>, dialer: Arc<Dialer>) {
 pub(super) async fn heartbeat_round(raft: &Raft<Types, Machine>) -> BTreeSet<u64> {
     let (start, own) = (tokio::time::Instant::now(), *raft.node_id());
     let answered_within = |millis: u64| -> BTreeSet<u64> {
-        let members = standing(raft).members.into_iter();
+        let members = raft_status(raft).members.into_iter();
         let members =
             members.filter(|one| one.silent_millis.is_some_and(|silent| silent <= millis));
         members.map(|one| one.raft_id).chain([own]).collect()
@@ -186,7 +188,7 @@ fn is_only_voter(raft: &Raft<Types, Machine>, members: &StoredMembership) -> boo
     members.membership().voter_ids().eq([*raft.node_id()])
 }
 
-pub(super) fn standing(raft: &Raft<Types, Machine>) -> Standing {
+pub(super) fn raft_status(raft: &Raft<Types, Machine>) -> RaftStatus {
     // Clone immediately, because the borrow blocks Raft's core.
     let metrics = raft.metrics().borrow_watched().clone();
     let membership = metrics.membership_config.membership();
@@ -210,7 +212,7 @@ pub(super) fn standing(raft: &Raft<Types, Machine>) -> Standing {
             .flatten()
             .map(|at| u64::try_from(at.elapsed().as_millis()).unwrap_or(u64::MAX)),
     });
-    Standing {
+    RaftStatus {
         term: metrics.current_term,
         leader: metrics.current_leader,
         is_leader: metrics.state == ServerState::Leader,
@@ -295,8 +297,8 @@ mod tests {
             (vec![member(1, true), member(2, true)], false),
             (vec![member(1, false), member(2, true)], false),
         ] {
-            let standing = Standing { members, ..Standing::default() };
-            assert_eq!(standing.is_only_voter(1), expected, "{:?}", standing.members);
+            let raft_status = RaftStatus { members, ..RaftStatus::default() };
+            assert_eq!(raft_status.is_only_voter(1), expected, "{:?}", raft_status.members);
         }
     }
 }

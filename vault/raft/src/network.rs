@@ -8,7 +8,7 @@ mod wire;
 
 pub(super) use client::{ForwardError, Network, Peers};
 pub(super) use envelope::Envelope;
-pub(super) use late::Late;
-pub use server::Door;
-pub(super) use server::Heard;
+pub(super) use late::LateResponses;
+pub(super) use server::LastEventTime;
+pub use server::RpcHandler;
 pub use wire::{carried_from, carried_to};

@@ -14,13 +14,13 @@ use super::types::Types;
 /// The capacity of the reader queue. Further readers wait for a slot.
 const WAITING_MAX: usize = 4_096;
 
-type Asker = oneshot::Sender<Distance>;
+type ReadWaiter = oneshot::Sender<ReadTarget>;
 
 /// The position that the local view must reach before a read.
 #[derive(Clone, Copy)]
-pub(super) enum Distance {
+pub(super) enum ReadTarget {
     /// The view is already up to date.
-    Here,
+    Reached,
     /// The view must reach this log index.
     Index(u64),
     /// No leader confirmed an index.
@@ -42,7 +42,7 @@ pub enum Freshness {
 }
 
 /// A handle to the task that batches read-index requests.
-pub(super) struct Reads(mpsc::Sender<Asker>);
+pub(super) struct Reads(mpsc::Sender<ReadWaiter>);
 
 impl Reads {
     pub(super) fn start(raft: Raft<Types, Machine>, peers: Peers) -> Self {
@@ -53,38 +53,38 @@ impl Reads {
 
     /// Returns the position that a view must reach to include everything acknowledged before this
     /// call.
-    pub(super) async fn distance(&self) -> Distance {
+    pub(super) async fn read_target(&self) -> ReadTarget {
         let (sender, answer) = oneshot::channel();
         if self.0.send(sender).await.is_err() {
-            return Distance::Stopped;
+            return ReadTarget::Stopped;
         }
-        answer.await.unwrap_or(Distance::Stopped)
+        answer.await.unwrap_or(ReadTarget::Stopped)
     }
 }
 
 /// Serves readers with one request at a time. Readers that arrive during a request wait for the
 /// next one.
-async fn answer(raft: Raft<Types, Machine>, peers: Peers, mut askers: mpsc::Receiver<Asker>) {
+async fn answer(raft: Raft<Types, Machine>, peers: Peers, mut askers: mpsc::Receiver<ReadWaiter>) {
     let mut waiting = Vec::new();
     while askers.recv_many(&mut waiting, WAITING_MAX).await > 0 {
-        let distance = ask(&raft, &peers).await;
+        let read_target = find_read_target(&raft, &peers).await;
         for asker in waiting.drain(..) {
             // The reader may have been canceled.
-            asker.send(distance).ok();
+            asker.send(read_target).ok();
         }
     }
 }
 
-async fn ask(raft: &Raft<Types, Machine>, peers: &Peers) -> Distance {
+async fn find_read_target(raft: &Raft<Types, Machine>, peers: &Peers) -> ReadTarget {
     let late = peers.late.count();
     match raft.ensure_linearizable(ReadPolicy::ReadIndex).await {
         // The confirmation may have come from a late response to an older request.
-        Ok(_) if peers.late.count() != late => return Distance::Unknown,
-        Ok(_) => return Distance::Here,
+        Ok(_) if peers.late.count() != late => return ReadTarget::Unknown,
+        Ok(_) => return ReadTarget::Reached,
         Err(RaftError::APIError(_)) => {}
-        Err(RaftError::Fatal(_)) => return Distance::Stopped,
+        Err(RaftError::Fatal(_)) => return ReadTarget::Stopped,
     }
-    ask_leader(raft, peers).await.map_or(Distance::Unknown, Distance::Index)
+    ask_leader(raft, peers).await.map_or(ReadTarget::Unknown, ReadTarget::Index)
 }
 
 async fn ask_leader(raft: &Raft<Types, Machine>, peers: &Peers) -> Option<u64> {

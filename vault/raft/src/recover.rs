@@ -15,12 +15,12 @@ use coffer_core::time::Timestamp;
 use coffer_os::entropy;
 use coffer_storage::folder::Folder;
 use coffer_storage::keys::Keys;
-use coffer_storage::log::{self, Chance, LogKey};
+use coffer_storage::log::{self, LogKey, WriterHooks};
 use coffer_storage::watch::Pulse;
 use openraft::RaftLogReader;
 use openraft::storage::RaftLogStorage;
 
-use super::machine::{Done, Machine, Shelf, View, write_view};
+use super::machine::{ApplyEffects, Machine, SnapshotContext, View, write_view};
 use super::start::StartError;
 use super::store::LogStore;
 use super::types::{LeaderId, LogId, StoredMembership, Vote, sole_voter};
@@ -30,14 +30,14 @@ pub struct Store {
     pub cluster: ClusterId,
     pub keys: Arc<Keys>,
     pub log_key: LogKey,
-    pub log_place: log::Place,
+    pub log_place: log::LogLocation,
     pub log_options: log::Options,
     pub snapshot_folder: Arc<dyn Folder>,
     pub audit: Audit,
 }
 
 /// The state on one manager's disk, which may differ from that of the other managers.
-pub struct Remains {
+pub struct SalvagedState {
     pub term: u64,
     pub last_index: u64,
     /// The timestamp of the last entry.
@@ -50,35 +50,36 @@ pub struct Remains {
 
 impl Store {
     /// Reads the newest snapshot and all of the log.
-    pub async fn remains(self) -> Result<Remains, StartError> {
+    pub async fn salvage(self) -> Result<SalvagedState, StartError> {
         let Self { cluster, keys, log_key, log_place, log_options, snapshot_folder, audit } = self;
-        let shelf = Shelf { folder: snapshot_folder, keys, audit: audit.clone(), cluster };
+        let shelf =
+            SnapshotContext { folder: snapshot_folder, keys, audit: audit.clone(), cluster };
         let machine = Machine::restore(shelf)?;
-        let chance = Chance {
+        let hooks = WriterHooks {
             entropy: Box::new(entropy::random::<32>),
             fault: Box::new(|fault| coffer_os::fail_stop::after_disk_fault(&fault)),
             pulse: Pulse::default(),
         };
-        let opened = log::open_with(log_place, log_key, log_options, chance, &mut |_, _| {});
+        let opened = log::open_with(log_place, log_key, log_options, hooks, &mut |_, _| {});
         let (recovered, writer) = opened?;
         let mut log = LogStore::new(recovered, writer)?;
         let mut next = machine.applied_index().map_or(0, |index| index.saturating_add(1));
-        let mut done = Done::default();
+        let mut done = ApplyEffects::default();
         loop {
             let entries = log.limited_get_log_entries(next, u64::MAX).await;
-            let entries = entries.map_err(StartError::Remains)?;
+            let entries = entries.map_err(StartError::Salvage)?;
             let Some(last) = entries.last() else { break };
             next = last.log_id.index().saturating_add(1);
             for entry in entries {
                 machine.apply_one(entry, &mut done);
             }
         }
-        audit.written(done.audited());
-        let vote = log.read_vote().await.map_err(StartError::Remains)?;
+        audit.record_applied(done.audited());
+        let vote = log.read_vote().await.map_err(StartError::Salvage)?;
         let view = machine.views().borrow().clone();
         let term = view.applied.map_or(0, |id| id.committed_leader_id().term);
         let members = view.membership.membership().nodes();
-        Ok(Remains {
+        Ok(SalvagedState {
             term,
             last_index: view.applied_index(),
             at: view.state.clock(),
@@ -89,7 +90,7 @@ impl Store {
     }
 }
 
-impl Remains {
+impl SalvagedState {
     /// Makes the other managers workers, and gives this one a new peer key. This is part of the
     /// snapshot, so that no crash can leave the records of the old cluster in the new one.
     fn fence_others(&mut self, id: NodeId, raft_id: u64, key: KeyPin) -> Option<ListedManager> {
@@ -117,7 +118,7 @@ impl Remains {
     ) -> Result<(), StartError> {
         let unlisted = || io::Error::other("this manager's log does not list it as a manager");
         let own = self.fence_others(id, raft_id, key);
-        let membership = sole_voter(own.ok_or_else(|| StartError::Remains(unlisted()))?);
+        let membership = sole_voter(own.ok_or_else(|| StartError::Salvage(unlisted()))?);
         // Reusing this log ID is safe: no other manager knows the new entry or will be contacted
         // again.
         let last = self
@@ -127,20 +128,20 @@ impl Remains {
         self.view.applied = Some(last);
         self.view.membership = StoredMembership::new(Some(last), membership);
         let Store { cluster, keys, log_key, log_place, log_options, snapshot_folder, audit } = to;
-        let shelf = Shelf { folder: snapshot_folder, keys, audit, cluster };
+        let shelf = SnapshotContext { folder: snapshot_folder, keys, audit, cluster };
         let view = self.view;
         let written = tokio::task::spawn_blocking(move || write_view(&view, &shelf)).await;
-        written.map_err(io::Error::other).flatten().map_err(StartError::Remains)?;
-        let chance = Chance {
+        written.map_err(io::Error::other).flatten().map_err(StartError::Salvage)?;
+        let hooks = WriterHooks {
             entropy: Box::new(entropy::random::<32>),
             fault: Box::new(|fault| coffer_os::fail_stop::after_disk_fault(&fault)),
             pulse: Pulse::default(),
         };
-        let opened = log::open_with(log_place, log_key, log_options, chance, &mut |_, _| {});
+        let opened = log::open_with(log_place, log_key, log_options, hooks, &mut |_, _| {});
         let (recovered, writer) = opened?;
         let mut log = LogStore::new(recovered, writer)?;
         // Ensure that the next term is higher than any this manager has taken part in.
         let vote = Vote::new(self.vote_term, raft_id);
-        log.save_vote(&vote).await.map_err(StartError::Remains)
+        log.save_vote(&vote).await.map_err(StartError::Salvage)
     }
 }

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use coffer_storage::log::{self, Chance, LogError, LogKey, LogReader, Renewal, TornTail};
+use coffer_storage::log::{self, LogError, LogKey, LogReader, Renewal, TornTail, WriterHooks};
 
 use super::machine::RestoreError;
 use super::store::{EntryError, LogStore, entry_from};
@@ -17,7 +17,7 @@ pub enum StartError {
     #[error(transparent)]
     Restore(#[from] RestoreError),
     #[error("cannot read or write the state being recovered")]
-    Remains(#[source] io::Error),
+    Salvage(#[source] io::Error),
     #[error("cannot start the disk monitor")]
     Watch(#[source] io::Error),
     #[error("cannot start raft: {0}")]
@@ -43,9 +43,9 @@ pub(super) struct OpenedLog {
 /// Opens the log and checks that every entry after the snapshot can be decoded, so that a bad entry
 /// is reported up front rather than partway through replay.
 pub(super) fn open_log(
-    place: log::Place,
+    place: log::LogLocation,
     key: LogKey,
-    (options, chance): (log::Options, Chance),
+    (options, hooks): (log::Options, WriterHooks),
     applied: Option<u64>,
 ) -> Result<OpenedLog, StartError> {
     let (mut unapplied, mut unreadable) = (0, None);
@@ -55,7 +55,7 @@ pub(super) fn open_log(
             unreadable = unreadable.take().or_else(|| entry_from(at, bytes).err());
         }
     };
-    let opened = log::open_with(place, key, options, chance, &mut visit);
+    let opened = log::open_with(place, key, options, hooks, &mut visit);
     let (mut recovered, writer) = opened?;
     if let Some(unreadable) = unreadable {
         return Err(unreadable.into());

@@ -25,7 +25,7 @@ use coffer_storage::folder::{Folder, RealFolder};
 use coffer_storage::keyring::Keyring;
 use coffer_storage::keys::Keys;
 use coffer_storage::log::{self, LogKey, Position};
-use coffer_storage::watch::Patience;
+use coffer_storage::watch::DiskTimeouts;
 use coffer_testkit::TestFolder;
 use coffer_tls::Dialer;
 use openraft::entry::RaftEntry;
@@ -36,16 +36,16 @@ use tokio::time::timeout;
 
 use super::adopt::{ViewReader, adopt};
 use super::codec::tests::{create_cluster, sealed};
-use super::consensus::{Consensus, ProposeError, Start};
-use super::machine::{Done, Machine, Shelf, SnapshotFile};
+use super::consensus::{Consensus, ConsensusOptions, ProposeError};
+use super::machine::{ApplyEffects, Machine, SnapshotContext, SnapshotFile};
 use super::members::MemberChange;
 use super::store::LogStore;
 use super::types::{Entry, Payload, Proposal, Types, log_id};
 
 /// A builder that creates an empty log and state machine in a new directory.
-struct Fresh;
+struct EmptyStoreBuilder;
 
-impl StoreBuilder<Types, LogStore, Machine, TestFolder> for Fresh {
+impl StoreBuilder<Types, LogStore, Machine, TestFolder> for EmptyStoreBuilder {
     async fn build(&self) -> Result<(TestFolder, LogStore, Machine), StorageError<Types>> {
         let folder = coffer_testkit::folder();
         let (log, machine) = stores(&folder).map_err(|error| {
@@ -65,12 +65,12 @@ fn stores(folder: &TestFolder) -> io::Result<(LogStore, Machine)> {
         log::Options { segment_bytes: 256 << 10, batch_bytes: 64 << 10, keep_bytes: 4 << 10 };
     let fault = Box::new(|fault: log::Fault| panic!("{fault}"));
     let mark = log::MarkFile { folder: Arc::clone(&home), name: "mark".into() };
-    let place = log::Place { folder: home.folder("log")?, mark };
+    let place = log::LogLocation { folder: home.folder("log")?, mark };
     let opened = log::open(place, key, options, Box::new(entropy::random), fault);
     let (recovered, writer) = opened.map_err(io::Error::other)?;
     let ring = Keyring::first(|key| key.fill(1)).map_err(io::Error::other)?;
     let disk_key = Arc::new(DiskKey::filled(entropy::fill).map_err(io::Error::other)?);
-    let shelf = Shelf {
+    let shelf = SnapshotContext {
         folder: home.folder("snapshots")?,
         audit: Audit::none(),
         keys: Arc::new(Keys::new(ring, home, disk_key, Vec::new())),
@@ -85,7 +85,7 @@ fn stores(folder: &TestFolder) -> io::Result<(LogStore, Machine)> {
 #[test]
 fn openraft_storage_suite_passes() {
     let runtime = tokio::runtime::Builder::new_multi_thread().enable_all().build().unwrap();
-    runtime.block_on(Suite::test_all(Fresh)).unwrap();
+    runtime.block_on(Suite::test_all(EmptyStoreBuilder)).unwrap();
 }
 
 fn command(action: Action) -> Command {
@@ -102,7 +102,7 @@ fn watchers_wake_only_for_workload_changes() {
     let folder = coffer_testkit::folder();
     let (_log, machine) = stores(&folder).unwrap();
     let mut views = machine.views();
-    let mut done = Done::default();
+    let mut done = ApplyEffects::default();
     machine.apply_one(
         entry(1, Action::Cluster(ClusterAction::Create(Box::new(create_cluster())))),
         &mut done,
@@ -134,7 +134,7 @@ fn received_snapshot_is_installed_from_temporary_file() {
         let (one, other) = (coffer_testkit::folder(), coffer_testkit::folder());
         let (_log, mut machine) = stores(&one).unwrap();
         let create = Action::Cluster(ClusterAction::Create(Box::new(create_cluster())));
-        machine.apply_one(entry(1, create), &mut Done::default());
+        machine.apply_one(entry(1, create), &mut ApplyEffects::default());
         let built = machine.get_snapshot_builder().await.build_snapshot().await.unwrap();
         let folder = Arc::clone(&built.snapshot.folder);
         folder.rename(&built.snapshot.name, "incoming.new").unwrap();
@@ -146,7 +146,11 @@ fn received_snapshot_is_installed_from_temporary_file() {
         let current = second.get_current_snapshot().await.unwrap().unwrap();
         assert_eq!(current.meta, built.meta);
         let SnapshotFile { folder, name, .. } = current.snapshot;
-        assert_eq!(folder.names().unwrap(), [name], "the snapshot has its final name and directory");
+        assert_eq!(
+            folder.names().unwrap(),
+            [name],
+            "the snapshot has its final name and directory"
+        );
     });
 }
 
@@ -163,13 +167,13 @@ async fn consensus_of(folder: &TestFolder, raft_id: u64) -> Consensus {
     let home: Arc<dyn Folder> = Arc::new(RealFolder::open(folder.path()).unwrap());
     let disk_key = Arc::new(DiskKey::filled(|key| key.fill(9)).unwrap());
     let ring = Keyring::first(|key| key.fill(1)).unwrap();
-    let started = Consensus::start(Start {
+    let started = Consensus::start(ConsensusOptions {
         cluster: ClusterId::from_entropy([1; 17]),
         raft_id,
         recovery_epoch: 1,
         dialer: Arc::new(Dialer::nowhere()),
         log_key: LogKey { context: Vec::new(), disk_key: Arc::clone(&disk_key) },
-        log_place: log::Place {
+        log_place: log::LogLocation {
             folder: home.folder("log").unwrap(),
             mark: log::MarkFile { folder: Arc::clone(&home), name: "log.mark".into() },
         },
@@ -182,7 +186,7 @@ async fn consensus_of(folder: &TestFolder, raft_id: u64) -> Consensus {
         keys: Arc::new(Keys::new(ring, home, disk_key, Vec::new())),
         audit: Audit::none(),
         fault: Box::new(|fault| panic!("{fault}")),
-        patience: Patience::default(),
+        disk_timeouts: DiskTimeouts::default(),
         lost: Box::new(|writer, _| panic!("{writer}")),
     });
     started.await.unwrap()
@@ -194,7 +198,7 @@ fn concurrent_proposals_succeed_until_raft_stops() {
     runtime.block_on(async {
         let folder = coffer_testkit::folder();
         let consensus = Arc::new(consensus(&folder).await);
-        consensus.found(member(1)).await.unwrap();
+        consensus.bootstrap(member(1)).await.unwrap();
         consensus.lead().await.unwrap();
         let propose = |_| {
             let consensus = Arc::clone(&consensus);
@@ -210,7 +214,10 @@ fn concurrent_proposals_succeed_until_raft_stops() {
         indexes.dedup();
         assert_eq!(indexes.len(), 300, "each proposal has its own entry");
         consensus.stop().await;
-        assert!(matches!(consensus.unanswered(), ProposeError::Busy), "a single manager reports Busy, not NoLeader");
+        assert!(
+            matches!(consensus.no_response_error(), ProposeError::Busy),
+            "a single manager reports Busy, not NoLeader"
+        );
         let late =
             consensus.propose(command(Action::Keys(KeysAction::UseEpoch(Epoch(1).into())))).await;
         assert!(matches!(late, Err(ProposeError::Stopped)), "{late:?}");
@@ -226,9 +233,9 @@ fn snapshot_requested_during_another_is_still_written() {
     runtime.block_on(async {
         let folder = coffer_testkit::folder();
         let consensus = consensus(&folder).await;
-        consensus.found(member(1)).await.unwrap();
+        consensus.bootstrap(member(1)).await.unwrap();
         consensus.lead().await.unwrap();
-        let (go_on, gate) = std::sync::mpsc::channel::<()>();
+        let (release, gate) = std::sync::mpsc::channel::<()>();
         let busy = tokio::task::spawn_blocking(move || gate.recv());
         let mut older = pin!(consensus.snapshot_now());
         timeout(Duration::ZERO, &mut older).await.unwrap_err();
@@ -239,11 +246,11 @@ fn snapshot_requested_during_another_is_still_written() {
         let mut newer = pin!(consensus.snapshot_now());
         timeout(Duration::ZERO, &mut newer).await.unwrap_err();
         propose().await.unwrap();
-        go_on.send(()).unwrap();
+        release.send(()).unwrap();
         busy.await.unwrap().unwrap();
-        let patience = Duration::from_secs(30);
-        timeout(patience, older).await.unwrap().unwrap();
-        timeout(patience, newer).await.expect("the second snapshot is written").unwrap();
+        let time_limit = Duration::from_secs(30);
+        timeout(time_limit, older).await.unwrap().unwrap();
+        timeout(time_limit, newer).await.expect("the second snapshot is written").unwrap();
         consensus.stop().await;
     });
 }
@@ -255,16 +262,16 @@ fn single_voter_never_loses_quorum() {
     runtime.block_on(async {
         let folder = coffer_testkit::folder();
         let consensus = consensus(&folder).await;
-        consensus.found(member(1)).await.unwrap();
+        consensus.bootstrap(member(1)).await.unwrap();
         consensus.lead().await.unwrap();
         for has_learner in [false, true] {
             if has_learner {
                 // Add a manager that disappears before it becomes a voter.
-                let index = consensus.standing().membership_index;
+                let index = consensus.raft_status().membership_index;
                 consensus.change_members(index, MemberChange::SetMember(member(2))).await.unwrap();
             }
             tokio::time::sleep(Duration::from_millis(LEADER_SILENT_MS + 100)).await;
-            let standing = consensus.standing();
+            let standing = consensus.raft_status();
             assert!(!standing.has_lost_quorum() && standing.leader.is_some(), "{standing:?}");
             let proposed = consensus
                 .propose(command(Action::Keys(KeysAction::UseEpoch(Epoch(1).into()))))
@@ -279,13 +286,13 @@ fn single_voter_never_loses_quorum() {
 async fn new_manager_with_founder_only_log_does_not_campaign() {
     let folder = coffer_testkit::folder();
     let founder = consensus(&folder).await;
-    founder.found(member(1)).await.unwrap();
+    founder.bootstrap(member(1)).await.unwrap();
     founder.lead().await.unwrap();
     founder.stop().await;
     drop(founder);
     let learner = consensus_of(&folder, 2).await;
     learner.lead_if_alone().await.unwrap();
-    assert!(!learner.standing().is_leader);
+    assert!(!learner.raft_status().is_leader);
     learner.stop().await;
 }
 
@@ -305,11 +312,11 @@ fn adopted_view_starts_with_one_new_manager() {
     runtime.block_on(async {
         let (folder, other) = (coffer_testkit::folder(), coffer_testkit::folder());
         let before = consensus(&folder).await;
-        before.found(member(1)).await.unwrap();
+        before.bootstrap(member(1)).await.unwrap();
         before.lead().await.unwrap();
         let create = command(Action::Cluster(ClusterAction::Create(Box::new(create_cluster()))));
         before.propose(create).await.unwrap();
-        let (view, term) = (before.read().await.unwrap(), before.standing().term);
+        let (view, term) = (before.read().await.unwrap(), before.raft_status().term);
         before.stop().await;
 
         let raft_id = view.applied_index() + 1;
@@ -322,13 +329,13 @@ fn adopted_view_starts_with_one_new_manager() {
         adopted.write_snapshot(home.folder("snapshots").unwrap(), ring.newest(), cluster).unwrap();
         let after = consensus_of(&other, raft_id).await;
         after.lead().await.unwrap();
-        let members = after.standing().members;
+        let members = after.raft_status().members;
         assert_eq!(members.len(), 1);
         assert_eq!(
             (members[0].raft_id, members[0].node_id.as_str()),
             (raft_id, member(2).id.as_str())
         );
-        assert!(after.standing().term > term, "the term has increased");
+        assert!(after.raft_status().term > term, "the term has increased");
         let (index, outcome) = after
             .propose(command(Action::Keys(KeysAction::UseEpoch(Epoch(1).into()))))
             .await

@@ -28,7 +28,7 @@ impl fmt::Display for Proposal {
 
 /// The outcome of applying an entry, or `None` for Raft's internal entries.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Answer(pub Option<Outcome>);
+pub(crate) struct ApplyResponse(pub Option<Outcome>);
 
 /// A manager's entry in the Raft membership.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -72,7 +72,7 @@ openraft::declare_raft_types!(
     /// The types that openraft is generic over.
     pub(crate) Types:
         D = Proposal,
-        R = Answer,
+        R = ApplyResponse,
         NodeId = u64,
         Node = Member,
 );

@@ -80,7 +80,7 @@ impl Confiner {
             name,
             reserved_ports,
         };
-        confiner.tell();
+        confiner.log_capabilities();
         confiner
     }
 
@@ -93,9 +93,11 @@ impl Confiner {
         self.hierarchies.iter().any(|one| one.controllers.contains(&controller))
     }
 
-    fn tell(&self) {
+    fn log_capabilities(&self) {
         if !self.has_seccomp {
-            tracing::warn!("tasks have no seccomp filter: it is not supported on this kernel or architecture");
+            tracing::warn!(
+                "tasks have no seccomp filter: it is not supported on this kernel or architecture"
+            );
         }
         let missing = Controller::ALL.into_iter().filter(|one| !self.has(*one));
         let missing: Vec<_> = missing.map(Controller::word).collect();

@@ -9,29 +9,29 @@ mod engine;
 mod frames;
 mod helper;
 mod links;
+mod monitor;
 mod networks;
 mod output;
-mod place;
 mod plan;
 mod replies;
-mod silence;
+mod staging;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
 pub use engine::{Engine, NODE_LABEL, TASK_LABEL, VolumeUser};
 pub(super) use helper::run;
+pub use monitor::monitor_engine;
 pub use networks::{BridgeError, NetworkPool};
-pub use replies::{ContainerState, Inspected};
+pub use replies::{ContainerState, InspectedContainer};
 use serde_json::Value;
-pub use silence::watch_silence;
 
 use super::control::{Report, Request};
 use super::driver::{self, Helper};
 use super::error::LaunchError;
 use super::launch::CONTAINER;
 use super::limits::{CONTAINER_START_MAX, IMAGE_PULL_MAX};
-use super::task::{RunningTask, TaskMounts, answer, unexpected};
+use super::task::{RunningTask, TaskMounts, next_report, unexpected};
 use plan::Plan;
 
 /// The caller's description of a container.
@@ -55,7 +55,7 @@ pub struct ContainerSpec {
     /// Absolute paths in the container, and the files that they link to.
     pub links: Vec<(String, String)>,
     /// A private staging directory for the container's files. It is created automatically.
-    pub way: PathBuf,
+    pub staging_dir: PathBuf,
     /// The health check command, or empty if there is none.
     pub test: Vec<String>,
     /// Whether to use the image's health check instead, if it has one.
@@ -72,7 +72,7 @@ pub struct Container {
 impl Container {
     /// Pulls the image if necessary and creates the container. `registry` holds the credentials
     /// that the engine presents to the registry.
-    pub async fn make(
+    pub async fn create(
         engine: &Engine,
         spec: &ContainerSpec,
         registry: Option<String>,
@@ -82,8 +82,8 @@ impl Container {
         let plan = plan.encode(&registry.unwrap_or_default());
         let started = driver::start(Some(CONTAINER), &plan, mounts);
         let mut helper = started.map_err(LaunchError::Helper)?;
-        match answer(&mut helper, IMAGE_PULL_MAX).await? {
-            Report::Made { container, warnings, check } => {
+        match next_report(&mut helper, IMAGE_PULL_MAX).await? {
+            Report::Created { container, warnings, check } => {
                 if !warnings.is_empty() {
                     tracing::warn!(
                         container = spec.name,
@@ -112,7 +112,7 @@ impl Container {
     pub async fn start(self) -> Result<RunningTask, LaunchError> {
         let Self { mut helper, .. } = self;
         helper.requests.send(Request::Go).await.map_err(|_| LaunchError::HelperLost)?;
-        match answer(&mut helper, CONTAINER_START_MAX).await? {
+        match next_report(&mut helper, CONTAINER_START_MAX).await? {
             Report::Ready { init_pid } => RunningTask::of(helper, init_pid),
             other => Err(unexpected(other)),
         }

@@ -6,7 +6,7 @@ use coffer_proto::processes::launch_report::Told;
 use coffer_proto::processes::launch_request::Asked;
 use coffer_proto::processes::task_end::End;
 
-use super::error::{Failure, Step};
+use super::error::{Failure, LaunchStep};
 use super::limits::SUBJECT_BYTES_MAX;
 use super::message::{self, DecodeError};
 
@@ -55,7 +55,7 @@ pub(super) enum Report {
         end: TaskEnd,
     },
     /// A container has been created but not started.
-    Made {
+    Created {
         container: String,
         /// The engine's warnings about ignored options. Usually empty.
         warnings: String,
@@ -115,7 +115,7 @@ impl Request {
 }
 
 /// Truncates text from the engine to fit in a message.
-fn short(text: &str) -> String {
+fn truncate(text: &str) -> String {
     text.get(..text.floor_char_boundary(SUBJECT_BYTES_MAX)).unwrap_or_default().to_owned()
 }
 
@@ -170,12 +170,12 @@ impl Report {
             Self::Probed { number, end } => {
                 Some(Told::Probed(wire::Probed { number: *number, end: Some(end.to_message()) }))
             }
-            Self::Made { container, warnings, check } => Some(Told::Made(wire::ContainerMade {
+            Self::Created { container, warnings, check } => Some(Told::Made(wire::ContainerMade {
                 container: container.clone(),
-                warnings: short(warnings),
+                warnings: truncate(warnings),
                 check: check.clone(),
             })),
-            Self::Refused(text) => Some(Told::Refused(short(text))),
+            Self::Refused(text) => Some(Told::Refused(truncate(text))),
             Self::Unknown => None,
         };
         message::encode(&wire::LaunchReport { told })
@@ -188,7 +188,7 @@ impl Report {
             Some(Told::Ready(init_pid)) => Self::Ready { init_pid },
             Some(Told::Started(_)) => Self::Started,
             Some(Told::Failed(wire::LaunchFailure { step, errno, subject })) => {
-                let step = u8::try_from(step).ok().and_then(Step::from_number);
+                let step = u8::try_from(step).ok().and_then(LaunchStep::from_number);
                 let errno = std::io::Error::from_raw_os_error(errno);
                 Self::Failed(Failure::new(step.ok_or(DecodeError)?, &subject, errno))
             }
@@ -197,7 +197,7 @@ impl Report {
                 Self::Probed { number, end: TaskEnd::of(end)? }
             }
             Some(Told::Made(wire::ContainerMade { container, warnings, check })) => {
-                Self::Made { container, warnings, check }
+                Self::Created { container, warnings, check }
             }
             Some(Told::Refused(text)) => Self::Refused(text),
             None => Self::Unknown,
@@ -228,12 +228,12 @@ mod tests {
             Report::MapIds { first: 1 << 20, count: 65_536 },
             Report::Ready { init_pid: 77 },
             Report::Started,
-            Report::Failed(Failure::new(Step::Proc, "/proc", Errno::PERM)),
+            Report::Failed(Failure::new(LaunchStep::Proc, "/proc", Errno::PERM)),
             Report::Ended(TaskEnd::Exited(3)),
             Report::Ended(TaskEnd::Signalled(9)),
             Report::Probed { number: 3, end: TaskEnd::Exited(1) },
             Report::Probed { number: 4, end: TaskEnd::Signalled(9) },
-            Report::Made {
+            Report::Created {
                 container: "0af1".to_owned(),
                 warnings: "no swap".to_owned(),
                 check: "{}".to_owned(),

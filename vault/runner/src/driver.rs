@@ -11,12 +11,12 @@ use rustix::fs::MemfdFlags;
 use rustix::io::Errno;
 use tokio::sync::{mpsc, watch};
 
+use super::async_channel::AsyncChannel;
 use super::channel::{self, Message, Wait};
 use super::control::{Report, Request, TaskEnd};
 use super::error::IntoErrno;
 use super::launch::{LAUNCH, NAME, SELF};
 use super::limits::{REAP_MAX, REQUESTS_QUEUED_MAX};
-use super::line::Line;
 use super::task::{TaskExit, TaskMounts};
 
 /// The capacity of the queue of unread reports: ready, started and failed.
@@ -40,7 +40,7 @@ pub(super) fn start(
     description: &[u8],
     mounts: TaskMounts,
 ) -> Result<Helper, Errno> {
-    let description = described(description)?;
+    let description = description_memfd(description)?;
     let (socket, theirs) = channel::pair()?;
     let begin = Request::Begin.encode();
     // Send before spawning the helper. The socket buffers the message until the helper reads it.
@@ -50,7 +50,7 @@ pub(super) fn start(
     channel::send(&socket, &begin, &descriptors, Wait::No)?;
     drop((description, mounts));
     let again = socket.try_clone().map_err(IntoErrno::into_errno)?;
-    let socket = Line::of(socket)?;
+    let socket = AsyncChannel::of(socket)?;
     let mut child = spawn(role, theirs).map_err(IntoErrno::into_errno)?;
     let stdout = child.stdout.take().expect("stdout was configured as a pipe");
     let stderr = child.stderr.take().expect("stderr was configured as a pipe");
@@ -72,7 +72,7 @@ fn drive(driver: Driver) -> watch::Receiver<Option<TaskExit>> {
 }
 
 /// The channels to and from a helper.
-pub(super) struct Ways {
+pub(super) struct HelperChannels {
     pub(super) requests: mpsc::Sender<Request>,
     pub(super) exit: watch::Receiver<Option<TaskExit>>,
     pub(super) probed: watch::Receiver<Option<(u32, TaskEnd)>>,
@@ -80,17 +80,17 @@ pub(super) struct Ways {
 
 /// Adopts a helper that another process started. The helper's current parent is responsible for
 /// reaping it.
-pub(super) fn go_on(socket: OwnedFd) -> Result<Ways, Errno> {
-    let socket = Line::of(socket)?;
+pub(super) fn adopt(socket: OwnedFd) -> Result<HelperChannels, Errno> {
+    let socket = AsyncChannel::of(socket)?;
     let (to_driver, requests) = mpsc::channel(REQUESTS_QUEUED_MAX);
     let (probes, probed) = watch::channel(None);
     let reports = (mpsc::channel(1).0, probes);
     let exit = drive(Driver { socket, child: None, requests, reports });
-    Ok(Ways { requests: to_driver, exit, probed })
+    Ok(HelperChannels { requests: to_driver, exit, probed })
 }
 
 /// Writes the task description to a memfd, which avoids the datagram size limit.
-fn described(description: &[u8]) -> Result<OwnedFd, Errno> {
+fn description_memfd(description: &[u8]) -> Result<OwnedFd, Errno> {
     let descriptor = rustix::fs::memfd_create("task", MemfdFlags::CLOEXEC)?;
     let mut file = std::fs::File::from(descriptor);
     file.write_all(description).map_err(IntoErrno::into_errno)?;
@@ -113,7 +113,7 @@ fn spawn(role: Option<&str>, socket: OwnedFd) -> io::Result<Child> {
 }
 
 struct Driver {
-    socket: Line,
+    socket: AsyncChannel,
     /// `None` if another process started it.
     child: Option<Child>,
     requests: mpsc::Receiver<Request>,
@@ -166,7 +166,7 @@ impl Driver {
             }
             Ok(Report::Unknown) => Ok(None),
             Ok(report) => {
-                let told = match &report {
+                let result = match &report {
                     Report::Failed(failure) => {
                         Err(format!("{}: {}: {}", failure.step, failure.subject, failure.errno))
                     }
@@ -175,7 +175,7 @@ impl Driver {
                 };
                 // A caller that is no longer reading reports still sees the exit status.
                 self.reports.0.try_send(report).ok();
-                told
+                result
             }
             Err(error) => Err(format!("helper process sent an unreadable report: {error}")),
         }
@@ -183,7 +183,7 @@ impl Driver {
 }
 
 /// Asks the helper to exit and waits for it, killing it after a timeout.
-async fn reap(child: Option<Child>, socket: &Line) {
+async fn reap(child: Option<Child>, socket: &AsyncChannel) {
     // To the helper, this looks as if the daemon exited. The helper's end of the socket closes only
     // when it dies.
     socket.hang_up();

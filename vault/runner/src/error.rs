@@ -19,7 +19,7 @@ pub enum LaunchError {
     #[error("working directory {path:?}: {errno}")]
     WorkingDirectory { path: String, errno: Errno },
     #[error("{step}: {subject}: {errno}")]
-    Step { step: Step, subject: String, errno: Errno },
+    LaunchStep { step: LaunchStep, subject: String, errno: Errno },
     #[error("cannot start the helper process: {0}")]
     Helper(Errno),
     #[error("{0}")]
@@ -42,7 +42,7 @@ impl LaunchError {
             Self::CommandNotExecutable { .. } => 126,
             Self::Spec(_)
             | Self::WorkingDirectory { .. }
-            | Self::Step { .. }
+            | Self::LaunchStep { .. }
             | Self::Helper(_)
             | Self::Engine(_)
             | Self::Variable(_)
@@ -56,22 +56,22 @@ impl From<Failure> for LaunchError {
     fn from(failure: Failure) -> Self {
         let Failure { step, subject, errno } = failure;
         match (step, errno) {
-            (Step::Command, Errno::NOENT | Errno::NOTDIR) => {
+            (LaunchStep::Command, Errno::NOENT | Errno::NOTDIR) => {
                 Self::CommandNotFound { command: subject }
             }
-            (Step::Command, Errno::ACCESS | Errno::NOEXEC | Errno::ISDIR) => {
+            (LaunchStep::Command, Errno::ACCESS | Errno::NOEXEC | Errno::ISDIR) => {
                 Self::CommandNotExecutable { command: subject }
             }
-            (Step::WorkingDirectory, _) => Self::WorkingDirectory { path: subject, errno },
-            (Step::Variable, _) => Self::Variable(subject),
-            _ => Self::Step { step, subject, errno },
+            (LaunchStep::WorkingDirectory, _) => Self::WorkingDirectory { path: subject, errno },
+            (LaunchStep::Variable, _) => Self::Variable(subject),
+            _ => Self::LaunchStep { step, subject, errno },
         }
     }
 }
 
 impl From<GroupError> for Failure {
     fn from(GroupError { subject, source }: GroupError) -> Self {
-        Self::new(Step::Group, &subject, source)
+        Self::new(LaunchStep::Group, &subject, source)
     }
 }
 
@@ -86,7 +86,7 @@ fn missing(command: &str) -> &'static str {
 /// A step in launching a task, used to report where it failed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[repr(u8)]
-pub enum Step {
+pub enum LaunchStep {
     Message,
     Descriptors,
     Namespaces,
@@ -114,34 +114,34 @@ pub enum Step {
 }
 
 /// Every step and its description, indexed by step number.
-const STEPS: [(Step, &str); 24] = [
-    (Step::Message, "talking to the helper process"),
-    (Step::Descriptors, "closing inherited descriptors"),
-    (Step::Namespaces, "creating PID and IPC namespaces"),
-    (Step::Init, "starting the init process"),
-    (Step::Signals, "resetting signals"),
-    (Step::Session, "leaving the daemon's session"),
-    (Step::MountNamespace, "creating a mount namespace"),
-    (Step::Hide, "hiding a directory"),
-    (Step::Proc, "mounting a fresh /proc"),
-    (Step::Devices, "mounting fresh devices"),
-    (Step::Scratch, "mounting a scratch directory"),
-    (Step::Run, "mounting a fresh /run"),
-    (Step::Resolver, "preserving the resolver configuration"),
-    (Step::Secrets, "mounting the secrets"),
-    (Step::UserNamespace, "creating a user namespace"),
-    (Step::IdMap, "mapping users into the namespace"),
-    (Step::User, "switching to the task's user"),
-    (Step::Capabilities, "dropping capabilities"),
-    (Step::WorkingDirectory, "entering the working directory"),
-    (Step::Command, "starting the command"),
-    (Step::HostName, "setting the host name"),
-    (Step::Variable, "putting a secret into the environment"),
-    (Step::Group, "creating a control group"),
-    (Step::Seccomp, "filtering system calls"),
+const STEPS: [(LaunchStep, &str); 24] = [
+    (LaunchStep::Message, "talking to the helper process"),
+    (LaunchStep::Descriptors, "closing inherited descriptors"),
+    (LaunchStep::Namespaces, "creating PID and IPC namespaces"),
+    (LaunchStep::Init, "starting the init process"),
+    (LaunchStep::Signals, "resetting signals"),
+    (LaunchStep::Session, "leaving the daemon's session"),
+    (LaunchStep::MountNamespace, "creating a mount namespace"),
+    (LaunchStep::Hide, "hiding a directory"),
+    (LaunchStep::Proc, "mounting a fresh /proc"),
+    (LaunchStep::Devices, "mounting fresh devices"),
+    (LaunchStep::Scratch, "mounting a scratch directory"),
+    (LaunchStep::Run, "mounting a fresh /run"),
+    (LaunchStep::Resolver, "preserving the resolver configuration"),
+    (LaunchStep::Secrets, "mounting the secrets"),
+    (LaunchStep::UserNamespace, "creating a user namespace"),
+    (LaunchStep::IdMap, "mapping users into the namespace"),
+    (LaunchStep::User, "switching to the task's user"),
+    (LaunchStep::Capabilities, "dropping capabilities"),
+    (LaunchStep::WorkingDirectory, "entering the working directory"),
+    (LaunchStep::Command, "starting the command"),
+    (LaunchStep::HostName, "setting the host name"),
+    (LaunchStep::Variable, "putting a secret into the environment"),
+    (LaunchStep::Group, "creating a control group"),
+    (LaunchStep::Seccomp, "filtering system calls"),
 ];
 
-impl Step {
+impl LaunchStep {
     pub(super) fn number(self) -> u8 {
         let at = STEPS.iter().position(|(step, _)| *step == self);
         at.and_then(|at| u8::try_from(at).ok()).expect("every step is in the table")
@@ -152,7 +152,7 @@ impl Step {
     }
 }
 
-impl std::fmt::Display for Step {
+impl std::fmt::Display for LaunchStep {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.write_str(STEPS[usize::from(self.number())].1)
     }
@@ -161,14 +161,14 @@ impl std::fmt::Display for Step {
 /// A failed step, as reported by a helper process to the daemon.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct Failure {
-    pub(super) step: Step,
+    pub(super) step: LaunchStep,
     /// The path, command or other object that the step was acting on.
     pub(super) subject: String,
     pub(super) errno: Errno,
 }
 
 impl Failure {
-    pub(super) fn new(step: Step, subject: &str, errno: impl IntoErrno) -> Self {
+    pub(super) fn new(step: LaunchStep, subject: &str, errno: impl IntoErrno) -> Self {
         let end = subject.floor_char_boundary(SUBJECT_BYTES_MAX);
         let subject = subject.get(..end).unwrap_or_default().to_owned();
         Self { step, subject, errno: errno.into_errno() }
@@ -193,12 +193,12 @@ impl IntoErrno for std::io::Error {
 }
 
 /// An extension trait that tags an error with the launch step that caused it.
-pub(super) trait At<T> {
-    fn at(self, step: Step, subject: &str) -> Result<T, Failure>;
+pub(super) trait AtStep<T> {
+    fn at(self, step: LaunchStep, subject: &str) -> Result<T, Failure>;
 }
 
-impl<T, E: IntoErrno> At<T> for Result<T, E> {
-    fn at(self, step: Step, subject: &str) -> Result<T, Failure> {
+impl<T, E: IntoErrno> AtStep<T> for Result<T, E> {
+    fn at(self, step: LaunchStep, subject: &str) -> Result<T, Failure> {
         self.map_err(|error| Failure::new(step, subject, error))
     }
 }
@@ -211,9 +211,9 @@ mod tests {
     fn every_step_has_its_own_number() {
         for (at, (step, words)) in STEPS.into_iter().enumerate() {
             assert_eq!(usize::from(step.number()), at, "{words}");
-            assert_eq!(Step::from_number(step.number()), Some(step), "{words}");
+            assert_eq!(LaunchStep::from_number(step.number()), Some(step), "{words}");
         }
-        assert_eq!(Step::from_number(24), None);
+        assert_eq!(LaunchStep::from_number(24), None);
     }
 
     #[test]
@@ -235,7 +235,7 @@ mod tests {
             ),
         ];
         for (command, errno, code, text) in rows {
-            let error = LaunchError::from(Failure::new(Step::Command, command, errno));
+            let error = LaunchError::from(Failure::new(LaunchStep::Command, command, errno));
             assert_eq!((error.exit_code(), error.to_string().as_str()), (code, text), "{command}");
         }
     }

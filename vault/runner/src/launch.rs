@@ -23,7 +23,7 @@ use rustix::io::Errno;
 use super::channel::{self, Message, Wait};
 use super::container;
 use super::control::{Report, Request};
-use super::error::{At, Failure, Step};
+use super::error::{AtStep, Failure, LaunchStep};
 
 /// The first argument of the helper's command line.
 pub(super) const LAUNCH: &str = "launch";
@@ -61,15 +61,16 @@ fn upstream() -> Stdin {
 }
 
 fn report(report: &Report, descriptors: &[BorrowedFd<'_>]) -> Result<(), Failure> {
-    channel::send(upstream(), &report.encode(), descriptors, Wait::Yes).at(Step::Message, "upwards")
+    channel::send(upstream(), &report.encode(), descriptors, Wait::Yes)
+        .at(LaunchStep::Message, "upwards")
 }
 
 /// Receives the next message, or `None` if the peer is gone.
 fn next(socket: impl AsFd, wait: Wait) -> Result<Option<Message>, Failure> {
-    channel::receive(socket, wait).at(Step::Message, "receiving")
+    channel::receive(socket, wait).at(LaunchStep::Message, "receiving")
 }
 
 fn request(message: &Message) -> Result<Request, Failure> {
     Request::decode(&message.bytes)
-        .map_err(|_| Failure::new(Step::Message, "request", Errno::BADMSG))
+        .map_err(|_| Failure::new(LaunchStep::Message, "request", Errno::BADMSG))
 }

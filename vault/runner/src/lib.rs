@@ -6,6 +6,7 @@
 //! Three processes manage each task: the daemon, a helper (`cofferd launch`), and the init process
 //! of the task's PID namespace. Each exits when the one above it does, whatever the cause.
 
+mod async_channel;
 pub mod channel;
 mod confinement;
 mod container;
@@ -14,7 +15,6 @@ mod driver;
 mod error;
 pub mod launch;
 mod limits;
-mod line;
 pub mod message;
 pub mod output;
 mod seccomp;
@@ -24,14 +24,14 @@ mod task;
 
 pub use confinement::{Confinement, Confiner, Group, LimitError};
 pub use container::{
-    BridgeError, Container, ContainerSpec, ContainerState, Engine, Inspected, NODE_LABEL,
-    NetworkPool, TASK_LABEL, VolumeUser, test_of, watch_silence,
+    BridgeError, Container, ContainerSpec, ContainerState, Engine, InspectedContainer, NODE_LABEL,
+    NetworkPool, TASK_LABEL, VolumeUser, monitor_engine, test_of,
 };
-pub use error::{LaunchError, Step};
+pub use error::{LaunchError, LaunchStep};
 pub use limits::IMAGE_PULL_MAX;
 pub use message::DecodeError;
 pub use spec::{LaunchSpec, SecretVariable, SpecError, TaskUser};
 pub use task::{
-    Prepared, Probed, Prober, RunningTask, StopError, StopHandle, TaskExit, TaskMounts, TaskOutput,
-    Ties, launch,
+    PreparedTask, ProbeOutcome, Prober, RunningTask, StopError, StopHandle, TaskDescriptors,
+    TaskExit, TaskMounts, TaskOutput, launch,
 };

@@ -98,7 +98,7 @@ impl CheckedSpec {
         if let Some(at) = spec.env.iter().position(|entry| variable(entry).is_none()) {
             return Err(SpecError::BadEnvironment(at));
         }
-        if let Some(at) = spec.variables.iter().position(|variable| !is_whole(variable)) {
+        if let Some(at) = spec.variables.iter().position(|variable| !is_valid_variable(variable)) {
             return Err(SpecError::BadVariable(at));
         }
         // Mounting over the root directory would not hide anything.
@@ -183,7 +183,7 @@ fn variable(entry: &str) -> Option<(&str, &str)> {
     entry.split_once('=').filter(|(name, _)| !name.is_empty() && !entry.contains('\0'))
 }
 
-fn is_whole(SecretVariable { name, secret: _, file }: &SecretVariable) -> bool {
+fn is_valid_variable(SecretVariable { name, secret: _, file }: &SecretVariable) -> bool {
     let is_file = file.split('/').all(|part| !matches!(part, "" | "." | ".."));
     is_file && !file.contains('\0') && !name.is_empty() && !name.contains(['=', '\0'])
 }

@@ -24,7 +24,7 @@ use tokio::signal::unix::{Signal as SignalStream, SignalKind, signal};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::channel::{self, Wait};
-use messages::{Word, hear, say};
+use messages::{SupervisorMessage, receive_message, send_message};
 use pulse::Pulse;
 
 /// The subcommand that runs the supervisor.
@@ -33,16 +33,16 @@ pub const NAME: &str = "supervisor";
 /// all readers.
 pub const FILES: &str = "files";
 /// How long readers wait for a daemon. After that they get an error, and the tasks are stopped.
-const PATIENCE: Duration = Duration::from_secs(30);
+const RESTART_TIMEOUT: Duration = Duration::from_secs(30);
 /// A daemon that ran for longer than this is restarted immediately.
-const BRIEF: Duration = Duration::from_millis(500);
+const MIN_UPTIME: Duration = Duration::from_millis(500);
 /// How long a daemon may take to exit after it has closed its descriptors.
-const BURIAL: Duration = Duration::from_millis(20);
+const EXIT_GRACE: Duration = Duration::from_millis(20);
 /// How often to check for a dead daemon whose descriptors are still open because one of its threads
 /// is blocked.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const STUCK_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// The maximum delay between restarts of a daemon that keeps exiting early.
-const PAUSE_MOST: Duration = Duration::from_secs(5);
+const RESTART_DELAY_MAX: Duration = Duration::from_secs(5);
 
 /// The data and descriptors saved under one key.
 struct Entry {
@@ -55,7 +55,7 @@ pub fn run(args: Vec<OsString>) -> io::Result<ExitCode> {
     // If this fails, the daemon reports the same problem.
     coffer_os::oom::protect().ok();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(async { Supervisor::new(args)?.hold().await })
+    runtime.block_on(async { Supervisor::new(args)?.supervise().await })
 }
 
 struct Supervisor {
@@ -70,7 +70,7 @@ struct Supervisor {
     /// Whether any daemon has started serving.
     has_served: bool,
     /// Whether the supervisor is shutting down.
-    is_ending: bool,
+    is_stopping: bool,
     /// Whether the daemon was killed deliberately in order to replace it.
     is_replaced: bool,
     /// The time at which to stop waiting for a daemon and unblock readers.
@@ -92,19 +92,19 @@ impl Supervisor {
             interrupt: signal(SignalKind::interrupt())?,
             hangup: signal(SignalKind::hangup())?,
             has_served: false,
-            is_ending: false,
+            is_stopping: false,
             is_replaced: false,
             deadline: None,
             pulse: None,
         })
     }
 
-    async fn hold(mut self) -> io::Result<ExitCode> {
+    async fn supervise(mut self) -> io::Result<ExitCode> {
         let mut pause = Duration::ZERO;
         loop {
             let begun = Instant::now();
             match self.run().await {
-                Ok(status) => match self.over(status) {
+                Ok(status) => match self.final_exit_code(status) {
                     Some(code) => return Ok(code),
                     None if std::mem::take(&mut self.is_replaced) => {}
                     None => tracing::error!(
@@ -118,18 +118,18 @@ impl Supervisor {
                 // The executable may be in the middle of being replaced.
                 Err(error) => tracing::error!(%error, "the daemon could not be started; retrying"),
             }
-            pause = if begun.elapsed() > BRIEF { Duration::ZERO } else { next_pause(pause) };
-            self.wait_for_another();
+            pause = if begun.elapsed() > MIN_UPTIME { Duration::ZERO } else { next_pause(pause) };
+            self.set_restart_deadline();
             sleep(pause).await;
         }
     }
 
     /// Returns the supervisor's exit code after a daemon exits, or `None` to start another. There
     /// is no restart after a clean exit or a failed first start.
-    fn over(&self, status: Option<WaitStatus>) -> Option<ExitCode> {
+    fn final_exit_code(&self, status: Option<WaitStatus>) -> Option<ExitCode> {
         let code =
             status.and_then(WaitStatus::exit_status).and_then(|code| u8::try_from(code).ok());
-        let is_over = self.is_ending || code == Some(0) || !self.has_served;
+        let is_over = self.is_stopping || code == Some(0) || !self.has_served;
         is_over.then(|| code.map_or(ExitCode::FAILURE, ExitCode::from))
     }
 
@@ -139,12 +139,12 @@ impl Supervisor {
         let (socket, kept) = (socket.try_clone()?, self.kept.clone());
         let telling = move || {
             for (key, entry) in kept {
-                let word = Word::Keep { key, note: entry.note.clone() };
+                let word = SupervisorMessage::Keep { key, note: entry.note.clone() };
                 let files: Vec<_> = entry.files.iter().map(AsFd::as_fd).collect();
                 // If the daemon has died, the main loop handles that.
-                say(socket.as_fd(), &word, &files, Wait::Yes).ok();
+                send_message(socket.as_fd(), &word, &files, Wait::Yes).ok();
             }
-            say(socket.as_fd(), &Word::All, &[], Wait::Yes).ok();
+            send_message(socket.as_fd(), &SupervisorMessage::All, &[], Wait::Yes).ok();
         };
         std::thread::Builder::new().name("hand-over".to_owned()).spawn(telling)?;
         Ok(())
@@ -162,13 +162,13 @@ impl Supervisor {
         let socket = std::os::unix::net::UnixStream::from(socket);
         socket.set_nonblocking(true)?;
         let socket = UnixStream::from_std(socket)?;
-        let (mut is_open, mut look_at) = (true, Instant::now() + LOOK_EVERY);
+        let (mut is_open, mut look_at) = (true, Instant::now() + STUCK_CHECK_INTERVAL);
         let (mut was_stuck, mut waits) = (false, false);
         loop {
             let status = reap(daemon);
             if status.is_some() || waits {
                 // Process the daemon's final messages.
-                std::iter::from_fn(|| hear(socket.as_fd(), Wait::No).ok()?)
+                std::iter::from_fn(|| receive_message(socket.as_fd(), Wait::No).ok()?)
                     .for_each(|said| self.take(said));
                 return Ok(status);
             }
@@ -180,7 +180,7 @@ impl Supervisor {
             tokio::select! {
                 said = listen(&socket), if is_open => match said {
                     Ok(Some(said)) => self.take(said),
-                    Ok(None) => (is_open, look_at) = (false, Instant::now() + BURIAL),
+                    Ok(None) => (is_open, look_at) = (false, Instant::now() + EXIT_GRACE),
                     // A newer daemon may send messages that this supervisor does not know.
                     Err(error) => tracing::warn!(%error, "cannot decode a message from the daemon"),
                 },
@@ -190,11 +190,11 @@ impl Supervisor {
                 _ = self.hangup.recv() => {
                     tracing::info!("restarting the daemon; tasks keep running");
                     self.is_replaced = true;
-                    self.wait_for_another();
+                    self.set_restart_deadline();
                     kill_process(daemon, Signal::KILL).ok();
                 }
                 () = sleep_until(look_at) => {
-                    let has_heir = self.has_served && !self.is_ending;
+                    let has_heir = self.has_served && !self.is_stopping;
                     // While its descriptors are open, the daemon may just be waiting for a slow
                     // disk, so check twice.
                     let is_stuck = is_stuck(daemon) && (!is_open || replace(&mut was_stuck, true));
@@ -202,51 +202,51 @@ impl Supervisor {
                         self.free_readers();
                     }
                     waits = is_stuck && has_heir;
-                    look_at = Instant::now() + if is_open { LOOK_EVERY } else { BURIAL };
+                    look_at = Instant::now() + if is_open { STUCK_CHECK_INTERVAL } else { EXIT_GRACE };
                 }
                 () = late => self.give_up(daemon),
                 () = hangs => if self.pulse.as_ref().is_some_and(Pulse::is_silent) {
                     tracing::error!("the daemon is hung; restarting it while tasks keep running");
                     self.pulse.iter().for_each(Pulse::heard);
-                    self.wait_for_another();
+                    self.set_restart_deadline();
                     kill_process(daemon, Signal::KILL).ok();
                 }
             }
         }
     }
 
-    fn take(&mut self, messages::Heard { word, files }: messages::Heard) {
+    fn take(&mut self, messages::ReceivedMessage { word, files }: messages::ReceivedMessage) {
         match word {
-            Word::Keep { key, note } => {
+            SupervisorMessage::Keep { key, note } => {
                 if key == FILES {
                     self.pulse = files.get(1).and_then(Pulse::start);
                 }
                 self.kept.insert(key, Arc::new(Entry { note, files }));
             }
-            Word::Forget { key } => {
+            SupervisorMessage::Forget { key } => {
                 if key == FILES {
                     self.pulse = None;
                 }
                 self.kept.remove(&key);
             }
-            Word::Serving => {
+            SupervisorMessage::Serving => {
                 (self.has_served, self.deadline) = (true, None);
                 self.pulse.iter().for_each(Pulse::heard);
             }
-            Word::All => {}
+            SupervisorMessage::All => {}
         }
     }
 
     /// Sets the deadline for the next daemon to start serving. If nothing is saved, no reader can
     /// be waiting, so there is no deadline.
-    fn wait_for_another(&mut self) {
+    fn set_restart_deadline(&mut self) {
         if !self.kept.is_empty() {
-            self.deadline.get_or_insert_with(|| Instant::now() + PATIENCE);
+            self.deadline.get_or_insert_with(|| Instant::now() + RESTART_TIMEOUT);
         }
     }
 
     fn end(&mut self, daemon: Pid) {
-        self.is_ending = true;
+        self.is_stopping = true;
         // The daemon may already have exited.
         kill_process(daemon, Signal::TERM).ok();
     }
@@ -278,11 +278,11 @@ async fn until(moment: Option<Instant>) {
 }
 
 fn next_pause(pause: Duration) -> Duration {
-    if pause.is_zero() { Duration::from_millis(100) } else { (pause * 2).min(PAUSE_MOST) }
+    if pause.is_zero() { Duration::from_millis(100) } else { (pause * 2).min(RESTART_DELAY_MAX) }
 }
 
-async fn listen(socket: &UnixStream) -> io::Result<Option<messages::Heard>> {
-    let heard = || hear(socket.as_fd(), Wait::No).map_err(io::Error::from);
+async fn listen(socket: &UnixStream) -> io::Result<Option<messages::ReceivedMessage>> {
+    let heard = || receive_message(socket.as_fd(), Wait::No).map_err(io::Error::from);
     socket.async_io(Interest::READABLE, heard).await
 }
 

@@ -11,7 +11,7 @@ use tokio::net::unix::pipe;
 use tokio::sync::{mpsc, watch};
 
 use super::control::{Report, Request, TaskEnd};
-use super::driver::{self, Helper, Ways};
+use super::driver::{self, Helper, HelperChannels};
 use super::error::{IntoErrno, LaunchError};
 use super::limits::{HANDSHAKE_MAX, REAP_MAX};
 use super::spec::{CheckedSpec, LaunchSpec};
@@ -52,23 +52,23 @@ pub enum TaskExit {
 pub async fn launch(
     spec: &LaunchSpec,
     mounts: impl Into<TaskMounts>,
-) -> Result<Prepared, LaunchError> {
+) -> Result<PreparedTask, LaunchError> {
     let spec = CheckedSpec::parse(spec.clone())?;
     let started = driver::start(None, &spec.encode(), mounts.into());
     let mut helper = started.map_err(LaunchError::Helper)?;
-    match answer(&mut helper, HANDSHAKE_MAX).await? {
-        Report::Ready { init_pid } => Ok(Prepared { helper, init_pid }),
+    match next_report(&mut helper, HANDSHAKE_MAX).await? {
+        Report::Ready { init_pid } => Ok(PreparedTask { helper, init_pid }),
         other => Err(unexpected(other)),
     }
 }
 
 /// A task whose command is ready to start. Dropping it tears the task down.
-pub struct Prepared {
+pub struct PreparedTask {
     helper: Helper,
     init_pid: u32,
 }
 
-impl Prepared {
+impl PreparedTask {
     /// Returns the PID of the task's init process in the caller's namespace. That process runs none
     /// of the task's code, and lives as long as the task.
     pub fn init_pid(&self) -> u32 {
@@ -76,19 +76,22 @@ impl Prepared {
     }
 
     /// Starts the command.
-    pub async fn go(self) -> Result<RunningTask, LaunchError> {
+    pub async fn start(self) -> Result<RunningTask, LaunchError> {
         let Self { mut helper, init_pid } = self;
         helper.requests.send(Request::Go).await.map_err(|_| LaunchError::HelperLost)?;
-        match answer(&mut helper, HANDSHAKE_MAX).await? {
+        match next_report(&mut helper, HANDSHAKE_MAX).await? {
             Report::Started => RunningTask::of(helper, init_pid),
             other => Err(unexpected(other)),
         }
     }
 }
 
-pub(super) async fn answer(helper: &mut Helper, patience: Duration) -> Result<Report, LaunchError> {
-    let answered = tokio::time::timeout(patience, helper.reports.recv()).await;
-    let late = |_| LaunchError::TimedOut { secs: patience.as_secs() };
+pub(super) async fn next_report(
+    helper: &mut Helper,
+    time_limit: Duration,
+) -> Result<Report, LaunchError> {
+    let answered = tokio::time::timeout(time_limit, helper.reports.recv()).await;
+    let late = |_| LaunchError::TimedOut { secs: time_limit.as_secs() };
     answered.map_err(late)?.ok_or(LaunchError::HelperLost)
 }
 
@@ -100,7 +103,7 @@ pub(super) fn unexpected(report: Report) -> LaunchError {
         | Report::Ready { .. }
         | Report::Started
         | Report::Ended(_)
-        | Report::Made { .. }
+        | Report::Created { .. }
         | Report::Probed { .. }
         | Report::Unknown => LaunchError::Helper(Errno::PROTO),
     }
@@ -129,7 +132,7 @@ const PIPE_BYTES: usize = 1 << 20;
 
 /// The descriptors that another process needs to take over a task.
 #[derive(Debug)]
-pub struct Ties {
+pub struct TaskDescriptors {
     /// The socket to the task's helper.
     pub socket: OwnedFd,
     pub stdout: OwnedFd,
@@ -153,15 +156,16 @@ impl RunningTask {
     }
 
     /// Adopts a task that another process started.
-    pub fn go_on(ties: &Ties, init_pid: u32) -> io::Result<Self> {
-        let output = output_of(ties.stdout.try_clone()?, ties.stderr.try_clone()?)?;
-        let Ways { requests, exit, probed } = driver::go_on(ties.socket.try_clone()?)?;
+    pub fn adopt(descriptors: &TaskDescriptors, init_pid: u32) -> io::Result<Self> {
+        let output = output_of(descriptors.stdout.try_clone()?, descriptors.stderr.try_clone()?)?;
+        let HelperChannels { requests, exit, probed } =
+            driver::adopt(descriptors.socket.try_clone()?)?;
         Ok(Self { requests, exit, probed, init_pid, output: Some(output), socket: None })
     }
 
     /// Returns the descriptors that another process needs to adopt this task. Call it only once,
     /// before `take_output`.
-    pub fn ties(&mut self) -> io::Result<Ties> {
+    pub fn descriptors(&mut self) -> io::Result<TaskDescriptors> {
         let gone = || io::Error::from(io::ErrorKind::NotFound);
         let output = self.output.as_ref().ok_or_else(gone)?;
         let namespace = std::fs::File::open(format!("/proc/{}/ns/pid", self.init_pid))?;
@@ -169,7 +173,7 @@ impl RunningTask {
             // Enlarge the pipes if permitted, because they are not read while the daemon is down.
             rustix::pipe::fcntl_setpipe_size(pipe, PIPE_BYTES).ok();
         }
-        Ok(Ties {
+        Ok(TaskDescriptors {
             stdout: output.stdout.as_fd().try_clone_to_owned()?,
             stderr: output.stderr.as_fd().try_clone_to_owned()?,
             namespace: namespace.into(),
@@ -229,16 +233,16 @@ impl StopHandle {
     pub async fn stop(&self, signal: i32, grace: Duration) -> Result<(), StopError> {
         let signal = parse_signal(signal)?;
         let grace_ms = u64::try_from(grace.as_millis()).unwrap_or(u64::MAX);
-        self.ask(Request::Stop { signal, grace_ms }).await
+        self.send_request(Request::Stop { signal, grace_ms }).await
     }
 
     /// Sends a signal without scheduling a kill.
     pub async fn signal(&self, signal: i32) -> Result<(), StopError> {
         let signal = parse_signal(signal)?;
-        self.ask(Request::Signal { signal }).await
+        self.send_request(Request::Signal { signal }).await
     }
 
-    async fn ask(&self, request: Request) -> Result<(), StopError> {
+    async fn send_request(&self, request: Request) -> Result<(), StopError> {
         let requests = self.requests.upgrade().ok_or(StopError::Ended)?;
         requests.send(request).await.map_err(|_| StopError::Ended)
     }
@@ -254,7 +258,7 @@ pub struct Prober {
 
 /// The result of a health check.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Probed {
+pub enum ProbeOutcome {
     Exited(i32),
     Signalled(i32),
     Late,
@@ -262,27 +266,27 @@ pub enum Probed {
 
 impl Prober {
     /// Runs the health check until it exits or times out. Only one runs at a time.
-    pub async fn probe(&mut self, time: Duration) -> Result<Probed, StopError> {
+    pub async fn probe(&mut self, time: Duration) -> Result<ProbeOutcome, StopError> {
         self.number = self.number.wrapping_add(1);
         let number = self.number;
-        self.ask(Request::Probe { number }).await?;
+        self.send_request(Request::Probe { number }).await?;
         let is_it = |probed: &Option<(u32, TaskEnd)>| probed.is_some_and(|(of, _)| of == number);
         if let Ok(ended) = tokio::time::timeout(time, self.probed.wait_for(is_it)).await {
             let end = ended.map_err(|_| StopError::Ended)?.map(|(_, end)| end);
             return Ok(match end.ok_or(StopError::Ended)? {
-                TaskEnd::Exited(code) => Probed::Exited(code),
-                TaskEnd::Signalled(signal) => Probed::Signalled(signal),
-                TaskEnd::OutOfMemory { .. } => Probed::Signalled(libc::SIGKILL),
+                TaskEnd::Exited(code) => ProbeOutcome::Exited(code),
+                TaskEnd::Signalled(signal) => ProbeOutcome::Signalled(signal),
+                TaskEnd::OutOfMemory { .. } => ProbeOutcome::Signalled(libc::SIGKILL),
             });
         }
-        self.ask(Request::EndProbe).await?;
+        self.send_request(Request::EndProbe).await?;
         // Wait for the check to exit before another can start.
         let gone = tokio::time::timeout(REAP_MAX, self.probed.wait_for(is_it)).await;
         gone.map_or(Ok(()), |ended| ended.map(drop).map_err(|_| StopError::Ended))?;
-        Ok(Probed::Late)
+        Ok(ProbeOutcome::Late)
     }
 
-    async fn ask(&self, request: Request) -> Result<(), StopError> {
+    async fn send_request(&self, request: Request) -> Result<(), StopError> {
         let requests = self.requests.upgrade().ok_or(StopError::Ended)?;
         requests.send(request).await.map_err(|_| StopError::Ended)
     }

@@ -10,9 +10,9 @@ use coffer_core::service::{
 use coffer_proto::spec;
 use serde_json::{Map, Value, json};
 
-use crate::fields::{filled, unless_0};
-use crate::given::{Given, GivenError, bad};
+use crate::fields::{omit_empty, unless_0};
 use crate::message_error::{MessageError, word};
+use crate::request_json::{JsonObject, RequestJsonError, bad};
 
 /// Returns `None` if no option is set.
 pub(super) fn to_message(options: &ContainerOptions) -> Option<spec::ContainerOptions> {
@@ -191,7 +191,7 @@ pub(super) const FIELDS: &[&str] = &[
 /// Returns the options as JSON fields, in the order in which Docker's clients print them.
 pub(super) fn fields(options: &ContainerOptions) -> Vec<(&'static str, Value)> {
     let ContainerOptions { labels, mounts, privileges, dns, sysctls, ulimits, .. } = options;
-    let dns_config = filled(vec![
+    let dns_config = omit_empty(vec![
         ("Nameservers", json!(dns.servers)),
         ("Search", json!(dns.search)),
         ("Options", json!(dns.options)),
@@ -216,11 +216,11 @@ pub(super) fn fields(options: &ContainerOptions) -> Vec<(&'static str, Value)> {
 
 /// Parses the container options from Docker's JSON.
 pub(super) fn read(
-    container: Given<'_>,
-    task: Given<'_>,
-    service: Given<'_>,
+    container: JsonObject<'_>,
+    task: JsonObject<'_>,
+    service: JsonObject<'_>,
     warnings: &mut Vec<String>,
-) -> Result<ContainerOptions, GivenError> {
+) -> Result<ContainerOptions, RequestJsonError> {
     let dns = container.object("DNSConfig")?;
     dns.only(&["Nameservers", "Search", "Options"])?;
     let resources = task.object("Resources")?;
@@ -228,11 +228,12 @@ pub(super) fn read(
     let (limits, reserved) = (resources.object("Limits")?, resources.object("Reservations")?);
     limits.only(&["NanoCPUs", "MemoryBytes", "Pids"])?;
     reserved.only(&["NanoCPUs", "MemoryBytes"])?;
-    let amount = |of: Given<'_>, name: &str| Ok::<_, GivenError>(of.number(name)?.unwrap_or(0));
+    let amount =
+        |of: JsonObject<'_>, name: &str| Ok::<_, RequestJsonError>(of.number(name)?.unwrap_or(0));
     let mounts = container.objects("Mounts")?.into_iter().map(read_mount);
-    let ulimit = |ulimit: Given<'_>| {
+    let ulimit = |ulimit: JsonObject<'_>| {
         let (soft, hard) = (ulimit.signed("Soft")?, ulimit.signed("Hard")?);
-        Ok::<_, GivenError>(Ulimit { name: ulimit.text("Name")?, soft, hard })
+        Ok::<_, RequestJsonError>(Ulimit { name: ulimit.text("Name")?, soft, hard })
     };
     let (network, networks) = read_networks(task, service)?;
     let log = task.object("LogDriver")?;
@@ -276,7 +277,7 @@ pub(super) fn read(
     })
 }
 
-fn labels(given: Given<'_>, name: &str) -> Result<Labels, GivenError> {
+fn labels(given: JsonObject<'_>, name: &str) -> Result<Labels, RequestJsonError> {
     Labels::parse(given.labels(name)?).map_err(bad)
 }
 
@@ -290,7 +291,10 @@ fn hosts_from(line: &str) -> Vec<String> {
 
 /// Returns whether the image's health check is disabled. Its timing cannot be overridden without
 /// also giving a test.
-fn has_no_health_check(check: Given<'_>, warnings: &mut Vec<String>) -> Result<bool, GivenError> {
+fn has_no_health_check(
+    check: JsonObject<'_>,
+    warnings: &mut Vec<String>,
+) -> Result<bool, RequestJsonError> {
     check.only(&["Test", "Interval", "Timeout", "Retries", "StartPeriod", "StartInterval"])?;
     let test = check.texts("Test")?;
     if test.is_empty() && check.only(&[]).is_err() {
@@ -308,9 +312,9 @@ fn host_to(host: &str) -> String {
 /// Parses either one predefined network or a list of named networks. Older clients put them in the
 /// service spec instead of the task template.
 fn read_networks(
-    task: Given<'_>,
-    service: Given<'_>,
-) -> Result<(Network, Vec<Attachment>), GivenError> {
+    task: JsonObject<'_>,
+    service: JsonObject<'_>,
+) -> Result<(Network, Vec<Attachment>), RequestJsonError> {
     let own = task.objects("Networks")?;
     let given = if own.is_empty() { service.objects("Networks")? } else { own };
     let mut named = Vec::new();
@@ -319,14 +323,19 @@ fn read_networks(
         let name = network.text("Target")?;
         match Network::predefined(&name) {
             Some(known) if given.len() == 1 => return Ok((known, named)),
-            Some(_) => return Err(bad(format!("network {name} cannot be combined with other networks"))),
+            Some(_) => {
+                return Err(bad(format!("network {name} cannot be combined with other networks")));
+            }
             None => named.push(Attachment::parse(name, network.texts("Aliases")?).map_err(bad)?),
         }
     }
     Ok((Network::default(), named))
 }
 
-fn read_ports(endpoint: Given<'_>, warnings: &mut Vec<String>) -> Result<Vec<Port>, GivenError> {
+fn read_ports(
+    endpoint: JsonObject<'_>,
+    warnings: &mut Vec<String>,
+) -> Result<Vec<Port>, RequestJsonError> {
     endpoint.only(&["Mode", "Ports"])?;
     match endpoint.text("Mode")?.to_lowercase().as_str() {
         "" | "vip" => {}
@@ -336,11 +345,11 @@ fn read_ports(endpoint: Given<'_>, warnings: &mut Vec<String>) -> Result<Vec<Por
         ),
         other => return Err(bad(format!("invalid resolution mode: {other:?}"))),
     }
-    let port = |port: Given<'_>| {
+    let port = |port: JsonObject<'_>| {
         port.only(&["Name", "Protocol", "TargetPort", "PublishedPort", "PublishMode"])?;
         let number = |name: &str| {
             let number = port.number(name)?.unwrap_or(0);
-            u16::try_from(number).map_err(|_| GivenError::Bad(format!("invalid {name}")))
+            u16::try_from(number).map_err(|_| RequestJsonError::Bad(format!("invalid {name}")))
         };
         let (target, published) = (number("TargetPort")?, number("PublishedPort")?);
         let is_mesh = match port.text("PublishMode")?.to_lowercase().as_str() {
@@ -366,7 +375,7 @@ fn read_ports(endpoint: Given<'_>, warnings: &mut Vec<String>) -> Result<Vec<Por
     endpoint.objects("Ports")?.into_iter().map(port).collect()
 }
 
-fn read_mount(given: Given<'_>) -> Result<Mount, GivenError> {
+fn read_mount(given: JsonObject<'_>) -> Result<Mount, RequestJsonError> {
     // `Consistency` only has an effect on other operating systems.
     let only =
         |own: &[&str]| given.only(&[&["Type", "Target", "ReadOnly", "Consistency"], own].concat());
@@ -401,7 +410,7 @@ fn read_mount(given: Given<'_>) -> Result<Mount, GivenError> {
             Source::Tmpfs { bytes: options.number("SizeBytes")?.unwrap_or(0), mode }
         }
         // Matches Swarm's error message.
-        other => return Err(GivenError::Bad(format!("invalid MountType: {other:?}"))),
+        other => return Err(RequestJsonError::Bad(format!("invalid MountType: {other:?}"))),
     };
     Ok(Mount { target: given.text("Target")?, is_read_only: given.flag("ReadOnly")?, source })
 }
@@ -424,15 +433,15 @@ pub fn ulimit(ulimit: &Ulimit) -> Value {
 pub fn mount(mount: &Mount) -> Value {
     let (kind, source, options) = match &mount.source {
         Source::Bind { path, propagation } => {
-            let options = filled(vec![("Propagation", propagation.as_str().into())]);
+            let options = omit_empty(vec![("Propagation", propagation.as_str().into())]);
             ("bind", path.as_str(), ("BindOptions", or_nothing(options)))
         }
         Source::Volume(Volume { name, skips_copy, labels, driver, options }) => {
-            let driver = filled(vec![
+            let driver = omit_empty(vec![
                 ("Name", driver.as_str().into()),
                 ("Options", or_nothing(json!(options))),
             ]);
-            let options = filled(vec![
+            let options = omit_empty(vec![
                 ("NoCopy", if_set(*skips_copy)),
                 ("Labels", or_nothing(json!(labels.as_map()))),
                 ("DriverConfig", or_nothing(driver)),
@@ -440,12 +449,14 @@ pub fn mount(mount: &Mount) -> Value {
             ("volume", name.as_str(), ("VolumeOptions", or_nothing(options)))
         }
         Source::Tmpfs { bytes, mode } => {
-            let options =
-                filled(vec![("SizeBytes", unless_0(*bytes)), ("Mode", unless_0((*mode).into()))]);
+            let options = omit_empty(vec![
+                ("SizeBytes", unless_0(*bytes)),
+                ("Mode", unless_0((*mode).into())),
+            ]);
             ("tmpfs", "", ("TmpfsOptions", or_nothing(options)))
         }
     };
-    filled(vec![
+    omit_empty(vec![
         ("Type", kind.into()),
         ("Source", source.into()),
         ("Target", mount.target.as_str().into()),
@@ -457,12 +468,12 @@ pub fn mount(mount: &Mount) -> Value {
 /// Builds the task template's `Resources` object.
 pub(super) fn resources(options: &ContainerOptions) -> Value {
     let ContainerOptions { limits, reserved, .. } = options;
-    let limits = filled(vec![
+    let limits = omit_empty(vec![
         ("NanoCPUs", unless_0(limits.nano_cpus)),
         ("MemoryBytes", unless_0(limits.memory_bytes)),
         ("Pids", unless_0(limits.pids)),
     ]);
-    let reserved = filled(vec![
+    let reserved = omit_empty(vec![
         ("NanoCPUs", unless_0(reserved.nano_cpus)),
         ("MemoryBytes", unless_0(reserved.memory_bytes)),
     ]);
@@ -472,21 +483,21 @@ pub(super) fn resources(options: &ContainerOptions) -> Value {
 pub(super) fn networks(options: &ContainerOptions) -> Value {
     let named = Some(options.network).filter(|network| *network != Network::default());
     let attachment = |Attachment { network, aliases }: &Attachment| {
-        filled(vec![("Target", network.as_str().into()), ("Aliases", json!(aliases))])
+        omit_empty(vec![("Target", network.as_str().into()), ("Aliases", json!(aliases))])
     };
     let named = named.map(|network| json!({ "Target": network.word() }));
     named.into_iter().chain(options.networks.iter().map(attachment)).collect()
 }
 
 pub(super) fn log_driver(LogDriver { name, options }: &LogDriver) -> Value {
-    or_nothing(filled(vec![
+    or_nothing(omit_empty(vec![
         ("Name", name.as_str().into()),
         ("Options", or_nothing(json!(options))),
     ]))
 }
 
 pub(super) fn endpoint(task: &TaskSpec) -> Value {
-    filled(vec![("Mode", "vip".into()), ("Ports", ports(task))])
+    omit_empty(vec![("Mode", "vip".into()), ("Ports", ports(task))])
 }
 
 pub(super) fn ports(task: &TaskSpec) -> Value {
@@ -495,7 +506,7 @@ pub(super) fn ports(task: &TaskSpec) -> Value {
 
 /// Converts a port to the JSON used by both services and tasks.
 pub fn port(port: Port) -> Value {
-    filled(vec![
+    omit_empty(vec![
         ("Protocol", port.protocol.word().into()),
         ("TargetPort", port.target.into()),
         ("PublishedPort", unless_0(port.published.into())),

@@ -9,8 +9,8 @@ use coffer_core::labels::Labels;
 use coffer_core::name::{ServiceName, VariableName};
 use coffer_core::secret::{Class, VersionLabel, VersionRef};
 use coffer_core::service::{
-    Cause, Delivery, FailureAction, Follow, GivenFile, Grant, Health, Hostname, Mode, Order,
-    PERMILLE, Placement, Platform, Progress, RestartCondition, RestartPolicy, SecretUpdate,
+    Cause, Delivery, FailureAction, Follow, Grant, Health, Hostname, Mode, Order, PERMILLE,
+    Placement, Platform, Progress, RawFileOptions, RestartCondition, RestartPolicy, SecretUpdate,
     ServiceSpec, Signal, Start, Stop, TaskSpec, Update, UpdateRules, Word, Workdir,
 };
 use coffer_core::time::Timestamp;
@@ -18,8 +18,8 @@ use serde_json::{Value, json};
 
 use crate::container;
 pub use crate::container::{mount, port, ulimit};
-use crate::fields::{filled, unless_0};
-use crate::given::{Given, GivenError, bad};
+use crate::fields::{omit_empty, unless_0};
+use crate::request_json::{JsonObject, RequestJsonError, bad};
 use crate::service::Service;
 
 /// Formats nanoseconds since the Unix epoch as Go does.
@@ -46,7 +46,7 @@ pub fn service(service: &Service, with_tasks: bool) -> Value {
     let job = service.job.map(|job| {
         json!({ "JobIteration": { "Index": job.iteration }, "LastExecution": time(service.updated_at) })
     });
-    filled(vec![
+    omit_empty(vec![
         ("ID", service.id.as_str().into()),
         ("Version", json!({ "Index": service.version_index })),
         ("CreatedAt", time(service.created_at).into()),
@@ -63,17 +63,17 @@ pub fn service(service: &Service, with_tasks: bool) -> Value {
 /// Returns Swarm's name for the state of an update.
 pub(crate) fn update_state(update: &Update) -> &'static str {
     match (update.cause, update.progress) {
-        (Cause::Rollback, Progress::Going) => "rollback_started",
+        (Cause::Rollback, Progress::InProgress) => "rollback_started",
         (Cause::Rollback, Progress::Paused) => "rollback_paused",
         (Cause::Rollback, Progress::Done) => "rollback_completed",
-        (Cause::Spec | Cause::Values, Progress::Going) => "updating",
+        (Cause::Spec | Cause::Values, Progress::InProgress) => "updating",
         (Cause::Spec | Cause::Values, Progress::Paused) => "paused",
         (Cause::Spec | Cause::Values, Progress::Done) => "completed",
     }
 }
 
 fn status(update: &Update) -> Value {
-    filled(vec![
+    omit_empty(vec![
         ("State", update_state(update).into()),
         ("StartedAt", update.started_at.short().into()),
         ("CompletedAt", update.ended_at.map(Timestamp::short).into()),
@@ -101,7 +101,7 @@ pub fn spec(spec: &ServiceSpec) -> Value {
         Mode::GlobalJob => json!({ "GlobalJob": {} }),
     };
     let rules = |of| if spec.is_job() { Value::Null } else { rules(of) };
-    filled(vec![
+    omit_empty(vec![
         ("Name", spec.name.as_str().into()),
         ("Labels", json!(spec.labels.as_map())),
         ("TaskTemplate", task(spec)),
@@ -150,8 +150,8 @@ pub fn task(spec: &ServiceSpec) -> Value {
         ("SecretSignal", task.follow.signal().map(|signal| signal.to_string()).into()),
         ("RegistrySecret", task.registry().map(|grant| grant.name.as_str()).into()),
     ];
-    let container = filled(own.into_iter().chain(container::fields(&options)).collect());
-    filled(vec![
+    let container = omit_empty(own.into_iter().chain(container::fields(&options)).collect());
+    omit_empty(vec![
         ("ContainerSpec", container),
         ("Resources", container::resources(&options)),
         ("RestartPolicy", restart(spec.restart)),
@@ -171,9 +171,9 @@ fn placement(placement: &Placement) -> Value {
         json!({ "Spread": { "SpreadDescriptor": by } })
     };
     let platform = |Platform { os, architecture }: &Platform| {
-        filled(vec![("Architecture", architecture.as_str().into()), ("OS", os.as_str().into())])
+        omit_empty(vec![("Architecture", architecture.as_str().into()), ("OS", os.as_str().into())])
     };
-    filled(vec![
+    omit_empty(vec![
         ("Constraints", constraints.iter().map(ToString::to_string).collect()),
         ("Preferences", preferences.iter().map(|one| spread(one)).collect()),
         ("MaxReplicas", unless_0(*max_per_node)),
@@ -196,7 +196,7 @@ fn health(check: &Health) -> Value {
     // Omit the default, because clients that predate this field compare the response with what they
     // sent.
     let unsaid = Health::of(Vec::new()).start_interval_ns;
-    filled(vec![
+    omit_empty(vec![
         ("Test", test),
         ("Interval", check.interval_ns.into()),
         ("Timeout", check.timeout_ns.into()),
@@ -222,7 +222,7 @@ fn grant(grant: &Grant) -> Value {
     });
     let is_current = grant.version == VersionRef::Label(VersionLabel::current());
     let version = Some(&grant.version).filter(|_| !is_current).map(ToString::to_string);
-    filled(vec![
+    omit_empty(vec![
         ("File", file),
         (&format!("{class}ID"), grant.object.to_string().into()),
         (&format!("{class}Name"), grant.name.as_str().into()),
@@ -232,7 +232,7 @@ fn grant(grant: &Grant) -> Value {
 }
 
 fn restart(policy: RestartPolicy) -> Value {
-    filled(vec![
+    omit_empty(vec![
         ("Condition", policy.condition.word().into()),
         ("Delay", policy.delay_ns.into()),
         ("MaxAttempts", policy.attempts_max.into()),
@@ -241,7 +241,7 @@ fn restart(policy: RestartPolicy) -> Value {
 }
 
 fn rules(rules: UpdateRules) -> Value {
-    filled(vec![
+    omit_empty(vec![
         ("Parallelism", rules.parallelism.into()),
         ("Delay", unless_0(rules.delay_ns)),
         ("FailureAction", rules.on_failure.word().into()),
@@ -253,13 +253,16 @@ fn rules(rules: UpdateRules) -> Value {
 
 /// A parsed service spec, with warnings for the user.
 #[derive(Debug)]
-pub struct Read {
+pub struct ParsedSpec {
     pub spec: ServiceSpec,
     pub warnings: Vec<String>,
 }
 
 /// Parses a complete service spec from a client. `before` is the spec that it replaces.
-pub fn read(given: Given<'_>, before: Option<&ServiceSpec>) -> Result<Read, GivenError> {
+pub fn read(
+    given: JsonObject<'_>,
+    before: Option<&ServiceSpec>,
+) -> Result<ParsedSpec, RequestJsonError> {
     given.only(&[
         "Name",
         "Labels",
@@ -283,7 +286,7 @@ pub fn read(given: Given<'_>, before: Option<&ServiceSpec>) -> Result<Read, Give
     ])?;
     if !["", RUNTIME].contains(&template.text("Runtime")?.as_str()) {
         let what = "a service runtime other than container";
-        return Err(GivenError::Unsupported(what.to_owned()));
+        return Err(RequestJsonError::Unsupported(what.to_owned()));
     }
     let (mut warnings, described) = (Vec::new(), template.object("ContainerSpec")?);
     let mut task = read_task(described, before.map(|spec| spec.task.as_ref()))?;
@@ -319,11 +322,11 @@ pub fn read(given: Given<'_>, before: Option<&ServiceSpec>) -> Result<Read, Give
         update: read_rules(given, "UpdateConfig")?,
         rollback: read_rules(given, "RollbackConfig")?,
     };
-    Ok(Read { spec, warnings })
+    Ok(ParsedSpec { spec, warnings })
 }
 
 /// Parses the mode, the number of replicas, and how many may run concurrently.
-fn read_mode(given: Given<'_>) -> Result<(Mode, u64, u64), GivenError> {
+fn read_mode(given: JsonObject<'_>) -> Result<(Mode, u64, u64), RequestJsonError> {
     const MODES: [&str; 4] = ["Replicated", "Global", "ReplicatedJob", "GlobalJob"];
     given.only(&MODES)?;
     if MODES.into_iter().filter(|mode| given.has(mode)).count() > 1 {
@@ -348,7 +351,7 @@ fn read_mode(given: Given<'_>) -> Result<(Mode, u64, u64), GivenError> {
 }
 
 /// The `ContainerSpec` fields that this module reads.
-const OF_CONTAINER: &[&str] = &[
+const CONTAINER_FIELDS: &[&str] = &[
     "Image",
     "Command",
     "Args",
@@ -369,17 +372,20 @@ const OF_CONTAINER: &[&str] = &[
 
 /// Parses a string field. Returns `None` if it is empty or absent.
 fn parsed<T, E: std::fmt::Display>(
-    given: Given<'_>,
+    given: JsonObject<'_>,
     name: &str,
     parse: impl FnOnce(&str) -> Result<T, E>,
-) -> Result<Option<T>, GivenError> {
+) -> Result<Option<T>, RequestJsonError> {
     let text = given.text(name)?;
     if text.is_empty() { Ok(None) } else { parse(&text).map(Some).map_err(bad) }
 }
 
 /// Parses a task spec, except for the image and command.
-fn read_task(given: Given<'_>, before: Option<&TaskSpec>) -> Result<TaskSpec, GivenError> {
-    given.only(&[OF_CONTAINER, container::FIELDS].concat())?;
+fn read_task(
+    given: JsonObject<'_>,
+    before: Option<&TaskSpec>,
+) -> Result<TaskSpec, RequestJsonError> {
+    given.only(&[CONTAINER_FIELDS, container::FIELDS].concat())?;
     let (none, default) = (TaskSpec::default(), Stop::default());
     let before = before.unwrap_or(&none);
     let mut task = TaskSpec {
@@ -396,7 +402,7 @@ fn read_task(given: Given<'_>, before: Option<&TaskSpec>) -> Result<TaskSpec, Gi
             "" => before.delivery,
             ISOLATION_OF_DOCKER => Delivery::Shared,
             word => Delivery::parse_word(word)
-                .ok_or_else(|| GivenError::Unsupported(format!("isolation {word}")))?,
+                .ok_or_else(|| RequestJsonError::Unsupported(format!("isolation {word}")))?,
         },
         ..TaskSpec::default()
     };
@@ -409,11 +415,11 @@ fn read_task(given: Given<'_>, before: Option<&TaskSpec>) -> Result<TaskSpec, Gi
     Ok(task)
 }
 
-fn read_follow(given: Given<'_>, before: Follow) -> Result<Follow, GivenError> {
+fn read_follow(given: JsonObject<'_>, before: Follow) -> Result<Follow, RequestJsonError> {
     let update = match given.text("SecretUpdate")?.as_str() {
         "" => before.update(),
         word => SecretUpdate::parse_word(word)
-            .ok_or_else(|| GivenError::Bad(format!("invalid SecretUpdate: {word:?}")))?,
+            .ok_or_else(|| RequestJsonError::Bad(format!("invalid SecretUpdate: {word:?}")))?,
     };
     let signal = parsed(given, "SecretSignal", Signal::parse)?.or_else(|| before.signal());
     Follow::of(update, signal).map_err(bad)
@@ -421,7 +427,7 @@ fn read_follow(given: Given<'_>, before: Follow) -> Result<Follow, GivenError> {
 
 /// Parses a health check whose test is `["CMD", program, argument, ...]`, `["CMD-SHELL", line]` or
 /// `["NONE"]`.
-fn read_health(given: Given<'_>) -> Result<Option<Health>, GivenError> {
+fn read_health(given: JsonObject<'_>) -> Result<Option<Health>, RequestJsonError> {
     let mut test = given.texts("Test")?;
     match test.first().map(String::as_str) {
         None | Some("NONE") => return Ok(None),
@@ -430,7 +436,9 @@ fn read_health(given: Given<'_>) -> Result<Option<Health>, GivenError> {
         Some(_) => return Err(bad("a health check's test must begin with CMD or CMD-SHELL")),
     }
     let time = |name: &str, default: u64| {
-        Ok::<_, GivenError>(given.number(name)?.filter(|number| *number != 0).unwrap_or(default))
+        Ok::<_, RequestJsonError>(
+            given.number(name)?.filter(|number| *number != 0).unwrap_or(default),
+        )
     };
     let default = Health::of(test);
     Ok(Some(Health {
@@ -445,7 +453,11 @@ fn read_health(given: Given<'_>) -> Result<Option<Health>, GivenError> {
 
 /// Parses a secret or config reference. If the client sent it back unchanged, the existing grant is
 /// kept, including the fields that Docker does not know.
-fn read_grant(given: Given<'_>, class: Class, before: &[&Grant]) -> Result<Grant, GivenError> {
+fn read_grant(
+    given: JsonObject<'_>,
+    class: Class,
+    before: &[&Grant],
+) -> Result<Grant, RequestJsonError> {
     let of = if class.is_secret() { "Secret" } else { "Config" };
     let [id, name, version, env] =
         ["ID", "Name", "Version", "Env"].map(|part| format!("{of}{part}"));
@@ -453,7 +465,7 @@ fn read_grant(given: Given<'_>, class: Class, before: &[&Grant]) -> Result<Grant
     let (file, version) = (given.object("File")?, given.text(&version)?);
     let mode = u32::try_from(file.number("Mode")?.unwrap_or(0o444));
     let (target, uid, gid) = (file.text("Name")?, file.text("UID")?, file.text("GID")?);
-    let file = GivenFile {
+    let file = RawFileOptions {
         target: &target,
         uid: &uid,
         gid: &gid,
@@ -474,12 +486,12 @@ fn read_grant(given: Given<'_>, class: Class, before: &[&Grant]) -> Result<Grant
     Ok(known.unwrap_or(grant))
 }
 
-fn read_restart(given: Given<'_>) -> Result<RestartPolicy, GivenError> {
+fn read_restart(given: JsonObject<'_>) -> Result<RestartPolicy, RequestJsonError> {
     let default = RestartPolicy::default();
     let condition = match given.text("Condition")?.as_str() {
         "" => default.condition,
         word => RestartCondition::parse_word(word)
-            .ok_or_else(|| GivenError::Bad(format!("invalid RestartCondition: {word:?}")))?,
+            .ok_or_else(|| RequestJsonError::Bad(format!("invalid RestartCondition: {word:?}")))?,
     };
     let attempts = given.number("MaxAttempts")?.unwrap_or(0);
     Ok(RestartPolicy {
@@ -490,22 +502,24 @@ fn read_restart(given: Given<'_>) -> Result<RestartPolicy, GivenError> {
     })
 }
 
-fn read_placement(given: Given<'_>) -> Result<Placement, GivenError> {
+fn read_placement(given: JsonObject<'_>) -> Result<Placement, RequestJsonError> {
     given.only(&["Constraints", "Preferences", "MaxReplicas", "Platforms"])?;
-    let spread =
-        |one: Given<'_>| Ok(format!("{SPREAD}{}", one.object("Spread")?.text("SpreadDescriptor")?));
+    let spread = |one: JsonObject<'_>| {
+        Ok(format!("{SPREAD}{}", one.object("Spread")?.text("SpreadDescriptor")?))
+    };
     let preferences = given.objects("Preferences")?.into_iter().map(spread);
-    let preferences: Vec<_> = preferences.collect::<Result<_, GivenError>>()?;
+    let preferences: Vec<_> = preferences.collect::<Result<_, RequestJsonError>>()?;
     let placement = Placement::parse(&given.texts("Constraints")?, &preferences).map_err(bad)?;
-    let platform = |one: Given<'_>| {
+    let platform = |one: JsonObject<'_>| {
         Ok(Platform { os: one.text("OS")?, architecture: one.text("Architecture")? })
     };
     let platforms = given.objects("Platforms")?.into_iter().map(platform);
-    let placement = placement.on(platforms.collect::<Result<_, GivenError>>()?).map_err(bad)?;
+    let placement =
+        placement.on(platforms.collect::<Result<_, RequestJsonError>>()?).map_err(bad)?;
     Ok(Placement { max_per_node: given.number("MaxReplicas")?.unwrap_or(0), ..placement })
 }
 
-fn read_rules(given: Given<'_>, name: &'static str) -> Result<UpdateRules, GivenError> {
+fn read_rules(given: JsonObject<'_>, name: &'static str) -> Result<UpdateRules, RequestJsonError> {
     let default = UpdateRules::default();
     if !given.has(name) {
         return Ok(default);
@@ -513,13 +527,14 @@ fn read_rules(given: Given<'_>, name: &'static str) -> Result<UpdateRules, Given
     let given = given.object(name)?;
     let on_failure = match given.text("FailureAction")?.as_str() {
         "" => default.on_failure,
-        word => FailureAction::parse_word(word)
-            .ok_or_else(|| GivenError::Bad(format!("unrecognized update failure action {word}")))?,
+        word => FailureAction::parse_word(word).ok_or_else(|| {
+            RequestJsonError::Bad(format!("unrecognized update failure action {word}"))
+        })?,
     };
     let order = match given.text("Order")?.as_str() {
         "" => default.order,
         word => Order::parse_word(word)
-            .ok_or_else(|| GivenError::Bad(format!("invalid order: {word}")))?,
+            .ok_or_else(|| RequestJsonError::Bad(format!("invalid order: {word}")))?,
     };
     let ratio = given.fraction("MaxFailureRatio")?;
     let known =

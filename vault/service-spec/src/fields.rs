@@ -3,7 +3,7 @@
 use serde_json::Value;
 
 /// Builds an object, omitting empty fields as Go's `omitempty` does.
-pub fn filled(fields: Vec<(&str, Value)>) -> Value {
+pub fn omit_empty(fields: Vec<(&str, Value)>) -> Value {
     let says = |value: &Value| match value {
         Value::Null => false,
         Value::String(text) => !text.is_empty(),

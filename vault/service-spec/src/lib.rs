@@ -5,10 +5,10 @@
 mod container;
 pub mod docker;
 pub mod fields;
-pub mod given;
 pub mod message;
 mod message_error;
 pub mod objects;
+pub mod request_json;
 mod service;
 
 pub use service::Service;

@@ -21,7 +21,7 @@ pub use crate::message_error::MessageError;
 use crate::message_error::word;
 
 const CAUSES: [Cause; 3] = [Cause::Spec, Cause::Rollback, Cause::Values];
-const PROGRESS: [Progress; 3] = [Progress::Going, Progress::Paused, Progress::Done];
+const PROGRESS: [Progress; 3] = [Progress::InProgress, Progress::Paused, Progress::Done];
 
 fn number_of<T: PartialEq>(known: &[T], word: &T) -> u32 {
     let at = known.iter().position(|known| known == word);
@@ -34,7 +34,7 @@ fn of_number<T: Copy>(known: &[T], field: &'static str, number: u32) -> Result<T
 }
 
 /// Returns `None` if the value is the default.
-fn said<T: Copy + Default + PartialEq>(value: &T) -> Option<T> {
+fn non_default<T: Copy + Default + PartialEq>(value: &T) -> Option<T> {
     Some(*value).filter(|value| *value != T::default())
 }
 
@@ -55,9 +55,9 @@ pub fn spec_to(spec: &ServiceSpec) -> spec::ServiceSpec {
         platforms: platforms
             .map(|Platform { os, architecture }| spec::Platform { os, architecture })
             .collect(),
-        restart: said(restart).map(restart_to),
-        update: said(update).map(rules_to),
-        rollback: said(rollback).map(rules_to),
+        restart: non_default(restart).map(restart_to),
+        update: non_default(update).map(rules_to),
+        rollback: non_default(rollback).map(rules_to),
         ..task_to(task)
     }
 }
@@ -105,18 +105,18 @@ pub fn task_to(task: &TaskSpec) -> spec::ServiceSpec {
         workdir: workdir.to_owned(),
         user: user.map(|RunAs { uid, gid }| spec::RunAs { uid, gid }),
         hostname: hostname.as_ref().map_or_else(String::new, |name| name.as_str().to_owned()),
-        stop: said(stop).map(|Stop { signal, grace_ns }| spec::Stop {
+        stop: non_default(stop).map(|Stop { signal, grace_ns }| spec::Stop {
             signal: signal.number().into(),
             grace: grace_ns,
         }),
-        follow: said(follow).map(|follow| spec::Follow {
+        follow: non_default(follow).map(|follow| spec::Follow {
             how: follow.update().number(),
             signal: follow.signal().map_or(0, |signal| signal.number().into()),
         }),
         health: health.as_ref().map(health_to),
         delivery: delivery.number(),
         forced: *forced,
-        limits: said(limits).map(|Limits { nano_cpus, memory_bytes, pids }| spec::Limits {
+        limits: non_default(limits).map(|Limits { nano_cpus, memory_bytes, pids }| spec::Limits {
             nano_cpus,
             memory_bytes,
             pids,

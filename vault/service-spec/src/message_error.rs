@@ -37,5 +37,5 @@ pub enum MessageError {
 }
 
 pub(crate) fn word<T: Word>(field: &'static str, number: u32) -> Result<T, MessageError> {
-    T::of_number(number).ok_or(MessageError::Range { field })
+    T::from_number(number).ok_or(MessageError::Range { field })
 }

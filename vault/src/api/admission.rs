@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coffer_core::access::{
-    AccessRefusal, Call, Caller, Kind, Need, RefusalKind, Rights, Verb, Who,
+    AccessRefusal, Call, CallRule, Caller, Kind, RefusalKind, RequiredRight, Rights, Verb,
 };
 use coffer_core::node::connection_slots::LimitKey;
 use coffer_core::state::State;
@@ -24,14 +24,14 @@ use crate::node::Daemon;
 
 /// How long a call that works without a majority waits for the latest permissions before using this
 /// manager's local copy.
-const MAJORITY_PATIENCE: Duration = Duration::from_secs(1);
+const FRESH_RIGHTS_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often permissions are rechecked on an idle stream.
-const JUDGE_EVERY: Duration = Duration::from_millis(250);
+const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// How often a stream to another machine checks that this manager has a majority, and how long it
 /// waits for one. Together they stay below the promised 30 s.
-const MAJORITY_EVERY: Duration = Duration::from_secs(5);
-const MAJORITY_AWAITED: Duration = Duration::from_secs(15);
+const MAJORITY_CHECK_INTERVAL: Duration = Duration::from_secs(5);
+const MAJORITY_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The result of checking a caller's permissions.
 #[derive(Default)]
@@ -53,11 +53,11 @@ pub(super) async fn admit(
 ) -> Result<Admission, Status> {
     let (who, is_remote) = (call.who(), actor.caller == Some(Caller::Remote));
     let manager = match (daemon.manager(), who) {
-        (_, Who::Socket | Who::Login) => return Ok(Admission::default()),
+        (_, CallRule::Socket | CallRule::Login) => return Ok(Admission::default()),
         (Ok(manager), _) => manager,
         // This node cannot read role bindings. These calls only report on the local machine, and
         // any object details are filtered as for a caller without permissions.
-        (Err(_), _) if !is_remote && is_of_this_node(call) => return Ok(Admission::default()),
+        (Err(_), _) if !is_remote && is_node_local(call) => return Ok(Admission::default()),
         (Err(error), _) => return Err(error.into()),
     };
     let judged = |newest| {
@@ -72,10 +72,10 @@ pub(super) async fn admit(
         }
     }
     let answers_alone = call == Call::SwarmStatus
-        || !is_remote && (freshness != Freshness::Newest || is_of_this_node(call));
+        || !is_remote && (freshness != Freshness::Newest || is_node_local(call));
     let newest = if answers_alone {
         // Box this rare path, so that it does not enlarge every call's future.
-        let waited = Box::pin(timeout(MAJORITY_PATIENCE, manager.consensus().catch_up())).await;
+        let waited = Box::pin(timeout(FRESH_RIGHTS_TIMEOUT, manager.consensus().catch_up())).await;
         waited.ok().and_then(Result::ok)
     } else {
         // Lets calls that arrived together share one request to Raft, which is on another thread.
@@ -86,29 +86,30 @@ pub(super) async fn admit(
 }
 
 /// Returns whether workers and locked managers also serve this call.
-fn is_of_this_node(call: Call) -> bool {
+fn is_node_local(call: Call) -> bool {
     matches!(call, Call::SwarmStatus | Call::AuditQuery | Call::AuditVerify)
 }
 
-fn require(rights: &Rights, who: Who) -> Result<(), AccessRefusal> {
+fn require(rights: &Rights, who: CallRule) -> Result<(), AccessRefusal> {
     match who {
-        Who::Right(verb, kind) => rights.require_some(verb, kind),
-        Who::Admin(why) => rights.require_login().and_then(|()| {
-            rights.require(&Need::of_all(Verb::Write, Kind::Cluster)).map_err(|_| {
+        CallRule::Right(verb, kind) => rights.require_some(verb, kind),
+        CallRule::Admin(why) => rights.require_login().and_then(|()| {
+            rights.require(&RequiredRight::of_all(Verb::Write, Kind::Cluster)).map_err(|_| {
                 let who =
                     if rights.identity().is_some() { "root and admins over '*'" } else { "root" };
-                RefusalKind::Denied
-                    .because(format!("only {who} may do this: {why}. Retry as root"))
+                RefusalKind::Denied.because(format!("only {who} may do this: {why}. Retry as root"))
             })
         }),
-        Who::Known => rights.require_login(),
-        Who::Root(_)
-        | Who::Socket
-        | Who::Login
-        | Who::Managers
-        | Who::Nodes
-        | Who::Certified
-        | Who::Anybody => Err(RefusalKind::Denied.because("this caller may not make this call")),
+        CallRule::Authenticated => rights.require_login(),
+        CallRule::Root(_)
+        | CallRule::Socket
+        | CallRule::Login
+        | CallRule::Managers
+        | CallRule::Nodes
+        | CallRule::Certified
+        | CallRule::Anybody => {
+            Err(RefusalKind::Denied.because("this caller may not make this call"))
+        }
     }
 }
 
@@ -122,11 +123,11 @@ pub(super) struct Reader {
 }
 
 /// The responses of a streaming call.
-pub(super) type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+pub(super) type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 impl Reader {
     pub(super) fn of<T>(daemon: &Daemon, request: &Request<T>) -> Result<Self, Status> {
-        let actor = request_context(request, &[])?.actor.unwrap_or(Actor::NOBODY);
+        let actor = request_context(request, &[])?.actor.unwrap_or(Actor::CLUSTER);
         Ok(Self { manager: daemon.manager()?, actor, confirmed_at: Instant::now() })
     }
 
@@ -149,8 +150,8 @@ impl Reader {
         self,
         source: impl Stream<Item = Result<T, Status>> + Send + 'static,
         require: impl Fn(&Rights) -> Result<(), AccessRefusal> + Send + Sync + 'static,
-    ) -> Answers<T> {
-        let source: Answers<T> = Box::pin(source);
+    ) -> ResponseStream<T> {
+        let source: ResponseStream<T> = Box::pin(source);
         if self.actor.caller.is_some_and(Caller::owns_daemon) {
             return source;
         }
@@ -164,11 +165,11 @@ impl Reader {
 
     async fn next_allowed<T>(
         &mut self,
-        source: &mut Answers<T>,
+        source: &mut ResponseStream<T>,
         require: &(impl Fn(&Rights) -> Result<(), AccessRefusal> + Sync),
     ) -> Option<Result<T, Status>> {
         loop {
-            let next = timeout(JUDGE_EVERY, source.next()).await;
+            let next = timeout(RECHECK_INTERVAL, source.next()).await;
             let confirmed = self.require_majority().await;
             match (confirmed.and_then(|()| require(&self.rights()).or_status()), next) {
                 (Err(refused), _) => return Some(Err(refused)),
@@ -182,15 +183,15 @@ impl Reader {
     /// miss revocations.
     async fn require_majority(&mut self) -> Result<(), Status> {
         let is_remote = self.actor.caller == Some(Caller::Remote) || self.actor.client.is_some();
-        if !is_remote || self.confirmed_at.elapsed() < MAJORITY_EVERY {
+        if !is_remote || self.confirmed_at.elapsed() < MAJORITY_CHECK_INTERVAL {
             return Ok(());
         }
         let confirmed = async {
             while self.manager.consensus().catch_up().await.is_err() {
-                sleep(JUDGE_EVERY).await;
+                sleep(RECHECK_INTERVAL).await;
             }
         };
-        Box::pin(timeout(MAJORITY_AWAITED, confirmed)).await.map_err(|_| {
+        Box::pin(timeout(MAJORITY_TIMEOUT, confirmed)).await.map_err(|_| {
             Status::unavailable(
                 "this manager cannot reach a majority: try again, or use another manager",
             )

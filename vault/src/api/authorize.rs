@@ -6,15 +6,15 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, LazyLock};
 use std::task::{Context, Poll};
 
-use coffer_audit::{Called, Record};
-use coffer_core::access::{Call, Caller, Kind, Need, Rights, Verb, Who, may};
+use coffer_audit::{Record, RecordedCall};
+use coffer_core::access::{Call, CallRule, Caller, Kind, RequiredRight, Rights, Verb, may};
 use coffer_core::audit::attribution::{Attribution, Note};
 use coffer_core::id::ObjectId;
 use coffer_core::limits::{AUDIT_CALL_KIB, CALL_KIB, PAGE_BYTES_MAX, REQUEST_BYTES_MAX};
 use coffer_core::node::connection_slots::LimitKey;
 use coffer_core::state::command::Actor;
 use coffer_os::clock;
-use coffer_raft::{Freshness, one_call};
+use coffer_raft::{Freshness, with_call_deadline};
 use tokio::runtime::Handle;
 use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
@@ -25,7 +25,7 @@ use super::admission::{Admission, admit};
 use super::convert::{Admitted, Denied, DryRun, Touched};
 use super::listener::{Peer, Proof};
 use super::operator::logs;
-use super::quota::{self, Quotas, Reservation, Terms};
+use super::quota::{self, CallLimits, Quotas, Reservation};
 use super::{errors, read_consistency};
 use crate::node::Daemon;
 
@@ -34,19 +34,19 @@ use crate::node::Daemon;
 const LOGIN_BYTES_MAX: usize = coffer_pki::jwt::JWT_BYTES_MAX + (1 << 10);
 
 /// The maximum number of characters of a denial message kept in the audit log.
-const DETAIL_LETTERS_MAX: usize = 255;
+const DETAIL_CHARS_MAX: usize = 255;
 
 /// Returns the quota terms for an operator's call. Calls that have their own queues or buffer their
 /// response reserve more.
-fn terms(call: Call) -> Terms {
+fn terms(call: Call) -> CallLimits {
     let least_kib = match call {
         Call::ServicesLogs => logs::WAITING_KIB,
         Call::AuditQuery => AUDIT_CALL_KIB,
         Call::ConfigsList | Call::SecretsRead | Call::PolicyExport => PAGE_BYTES_MAX >> 10,
         _ => CALL_KIB,
     };
-    let longest = if call.who() == Who::Login { LOGIN_BYTES_MAX } else { REQUEST_BYTES_MAX };
-    Terms { longest, least_kib, is_prompt: true }
+    let longest = if call.who() == CallRule::Login { LOGIN_BYTES_MAX } else { REQUEST_BYTES_MAX };
+    CallLimits { longest, least_kib, is_prompt: true }
 }
 
 /// A tower layer that wraps services in the gate.
@@ -79,7 +79,7 @@ pub(super) struct Gate<S> {
     gate: GateLayer,
 }
 
-type Answer = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
+type ResponseFuture = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
 
 impl<S> Service<Request<Body>> for Gate<S>
 where
@@ -91,25 +91,26 @@ where
 {
     type Response = Response<Body>;
     type Error = Infallible;
-    type Future = Answer;
+    type Future = ResponseFuture;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         self.inner.poll_ready(context)
     }
 
-    fn call(&mut self, request: Request<Body>) -> Answer {
+    fn call(&mut self, request: Request<Body>) -> ResponseFuture {
         // Move the service that was polled ready into the call, and keep the clone.
         let fresh = self.inner.clone();
         let (mut inner, gate) = (std::mem::replace(&mut self.inner, fresh), self.gate.clone());
-        let mut visit = Visit::of(&gate.daemon, &request);
+        let mut visit = CallAudit::of(&gate.daemon, &request);
         let paces = visit.key.map(|key| [(); 2].map(|()| gate.daemon.paces.of(key)));
         // Unlocking and leaving start and stop Raft, so they must run on its runtime.
-        let changes_role =
-            visit.call.is_some_and(|call| matches!(call.who(), Who::Socket | Who::Root(_)));
+        let changes_role = visit
+            .call
+            .is_some_and(|call| matches!(call.who(), CallRule::Socket | CallRule::Root(_)));
         let main = changes_role.then(|| gate.main.clone());
-        let answer: Answer = Box::pin(async move {
+        let answer: ResponseFuture = Box::pin(async move {
             let is_one_change = is_one_change(request.uri().path());
-            let (request, reserved) = match gate.let_in(&mut visit, request).await {
+            let (request, reserved) = match gate.authorize(&mut visit, request).await {
                 Ok(admitted) => admitted,
                 Err(refused) => {
                     let response = refused.into_http();
@@ -122,11 +123,11 @@ where
             // The deadline, audit record and quota still apply if the client disconnects.
             let answer = async move {
                 let denied = request.extensions().get::<Denied>().cloned();
-                let response = answered(inner.call(request), is_one_change).await?;
+                let response = with_deadline(inner.call(request), is_one_change).await?;
                 let response = denied.map_or(response, |Denied(status)| status.into_http());
                 visit.record(&gate.daemon, &response);
                 Ok(match reserved {
-                    Some(reserved) => quota::answer(response, reserved).await,
+                    Some(reserved) => quota::meter_response(response, reserved).await,
                     None => response,
                 })
             };
@@ -149,28 +150,27 @@ where
 impl GateLayer {
     /// Authorizes a request and prepares it for the handler. Requests and responses count against a
     /// quota, except for the daemon's own user.
-    async fn let_in(
+    async fn authorize(
         &self,
-        visit: &mut Visit,
+        visit: &mut CallAudit,
         request: Request<Body>,
     ) -> Result<(Request<Body>, Option<Arc<Reservation>>), Status> {
         let (call, actor) = (visit.call.ok_or_else(errors::no_such_call)?, &visit.admitted.actor);
         // Calls for nodes are only served on the node port.
         if actor.caller.is_none_or(|caller| !may(caller, call)) {
             return Err(Status::permission_denied(match (call.who(), actor.caller) {
-                (Who::Root(why), Some(Caller::Operator)) => {
+                (CallRule::Root(why), Some(Caller::Operator)) => {
                     format!("only root may do this: {why}. Retry as root")
                 }
-                (Who::Root(_) | Who::Socket, Some(Caller::Remote)) => {
-                    "this cannot be done from another machine: run it on the node itself"
-                        .to_owned()
+                (CallRule::Root(_) | CallRule::Socket, Some(Caller::Remote)) => {
+                    "this cannot be done from another machine: run it on the node itself".to_owned()
                 }
                 _ => "this caller may not make this call".to_owned(),
             }));
         }
         // The connection keeps its unauthenticated quota and audit treatment, even after its key
         // has become a session.
-        if matches!(visit.key, Some(LimitKey::Address(_))) && call.who() != Who::Login {
+        if matches!(visit.key, Some(LimitKey::Address(_))) && call.who() != CallRule::Login {
             return Err(Status::unauthenticated(
                 "you are not logged in, or your login has expired: run coffer login",
             ));
@@ -205,7 +205,7 @@ impl GateLayer {
 }
 
 /// The details of one call that the gate collects for the audit.
-struct Visit {
+struct CallAudit {
     call: Option<Call>,
     admitted: Admitted,
     /// The key that the call's usage is charged to. `None` for root and for the user of a rootless
@@ -214,7 +214,7 @@ struct Visit {
     rights: Rights,
 }
 
-impl Visit {
+impl CallAudit {
     fn of(daemon: &Daemon, request: &Request<Body>) -> Self {
         let (peer, call) =
             (request.extensions().get::<Peer>(), Call::from_path(request.uri().path()));
@@ -261,7 +261,7 @@ impl Visit {
         let outcome = u32::try_from(i32::from(code)).unwrap_or(u32::MAX);
         let note = self.admitted.audited.note.lock().clone();
         let record = Record::new(clock::now(), Actor { note, ..self.admitted.actor }, attribution);
-        daemon.record_call(Called { record: Record { touched, outcome, ..record }, key });
+        daemon.record_call(RecordedCall { record: Record { touched, outcome, ..record }, key });
     }
 
     fn attribution(&self, daemon: &Daemon, response: &Response<Body>) -> Option<Attribution> {
@@ -278,7 +278,7 @@ impl Visit {
             self.call.and_then(|call| call.who().right()).filter(|_| code_of(response) == Code::Ok);
         let name = response.extensions().get::<Touched>().and_then(|one| one.name.as_deref());
         let binding = right.and_then(|(verb, kind)| match name {
-            Some(name) => rights.binding_for(&Need::new(verb, kind, name)),
+            Some(name) => rights.binding_for(&RequiredRight::new(verb, kind, name)),
             None => rights.binding_for_some(verb, kind),
         });
         Attribution::of(rights, binding, detail)
@@ -294,7 +294,7 @@ fn detail_of(response: &Response<Body>) -> String {
     let is_refused = matches!(code_of(response), Code::PermissionDenied | Code::Unauthenticated);
     let status = is_refused.then(|| Status::from_header_map(response.headers())).flatten();
     let text = status.as_ref().and_then(|status| status.message().split(". ").next());
-    text.unwrap_or_default().chars().take(DETAIL_LETTERS_MAX).collect()
+    text.unwrap_or_default().chars().take(DETAIL_CHARS_MAX).collect()
 }
 
 /// Whether a call may be dropped at any point when its client disconnects: it only reads, or it
@@ -302,17 +302,17 @@ fn detail_of(response: &Response<Body>) -> String {
 fn is_cancellable(call: Call) -> bool {
     matches!(
         call.who(),
-        Who::Login
-            | Who::Right(Verb::See | Verb::Read, _)
-            | Who::Right(_, Kind::Secret | Kind::Config | Kind::Service)
+        CallRule::Login
+            | CallRule::Right(Verb::See | Verb::Read, _)
+            | CallRule::Right(_, Kind::Secret | Kind::Config | Kind::Service)
     )
 }
 
-async fn answered<E>(
+async fn with_deadline<E>(
     answer: impl Future<Output = Result<Response<Body>, E>>,
     is_one_change: bool,
 ) -> Result<Response<Body>, E> {
-    if is_one_change { one_call(answer).await } else { answer.await }
+    if is_one_change { with_call_deadline(answer).await } else { answer.await }
 }
 
 /// Returns whether a call only reads the state or proposes a change. Other calls, such as creating,

@@ -20,14 +20,14 @@ use coffer_manager::Manager;
 use coffer_os::clock;
 use coffer_pki::identity::Claim;
 use coffer_pki::leaf;
-use coffer_tls::peer::Proven;
+use coffer_tls::peer::ProvenIdentity;
 use tonic::Status;
 use tonic::body::Body;
 use tonic::codegen::http::{Request, Response};
 use tower::{Layer, Service};
 
 use super::errors;
-use super::quota::{self, Quotas, Terms};
+use super::quota::{self, CallLimits, Quotas};
 use crate::node::Daemon;
 
 /// A tower layer that wraps services in the node gate.
@@ -65,7 +65,7 @@ pub(super) struct NodeGate<S> {
     gate: NodeGateLayer,
 }
 
-type Answer = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
+type ResponseFuture = Pin<Box<dyn Future<Output = Result<Response<Body>, Infallible>> + Send>>;
 
 impl<S> Service<Request<Body>> for NodeGate<S>
 where
@@ -77,14 +77,15 @@ where
 {
     type Response = Response<Body>;
     type Error = Infallible;
-    type Future = Answer;
+    type Future = ResponseFuture;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         self.inner.poll_ready(context)
     }
 
-    fn call(&mut self, request: Request<Body>) -> Answer {
-        let proven = request.extensions().get::<Proven>().unwrap_or(&Proven::Nothing);
+    fn call(&mut self, request: Request<Body>) -> ResponseFuture {
+        let proven =
+            request.extensions().get::<ProvenIdentity>().unwrap_or(&ProvenIdentity::Nothing);
         let claim = proven.node();
         let judged = match Call::from_path(request.uri().path()) {
             None => Err(errors::no_such_call()),
@@ -98,7 +99,7 @@ where
                         .with_state(|state| caller(proven, manager, state, now_secs).0)
                 });
                 let refusal = || refusal(proven);
-                let counted = || judge.and_then(|_| counted_for(caller, call, claim));
+                let counted = || judge.and_then(|_| quota_for(caller, call, claim));
                 // Until its peers have had time to report removals, a manager trusts none of them.
                 let is_starting = judge.is_some_and(|manager| !manager.dialer().is_raft_started());
                 if is_starting && caller == Caller::Manager && call != Call::PeersProbe {
@@ -123,7 +124,7 @@ where
         let answer = self.inner.call(Request::from_parts(head, body));
         match reserved {
             Some(reserved) => {
-                Box::pin(async move { Ok(quota::answer(answer.await?, reserved).await) })
+                Box::pin(async move { Ok(quota::meter_response(answer.await?, reserved).await) })
             }
             None => Box::pin(answer),
         }
@@ -131,7 +132,7 @@ where
 }
 
 /// Returns the quota key and terms for a call. Unauthenticated connections have separate limits.
-fn counted_for(caller: Caller, call: Call, claim: Option<&Claim>) -> Option<(LimitKey, Terms)> {
+fn quota_for(caller: Caller, call: Call, claim: Option<&Claim>) -> Option<(LimitKey, CallLimits)> {
     match caller {
         Caller::Worker => {
             let id = NodeId::parse(&claim?.node).ok()?;
@@ -139,23 +140,26 @@ fn counted_for(caller: Caller, call: Call, claim: Option<&Claim>) -> Option<(Lim
             let is_large = call == Call::DispatcherAssignments;
             let least_kib = if is_large { 2 * (ASSIGNMENT_BYTES_MAX >> 10) } else { CALL_KIB };
             // The first message of a task's log stream may arrive late.
-            let terms = Terms { longest: REQUEST_BYTES_MAX, least_kib, is_prompt: false };
+            let terms = CallLimits { longest: REQUEST_BYTES_MAX, least_kib, is_prompt: false };
             Some((LimitKey::Node(id), terms))
         }
         // A `Stranger` here had more privileges when it connected.
         Caller::Certified | Caller::Stranger => {
             let longest = STRANGER_MESSAGE_BYTES_MAX;
-            Some((LimitKey::Certified, Terms { longest, least_kib: CALL_KIB, is_prompt: true }))
+            Some((
+                LimitKey::Certified,
+                CallLimits { longest, least_kib: CALL_KIB, is_prompt: true },
+            ))
         }
         Caller::Manager | Caller::Root | Caller::Owner | Caller::Operator | Caller::Remote => None,
     }
 }
 
-fn refusal(proven: &Proven) -> Status {
+fn refusal(proven: &ProvenIdentity) -> Status {
     Status::permission_denied(match proven {
-        Proven::Node(claim) => format!("node {} may not make this call", claim.node),
-        Proven::Peer(_) => "this peer key may not make this call".to_owned(),
-        Proven::Nothing | Proven::Key(_) => {
+        ProvenIdentity::Node(claim) => format!("node {} may not make this call", claim.node),
+        ProvenIdentity::Peer(_) => "this peer key may not make this call".to_owned(),
+        ProvenIdentity::Nothing | ProvenIdentity::Key(_) => {
             "this call requires a certificate from this cluster".to_owned()
         }
     })
@@ -163,17 +167,17 @@ fn refusal(proven: &Proven) -> Status {
 
 /// Classifies the peer of a connection, and returns the node that it claims to be.
 pub(super) fn caller(
-    proven: &Proven,
+    proven: &ProvenIdentity,
     manager: &Manager,
     state: &State,
     now_secs: u64,
 ) -> (Caller, Option<NodeId>) {
     match proven {
-        Proven::Node(claim) => {
+        ProvenIdentity::Node(claim) => {
             let caller = certified_caller(claim, manager.membership().cluster, state, now_secs);
             (caller, NodeId::parse(&claim.node).ok())
         }
-        Proven::Peer(key) => match manager.member_with(*key, state) {
+        ProvenIdentity::Peer(key) => match manager.member_with(*key, state) {
             Some(id) => (Caller::Manager, Some(id)),
             #[cfg(debug_assertions)]
             None if planted::on(Bug::RemovedMemberBelieved)
@@ -183,7 +187,7 @@ pub(super) fn caller(
             }
             None => (Caller::Stranger, None),
         },
-        Proven::Nothing | Proven::Key(_) => (Caller::Stranger, None),
+        ProvenIdentity::Nothing | ProvenIdentity::Key(_) => (Caller::Stranger, None),
     }
 }
 
@@ -206,7 +210,7 @@ mod tests {
     use coffer_core::labels::Labels;
     use coffer_core::node::{Availability, Machine, Node, NodeStatus, Role};
     use coffer_core::secret::Meta;
-    use coffer_core::state::Restoring;
+    use coffer_core::state::StateBuilder;
     use coffer_core::time::Timestamp;
     use coffer_pki::public::KeyDigest;
 
@@ -261,7 +265,7 @@ mod tests {
 
     /// Node 1 is a manager, 2 a worker, 3 a demoted manager, 4 has been removed, and 5 is unknown.
     fn state() -> State {
-        let mut parts = Restoring::default();
+        let mut parts = StateBuilder::default();
         parts.node(node(1, Role::Manager, &[10, 11]));
         parts.node(node(2, Role::Worker, &[20]));
         parts.node(node(3, Role::Worker, &[30]));
@@ -312,8 +316,9 @@ mod tests {
     // Case C38.
     #[test]
     fn unauthenticated_callers_can_only_request_certificates() {
-        let nobody = Caller::Stranger;
-        let may = CALLS.iter().filter(|(call, ..)| may(nobody, *call)).map(|(_, _, path, _)| *path);
+        let stranger = Caller::Stranger;
+        let may =
+            CALLS.iter().filter(|(call, ..)| may(stranger, *call)).map(|(_, _, path, _)| *path);
         assert_eq!(
             may.collect::<Vec<_>>(),
             [

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use coffer_core::access::Caller;
 use coffer_core::id::NodeId;
-use coffer_core::limits::STRANGER_STAYS_MAX;
+use coffer_core::limits::STRANGER_CONNECTION_TTL;
 use coffer_core::node::KeyPin;
 use coffer_core::node::addresses::Rank;
 use coffer_core::state::State;
@@ -17,61 +17,61 @@ use coffer_manager::own_certificate::in_use;
 use coffer_os::clock;
 use coffer_os::throttle::Throttle;
 use coffer_pki::identity::Claim;
-use coffer_tls::peer::Proven;
+use coffer_tls::peer::ProvenIdentity;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 use tokio::time::{Instant, sleep};
 
-use super::arrivals::Arrivals;
 use super::authorize_node::caller;
+use super::close_signal::CloseSignal;
 use super::cluster::forged_certificates::Suspects;
-use super::connection_end::End;
+use super::node_port_slots::NodePortSlots;
 
 /// How often to check for expired certificates when nothing else changes.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The check interval while a revoked connection is waiting to be closed.
-const LOOK_SOON: Duration = Duration::from_millis(50);
+const FAST_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 /// How long a key must be in use before its predecessors are revoked. This gives workers time to
 /// learn a manager's new key.
-const KEY_SPREADS: Duration = Duration::from_secs(2);
+const KEY_PROPAGATION_DELAY: Duration = Duration::from_secs(2);
 /// The grace period for in-flight responses, such as one to a manager that demotes itself. New
 /// calls are rejected during this time.
-const ANSWERS_GO_FOR: Duration = Duration::from_millis(300);
+const RESPONSE_GRACE: Duration = Duration::from_millis(300);
 
 /// The set of open connections.
 #[derive(Default)]
-pub(super) struct Open {
-    all: Mutex<Vec<One>>,
+pub(super) struct OpenConnections {
+    all: Mutex<Vec<OpenConnection>>,
     pub(super) suspects: Suspects,
 }
 
-struct One {
-    proven: Proven,
+struct OpenConnection {
+    proven: ProvenIdentity,
     /// Whether the connection is served as unauthenticated.
     is_strangers: bool,
     /// The highest privilege that the peer has had. The connection is closed if it drops below
     /// this.
-    was: Standing,
+    was: PeerPrivilege,
     since: Instant,
     /// The time at which the privilege dropped.
     over: Option<Instant>,
     end: oneshot::Sender<()>,
 }
 
-impl Open {
+impl OpenConnections {
     /// Registers a connection. One from an unknown peer stays open, so that its calls fail with an
     /// error message.
-    pub(super) fn add(&self, proven: Proven, caller: Caller, rank: Rank) -> End {
+    pub(super) fn add(&self, proven: ProvenIdentity, caller: Caller, rank: Rank) -> CloseSignal {
         let (end, over) = oneshot::channel();
-        let was = standing(caller);
+        let was = privilege_of(caller);
         let (is_strangers, since) = (rank == Rank::Stranger, Instant::now());
-        self.all.lock().push(One { proven, is_strangers, was, since, over: None, end });
-        End::awaited(over)
+        self.all.lock().push(OpenConnection { proven, is_strangers, was, since, over: None, end });
+        CloseSignal::awaited(over)
     }
 
     /// Closes revoked connections. Returns the delay until the next check, and the nodes that have
     /// started using their newest key.
-    fn look(
+    fn check(
         &self,
         manager: &Manager,
         state: &State,
@@ -83,20 +83,21 @@ impl Open {
             if one.end.is_closed() {
                 return None;
             }
-            let now = standing(caller(&one.proven, manager, state, now_secs).0);
-            if one.is_strangers && now > Standing::Stranger {
+            let now = privilege_of(caller(&one.proven, manager, state, now_secs).0);
+            if one.is_strangers && now > PeerPrivilege::Stranger {
                 // Make the node reconnect, so that it is served with its actual privileges.
                 one.end.send(()).ok();
                 return None;
             }
-            if now > Standing::Certified {
+            if now > PeerPrivilege::Certified {
                 first_uses.extend(one.proven.node().and_then(|claim| first_use(state, claim)));
             }
             // Anyone with the root key can open any number of these.
-            let is_late = now == Standing::Certified && one.since.elapsed() > STRANGER_STAYS_MAX;
+            let is_late =
+                now == PeerPrivilege::Certified && one.since.elapsed() > STRANGER_CONNECTION_TTL;
             if now >= one.was && !is_late {
                 (one.was, one.over) = (now, None);
-            } else if one.over.get_or_insert_with(Instant::now).elapsed() >= ANSWERS_GO_FOR {
+            } else if one.over.get_or_insert_with(Instant::now).elapsed() >= RESPONSE_GRACE {
                 let node = one.proven.node().map(|claim| claim.node.as_str());
                 tracing::info!(
                     node,
@@ -109,29 +110,30 @@ impl Open {
         });
         *all = looked.collect();
         let is_over = all.iter().any(|one| one.over.is_some());
-        (if is_over { LOOK_SOON } else { LOOK_EVERY }, first_uses)
+        (if is_over { FAST_CHECK_INTERVAL } else { CHECK_INTERVAL }, first_uses)
     }
 
     /// Checks the connections whenever nodes change, until consensus stops.
-    pub(super) async fn keep(&self, manager: Arc<Manager>, arrivals: &Arrivals) {
+    pub(super) async fn monitor(&self, manager: Arc<Manager>, arrivals: &NodePortSlots) {
         let mut views = manager.consensus().views();
         let (mut ending, mut used) = (tokio::spawn(async {}), BTreeMap::new());
         loop {
             let view = views.borrow_and_update().clone();
-            let look = Throttle::begin();
+            let check = Throttle::begin();
             arrivals.record(&view.state);
-            let (pause, mut first_uses) = self.look(&manager, &view.state, clock::now().secs());
+            let (pause, mut first_uses) = self.check(&manager, &view.state, clock::now().secs());
             // Managers call each other with their peer keys, so only this one sees its node key in use.
             first_uses.extend(in_use(&manager).ok().and_then(|own| first_use(&view.state, &own)));
-            let rest = look.end();
+            let rest = check.end();
             used.retain(|key, _| first_uses.contains(key));
             for key in first_uses {
                 used.entry(key).or_insert_with(Instant::now);
             }
-            let are_known = used.iter().filter(|(_, since)| since.elapsed() > KEY_SPREADS);
+            let are_known =
+                used.iter().filter(|(_, since)| since.elapsed() > KEY_PROPAGATION_DELAY);
             let known: Vec<_> = are_known.map(|(key, _)| *key).collect();
             if !known.is_empty() && ending.is_finished() {
-                ending = tokio::spawn(end_former_keys(Arc::clone(&manager), known));
+                ending = tokio::spawn(revoke_former_keys(Arc::clone(&manager), known));
             }
             let found = if self.suspects.are_due() {
                 // Use a linearizable read, or a slow local disk could cause a false alarm.
@@ -161,7 +163,7 @@ impl Open {
 
 /// Revokes nodes' previous keys, which makes any copies useless. Failures are retried at the next
 /// check.
-async fn end_former_keys(manager: Arc<Manager>, first_uses: Vec<(NodeId, KeyPin)>) {
+async fn revoke_former_keys(manager: Arc<Manager>, first_uses: Vec<(NodeId, KeyPin)>) {
     for (id, pin) in first_uses {
         if let Err(error) = manager.act(Action::Node(NodeAction::EndFormerKeys(id, pin))).await {
             tracing::debug!(%id, %error, "cannot revoke a node's previous keys yet");
@@ -171,7 +173,7 @@ async fn end_former_keys(manager: Arc<Manager>, first_uses: Vec<(NodeId, KeyPin)
 
 /// A peer's privilege level, from lowest to highest.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-enum Standing {
+enum PeerPrivilege {
     Stranger,
     Certified,
     Worker,
@@ -184,13 +186,13 @@ fn first_use(state: &State, claim: &Claim) -> Option<(NodeId, KeyPin)> {
     state.has_former_keys(id, pin).then_some((id, pin))
 }
 
-fn standing(caller: Caller) -> Standing {
+fn privilege_of(caller: Caller) -> PeerPrivilege {
     match caller {
-        Caller::Manager => Standing::Manager,
-        Caller::Worker => Standing::Worker,
-        Caller::Certified => Standing::Certified,
+        Caller::Manager => PeerPrivilege::Manager,
+        Caller::Worker => PeerPrivilege::Worker,
+        Caller::Certified => PeerPrivilege::Certified,
         Caller::Stranger | Caller::Root | Caller::Owner | Caller::Operator | Caller::Remote => {
-            Standing::Stranger
+            PeerPrivilege::Stranger
         }
     }
 }

@@ -10,17 +10,17 @@ use coffer_core::node::connection_slots::{LimitKey, Share, SlotTable};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
-use super::connection_end::End;
+use super::close_signal::CloseSignal;
 
 /// A pool of connection slots that is shared across tasks.
 pub(super) struct ConnectionSlots(Mutex<SlotTable<oneshot::Sender<()>>>);
 
 /// A slot that is released on drop.
 pub(super) struct ConnectionSlot {
-    places: Arc<ConnectionSlots>,
+    slots: Arc<ConnectionSlots>,
     from: LimitKey,
     number: u64,
-    lost: End,
+    lost: CloseSignal,
 }
 
 impl ConnectionSlots {
@@ -42,7 +42,7 @@ impl ConnectionSlots {
             // The evicted connection may already be closing.
             closed.send(()).ok();
         }
-        ConnectionSlot { places: Arc::clone(self), from, number, lost: End::awaited(lost) }
+        ConnectionSlot { slots: Arc::clone(self), from, number, lost: CloseSignal::awaited(lost) }
     }
 }
 
@@ -53,7 +53,10 @@ impl ConnectionSlot {
     }
 
     /// Runs `work`, canceling it if the slot is lost.
-    pub(super) async fn keep<T>(&mut self, work: impl Future<Output = T>) -> io::Result<T> {
+    pub(super) async fn run_while_held<T>(
+        &mut self,
+        work: impl Future<Output = T>,
+    ) -> io::Result<T> {
         let lost = poll_fn(|context| match self.lost.poll(context) {
             Ok(()) => Poll::Pending,
             Err(error) => Poll::Ready(error),
@@ -67,7 +70,7 @@ impl ConnectionSlot {
 
 impl Drop for ConnectionSlot {
     fn drop(&mut self) {
-        self.places.0.lock().leave(self.from, self.number);
+        self.slots.0.lock().leave(self.from, self.number);
     }
 }
 
@@ -79,15 +82,15 @@ mod tests {
 
     #[tokio::test]
     async fn work_is_canceled_when_its_slot_is_lost() {
-        let places = ConnectionSlots::new(Share { total: 1, each: 1 });
+        let slots = ConnectionSlots::new(Share { total: 1, each: 1 });
         let from = LimitKey::User(1);
-        let mut first = places.take(from);
-        assert_eq!(first.keep(async { 1 }).await.unwrap(), 1);
-        let mut second = places.take(from);
-        assert!(first.keep(pending::<()>()).await.is_err());
+        let mut first = slots.take(from);
+        assert_eq!(first.run_while_held(async { 1 }).await.unwrap(), 1);
+        let mut second = slots.take(from);
+        assert!(first.run_while_held(pending::<()>()).await.is_err());
         drop(first);
-        assert_eq!((second.keep(async { 2 }).await.unwrap(), places.taken()), (2, 1));
+        assert_eq!((second.run_while_held(async { 2 }).await.unwrap(), slots.taken()), (2, 1));
         drop(second);
-        assert_eq!(places.taken(), 0);
+        assert_eq!(slots.taken(), 0);
     }
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use coffer_audit::Audited;
+use coffer_audit::AuditContext;
 use coffer_core::access::{Caller, Kind, Rights, Verb};
 use coffer_core::id::ObjectId;
 use coffer_core::labels::Labels;
@@ -21,7 +21,7 @@ use coffer_core::template::DRIVER;
 use coffer_core::time::Timestamp;
 use coffer_manager::{Manager, RequestContext};
 use coffer_proto::v1;
-use coffer_raft::Standing;
+use coffer_raft::RaftStatus;
 use prost::Message;
 use ring::digest::{SHA256, digest};
 use tonic::{Request, Response, Status};
@@ -39,7 +39,7 @@ pub(super) const HIDDEN: &str = "(hidden)";
 #[derive(Clone)]
 pub(super) struct Admitted {
     pub actor: Actor,
-    pub audited: Arc<Audited>,
+    pub audited: Arc<AuditContext>,
     /// The account that pays for the call. Root has none.
     pub key: Option<LimitKey>,
 }
@@ -89,7 +89,7 @@ pub(super) fn request_context<T>(
 ) -> Result<RequestContext, RequestError> {
     let admitted = request.extensions().get::<Admitted>();
     // Without an actor a command would count as the cluster's own.
-    let actor = admitted.map_or(Actor::NOBODY, |admitted| admitted.actor.clone());
+    let actor = admitted.map_or(Actor::CLUSTER, |admitted| admitted.actor.clone());
     Ok(RequestContext {
         request: self::request_id(request_id)?.map(|id| owned_by(&actor, id)),
         actor: Some(actor),
@@ -328,7 +328,7 @@ fn shown_command(spec: &TaskSpec, is_read: bool) -> String {
 }
 
 /// Describes a node. Its role is the desired one, and its manager status is Raft's.
-pub(super) fn node(node: &Node, standing: &Standing) -> v1::Node {
+pub(super) fn node(node: &Node, standing: &RaftStatus) -> v1::Node {
     let member = node.raft_id.and_then(|raft_id| standing.of_raft_id(raft_id));
     let role = match node.desired_role() {
         Role::Worker => v1::NodeRole::Worker,

@@ -4,7 +4,7 @@ use coffer_core::state::command::Refusal;
 use coffer_manager::recovery::backup::{OpenError, SaveError};
 use coffer_manager::recovery::restore::RestoreError;
 pub(super) use coffer_manager::status::{of_manager_call, of_refusal};
-use coffer_manager::{FoundError, LockingError};
+use coffer_manager::{ClusterInitError, LockingError};
 use coffer_os::error_chain::chain;
 use tonic::metadata::MetadataValue;
 use tonic::{Code, Status};
@@ -33,7 +33,7 @@ impl<T, E: Into<Refusal>> OrStatus<T> for Result<T, E> {
 
 /// Builds the error for a call that this node cannot serve in its current role. The role is also
 /// put in the metadata, for third-party clients.
-fn standing(how: &'static str, error: &CallError) -> Status {
+fn wrong_role(how: &'static str, error: &CallError) -> Status {
     let mut status = Status::new(Code::FailedPrecondition, error.to_string());
     status.metadata_mut().insert("coffer-standing", MetadataValue::from_static(how));
     status
@@ -41,9 +41,9 @@ fn standing(how: &'static str, error: &CallError) -> Status {
 
 pub(super) fn of_call(error: &CallError) -> Status {
     match error {
-        CallError::NotInACluster => standing("none", error),
-        CallError::Locked => standing("locked", error),
-        CallError::Worker => standing("worker", error),
+        CallError::NotInACluster => wrong_role("none", error),
+        CallError::Locked => wrong_role("locked", error),
+        CallError::Worker => wrong_role("worker", error),
         CallError::Manager(error) => of_manager_call(error),
         CallError::Role(_) => Status::new(Code::FailedPrecondition, error.to_string()),
         CallError::Value(_) => Status::new(Code::Internal, error.to_string()),
@@ -54,7 +54,7 @@ pub(super) fn of_init(error: &InitError) -> Status {
     match error {
         InitError::Exists => of_refusal(&Refusal::ClusterExists),
         InitError::Address(address) => Status::new(Code::InvalidArgument, address.to_string()),
-        InitError::Found(FoundError::Call(error))
+        InitError::Found(ClusterInitError::Call(error))
         | InitError::Restore(RestoreError::Call(error)) => of_manager_call(error),
         InitError::Port(_) => Status::new(Code::Unavailable, chain(error)),
         InitError::Join(error) => of_join(error),
@@ -136,7 +136,7 @@ fn of_join(error: &JoinError) -> Status {
         JoinError::Dial { .. } | JoinError::Broken(_) => Code::Unavailable,
         JoinError::Clock { .. } => Code::FailedPrecondition,
         JoinError::Certificate(_)
-        | JoinError::Answer(_)
+        | JoinError::InvalidResponse(_)
         | JoinError::Request(_)
         | JoinError::Key(_)
         | JoinError::Identity(_)

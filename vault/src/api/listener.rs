@@ -53,7 +53,7 @@ const GREETING_DEADLINE: Duration = Duration::from_secs(5);
 const SORTED_MAX: usize = 16;
 /// How often to check whether an HTTP/1 client has disconnected. Its slot stays occupied until
 /// then.
-const GONE_EVERY: Duration = Duration::from_secs(2);
+const DISCONNECT_CHECK_INTERVAL: Duration = Duration::from_secs(2);
 /// The delay after a failed accept, which allows time for resources such as descriptors to be
 /// freed.
 const ACCEPT_RETRY: Duration = Duration::from_millis(50);
@@ -110,9 +110,9 @@ pub(super) struct Connection {
     /// For a remote peer, completes when the network connection closes.
     cut: Option<oneshot::Receiver<Infallible>>,
     /// The bytes read to detect the protocol, which are replayed to the server.
-    said: VecDeque<u8>,
+    peeked: VecDeque<u8>,
     /// `None` if another task is watching the slot.
-    place: Option<ConnectionSlot>,
+    slot: Option<ConnectionSlot>,
     /// Released when the stream closes. `None` for remote connections, which are counted
     /// separately.
     _open: Option<OwnedSemaphorePermit>,
@@ -128,23 +128,23 @@ pub(super) struct RemotePeer {
 
 /// Routes each connection to the server for its protocol, until the gRPC server stops. Accept
 /// errors are not fatal.
-pub(super) async fn sort_connections(socket: UnixListener, servers: Servers) {
-    let (places, open) = (ConnectionSlots::new(CONNECTIONS), Arc::new(Semaphore::new(OPEN_MAX)));
+pub(super) async fn route_connections(socket: UnixListener, servers: Servers) {
+    let (slots, open) = (ConnectionSlots::new(CONNECTIONS), Arc::new(Semaphore::new(OPEN_MAX)));
     let runtime_of = |peer: &Peer| {
         if (servers.is_owner)(peer) { Handle::current() } else { servers.callers.clone() }
     };
     loop {
         let connection = tokio::select! {
-            connection = accept(&socket, &places, &open, runtime_of) => connection,
+            connection = accept(&socket, &slots, &open, runtime_of) => connection,
             () = servers.owner.closed() => return,
         };
-        tokio::spawn(sort(connection, servers.clone()));
+        tokio::spawn(route(connection, servers.clone()));
     }
 }
 
 async fn accept(
     socket: &UnixListener,
-    places: &Arc<ConnectionSlots>,
+    slots: &Arc<ConnectionSlots>,
     open: &Arc<Semaphore>,
     runtime_of: impl Fn(&Peer) -> Handle,
 ) -> Connection {
@@ -169,9 +169,9 @@ async fn accept(
         });
         match accepted {
             Ok((stream, peer)) => {
-                let (stream, said) = (Corked::new(stream), VecDeque::new());
-                let place = Some(places.take(peer.counted_as));
-                return Connection { stream, peer, cut: None, said, place, _open: open };
+                let (stream, peeked) = (Corked::new(stream), VecDeque::new());
+                let slot = Some(slots.take(peer.counted_as));
+                return Connection { stream, peer, cut: None, peeked, slot, _open: open };
             }
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a connection");
@@ -181,7 +181,7 @@ async fn accept(
     }
 }
 
-async fn sort(mut connection: Connection, servers: Servers) {
+async fn route(mut connection: Connection, servers: Servers) {
     match connection.greeting().await {
         // Sending fails only while the server is shutting down.
         Some(true) if (servers.is_owner)(&connection.peer) => {
@@ -194,26 +194,26 @@ async fn sort(mut connection: Connection, servers: Servers) {
 }
 
 /// The placeholder UID for remote peers, which matches no local user.
-const NOBODY: u32 = u32::MAX - 1;
+const REMOTE_UID: u32 = u32::MAX - 1;
 
 impl Connection {
     /// Wraps the local end of a relayed TLS connection. The relaying task watches its slot.
     pub(super) fn of_remote(stream: UnixStream, key: LimitKey, remote: RemotePeer) -> Self {
         let (proof, address) = (Some(remote.proof), Some(remote.address));
         let peer =
-            Peer { uid: NOBODY, pid: None, counted_as: key, proof, address, login_user: None };
-        let (stream, said) = (Corked::new(stream), VecDeque::new());
-        Self { stream, peer, cut: Some(remote.cut), said, place: None, _open: None }
+            Peer { uid: REMOTE_UID, pid: None, counted_as: key, proof, address, login_user: None };
+        let (stream, peeked) = (Corked::new(stream), VecDeque::new());
+        Self { stream, peer, cut: Some(remote.cut), peeked, slot: None, _open: None }
     }
 
     /// Returns an error if the slot has been lost. Otherwise, registers the waker.
-    fn poll_place(&mut self, context: &mut Context<'_>) -> io::Result<()> {
-        self.place.as_mut().map_or(Ok(()), |place| place.poll(context))
+    fn poll_slot(&mut self, context: &mut Context<'_>) -> io::Result<()> {
+        self.slot.as_mut().map_or(Ok(()), |slot| slot.poll(context))
     }
 
     /// Writes a final response, then reads until the peer disconnects. Closing with unread bytes
     /// could discard the response.
-    pub(super) async fn say_last(mut self, answer: &[u8]) {
+    pub(super) async fn send_final_response(mut self, answer: &[u8]) {
         self.stream.uncork();
         if self.write_all(answer).await.is_ok() && self.shutdown().await.is_ok() {
             tokio::io::copy(&mut self, &mut tokio::io::sink()).await.ok();
@@ -223,10 +223,10 @@ impl Connection {
     /// Reads the greeting and returns whether the peer uses HTTP/2. Returns `None` on a timeout or
     /// if the slot is lost.
     pub(super) async fn greeting(&mut self) -> Option<bool> {
-        let Self { stream, said, place, .. } = self;
+        let Self { stream, peeked: said, slot: place, .. } = self;
         let greeting = timeout(GREETING_DEADLINE, greeting(stream, said));
         let greeted = match place {
-            Some(place) => place.keep(greeting).await.ok()?,
+            Some(slot) => slot.run_while_held(greeting).await.ok()?,
             None => greeting.await,
         };
         greeted.ok()?.ok()
@@ -234,20 +234,20 @@ impl Connection {
 }
 
 async fn greeting(stream: &mut Corked<UnixStream>, kept: &mut VecDeque<u8>) -> io::Result<bool> {
-    let mut said = [0; GREETING_BYTES];
+    let mut peeked = [0; GREETING_BYTES];
     let mut length = 0;
     while length < GREETING_BYTES {
-        let read = stream.read(&mut said[length..]).await?;
+        let read = stream.read(&mut peeked[length..]).await?;
         if read == 0 {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
         length += read;
-        if !said[..length].iter().zip(PREFACE).all(|(said, preface)| said == preface) {
-            kept.extend(&said[..length]);
+        if !peeked[..length].iter().zip(PREFACE).all(|(peeked, preface)| peeked == preface) {
+            kept.extend(&peeked[..length]);
             return request(stream, kept).await.map(|()| false);
         }
     }
-    kept.extend(said);
+    kept.extend(peeked);
     Ok(true)
 }
 
@@ -256,9 +256,9 @@ async fn request(stream: &mut Corked<UnixStream>, kept: &mut VecDeque<u8>) -> io
     let mut part = [0; 4096];
     while kept.len() < REQUEST_BYTES_MAX {
         let ends = kept.iter().rev().take(part.len() + 3);
-        let said: Vec<u8> = ends.copied().collect();
+        let peeked: Vec<u8> = ends.copied().collect();
         // Part of the body may follow the headers.
-        if said.windows(4).any(|end| end == b"\n\r\n\r") {
+        if peeked.windows(4).any(|end| end == b"\n\r\n\r") {
             return Ok(());
         }
         match stream.read(&mut part).await? {
@@ -270,19 +270,19 @@ async fn request(stream: &mut Corked<UnixStream>, kept: &mut VecDeque<u8>) -> io
 }
 
 /// A handle for detecting that a connection's peer has disconnected.
-pub(super) struct OtherEnd {
+pub(super) struct DisconnectWatcher {
     descriptor: OwnedFd,
     cut: Option<oneshot::Receiver<Infallible>>,
-    place: Option<ConnectionSlot>,
+    slot: Option<ConnectionSlot>,
 }
 
-impl OtherEnd {
+impl DisconnectWatcher {
     /// Waits until the peer disconnects or the slot is lost. A half-closed connection does not
     /// count, because the peer may still be reading.
     pub(super) async fn gone(self) {
-        let Self { descriptor, cut, place } = self;
+        let Self { descriptor, cut, slot: place } = self;
         match place {
-            Some(mut place) => drop(place.keep(hung_up(descriptor, cut)).await),
+            Some(mut slot) => drop(slot.run_while_held(hung_up(descriptor, cut)).await),
             None => hung_up(descriptor, cut).await,
         }
     }
@@ -294,7 +294,7 @@ async fn hung_up(descriptor: OwnedFd, cut: Option<oneshot::Receiver<Infallible>>
         return;
     }
     loop {
-        tokio::time::sleep(GONE_EVERY).await;
+        tokio::time::sleep(DISCONNECT_CHECK_INTERVAL).await;
         let mut asked = [PollFd::new(&descriptor, PollFlags::empty())];
         let now = Timespec { tv_sec: 0, tv_nsec: 0 };
         let is_gone = poll(&mut asked, Some(&now)).is_ok()
@@ -308,10 +308,10 @@ async fn hung_up(descriptor: OwnedFd, cut: Option<oneshot::Receiver<Infallible>>
 impl Connection {
     /// Prepares the connection for the HTTP/1 server, which flushes only once and does not detect
     /// disconnects. Disables write buffering, and duplicates the descriptor to watch the peer.
-    pub(super) fn of_docker(&mut self) -> io::Result<OtherEnd> {
+    pub(super) fn of_docker(&mut self) -> io::Result<DisconnectWatcher> {
         self.stream.uncork();
         let descriptor = self.stream.get_ref().as_fd().try_clone_to_owned()?;
-        Ok(OtherEnd { descriptor, cut: self.cut.take(), place: self.place.take() })
+        Ok(DisconnectWatcher { descriptor, cut: self.cut.take(), slot: self.slot.take() })
     }
 }
 
@@ -329,17 +329,17 @@ impl AsyncRead for Connection {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        self.poll_place(context)?;
-        if self.said.is_empty() {
+        self.poll_slot(context)?;
+        if self.peeked.is_empty() {
             return Pin::new(&mut self.stream).poll_read(context, buffer);
         }
-        let length = buffer.remaining().min(self.said.len());
-        for byte in self.said.drain(..length) {
+        let length = buffer.remaining().min(self.peeked.len());
+        for byte in self.peeked.drain(..length) {
             buffer.put_slice(&[byte]);
         }
-        if self.said.is_empty() {
+        if self.peeked.is_empty() {
             // Free the buffer.
-            self.said = VecDeque::new();
+            self.peeked = VecDeque::new();
         }
         Poll::Ready(Ok(()))
     }
@@ -352,7 +352,7 @@ impl AsyncWrite for Connection {
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
         // Check on writes too, because the server stops reading from a peer that never reads.
-        self.poll_place(context)?;
+        self.poll_slot(context)?;
         Pin::new(&mut self.stream).poll_write(context, bytes)
     }
 
@@ -377,15 +377,15 @@ mod tests {
         let folder = coffer_testkit::folder();
         let path = folder.path().join("socket");
         let socket = UnixListener::bind(&path).unwrap();
-        let places = ConnectionSlots::new(Share { total: 1, each: 1 });
+        let slots = ConnectionSlots::new(Share { total: 1, each: 1 });
         let open = Arc::new(Semaphore::new(2));
         let mut others = Vec::new();
         for _ in 0..3 {
             others.push(UnixStream::connect(&path).await.unwrap());
         }
-        let first = accept(&socket, &places, &open, |_| Handle::current()).await;
-        let _second = accept(&socket, &places, &open, |_| Handle::current()).await;
-        let mut third = Box::pin(accept(&socket, &places, &open, |_| Handle::current()));
+        let first = accept(&socket, &slots, &open, |_| Handle::current()).await;
+        let _second = accept(&socket, &slots, &open, |_| Handle::current()).await;
+        let mut third = Box::pin(accept(&socket, &slots, &open, |_| Handle::current()));
         assert!(poll_immediate(&mut third).await.is_none(), "two connections are already open");
         drop(first);
         third.await;

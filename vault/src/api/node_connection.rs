@@ -5,58 +5,58 @@ use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
-use coffer_core::limits::{STRANGER_BYTES_MAX, STRANGER_STAYS_MAX};
+use coffer_core::limits::{STRANGER_BYTES_MAX, STRANGER_CONNECTION_TTL};
 use coffer_core::node::addresses::Rank;
 use coffer_tls::cork::Corked;
-use coffer_tls::peer::Proven;
+use coffer_tls::peer::ProvenIdentity;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Sleep, sleep};
 use tokio_rustls::server::TlsStream;
 use tonic::transport::server::Connected;
 
-use super::cluster::leader_proxy::Kept;
-use super::connection_end::End;
+use super::close_signal::CloseSignal;
+use super::cluster::leader_proxy::RecordingWire;
 use super::connection_slots::ConnectionSlot;
 
 /// An established connection to the node port.
 pub(super) struct Connection {
-    stream: Corked<TlsStream<Kept>>,
-    proven: Proven,
+    stream: Corked<TlsStream<RecordingWire>>,
+    proven: ProvenIdentity,
     pub(super) rank: Rank,
     /// Fires when the node loses privileges.
-    end: End,
-    place: ConnectionSlot,
+    end: CloseSignal,
+    slot: ConnectionSlot,
     /// The remaining allowance, if the peer is unauthenticated.
-    visit: Option<Visit>,
+    allowance: Option<StrangerAllowance>,
 }
 
 /// The byte and time limits for an unauthenticated peer.
-struct Visit {
+struct StrangerAllowance {
     bytes_left: usize,
     over: Pin<Box<Sleep>>,
 }
 
 impl Connection {
     pub(super) fn new(
-        stream: TlsStream<Kept>,
-        (proven, rank): (Proven, Rank),
-        end: End,
-        place: ConnectionSlot,
+        stream: TlsStream<RecordingWire>,
+        (proven, rank): (ProvenIdentity, Rank),
+        end: CloseSignal,
+        slot: ConnectionSlot,
     ) -> Self {
-        let visit = (rank == Rank::Stranger).then(|| Visit {
+        let allowance = (rank == Rank::Stranger).then(|| StrangerAllowance {
             bytes_left: STRANGER_BYTES_MAX,
-            over: Box::pin(sleep(STRANGER_STAYS_MAX)),
+            over: Box::pin(sleep(STRANGER_CONNECTION_TTL)),
         });
-        Self { stream: Corked::new(stream), proven, rank, end, place, visit }
+        Self { stream: Corked::new(stream), proven, rank, end, slot, allowance }
     }
 
     /// Returns an error if the connection must close. Otherwise, registers the waker. Also called
     /// on writes, because the server stops reading from a peer that never reads.
-    fn poll_stay(&mut self, context: &mut Context<'_>) -> io::Result<()> {
+    fn poll_allowed(&mut self, context: &mut Context<'_>) -> io::Result<()> {
         self.end.poll(context)?;
-        self.place.poll(context)?;
-        if let Some(visit) = &mut self.visit {
-            let is_over = visit.over.as_mut().poll(context).is_ready();
+        self.slot.poll(context)?;
+        if let Some(allowance) = &mut self.allowance {
+            let is_over = allowance.over.as_mut().poll(context).is_ready();
             return if is_over { Err(io::ErrorKind::TimedOut.into()) } else { Ok(()) };
         }
         Ok(())
@@ -64,9 +64,9 @@ impl Connection {
 }
 
 impl Connected for Connection {
-    type ConnectInfo = Proven;
+    type ConnectInfo = ProvenIdentity;
 
-    fn connect_info(&self) -> Proven {
+    fn connect_info(&self) -> ProvenIdentity {
         self.proven.clone()
     }
 }
@@ -77,12 +77,12 @@ impl AsyncRead for Connection {
         context: &mut Context<'_>,
         buffer: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        self.poll_stay(context)?;
+        self.poll_allowed(context)?;
         let before = buffer.filled().len();
         ready!(Pin::new(&mut self.stream).poll_read(context, buffer))?;
-        if let Some(visit) = &mut self.visit {
-            let left = visit.bytes_left.checked_sub(buffer.filled().len() - before);
-            visit.bytes_left = left.ok_or(io::ErrorKind::QuotaExceeded)?;
+        if let Some(allowance) = &mut self.allowance {
+            let left = allowance.bytes_left.checked_sub(buffer.filled().len() - before);
+            allowance.bytes_left = left.ok_or(io::ErrorKind::QuotaExceeded)?;
         }
         Poll::Ready(Ok(()))
     }
@@ -94,12 +94,12 @@ impl AsyncWrite for Connection {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        self.poll_stay(context)?;
+        self.poll_allowed(context)?;
         Pin::new(&mut self.stream).poll_write(context, bytes)
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        self.poll_stay(context)?;
+        self.poll_allowed(context)?;
         Pin::new(&mut self.stream).poll_flush(context)
     }
 

@@ -20,26 +20,26 @@ use coffer_proto::v1::audit_relay_server::AuditRelayServer;
 use coffer_proto::v1::managers_server::ManagersServer;
 use coffer_proto::v1::peers_server::PeersServer;
 use coffer_proto::v1::raft_server::RaftServer;
-use coffer_raft::Door;
+use coffer_raft::RpcHandler;
 use coffer_tls::Tls;
 use futures_util::future::BoxFuture;
 use tokio::sync::{Semaphore, mpsc, watch};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Server;
 
-use super::arrivals::Arrivals;
 use super::authorize_node::NodeGateLayer;
-use super::connection_revocation::Open;
-use super::handshake::{Greeter, Told, Waiting};
+use super::connection_revocation::OpenConnections;
+use super::handshake::{HandshakePermit, Handshaker, RejectionLog};
 use super::listener::{CALLS_PER_CONNECTION_MAX, HEADER_BYTES_MAX, STREAMS_PER_CONNECTION_MAX};
 use super::node_connection::Connection;
+use super::node_port_slots::NodePortSlots;
 use super::strangers;
 use crate::node::Daemon;
 use crate::node::port::NodePort;
 
 /// The limit on concurrent handshakes, including evicted ones that have not exited yet. Further
 /// connections wait.
-const GREETED_MAX: usize =
+const HANDSHAKE_TASKS_MAX: usize =
     2 * (MANAGER_HANDSHAKES_MAX + NODE_HANDSHAKES_MAX + STRANGER_HANDSHAKES_MAX);
 /// The maximum size of a certificate request from any caller.
 const CERT_REQUEST_BYTES_MAX: usize = STRANGER_MESSAGE_BYTES_MAX;
@@ -52,7 +52,7 @@ const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 /// Serves the node port until `stop` completes.
 pub fn serve_nodes(
     port: NodePort,
-    own: (Arc<Tls>, Door),
+    own: (Arc<Tls>, RpcHandler),
     daemon: Arc<Daemon>,
     stop: BoxFuture<'static, ()>,
 ) -> BoxFuture<'static, Result<(), tonic::transport::Error>> {
@@ -61,7 +61,7 @@ pub fn serve_nodes(
 
 async fn serve(
     port: NodePort,
-    (tls, rpc_handler): (Arc<Tls>, Door),
+    (tls, rpc_handler): (Arc<Tls>, RpcHandler),
     daemon: Arc<Daemon>,
     stop: BoxFuture<'static, ()>,
 ) -> Result<(), tonic::transport::Error> {
@@ -101,10 +101,10 @@ async fn serve(
     let (crowd, of_crowd) = mpsc::channel(1);
     let (strangers, of_strangers) = mpsc::channel(1);
     let connections = Connections { few, crowd, strangers };
-    let (open, arrivals) = (Open::default(), Arrivals::default());
+    let (open, arrivals) = (OpenConnections::default(), NodePortSlots::default());
     let turns = Arc::clone(&daemon.turns);
-    let (told, daemon_of) = (Told::default(), Arc::downgrade(&daemon));
-    let greeter = Greeter { tls, daemon: daemon_of, open, arrivals, turns, told };
+    let (rejections, daemon_of) = (RejectionLog::default(), Arc::downgrade(&daemon));
+    let greeter = Handshaker { tls, daemon: daemon_of, open, arrivals, turns, rejections };
     let greeter = Arc::new(greeter);
     let keeping = Arc::clone(&greeter);
     let manager = daemon.manager().ok();
@@ -115,8 +115,8 @@ async fn serve(
         async move { drop(stopped.changed().await) }
     };
     let strangers = strangers::serve(Arc::clone(&daemon), of_strangers, stop_beside());
-    let strangers = daemon.aside.spawn(strangers);
-    let beside = daemon.aside.spawn(served!(of_crowd, stop_beside()));
+    let strangers = daemon.node_runtime.spawn(strangers);
+    let beside = daemon.node_runtime.spawn(served!(of_crowd, stop_beside()));
     let serving = served!(of_few, async move {
         stop.await;
         drop(stopping);
@@ -131,7 +131,7 @@ async fn serve(
     tokio::select! {
         served = serving => served,
         () = accept(port.listener, greeter, connections) => Ok(()),
-        () = keep(&keeping, manager) => Ok(()),
+        () = monitor_connections(&keeping, manager) => Ok(()),
     }
 }
 
@@ -158,29 +158,30 @@ impl Connections {
     }
 }
 
-async fn keep(greeter: &Greeter, manager: Option<Arc<Manager>>) {
+async fn monitor_connections(greeter: &Handshaker, manager: Option<Arc<Manager>>) {
     if let Some(manager) = manager {
-        greeter.open.keep(manager, &greeter.arrivals).await;
+        greeter.open.monitor(manager, &greeter.arrivals).await;
     }
     // Without consensus there is nothing to monitor. Other code closes the port.
     std::future::pending::<()>().await;
 }
 
 /// Accepts connections forever. Accept errors are not fatal, and handshakes run concurrently.
-async fn accept(listener: Port, greeter: Arc<Greeter>, connections: Connections) {
-    let tasks = Arc::new(Semaphore::new(GREETED_MAX));
+async fn accept(listener: Port, greeter: Arc<Handshaker>, connections: Connections) {
+    let tasks = Arc::new(Semaphore::new(HANDSHAKE_TASKS_MAX));
     loop {
         let Ok(task) = Arc::clone(&tasks).acquire_owned().await else { return };
         match listener.accept().await {
             Ok((stream, from)) => {
                 let Some(daemon) = greeter.daemon.upgrade() else { return };
                 let origin = greeter.arrivals.origin(from.ip(), Route::Direct);
-                let waiting = Waiting { place: greeter.arrivals.shake(origin), task };
-                let is_crowd = greeter.arrivals.are_many();
+                let waiting =
+                    HandshakePermit { slot: greeter.arrivals.handshake_slot(origin), task };
+                let is_crowd = greeter.arrivals.is_busy();
                 let greeter = Arc::clone(&greeter);
-                let greeting = async move { greeter.greet(stream, from, waiting).await };
+                let greeting = async move { greeter.handshake(stream, from, waiting).await };
                 let taken = connections.clone().take(greeting, is_crowd);
-                drop(if is_crowd { daemon.aside.spawn(taken) } else { tokio::spawn(taken) });
+                drop(if is_crowd { daemon.node_runtime.spawn(taken) } else { tokio::spawn(taken) });
             }
             Err(error) => {
                 tracing::warn!(%error, "cannot accept a connection");

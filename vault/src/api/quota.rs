@@ -7,7 +7,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
-use coffer_core::limits::{CALLER_QUOTA_KIB, MESSAGE_PATIENCE};
+use coffer_core::limits::{CALLER_QUOTA_KIB, MESSAGE_RECEIVE_TIMEOUT};
 use coffer_core::node::connection_slots::LimitKey;
 use coffer_os::pace::Pace;
 use coffer_os::per_key::PerKey;
@@ -29,7 +29,7 @@ pub(super) struct Quotas(Arc<PerKey<LimitKey, Semaphore>>);
 
 /// The memory and time limits for one call.
 #[derive(Clone, Copy)]
-pub(super) struct Terms {
+pub(super) struct CallLimits {
     /// The maximum message size.
     pub longest: usize,
     /// The minimum reservation, which covers the call itself, its headers and its queues.
@@ -64,9 +64,12 @@ impl Reservation {
 }
 
 /// A response chunk that keeps the reservation alive until it is sent.
-struct Counted(Bytes, #[expect(dead_code, reason = "only held to keep the reservation alive")] Arc<Reservation>);
+struct ReservedBytes(
+    Bytes,
+    #[expect(dead_code, reason = "only held to keep the reservation alive")] Arc<Reservation>,
+);
 
-impl AsRef<[u8]> for Counted {
+impl AsRef<[u8]> for ReservedBytes {
     fn as_ref(&self) -> &[u8] {
         &self.0
     }
@@ -74,11 +77,11 @@ impl AsRef<[u8]> for Counted {
 
 /// Ties a frame to the reservation. HTTP/2 takes a whole frame as soon as one byte can be sent, and
 /// buffers it until the peer reads it.
-fn counted(frame: Frame<Bytes>, reserved: &Arc<Reservation>) -> Result<Frame<Bytes>, Status> {
+fn reserve_frame(frame: Frame<Bytes>, reserved: &Arc<Reservation>) -> Result<Frame<Bytes>, Status> {
     if let Some(data) = frame.data_ref() {
         reserved.hold(data.len().div_ceil(1 << 10))?;
     }
-    Ok(frame.map_data(|data| Bytes::from_owner(Counted(data, Arc::clone(reserved)))))
+    Ok(frame.map_data(|data| Bytes::from_owner(ReservedBytes(data, Arc::clone(reserved)))))
 }
 
 impl Quotas {
@@ -91,7 +94,7 @@ impl Quotas {
     pub(super) fn meter(
         &self,
         key: LimitKey,
-        terms: Terms,
+        terms: CallLimits,
         body: Body,
     ) -> Result<(Body, Arc<Reservation>), Status> {
         let reserved = Reservation { quota: self.of(key), permit: Mutex::default() };
@@ -177,7 +180,7 @@ impl hyper::body::Body for Metered {
     ) -> Poll<Option<Result<Frame<Bytes>, Status>>> {
         let polled = Pin::new(&mut self.body).poll_frame(context);
         if polled.is_pending() && self.is_awaited {
-            let deadline = self.begun.unwrap_or_else(Instant::now) + MESSAGE_PATIENCE;
+            let deadline = self.begun.unwrap_or_else(Instant::now) + MESSAGE_RECEIVE_TIMEOUT;
             self.late.get_or_insert_with(|| Box::pin(sleep_until(deadline)));
         }
         if self.late.as_mut().is_some_and(|late| late.as_mut().poll(context).is_ready()) {
@@ -201,28 +204,31 @@ impl hyper::body::Body for Metered {
 
 /// Extends the reservation to cover the response, and holds it until the response is sent. A stream
 /// produces each message only when there is room to send it.
-pub(super) async fn answer(response: Response<Body>, reserved: Arc<Reservation>) -> Response<Body> {
+pub(super) async fn meter_response(
+    response: Response<Body>,
+    reserved: Arc<Reservation>,
+) -> Response<Body> {
     let (head, mut body) = response.into_parts();
     let first = match poll_fn(|context| Poll::Ready(Pin::new(&mut body).poll_frame(context))).await
     {
-        Poll::Ready(Some(Ok(frame))) => match counted(frame, &reserved) {
+        Poll::Ready(Some(Ok(frame))) => match reserve_frame(frame, &reserved) {
             Ok(frame) => Poll::Ready(Some(Ok(frame))),
             Err(refused) => return refused.into_http(),
         },
         other => other,
     };
-    Response::from_parts(head, Body::new(Unsent { first, body, reserved }))
+    Response::from_parts(head, Body::new(MeteredResponse { first, body, reserved }))
 }
 
 /// A response body that has not been sent yet.
-struct Unsent {
+struct MeteredResponse {
     /// The result of the first poll: a frame, or the end of the body.
     first: Poll<Option<Result<Frame<Bytes>, Status>>>,
     body: Body,
     reserved: Arc<Reservation>,
 }
 
-impl hyper::body::Body for Unsent {
+impl hyper::body::Body for MeteredResponse {
     type Data = Bytes;
     type Error = Status;
 
@@ -234,7 +240,7 @@ impl hyper::body::Body for Unsent {
             Poll::Ready(first) => Poll::Ready(first),
             Poll::Pending => {
                 let frame = ready!(Pin::new(&mut self.body).poll_frame(context));
-                Poll::Ready(frame.map(|frame| counted(frame?, &self.reserved)))
+                Poll::Ready(frame.map(|frame| reserve_frame(frame?, &self.reserved)))
             }
         }
     }
@@ -275,12 +281,12 @@ impl hyper::body::Body for Paced {
 mod tests {
     use super::*;
 
-    const TERMS: Terms = Terms { longest: 4 << 20, least_kib: 0, is_prompt: false };
+    const TERMS: CallLimits = CallLimits { longest: 4 << 20, least_kib: 0, is_prompt: false };
 
     /// A body that yields the given chunks and then stays pending.
-    struct Said(Vec<Vec<u8>>);
+    struct ScriptedBody(Vec<Vec<u8>>);
 
-    impl hyper::body::Body for Said {
+    impl hyper::body::Body for ScriptedBody {
         type Data = Bytes;
         type Error = Status;
 
@@ -301,14 +307,15 @@ mod tests {
     }
 
     /// Feeds chunks to a metered call until they run out or the call is rejected.
-    async fn hears(
+    async fn feed(
         quotas: &Quotas,
         key: LimitKey,
         said: Vec<Vec<u8>>,
     ) -> (Result<(), tonic::Code>, Arc<Reservation>) {
         let count = said.len();
-        let (mut body, reserved) =
-            quotas.meter(key, TERMS, Body::new(Said(said))).expect("the quota is not exhausted");
+        let (mut body, reserved) = quotas
+            .meter(key, TERMS, Body::new(ScriptedBody(said)))
+            .expect("the quota is not exhausted");
         for _ in 0..count {
             let frame = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await;
             if let Err(status) = frame.expect("the body has another frame") {
@@ -327,20 +334,20 @@ mod tests {
         for _ in 0..CALLER_QUOTA_KIB / (longest >> 10) {
             // Split the header across two chunks.
             let (first, second) = (head(longest)[..2].to_vec(), head(longest)[2..].to_vec());
-            let (heard, reserved) = hears(&quotas, one, vec![first, second]).await;
+            let (heard, reserved) = feed(&quotas, one, vec![first, second]).await;
             assert_eq!(heard, Ok(()));
             all.push(reserved);
         }
         let refused = Err(tonic::Code::ResourceExhausted);
-        assert_eq!(hears(&quotas, one, vec![head(1)]).await.0, refused);
-        assert_eq!(hears(&quotas, other, vec![head(longest)]).await.0, Ok(()));
+        assert_eq!(feed(&quotas, one, vec![head(1)]).await.0, refused);
+        assert_eq!(feed(&quotas, other, vec![head(longest)]).await.0, Ok(()));
         all.pop();
         // A call with many messages reserves only enough for the largest.
         let short = [head(9), vec![0; 9]].concat();
         let messages = vec![head(longest), vec![0; longest], short.repeat(1_000)];
-        assert_eq!(hears(&quotas, one, messages).await.0, Ok(()));
+        assert_eq!(feed(&quotas, one, messages).await.0, Ok(()));
         let too_long = vec![head(longest + 1)];
-        assert_eq!(hears(&quotas, other, too_long).await.0, Err(tonic::Code::OutOfRange));
+        assert_eq!(feed(&quotas, other, too_long).await.0, Err(tonic::Code::OutOfRange));
     }
 
     // Case 50.
@@ -348,8 +355,10 @@ mod tests {
     async fn unread_responses_count_against_the_quota() {
         let (quotas, key, large) = (Quotas::default(), LimitKey::User(1), 4 << 20);
         let answered = async || {
-            let (_, reserved) = quotas.meter(key, TERMS, Body::empty()).expect("the quota is not exhausted");
-            answer(Response::new(Body::new(Said(vec![vec![0; large]]))), reserved).await
+            let (_, reserved) =
+                quotas.meter(key, TERMS, Body::empty()).expect("the quota is not exhausted");
+            meter_response(Response::new(Body::new(ScriptedBody(vec![vec![0; large]]))), reserved)
+                .await
         };
         let mut unread = Vec::new();
         for _ in 0..CALLER_QUOTA_KIB / (large >> 10) {
@@ -382,29 +391,37 @@ mod tests {
             (false, vec![&short[..], &short[..10]], true),
         ] {
             let expected = is_late.then_some(tonic::Code::DeadlineExceeded);
-            assert_eq!(end_of(Terms { is_prompt, ..TERMS }, &said).await, expected, "{said:?}");
+            assert_eq!(
+                stall_error(CallLimits { is_prompt, ..TERMS }, &said).await,
+                expected,
+                "{said:?}"
+            );
         }
     }
 
     #[tokio::test(start_paused = true)]
     async fn first_message_deadline_includes_admission_time() {
-        let (terms, silence) = (Terms { is_prompt: true, ..TERMS }, Body::new(Said(Vec::new())));
+        let (terms, silence) =
+            (CallLimits { is_prompt: true, ..TERMS }, Body::new(ScriptedBody(Vec::new())));
         let begun = Instant::now();
         let (mut body, _) = Quotas::default().meter(LimitKey::Certified, terms, silence).unwrap();
-        sleep_until(begun + MESSAGE_PATIENCE / 2).await;
+        sleep_until(begun + MESSAGE_RECEIVE_TIMEOUT / 2).await;
         poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await.unwrap().unwrap_err();
-        assert_eq!(begun.elapsed().as_secs(), MESSAGE_PATIENCE.as_secs());
+        assert_eq!(begun.elapsed().as_secs(), MESSAGE_RECEIVE_TIMEOUT.as_secs());
     }
 
     /// Returns the error, if any, for a call that sends these chunks and then stalls.
-    async fn end_of(terms: Terms, said: &[&[u8]]) -> Option<tonic::Code> {
-        let body = Body::new(Said(said.iter().map(|part| part.to_vec()).collect()));
+    async fn stall_error(terms: CallLimits, said: &[&[u8]]) -> Option<tonic::Code> {
+        let body = Body::new(ScriptedBody(said.iter().map(|part| part.to_vec()).collect()));
         let (mut body, _) = Quotas::default().meter(LimitKey::Certified, terms, body).unwrap();
         let mut next = async || poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await;
         for _ in said {
-            next().await.expect("the body has another frame").expect("the frame arrives before the deadline");
+            next()
+                .await
+                .expect("the body has another frame")
+                .expect("the frame arrives before the deadline");
         }
-        let ended = tokio::time::timeout(2 * MESSAGE_PATIENCE, next()).await.ok().flatten();
+        let ended = tokio::time::timeout(2 * MESSAGE_RECEIVE_TIMEOUT, next()).await.ok().flatten();
         ended.map(|frame| frame.unwrap_err().code())
     }
 }

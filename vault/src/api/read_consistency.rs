@@ -13,7 +13,7 @@ const STALE: &str = "stale";
 /// Parses the header. A call that does not support it is rejected rather than ignoring it.
 pub(super) fn read(call: Call, headers: &HeaderMap) -> Result<Freshness, Status> {
     let Some(value) = headers.get(HEADER) else { return Ok(Freshness::Newest) };
-    if !may_be_old(call) {
+    if !allows_stale(call) {
         return Err(Status::invalid_argument(
             "coffer-read: this call always uses the latest state",
         ));
@@ -26,9 +26,7 @@ pub(super) fn read(call: Call, headers: &HeaderMap) -> Result<Freshness, Status>
         }
         _ => None,
     });
-    index.ok_or_else(|| {
-        Status::invalid_argument("coffer-read: expected \"stale\" or a log index")
-    })
+    index.ok_or_else(|| Status::invalid_argument("coffer-read: expected \"stale\" or a log index"))
 }
 
 /// Returns the freshness that the gate attached to the request.
@@ -38,7 +36,7 @@ pub(super) fn of<T>(request: &Request<T>) -> Freshness {
 
 /// Returns whether a call allows stale reads. These calls only show objects, or the unlock key,
 /// which is needed most when a majority is locked.
-fn may_be_old(call: Call) -> bool {
+fn allows_stale(call: Call) -> bool {
     matches!(
         call,
         Call::NodesList

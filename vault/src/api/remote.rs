@@ -32,9 +32,9 @@ use super::connection_slots::{ConnectionSlot, ConnectionSlots};
 use super::listener::{Connection, Proof, RemotePeer, Servers};
 use crate::node::Daemon;
 use certificate::Certificates;
-use client::LOOK_EVERY;
-use files::{Files, Found, Present};
-use visitor::Visitor;
+use client::RECHECK_INTERVAL;
+use files::{ClientTrust, Files, LoadedFiles};
+use visitor::RemoteCaller;
 
 pub(crate) use files::TlsFiles;
 
@@ -50,7 +50,7 @@ const OPEN_MAX: usize = CONNECTIONS.total + HANDSHAKES.total + 64;
 /// log in.
 const HANDSHAKE_DEADLINE: Duration = Duration::from_secs(5);
 /// The TCP keepalive idle time, which detects clients that vanish, for example by losing power.
-const SILENCE_MAX: Duration = Duration::from_secs(30);
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(30);
 /// The delay after a failed accept, which allows time for resources such as descriptors to be
 /// freed.
 const ACCEPT_RETRY: Duration = Duration::from_millis(50);
@@ -79,23 +79,23 @@ pub(crate) enum RemoteError {
 pub(crate) struct Remote {
     listener: TcpListener,
     port: ApiPort,
-    files: Option<(Files, Found)>,
+    files: Option<(Files, LoadedFiles)>,
 }
 
 /// The state shared by all remote connections.
-struct Door {
+struct RemoteServer {
     daemon: Arc<Daemon>,
     acceptor: TlsAcceptor,
     certificates: Arc<Certificates>,
-    present: watch::Sender<Option<Arc<Present>>>,
-    places: Arc<ConnectionSlots>,
+    present: watch::Sender<Option<Arc<ClientTrust>>>,
+    slots: Arc<ConnectionSlots>,
     servers: Servers,
 }
 
 /// A guard that stops the server on drop.
-pub(crate) struct Serving(AbortHandle);
+pub(crate) struct RemoteServerGuard(AbortHandle);
 
-impl Drop for Serving {
+impl Drop for RemoteServerGuard {
     fn drop(&mut self) {
         self.0.abort();
     }
@@ -111,31 +111,31 @@ impl Remote {
         Ok(Self { listener, port: ApiPort { addr, ..port }, files })
     }
 
-    pub(super) fn start(self, daemon: &Arc<Daemon>, servers: Servers) -> Serving {
+    pub(super) fn start(self, daemon: &Arc<Daemon>, servers: Servers) -> RemoteServerGuard {
         tracing::info!(at = %self.port.addr, "serving Docker's API over TLS");
         daemon.meters().clients.serves_at(self.port.clone());
         let certificates = Arc::new(Certificates::of(Arc::clone(daemon)));
-        let door = Door {
+        let server = RemoteServer {
             daemon: Arc::clone(daemon),
-            acceptor: TlsAcceptor::from(coffer_tls::for_people(Arc::<Certificates>::clone(
+            acceptor: TlsAcceptor::from(coffer_tls::api_server_config(Arc::<Certificates>::clone(
                 &certificates,
             ))),
             certificates,
             present: watch::Sender::new(None),
-            places: ConnectionSlots::new(CONNECTIONS),
+            slots: ConnectionSlots::new(CONNECTIONS),
             servers,
         };
-        Serving(daemon.callers.spawn(self.serve(Arc::new(door))).abort_handle())
+        RemoteServerGuard(daemon.callers.spawn(self.serve(Arc::new(server))).abort_handle())
     }
 
-    async fn serve(self, door: Arc<Door>) {
+    async fn serve(self, server: Arc<RemoteServer>) {
         let mut files = self.files.map(|(files, found)| {
-            door.take_up(found, &files);
+            server.apply_files(found, &files);
             files
         });
         let arriving = ConnectionSlots::new(HANDSHAKES);
         let open = Arc::new(Semaphore::new(OPEN_MAX));
-        let mut looks = interval(LOOK_EVERY);
+        let mut looks = interval(RECHECK_INTERVAL);
         looks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             let accepted = tokio::select! {
@@ -143,14 +143,14 @@ impl Remote {
                 _ = looks.tick(), if files.is_some() => None,
             };
             if let Some(files) = &mut files
-                && let Some(found) = files.look(clock::now().secs())
+                && let Some(found) = files.reload_if_changed(clock::now().secs())
             {
-                door.take_up(found, files);
+                server.apply_files(found, files);
             }
             match accepted {
                 Some(Ok((stream, from, permit))) => {
-                    let place = arriving.take(from.ip());
-                    tokio::spawn(Arc::clone(&door).answer(stream, from, place, permit));
+                    let slot = arriving.take(from.ip());
+                    tokio::spawn(Arc::clone(&server).serve_connection(stream, from, slot, permit));
                 }
                 Some(Err(error)) => {
                     tracing::warn!(%error, "cannot accept a connection");
@@ -171,15 +171,15 @@ async fn accept(
     Ok((stream, from, permit))
 }
 
-impl Door {
+impl RemoteServer {
     /// Applies newly loaded TLS files to both new and open connections.
-    fn take_up(&self, found: Found, files: &Files) {
+    fn apply_files(&self, found: LoadedFiles, files: &Files) {
         let (clients, pair) = (&self.daemon.meters().clients, files.pair());
         if let Some(own) = files.own() {
             clients.serves_with(own.key);
         }
-        clients.set_brought_issuer(pair.cert.last().map(|last| certificate_pem(last)));
-        self.certificates.bring(pair);
+        clients.set_custom_issuer(pair.cert.last().map(|last| certificate_pem(last)));
+        self.certificates.set_custom(pair);
         let is_closed = found.present.is_none();
         self.present.send_replace(found.present);
         let trouble = found.trouble.map(|trouble| chain(&trouble));
@@ -197,45 +197,49 @@ impl Door {
     }
 
     /// Serves one connection until it closes or is no longer allowed, then releases `_open`.
-    async fn answer(
+    async fn serve_connection(
         self: Arc<Self>,
         stream: TcpStream,
         from: SocketAddr,
-        mut place: ConnectionSlot,
+        mut slot: ConnectionSlot,
         _open: OwnedSemaphorePermit,
     ) {
-        let Ok(Some((stream, mut visitor))) = place.keep(self.greet(stream, from)).await else {
+        let Ok(Some((stream, mut visitor))) =
+            slot.run_while_held(self.handshake(stream, from)).await
+        else {
             tracing::debug!(%from, "an --api-addr client failed to authenticate");
             return;
         };
         let (proof, key) = visitor.proof(from);
         let unknown = match &visitor {
-            Visitor::Stranger(key) => Some(Visitor::why_unknown(&self.daemon, key, from.ip())),
-            Visitor::Client(_) | Visitor::Session(..) => {
-                place = self.places.take(key);
+            RemoteCaller::Stranger(key) => {
+                Some(RemoteCaller::why_unknown(&self.daemon, key, from.ip()))
+            }
+            RemoteCaller::Client(_) | RemoteCaller::Session(..) => {
+                slot = self.slots.take(key);
                 None
             }
         };
         tokio::select! {
             // Watch the slot here, so that a client cannot avoid eviction by not reading.
-            _ = place.keep(carry(stream, proof, key, from, unknown, &self.servers)) => {}
+            _ = slot.run_while_held(relay(stream, proof, key, from, unknown, &self.servers)) => {}
             () = visitor.ended(&self.daemon, HANDSHAKE_DEADLINE) => {}
         }
     }
 
-    async fn greet(
+    async fn handshake(
         &self,
         stream: TcpStream,
         from: SocketAddr,
-    ) -> Option<(TlsStream<TcpStream>, Visitor)> {
+    ) -> Option<(TlsStream<TcpStream>, RemoteCaller)> {
         set_socket_keepalive(&stream, true)
-            .and_then(|()| set_tcp_keepidle(&stream, SILENCE_MAX))
-            .and_then(|()| set_tcp_keepintvl(&stream, SILENCE_MAX / 3))
+            .and_then(|()| set_tcp_keepidle(&stream, KEEPALIVE_IDLE))
+            .and_then(|()| set_tcp_keepintvl(&stream, KEEPALIVE_IDLE / 3))
             .ok()?;
         stream.set_nodelay(true).ok()?;
         let stream = timeout(HANDSHAKE_DEADLINE, self.acceptor.accept(stream)).await.ok()?.ok()?;
         let shown = stream.get_ref().1.peer_certificates()?;
-        let visitor = Visitor::of(shown, from, &self.daemon, self.present.subscribe()).await?;
+        let visitor = RemoteCaller::of(shown, from, &self.daemon, self.present.subscribe()).await?;
         Some((stream, visitor))
     }
 }
@@ -249,7 +253,7 @@ fn unauthorized(why: &str) -> String {
 
 /// Relays a decrypted connection to the servers that handle local ones. For an unauthenticated
 /// peer, `unknown` holds the reason.
-async fn carry(
+async fn relay(
     stream: TlsStream<TcpStream>,
     proof: Proof,
     key: LimitKey,
@@ -269,7 +273,9 @@ async fn carry(
             (Some(true), None) if is_key => drop(servers.grpc.send(Ok(connection)).await),
             (Some(true), Some(_)) => drop(servers.logins.send(Ok(connection)).await),
             (Some(false), None) => (servers.docker)(connection),
-            (Some(false), Some(why)) => connection.say_last(unauthorized(&why).as_bytes()).await,
+            (Some(false), Some(why)) => {
+                connection.send_final_response(unauthorized(&why).as_bytes()).await
+            }
             (Some(true), None) | (None, _) => {}
         }
     };

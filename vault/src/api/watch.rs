@@ -10,11 +10,11 @@ use futures_util::stream;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 
-use super::admission::{Answers, Reader};
+use super::admission::{Reader, ResponseStream};
 use super::errors::OrStatus as _;
 
 /// The minimum interval between checks, which is fast enough for interactive use.
-const LOOK_EVERY: Duration = Duration::from_millis(100);
+const PAUSE_MIN: Duration = Duration::from_millis(100);
 /// The maximum interval between checks. Some results depend on the clock or the disk, and
 /// permissions can expire.
 const PAUSE_MAX: Duration = Duration::from_millis(500);
@@ -26,7 +26,7 @@ impl Reader {
         self,
         kind: Kind,
         look: impl Fn(&Manager, &View, &Rights) -> Result<T, Status> + Send + Sync + 'static,
-    ) -> Answers<T> {
+    ) -> ResponseStream<T> {
         let look = move |manager: &Manager, view: &View, rights: &Rights| {
             rights.require_some(Verb::See, kind).or_status()?;
             look(manager, view, rights)
@@ -50,7 +50,7 @@ impl Reader {
         let mut applied = self.manager.consensus().events().applied();
         loop {
             if let Some(seen) = seen {
-                sleep(LOOK_EVERY).await;
+                sleep(PAUSE_MIN).await;
                 timeout(PAUSE_MAX, applied.wait_for(|index| *index > seen)).await.ok();
             }
             let view = self.manager.read().await?;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use coffer_core::cluster::clocks::Difference;
+use coffer_core::cluster::clocks::ClockOffset;
 use coffer_core::health::{Facts, ManagerFacts, Warning};
 use coffer_core::id::NodeId;
 use coffer_core::node::membership::MembershipView;
@@ -14,16 +14,16 @@ use coffer_manager::Manager;
 use coffer_manager::admission::certificate_lifetime_secs;
 use coffer_manager::client::peers::Report;
 use coffer_manager::membership_view::membership_view;
-use coffer_manager::reports::{Answers, Heard, leaders_report, with_leaders_report};
+use coffer_manager::reports::{PeerReport, PeerReports, leaders_report, with_leaders_report};
 use coffer_os::clock;
 use coffer_os::disk_space::RESERVE_BYTES;
 use coffer_pki::identity::Claim;
 use coffer_pki::pem::pem_to_der;
-use coffer_raft::{Standing, View};
+use coffer_raft::{RaftStatus, View};
 use coffer_storage::watch::DiskState;
 
 /// The health of one manager.
-pub(crate) struct Seen {
+pub(crate) struct ManagerHealth {
     pub node_id: String,
     pub addr: String,
     pub is_leader: bool,
@@ -33,18 +33,19 @@ pub(crate) struct Seen {
 /// The health of the whole cluster. It is available even without a majority.
 pub(crate) struct ClusterHealth {
     pub view: View,
-    pub standing: Standing,
-    pub managers: Vec<Seen>,
+    pub standing: RaftStatus,
+    pub managers: Vec<ManagerHealth>,
     pub facts: Facts,
 }
 
 impl ClusterHealth {
     /// Collects the health from all reachable managers.
-    pub(crate) async fn ask(manager: &Manager) -> Self {
-        manager.reports().leader_or_none(manager).await;
+    pub(crate) async fn collect(manager: &Manager) -> Self {
+        manager.reports().wait_for_leader(manager).await;
         // If there is still no leader, skip the read, because we have already waited for an
         // election.
-        let has_read = manager.consensus().standing().leader.is_some() && manager.can_read().await;
+        let has_read =
+            manager.consensus().raft_status().leader.is_some() && manager.can_read().await;
         let answers = manager.reports().ask(manager).await;
         let mut health = Self::with(manager, &answers, Some(has_read));
         // Task status is not updated while there is no leader.
@@ -57,14 +58,14 @@ impl ClusterHealth {
 
     /// Returns the health from local information only, without scanning the tasks.
     pub(crate) fn of(manager: &Manager) -> Self {
-        Self::with(manager, &Answers::new(), None)
+        Self::with(manager, &PeerReports::new(), None)
     }
 
     /// Combines local information with the managers' reports. `has_read` is the outcome of a
     /// linearizable read, if one was just attempted.
-    fn with(manager: &Manager, answers: &Answers, has_read: Option<bool>) -> Self {
+    fn with(manager: &Manager, answers: &PeerReports, has_read: Option<bool>) -> Self {
         let view = manager.consensus().view();
-        let mut standing = manager.consensus().standing();
+        let mut standing = manager.consensus().raft_status();
         let own = manager.node_id().to_string();
         for member in standing.members.iter_mut().filter(|member| member.node_id == own) {
             (member.matched, member.silent_millis) = (Some(standing.last_index), Some(0));
@@ -129,7 +130,7 @@ impl ClusterHealth {
             stored_certificates: manager.meters().stored_certificates.named(state),
             services: ServiceTroubles::default(),
             delivery: DeliveryTroubles::default(),
-            told: told(answers),
+            peer_warnings: reported_warnings(answers),
         };
         Self { view, standing, managers, facts }
     }
@@ -137,7 +138,7 @@ impl ClusterHealth {
 
 /// Decides whether there is a leader with a majority. A leader without one still sends heartbeats,
 /// so after a failed read a follower trusts only the leader's own `report`.
-fn has_leader(standing: &Standing, report: Option<&Report>, has_read: Option<bool>) -> bool {
+fn has_leader(standing: &RaftStatus, report: Option<&Report>, has_read: Option<bool>) -> bool {
     let Some(leader) = standing.leader_member() else {
         return standing.leader.is_some() && has_read != Some(false);
     };
@@ -168,10 +169,10 @@ fn silent_engines(state: &State) -> Vec<String> {
     silent().map(name).collect()
 }
 
-fn told(answers: &Answers) -> Vec<Warning> {
+fn reported_warnings(answers: &PeerReports) -> Vec<Warning> {
     let reports = answers.values().filter_map(|heard| match heard {
-        Heard::Report(report) => Some(&report.warnings),
-        Heard::Refusal | Heard::Silence => None,
+        PeerReport::Report(report) => Some(&report.warnings),
+        PeerReport::Refusal | PeerReport::Silence => None,
     });
     reports.flatten().cloned().collect()
 }
@@ -180,14 +181,19 @@ fn hostname(view: &View, node: NodeId) -> String {
     view.state.node(node).map_or_else(String::new, |node| node.hostname.clone())
 }
 
-fn managers(manager: &Manager, view: &View, standing: &Standing, answers: &Answers) -> Vec<Seen> {
+fn managers(
+    manager: &Manager,
+    view: &View,
+    standing: &RaftStatus,
+    answers: &PeerReports,
+) -> Vec<ManagerHealth> {
     let own = manager.node_id().to_string();
     let record = |node_id: &str| NodeId::parse(node_id).ok().and_then(|id| view.state.node(id));
     let seen = standing.members.iter().map(|member| {
         let record = record(&member.node_id);
         let is_own = member.node_id == own;
         let clock = manager.meters().clocks.of(&member.node_id);
-        Seen {
+        ManagerHealth {
             node_id: member.node_id.clone(),
             addr: member.addr.clone(),
             is_leader: Some(member.raft_id) == standing.leader,
@@ -198,13 +204,13 @@ fn managers(manager: &Manager, view: &View, standing: &Standing, answers: &Answe
                 is_voter: member.is_voter && !member.is_coming,
                 matched: member.matched,
                 silent_ms: member.silent_millis,
-                has_missed_call: answers.get(&member.node_id) == Some(&Heard::Silence),
+                has_missed_call: answers.get(&member.node_id) == Some(&PeerReport::Silence),
                 certificate_end_secs: record.map_or(0, |node| node.certificate_end_secs),
                 certificate_lifetime_secs: view
                     .state
                     .cluster()
                     .map_or(0, |one| certificate_lifetime_secs(one).min(own_lifetime_secs(record))),
-                clock: if is_own { Some(Difference::default()) } else { clock },
+                clock: if is_own { Some(ClockOffset::default()) } else { clock },
                 node: NodeId::parse(&member.node_id).ok(),
             },
         }
@@ -217,5 +223,5 @@ fn managers(manager: &Manager, view: &View, standing: &Standing, answers: &Answe
 fn own_lifetime_secs(node: Option<&Arc<Node>>) -> u64 {
     let der = node.and_then(|node| pem_to_der(&node.certificate).ok()?.into_iter().next());
     let claim = der.and_then(|der| Claim::of(&der).ok());
-    claim.map_or(u64::MAX, |claim| claim.not_after_secs.saturating_sub(claim.made_secs()))
+    claim.map_or(u64::MAX, |claim| claim.not_after_secs.saturating_sub(claim.issued_secs()))
 }

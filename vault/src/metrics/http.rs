@@ -20,34 +20,34 @@ use tokio::time::{sleep, timeout};
 
 /// The maximum number of concurrent responses, enough for a few scrapers, a probe and a manual
 /// request.
-const ANSWERS_MAX: usize = 16;
+const RESPONSES_MAX: usize = 16;
 /// The limit on connections that are sending a request or waiting for a response. Beyond it, the
 /// oldest is closed.
-const ASKING_MAX: usize = 64;
+const WAITING_MAX: usize = 64;
 /// The limit on open connections, including those that are being closed. Further connections wait
 /// in the kernel's backlog.
-const OPEN_MAX: usize = ANSWERS_MAX + ASKING_MAX + 16;
+const OPEN_MAX: usize = RESPONSES_MAX + WAITING_MAX + 16;
 /// The maximum size of a request's headers. Prometheus sends a few hundred bytes.
 const HEAD_BYTES_MAX: usize = 8 << 10;
 /// The total time allowed for a request and its response.
-const PATIENCE: Duration = Duration::from_secs(10);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// The delay after a failed accept, which allows time for resources such as descriptors to be
 /// freed.
 const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 
-pub(super) type Answer = Response<String>;
+pub(super) type TextResponse = Response<String>;
 
 /// Builds a plain-text response.
-pub(super) fn text(status: StatusCode, body: &str) -> Answer {
+pub(super) fn text(status: StatusCode, body: &str) -> TextResponse {
     answer(status, "text/plain; charset=utf-8", body.to_owned())
 }
 
 /// Builds a response in the Prometheus text format.
-pub(super) fn metrics(body: String) -> Answer {
+pub(super) fn metrics(body: String) -> TextResponse {
     answer(StatusCode::OK, "text/plain; version=0.0.4; charset=utf-8", body)
 }
 
-fn answer(status: StatusCode, kind: &'static str, body: String) -> Answer {
+fn answer(status: StatusCode, kind: &'static str, body: String) -> TextResponse {
     let mut answer = Response::new(body);
     *answer.status_mut() = status;
     answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
@@ -62,7 +62,7 @@ pub(super) async fn serve<F, A>(
     stop: impl Future<Output = ()>,
 ) where
     F: Fn(String) -> A + Send + Sync + 'static,
-    A: Future<Output = Answer> + Send,
+    A: Future<Output = TextResponse> + Send,
 {
     let mut serving = JoinSet::new();
     tokio::select! {
@@ -75,9 +75,9 @@ pub(super) async fn serve<F, A>(
 async fn accept<F, A>(listener: &TcpListener, answer: Arc<F>, serving: &mut JoinSet<()>)
 where
     F: Fn(String) -> A + Send + Sync + 'static,
-    A: Future<Output = Answer> + Send,
+    A: Future<Output = TextResponse> + Send,
 {
-    let answers = Arc::new(Semaphore::new(ANSWERS_MAX));
+    let answers = Arc::new(Semaphore::new(RESPONSES_MAX));
     let open = Arc::new(Semaphore::new(OPEN_MAX));
     let mut asking: VecDeque<oneshot::Sender<()>> = VecDeque::new();
     loop {
@@ -87,7 +87,7 @@ where
                 let (answer, answers) = (Arc::clone(&answer), Arc::clone(&answers));
                 while serving.try_join_next().is_some() {}
                 asking.retain(|one| !one.is_closed());
-                if asking.len() >= ASKING_MAX {
+                if asking.len() >= WAITING_MAX {
                     // Dropping the sender tells the connection's task to close it.
                     asking.pop_front();
                 }
@@ -95,8 +95,8 @@ where
                 asking.push_back(waits);
                 serving.spawn(async move {
                     // Drop clients that are too slow to send the request or read the response.
-                    let conversing = converse(stream, answer.as_ref(), &answers, given_up);
-                    timeout(PATIENCE, conversing).await.ok();
+                    let conversing = serve_connection(stream, answer.as_ref(), &answers, given_up);
+                    timeout(REQUEST_TIMEOUT, conversing).await.ok();
                     drop(permit);
                 });
             }
@@ -108,14 +108,14 @@ where
     }
 }
 
-async fn converse<F, A>(
+async fn serve_connection<F, A>(
     stream: TcpStream,
     answer: &F,
     answers: &Semaphore,
     given_up: oneshot::Receiver<()>,
 ) where
     F: Fn(String) -> A,
-    A: Future<Output = Answer>,
+    A: Future<Output = TextResponse>,
 {
     // Held until the whole response has been written.
     let place = OnceLock::new();
@@ -156,22 +156,22 @@ mod tests {
     async fn waiting_connections_are_limited() {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap();
-        let answer = Arc::new(|_: String| pending::<Answer>());
+        let answer = Arc::new(|_: String| pending::<TextResponse>());
         let serving = tokio::spawn(async move { serve(listener, answer, pending()).await });
         let mut waiting = JoinSet::new();
         for _ in 0..OPEN_MAX + 100 {
-            waiting.spawn(ask(TcpStream::connect(addr).await.unwrap()));
+            waiting.spawn(send_request(TcpStream::connect(addr).await.unwrap()));
         }
-        for closed in 0..OPEN_MAX + 100 - ANSWERS_MAX - ASKING_MAX {
+        for closed in 0..OPEN_MAX + 100 - RESPONSES_MAX - WAITING_MAX {
             // This must happen well before the server's own timeout.
-            let one = timeout(PATIENCE / 2, waiting.join_next()).await;
+            let one = timeout(REQUEST_TIMEOUT / 2, waiting.join_next()).await;
             assert!(one.is_ok(), "{closed} were closed");
         }
         serving.abort();
     }
 
     /// Sends a request and waits for the connection to close.
-    async fn ask(mut stream: TcpStream) {
+    async fn send_request(mut stream: TcpStream) {
         stream.write_all(b"GET /readyz HTTP/1.1\r\n\r\n").await.ok();
         stream.read_to_end(&mut Vec::new()).await.ok();
     }

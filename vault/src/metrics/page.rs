@@ -10,8 +10,8 @@ use coffer_core::secret::Class;
 use coffer_manager::Manager;
 use coffer_storage::watch::DiskState;
 
-use super::cluster_health::{ClusterHealth, Seen};
-use super::text::{Family, Labels, Text, number};
+use super::cluster_health::{ClusterHealth, ManagerHealth};
+use super::text::{Family, Labels, MetricsWriter, number};
 use crate::node::{CallError, Daemon};
 
 /// Builds a metric family.
@@ -19,7 +19,7 @@ const fn of(name: &'static str, help: &'static str) -> Family {
     Family { name, help }
 }
 
-fn truth(is_so: bool) -> f64 {
+fn bool_value(is_so: bool) -> f64 {
     f64::from(u8::from(is_so))
 }
 
@@ -29,35 +29,35 @@ fn count(count: usize) -> f64 {
 
 /// Renders the metrics page.
 pub(super) async fn page(daemon: Arc<Daemon>) -> String {
-    let mut text = Text::default();
+    let mut text = MetricsWriter::default();
     process(&mut text);
-    counted(&mut text, &daemon);
+    call_counters(&mut text, &daemon);
     let manager = daemon.manager();
     // Do not keep the daemon alive while waiting.
     drop(daemon);
     let is_locked = matches!(manager, Err(CallError::Locked));
     text.gauge(
         of("coffer_locked", "Whether this manager is waiting for its unlock key."),
-        truth(is_locked),
+        bool_value(is_locked),
     );
     text.gauge(
         of("coffer_manager", "Whether this node is a serving manager."),
-        truth(manager.is_ok()),
+        bool_value(manager.is_ok()),
     );
     if let Ok(manager) = manager {
-        let picture = ClusterHealth::ask(&manager).await;
+        let picture = ClusterHealth::collect(&manager).await;
         consensus(&mut text, &picture);
         members(&mut text, &picture.managers);
         disk(&mut text, &manager, &picture);
-        held(&mut text, &picture);
+        state_gauges(&mut text, &picture);
         audit(&mut text, &picture);
-        judged(&mut text, &picture);
+        warning_gauges(&mut text, &picture);
         controllers(&mut text, &manager);
     }
     text.finish()
 }
 
-fn process(text: &mut Text) {
+fn process(text: &mut MetricsWriter) {
     let build = of("coffer_build_info", "The version of cofferd.");
     text.gauges(build, &[(&[("version", env!("CARGO_PKG_VERSION"))], 1.0)]);
     let level =
@@ -83,9 +83,10 @@ fn resident_bytes() -> Option<f64> {
     Some(number(pages.saturating_mul(page)))
 }
 
-fn counted(text: &mut Text, daemon: &Daemon) {
+fn call_counters(text: &mut MetricsWriter, daemon: &Daemon) {
     let meters = daemon.meters();
-    let family = of("coffer_proposals_total", "Changes proposed through this manager, from any source.");
+    let family =
+        of("coffer_proposals_total", "Changes proposed through this manager, from any source.");
     text.counter(family, meters.proposals.value());
     let refusals = meters.refusals.values();
     let labels: Vec<_> =
@@ -96,10 +97,10 @@ fn counted(text: &mut Text, daemon: &Daemon) {
         of("coffer_refusals_total", "Changes that were rejected or timed out, by reason."),
         &samples,
     );
-    let family =
-        of("coffer_reads_total", "Linearizable reads.");
+    let family = of("coffer_reads_total", "Linearizable reads.");
     text.counter(family, meters.reads.value());
-    let family = of("coffer_reads_failed_total", "Linearizable reads that no leader confirmed in time.");
+    let family =
+        of("coffer_reads_failed_total", "Linearizable reads that no leader confirmed in time.");
     text.counter(family, meters.reads_failed.value());
     let family = of(
         "coffer_forged_certificates_total",
@@ -118,21 +119,25 @@ fn counted(text: &mut Text, daemon: &Daemon) {
     text.counters(of("coffer_calls_total", "Calls on the socket, by gRPC status code."), &samples);
 }
 
-fn consensus(text: &mut Text, picture: &ClusterHealth) {
+fn consensus(text: &mut MetricsWriter, picture: &ClusterHealth) {
     let ClusterHealth { standing, facts, view, .. } = picture;
     let applied = view.applied_index();
     for (name, help, value) in [
         ("coffer_raft_term", "The current Raft term.", number(standing.term)),
-        ("coffer_raft_leader", "Whether this manager is the leader.", truth(standing.is_leader)),
+        (
+            "coffer_raft_leader",
+            "Whether this manager is the leader.",
+            bool_value(standing.is_leader),
+        ),
         (
             "coffer_raft_leader_known",
             "Whether there is a leader that has been heard from recently.",
-            truth(facts.has_leader),
+            bool_value(facts.has_leader),
         ),
         (
             "coffer_left_behind",
             "Whether the other managers removed this one, or forced a new cluster without it.",
-            truth(facts.exclusion.is_some()),
+            bool_value(facts.exclusion.is_some()),
         ),
         (
             "coffer_raft_last_index",
@@ -157,10 +162,10 @@ fn consensus(text: &mut Text, picture: &ClusterHealth) {
 
 /// Writes a family with one sample for each manager that has a value.
 fn of_members(
-    text: &mut Text,
-    managers: &[Seen],
+    text: &mut MetricsWriter,
+    managers: &[ManagerHealth],
     family: Family,
-    value: impl Fn(&Seen) -> Option<f64>,
+    value: impl Fn(&ManagerHealth) -> Option<f64>,
 ) {
     let known = managers.iter().filter_map(|one| Some((one, value(one)?)));
     let labels: Vec<_> =
@@ -170,7 +175,7 @@ fn of_members(
     text.gauges(family, &samples);
 }
 
-fn controllers(text: &mut Text, manager: &Manager) {
+fn controllers(text: &mut MetricsWriter, manager: &Manager) {
     let all = manager.controllers().all();
     let labels: Vec<_> = all.iter().map(|(name, one)| ([("controller", *name)], one)).collect();
     let failures: Vec<(Labels<'_>, f64)> =
@@ -184,28 +189,34 @@ fn controllers(text: &mut Text, manager: &Manager) {
     text.gauges(of("coffer_controller_success_timestamp_seconds", family), &succeeded);
 }
 
-fn members(text: &mut Text, managers: &[Seen]) {
+fn members(text: &mut MetricsWriter, managers: &[ManagerHealth]) {
     let last = managers.iter().filter_map(|one| one.facts.matched).max().unwrap_or_default();
-    let mut family = |name, help, value: &dyn Fn(&Seen) -> Option<f64>| {
+    let mut family = |name, help, value: &dyn Fn(&ManagerHealth) -> Option<f64>| {
         of_members(text, managers, of(name, help), value);
     };
     family("coffer_raft_member_voter", "Whether the manager is a voter.", &|one| {
-        Some(truth(one.facts.is_voter))
+        Some(bool_value(one.facts.is_voter))
     });
-    family("coffer_raft_member_matched_index", "Index of the last entry on the manager's disk.", &|one| {
-        one.facts.matched.map(number)
-    });
-    family("coffer_raft_member_lag_entries", "Number of entries by which the manager lags.", &|one| {
-        one.facts.matched.map(|at| number(last.saturating_sub(at)))
-    });
+    family(
+        "coffer_raft_member_matched_index",
+        "Index of the last entry on the manager's disk.",
+        &|one| one.facts.matched.map(number),
+    );
+    family(
+        "coffer_raft_member_lag_entries",
+        "Number of entries by which the manager lags.",
+        &|one| one.facts.matched.map(|at| number(last.saturating_sub(at))),
+    );
     family(
         "coffer_raft_member_silent_seconds",
         "Time since the manager last responded to the leader.",
         &|one| one.facts.silent_ms.map(|ms| number(ms) / 1e3),
     );
-    family("coffer_certificate_end_timestamp_seconds", "Expiry time of the manager's certificate.", &|one| {
-        (one.facts.certificate_end_secs > 0).then(|| number(one.facts.certificate_end_secs))
-    });
+    family(
+        "coffer_certificate_end_timestamp_seconds",
+        "Expiry time of the manager's certificate.",
+        &|one| (one.facts.certificate_end_secs > 0).then(|| number(one.facts.certificate_end_secs)),
+    );
     let late = "Time after which renewal of the manager's certificate is overdue.";
     family("coffer_certificate_late_timestamp_seconds", late, &|one| {
         let late_secs = one.facts.certificate_late_secs();
@@ -225,7 +236,7 @@ fn members(text: &mut Text, managers: &[Seen]) {
     });
 }
 
-fn disk(text: &mut Text, manager: &Manager, picture: &ClusterHealth) {
+fn disk(text: &mut MetricsWriter, manager: &Manager, picture: &ClusterHealth) {
     let facts = &picture.facts;
     text.gauge(
         of("coffer_disk_free_bytes", "Free space on the disk that holds the state directory."),
@@ -237,18 +248,15 @@ fn disk(text: &mut Text, manager: &Manager, picture: &ClusterHealth) {
     );
     let disk = manager.consensus().disk();
     let hangs = matches!(disk.state(), DiskState::Hangs { .. });
-    text.gauge(of("coffer_disk_hanging", "Whether the disk is unresponsive."), truth(hangs));
+    text.gauge(of("coffer_disk_hanging", "Whether the disk is unresponsive."), bool_value(hangs));
     let labels: Vec<_> =
         disk.writers().iter().map(|(files, pulse)| ([("files", *files)], pulse)).collect();
     let samples: Vec<_> =
         labels.iter().map(|(labels, pulse)| (&labels[..], pulse.flushes())).collect();
-    text.histogram(
-        of("coffer_flush_seconds", "Time taken to flush a batch to disk."),
-        &samples,
-    );
+    text.histogram(of("coffer_flush_seconds", "Time taken to flush a batch to disk."), &samples);
 }
 
-fn audit(text: &mut Text, picture: &ClusterHealth) {
+fn audit(text: &mut MetricsWriter, picture: &ClusterHealth) {
     let facts = &picture.facts;
     let recent = facts.audit_findings.iter().filter(|one| one.is_recent(facts.now_secs));
     text.gauge(
@@ -277,7 +285,7 @@ fn audit(text: &mut Text, picture: &ClusterHealth) {
     );
 }
 
-fn held(text: &mut Text, picture: &ClusterHealth) {
+fn state_gauges(text: &mut MetricsWriter, picture: &ClusterHealth) {
     let (state, facts) = (&picture.view.state, &picture.facts);
     text.gauge(
         of("coffer_values_memory_bytes", "Memory used by secrets, configs and services."),
@@ -288,15 +296,27 @@ fn held(text: &mut Text, picture: &ClusterHealth) {
         number(facts.memory_budget),
     );
     for (name, help, value) in [
-        ("coffer_secrets", "Number of secrets in the cluster.", count(state.of_class(Class::Secret).len())),
-        ("coffer_configs", "Number of configs in the cluster.", count(state.of_class(Class::Config).len())),
+        (
+            "coffer_secrets",
+            "Number of secrets in the cluster.",
+            count(state.of_class(Class::Secret).len()),
+        ),
+        (
+            "coffer_configs",
+            "Number of configs in the cluster.",
+            count(state.of_class(Class::Config).len()),
+        ),
         ("coffer_services", "Number of services in the cluster.", count(state.services().len())),
         (
             "coffer_key_epoch",
             "The epoch of the data key that new values are sealed under.",
             f64::from(state.epoch().0),
         ),
-        ("coffer_key_rotating", "Whether values are being re-encrypted.", truth(facts.is_rotating)),
+        (
+            "coffer_key_rotating",
+            "Whether values are being re-encrypted.",
+            bool_value(facts.is_rotating),
+        ),
         (
             "coffer_root_certificate_end_timestamp_seconds",
             "Expiry time of the root CA certificate.",
@@ -306,7 +326,7 @@ fn held(text: &mut Text, picture: &ClusterHealth) {
         text.gauge(of(name, help), value);
     }
     let autolock = state.cluster().is_some_and(|cluster| cluster.unlock_key.is_some());
-    text.gauge(of("coffer_autolock", "Whether autolock is enabled."), truth(autolock));
+    text.gauge(of("coffer_autolock", "Whether autolock is enabled."), bool_value(autolock));
     let backups = &facts.backups;
     let every = backups.schedule.as_ref().map_or(0, |schedule| schedule.every_secs);
     let made = backups.made.map_or(0, |made| made.at.secs());
@@ -341,7 +361,7 @@ fn held(text: &mut Text, picture: &ClusterHealth) {
     );
 }
 
-fn judged(text: &mut Text, picture: &ClusterHealth) {
+fn warning_gauges(text: &mut MetricsWriter, picture: &ClusterHealth) {
     let warnings = warnings(&picture.facts);
     let urgent = warnings.iter().filter(|one| one.is_urgent).count();
     text.gauges(

@@ -9,7 +9,7 @@ const MICROS: f64 = 1e6;
 
 /// A metrics page under construction.
 #[derive(Default)]
-pub(super) struct Text(String);
+pub(super) struct MetricsWriter(String);
 
 /// A metric family's name and help text.
 #[derive(Clone, Copy)]
@@ -27,7 +27,7 @@ pub(super) fn number(value: u64) -> f64 {
     f64::from(high.unwrap_or_default()) * 4_294_967_296.0 + f64::from(low.unwrap_or_default())
 }
 
-impl Text {
+impl MetricsWriter {
     /// Writes a family of gauges.
     pub(super) fn gauges(&mut self, family: Family, samples: &[(Labels<'_>, f64)]) {
         self.family(family, "gauge", samples);
@@ -78,7 +78,8 @@ impl Text {
     }
 
     fn head(&mut self, Family { name, help }: Family, kind: &str) {
-        writeln!(self.0, "# HELP {name} {help}\n# TYPE {name} {kind}").expect("writing to a String cannot fail");
+        writeln!(self.0, "# HELP {name} {help}\n# TYPE {name} {kind}")
+            .expect("writing to a String cannot fail");
     }
 
     fn sample(&mut self, name: &str, labels: Labels<'_>, value: f64) {
@@ -104,7 +105,7 @@ mod tests {
 
     #[test]
     fn family_has_help_and_one_line_per_sample() {
-        let mut text = Text::default();
+        let mut text = MetricsWriter::default();
         text.gauges(FAMILY, &[(&[], 1.5), (&[("a", "b"), ("c", "d\"\\\n")], number(1 << 40))]);
         assert_eq!(
             text.finish(),
@@ -117,7 +118,7 @@ mod tests {
     fn histogram_has_buckets_sum_and_count() {
         let histogram = Histogram::default();
         histogram.record(Duration::from_micros(300));
-        let mut text = Text::default();
+        let mut text = MetricsWriter::default();
         text.histogram(FAMILY, &[(&[("of", "log")], &histogram)]);
         let text = text.finish();
         for line in [

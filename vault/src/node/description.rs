@@ -2,24 +2,24 @@
 
 use coffer_core::feature::Level;
 use coffer_core::labels::Labels;
-use coffer_core::node::{Described, Machine};
-use coffer_core::state::command::ManagerPlace;
+use coffer_core::node::{Machine, WorkerDescription};
+use coffer_core::state::command::ManagerDescription;
 use coffer_os::hostname;
 
 use super::Daemon;
 
 impl Daemon {
     /// Returns the description that is sent to the managers.
-    pub(super) fn described(&self) -> Described {
+    pub(super) fn description(&self) -> WorkerDescription {
         let engine_version = env!("CARGO_PKG_VERSION").to_owned();
         let machine = machine(self.config.engine.is_some(), self.config.is_rootless);
-        Described { hostname: hostname(), engine_version, level: Level::known(), machine }
+        WorkerDescription { hostname: hostname(), engine_version, level: Level::known(), machine }
     }
 
     /// Returns this node's description as a manager at `addr`.
-    pub(super) fn own_place(&self, addr: String) -> ManagerPlace {
-        let Described { hostname, engine_version, level, machine } = self.described();
-        ManagerPlace { addr, hostname, engine_version, level, machine: Some(machine) }
+    pub(super) fn manager_description(&self, addr: String) -> ManagerDescription {
+        let WorkerDescription { hostname, engine_version, level, machine } = self.description();
+        ManagerDescription { addr, hostname, engine_version, level, machine: Some(machine) }
     }
 }
 

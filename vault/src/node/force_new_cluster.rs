@@ -43,16 +43,16 @@ pub enum ForceError {
 }
 
 /// A preview of the state that a forced cluster would start from.
-pub struct Prospect {
+pub struct ForcePreview {
     pub term: u64,
     pub last_index: u64,
     /// The time of the last change that this manager knows of.
     pub at: Timestamp,
-    pub others: Vec<Asked>,
+    pub others: Vec<ProbedManager>,
 }
 
 /// The result of probing another manager.
-pub struct Asked {
+pub struct ProbedManager {
     pub node_id: String,
     pub hostname: String,
     pub addr: String,
@@ -64,10 +64,10 @@ pub struct Asked {
 impl Daemon {
     /// Previews a forced cluster, and reports which peers respond. Fails if a peer has a leader,
     /// belongs to a later recovery, or reports that this manager was removed.
-    pub(crate) async fn prospect(&self) -> Result<Prospect, ForceError> {
-        let manager = self.remaining()?;
+    pub(crate) async fn preview_force(&self) -> Result<ForcePreview, ForceError> {
+        let manager = self.manager_to_recover()?;
         let replies = require_lost(&manager).await?;
-        let (view, standing) = (manager.consensus().view(), manager.consensus().standing());
+        let (view, standing) = (manager.consensus().view(), manager.consensus().raft_status());
         if view.state.node(manager.node_id()).is_none() {
             return Err(ForceError::NotInACluster);
         }
@@ -77,10 +77,10 @@ impl Daemon {
             let is_stranger = !is_known && replies.iter().any(|reply| reply.addr == addr);
             let hostname = view.state.node(peer.id).map(|node| node.hostname.clone());
             let (node_id, hostname) = (peer.id.to_string(), hostname.unwrap_or_default());
-            Asked { node_id, hostname, addr, answers: is_known || is_stranger, is_stranger }
+            ProbedManager { node_id, hostname, addr, answers: is_known || is_stranger, is_stranger }
         });
         let (term, last_index) = (standing.term, standing.last_index);
-        Ok(Prospect { term, last_index, at: view.state.clock(), others: others.collect() })
+        Ok(ForcePreview { term, last_index, at: view.state.clock(), others: others.collect() })
     }
 
     /// Creates a new cluster from this manager's state. On failure, the manager restarts unchanged.
@@ -88,8 +88,8 @@ impl Daemon {
         &self,
     ) -> Result<recovery::force_new_cluster::RecoveredState, ForceError> {
         let _alone = self.founding.lock().await;
-        self.prospect().await?;
-        let unlock = self.remaining()?.locking().disk_key.unlock_key();
+        self.preview_force().await?;
+        let unlock = self.manager_to_recover()?.locking().disk_key.unlock_key();
         self.wind_down().await;
         let limits = || self.config.limits.clone();
         let forced = recovery::force_new_cluster::force_new_cluster(
@@ -112,7 +112,7 @@ impl Daemon {
     }
 
     /// Returns the manager whose state would be recovered.
-    fn remaining(&self) -> Result<std::sync::Arc<Manager>, ForceError> {
+    fn manager_to_recover(&self) -> Result<std::sync::Arc<Manager>, ForceError> {
         self.manager().map_err(|error| match error {
             // Unlocking does not need the other managers, so it can be done first.
             CallError::Locked => ForceError::Locked,
@@ -150,7 +150,7 @@ async fn require_lost(manager: &Manager) -> Result<Vec<ProbeReply>, ForceError> 
 /// Returns whether the leader has lost its majority. Such a leader still sends heartbeats, so its
 /// own report overrides those of its followers.
 fn has_leader_lost_majority(manager: &Manager, replies: &[ProbeReply]) -> bool {
-    let standing = manager.consensus().standing();
+    let standing = manager.consensus().raft_status();
     if standing.is_leader {
         return standing.leader.is_none();
     }

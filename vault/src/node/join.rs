@@ -8,19 +8,19 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use coffer_agent::worker::{self, Known, Worker, WorkerError, WorkerFiles};
+use coffer_agent::worker::{self, Worker, WorkerAddresses, WorkerError, WorkerFiles};
 use coffer_core::id::{ClusterId, IdError, NodeId};
 use coffer_core::limits::JOIN_CLOCKS_APART_SECS_MAX;
 use coffer_core::node::Availability;
-use coffer_core::node::manager_list::{ListedManager, Remembered};
-use coffer_core::state::command::ManagerPlace;
+use coffer_core::node::manager_list::{ListedManager, TrustedManagers};
+use coffer_core::state::command::ManagerDescription;
 use coffer_manager::client::certificate::ANY_MANAGER;
-use coffer_manager::manager_poll::Asker;
+use coffer_manager::manager_poll::ManagerPoller;
 use coffer_manager::own_certificate::RenewError;
 use coffer_manager::{CLUSTER, DRAFT, Files, Limits, Manager, ManagerError, client};
 use coffer_memory::GuardError;
 use coffer_os::{clock, entropy};
-use coffer_pki::csr::{Fresh, MakeError};
+use coffer_pki::csr::{CreateCsrError, KeyAndCsr};
 use coffer_pki::identity::{Claim, IdentityError, verify_chain};
 use coffer_pki::leaf::Role;
 use coffer_pki::pem::{PemError, pem_to_der};
@@ -34,7 +34,7 @@ use coffer_storage::node::Membership;
 use coffer_storage::peer::PeerKeys;
 use coffer_storage::worker::Peer;
 use coffer_storage::{home, managers, rollovers};
-use coffer_tls::{Tls, TlsError, dial_once, dial_shown};
+use coffer_tls::{Tls, TlsError, dial_once, dial_with_chain};
 use rustls::ClientConfig;
 use tokio::time::{Instant, sleep};
 use tonic::Status;
@@ -45,21 +45,21 @@ use zeroize::Zeroizing;
 const NO_RAFT_ID: u64 = 0;
 /// The number of join attempts when the connection fails, and the delay between them.
 const TRIES: usize = 5;
-const AGAIN: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// How long to keep retrying a first connection that times out.
 const RETRY_TIMEOUTS_FOR: Duration = Duration::from_secs(15);
 
 /// The parameters for joining a cluster.
-pub struct Joining {
+pub struct JoinOptions {
     /// A manager's address, as `IP:PORT`.
     pub remote: String,
     pub token: Zeroizing<String>,
     pub availability: Availability,
-    pub place: ManagerPlace,
+    pub place: ManagerDescription,
 }
 
 /// A node's role after it has joined.
-pub enum Joined {
+pub enum JoinedNode {
     Manager(Box<Manager>),
     Worker(Box<Worker>),
 }
@@ -94,9 +94,9 @@ pub enum JoinError {
     #[error("the issued certificate is not valid for this node: {0}")]
     Certificate(#[from] IdentityError),
     #[error("invalid response from the manager: {0}")]
-    Answer(&'static str),
+    InvalidResponse(&'static str),
     #[error(transparent)]
-    Request(#[from] MakeError),
+    Request(#[from] CreateCsrError),
     #[error(transparent)]
     Key(#[from] coffer_pki::key::KeyError),
     #[error(transparent)]
@@ -127,28 +127,36 @@ impl From<Status> for JoinError {
 
 impl From<IdError> for JoinError {
     fn from(_: IdError) -> Self {
-        Self::Answer("malformed ID")
+        Self::InvalidResponse("malformed ID")
     }
 }
 
 impl From<PemError> for JoinError {
     fn from(_: PemError) -> Self {
-        Self::Answer("malformed certificate")
+        Self::InvalidResponse("malformed certificate")
     }
 }
 
 /// Joins in the token's role. A manager starts replicating when the leader reaches it, and becomes
 /// a voter once it has caught up.
-pub async fn join(state_dir: &Path, joining: Joining, limits: Limits) -> Result<Joined, JoinError> {
+pub async fn join(
+    state_dir: &Path,
+    joining: JoinOptions,
+    limits: Limits,
+) -> Result<JoinedNode, JoinError> {
     coffer_manager::remove_draft(state_dir)?;
-    let made = make(state_dir, joining, limits).await;
+    let made = join_in_draft(state_dir, joining, limits).await;
     if made.is_err() {
         coffer_manager::remove_draft(state_dir)?;
     }
     made
 }
 
-async fn make(state_dir: &Path, joining: Joining, limits: Limits) -> Result<Joined, JoinError> {
+async fn join_in_draft(
+    state_dir: &Path,
+    joining: JoinOptions,
+    limits: Limits,
+) -> Result<JoinedNode, JoinError> {
     let home = home::at(state_dir).root()?;
     let joined = join_in(home.folder(DRAFT)?, joining, limits).await?;
     home.rename(DRAFT, CLUSTER)?;
@@ -159,27 +167,28 @@ async fn make(state_dir: &Path, joining: Joining, limits: Limits) -> Result<Join
 /// Joins a cluster, writing this node's files to an empty directory.
 async fn join_in(
     folder: Arc<dyn Folder>,
-    joining: Joining,
+    joining: JoinOptions,
     limits: Limits,
-) -> Result<Joined, JoinError> {
+) -> Result<JoinedNode, JoinError> {
     let addr = joining.remote.as_str();
     let token = JoinToken::parse(joining.token.trim())?;
-    let own = Fresh::draw(&entropy::source())?;
-    let ((contact, roots), (claim, chain)) = introduced(&joining, token.root, &own).await?;
+    let own = KeyAndCsr::generate(&entropy::source())?;
+    let ((contact, roots), (claim, chain)) = obtain_certificate(&joining, token.root, &own).await?;
     let credentials = Credentials { chain, key: Zeroizing::new(own.key.expose().to_vec()), roots };
     let (node, cluster) = (NodeId::parse(&claim.node)?, ClusterId::parse(&claim.cluster)?);
     let channel = contact.dial(addr, &credentials, cluster).await?;
     if claim.role == Role::Manager {
-        let files = take_part(folder, node, credentials, channel, &joining.place).await?;
-        return Ok(Joined::Manager(Box::new(Manager::start(files, limits).await?)));
+        let files = enroll_manager(folder, node, credentials, channel, &joining.place).await?;
+        return Ok(JoinedNode::Manager(Box::new(Manager::start(files, limits).await?)));
     }
     let managers = list_managers(channel).await?;
     let membership = Membership { cluster, node, raft_id: NO_RAFT_ID, recovery_epoch: 0 };
-    let known = Known { own: joining.place.addr.clone(), managers: worker::peers(&managers) };
+    let known =
+        WorkerAddresses { own: joining.place.addr.clone(), managers: worker::peers(&managers) };
     let disk_key = DiskKey::filled(entropy::fill)?;
-    let remembered = Remembered { electors: managers.clone(), managers };
+    let remembered = TrustedManagers { electors: managers.clone(), managers };
     let files = WorkerFiles { folder, disk_key, membership, credentials, known, remembered };
-    Ok(Joined::Worker(Box::new(worker::found(files).await?)))
+    Ok(JoinedNode::Worker(Box::new(worker::create_worker(files).await?)))
 }
 
 /// Turns a promoted worker into a manager. Its files are written to a new directory, which then
@@ -187,18 +196,18 @@ async fn join_in(
 pub(crate) async fn promoted(
     state_dir: &Path,
     worker: &Worker,
-    place: &ManagerPlace,
+    place: &ManagerDescription,
     limits: Limits,
 ) -> Result<Manager, JoinError> {
     coffer_manager::remove_draft(state_dir)?;
     let home = home::at(state_dir).root()?;
     rollovers::copy(worker.folder(), home.folder(DRAFT)?.as_ref())?;
     let (node, addrs) = (worker.node_id(), worker.known().managers);
-    let mut tried = Err(JoinError::Answer("no manager is known"));
+    let mut tried = Err(JoinError::InvalidResponse("no manager is known"));
     for Peer { addr, .. } in addrs {
         let (folder, credentials) = (home.folder(DRAFT)?, worker.credentials()?);
         tried = match dial(worker.client()?, &addr).await {
-            Ok(channel) => take_part(folder, node, credentials, channel, place).await,
+            Ok(channel) => enroll_manager(folder, node, credentials, channel, place).await,
             Err(error) => Err(error),
         };
         if tried.is_ok() {
@@ -206,7 +215,7 @@ pub(crate) async fn promoted(
         }
     }
     let manager = Manager::start(tried?, limits).await?;
-    settle(state_dir)?;
+    commit_draft(state_dir)?;
     Ok(manager)
 }
 
@@ -221,9 +230,10 @@ pub(crate) fn demoted(
     rollovers::copy(manager.locking().folder.as_ref(), folder.as_ref())?;
     let membership = Membership { raft_id: NO_RAFT_ID, recovery_epoch: 0, ..manager.membership() };
     let managers = other_managers(manager);
-    let known = Known { own: manager.announced_address(), managers: worker::peers(&managers) };
+    let known =
+        WorkerAddresses { own: manager.announced_address(), managers: worker::peers(&managers) };
     let disk_key = DiskKey::filled(entropy::fill)?;
-    let remembered = Remembered { electors: managers.clone(), managers };
+    let remembered = TrustedManagers { electors: managers.clone(), managers };
     let files = WorkerFiles { folder, disk_key, membership, credentials, known, remembered };
     files.write()?;
     Ok(files)
@@ -249,24 +259,25 @@ fn other_managers(manager: &Manager) -> Vec<ListedManager> {
 
 /// Atomically replaces the old directory with the new one, so that a crash leaves this node in one
 /// role or the other.
-pub(crate) fn settle(state_dir: &Path) -> io::Result<()> {
+pub(crate) fn commit_draft(state_dir: &Path) -> io::Result<()> {
     home::at(state_dir).exchange(DRAFT, CLUSTER)?;
     home::at(state_dir).root()?.flush()?;
     coffer_manager::remove_draft(state_dir)
 }
 
 /// Requests a Raft seat and the data keys, and writes the manager's files.
-async fn take_part(
+async fn enroll_manager(
     folder: Arc<dyn Folder>,
     node: NodeId,
     credentials: Credentials,
     channel: Channel,
-    place: &ManagerPlace,
+    place: &ManagerDescription,
 ) -> Result<Files, JoinError> {
     let peer = PeerKeys::generate()?;
     let admitted = client::peers::admit(channel.clone(), place, peer.current.pin()).await?;
     let managers = list_managers(channel).await?;
-    let keyring = Keyring::from_keys(&admitted.keys)?.ok_or(JoinError::Answer("no data keys"))?;
+    let keyring =
+        Keyring::from_keys(&admitted.keys)?.ok_or(JoinError::InvalidResponse("no data keys"))?;
     let peer = PeerKeys { joined: admitted.membership, ..peer };
     let membership = Membership {
         cluster: admitted.cluster,
@@ -278,7 +289,7 @@ async fn take_part(
         Some(locked) => DiskKey::locked(entropy::fill, &locked.key, locked.version)?,
         None => DiskKey::filled(entropy::fill)?,
     };
-    let known = Remembered { managers, electors: Vec::new() };
+    let known = TrustedManagers { managers, electors: Vec::new() };
     let context = membership.context();
     let known = managers::to_file(&known, disk_key.expose(), &context, entropy::random());
     replace(folder.as_ref(), managers::NAME, &known)?;
@@ -294,10 +305,10 @@ async fn list_managers(channel: Channel) -> Result<Vec<ListedManager>, JoinError
 
 /// Makes first contact and obtains a certificate. A busy manager may drop a node that has no
 /// certificate yet, so this retries. A retry with the same key gets the same certificate.
-async fn introduced(
-    joining: &Joining,
+async fn obtain_certificate(
+    joining: &JoinOptions,
     digest: RootDigest,
-    own: &Fresh,
+    own: &KeyAndCsr,
 ) -> Result<((Contact, String), (Claim, String)), JoinError> {
     let attempt = async || {
         let (contact, roots) = first_contact(&joining.remote, digest).await?;
@@ -330,7 +341,7 @@ impl Tries {
         }
         self.0 += 1;
         tracing::info!(%error, "joining: retrying");
-        sleep(AGAIN).await;
+        sleep(RETRY_DELAY).await;
         Ok(())
     }
 }
@@ -366,7 +377,7 @@ impl Contact {
     /// Returns the manager's current key: the one that it first presented, or a successor signed by
     /// that key.
     async fn key_now(&self, addr: &str, tls: &Tls, cluster: ClusterId) -> KeyDigest {
-        let asker = Asker { tls, cluster };
+        let asker = ManagerPoller { tls, cluster };
         let newer = asker.ask(addr.to_owned()).await.ok().filter(|answer| {
             let (node, shown) = ((cluster.as_str(), self.node.as_str()), answer.shown.claim.key);
             rollover::follow(&[self.key], &answer.rollovers, node, shown)
@@ -378,7 +389,7 @@ impl Contact {
 /// Fetches the root bundle and checks it against the token's digest. Then verifies that the sender
 /// has a manager certificate from that root.
 async fn first_contact(addr: &str, digest: RootDigest) -> Result<(Contact, String), JoinError> {
-    let dialled = dial_shown(coffer_tls::first_contact()?, addr, ANY_MANAGER).await;
+    let dialled = dial_with_chain(coffer_tls::first_contact()?, addr, ANY_MANAGER).await;
     let (channel, by) = dialled.map_err(|error| dial_error(addr, &error))?;
     let shown = client::ca::root(channel.clone()).await?;
     // Docker's managers speak the same protocol, but only Coffer's report their clock.
@@ -394,7 +405,9 @@ async fn first_contact(addr: &str, digest: RootDigest) -> Result<(Contact, Strin
     let chain: Vec<&[u8]> = by.chain.iter().map(AsRef::as_ref).collect();
     let claim = verify_chain(&chain, &shown.roots, own)?;
     if claim.role != Role::Manager {
-        return Err(JoinError::Answer("the node at that address is a worker, not a manager"));
+        return Err(JoinError::InvalidResponse(
+            "the node at that address is a worker, not a manager",
+        ));
     }
     Ok((Contact { channel, node: claim.node, key: claim.key }, shown.roots))
 }
@@ -402,9 +415,9 @@ async fn first_contact(addr: &str, digest: RootDigest) -> Result<(Contact, Strin
 /// Requests a certificate for this node's key, and returns it with the identity in it.
 async fn certificate(
     channel: Channel,
-    joining: &Joining,
+    joining: &JoinOptions,
     roots: &str,
-    own: &Fresh,
+    own: &KeyAndCsr,
 ) -> Result<(Claim, String), JoinError> {
     let issued =
         client::ca::issue(channel, own.request.clone(), &joining.token, joining.availability)
@@ -413,7 +426,7 @@ async fn certificate(
     let chain: Vec<&[u8]> = der.iter().map(Vec::as_slice).collect();
     let claim = verify_chain(&chain, roots, clock::now().secs())?;
     if claim.node != issued.node_id || claim.key != own.public.digest() {
-        return Err(JoinError::Answer("the certificate belongs to another node"));
+        return Err(JoinError::InvalidResponse("the certificate belongs to another node"));
     }
     Ok((claim, issued.certificate))
 }

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use std::io;
 use std::time::Duration;
 
-use coffer_agent::worker::Word;
-use coffer_core::limits::{PROBE_TIMEOUT, REPORT_PATIENCE};
+use coffer_agent::worker::WorkerControl;
+use coffer_core::limits::{PEER_REPORT_TIMEOUT, PROBE_TIMEOUT};
 use coffer_core::node::membership::{Obstacle, has_majority};
 use coffer_core::node::peer_set::ProbeReply;
 use coffer_core::node::{NodeStatus, Role};
@@ -68,7 +68,7 @@ impl Daemon {
         let manager = match self.manager() {
             Ok(manager) => manager,
             Err(CallError::Worker) => {
-                self.stop_working(Word::Leave).await;
+                self.stop_worker(WorkerControl::Leave).await;
                 return self.forget_cluster().map(|()| true);
             }
             Err(CallError::Locked) if is_forced => return self.forget_cluster().map(|()| false),
@@ -149,7 +149,7 @@ async fn step_down(manager: &Manager) -> Result<bool, LeaveError> {
         }
         () = excluded(manager) => return Ok(true),
     };
-    if !is_requested && manager.consensus().standing().leader.is_none() {
+    if !is_requested && manager.consensus().raft_status().leader.is_none() {
         return Ok(false);
     }
     if is_requested && timeout(ROLE_CHANGE_TIMEOUT, excluded(manager)).await.is_ok() {
@@ -161,7 +161,7 @@ async fn step_down(manager: &Manager) -> Result<bool, LeaveError> {
 
 /// Waits until this manager is the only voter. The others may be leaving at the same time.
 async fn until_alone(manager: &Manager) {
-    while !manager.consensus().standing().is_only_voter(manager.membership().raft_id) {
+    while !manager.consensus().raft_status().is_only_voter(manager.membership().raft_id) {
         sleep(CHECK_EVERY).await;
     }
 }
@@ -190,7 +190,7 @@ async fn request_demotion(manager: &Manager) -> Result<(), LeaveError> {
     // If the demotion completes first, the node is marked down later, when it misses its
     // heartbeats.
     let down = manager.act(Action::Node(NodeAction::Report(vec![(id, NodeStatus::Down)])));
-    timeout(REPORT_PATIENCE, down).await.ok();
+    timeout(PEER_REPORT_TIMEOUT, down).await.ok();
     Ok(())
 }
 

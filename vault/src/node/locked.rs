@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use coffer_audit::Called;
+use coffer_audit::RecordedCall;
 use coffer_core::keys::unlock::{KeyTextError, UnlockKey};
 use coffer_core::limits::{LOCKED_CALLS_KEPT, UNLOCK_PAUSE};
 use coffer_manager::{Manager, ManagerError};
@@ -45,7 +45,7 @@ pub(super) struct LockedNode {
     /// one at a time.
     tried: AsyncMutex<BTreeMap<u32, Instant>>,
     /// Calls received while locked, buffered for the audit log.
-    calls: Mutex<VecDeque<Called>>,
+    calls: Mutex<VecDeque<RecordedCall>>,
 }
 
 impl LockedNode {
@@ -69,7 +69,7 @@ impl LockedNode {
         wrong.map_or(Duration::ZERO, |at| UNLOCK_PAUSE.saturating_sub(at.elapsed()))
     }
 
-    fn take_calls(&self) -> VecDeque<Called> {
+    fn take_calls(&self) -> VecDeque<RecordedCall> {
         std::mem::take(&mut *self.calls.lock())
     }
 }
@@ -77,7 +77,7 @@ impl LockedNode {
 impl Daemon {
     /// Records a call in the audit log. A locked manager buffers the most recent calls, and a node
     /// outside a cluster has no audit log.
-    pub(crate) fn record_call(&self, called: Called) {
+    pub(crate) fn record_call(&self, called: RecordedCall) {
         // Check while holding the mutex, because `unlock` clears the flag before it drains the
         // buffer.
         let mut calls = self.locked.calls.lock();

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use coffer_os::address::{self, DEFAULT_LISTEN};
 use coffer_os::port_holder::port_holder;
 use coffer_os::simulation::{self, Port};
-use coffer_raft::Door;
+use coffer_raft::RpcHandler;
 use coffer_storage::{folder, home};
 use coffer_tls::Tls;
 use futures_util::future::BoxFuture;
@@ -17,7 +17,7 @@ use super::{Daemon, InitError};
 /// The default port, which a Docker Swarm on the same machine also uses.
 const SWARM_PORT: u16 = 2377;
 /// The file in the state directory with the listen address that was chosen at init or join.
-const CHOSEN: &str = "listen-addr";
+const LISTEN_ADDR_FILE: &str = "listen-addr";
 /// The fallback listen address when Docker Swarm has the default port.
 const SECOND_LISTEN: SocketAddr = SocketAddr::new(DEFAULT_LISTEN.ip(), SWARM_PORT + 1);
 
@@ -32,7 +32,7 @@ pub struct Addresses<'a> {
 /// this module does not depend on the API.
 pub type ServeNodes = fn(
     NodePort,
-    (Arc<Tls>, Door),
+    (Arc<Tls>, RpcHandler),
     Arc<Daemon>,
     BoxFuture<'static, ()>,
 ) -> BoxFuture<'static, Result<(), tonic::transport::Error>>;
@@ -75,7 +75,7 @@ impl Daemon {
         &self,
         addresses: Addresses<'_>,
     ) -> Result<(NodePort, String), InitError> {
-        let mut chosen = address::chosen(addresses.listen, self.config.listen)?;
+        let mut chosen = address::listen_override(addresses.listen, self.config.listen)?;
         let mut port = NodePort::bind(chosen.unwrap_or(self.config.listen)).await;
         let is_taken = port.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::AddrInUse);
         if is_taken && chosen.is_none() && self.may_use_second_port(addresses.advertise) {
@@ -131,11 +131,13 @@ impl Daemon {
         if self.config.listen != DEFAULT_LISTEN {
             return Ok(self.config.listen);
         }
-        let path = self.config.state_dir.join(CHOSEN);
-        match home::at(&self.config.state_dir).root()?.read(CHOSEN) {
+        let path = self.config.state_dir.join(LISTEN_ADDR_FILE);
+        match home::at(&self.config.state_dir).root()?.read(LISTEN_ADDR_FILE) {
             Ok(bytes) => String::from_utf8_lossy(&bytes).trim_end().parse().map_err(|_| {
                 let path = path.display();
-                io::Error::other(format!("{path} does not contain a valid IP:PORT: correct or remove it"))
+                io::Error::other(format!(
+                    "{path} does not contain a valid IP:PORT: correct or remove it"
+                ))
             }),
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(DEFAULT_LISTEN),
             Err(error) => Err(error),
@@ -144,12 +146,13 @@ impl Daemon {
 
     async fn keep_listen_addr(&self, port: &NodePort) -> io::Result<()> {
         let (home, line) = (home::at(&self.config.state_dir), format!("{}\n", port.local_addr()?));
-        let write = move || folder::replace(home.root()?.as_ref(), CHOSEN, line.as_bytes());
+        let write =
+            move || folder::replace(home.root()?.as_ref(), LISTEN_ADDR_FILE, line.as_bytes());
         simulation::blocking(write).await?
     }
 
     pub(super) fn forget_listen_addr(&self) -> io::Result<()> {
-        match home::at(&self.config.state_dir).root()?.remove(CHOSEN) {
+        match home::at(&self.config.state_dir).root()?.remove(LISTEN_ADDR_FILE) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
             Err(_) | Ok(()) => Ok(()),
         }

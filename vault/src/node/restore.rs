@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use coffer_manager::recovery::backup::{Contents, Header};
-use coffer_manager::{Founding, Locked, recovery};
+use coffer_manager::{ClusterInitOptions, Locked, recovery};
 
 use super::{Daemon, InitError};
 
 /// The result of restoring a cluster.
-pub struct Restored {
+pub struct RestoredCluster {
     /// The backup's header.
     pub header: Header,
     pub node_id: coffer_core::id::NodeId,
@@ -23,18 +23,22 @@ impl Daemon {
         &self,
         contents: Contents,
         advertise: &str,
-    ) -> Result<Restored, InitError> {
+    ) -> Result<RestoredCluster, InitError> {
         let _alone = self.founding.lock().await;
         if self.manager().is_ok() {
             return Err(InitError::Exists);
         }
-        if self.refuse_second().is_ok() {
+        if self.require_no_cluster().is_ok() {
             // A failed join may have saved a listen address.
             self.forget_listen_addr().map_err(InitError::Port)?;
         }
         let header = contents.header;
         let (port, addr) = self.node_port(advertise).await?;
-        let founding = Founding { hostname: coffer_os::hostname(), addr, ..Founding::default() };
+        let founding = ClusterInitOptions {
+            hostname: coffer_os::hostname(),
+            addr,
+            ..ClusterInitOptions::default()
+        };
         let limits = self.config.limits.clone();
         let restoring =
             recovery::restore::restore(&self.config.state_dir, contents, founding, limits);
@@ -43,6 +47,6 @@ impl Daemon {
         let (node_id, recovery_epoch) = (manager.node_id(), manager.membership().recovery_epoch);
         tracing::info!(node = %node_id, cluster = %header.cluster, "cluster restored from a backup");
         self.start_manager(Arc::clone(&manager), port).await;
-        Ok(Restored { header, node_id, recovery_epoch, locked })
+        Ok(RestoredCluster { header, node_id, recovery_epoch, locked })
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use coffer_agent::volumes::Volumes;
-use coffer_agent::{AgentHandle, Budget, HandedOverTask, Seat, Setup};
+use coffer_agent::{AgentHandle, AgentSetup, Budget, HandedOverTask, RoleHandle};
 use coffer_runner::Engine;
 
 use super::Daemon;
@@ -18,7 +18,7 @@ pub(super) enum Tasks {
 
 impl Daemon {
     /// Returns the agent's configuration, which is the same in both roles.
-    fn setup(&self) -> Setup {
+    fn setup(&self) -> AgentSetup {
         let mut hide = vec![];
         if self.config.is_rootless {
             // In rootless mode, tasks run as the daemon's user, so they could otherwise read both
@@ -26,7 +26,7 @@ impl Daemon {
             hide.extend(self.config.confiner.mounts());
             hide.extend([self.config.state_dir.clone(), self.config.run_dir.clone()]);
         }
-        Setup {
+        AgentSetup {
             delivery: Arc::clone(&self.delivery),
             logs: self.logs.clone(),
             budget: Budget::new(self.config.task_data_bytes),
@@ -49,9 +49,9 @@ impl Daemon {
     }
 
     /// Starts the agent, or switches the running agent to this node's new role.
-    pub(super) fn seat_agent(&self, seat: Seat) {
+    pub(super) fn seat_agent(&self, seat: RoleHandle) {
         match &mut *self.agent.lock() {
-            Some(agent) => agent.set_seat(Some(seat)),
+            Some(agent) => agent.set_role(Some(seat)),
             none @ None => {
                 *none = Some(AgentHandle::start(&self.tasks, seat, self.setup(), self.held()));
             }
@@ -64,7 +64,7 @@ impl Daemon {
         if let Some(agent) = stopping {
             agent.stop().await;
         } else if let Some(agent) = &*self.agent.lock() {
-            agent.set_seat(None);
+            agent.set_role(None);
         }
     }
 

@@ -67,7 +67,7 @@ struct Lock {
 }
 
 /// A pending change, which must be written to disk before it is applied.
-pub struct Change {
+pub struct DiskKeyChange {
     /// The new contents of the file.
     pub file: Zeroizing<Vec<u8>>,
     next: Option<Box<Generations>>,
@@ -178,17 +178,21 @@ impl DiskKey {
         under: Option<(&UnlockKey, u32)>,
         fill_next: Fill<'_>,
         nonces: Nonces<'_>,
-    ) -> Result<Change, GuardError> {
+    ) -> Result<DiskKeyChange, GuardError> {
         let lock = under.map(|(key, version)| Lock::new(key, version)).transpose()?;
         let first_kept = self.first_kept();
         let has_room = self.newest() + 1 - first_kept < usize::from(DISK_KEYS_MAX);
         let next = fill_next.filter(|_| has_room).map(Generations::new).transpose()?;
         let file = self.file(next.as_ref(), first_kept, lock.as_ref(), nonces);
-        Ok(Change { file, next: next.map(Box::new), first_kept, lock })
+        Ok(DiskKeyChange { file, next: next.map(Box::new), first_kept, lock })
     }
 
     /// Prepares to remove the generations before `first` from the file.
-    pub fn without_before(&self, first: usize, nonces: Nonces<'_>) -> Result<Change, GuardError> {
+    pub fn without_before(
+        &self,
+        first: usize,
+        nonces: Nonces<'_>,
+    ) -> Result<DiskKeyChange, GuardError> {
         let first_kept = first.clamp(self.first_kept(), self.newest());
         let lock = self.lock.lock();
         let copied = |lock: &Lock| {
@@ -197,11 +201,11 @@ impl DiskKey {
         };
         let copied = lock.as_ref().map(copied).transpose()?;
         let file = self.file(None, first_kept, lock.as_ref(), nonces);
-        Ok(Change { file, next: None, first_kept, lock: copied })
+        Ok(DiskKeyChange { file, next: None, first_kept, lock: copied })
     }
 
     /// Applies a change after its file has been written to disk.
-    pub fn take(&self, change: Change) {
+    pub fn take(&self, change: DiskKeyChange) {
         if let Some(next) = change.next {
             let newest = self.keys.iter().last().expect("there is always at least one key");
             assert!(newest.next.set(next).is_ok(), "disk key changes must not overlap");

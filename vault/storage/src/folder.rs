@@ -63,7 +63,7 @@ pub trait StoredFile: Send + Sync {
     }
     /// Frees the disk space after `offset`. The file keeps its length, and that range reads as
     /// zeros. Does nothing if the file system does not support this.
-    fn free_behind(&self, _offset: u64) {}
+    fn free_after(&self, _offset: u64) {}
 }
 
 /// A sequential reader for a file in a `Folder`.
@@ -235,7 +235,7 @@ impl StoredFile for RealFile {
         Ok(())
     }
 
-    fn free_behind(&self, offset: u64) {
+    fn free_after(&self, offset: u64) {
         let Ok(known) = self.0.metadata() else { return };
         // The space was usually freed at an earlier start.
         if known.blocks().saturating_mul(BLOCK_BYTES) > offset && known.len() > offset {

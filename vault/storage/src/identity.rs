@@ -6,11 +6,11 @@
 use coffer_pki::Credentials;
 use zeroize::Zeroizing;
 
-use super::seal::{FileError, Form, join_parts, open_file, seal_file, split_parts};
+use super::seal::{FileError, FileFormat, join_parts, open_file, seal_file, split_parts};
 
 /// The file name in the cluster directory.
 pub const NAME: &str = "identity";
-const FORM: Form = Form { magic: b"COFFIDN1", version: 1 };
+const FORM: FileFormat = FileFormat { magic: b"COFFIDN1", version: 1 };
 
 /// Encodes and seals the file. The nonce must be random.
 pub fn to_file(credentials: &Credentials, disk_key: &[u8; 32], nonce: [u8; 24]) -> Vec<u8> {

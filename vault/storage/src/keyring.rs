@@ -11,18 +11,18 @@ use coffer_memory::{GuardError, Guarded};
 use ring::hmac;
 use zeroize::Zeroizing;
 
-use super::seal::{FileError, Form, array, open_file, seal_file};
+use super::seal::{FileError, FileFormat, array, open_file, seal_file};
 
 /// Copies of data keys by epoch, for transfer between managers.
-pub type Carried = BTreeMap<Epoch, Zeroizing<[u8; KEY_BYTES]>>;
+pub type ExportedKeys = BTreeMap<Epoch, Zeroizing<[u8; KEY_BYTES]>>;
 
 /// The file name in the cluster directory.
 pub const NAME: &str = "keyring";
-const FORM: Form = Form { magic: b"COFFRNG1", version: 1 };
+const FORM: FileFormat = FileFormat { magic: b"COFFRNG1", version: 1 };
 const ENTRY_BYTES: usize = 4 + KEY_BYTES;
 
 /// An epoch that no key has, so values sealed under it are rejected.
-const NEVER: Epoch = Epoch(0);
+const INVALID_EPOCH: Epoch = Epoch(0);
 /// The furthest that 16 unfinished rotations can advance beyond the epoch in use.
 const LEAD_MAX: u32 = 16 << u16::BITS;
 /// The label that is hashed together with the epoch in a key's digest.
@@ -85,7 +85,7 @@ impl Keyring {
     }
 
     /// Builds a keyring from another manager's keys. Returns `None` if there are none.
-    pub fn from_keys(keys: &Carried) -> Result<Option<Self>, GuardError> {
+    pub fn from_keys(keys: &ExportedKeys) -> Result<Option<Self>, GuardError> {
         let mut taken = Vec::with_capacity(keys.len());
         for (epoch, key) in keys {
             let guarded = Guarded::filled(KEY_BYTES, |bytes| bytes.copy_from_slice(&**key))?;
@@ -115,7 +115,7 @@ impl Keyring {
         let known = self.keys.iter().rfind(|(known, _)| *known <= epoch && is_meant(*known));
         let first = || self.keys.first().expect("a keyring is never empty");
         let (known, key) = known.unwrap_or_else(first);
-        let epoch = if is_meant(*known) { *known } else { NEVER };
+        let epoch = if is_meant(*known) { *known } else { INVALID_EPOCH };
         DataKey { epoch, bytes: exposed(key) }
     }
 
@@ -278,7 +278,7 @@ mod tests {
         assert_eq!(ring.in_use(meant).epoch, Epoch(6));
         // Sealing falls back to an older epoch, which is rejected.
         assert_eq!(other.in_use(meant).epoch, Epoch(1));
-        assert_eq!(other.without_before(Epoch(6)).in_use(meant).epoch, NEVER);
+        assert_eq!(other.without_before(Epoch(6)).in_use(meant).epoch, INVALID_EPOCH);
         let mended = other.with_other(Epoch(6), &[2; KEY_BYTES]).unwrap();
         assert_eq!(mended.in_use(meant).epoch, Epoch(6));
         assert_eq!(mended.epochs().collect::<Vec<_>>(), [Epoch(1), Epoch(6)]);

@@ -14,7 +14,7 @@ use zeroize::Zeroizing;
 use super::diskkey::DiskKey;
 use super::folder::{Folder, replace, replace_and_wipe};
 use super::keyring::{self, Keyring};
-use crate::keyring::Carried;
+use crate::keyring::ExportedKeys;
 
 /// An error from changing the keyring.
 #[derive(Debug, thiserror::Error)]
@@ -67,12 +67,12 @@ impl Keys {
         let epoch = self.ring().next_epoch(in_use, skip).ok_or(KeyChangeError::Exhausted)?;
         let ring = self.ring().with_key(epoch, entropy::fill)?;
         let digest = keyring::digest_of(ring.key(epoch).expect("it was just added"));
-        self.keep(ring)?;
+        self.persist(ring)?;
         Ok((epoch, digest))
     }
 
     /// Returns copies of all keys, to send to another manager.
-    pub fn carried(&self) -> Carried {
+    pub fn carried(&self) -> ExportedKeys {
         let carried = self.copies();
         wipe_stack();
         carried
@@ -81,7 +81,7 @@ impl Keys {
     /// Must not be inlined, because each copy passes through the stack and `wipe_stack` cannot wipe
     /// its caller's own frame.
     #[inline(never)]
-    fn copies(&self) -> Carried {
+    fn copies(&self) -> ExportedKeys {
         let ring = self.ring();
         let keys = ring.epochs().filter_map(|epoch| ring.key(epoch));
         keys.map(|key| (key.epoch, Zeroizing::new(*key.bytes))).collect()
@@ -89,9 +89,9 @@ impl Keys {
 
     /// Imports the key with the given epoch and digest from another manager's keys, replacing any
     /// local key for that epoch. Returns whether it was found.
-    pub fn take_meant(
+    pub fn import_matching(
         &self,
-        keys: &Carried,
+        keys: &ExportedKeys,
         (epoch, digest): (Epoch, Option<KeyDigest>),
     ) -> Result<bool, KeyChangeError> {
         let _changing = self.changing.lock();
@@ -99,14 +99,14 @@ impl Keys {
             digest.is_none_or(|digest| keyring::digest_of(DataKey { epoch, bytes }) == digest)
         };
         let Some(key) = keys.get(&epoch).filter(is_meant) else { return Ok(false) };
-        self.keep(self.ring().with_other(epoch, key)?)?;
+        self.persist(self.ring().with_other(epoch, key)?)?;
         Ok(true)
     }
 
     /// Adds the leader's keys, and flushes them before returning. Keys that were destroyed locally
     /// are not restored. If two leaders chose the same epoch, the sender's key wins, unless the
     /// epoch is `in_use` or older.
-    pub fn take(&self, keys: &Carried, in_use: Epoch) -> Result<(), KeyChangeError> {
+    pub fn take(&self, keys: &ExportedKeys, in_use: Epoch) -> Result<(), KeyChangeError> {
         let _changing = self.changing.lock();
         let ring = self.ring();
         let oldest = ring.epochs().next();
@@ -116,24 +116,24 @@ impl Keys {
                 changed = Some(changed.as_ref().unwrap_or(&ring).with_other(*epoch, key)?);
             }
         }
-        changed.map_or(Ok(()), |ring| self.keep(ring))
+        changed.map_or(Ok(()), |ring| self.persist(ring))
     }
 
     /// Destroys the keys before `epoch`. No value may still be sealed under them.
     pub fn drop_before(&self, epoch: Epoch) -> Result<(), KeyChangeError> {
         let _changing = self.changing.lock();
         let ring = self.ring().without_before(epoch);
-        self.keep(ring)
+        self.persist(ring)
     }
 
     /// Rewrites the keyring file under the newest disk key.
-    pub fn write_again(&self) -> Result<(), KeyChangeError> {
+    pub fn rewrite(&self) -> Result<(), KeyChangeError> {
         let _changing = self.changing.lock();
         let file = self.ring().to_file(self.disk_key.expose(), &self.context, entropy::random());
         Ok(replace_and_wipe(self.folder.as_ref(), keyring::NAME, &file)?)
     }
 
-    fn keep(&self, ring: Keyring) -> Result<(), KeyChangeError> {
+    fn persist(&self, ring: Keyring) -> Result<(), KeyChangeError> {
         let file = ring.to_file(self.disk_key.expose(), &self.context, entropy::random());
         #[cfg(debug_assertions)]
         let is_kept = !planted::on(Bug::EpochLostAtRestart);
@@ -163,17 +163,23 @@ mod tests {
         let keys = Keys::new(own, Arc::new(folder), Arc::clone(&disk_key), Vec::new());
         let theirs = ring.with_key(Epoch(2), |key| key.fill(3)).unwrap();
         let meant = (Epoch(2), Some(keyring::digest_of(theirs.newest())));
-        let carried = |bytes: [u8; 2]| -> Carried {
+        let carried = |bytes: [u8; 2]| -> ExportedKeys {
             let keys = [(Epoch(1), bytes[0]), (Epoch(2), bytes[1])];
             keys.map(|(epoch, byte)| (epoch, Zeroizing::new([byte; KEY_BYTES]))).into()
         };
         keys.take(&carried([1, 3]), Epoch(2)).unwrap();
         assert!(!keys.ring().has(meant), "a key in use is replaced only if the digest matches");
-        assert!(!keys.take_meant(&carried([1, 2]), meant).unwrap(), "a peer with the same wrong key cannot help");
-        assert!(keys.take_meant(&carried([1, 3]), meant).unwrap());
+        assert!(
+            !keys.import_matching(&carried([1, 2]), meant).unwrap(),
+            "a peer with the same wrong key cannot help"
+        );
+        assert!(keys.import_matching(&carried([1, 3]), meant).unwrap());
         assert!(keys.ring().has(meant));
         let file = std::fs::read(home.path().join(keyring::NAME)).unwrap();
-        assert!(Keyring::parse(disk_key.expose(), &[], &file).unwrap().has(meant), "the key is also on disk");
+        assert!(
+            Keyring::parse(disk_key.expose(), &[], &file).unwrap().has(meant),
+            "the key is also on disk"
+        );
         keys.take(&carried([1, 2]), Epoch(1)).unwrap();
         assert!(!keys.ring().has(meant), "before it is in use, the sender's key wins");
         keys.drop_before(Epoch(2)).unwrap();

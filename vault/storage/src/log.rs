@@ -40,14 +40,14 @@ pub struct Options {
 
 /// A log's storage location.
 #[derive(Clone)]
-pub struct Place {
+pub struct LogLocation {
     /// The directory with the segments.
     pub folder: Arc<dyn Folder>,
     /// Stored outside the segment directory, so that restoring an older copy of it is detected.
     pub mark: MarkFile,
 }
 
-impl<F: Folder + 'static> From<Arc<F>> for Place {
+impl<F: Folder + 'static> From<Arc<F>> for LogLocation {
     /// Stores the mark next to the segments, for logs that have only one directory.
     fn from(folder: Arc<F>) -> Self {
         let folder: Arc<dyn Folder> = folder;
@@ -56,7 +56,7 @@ impl<F: Folder + 'static> From<Arc<F>> for Place {
 }
 
 /// A callback for each entry that is read, including entries that were later purged or truncated.
-pub type Visit<'a> = &'a mut dyn FnMut(Position, &[u8]);
+pub type EntryVisitor<'a> = &'a mut dyn FnMut(Position, &[u8]);
 
 impl Default for Options {
     fn default() -> Self {
@@ -71,18 +71,18 @@ impl Default for Options {
 /// `entropy` provides 32 random bytes for each segment. If the disk fails, `fault` is called once
 /// on the writer's thread, and nothing is acknowledged after that.
 pub fn open(
-    place: impl Into<Place>,
+    place: impl Into<LogLocation>,
     key: LogKey,
     options: Options,
     entropy: Box<dyn FnMut() -> [u8; 32] + Send>,
     fault: Box<dyn FnOnce(Fault) + Send>,
 ) -> Result<(Recovered, LogWriter), LogError> {
     let pulse = Pulse::default();
-    open_with(place.into(), key, options, Chance { entropy, fault, pulse }, &mut |_, _| {})
+    open_with(place.into(), key, options, WriterHooks { entropy, fault, pulse }, &mut |_, _| {})
 }
 
 /// The writer's external dependencies, other than its directory.
-pub struct Chance {
+pub struct WriterHooks {
     pub entropy: Box<dyn FnMut() -> [u8; 32] + Send>,
     pub fault: Box<dyn FnOnce(Fault) + Send>,
     /// Shows when the writer is waiting for the disk.
@@ -92,18 +92,18 @@ pub struct Chance {
 /// Like `open`, but passes each entry to `visit` as it is read, so that they need not all be in
 /// memory at once.
 pub fn open_with(
-    place: Place,
+    place: LogLocation,
     key: LogKey,
     options: Options,
-    chance: Chance,
-    visit: Visit<'_>,
+    hooks: WriterHooks,
+    visit: EntryVisitor<'_>,
 ) -> Result<(Recovered, LogWriter), LogError> {
-    let Chance { mut entropy, fault, pulse } = chance;
+    let WriterHooks { mut entropy, fault, pulse } = hooks;
     let (recovered, tail) = recover::recover(&place, &key, options.keep_bytes, visit)?;
     let mark = place.mark.renew(&key, tail.last_number, entropy());
     let mark = mark.map_err(|source| error::io_error("marking", &place.mark.name, source))?;
     let folder = place.folder;
-    let start = writer::Start { folder, key, options, entropy, fault, tail, mark, pulse };
+    let start = writer::WriterSetup { folder, key, options, entropy, fault, tail, mark, pulse };
     Ok((recovered, LogWriter::start(start)?))
 }
 
@@ -121,7 +121,7 @@ pub fn verify(
 pub fn read_all(
     folder: &dyn Folder,
     key: &LogKey,
-    visit: Visit<'_>,
+    visit: EntryVisitor<'_>,
     is_wanted: &dyn Fn() -> bool,
 ) -> Result<Recovered, LogError> {
     recover::read(folder, key, 0, visit, is_wanted).map(|read| read.recovered)

@@ -7,19 +7,19 @@
 //! | keys, 32 each` for each manager.
 
 use coffer_core::id::NodeId;
-use coffer_core::node::manager_list::{ListedManager, Remembered};
+use coffer_core::node::manager_list::{ListedManager, TrustedManagers};
 use coffer_core::node::{KEY_DIGEST_BYTES, KeyPin};
 
-use super::seal::{FileError, Form, open_file, seal_file};
+use super::seal::{FileError, FileFormat, open_file, seal_file};
 
 /// The file name in the cluster directory.
 pub const NAME: &str = "managers";
-const FORM: Form = Form { magic: b"COFFMGR1", version: 1 };
+const FORM: FileFormat = FileFormat { magic: b"COFFMGR1", version: 1 };
 const ID_BYTES: usize = 25;
 
 /// Encodes and seals the file. The nonce must be random.
 pub fn to_file(
-    remembered: &Remembered,
+    remembered: &TrustedManagers,
     disk_key: &[u8; 32],
     context: &[u8],
     nonce: [u8; 24],
@@ -39,7 +39,8 @@ pub(super) fn put_list(body: &mut Vec<u8>, list: &[ListedManager]) {
 }
 
 fn put(body: &mut Vec<u8>, manager: &ListedManager) {
-    let short = |length: usize| u8::try_from(length).expect("address lengths and key counts fit in a byte");
+    let short =
+        |length: usize| u8::try_from(length).expect("address lengths and key counts fit in a byte");
     body.extend_from_slice(manager.id.as_str().as_bytes());
     body.extend_from_slice(&manager.raft_id.to_le_bytes());
     body.push(short(manager.addr.len()));
@@ -49,13 +50,17 @@ fn put(body: &mut Vec<u8>, manager: &ListedManager) {
 }
 
 /// Decrypts and parses the file.
-pub fn parse(disk_key: &[u8; 32], context: &[u8], file: &[u8]) -> Result<Remembered, FileError> {
+pub fn parse(
+    disk_key: &[u8; 32],
+    context: &[u8],
+    file: &[u8],
+) -> Result<TrustedManagers, FileError> {
     let body = open_file(NAME, FORM, disk_key, context, file)?;
     let mut rest = body.as_slice();
     let lists = (list(&mut rest), list(&mut rest));
     match lists {
         (Some(managers), Some(electors)) if rest.is_empty() => {
-            Ok(Remembered { managers, electors })
+            Ok(TrustedManagers { managers, electors })
         }
         _ => Err(FileError::Content { file: NAME, offset: 40 }),
     }
@@ -101,7 +106,7 @@ mod tests {
             keys: keys.iter().map(|key| KeyPin([*key; 32])).collect(),
         };
         let managers = vec![manager(1, &[1, 2]), manager(2, &[])];
-        let known = Remembered { managers, electors: vec![manager(3, &[3])] };
+        let known = TrustedManagers { managers, electors: vec![manager(3, &[3])] };
         let file = to_file(&known, &[1; 32], b"node", [2; 24]);
         coffer_testkit::assert_golden("managers", &file);
         assert_eq!(parse(&[1; 32], b"node", &file).as_ref(), Ok(&known));

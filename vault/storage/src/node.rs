@@ -4,11 +4,11 @@
 
 use coffer_core::id::{ClusterId, NodeId};
 
-use super::seal::{FileError, Form, array, open_file, seal_file};
+use super::seal::{FileError, FileFormat, array, open_file, seal_file};
 
 /// The file name in the cluster directory.
 pub const NAME: &str = "node";
-const FORM: Form = Form { magic: b"COFFNOD1", version: 1 };
+const FORM: FileFormat = FileFormat { magic: b"COFFNOD1", version: 1 };
 const BODY_BYTES: usize = 25 + 25 + 8 + 4;
 
 /// This manager's identity in its cluster.

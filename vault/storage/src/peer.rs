@@ -13,12 +13,12 @@ use coffer_pki::rollover::{ROLLOVERS_MAX, Rollover};
 use zeroize::Zeroizing;
 
 use super::node::Membership;
-use super::seal::{FileError, Form, join_parts, open_file, seal_file, split_parts};
+use super::seal::{FileError, FileFormat, join_parts, open_file, seal_file, split_parts};
 use super::{managers, rollovers};
 
 /// The file name in the cluster directory.
 pub const NAME: &str = "peer";
-const FORM: Form = Form { magic: b"COFFPER1", version: 1 };
+const FORM: FileFormat = FileFormat { magic: b"COFFPER1", version: 1 };
 
 /// A private key for the peer link.
 pub struct PeerKey {

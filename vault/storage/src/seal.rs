@@ -16,7 +16,7 @@ const TAG_BYTES: usize = 16;
 
 /// A file type's magic number, and the format version that this program reads and writes.
 #[derive(Clone, Copy)]
-pub struct Form {
+pub struct FileFormat {
     pub magic: &'static [u8; 8],
     pub version: u16,
 }
@@ -28,7 +28,9 @@ pub enum FileError {
     TooShort { file: &'static str, length: usize },
     #[error("{file}: offset 0: wrong file type")]
     OtherMagic { file: &'static str },
-    #[error("{file}: offset 8: format version {found} is not supported; this program reads up to {known}")]
+    #[error(
+        "{file}: offset 8: format version {found} is not supported; this program reads up to {known}"
+    )]
     OtherVersion { file: &'static str, found: u16, known: u16 },
     #[error("{file}: offset {offset}: invalid length or reserved bytes")]
     Length { file: &'static str, offset: usize },
@@ -63,7 +65,7 @@ pub(super) fn split_parts<const COUNT: usize>(mut body: &[u8]) -> Option<[&[u8];
 
 /// Seals a body into the bytes of a file. The nonce must be random.
 pub(crate) fn seal_file(
-    form: Form,
+    form: FileFormat,
     key: &[u8; 32],
     nonce: [u8; NONCE_BYTES],
     context: &[u8],
@@ -96,7 +98,7 @@ fn encrypt(key: &[u8; 32], nonce: [u8; NONCE_BYTES], data: &[u8], body: &mut [u8
 /// Decrypts a sealed file. `name` is used in errors.
 pub(crate) fn open_file(
     name: &'static str,
-    form: Form,
+    form: FileFormat,
     key: &[u8; 32],
     context: &[u8],
     file: &[u8],
@@ -130,7 +132,11 @@ fn decrypt(
 }
 
 /// Validates the header, and returns the ciphertext between the nonce and the tag.
-fn checked_body<'a>(name: &'static str, form: Form, file: &'a [u8]) -> Result<&'a [u8], FileError> {
+fn checked_body<'a>(
+    name: &'static str,
+    form: FileFormat,
+    file: &'a [u8],
+) -> Result<&'a [u8], FileError> {
     let frame = HEAD_BYTES + NONCE_BYTES + TAG_BYTES;
     if file.len() < frame {
         return Err(FileError::TooShort { file: name, length: file.len() });
@@ -161,7 +167,7 @@ pub fn array<const N: usize>(bytes: &[u8], at: usize) -> [u8; N] {
 mod tests {
     use super::*;
 
-    const FORM: Form = Form { magic: b"COFFTEST", version: 1 };
+    const FORM: FileFormat = FileFormat { magic: b"COFFTEST", version: 1 };
 
     fn open(file: &[u8]) -> Result<Vec<u8>, FileError> {
         open_file("test", FORM, &[1; 32], b"here", file).map(|body| body.to_vec())

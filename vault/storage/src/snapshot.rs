@@ -41,7 +41,9 @@ const READ_BYTES: usize = 256 << 10;
 pub enum SnapshotError {
     #[error("{file}: offset 0: not a snapshot")]
     NotASnapshot { file: String },
-    #[error("{file}: offset 8: format version {found} is not supported; this program reads version {VERSION}")]
+    #[error(
+        "{file}: offset 8: format version {found} is not supported; this program reads version {VERSION}"
+    )]
     Version { file: String, found: u16 },
     #[error(
         "{file}: offset 12: sealed under epoch {epoch}, which this node's keyring does not have"

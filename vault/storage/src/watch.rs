@@ -17,7 +17,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 
 /// The number of checks per hang timeout.
-const LOOKS: u32 = 4;
+const CHECKS_PER_TIMEOUT: u32 = 4;
 
 /// A record of whether a writer has a disk operation in progress, and since when. Clones share
 /// state.
@@ -70,7 +70,7 @@ impl Drop for Busy<'_> {
 /// The disk's responsiveness.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DiskState {
-    Answers,
+    Responsive,
     /// An operation started at `since` has not returned. New writes are rejected.
     Hangs {
         since: Instant,
@@ -79,14 +79,14 @@ pub enum DiskState {
 
 /// The timeouts for disk operations.
 #[derive(Clone, Copy, Debug)]
-pub struct Patience {
+pub struct DiskTimeouts {
     /// The time after which the disk is considered hung.
     pub hangs_after: Duration,
     /// The time after which the disk is considered lost.
     pub lost_after: Duration,
 }
 
-impl Default for Patience {
+impl Default for DiskTimeouts {
     fn default() -> Self {
         Self { hangs_after: DISK_HANGS_AFTER, lost_after: DISK_LOST_AFTER }
     }
@@ -106,22 +106,23 @@ impl DiskWatch {
     /// most once.
     pub fn start(
         writers: Vec<(&'static str, Pulse)>,
-        patience: Patience,
+        timeouts: DiskTimeouts,
         lost: Box<dyn FnOnce(&'static str, Duration) + Send>,
     ) -> std::io::Result<Self> {
-        let (told, state) = watch::channel(DiskState::Answers);
+        let (state_sender, state) = watch::channel(DiskState::Responsive);
         let (stop, stopped) = mpsc::channel();
-        let watching = Watching { writers: writers.clone(), patience, told, lost: Some(lost) };
-        let hangs_after = patience.hangs_after;
-        let every = hangs_after / LOOKS;
+        let watching =
+            Monitor { writers: writers.clone(), timeouts, state_sender, lost: Some(lost) };
+        let hangs_after = timeouts.hangs_after;
+        let every = hangs_after / CHECKS_PER_TIMEOUT;
         if simulation::simulation().is_some() {
-            tokio::spawn(watch_in_turns(watching, every, stopped));
+            tokio::spawn(watch_simulated(watching, every, stopped));
             return Ok(Self { state, stop: Some(stop), thread: None, writers, hangs_after });
         }
         let mut watching = watching;
         let run = move || {
             while stopped.recv_timeout(every) == Err(RecvTimeoutError::Timeout) {
-                watching.look();
+                watching.check();
             }
         };
         let thread = std::thread::Builder::new().name("disk-watch".into()).spawn(run)?;
@@ -134,7 +135,7 @@ impl DiskWatch {
         let since = self.writers.iter().filter_map(|(_, pulse)| pulse.since()).min();
         match since.filter(|since| since.elapsed() >= self.hangs_after) {
             Some(since) => DiskState::Hangs { since },
-            None => DiskState::Answers,
+            None => DiskState::Responsive,
         }
     }
 
@@ -160,45 +161,45 @@ impl Drop for DiskWatch {
 }
 
 /// Runs the monitor as an async task, for the single-threaded simulation.
-async fn watch_in_turns(mut watching: Watching, every: Duration, stopped: Receiver<()>) {
+async fn watch_simulated(mut watching: Monitor, every: Duration, stopped: Receiver<()>) {
     while stopped.try_recv() == Err(TryRecvError::Empty) {
         sleep(every).await;
-        watching.look();
+        watching.check();
     }
 }
 
-struct Watching {
+struct Monitor {
     writers: Vec<(&'static str, Pulse)>,
-    patience: Patience,
-    told: watch::Sender<DiskState>,
+    timeouts: DiskTimeouts,
+    state_sender: watch::Sender<DiskState>,
     lost: Option<Box<dyn FnOnce(&'static str, Duration) + Send>>,
 }
 
-impl Watching {
-    fn look(&mut self) {
+impl Monitor {
+    fn check(&mut self) {
         let busy = self.writers.iter().filter_map(|(name, pulse)| Some((pulse.since()?, *name)));
-        let Some((since, name)) = busy.min() else { return self.answers() };
+        let Some((since, name)) = busy.min() else { return self.mark_responsive() };
         let took = since.elapsed();
-        if took < self.patience.hangs_after {
-            return self.answers();
+        if took < self.timeouts.hangs_after {
+            return self.mark_responsive();
         }
         let state = DiskState::Hangs { since };
-        if self.told.send_replace(state) != state {
+        if self.state_sender.send_replace(state) != state {
             tracing::warn!(
                 files = name,
                 "the disk has not responded for {} ms: new writes are rejected until it does",
                 took.as_millis()
             );
         }
-        if took >= self.patience.lost_after
+        if took >= self.timeouts.lost_after
             && let Some(lost) = self.lost.take()
         {
             lost(name, took);
         }
     }
 
-    fn answers(&self) {
-        if let DiskState::Hangs { since } = self.told.send_replace(DiskState::Answers) {
+    fn mark_responsive(&self) {
+        if let DiskState::Hangs { since } = self.state_sender.send_replace(DiskState::Responsive) {
             let took = since.elapsed();
             tracing::warn!("the disk is responding again, after at most {} ms", took.as_millis());
         }

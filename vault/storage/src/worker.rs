@@ -4,11 +4,11 @@
 //! The file body is the worker's address, a u16 count, and each manager's node ID and address. Each
 //! string is encoded as `length u16 | bytes`.
 
-use super::seal::{FileError, Form, open_file, seal_file};
+use super::seal::{FileError, FileFormat, open_file, seal_file};
 
 /// The file name in the cluster directory.
 pub const NAME: &str = "worker";
-const FORM: Form = Form { magic: b"COFFWRK1", version: 1 };
+const FORM: FileFormat = FileFormat { magic: b"COFFWRK1", version: 1 };
 
 /// A manager's ID and address, as announced to nodes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -19,13 +19,13 @@ pub struct Peer {
 
 /// The contents of the worker file.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Known {
+pub struct WorkerAddresses {
     /// This node's address, as `IP:PORT`.
     pub own: String,
     pub managers: Vec<Peer>,
 }
 
-impl Known {
+impl WorkerAddresses {
     /// Encodes and seals the file. The nonce must be random.
     pub fn to_file(&self, disk_key: &[u8; 32], context: &[u8], nonce: [u8; 24]) -> Vec<u8> {
         let mut body = Vec::new();
@@ -78,15 +78,15 @@ mod tests {
     #[test]
     fn worker_file_round_trips_and_rejects_corruption() {
         let manager = Peer { node_id: "n".into(), addr: "192.0.2.1:2377".into() };
-        let known = Known { own: "192.0.2.9:2377".into(), managers: vec![manager] };
+        let known = WorkerAddresses { own: "192.0.2.9:2377".into(), managers: vec![manager] };
         let file = known.to_file(&[1; 32], b"node", [2; 24]);
         coffer_testkit::assert_golden("worker", &file);
-        assert_eq!(Known::parse(&[1; 32], b"node", &file).as_ref(), Ok(&known));
-        Known::parse(&[1; 32], b"another", &file).unwrap_err();
+        assert_eq!(WorkerAddresses::parse(&[1; 32], b"node", &file).as_ref(), Ok(&known));
+        WorkerAddresses::parse(&[1; 32], b"another", &file).unwrap_err();
         for at in 0..file.len() {
             let mut altered = file.clone();
             altered[at] ^= 1;
-            assert!(Known::parse(&[1; 32], b"node", &altered).is_err(), "byte {at}");
+            assert!(WorkerAddresses::parse(&[1; 32], b"node", &altered).is_err(), "byte {at}");
         }
     }
 }

@@ -131,9 +131,9 @@ mod tests {
 
     /// A waker that records whether it was woken.
     #[derive(Default)]
-    struct Asked(AtomicBool);
+    struct WakeFlag(AtomicBool);
 
-    impl Wake for Asked {
+    impl Wake for WakeFlag {
         fn wake(self: Arc<Self>) {
             self.0.store(true, Ordering::Relaxed);
         }
@@ -146,7 +146,7 @@ mod tests {
     }
 
     /// Writes `count` bytes and flushes, as a task does in one poll.
-    fn say(stream: &mut Corked<DuplexStream>, context: &mut Context<'_>, count: usize) {
+    fn write_and_flush(stream: &mut Corked<DuplexStream>, context: &mut Context<'_>, count: usize) {
         let mut stream = Pin::new(stream);
         let written = stream.as_mut().poll_write(context, &vec![1; count]);
         assert!(matches!(written, Poll::Ready(Ok(all)) if all == count));
@@ -161,7 +161,7 @@ mod tests {
     }
 
     /// Returns the number of bytes that have arrived at the other end.
-    fn come(other: &mut DuplexStream, context: &mut Context<'_>) -> usize {
+    fn received(other: &mut DuplexStream, context: &mut Context<'_>) -> usize {
         let mut buffer = [0; 1 << 10];
         let mut buffer = ReadBuf::new(&mut buffer);
         match Pin::new(other).poll_read(context, &mut buffer) {
@@ -173,25 +173,25 @@ mod tests {
     #[test]
     fn flushes_are_deferred_until_the_next_poll() {
         let (mut stream, mut other) = corked(1 << 20);
-        let asked = Arc::new(Asked::default());
+        let asked = Arc::new(WakeFlag::default());
         let waker = Waker::from(Arc::clone(&asked));
         let context = &mut Context::from_waker(&waker);
         run(&mut stream, context);
-        (0..3).for_each(|_| say(&mut stream, context, 100));
-        assert_eq!(come(&mut other, context), 0);
+        (0..3).for_each(|_| write_and_flush(&mut stream, context, 100));
+        assert_eq!(received(&mut other, context), 0);
         assert!(asked.0.load(Ordering::Relaxed), "the task is woken even without other events");
         run(&mut stream, context);
-        say(&mut stream, context, 100);
-        assert_eq!(come(&mut other, context), 400, "the data from both polls arrives");
+        write_and_flush(&mut stream, context, 100);
+        assert_eq!(received(&mut other, context), 400, "the data from both polls arrives");
     }
 
     #[test]
     fn flush_without_new_data_sends_the_buffer() {
         let (mut stream, mut other) = corked(1 << 20);
         let context = &mut Context::from_waker(Waker::noop());
-        say(&mut stream, context, 100);
+        write_and_flush(&mut stream, context, 100);
         assert!(Pin::new(&mut stream).poll_flush(context).is_ready());
-        assert_eq!(come(&mut other, context), 100);
+        assert_eq!(received(&mut other, context), 100);
     }
 
     /// Sends the data in chunks of the given sizes.
@@ -211,9 +211,9 @@ mod tests {
         let all: Vec<u8> = (0..=u8::MAX).cycle().take(sizes.iter().sum()).collect();
         let sent = all.clone();
         let sending = tokio::spawn(async move { send(&mut stream, &sent, &sizes).await });
-        let mut come = Vec::new();
-        other.read_to_end(&mut come).await.unwrap();
+        let mut received = Vec::new();
+        other.read_to_end(&mut received).await.unwrap();
         sending.await.unwrap();
-        assert_eq!(come, all);
+        assert_eq!(received, all);
     }
 }

@@ -31,9 +31,9 @@ pub(super) type Connected = Corked<TlsStream<Wire>>;
 /// connection redials, and a leader calls every manager on each read, so a manager that is down
 /// would otherwise be dialed a thousand times a second.
 #[derive(Default)]
-pub(super) struct Pace(Mutex<Option<Instant>>);
+pub(super) struct DialBackoff(Mutex<Option<Instant>>);
 
-impl Pace {
+impl DialBackoff {
     /// Dials, first waiting briefly if the previous attempt failed.
     pub(super) async fn dial<T>(
         self: Arc<Self>,
@@ -79,7 +79,11 @@ fn connector(
 
 /// Returns whether the server trusts this node's certificate. A server that does not sends an alert
 /// right after the handshake, so silence counts as acceptance.
-pub async fn is_believed(config: Arc<ClientConfig>, addr: &str, name: &str) -> io::Result<bool> {
+pub async fn is_trusted_by_server(
+    config: Arc<ClientConfig>,
+    addr: &str,
+    name: &str,
+) -> io::Result<bool> {
     let mut stream = connect(config, addr.to_owned(), name.to_owned()).await?;
     match timeout(REFUSED_WITHIN, stream.read_u8()).await {
         Err(_) | Ok(Ok(_)) => Ok(true),
@@ -104,13 +108,13 @@ pub(super) fn endpoint() -> Endpoint {
 
 /// The certificates that a server presented.
 #[derive(Clone, Debug)]
-pub struct Shown {
+pub struct PresentedChain {
     /// The chain in DER, leaf first. The server has proved possession of the leaf's key.
     pub chain: Vec<CertificateDer<'static>>,
     pub claim: Claim,
 }
 
-impl Shown {
+impl PresentedChain {
     fn of(stream: &Connected) -> io::Result<Self> {
         let chain = stream.get_ref().get_ref().1.peer_certificates().unwrap_or_default().to_vec();
         let own = chain.first().map_or(&[][..], |own| own.as_ref());
@@ -120,13 +124,13 @@ impl Shown {
 
 /// Opens a connection and returns the server's certificates, so that the caller can decide whether
 /// to trust it.
-pub async fn dial_shown(
+pub async fn dial_with_chain(
     config: Arc<ClientConfig>,
     addr: &str,
     name: &str,
-) -> io::Result<(Channel, Shown)> {
+) -> io::Result<(Channel, PresentedChain)> {
     let stream = connect(config, addr.to_owned(), name.to_owned()).await?;
-    let shown = Shown::of(&stream)?;
+    let shown = PresentedChain::of(&stream)?;
     Ok((single_channel(stream).await?, shown))
 }
 
@@ -161,11 +165,12 @@ mod tests {
     use super::*;
 
     /// Makes `times` failing connection attempts, and returns the elapsed time.
-    async fn in_vain(pace: &Arc<Pace>, times: usize) -> Duration {
+    async fn fail_dials(pace: &Arc<DialBackoff>, times: usize) -> Duration {
         let start = Instant::now();
         for _ in 0..times {
             let refused = async { Err::<(), _>(io::ErrorKind::ConnectionRefused.into()) };
-            let error = Arc::clone(pace).dial(refused).await.expect_err("the connection is refused");
+            let error =
+                Arc::clone(pace).dial(refused).await.expect_err("the connection is refused");
             assert_eq!(error.kind(), io::ErrorKind::ConnectionRefused);
         }
         start.elapsed()
@@ -173,15 +178,15 @@ mod tests {
 
     #[tokio::test]
     async fn failed_dial_delays_the_next_attempt() {
-        let (pace, pause) = (Arc::<Pace>::default(), Duration::from_millis(DIAL_PAUSE_MS));
-        let took = in_vain(&pace, 6).await;
+        let (pace, pause) = (Arc::<DialBackoff>::default(), Duration::from_millis(DIAL_PAUSE_MS));
+        let took = fail_dials(&pace, 6).await;
         assert!(took >= 5 * pause, "{took:?}");
     }
 
     #[tokio::test]
     async fn successful_dial_clears_the_backoff() {
-        let pace = Arc::<Pace>::default();
-        in_vain(&pace, 1).await;
+        let pace = Arc::<DialBackoff>::default();
+        fail_dials(&pace, 1).await;
         Arc::clone(&pace).dial(async { Ok(()) }).await.expect("the connection succeeds");
         assert!(pace.0.lock().is_none(), "the backoff is cleared");
     }

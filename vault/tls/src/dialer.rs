@@ -18,7 +18,7 @@ use tokio::runtime::Handle;
 use tonic::transport::Channel;
 
 use super::Tls;
-use super::dial::{Connected, Pace, connect, endpoint, single_channel};
+use super::dial::{Connected, DialBackoff, connect, endpoint, single_channel};
 use super::peer_link::{PEER_LINK, proven_key};
 use super::revocable::Revocable;
 
@@ -45,7 +45,7 @@ pub struct Dialer {
     /// Whether Raft's calls may be sent and received. See `start_raft`.
     is_raft_started: AtomicBool,
     /// Connections run here even if their first user runs on a runtime of lower priority.
-    runtime: Home,
+    runtime: RuntimeExecutor,
 }
 
 #[derive(Default)]
@@ -61,9 +61,9 @@ struct Directory {
 
 /// An executor that spawns on the runtime that the dialer was created on.
 #[derive(Clone)]
-struct Home(Option<Handle>);
+struct RuntimeExecutor(Option<Handle>);
 
-impl<F: Future<Output: Send + 'static> + Send + 'static> Executor<F> for Home {
+impl<F: Future<Output: Send + 'static> + Send + 'static> Executor<F> for RuntimeExecutor {
     fn execute(&self, work: F) {
         match &self.0 {
             Some(runtime) => drop(runtime.spawn(work)),
@@ -81,7 +81,12 @@ impl Dialer {
     /// Creates a dialer that never connects, for tests of a single manager.
     pub fn nowhere() -> Self {
         let (directory, is_raft_started) = Default::default();
-        Self { tls: None, directory, is_raft_started, runtime: Home(Handle::try_current().ok()) }
+        Self {
+            tls: None,
+            directory,
+            is_raft_started,
+            runtime: RuntimeExecutor(Handle::try_current().ok()),
+        }
     }
 
     /// Lets Raft's calls through. Until then a starting manager only asks its peers which managers
@@ -172,7 +177,7 @@ impl Dialer {
         let mut directory = self.directory.lock();
         let channel = directory.channels.entry((node_id.to_owned(), lane)).or_insert_with(|| {
             let (tls, directory) = (self.tls.clone(), Arc::downgrade(&self.directory));
-            let (node_id, pace) = (node_id.to_owned(), Arc::new(Pace::default()));
+            let (node_id, pace) = (node_id.to_owned(), Arc::new(DialBackoff::default()));
             let endpoint = endpoint().executor(self.runtime.clone());
             endpoint.connect_with_connector_lazy(tower::service_fn(move |_| {
                 let client = tls.as_ref().and_then(|tls| tls.peer_client());

@@ -27,10 +27,10 @@ use rustls::version::TLS13;
 use rustls::{ClientConfig, ServerConfig};
 
 use peer_link::PeerTls;
-use verifier::{AnyKey, KeyAlone, Known, PeerVerifier};
+use verifier::{AnyKey, KeyOnlyVerifier, PeerVerifier, PinnedKeyVerifier};
 
 pub use authority::{to_authority, to_issuer};
-pub use dial::{Shown, dial_lazily, dial_once, dial_shown, is_believed};
+pub use dial::{PresentedChain, dial_lazily, dial_once, dial_with_chain, is_trusted_by_server};
 pub use dialer::{Dialer, Lane};
 pub use peer_link::{PEER_LINK, proven_key};
 pub use verifier::UNKNOWN_KEY;
@@ -54,7 +54,7 @@ pub enum TlsError {
 
 /// This node's current TLS configuration.
 pub struct Tls {
-    current: RwLock<Current>,
+    current: RwLock<TlsConfigs>,
     /// The keys of root CAs that are no longer trusted.
     denied: Arc<RwLock<Vec<KeyDigest>>>,
     /// The peer link settings, which only a manager has.
@@ -62,7 +62,7 @@ pub struct Tls {
 }
 
 #[derive(Clone)]
-struct Current {
+struct TlsConfigs {
     server: Arc<ServerConfig>,
     /// The server configuration for returning nodes.
     returning_server: Arc<ServerConfig>,
@@ -77,7 +77,7 @@ impl Tls {
     /// Builds the configuration from a node's credentials.
     pub fn new(credentials: &Credentials) -> Result<Self, TlsError> {
         let denied = Arc::default();
-        let current = RwLock::new(Current::new(credentials, &denied)?);
+        let current = RwLock::new(TlsConfigs::new(credentials, &denied)?);
         Ok(Self { current, denied, peer: RwLock::default() })
     }
 
@@ -99,7 +99,7 @@ impl Tls {
 
     /// Replaces the credentials for all new connections.
     pub fn exchange(&self, credentials: &Credentials) -> Result<(), TlsError> {
-        let next = Current::new(credentials, &self.denied)?;
+        let next = TlsConfigs::new(credentials, &self.denied)?;
         *self.current.write() = next;
         Ok(())
     }
@@ -128,15 +128,15 @@ impl Tls {
         let current = self.current();
         let verifier = PeerVerifier::new(&current.roots, Arc::clone(&self.denied))?;
         let mut client = ClientConfig::clone(&current.client);
-        client.dangerous().set_certificate_verifier(Arc::new(Known { verifier, keys }));
+        client.dangerous().set_certificate_verifier(Arc::new(PinnedKeyVerifier { verifier, keys }));
         Ok(Arc::new(client))
     }
 
     /// Returns a client configuration that accepts any server. The caller must identify the server
     /// before trusting it or sending it anything sensitive.
-    pub fn client_of_anybody(&self) -> Arc<ClientConfig> {
+    pub fn unverified_client(&self) -> Arc<ClientConfig> {
         let mut client = ClientConfig::clone(&self.current().client);
-        client.dangerous().set_certificate_verifier(Arc::new(KeyAlone));
+        client.dangerous().set_certificate_verifier(Arc::new(KeyOnlyVerifier));
         Arc::new(client)
     }
 
@@ -155,12 +155,12 @@ impl Tls {
         self.current().chain
     }
 
-    fn current(&self) -> Current {
+    fn current(&self) -> TlsConfigs {
         self.current.read().clone()
     }
 }
 
-impl Current {
+impl TlsConfigs {
     fn new(
         credentials: &Credentials,
         denied: &Arc<RwLock<Vec<KeyDigest>>>,
@@ -192,7 +192,7 @@ impl Current {
         };
         Ok(Self {
             server: server(of_nodes, ALPN)?,
-            returning_server: server(Arc::new(KeyAlone), ALPN_RETURN)?,
+            returning_server: server(Arc::new(KeyOnlyVerifier), ALPN_RETURN)?,
             client: client(ALPN)?,
             returning_client: client(ALPN_RETURN)?,
             roots: credentials.roots.as_str().into(),
@@ -203,16 +203,16 @@ impl Current {
 
 /// Builds a client for a joining node, which trusts `roots` and has no certificate.
 pub fn joining(roots: &str) -> Result<Arc<ClientConfig>, TlsError> {
-    unproven(PeerVerifier::new(roots, Arc::default())?)
+    anonymous_client(PeerVerifier::new(roots, Arc::default())?)
 }
 
 /// Builds a client that accepts any server. Use it only to fetch the root certificate, which is
 /// then checked against the token's digest.
 pub fn first_contact() -> Result<Arc<ClientConfig>, TlsError> {
-    unproven(Arc::new(KeyAlone))
+    anonymous_client(Arc::new(KeyOnlyVerifier))
 }
 
-fn unproven(verifier: Arc<dyn ServerCertVerifier>) -> Result<Arc<ClientConfig>, TlsError> {
+fn anonymous_client(verifier: Arc<dyn ServerCertVerifier>) -> Result<Arc<ClientConfig>, TlsError> {
     let mut client = ClientConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13])?
         .dangerous()
@@ -225,7 +225,7 @@ fn unproven(verifier: Arc<dyn ServerCertVerifier>) -> Result<Arc<ClientConfig>, 
 
 /// Builds the TLS configuration for `--api-addr`, with HTTP/1 for Docker's clients and gRPC for
 /// `coffer`.
-pub fn for_people(certificates: Arc<dyn ResolvesServerCert>) -> Arc<ServerConfig> {
+pub fn api_server_config(certificates: Arc<dyn ResolvesServerCert>) -> Arc<ServerConfig> {
     let mut config = ServerConfig::builder_with_provider(provider())
         .with_protocol_versions(&[&TLS13])
         .expect("the provider supports TLS 1.3")
@@ -259,7 +259,11 @@ mod tests {
 
     /// Performs a handshake with the given server name. On success, returns whether the client
     /// presented a certificate.
-    async fn shake(server: &Tls, client: Arc<ClientConfig>, name: &'static str) -> Option<bool> {
+    async fn handshake(
+        server: &Tls,
+        client: Arc<ClientConfig>,
+        name: &'static str,
+    ) -> Option<bool> {
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let addr = listener.local_addr().unwrap();
         let acceptor = TlsAcceptor::from(server.server());
@@ -282,10 +286,14 @@ mod tests {
     async fn server_name_must_match_the_node() {
         let own = credentials("node1");
         let tls = Tls::new(&own).unwrap();
-        assert_eq!(shake(&tls, tls.client(), "node1").await, Some(true));
-        assert_eq!(shake(&tls, tls.client(), "node2").await, None, "the server is a different node");
-        assert_eq!(shake(&tls, joining(&own.roots).unwrap(), "swarm-ca").await, Some(false));
-        assert_eq!(shake(&tls, first_contact().unwrap(), "swarm-ca").await, Some(false));
+        assert_eq!(handshake(&tls, tls.client(), "node1").await, Some(true));
+        assert_eq!(
+            handshake(&tls, tls.client(), "node2").await,
+            None,
+            "the server is a different node"
+        );
+        assert_eq!(handshake(&tls, joining(&own.roots).unwrap(), "swarm-ca").await, Some(false));
+        assert_eq!(handshake(&tls, first_contact().unwrap(), "swarm-ca").await, Some(false));
     }
 
     // Case C42.
@@ -293,10 +301,18 @@ mod tests {
     async fn worker_is_not_trusted_as_a_manager() {
         let worker = credentials_as("node1", Role::Worker);
         let tls = Tls::new(&worker).unwrap();
-        assert_eq!(shake(&tls, tls.client(), "node1").await, None, "not even under its own name");
-        assert_eq!(shake(&tls, joining(&worker.roots).unwrap(), "node1").await, None);
+        assert_eq!(
+            handshake(&tls, tls.client(), "node1").await,
+            None,
+            "not even under its own name"
+        );
+        assert_eq!(handshake(&tls, joining(&worker.roots).unwrap(), "node1").await, None);
         for name in ["swarm-ca", "swarm-manager"] {
-            assert_eq!(shake(&tls, joining(&worker.roots).unwrap(), name).await, None, "{name}");
+            assert_eq!(
+                handshake(&tls, joining(&worker.roots).unwrap(), name).await,
+                None,
+                "{name}"
+            );
         }
     }
 
@@ -304,8 +320,8 @@ mod tests {
     async fn nodes_from_another_cluster_are_rejected() {
         let (here, there) = (Tls::new(&credentials("node1")).unwrap(), credentials("node1"));
         let stranger = Tls::new(&there).unwrap();
-        assert_eq!(shake(&here, stranger.client(), "node1").await, None);
-        assert_eq!(shake(&here, joining(&there.roots).unwrap(), "swarm-ca").await, None);
+        assert_eq!(handshake(&here, stranger.client(), "node1").await, None);
+        assert_eq!(handshake(&here, joining(&there.roots).unwrap(), "swarm-ca").await, None);
     }
 
     #[tokio::test]
@@ -313,7 +329,7 @@ mod tests {
         let tls = Tls::new(&credentials("node1")).unwrap();
         let next = credentials("node1");
         tls.exchange(&next).unwrap();
-        assert_eq!(shake(&tls, joining(&next.roots).unwrap(), "swarm-ca").await, Some(false));
+        assert_eq!(handshake(&tls, joining(&next.roots).unwrap(), "swarm-ca").await, Some(false));
         assert_eq!(tls.roots().as_ref(), next.roots);
     }
 

@@ -5,7 +5,7 @@ use coffer_pki::identity::Claim;
 
 /// The identity that a peer proved in the handshake.
 #[derive(Clone, Debug)]
-pub enum Proven {
+pub enum ProvenIdentity {
     /// The peer presented no certificate.
     Nothing,
     /// The peer has a valid certificate for this node.
@@ -18,7 +18,7 @@ pub enum Proven {
     Peer(KeyPin),
 }
 
-impl Proven {
+impl ProvenIdentity {
     /// Returns the node identity from a valid certificate.
     pub fn node(&self) -> Option<&Claim> {
         match self {

@@ -44,13 +44,14 @@ impl PeerVerifier {
     ) -> Result<Claim, Error> {
         let chain = std::iter::once(own).chain(others);
         let chain: Vec<&[u8]> = chain.map(|certificate| certificate.as_ref()).collect();
-        verify_chain_denying(&self.denied.read(), &chain, &self.roots, now.as_secs()).map_err(told)
+        verify_chain_denying(&self.denied.read(), &chain, &self.roots, now.as_secs())
+            .map_err(certificate_error)
     }
 }
 
 /// Converts a verification error to the rustls error that determines the TLS alert and the log
 /// message.
-fn told(error: IdentityError) -> Error {
+fn certificate_error(error: IdentityError) -> Error {
     Error::InvalidCertificate(match error {
         IdentityError::Expired { .. } => CertificateError::Expired,
         IdentityError::NotYetValid { .. } => CertificateError::NotValidYet,
@@ -117,12 +118,12 @@ pub const UNKNOWN_KEY: &str = "the manager at that address has an unknown key";
 
 /// A verifier that only accepts managers with known keys.
 #[derive(Debug)]
-pub(super) struct Known {
+pub(super) struct PinnedKeyVerifier {
     pub(super) verifier: Arc<PeerVerifier>,
     pub(super) keys: Vec<KeyDigest>,
 }
 
-impl ServerCertVerifier for Known {
+impl ServerCertVerifier for PinnedKeyVerifier {
     fn verify_server_cert(
         &self,
         own: &CertificateDer<'_>,
@@ -132,7 +133,7 @@ impl ServerCertVerifier for Known {
         now: UnixTime,
     ) -> Result<ServerCertVerified, Error> {
         let verified = self.verifier.verify_server_cert(own, others, name, ocsp, now)?;
-        let claim = Claim::of(own).map_err(told)?;
+        let claim = Claim::of(own).map_err(certificate_error)?;
         if self.keys.contains(&claim.key) {
             Ok(verified)
         } else {
@@ -170,9 +171,9 @@ impl ClientCertVerifier for PeerVerifier {
 /// established afterward, by the token's digest when fetching a root, or by the node's record for a
 /// returning node.
 #[derive(Debug)]
-pub(super) struct KeyAlone;
+pub(super) struct KeyOnlyVerifier;
 
-impl ServerCertVerifier for KeyAlone {
+impl ServerCertVerifier for KeyOnlyVerifier {
     fn verify_server_cert(
         &self,
         _own: &CertificateDer<'_>,
@@ -187,7 +188,7 @@ impl ServerCertVerifier for KeyAlone {
     proves_by_tls13!();
 }
 
-impl ClientCertVerifier for KeyAlone {
+impl ClientCertVerifier for KeyOnlyVerifier {
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }
@@ -198,7 +199,7 @@ impl ClientCertVerifier for KeyAlone {
         _others: &[CertificateDer<'_>],
         _now: UnixTime,
     ) -> Result<ClientCertVerified, Error> {
-        Claim::of(own).map(|_| ClientCertVerified::assertion()).map_err(told)
+        Claim::of(own).map(|_| ClientCertVerified::assertion()).map_err(certificate_error)
     }
 
     proves_by_tls13!();

@@ -9,7 +9,8 @@ use coffer_pki::url::HttpsUrl;
 use super::EndArgs;
 use crate::args::ListArgs;
 
-const TRUST_HELP: &str = "The job needs no stored secret: it presents the JWT issued by its CI service or
+const TRUST_HELP: &str =
+    "The job needs no stored secret: it presents the JWT issued by its CI service or
 Kubernetes cluster. This command prints the configuration to add to the job.
 At least one manager must run with --api-addr; see 'coffer access --help'.
 
@@ -32,7 +33,8 @@ Examples:
   coffer access trust ci-web gitlab project_id=42 ref_protected=true \\
       ref_path=refs/heads/main --role deployer --names 'web-*'";
 
-const ISSUER_HELP: &str = "github.com and gitlab.com are built in, as the issuers 'github' and 'gitlab'.
+const ISSUER_HELP: &str =
+    "github.com and gitlab.com are built in, as the issuers 'github' and 'gitlab'.
 Managers fetch an issuer's keys from its URL. Adding an issuer again replaces
 all of its settings.
 

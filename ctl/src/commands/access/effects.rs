@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::words;
+use super::display;
 use crate::client::{Effect, Sample};
 use crate::human;
 
@@ -83,8 +83,8 @@ pub(super) fn fields(effects: &[Effect]) -> Value {
             "Names": effect.names,
             "Except": effect.except,
             "AtOnce": effect.from.is_none(),
-            "From": words::end_field(effect.from.unwrap_or(0)),
-            "Until": words::end_field(effect.until),
+            "From": display::expiry_field(effect.from.unwrap_or(0)),
+            "Until": display::expiry_field(effect.until),
             "Objects": effect.objects.as_ref().map(sample),
         })
     };

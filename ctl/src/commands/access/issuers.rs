@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use coffer_core::access::IssuerKind;
-use coffer_core::limits::ISSUER_ANSWER_BYTES_MAX;
+use coffer_core::limits::ISSUER_RESPONSE_BYTES_MAX;
 use coffer_pki::jwt::KeySet;
 
 use crate::args::trust::{AddIssuerArgs, IssuerCommand};
@@ -69,17 +69,16 @@ async fn add(host: &Host, args: AddIssuerArgs) -> Result<(), Failure> {
             "Added {name}. To give one of its groups access: coffer access grant {name}:GROUP ROLE NAMES\nUsers then run 'coffer login LINE --oidc', where LINE comes from 'coffer access login-line'."
         )
     } else {
-        format!("Added {name}. To give a program access: coffer access trust NAME {name} CLAIM=VALUE...")
+        format!(
+            "Added {name}. To give a program access: coffer access trust NAME {name} CLAIM=VALUE..."
+        )
     })?)
 }
 
 fn read_ca(file: &Path) -> Result<String, Failure> {
     let pem = read(file)?;
     let wrong = |error| {
-        Failure::new(format_args!(
-            "expected only PEM certificates in {}: {error}",
-            file.display()
-        ))
+        Failure::new(format_args!("expected only PEM certificates in {}: {error}", file.display()))
     };
     coffer_pki::pem::pem_to_der(&pem).map_err(wrong)?;
     Ok(pem)
@@ -88,7 +87,7 @@ fn read_ca(file: &Path) -> Result<String, Failure> {
 fn read(file: &Path) -> Result<String, Failure> {
     let failed =
         |error| Failure::new(format_args!("cannot read {}: {}", file.display(), os_error(&error)));
-    let bytes = plaintext::read_file(file, ISSUER_ANSWER_BYTES_MAX).map_err(failed)?;
+    let bytes = plaintext::read_file(file, ISSUER_RESPONSE_BYTES_MAX).map_err(failed)?;
     Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 

@@ -4,12 +4,12 @@
 use coffer_core::access::SubjectName;
 use serde_json::{Value, json};
 
-use super::words;
+use super::display;
 use crate::args::{ListArgs, RightArgs};
 use crate::client::{Client, Labels, RightHolder, Subject};
 use crate::exit::{self, Failure};
 use crate::host::Host;
-use crate::inspect::Shape;
+use crate::inspect::InspectFormat;
 use crate::listing::{Column, Format, Listing, Row, hidden, shown};
 use crate::{clock, human, out};
 
@@ -46,7 +46,7 @@ pub(super) async fn list(host: &Host, args: &ListArgs) -> Result<(), Failure> {
 }
 
 fn subject_row(subject: &Subject, now_ns: i64) -> Row {
-    let bindings: Vec<_> = subject.bindings.iter().map(words::role_over_names).collect();
+    let bindings: Vec<_> = subject.bindings.iter().map(display::role_over_names).collect();
     let cells = vec![
         subject.name.clone(),
         kind(subject).to_owned(),
@@ -87,7 +87,7 @@ pub(super) async fn inspect(
     format: Option<&str>,
     names: &[SubjectName],
 ) -> Result<(), Failure> {
-    let shape = Shape::parse(format)?;
+    let shape = InspectFormat::parse(format)?;
     let all = Client::connect(host).await?.subjects().await?;
     let (mut found, mut errors) = (Vec::new(), Vec::new());
     for name in names {
@@ -106,15 +106,15 @@ fn document(subject: &Subject, all: &[Subject]) -> Value {
         "ID": subject.id,
         "Name": subject.name,
         "Type": kind(subject),
-        "Bindings": words::fields(&subject.bindings),
+        "Bindings": display::fields(&subject.bindings),
         "Groups": subject.groups,
         "Members": members.map(|one| one.name.as_str()).collect::<Vec<_>>(),
         "Logins": subject.logins,
         "Tokens": subject.tokens.iter().map(|token| token.id.as_str()).collect::<Vec<_>>(),
         "Sessions": subject.sessions,
         "Suspended": subject.is_suspended,
-        "Until": words::end_field(subject.until),
-        "InvitedUntil": words::end_field(subject.invited_until),
+        "Until": display::expiry_field(subject.until),
+        "InvitedUntil": display::expiry_field(subject.invited_until),
     })
 }
 
@@ -144,7 +144,7 @@ fn holder_row(holder: RightHolder) -> Row {
     };
     let how = if holder.by_use { format!("{by}, through a service that it deploys") } else { by };
     let cells =
-        vec![holder.subject, binding.role, binding.names, words::end_cell(binding.until), how];
+        vec![holder.subject, binding.role, binding.names, display::expiry_cell(binding.until), how];
     Row { cells, labels: Labels::new(), mark: "" }
 }
 

@@ -25,7 +25,7 @@ const CODE_DIFFERS: u8 = 2;
 const CODE_STALE: u8 = 3;
 
 /// A parsed policy file with its name and source text.
-struct Source {
+struct PolicySource {
     name: String,
     text: String,
     file: PolicyFile,
@@ -37,25 +37,25 @@ pub(super) async fn run(host: &Host, command: PolicyCommand) -> Result<(), Failu
         PolicyCommand::Export { scope, format } => export(host, &scope, format).await,
         PolicyCommand::Plan { exit_code, format, file } => {
             let format = LineFormat::parse(format.as_deref())?;
-            let plan = plan(host, &Source::read(&file.path)?).await?;
+            let plan = plan(host, &PolicySource::read(&file.path)?).await?;
             out::progress(format.render(&fields(&plan), || screen(&plan))?)?;
             if exit_code && !plan.changes.is_empty() {
-                Err(Failure::said(CODE_DIFFERS))
+                Err(Failure::silent(CODE_DIFFERS))
             } else {
                 Ok(())
             }
         }
         PolicyCommand::Apply { index, yes, file } => {
-            apply(host, &Source::read(&file.path)?, index, yes).await
+            apply(host, &PolicySource::read(&file.path)?, index, yes).await
         }
         PolicyCommand::Test { file, tests } => test(
-            &Source::read(&file.path)?,
-            tests.as_deref().map(Source::read).transpose()?.as_ref(),
+            &PolicySource::read(&file.path)?,
+            tests.as_deref().map(PolicySource::read).transpose()?.as_ref(),
         ),
     }
 }
 
-impl Source {
+impl PolicySource {
     fn read(path: &Path) -> Result<Self, Failure> {
         let is_input = path == Path::new("-");
         let name = if is_input { "standard input".to_owned() } else { path.display().to_string() };
@@ -93,7 +93,7 @@ async fn export(host: &Host, scope: &[Names], format: JsonArgs) -> Result<(), Fa
     Ok(scope.chain(lines).try_for_each(out::line)?)
 }
 
-fn test(policy: &Source, tests: Option<&Source>) -> Result<(), Failure> {
+fn test(policy: &PolicySource, tests: Option<&PolicySource>) -> Result<(), Failure> {
     if let Some((name, line)) = tests.and_then(|one| Some((&one.name, one.file.first_fact_line()?)))
     {
         return Err(Failure::new(format_args!(
@@ -110,11 +110,11 @@ fn test(policy: &Source, tests: Option<&Source>) -> Result<(), Failure> {
     let failures: Vec<_> = sources().flat_map(|one| one.failures_under(policy)).collect();
     failures.iter().try_for_each(out::progress)?;
     out::progress(format_args!("{} passed, {} failed.", all - failures.len(), failures.len()))?;
-    if failures.is_empty() { Ok(()) } else { Err(Failure::said(CODE_DIFFERS)) }
+    if failures.is_empty() { Ok(()) } else { Err(Failure::silent(CODE_DIFFERS)) }
 }
 
 /// Runs the file's own tests and, if they pass, requests a plan.
-async fn plan(host: &Host, source: &Source) -> Result<PolicyPlan, Failure> {
+async fn plan(host: &Host, source: &PolicySource) -> Result<PolicyPlan, Failure> {
     let failures = source.failures_under(source);
     if !failures.is_empty() {
         return Err(Failure::new(failures.join("\n")));
@@ -122,7 +122,12 @@ async fn plan(host: &Host, source: &Source) -> Result<PolicyPlan, Failure> {
     Ok(Client::connect(host).await?.plan_policy(&source.text).await?)
 }
 
-async fn apply(host: &Host, source: &Source, index: Option<u64>, yes: bool) -> Result<(), Failure> {
+async fn apply(
+    host: &Host,
+    source: &PolicySource,
+    index: Option<u64>,
+    yes: bool,
+) -> Result<(), Failure> {
     let planned = plan(host, source).await?;
     // The plan is the user's only warning, so do not apply it if it cannot be printed.
     out::line(screen(&planned))

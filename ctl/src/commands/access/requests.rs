@@ -6,7 +6,7 @@ use coffer_core::access::Verdict;
 use coffer_core::id::ObjectId;
 use coffer_core::time::lifetime;
 
-use super::{AccessError, effects, words};
+use super::{AccessError, display, effects};
 use crate::args::{ListArgs, RequestArgs, RequestCommand};
 use crate::client::{AccessRequest, Client, Labels};
 use crate::commands::versioned::confirm;
@@ -110,7 +110,11 @@ async fn approve(host: &Host, id: ObjectId, yes: bool) -> Result<(), Failure> {
     }
     let request = Client::connect(host).await?.close_request(id, Verdict::Approved).await?;
     let binding = request.binding.unwrap_or_default();
-    Ok(out::line(format_args!("{} is now {}.", binding.subject, words::role_over_names(&binding)))?)
+    Ok(out::line(format_args!(
+        "{} is now {}.",
+        binding.subject,
+        display::role_over_names(&binding)
+    ))?)
 }
 
 async fn close(host: &Host, id: ObjectId, verdict: Verdict) -> Result<(), Failure> {

@@ -5,7 +5,7 @@ use std::io::{self, IsTerminal as _};
 use coffer_core::access::{IssuerKind, JwtLogin, Kind, Names, Verb};
 use zeroize::Zeroizing;
 
-use super::{confirm_all_names, fitting, issuers, words};
+use super::{confirm_all_names, display, issuers, match_summary};
 use crate::args::ListArgs;
 use crate::args::trust::{
     AccessTokenCommand, CreateAccessTokenArgs, ProgramArgs, TrustArgs, TrustCommand,
@@ -71,8 +71,8 @@ async fn add(
         return Ok((added, shared.unwrap_or_else(advice)));
     };
     // Ignore errors here, because the token has not been printed yet and is shown only once.
-    let reach = client.grant(&binding, true).await.as_ref().map(fitting).unwrap_or_default();
-    let granted = format!("{name} is {}. {reach}", words::role_over_names(&binding));
+    let reach = client.grant(&binding, true).await.as_ref().map(match_summary).unwrap_or_default();
+    let granted = format!("{name} is {}. {reach}", display::role_over_names(&binding));
     Ok((added, [granted].into_iter().chain(shared).collect::<Vec<_>>().join("\n")))
 }
 
@@ -81,7 +81,7 @@ async fn add(
 fn shared_rights(known: &Subject) -> String {
     let logins = known.logins.iter().map(|login| format!("logs in with {login}"));
     let tokens = known.tokens.iter().map(|token| format!("logs in with token {}", token.id));
-    let roles = known.bindings.iter().map(|one| format!("is {}", words::role_over_names(one)));
+    let roles = known.bindings.iter().map(|one| format!("is {}", display::role_over_names(one)));
     let groups = known.groups.iter().map(|group| format!("is in the group {group}"));
     let name = &known.name;
     let first =
@@ -93,7 +93,7 @@ fn shared_rights(known: &Subject) -> String {
 
 async fn trust(host: &Host, args: TrustArgs) -> Result<(), Failure> {
     let login = JwtLogin::parse_claims(args.issuer, args.claims.iter().map(String::as_str))?;
-    let until = args.end.seen_from(clock::now_ns()).unwrap_or(0);
+    let until = args.end.resolve(clock::now_ns()).unwrap_or(0);
     let (added, rights) = add(host, &args.program, until, NewWay::Jwt(login.to_string())).await?;
     let ProgramArgs { name, names, role, .. } = &args.program;
     let secret =
@@ -153,7 +153,7 @@ async fn create_token(host: &Host, args: CreateAccessTokenArgs) -> Result<(), Fa
     // Map 'never' to the maximum, so that it gets the same error as any other expiry that is too
     // late.
     let until =
-        args.end.seen_from(clock::now_ns()).map_or(0, |end| if end == 0 { i64::MAX } else { end });
+        args.end.resolve(clock::now_ns()).map_or(0, |end| if end == 0 { i64::MAX } else { end });
     let from = args.from.iter().map(ToString::to_string).collect();
     let way = NewWay::Token(AccessToken { until, from, ..AccessToken::default() });
     let (added, rights) = add(host, &args.program, 0, way).await?;
@@ -183,7 +183,7 @@ async fn list_tokens(host: &Host, args: &ListArgs) -> Result<(), Failure> {
         let expires = format!("{}{gone}", human::to_the_second(token.until));
         let from =
             if token.from.is_empty() { "anywhere".to_owned() } else { token.from.join(", ") };
-        let used = words::day(token.used_at).unwrap_or_else(|| "never".to_owned());
+        let used = display::day(token.used_at).unwrap_or_else(|| "never".to_owned());
         Row {
             cells: vec![token.id, identity, expires, used, from],
             labels: Labels::new(),

@@ -49,7 +49,7 @@ pub(super) async fn summarize(
             Some(Answer::Notice(text)) => drop(summary.gaps.insert(text)),
             Some(Answer::Missing(text)) => {
                 summary.gaps.insert(text);
-                outcome = Err(Failure::said(1));
+                outcome = Err(Failure::silent(1));
             }
             Some(Answer::Cursor(_)) | None => {}
         }

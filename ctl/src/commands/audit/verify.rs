@@ -21,9 +21,7 @@ pub(super) async fn verify(
     let lines = since.iter().flat_map(|text| text.lines()).filter(|line| !line.trim().is_empty());
     let checkpoints: Vec<String> = lines.map(str::to_owned).collect();
     if checkpoints.is_empty() && !since.is_empty() {
-        return Err(Failure::new(
-            "--since is empty; pass the output of 'coffer audit checkpoint'",
-        ));
+        return Err(Failure::new("--since is empty; pass the output of 'coffer audit checkpoint'"));
     }
     let answer = Client::connect(host).await?.verify_audit(opens, checkpoints).await?;
     if answer.logs.is_empty() && answer.problems.is_empty() {

@@ -27,7 +27,9 @@ pub(super) fn open(path: &Path) -> io::Result<File> {
 }
 
 /// Returns the recipients or passphrase to encrypt with.
-pub(super) fn lock(args: &SaveBackupArgs) -> Result<(Vec<String>, Zeroizing<Vec<u8>>), Failure> {
+pub(super) fn encryption_key(
+    args: &SaveBackupArgs,
+) -> Result<(Vec<String>, Zeroizing<Vec<u8>>), Failure> {
     let mut recipients = args.recipients.clone();
     if let Some(path) = &args.recipients_file {
         recipients.extend(recipients_of(path)?);

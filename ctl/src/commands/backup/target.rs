@@ -13,18 +13,18 @@ use crate::human::os_error;
 /// The destination of a backup.
 pub(super) enum Target {
     Stdout,
-    File(Draft),
+    File(PartialFile),
 }
 
 /// A partial file that is deleted on drop unless it was finished.
-pub(super) struct Draft {
+pub(super) struct PartialFile {
     file: File,
     part: PathBuf,
     path: PathBuf,
     is_done: bool,
 }
 
-impl Drop for Draft {
+impl Drop for PartialFile {
     fn drop(&mut self) {
         if !self.is_done {
             std::fs::remove_file(&self.part).ok();
@@ -32,7 +32,7 @@ impl Drop for Draft {
     }
 }
 
-fn refused(path: &Path, error: &io::Error) -> BackupError {
+fn write_error(path: &Path, error: &io::Error) -> BackupError {
     BackupError::Write { file: path.display().to_string(), reason: os_error(error) }
 }
 
@@ -54,8 +54,8 @@ impl Target {
         part.push(".part");
         let part = PathBuf::from(part);
         let file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(&part);
-        let file = file.map_err(|error| refused(&part, &error))?;
-        Ok(Self::File(Draft { file, part, path: path.to_owned(), is_done: false }))
+        let file = file.map_err(|error| write_error(&part, &error))?;
+        Ok(Self::File(PartialFile { file, part, path: path.to_owned(), is_done: false }))
     }
 
     pub(super) fn is_stdout(&self) -> bool {
@@ -67,7 +67,8 @@ impl Target {
         match self {
             Self::Stdout => Ok(Stdio::inherit()),
             Self::File(draft) => {
-                let file = draft.file.try_clone().map_err(|error| refused(&draft.path, &error))?;
+                let file =
+                    draft.file.try_clone().map_err(|error| write_error(&draft.path, &error))?;
                 Ok(file.into())
             }
         }
@@ -78,7 +79,7 @@ impl Target {
             Self::Stdout => io::stdout().lock().write_all(bytes),
             Self::File(draft) => draft.file.write_all(bytes),
         }
-        .map_err(|error| refused(self.path(), &error))
+        .map_err(|error| write_error(self.path(), &error))
     }
 
     /// Syncs the file, moves it into place and returns its name.
@@ -87,7 +88,7 @@ impl Target {
             Self::Stdout => io::stdout().lock().flush(),
             Self::File(draft) => draft.finish(),
         }
-        .map_err(|error| refused(self.path(), &error))?;
+        .map_err(|error| write_error(self.path(), &error))?;
         Ok(self.path().display().to_string())
     }
 
@@ -99,7 +100,7 @@ impl Target {
     }
 }
 
-impl Draft {
+impl PartialFile {
     fn finish(&mut self) -> io::Result<()> {
         self.file.sync_all()?;
         // Unlike a rename, a hard link never overwrites a file that appeared in the meantime.

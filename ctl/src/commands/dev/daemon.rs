@@ -12,7 +12,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::client::Client;
 use crate::commands::dev::DevError;
-use crate::commands::dev::place::Place;
+use crate::commands::dev::dev_dir::DevDir;
 use crate::host::Host;
 use crate::human::os_error;
 use crate::limits::POLL_EVERY;
@@ -43,7 +43,7 @@ pub(super) struct Daemon {
 impl Daemon {
     /// Starts the daemon in its own process group, so that Ctrl-C reaches only this process, which
     /// then stops it cleanly.
-    pub(super) fn start(binary: &Path, place: &Place) -> Result<Self, DevError> {
+    pub(super) fn start(binary: &Path, place: &DevDir) -> Result<Self, DevError> {
         let failed = |error: io::Error| DevError::Start {
             binary: binary.to_owned(),
             reason: os_error(&error),
@@ -74,7 +74,7 @@ impl Daemon {
                 return Err(self.died(status));
             }
             if host.path().exists() {
-                match answering(host).await {
+                match connect_and_probe(host).await {
                     Ok(client) => return Ok(client),
                     Err(error) => last_error = Some(error),
                 }
@@ -85,7 +85,7 @@ impl Daemon {
     }
 
     /// Waits for the daemon to exit unexpectedly.
-    pub(super) async fn ended(&mut self) -> DevError {
+    pub(super) async fn exited(&mut self) -> DevError {
         loop {
             if let Some(status) = self.poll() {
                 return self.died(status);
@@ -152,7 +152,7 @@ impl Drop for Daemon {
     }
 }
 
-async fn answering(host: &Host) -> Result<Client, crate::client::CallError> {
+async fn connect_and_probe(host: &Host) -> Result<Client, crate::client::CallError> {
     let client = Client::connect(host).await?;
     client.probe().await?;
     Ok(client)

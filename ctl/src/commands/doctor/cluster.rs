@@ -2,26 +2,26 @@
 
 use super::{Finding, Grade};
 use crate::client::{Client, StatusResponse};
-use crate::commands::status::troubles;
+use crate::commands::status::all_warnings;
 use crate::host::Host;
 
 const WHAT: &str = "cluster";
 
 /// Returns the warnings from `coffer status`. Returns nothing if the node is not in a cluster, or
 /// if no daemon responds, which the socket check reports.
-pub(super) async fn ask(host: &Host) -> Vec<Finding> {
+pub(super) async fn check(host: &Host) -> Vec<Finding> {
     let Ok(client) = Client::connect(host).await else { return Vec::new() };
     client.status().await.map_or_else(|_| Vec::new(), |status| judge(&status))
 }
 
 fn judge(status: &StatusResponse) -> Vec<Finding> {
-    let findings: Vec<_> = troubles(status)
+    let findings: Vec<_> = all_warnings(status)
         .into_iter()
         .map(|one| Finding {
             what: WHAT,
             grade: if one.urgent { Grade::Bad } else { Grade::Poor },
             found: one.text,
-            cure: one.cure,
+            hint: one.cure,
         })
         .collect();
     if findings.is_empty() { vec![Finding::fine(WHAT, "healthy")] } else { findings }

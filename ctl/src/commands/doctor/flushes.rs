@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 use rustix::fs::{Mode, OFlags};
 use rustix::io::Errno;
 
-use super::look::{Hidden, nearest};
+use super::probe::{ProbeError, nearest};
 use crate::out;
 
 /// The number of flushes to time.
@@ -20,19 +20,19 @@ const FLUSHES: usize = 20;
 /// The bytes written per flush, matching the log's smallest batch.
 const FLUSH_BYTES: usize = 4_096;
 /// The time limit for the whole measurement.
-pub(super) const PATIENCE: Duration = Duration::from_secs(5);
+pub(super) const FLUSH_TIMEOUT: Duration = Duration::from_secs(5);
 /// The prefix that the child prints on failure, followed by an errno.
 const FAILED: &str = "failed ";
 
 /// The median and maximum flush latency. Both are `FLUSH_TIMEOUT` if no flush completed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Flushes {
+pub(super) struct FlushLatency {
     pub(super) half: Duration,
     pub(super) longest: Duration,
 }
 
 /// Times flushes on the disk that holds, or would hold, the state directory.
-pub(super) fn ask(state_dir: &Path) -> Result<Flushes, Hidden> {
+pub(super) fn measure(state_dir: &Path) -> Result<FlushLatency, ProbeError> {
     let mut command = Command::new(std::env::current_exe()?);
     command.args(["doctor", "--time-flushes", "--state-dir"]).arg(nearest(state_dir));
     let mut timing =
@@ -47,7 +47,7 @@ pub(super) fn ask(state_dir: &Path) -> Result<Flushes, Hidden> {
                 .try_for_each(|line| lines.send(line))
         });
     }
-    let late = Instant::now() + PATIENCE;
+    let late = Instant::now() + FLUSH_TIMEOUT;
     let mut took = Vec::new();
     let is_over = loop {
         let left = late.saturating_duration_since(Instant::now());
@@ -63,13 +63,13 @@ pub(super) fn ask(state_dir: &Path) -> Result<Flushes, Hidden> {
         // Do not wait for the child, which cannot exit until the disk responds.
         timing.kill()?;
     }
-    Ok(judge(took))
+    Ok(summarize(took))
 }
 
-fn judge(mut took: Vec<Duration>) -> Flushes {
+fn summarize(mut took: Vec<Duration>) -> FlushLatency {
     took.sort_unstable();
-    let half = took.get(took.len() / 2).copied().unwrap_or(PATIENCE);
-    Flushes { half, longest: took.last().copied().unwrap_or(PATIENCE) }
+    let half = took.get(took.len() / 2).copied().unwrap_or(FLUSH_TIMEOUT);
+    FlushLatency { half, longest: took.last().copied().unwrap_or(FLUSH_TIMEOUT) }
 }
 
 fn parse(line: &str) -> io::Result<Duration> {
@@ -81,7 +81,7 @@ fn parse(line: &str) -> io::Result<Duration> {
 
 /// Runs in the child process and prints the duration of each flush.
 pub(super) fn time(directory: &Path) -> io::Result<()> {
-    let timed = nameless(directory).and_then(|file| {
+    let timed = anonymous_file(directory).and_then(|file| {
         for _ in 0..FLUSHES {
             let start = Instant::now();
             rustix::io::write(&file, &[0; FLUSH_BYTES])?;
@@ -96,7 +96,7 @@ pub(super) fn time(directory: &Path) -> io::Result<()> {
 
 /// Creates an anonymous temporary file. Without `O_TMPFILE` support, creates a named file and
 /// unlinks it immediately.
-fn nameless(directory: &Path) -> rustix::io::Result<OwnedFd> {
+fn anonymous_file(directory: &Path) -> rustix::io::Result<OwnedFd> {
     let (flags, mode) = (OFlags::WRONLY | OFlags::CLOEXEC, Mode::RUSR | Mode::WUSR);
     match rustix::fs::open(directory, flags | OFlags::TMPFILE, mode) {
         Err(Errno::OPNOTSUPP | Errno::ISDIR | Errno::NOENT) => {}
@@ -116,11 +116,11 @@ mod tests {
     fn reports_median_and_maximum_latency() {
         let ms = Duration::from_millis;
         let half_and_longest = |took: &[u64]| {
-            let Flushes { half, longest } = judge(took.iter().copied().map(ms).collect());
+            let FlushLatency { half, longest } = summarize(took.iter().copied().map(ms).collect());
             (half, longest)
         };
         assert_eq!(half_and_longest(&[9, 1, 2]), (ms(2), ms(9)));
-        assert_eq!(half_and_longest(&[]), (PATIENCE, PATIENCE));
+        assert_eq!(half_and_longest(&[]), (FLUSH_TIMEOUT, FLUSH_TIMEOUT));
         assert_eq!(parse("1500").unwrap(), Duration::from_nanos(1_500));
         assert_eq!(parse("failed 13").unwrap_err().kind(), io::ErrorKind::PermissionDenied);
         parse("").unwrap_err();

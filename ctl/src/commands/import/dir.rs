@@ -9,7 +9,7 @@ use coffer_core::secret::Class;
 use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
 use rustix::io::Errno;
 
-use super::target::{Found, Target};
+use super::target::{SourceValue, Target};
 use crate::args::ImportArgs;
 use crate::client::Labels;
 use crate::exit::Failure;
@@ -29,7 +29,7 @@ enum DirError {
 
 /// The reason that a directory entry was not imported.
 #[derive(Debug, PartialEq, Eq)]
-enum Passed {
+enum EntryError {
     Skipped(&'static str),
     Failed(String),
 }
@@ -51,11 +51,11 @@ pub(super) async fn import(host: &Host, args: &ImportArgs, path: &Path) -> Resul
         let source = name.to_string_lossy().into_owned();
         let file = match open(&folder, &name) {
             Ok(file) => file,
-            Err(Passed::Skipped(reason)) => {
+            Err(EntryError::Skipped(reason)) => {
                 target.skip(source, reason);
                 continue;
             }
-            Err(Passed::Failed(reason)) => {
+            Err(EntryError::Failed(reason)) => {
                 target.fail(source, reason);
                 continue;
             }
@@ -64,7 +64,7 @@ pub(super) async fn import(host: &Host, args: &ImportArgs, path: &Path) -> Resul
         let is_echoed = value.as_ref().is_ok_and(Plaintext::is_echoed);
         let note = if is_echoed { "it ends with a newline, which was kept" } else { "" };
         let (class, labels, name) = (Class::Secret, Labels::new(), source.clone());
-        target.take(Found { class, source, name, labels, value, note }).await;
+        target.take(SourceValue { class, source, name, labels, value, note }).await;
     }
     target.finish(&shown)
 }
@@ -81,23 +81,27 @@ fn names_in(path: &Path) -> io::Result<Vec<OsString>> {
 
 /// Opens a regular file. Follows symlinks that stay inside the directory, since mounted secrets use
 /// them.
-fn open(folder: &File, name: &OsStr) -> Result<File, Passed> {
+fn open(folder: &File, name: &OsStr) -> Result<File, EntryError> {
     if name.as_encoded_bytes().starts_with(b".") {
-        return Err(Passed::Skipped("a hidden file"));
+        return Err(EntryError::Skipped("a hidden file"));
     }
     // Use `NONBLOCK` so that a FIFO without a writer does not hang the open.
     let flags = OFlags::RDONLY | OFlags::CLOEXEC | OFlags::NONBLOCK | OFlags::NOCTTY;
     let file = match openat2(folder, name, flags, Mode::empty(), ResolveFlags::BENEATH) {
         Ok(file) => File::from(file),
-        Err(Errno::XDEV) => return Err(Passed::Skipped("a symlink that points outside the directory")),
-        Err(Errno::NXIO) => return Err(Passed::Skipped("not a regular file")),
-        Err(error) => return Err(Passed::Failed(os_error(&io::Error::from(error)))),
+        Err(Errno::XDEV) => {
+            return Err(EntryError::Skipped("a symlink that points outside the directory"));
+        }
+        Err(Errno::NXIO) => return Err(EntryError::Skipped("not a regular file")),
+        Err(error) => return Err(EntryError::Failed(os_error(&io::Error::from(error)))),
     };
     match file.metadata() {
         Ok(found) if found.is_file() => Ok(file),
-        Ok(found) if found.is_dir() => Err(Passed::Skipped("a directory: import it separately")),
-        Ok(_) => Err(Passed::Skipped("not a regular file")),
-        Err(error) => Err(Passed::Failed(os_error(&error))),
+        Ok(found) if found.is_dir() => {
+            Err(EntryError::Skipped("a directory: import it separately"))
+        }
+        Ok(_) => Err(EntryError::Skipped("not a regular file")),
+        Err(error) => Err(EntryError::Failed(os_error(&error))),
     }
 }
 
@@ -107,11 +111,11 @@ mod tests {
     use std::os::unix::fs::symlink;
 
     use super::*;
-    use crate::chance;
+    use crate::random;
 
     #[test]
     fn opens_only_regular_files_inside_directory() {
-        let path = std::env::temp_dir().join(format!("coffer-import-{}", chance::hex::<8>()));
+        let path = std::env::temp_dir().join(format!("coffer-import-{}", random::hex::<8>()));
         fs::create_dir_all(path.join("inner")).unwrap();
         for (name, text) in [("plain", "a"), (".hidden", "b"), ("inner/file", "c")] {
             fs::write(path.join(name), text).unwrap();
@@ -120,12 +124,12 @@ mod tests {
             symlink(to, path.join(name)).unwrap();
         }
         let folder = File::open(&path).unwrap();
-        let read = |name: &str| -> Result<String, Passed> {
+        let read = |name: &str| -> Result<String, EntryError> {
             let mut text = String::new();
             open(&folder, OsStr::new(name))?.read_to_string(&mut text).unwrap();
             Ok(text)
         };
-        let skipped = |reason| Err(Passed::Skipped(reason));
+        let skipped = |reason| Err(EntryError::Skipped(reason));
         for (name, expected) in [
             ("plain", Ok("a".to_owned())),
             ("in", Ok("c".to_owned())),
@@ -133,7 +137,7 @@ mod tests {
             ("inner", skipped("a directory: import it separately")),
             ("out", skipped("a symlink that points outside the directory")),
             ("up", skipped("a symlink that points outside the directory")),
-            ("none", Err(Passed::Failed("no such file or directory".to_owned()))),
+            ("none", Err(EntryError::Failed("no such file or directory".to_owned()))),
         ] {
             assert_eq!(read(name), expected, "{name}");
         }

@@ -4,9 +4,9 @@ use std::io::{self, IsTerminal};
 
 use coffer_core::secret::Class;
 
-use super::engine::{Engine, Listed};
+use super::engine::{Engine, SwarmValue};
 use super::one_time_service::{OneTimeService, ServiceError};
-use super::target::{Found, Target};
+use super::target::{SourceValue, Target};
 use crate::args::ImportDockerArgs;
 use crate::exit::Failure;
 use crate::host::Host;
@@ -37,7 +37,7 @@ pub(super) async fn import(host: &Host, args: &ImportDockerArgs) -> Result<(), F
     let mut configs = if args.configs { engine.list(Class::Config).await? } else { Vec::new() };
     let mut target = Target::open(host, &args.import, &[Class::Secret, Class::Config]).await?;
     if !args.names.is_empty() {
-        let is_named = |one: &Listed, name: &String| one.name.eq_ignore_ascii_case(name);
+        let is_named = |one: &SwarmValue, name: &String| one.name.eq_ignore_ascii_case(name);
         for name in &args.names {
             if !secrets.iter().chain(&configs).any(|one| is_named(one, name)) {
                 target.fail(name.clone(), "not found in the old swarm");
@@ -52,7 +52,7 @@ pub(super) async fn import(host: &Host, args: &ImportDockerArgs) -> Result<(), F
         take(&mut target, Class::Config, &config, value).await;
     }
     let is_read =
-        |one: &Listed| one.obstacle.is_none() && target.needs_value(Class::Secret, &one.name);
+        |one: &SwarmValue| one.obstacle.is_none() && target.needs_value(Class::Secret, &one.name);
     let (read, others): (Vec<_>, Vec<_>) = secrets.into_iter().partition(is_read);
     for secret in others {
         take(&mut target, Class::Secret, &secret, Ok(Plaintext::none())).await;
@@ -66,7 +66,7 @@ pub(super) async fn import(host: &Host, args: &ImportDockerArgs) -> Result<(), F
 async fn take(
     target: &mut Target,
     class: Class,
-    found: &Listed,
+    found: &SwarmValue,
     value: Result<Plaintext, ReadError>,
 ) {
     let source = format!("{class} {}", found.name);
@@ -74,7 +74,7 @@ async fn take(
         return target.fail(source, obstacle);
     }
     let (name, labels) = (found.name.clone(), found.labels.clone());
-    target.take(Found { class, source, name, labels, value, note: "" }).await;
+    target.take(SourceValue { class, source, name, labels, value, note: "" }).await;
 }
 
 /// Reads the secrets in batches through temporary services. Each service is removed before its
@@ -82,12 +82,12 @@ async fn take(
 async fn read_all(
     engine: &Engine,
     image: &str,
-    secrets: &[Listed],
+    secrets: &[SwarmValue],
     target: &mut Target,
 ) -> Result<(), Failure> {
     let node_id = engine.node_id().await?;
     // Catch Ctrl-C from here on, so that the service is always removed before exiting.
-    let mut signals = Signals::listen().map_err(Failure::to_start)?;
+    let mut signals = Signals::listen().map_err(Failure::startup)?;
     if io::stderr().is_terminal() {
         out::error_line("Starting a service in the old swarm that mounts the secrets ...");
     }
@@ -102,8 +102,8 @@ async fn read_all(
         };
         if let Err(error) = service.remove().await {
             let name = service.name();
-            let cure = format!("it is still in the old swarm: docker service rm {name}; {error}");
-            target.fail(format!("service {name}"), cure);
+            let hint = format!("it is still in the old swarm: docker service rm {name}; {error}");
+            target.fail(format!("service {name}"), hint);
         }
         let taking = take_all(target, some, read.ok_or(DockerError::Interrupted)?);
         tokio::select! {
@@ -116,7 +116,7 @@ async fn read_all(
 
 async fn take_all(
     target: &mut Target,
-    secrets: &[Listed],
+    secrets: &[SwarmValue],
     read: Result<Vec<Result<Plaintext, ReadError>>, ServiceError>,
 ) {
     match read {

@@ -32,7 +32,7 @@ pub(super) enum DotenvError {
 /// Parses all variables, in file order.
 pub(super) fn parse(text: &str) -> Result<Vec<Variable>, DotenvError> {
     let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-    let (mut rest, mut variables) = (Rest { text, line: 1 }, Vec::new());
+    let (mut rest, mut variables) = (Cursor { text, line: 1 }, Vec::new());
     while rest.find_statement() {
         let line = rest.line;
         let (name, has_value) = rest.take_name()?;
@@ -43,12 +43,12 @@ pub(super) fn parse(text: &str) -> Result<Vec<Variable>, DotenvError> {
 }
 
 /// The remaining input and its line number.
-struct Rest<'a> {
+struct Cursor<'a> {
     text: &'a str,
     line: usize,
 }
 
-impl<'a> Rest<'a> {
+impl<'a> Cursor<'a> {
     /// Consumes and returns the next `bytes` bytes.
     fn take(&mut self, bytes: usize) -> &'a str {
         let (taken, rest) = self.text.split_at_checked(bytes).unwrap_or((self.text, ""));
@@ -58,14 +58,14 @@ impl<'a> Rest<'a> {
     }
 
     /// Advances to `end`, which must be a suffix of the remaining input.
-    fn go_to(&mut self, end: &str) {
+    fn advance_to(&mut self, end: &str) {
         self.take(self.text.len().saturating_sub(end.len()));
     }
 
     /// Skips whitespace and comments, and returns whether any input remains.
     fn find_statement(&mut self) -> bool {
         loop {
-            self.go_to(self.text.trim_start());
+            self.advance_to(self.text.trim_start());
             if !self.text.starts_with('#') {
                 return !self.text.is_empty();
             }
@@ -78,7 +78,7 @@ impl<'a> Rest<'a> {
         let line = self.line;
         let exported = self.text.strip_prefix("export");
         if let Some(rest) = exported.filter(|rest| rest.starts_with([' ', '\t'])) {
-            self.go_to(rest.trim_start());
+            self.advance_to(rest.trim_start());
         }
         // A colon is also accepted as the separator, as in YAML.
         let name = self.take(self.text.find(['=', ':', '\n']).unwrap_or(self.text.len())).trim();
@@ -92,11 +92,13 @@ impl<'a> Rest<'a> {
     }
 
     fn take_value(&mut self) -> Result<Content, DotenvError> {
-        self.go_to(self.text.trim_start_matches(|one: char| one.is_whitespace() && one != '\n'));
+        self.advance_to(
+            self.text.trim_start_matches(|one: char| one.is_whitespace() && one != '\n'),
+        );
         let Some(quote) = self.text.chars().next().filter(|first| "'\"".contains(*first)) else {
             let line = self.take(self.text.find('\n').unwrap_or(self.text.len()));
             let value = line.split(" #").next().unwrap_or_default().trim_end();
-            let mut content = Content::of_length(value.len());
+            let mut content = Content::with_capacity(value.len());
             content.push(value);
             return Ok(content);
         };
@@ -123,7 +125,7 @@ fn length_before(text: &str, quote: char) -> Option<usize> {
 
 /// Decodes a single-quoted value, in which only the quote itself can be escaped.
 fn literal(quoted: &str) -> Content {
-    let mut content = Content::of_length(quoted.len());
+    let mut content = Content::with_capacity(quoted.len());
     for (number, part) in quoted.split("\\'").enumerate() {
         content.text.push_str(if number > 0 { "'" } else { "" });
         content.text.push_str(part);
@@ -133,11 +135,11 @@ fn literal(quoted: &str) -> Content {
 
 /// Decodes a double-quoted value. Unknown escapes keep their backslash.
 fn unescaped(quoted: &str) -> Content {
-    let mut content = Content::of_length(quoted.len());
+    let mut content = Content::with_capacity(quoted.len());
     let mut rest = quoted;
     while let Some((before, escape)) = rest.split_once('\\') {
         content.push(before);
-        let (letter, behind) = letter_of(escape).unwrap_or(('\\', escape));
+        let (letter, behind) = decode_escape(escape).unwrap_or(('\\', escape));
         content.text.push(letter);
         rest = behind;
     }
@@ -146,7 +148,7 @@ fn unescaped(quoted: &str) -> Content {
 }
 
 /// Decodes one escape sequence, returning the character and the remaining input.
-fn letter_of(escape: &str) -> Option<(char, &str)> {
+fn decode_escape(escape: &str) -> Option<(char, &str)> {
     let mut letters = escape.chars();
     let letter = match letters.next()? {
         'a' => '\u{7}',
@@ -173,7 +175,7 @@ fn octal(digits: &str) -> Option<(char, &str)> {
 impl Content {
     /// Creates an empty value with a fixed capacity, since reallocating would leave copies in
     /// memory.
-    fn of_length(bytes: usize) -> Self {
+    fn with_capacity(bytes: usize) -> Self {
         Self { text: Zeroizing::new(String::with_capacity(bytes)), has_variable: false }
     }
 

@@ -19,7 +19,7 @@ use crate::http::{self, HttpError};
 pub(super) struct Engine(PathBuf);
 
 /// A secret or config in the source swarm.
-pub(super) struct Listed {
+pub(super) struct SwarmValue {
     pub(super) id: String,
     pub(super) name: String,
     pub(super) labels: Labels,
@@ -41,7 +41,7 @@ pub(super) enum EngineError {
     #[error("Error response from the Docker Engine: {text}")]
     Refused { status: StatusCode, text: String },
     #[error("unexpected response from the Docker Engine")]
-    Answer,
+    InvalidResponse,
 }
 
 impl Engine {
@@ -52,7 +52,7 @@ impl Engine {
     }
 
     /// Sends a request and returns the JSON response, or `Null` if the body is empty.
-    pub(super) async fn ask(
+    pub(super) async fn send(
         &self,
         method: Method,
         path: &str,
@@ -67,10 +67,10 @@ impl Engine {
             .body(body.map_or_else(String::new, Value::to_string))
             .expect("paths are percent-encoded");
         let failed = |reason| EngineError::Http { socket: self.0.clone(), reason };
-        let answer = http::ask(UnixStream::connect(&self.0), request).await.map_err(failed)?;
+        let answer = http::send(UnixStream::connect(&self.0), request).await.map_err(failed)?;
         let said = match answer.text() {
             "" => Ok(Value::Null),
-            text => serde_json::from_str::<Value>(text).map_err(|_| EngineError::Answer),
+            text => serde_json::from_str::<Value>(text).map_err(|_| EngineError::InvalidResponse),
         };
         if answer.status.is_success() {
             return said;
@@ -82,17 +82,17 @@ impl Engine {
 
     /// Returns this machine's node ID in the source swarm.
     pub(super) async fn node_id(&self) -> Result<String, EngineError> {
-        let info = self.ask(Method::GET, "/info", None).await?;
+        let info = self.send(Method::GET, "/info", None).await?;
         let id = info["Swarm"]["NodeID"].as_str().filter(|id| !id.is_empty());
-        id.map(str::to_owned).ok_or(EngineError::Answer)
+        id.map(str::to_owned).ok_or(EngineError::InvalidResponse)
     }
 
     /// Lists the source swarm's secrets or configs, sorted by name.
-    pub(super) async fn list(&self, class: Class) -> Result<Vec<Listed>, EngineError> {
-        let answer = self.ask(Method::GET, &format!("/{class}s"), None).await?;
-        let all = answer.as_array().ok_or(EngineError::Answer)?.iter();
-        let mut all: Vec<Listed> =
-            all.map(listed).collect::<Option<_>>().ok_or(EngineError::Answer)?;
+    pub(super) async fn list(&self, class: Class) -> Result<Vec<SwarmValue>, EngineError> {
+        let answer = self.send(Method::GET, &format!("/{class}s"), None).await?;
+        let all = answer.as_array().ok_or(EngineError::InvalidResponse)?.iter();
+        let mut all: Vec<SwarmValue> =
+            all.map(listed).collect::<Option<_>>().ok_or(EngineError::InvalidResponse)?;
         all.sort_by(|one, other| one.name.cmp(&other.name));
         Ok(all)
     }
@@ -122,18 +122,26 @@ struct Driver {
     name: String,
 }
 
-fn listed(value: &Value) -> Option<Listed> {
+fn listed(value: &Value) -> Option<SwarmValue> {
     let Object { id, spec } = Object::deserialize(value).ok()?;
     let is_set = |driver: Option<Driver>| driver.is_some_and(|driver| !driver.name.is_empty());
     let obstacle = if is_set(spec.templating) {
-        Some("it is a template that renders differently for each task: create it with --template-driver")
+        Some(
+            "it is a template that renders differently for each task: create it with --template-driver",
+        )
     } else if is_set(spec.driver) {
         Some("its value comes from a plugin: create it with --driver")
     } else {
         None
     };
     let data = Zeroizing::new(STANDARD.decode(spec.data.unwrap_or_default()).ok()?);
-    Some(Listed { id, name: spec.name, labels: spec.labels.unwrap_or_default(), data, obstacle })
+    Some(SwarmValue {
+        id,
+        name: spec.name,
+        labels: spec.labels.unwrap_or_default(),
+        data,
+        obstacle,
+    })
 }
 
 #[cfg(test)]
@@ -166,8 +174,11 @@ mod tests {
             assert_eq!((found.id.as_str(), found.name.as_str()), ("i", "n"));
             assert_eq!(found.labels, Labels::from([("a".to_owned(), "b".to_owned())]));
             assert_eq!(*found.data, data.as_bytes());
-            let told = found.obstacle.unwrap_or_default();
-            assert!(told.contains(obstacle) && told.is_empty() == obstacle.is_empty(), "{told}");
+            let reason = found.obstacle.unwrap_or_default();
+            assert!(
+                reason.contains(obstacle) && reason.is_empty() == obstacle.is_empty(),
+                "{reason}"
+            );
         }
         assert!(listed(&json!({"ID": "i", "Spec": {}})).is_none());
     }

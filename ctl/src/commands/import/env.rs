@@ -6,7 +6,7 @@ use std::path::Path;
 use coffer_core::secret::Class;
 
 use super::dotenv::{self, DotenvError, Variable};
-use super::target::{Found, Target};
+use super::target::{SourceValue, Target};
 use super::value_of;
 use crate::args::ImportArgs;
 use crate::client::Labels;
@@ -61,7 +61,7 @@ pub(super) async fn import(host: &Host, args: &ImportArgs, path: &Path) -> Resul
         let note = if content.has_variable { VARIABLE } else { "" };
         let value = value_of(&source, content.text);
         let (class, labels) = (Class::Secret, Labels::new());
-        target.take(Found { class, source, name, labels, value, note }).await;
+        target.take(SourceValue { class, source, name, labels, value, note }).await;
     }
     target.finish(&file)
 }

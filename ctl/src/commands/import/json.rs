@@ -62,7 +62,7 @@ pub(super) fn text(written: &str) -> Option<Zeroizing<String>> {
     let mut text = Zeroizing::new(String::with_capacity(rest.len()));
     while let Some((before, escape)) = rest.split_once('\\') {
         text.push_str(before);
-        let (letter, behind) = letter_of(escape)?;
+        let (letter, behind) = decode_escape(escape)?;
         text.push(letter);
         rest = behind;
     }
@@ -70,7 +70,7 @@ pub(super) fn text(written: &str) -> Option<Zeroizing<String>> {
     Some(text)
 }
 
-fn letter_of(escape: &str) -> Option<(char, &str)> {
+fn decode_escape(escape: &str) -> Option<(char, &str)> {
     let mut letters = escape.chars();
     let letter = match letters.next()? {
         'b' => '\u{8}',

@@ -11,12 +11,12 @@ use super::json;
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Mount {
     path: String,
-    layout: Layout,
+    layout: KvVersion,
 }
 
 /// The KV engine version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Layout {
+enum KvVersion {
     Plain,
     /// KV version 2, which keeps old values and records deletions.
     Versioned,
@@ -30,7 +30,7 @@ pub(super) enum KvError {
     )]
     OtherEngine { path: String, kind: String },
     #[error("unexpected response; is this a Vault or OpenBao server?")]
-    Answer,
+    InvalidResponse,
 }
 
 /// The contents of a KV path.
@@ -50,30 +50,30 @@ pub(super) struct Key {
 
 impl Mount {
     /// Returns the API path that describes the mount at `path`.
-    pub(super) fn question(path: &str) -> String {
+    pub(super) fn info_path(path: &str) -> String {
         format!("/v1/sys/internal/ui/mounts/{}", quoted(path))
     }
 
     /// Parses the mount description.
     pub(super) fn parse(path: &str, answer: &str) -> Result<Self, KvError> {
-        let answer: Value = serde_json::from_str(answer).map_err(|_| KvError::Answer)?;
+        let answer: Value = serde_json::from_str(answer).map_err(|_| KvError::InvalidResponse)?;
         let mount = &answer["data"];
-        let kind = mount["type"].as_str().ok_or(KvError::Answer)?;
+        let kind = mount["type"].as_str().ok_or(KvError::InvalidResponse)?;
         let path = path.to_owned();
         // `generic` is the old name for KV version 1.
         if !["kv", "generic"].contains(&kind) {
             return Err(KvError::OtherEngine { path, kind: kind.to_owned() });
         }
         let is_second = mount["options"]["version"] == "2";
-        let layout = if is_second { Layout::Versioned } else { Layout::Plain };
+        let layout = if is_second { KvVersion::Versioned } else { KvVersion::Plain };
         Ok(Self { path, layout })
     }
 
     /// Returns the API path that lists a directory.
     pub(super) fn list(&self, folder: &str) -> String {
         let part = match self.layout {
-            Layout::Plain => "",
-            Layout::Versioned => "/metadata",
+            KvVersion::Plain => "",
+            KvVersion::Versioned => "/metadata",
         };
         format!("/v1/{}{part}/{}?list=true", quoted(&self.path), quoted(folder))
     }
@@ -81,8 +81,8 @@ impl Mount {
     /// Returns the API path that reads a secret.
     pub(super) fn read(&self, secret: &str) -> String {
         let part = match self.layout {
-            Layout::Plain => "",
-            Layout::Versioned => "/data",
+            KvVersion::Plain => "",
+            KvVersion::Versioned => "/data",
         };
         format!("/v1/{}{part}/{}", quoted(&self.path), quoted(secret))
     }
@@ -91,8 +91,8 @@ impl Mount {
     pub(super) fn secret(&self, answer: &str) -> Option<Secret> {
         let data = json::member(answer, "data")?;
         match self.layout {
-            Layout::Plain => keys(data).map(Secret::Keys),
-            Layout::Versioned => match json::member(data, "data")? {
+            KvVersion::Plain => keys(data).map(Secret::Keys),
+            KvVersion::Versioned => match json::member(data, "data")? {
                 "null" => {
                     let metadata = json::member(data, "metadata")?;
                     let is_destroyed = json::member(metadata, "destroyed") == Some("true");
@@ -126,7 +126,7 @@ pub(super) fn names(answer: &str) -> Option<Vec<String>> {
 }
 
 /// Extracts the message from an error response, if there is one.
-pub(super) fn refusal(answer: &str) -> Option<String> {
+pub(super) fn error_message(answer: &str) -> Option<String> {
     let answer: Value = serde_json::from_str(answer).ok()?;
     let said: Vec<&str> = answer["errors"].as_array()?.iter().filter_map(Value::as_str).collect();
     // Collapse indented, multi-line messages into one line.
@@ -173,7 +173,7 @@ mod tests {
         let other = Mount::parse("pki", r#"{"data":{"type":"pki"}}"#);
         let (path, kind) = ("pki".to_owned(), "pki".to_owned());
         assert_eq!(other, Err(KvError::OtherEngine { path, kind }));
-        assert_eq!(Mount::parse("kv", "<html>"), Err(KvError::Answer));
+        assert_eq!(Mount::parse("kv", "<html>"), Err(KvError::InvalidResponse));
     }
 
     #[test]
@@ -228,9 +228,10 @@ mod tests {
         let listed = names(r#"{"data":{"keys":["a","b/"]}}"#);
         assert_eq!(listed, Some(vec!["a".to_owned(), "b/".to_owned()]));
         assert_eq!(names(r#"{"data":{"keys":[1]}}"#), None);
-        let refused = refusal(r#"{"errors":["1 error occurred:\n\t* permission denied\n\n"]}"#);
+        let refused =
+            error_message(r#"{"errors":["1 error occurred:\n\t* permission denied\n\n"]}"#);
         assert_eq!(refused.as_deref(), Some("1 error occurred: * permission denied"));
-        assert_eq!(refusal(r#"{"errors":[]}"#), None);
+        assert_eq!(error_message(r#"{"errors":[]}"#), None);
     }
 
     #[test]

@@ -15,11 +15,11 @@ use rustix::fs::{Mode, OFlags, ResolveFlags, openat2};
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
-use super::engine::{Engine, EngineError, Listed};
-use crate::chance;
+use super::engine::{Engine, EngineError, SwarmValue};
 use crate::human::os_error;
 use crate::limits::POLL_EVERY;
 use crate::plaintext::{Plaintext, ReadError};
+use crate::random;
 
 /// The startup timeout, which allows for pulling the image.
 const START_DEADLINE: Duration = Duration::from_mins(3);
@@ -34,7 +34,7 @@ const USER: &str = "65534:65534";
 pub(super) struct OneTimeService<'a> {
     engine: &'a Engine,
     name: String,
-    secrets: &'a [Listed],
+    secrets: &'a [SwarmValue],
 }
 
 /// An error from reading secrets through the temporary service.
@@ -48,7 +48,7 @@ pub(super) enum ServiceError {
         "the service that mounts the secrets did not start within {minutes} minutes (state: {0}); use --image to choose an image that is already on this machine",
         minutes = START_DEADLINE.as_secs() / 60
     )]
-    Late(String),
+    TimedOut(String),
     #[error(
         "cannot access the container that mounts the secrets: {0}; is its Docker Engine on this machine?"
     )]
@@ -57,19 +57,19 @@ pub(super) enum ServiceError {
 
 /// The status of the service's only task.
 #[derive(Debug, PartialEq, Eq)]
-enum Standing {
+enum TaskStatus {
     /// Running with this PID.
-    Runs(u64),
+    Running(u64),
     /// Still starting, with Docker's name for the state.
-    Comes(String),
+    Starting(String),
     /// Stopped, or unable to start without intervention.
     Ended(String),
 }
 
 impl<'a> OneTimeService<'a> {
     /// Prepares a service without creating it.
-    pub(super) fn of(engine: &'a Engine, secrets: &'a [Listed]) -> Self {
-        Self { engine, name: format!("coffer-import-{}", chance::hex::<4>()), secrets }
+    pub(super) fn of(engine: &'a Engine, secrets: &'a [SwarmValue]) -> Self {
+        Self { engine, name: format!("coffer-import-{}", random::hex::<4>()), secrets }
     }
 
     pub(super) fn name(&self) -> &str {
@@ -80,7 +80,7 @@ impl<'a> OneTimeService<'a> {
     /// only the response may have been lost.
     pub(super) async fn create(&self, image: &str, node_id: &str) -> Result<(), ServiceError> {
         let spec = specification(&self.name, image, node_id, self.secrets);
-        self.engine.ask(Method::POST, "/services/create", Some(&spec)).await?;
+        self.engine.send(Method::POST, "/services/create", Some(&spec)).await?;
         Ok(())
     }
 
@@ -89,7 +89,7 @@ impl<'a> OneTimeService<'a> {
         let process = self.process().await?;
         let root = File::open(format!("/proc/{process}/root"))
             .map_err(|error| ServiceError::Process(os_error(&error)))?;
-        let read = |secret: &Listed| {
+        let read = |secret: &SwarmValue| {
             Plaintext::read(Class::Secret, &secret.name, || open(&root, &secret.id))
         };
         Ok(self.secrets.iter().map(read).collect())
@@ -98,7 +98,7 @@ impl<'a> OneTimeService<'a> {
     /// Removes the service and its container.
     pub(super) async fn remove(&self) -> Result<(), EngineError> {
         let path = format!("/services/{}", self.name);
-        match self.engine.ask(Method::DELETE, &path, None).await {
+        match self.engine.send(Method::DELETE, &path, None).await {
             Ok(_) | Err(EngineError::Refused { status: StatusCode::NOT_FOUND, .. }) => Ok(()),
             Err(error) => Err(error),
         }
@@ -109,13 +109,13 @@ impl<'a> OneTimeService<'a> {
         let path = format!("/tasks?filters={filters}");
         let late = Instant::now() + START_DEADLINE;
         loop {
-            match standing(&self.engine.ask(Method::GET, &path, None).await?) {
-                Standing::Runs(process) => return Ok(process),
-                Standing::Ended(reason) => return Err(ServiceError::Ended(reason)),
-                Standing::Comes(state) if Instant::now() > late => {
-                    return Err(ServiceError::Late(state));
+            match task_status(&self.engine.send(Method::GET, &path, None).await?) {
+                TaskStatus::Running(process) => return Ok(process),
+                TaskStatus::Ended(reason) => return Err(ServiceError::Ended(reason)),
+                TaskStatus::Starting(state) if Instant::now() > late => {
+                    return Err(ServiceError::TimedOut(state));
                 }
-                Standing::Comes(_) => sleep(POLL_EVERY).await,
+                TaskStatus::Starting(_) => sleep(POLL_EVERY).await,
             }
         }
     }
@@ -123,8 +123,8 @@ impl<'a> OneTimeService<'a> {
 
 /// Builds the service spec. Secrets are mounted under their IDs, so that if the PID comes from
 /// another machine, the unrelated local process has no matching files.
-fn specification(name: &str, image: &str, node_id: &str, secrets: &[Listed]) -> Value {
-    let mount = |secret: &Listed| {
+fn specification(name: &str, image: &str, node_id: &str, secrets: &[SwarmValue]) -> Value {
+    let mount = |secret: &SwarmValue| {
         json!({
             "SecretID": secret.id,
             "SecretName": secret.name,
@@ -150,19 +150,19 @@ fn specification(name: &str, image: &str, node_id: &str, secrets: &[Listed]) -> 
     })
 }
 
-fn standing(tasks: &Value) -> Standing {
+fn task_status(tasks: &Value) -> TaskStatus {
     let status = &tasks[0]["Status"];
     let state = status["State"].as_str().unwrap_or("new");
     let error = status["Err"].as_str().filter(|error| !error.is_empty()).map(str::to_owned);
     let process = status["ContainerStatus"]["PID"].as_u64().filter(|process| *process > 0);
     match (state, process, error) {
-        ("running", Some(process), _) => Standing::Runs(process),
+        ("running", Some(process), _) => TaskStatus::Running(process),
         // The task cannot be scheduled, for example because this node is drained.
-        ("pending", _, Some(error)) => Standing::Ended(error),
+        ("pending", _, Some(error)) => TaskStatus::Ended(error),
         ("complete" | "shutdown" | "failed" | "rejected" | "remove" | "orphaned", _, error) => {
-            Standing::Ended(error.unwrap_or_else(|| state.to_owned()))
+            TaskStatus::Ended(error.unwrap_or_else(|| state.to_owned()))
         }
-        _ => Standing::Comes(state.to_owned()),
+        _ => TaskStatus::Starting(state.to_owned()),
     }
 }
 
@@ -179,11 +179,11 @@ mod tests {
 
     #[test]
     fn classifies_task_as_starting_running_or_stopped() {
-        let task = |status: Value| standing(&json!([{"Status": status}]));
-        let comes = |state: &str| Standing::Comes(state.to_owned());
-        let ended = |reason: &str| Standing::Ended(reason.to_owned());
+        let task = |status: Value| task_status(&json!([{"Status": status}]));
+        let comes = |state: &str| TaskStatus::Starting(state.to_owned());
+        let ended = |reason: &str| TaskStatus::Ended(reason.to_owned());
         for (status, expected) in [
-            (json!({"State": "running", "ContainerStatus": {"PID": 7}}), Standing::Runs(7)),
+            (json!({"State": "running", "ContainerStatus": {"PID": 7}}), TaskStatus::Running(7)),
             (json!({"State": "running", "ContainerStatus": {"PID": 0}}), comes("running")),
             (json!({"State": "pending"}), comes("pending")),
             (json!({"State": "pending", "Err": "no suitable node"}), ended("no suitable node")),
@@ -194,12 +194,12 @@ mod tests {
             let shown = status.to_string();
             assert_eq!(task(status), expected, "{shown}");
         }
-        assert_eq!(standing(&json!([])), comes("new"));
+        assert_eq!(task_status(&json!([])), comes("new"));
     }
 
     #[test]
     fn service_runs_locally_without_restarts_or_logs() {
-        let secret = Listed {
+        let secret = SwarmValue {
             id: "s1".to_owned(),
             name: "db".to_owned(),
             labels: crate::client::Labels::new(),

@@ -8,7 +8,7 @@ use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use crate::http::{self, Answer, HttpError};
+use crate::http::{self, HttpError, HttpResponse};
 
 /// A server's address and credentials.
 pub(super) struct Server {
@@ -62,7 +62,7 @@ impl Address {
     }
 
     /// Returns whether this is a loopback address, whose traffic never crosses the network.
-    pub(super) fn is_here(&self) -> bool {
+    pub(super) fn is_loopback(&self) -> bool {
         let ip = self.host.parse::<std::net::IpAddr>();
         self.host == "localhost" || ip.is_ok_and(|ip| ip.is_loopback())
     }
@@ -70,7 +70,7 @@ impl Address {
 
 impl Server {
     /// Sends a GET request. `path` must already be percent-encoded.
-    pub(super) async fn get(&self, path: &str) -> Result<Answer, HttpError> {
+    pub(super) async fn get(&self, path: &str) -> Result<HttpResponse, HttpError> {
         let Address { authority, host, port, prefix, .. } = &self.address;
         let mut request = Request::get(format!("{prefix}{path}"))
             .header(HOST, authority)
@@ -82,12 +82,12 @@ impl Server {
         }
         let request = request.body(String::new()).expect("the path is percent-encoded");
         let connecting = TcpStream::connect((host.as_str(), *port));
-        let Some(tls) = &self.tls else { return http::ask(connecting, request).await };
+        let Some(tls) = &self.tls else { return http::send(connecting, request).await };
         let shaking = async {
             let name = ServerName::try_from(host.clone()).map_err(io::Error::other)?;
             tls.connect(name, connecting.await?).await
         };
-        http::ask(shaking, request).await
+        http::send(shaking, request).await
     }
 }
 
@@ -128,7 +128,7 @@ mod tests {
             ("http://vault", false),
             ("http://10.0.0.1", false),
         ] {
-            assert_eq!(Address::parse(text).map(|one| one.is_here()), Ok(expected), "{text}");
+            assert_eq!(Address::parse(text).map(|one| one.is_loopback()), Ok(expected), "{text}");
         }
     }
 }

@@ -7,7 +7,7 @@ use coffer_core::secret::Class;
 
 use super::report::{Line, Outcome, Report};
 use crate::args::ImportArgs;
-use crate::client::{CallError, Client, Labels, Rotation, Traits};
+use crate::client::{CallError, Client, CreateOptions, Labels, Rotation};
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::listing::Format;
@@ -15,7 +15,7 @@ use crate::out;
 use crate::plaintext::{Plaintext, ReadError};
 
 /// A value read from an import source.
-pub(super) struct Found {
+pub(super) struct SourceValue {
     pub(super) class: Class,
     /// The value's location in the source.
     pub(super) source: String,
@@ -44,12 +44,12 @@ pub(super) struct Target {
 
 /// The action to take for a value.
 #[derive(Debug, PartialEq, Eq)]
-enum Step {
+enum ImportAction {
     Create,
     /// Rotate if the daemon finds that the value differs.
     Rotate,
     /// Change nothing and report this outcome.
-    Tell(Outcome, &'static str),
+    ReportOnly(Outcome, &'static str),
 }
 
 impl Target {
@@ -83,14 +83,14 @@ impl Target {
     pub(super) fn needs_value(&self, class: Class, name: &str) -> bool {
         let key = (class, Folded::of(&format!("{}{name}", self.prefix)));
         match step(self.existing.contains(&key), self.is_dry, self.rotates) {
-            Step::Create | Step::Rotate => true,
-            Step::Tell(..) => false,
+            ImportAction::Create | ImportAction::Rotate => true,
+            ImportAction::ReportOnly(..) => false,
         }
     }
 
     /// Imports one value and records the outcome.
-    pub(super) async fn take(&mut self, found: Found) {
-        let Found { class, source, name, labels, value, note } = found;
+    pub(super) async fn take(&mut self, found: SourceValue) {
+        let SourceValue { class, source, name, labels, value, note } = found;
         let name = format!("{}{name}", self.prefix);
         let (outcome, detail) = match value {
             Ok(value) => self.store(class, &name, &source, value, labels).await,
@@ -104,15 +104,15 @@ impl Target {
 
     /// Records an entry that has no value to import.
     pub(super) fn skip(&mut self, source: String, reason: impl Into<String>) {
-        self.tell(source, Outcome::Skipped, reason.into());
+        self.record(source, Outcome::Skipped, reason.into());
     }
 
     /// Records an entry whose value could not be read.
     pub(super) fn fail(&mut self, source: String, reason: impl Into<String>) {
-        self.tell(source, Outcome::Failed, reason.into());
+        self.record(source, Outcome::Failed, reason.into());
     }
 
-    fn tell(&mut self, source: String, outcome: Outcome, detail: String) {
+    fn record(&mut self, source: String, outcome: Outcome, detail: String) {
         let (class, name) = (Class::Secret, String::new());
         self.report.add(Line { class, source, name, outcome, detail });
     }
@@ -130,9 +130,9 @@ impl Target {
             Err(reason) => return (Outcome::Failed, reason),
         };
         match step(is_there, self.is_dry, self.rotates) {
-            Step::Tell(outcome, detail) => (outcome, detail.to_owned()),
-            Step::Create => self.create(class, name, value, labels).await,
-            Step::Rotate => self.rotate(class, name, value).await,
+            ImportAction::ReportOnly(outcome, detail) => (outcome, detail.to_owned()),
+            ImportAction::Create => self.create(class, name, value, labels).await,
+            ImportAction::Rotate => self.rotate(class, name, value).await,
         }
     }
 
@@ -156,7 +156,7 @@ impl Target {
         mut labels: Labels,
     ) -> (Outcome, String) {
         labels.extend(self.labels.clone());
-        let traits = Traits { labels, ..Traits::default() };
+        let traits = CreateOptions { labels, ..CreateOptions::default() };
         let values = vec![(name.to_owned(), value)];
         match self.client.create_secrets(class, values, &traits).await {
             Ok(_) => (Outcome::Created, String::new()),
@@ -196,13 +196,17 @@ impl Target {
     }
 }
 
-fn step(is_there: bool, is_dry: bool, rotates: bool) -> Step {
+fn step(is_there: bool, is_dry: bool, rotates: bool) -> ImportAction {
     match (is_there, is_dry, rotates) {
-        (false, false, _) => Step::Create,
-        (false, true, _) => Step::Tell(Outcome::New, ""),
-        (true, false, true) => Step::Rotate,
-        (true, true, true) => Step::Tell(Outcome::Exists, "would be rotated if its value differs"),
-        (true, _, false) => Step::Tell(Outcome::Exists, "not changed: pass --rotate to update it"),
+        (false, false, _) => ImportAction::Create,
+        (false, true, _) => ImportAction::ReportOnly(Outcome::New, ""),
+        (true, false, true) => ImportAction::Rotate,
+        (true, true, true) => {
+            ImportAction::ReportOnly(Outcome::Exists, "would be rotated if its value differs")
+        }
+        (true, _, false) => {
+            ImportAction::ReportOnly(Outcome::Exists, "not changed: pass --rotate to update it")
+        }
     }
 }
 
@@ -217,9 +221,9 @@ mod tests {
     #[test]
     fn action_depends_on_dry_run_and_rotate() {
         for (is_there, is_dry, rotates, expected) in [
-            (false, false, false, Step::Create),
-            (false, false, true, Step::Create),
-            (true, false, true, Step::Rotate),
+            (false, false, false, ImportAction::Create),
+            (false, false, true, ImportAction::Create),
+            (true, false, true, ImportAction::Rotate),
         ] {
             assert_eq!(step(is_there, is_dry, rotates), expected, "{is_there} {is_dry} {rotates}");
         }
@@ -231,8 +235,9 @@ mod tests {
             (true, true, true, Outcome::Exists),
         ] {
             let step = step(is_there, is_dry, rotates);
-            let is_told = matches!(step, Step::Tell(outcome, _) if outcome == expected);
-            assert!(is_told, "{is_there} {is_dry} {rotates}: {step:?}");
+            let is_reported =
+                matches!(step, ImportAction::ReportOnly(outcome, _) if outcome == expected);
+            assert!(is_reported, "{is_there} {is_dry} {rotates}: {step:?}");
         }
     }
 }

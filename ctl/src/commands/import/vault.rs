@@ -10,7 +10,7 @@ use zeroize::Zeroizing;
 
 use super::kv::{self, Key, KvError, Mount, Secret};
 use super::server::{Address, Server};
-use super::target::{Found, Target};
+use super::target::{SourceValue, Target};
 use super::value_of;
 use crate::args::ImportVaultArgs;
 use crate::client::Labels;
@@ -45,7 +45,7 @@ enum PathError {
     #[error("{0}")]
     Refused(String),
     #[error(transparent)]
-    Answer(#[from] KvError),
+    InvalidResponse(#[from] KvError),
 }
 
 /// Imports a path recursively.
@@ -107,12 +107,12 @@ async fn take(target: &mut Target, path: &str, keys: Vec<Key>) {
         let value = value_of(&source, value);
         let note = if is_json { "not a string: imported as raw JSON" } else { "" };
         let (class, labels) = (Class::Secret, Labels::new());
-        target.take(Found { class, source, name, labels, value, note }).await;
+        target.take(SourceValue { class, source, name, labels, value, note }).await;
     }
 }
 
 async fn find_mount(server: &Server, path: &str) -> Result<Mount, PathError> {
-    let answer = server.get(&Mount::question(path)).await?;
+    let answer = server.get(&Mount::info_path(path)).await?;
     if !answer.status.is_success() {
         return Err(refused(answer.status, answer.text()));
     }
@@ -125,7 +125,7 @@ async fn list(server: &Server, mount: &Mount, folder: &str) -> Result<Vec<String
     match answer.status {
         StatusCode::NOT_FOUND => Ok(Vec::new()),
         status if status.is_success() => {
-            kv::names(answer.text()).ok_or(PathError::Answer(KvError::Answer))
+            kv::names(answer.text()).ok_or(PathError::InvalidResponse(KvError::InvalidResponse))
         }
         status => Err(refused(status, answer.text())),
     }
@@ -137,21 +137,24 @@ async fn read(server: &Server, mount: &Mount, path: &str) -> Result<Option<Secre
     match answer.status {
         // A deleted secret returns 404, but the body still describes it.
         StatusCode::NOT_FOUND => Ok(mount.secret(answer.text())),
-        status if status.is_success() => {
-            mount.secret(answer.text()).map(Some).ok_or(PathError::Answer(KvError::Answer))
-        }
+        status if status.is_success() => mount
+            .secret(answer.text())
+            .map(Some)
+            .ok_or(PathError::InvalidResponse(KvError::InvalidResponse)),
         status => Err(refused(status, answer.text())),
     }
 }
 
 fn refused(status: StatusCode, answer: &str) -> PathError {
-    PathError::Refused(kv::refusal(answer).unwrap_or_else(|| format!("the server returned {status}")))
+    PathError::Refused(
+        kv::error_message(answer).unwrap_or_else(|| format!("the server returned {status}")),
+    )
 }
 
 fn server(args: &ImportVaultArgs) -> Result<Server, Failure> {
     let address = Address::parse(&args.address)?;
     let tls = if address.is_encrypted { Some(tls::connector(args.ca.as_deref())?) } else { None };
-    if tls.is_none() && !address.is_here() {
+    if tls.is_none() && !address.is_loopback() {
         out::error_line(
             "WARNING! With http://, the token and all values cross the network unencrypted.",
         );

@@ -26,12 +26,12 @@ use super::web::{self, WebError};
 use crate::client::Issuer;
 use crate::exit::Failure;
 use crate::human::os_error;
-use crate::{chance, out, tls};
+use crate::{out, random, tls};
 
 /// The time allowed for entering a password and a second factor.
-const BROWSER_PATIENCE: Duration = Duration::from_mins(5);
+const BROWSER_TIMEOUT: Duration = Duration::from_mins(5);
 /// The timeout per connection. Browsers open speculative connections that never send a request.
-const REQUEST_PATIENCE: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 const CONNECTIONS_MAX: usize = 16;
 /// The request size limit. It is generous because browsers also send the cookies of every other
 /// local service.
@@ -43,7 +43,7 @@ enum BrowserError {
     #[error("cannot listen for the browser at 127.0.0.1: {0}")]
     Listen(String),
     #[error("the browser login did not finish within 5 minutes; run the command again")]
-    Late,
+    TimedOut,
     #[error("the provider refused the login: {0}")]
     Refused(String),
     #[error("the browser redirect came from an unexpected provider")]
@@ -55,7 +55,7 @@ struct Endpoints {
     authorization: HttpsUrl,
     token: HttpsUrl,
     /// Whether the provider's redirects include the `iss` parameter (RFC 9207).
-    names_itself: bool,
+    sends_issuer: bool,
 }
 
 /// Runs the browser login and returns an ID token bound to the session key.
@@ -65,14 +65,14 @@ pub(super) async fn id_token(
     port: u16,
 ) -> Result<String, Failure> {
     let tls = match &provider.ca {
-        Some(ca) => tls::believing(ca.as_bytes(), "the provider's CA")?,
+        Some(ca) => tls::connector_from_pem(ca.as_bytes(), "the provider's CA")?,
         None => tls::connector(None)?,
     };
     let endpoints = discover(&provider.url, &tls).await?;
     let failed = |error: io::Error| BrowserError::Listen(os_error(&error));
     let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, port)).await.map_err(failed)?;
     let redirect = format!("http://{}/callback", listener.local_addr().map_err(failed)?);
-    let (state, verifier) = (chance::hex::<16>(), Zeroizing::new(chance::hex::<32>()));
+    let (state, verifier) = (random::hex::<16>(), Zeroizing::new(random::hex::<32>()));
     let client = web::form(&[("client_id", &provider.client_id), ("redirect_uri", &redirect)]);
     let asked = web::form(&[
         ("response_type", "code"),
@@ -83,22 +83,22 @@ pub(super) async fn id_token(
         ("code_challenge_method", "S256"),
     ]);
     open(&web::with_query(endpoints.authorization.as_str(), &format!("{client}&{asked}")));
-    let query = timeout(BROWSER_PATIENCE, redirected(&listener, &state)).await;
-    let query = query.map_err(|_| BrowserError::Late)?.map_err(failed)?;
-    let code = code_of(&query, &provider.url, endpoints.names_itself)?;
+    let query = timeout(BROWSER_TIMEOUT, wait_for_redirect(&listener, &state)).await;
+    let query = query.map_err(|_| BrowserError::TimedOut)?.map_err(failed)?;
+    let code = code_of(&query, &provider.url, endpoints.sends_issuer)?;
     let grant = web::form(&[
         ("grant_type", "authorization_code"),
         ("code", &code),
         ("code_verifier", &verifier),
     ]);
     let request = Request::post("/").header(CONTENT_TYPE, "application/x-www-form-urlencoded");
-    let answer = web::ask(&endpoints.token, &tls, request, format!("{client}&{grant}")).await?;
+    let answer = web::send(&endpoints.token, &tls, request, format!("{client}&{grant}")).await?;
     Ok(web::field(&endpoints.token, &answer, "id_token")?)
 }
 
 async fn discover(issuer: &str, tls: &TlsConnector) -> Result<Endpoints, Failure> {
     let url = HttpsUrl::parse(&jwt::discovery_url(issuer))?;
-    let answer = web::ask(&url, tls, Request::builder(), String::new()).await?;
+    let answer = web::send(&url, tls, Request::builder(), String::new()).await?;
     let endpoint = |field| {
         let said = jwt::discovered(answer.text().as_bytes(), issuer, field);
         HttpsUrl::parse(&said.map_err(|error| WebError::at(&url, error))?)
@@ -108,7 +108,7 @@ async fn discover(issuer: &str, tls: &TlsConnector) -> Result<Endpoints, Failure
     Ok(Endpoints {
         authorization: endpoint("authorization_endpoint")?,
         token: endpoint("token_endpoint")?,
-        names_itself: all["authorization_response_iss_parameter_supported"] == true,
+        sends_issuer: all["authorization_response_iss_parameter_supported"] == true,
     })
 }
 
@@ -127,10 +127,10 @@ fn open(url: &str) {
 
 /// Returns the query of the first request with the expected `state`. Other requests are ignored,
 /// since any web page or local user can send them.
-async fn redirected(listener: &TcpListener, state: &str) -> io::Result<String> {
+async fn wait_for_redirect(listener: &TcpListener, state: &str) -> io::Result<String> {
     let accepted = stream::repeat(()).then(|()| listener.accept());
     let answered = accepted.map(async |accepted| match accepted {
-        Ok((stream, _)) => timeout(REQUEST_PATIENCE, answer(stream, state)).await.ok()?.map(Ok),
+        Ok((stream, _)) => timeout(REQUEST_TIMEOUT, answer(stream, state)).await.ok()?.map(Ok),
         Err(error) => Some(Err(error)),
     });
     let mut found =
@@ -156,8 +156,8 @@ async fn answer(mut stream: TcpStream, state: &str) -> Option<String> {
     query.map(str::to_owned)
 }
 
-fn code_of(query: &str, issuer: &str, names_itself: bool) -> Result<String, BrowserError> {
-    if web::form_field(query, "iss").map_or(names_itself, |said| said != issuer) {
+fn code_of(query: &str, issuer: &str, sends_issuer: bool) -> Result<String, BrowserError> {
+    if web::form_field(query, "iss").map_or(sends_issuer, |said| said != issuer) {
         return Err(BrowserError::OtherIssuer);
     }
     web::form_field(query, "code").ok_or_else(|| {
@@ -174,14 +174,14 @@ mod tests {
     #[test]
     fn code_is_accepted_only_from_expected_issuer() {
         let refused = BrowserError::Refused(r#""access_denied" "not you\u{1b}""#.to_owned());
-        for (query, names_itself, expected) in [
+        for (query, sends_issuer, expected) in [
             ("code=a%2Fb&iss=https%3A%2F%2Fid", true, Ok("a/b".to_owned())),
             ("code=a", false, Ok("a".to_owned())),
             ("code=a", true, Err(BrowserError::OtherIssuer)),
             ("code=a&iss=https://other", false, Err(BrowserError::OtherIssuer)),
             ("error_description=not+you%1b&error=access_denied", false, Err(refused)),
         ] {
-            assert_eq!(code_of(query, "https://id", names_itself), expected, "{query}");
+            assert_eq!(code_of(query, "https://id", sends_issuer), expected, "{query}");
         }
     }
 
@@ -201,6 +201,9 @@ mod tests {
             assert!(visit("forged").await.starts_with("HTTP/1.1 404"));
             assert!(visit("own").await.starts_with("HTTP/1.1 200"));
         };
-        assert_eq!(tokio::join!(redirected(&listener, "own"), browsing).0.unwrap(), "state=own");
+        assert_eq!(
+            tokio::join!(wait_for_redirect(&listener, "own"), browsing).0.unwrap(),
+            "state=own"
+        );
     }
 }

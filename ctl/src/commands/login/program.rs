@@ -13,7 +13,7 @@ use zeroize::Zeroizing;
 
 use super::web;
 use crate::args::LoginArgs;
-use crate::client::{Entrance, LoginRequest};
+use crate::client::{LoginClient, LoginRequest};
 use crate::exit::Failure;
 use crate::human::os_error;
 use crate::{plaintext, tls};
@@ -56,12 +56,12 @@ pub(super) enum CredentialError {
 
 impl Credential {
     /// Loads the credential specified by a flag, if any.
-    pub(super) fn typed(args: &LoginArgs) -> Result<Option<Self>, Failure> {
+    pub(super) fn from_args(args: &LoginArgs) -> Result<Option<Self>, Failure> {
         Self::of_files(args.token_file.clone(), args.jwt_file.clone())
     }
 
     /// Loads a credential from the environment, falling back to a pod's projected token.
-    pub(super) fn found() -> Result<Option<Self>, Failure> {
+    pub(super) fn from_environment() -> Result<Option<Self>, Failure> {
         let variable = |name| env::var(name).ok().filter(|value| !value.is_empty());
         let file = |name| variable(name).map(PathBuf::from);
         if let Some(named) = Self::of_files(file("COFFER_TOKEN_FILE"), file("COFFER_JWT_FILE"))? {
@@ -91,7 +91,10 @@ impl Credential {
     }
 
     /// Builds the login request for this credential.
-    pub(super) async fn request(&self, entrance: &Entrance<'_>) -> Result<LoginRequest, Failure> {
+    pub(super) async fn request(
+        &self,
+        entrance: &LoginClient<'_>,
+    ) -> Result<LoginRequest, Failure> {
         let jwt = match self {
             Self::Token(token) => {
                 return Ok(LoginRequest {
@@ -101,7 +104,7 @@ impl Credential {
             }
             Self::Jwt(jwt) => jwt.to_string(),
             Self::GitHub { url, bearer } => {
-                ask_github(url, bearer, &coffer_pki::login::audience(&entrance.root)).await?
+                fetch_github_jwt(url, bearer, &coffer_pki::login::audience(&entrance.root)).await?
             }
         };
         Ok(LoginRequest { jwt, ..LoginRequest::default() })
@@ -119,7 +122,7 @@ fn read(file: &Path) -> Result<Zeroizing<String>, CredentialError> {
     Ok(Zeroizing::new(str::from_utf8(&bytes).unwrap_or_default().to_owned()))
 }
 
-async fn ask_github(url: &str, bearer: &str, audience: &str) -> Result<String, Failure> {
+async fn fetch_github_jwt(url: &str, bearer: &str, audience: &str) -> Result<String, Failure> {
     let url = web::with_query(url, &format!("audience={}", coffer_http::quoted(audience)));
     let header = HeaderValue::from_str(&Zeroizing::new(format!("Bearer {bearer}")));
     let (Ok(url), Ok(mut header)) = (HttpsUrl::parse(&url), header) else {
@@ -127,6 +130,6 @@ async fn ask_github(url: &str, bearer: &str, audience: &str) -> Result<String, F
     };
     header.set_sensitive(true);
     let request = Request::builder().header(AUTHORIZATION, header);
-    let answer = web::ask(&url, &tls::connector(None)?, request, String::new()).await?;
+    let answer = web::send(&url, &tls::connector(None)?, request, String::new()).await?;
     Ok(web::field(&url, &answer, "value")?)
 }

@@ -11,7 +11,7 @@ use serde_json::Value;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use crate::http::{self, Answer};
+use crate::http::{self, HttpResponse};
 
 /// An error from a request to an issuer. It includes only the host, since the URL's query may
 /// contain a secret.
@@ -29,12 +29,12 @@ impl WebError {
 }
 
 /// Sends a request, treating any unsuccessful status as an error.
-pub(super) async fn ask(
+pub(super) async fn send(
     url: &HttpsUrl,
     tls: &TlsConnector,
     request: Builder,
     body: String,
-) -> Result<Answer, WebError> {
+) -> Result<HttpResponse, WebError> {
     let request =
         request.uri(url.target()).header(HOST, url.authority()).header(USER_AGENT, http::AGENT);
     let request = request.body(body).map_err(|error| WebError::at(url, error))?;
@@ -42,18 +42,21 @@ pub(super) async fn ask(
         let name = ServerName::try_from(url.host().to_owned()).map_err(io::Error::other)?;
         tls.connect(name, TcpStream::connect((url.host(), url.port())).await?).await
     };
-    let answer = Box::pin(http::ask(connecting, request)).await;
+    let answer = Box::pin(http::send(connecting, request)).await;
     let answer = answer.map_err(|error| WebError::at(url, error))?;
     if answer.status.is_success() {
         return Ok(answer);
     }
     let said = ["error", "error_description"].map(|name| field(url, &answer, name));
     let said: Vec<_> = said.iter().flatten().map(|text| quoted(text)).collect();
-    Err(WebError::at(url, format!("the server returned {} {}", answer.status, said.join(" ")).trim_end()))
+    Err(WebError::at(
+        url,
+        format!("the server returned {} {}", answer.status, said.join(" ")).trim_end(),
+    ))
 }
 
 /// Returns a string field from a JSON response.
-pub(super) fn field(url: &HttpsUrl, answer: &Answer, name: &str) -> Result<String, WebError> {
+pub(super) fn field(url: &HttpsUrl, answer: &HttpResponse, name: &str) -> Result<String, WebError> {
     let mut all: Value = serde_json::from_str(answer.text()).unwrap_or_default();
     match all.get_mut(name).map(Value::take) {
         Some(Value::String(text)) => Ok(text),

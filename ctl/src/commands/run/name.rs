@@ -5,7 +5,7 @@ use coffer_core::access::{Kind, Names, Role, Verb};
 use coffer_core::name::ServiceName;
 use coffer_core::service::ServiceSpec;
 
-use crate::client::{Binding, CallError, Client, Refusal};
+use crate::client::{Binding, CallError, Client, RejectionKind};
 use crate::host::Host;
 
 /// Creates a service with a generated name. On the local socket most callers can use any name, so
@@ -18,7 +18,7 @@ pub(super) async fn create_service(
     let mut refused = None;
     if host.context().is_none() {
         match client.create_service(&spec).await {
-            Err(error @ CallError::Refused { refusal: Refusal::Permission, .. }) => {
+            Err(error @ CallError::Refused { refusal: RejectionKind::Permission, .. }) => {
                 refused = Some(error);
             }
             created => return created,

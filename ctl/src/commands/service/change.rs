@@ -6,30 +6,30 @@ use coffer_core::labels::Labels;
 use coffer_core::name::ServiceName;
 use coffer_core::secret::Class;
 use coffer_core::service::{
-    Follow, Grant, Placement, ServiceSpec, Start, TaskSpec, name_for_unnamed,
+    Follow, Grant, Placement, ServiceSpec, Start, TaskSpec, random_service_name,
 };
 use coffer_proto::v1;
 
 use crate::args::{CreateServiceArgs, Registry, SettingArgs, UpdateServiceArgs, WaitArgs, Words};
-use crate::client::{CallError, Client, Refusal};
+use crate::client::{CallError, Client, RejectionKind};
 use crate::commands::converge;
 use crate::commands::service::error::ServiceError;
 use crate::environment::{self, name_of};
 use crate::exit::Failure;
 use crate::grant::{self, GrantRequest};
 use crate::host::Host;
-use crate::{chance, out};
+use crate::{out, random};
 
 /// Creates a service and prints its ID. Waits for it to converge unless detached.
 pub(crate) async fn create(host: &Host, mut args: CreateServiceArgs) -> Result<(), Failure> {
     refuse_duplicates(&args.secrets, &args.configs)?;
     let mode = args.mode.unwrap_or_default();
-    refuse_numbers(mode.is_global(), &args.settings)?;
+    reject_global_replicas(mode.is_global(), &args.settings)?;
     let name = match args.name.as_str() {
-        "" => ServiceName::parse(&name_for_unnamed(chance::bytes()))?,
+        "" => ServiceName::parse(&random_service_name(random::bytes()))?,
         name => ServiceName::parse(name)?,
     };
-    let (env, mut words) = (args.env.settle()?, args.words);
+    let (env, mut words) = (args.env.resolve()?, args.words);
     // Clap guarantees at least one word.
     let image = if args.is_command { String::new() } else { words.remove(0) };
     let registry = args.container.shared.registry_secret.take();
@@ -69,12 +69,12 @@ pub(crate) async fn create(host: &Host, mut args: CreateServiceArgs) -> Result<(
 }
 
 /// Rejects replica settings for a global service, which runs one task per node.
-fn refuse_numbers(is_global: bool, typed: &SettingArgs) -> Result<(), ServiceError> {
+fn reject_global_replicas(is_global: bool, typed: &SettingArgs) -> Result<(), ServiceError> {
     if is_global && typed.replicas.is_some() {
         return Err(ServiceError::GlobalReplicas);
     }
     if is_global && typed.replicas_max_per_node.is_some_and(|most| most > 0) {
-        return Err(ServiceError::GlobalMost);
+        return Err(ServiceError::GlobalMaxPerNode);
     }
     Ok(())
 }
@@ -118,7 +118,7 @@ pub(crate) async fn update(host: &Host, mut args: UpdateServiceArgs) -> Result<(
     let client = Client::connect(host).await?;
     let service = client.inspect_service(&args.reference).await?;
     let mut spec = service.spec.clone();
-    refuse_numbers(spec.is_global(), &args.settings)?;
+    reject_global_replicas(spec.is_global(), &args.settings)?;
     let task = Arc::make_mut(&mut spec.task);
     grant_registry(&client, task, args.container.shared.registry_secret.take()).await?;
     let added = [std::mem::take(&mut args.secret_add), std::mem::take(&mut args.config_add)];
@@ -174,8 +174,8 @@ fn edit(spec: &mut ServiceSpec, args: UpdateServiceArgs) -> Result<(), Failure> 
     let platforms = if args.image.is_some() { Vec::new() } else { platforms.clone() };
     spec.placement = Placement { max_per_node: *max_per_node, platforms, ..placement };
     let task = Arc::make_mut(&mut spec.task);
-    let env_add = args.env_add.iter().map(|text| environment::typed(text));
-    let env_add = environment::settle(env_add, environment::of_caller);
+    let env_add = args.env_add.iter().map(|text| environment::parse_variable(text));
+    let env_add = environment::resolve(env_add, environment::inherited);
     task.env.retain(|entry| {
         let is_it = |other: &String| name_of(other) == name_of(entry);
         !args.env_rm.iter().any(|name| name == name_of(entry)) && !env_add.iter().any(is_it)
@@ -241,7 +241,7 @@ pub(crate) async fn grant_registry(
         Some(Registry(None)) => None,
         Some(Registry(Some(request))) => {
             let found = find(client, Class::Secret, &request.source).await?;
-            Some(Grant::of_registry(&found.id, &found.spec().name)?)
+            Some(Grant::for_registry(&found.id, &found.spec().name)?)
         }
     };
     task.set_registry(registry);
@@ -253,7 +253,7 @@ pub(crate) async fn grant_registry(
 async fn find(client: &Client, class: Class, name: &str) -> Result<v1::Value, Failure> {
     match client.inspect_secret(class, name).await {
         Ok(found) if found.spec().name.eq_ignore_ascii_case(name) => Ok(found),
-        Ok(_) | Err(CallError::Refused { refusal: Refusal::Absence, .. }) => {
+        Ok(_) | Err(CallError::Refused { refusal: RejectionKind::NotFound, .. }) => {
             Err(Failure::new(format_args!("{class} not found: {name}")))
         }
         Err(error) => Err(error.into()),

@@ -6,7 +6,7 @@ pub(crate) enum ServiceError {
     #[error("replicas can only be used with replicated or replicated-job mode")]
     GlobalReplicas,
     #[error("replicas-max-per-node can only be used with replicated or replicated-job mode")]
-    GlobalMost,
+    GlobalMaxPerNode,
     #[error("{0}: scale can only be used with replicated or replicated-job mode")]
     GlobalScale(String),
     #[error(

@@ -6,7 +6,7 @@ use coffer_core::service::{
 };
 use coffer_service_spec::Service;
 
-use super::started;
+use super::command_line;
 use crate::{human, out};
 
 /// Renders a service with one line per non-empty field.
@@ -18,7 +18,10 @@ pub(super) fn text(service: &Service, now_ns: i64) -> String {
     let tasks = match service.job {
         None => format!("{running} of {wanted} running"),
         Some(job) => {
-            format!("{} of {wanted} completed, {} failed, {running} running", job.completed, job.failed)
+            format!(
+                "{} of {wanted} completed, {} failed, {running} running",
+                job.completed, job.failed
+            )
         }
     };
     let update = service.update.as_ref().map(|update| update_text(update, now_ns));
@@ -32,7 +35,7 @@ pub(super) fn text(service: &Service, now_ns: i64) -> String {
         ("Waits", service.obstacle.clone()),
         ("Last update", update.unwrap_or_default()),
         ("Placement", placement(&spec.placement)),
-        ("Command", started(spec)),
+        ("Command", command_line(spec)),
         ("Networks", networks.collect::<Vec<_>>().join(", ")),
         ("Ports", ports(&spec.task)),
         ("Limits", limits(spec.task.start().options.limits)),
@@ -98,10 +101,12 @@ fn update_text(update: &Update, now_ns: i64) -> String {
         (Cause::Rollback, Progress::Done) => {
             format!("rolled back {age}; the previous spec is running")
         }
-        (Cause::Rollback, Progress::Going) => format!("rolling back, started {age}: {why}"),
+        (Cause::Rollback, Progress::InProgress) => format!("rolling back, started {age}: {why}"),
         (Cause::Rollback, Progress::Paused) => format!("rollback paused {age}: {why}"),
         (Cause::Spec | Cause::Values, Progress::Done) => format!("completed {age}"),
-        (Cause::Spec | Cause::Values, Progress::Going) => format!("in progress, started {age}"),
+        (Cause::Spec | Cause::Values, Progress::InProgress) => {
+            format!("in progress, started {age}")
+        }
         (Cause::Spec | Cause::Values, Progress::Paused) => format!("paused {age}: {why}"),
     }
 }
@@ -109,7 +114,7 @@ fn update_text(update: &Update, now_ns: i64) -> String {
 #[cfg(test)]
 mod tests {
     use coffer_core::name::ServiceName;
-    use coffer_core::service::{ContainerOptions, GivenFile, ServiceSpec, Start};
+    use coffer_core::service::{ContainerOptions, RawFileOptions, ServiceSpec, Start};
     use coffer_core::time::Timestamp;
 
     use super::*;
@@ -134,7 +139,7 @@ mod tests {
     #[test]
     fn output_includes_placement_ports_and_secrets() {
         let grant = |name: &str, version: &str| {
-            let file = GivenFile { target: name, uid: "", gid: "", mode: 0o444, version };
+            let file = RawFileOptions { target: name, uid: "", gid: "", mode: 0o444, version };
             Grant::parse(Class::Secret, (&"0".repeat(25), name), file).unwrap()
         };
         let ports = ["8080:80", "53/udp"].map(|port| parse_port(port).unwrap()).into();

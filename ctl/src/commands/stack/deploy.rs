@@ -11,12 +11,12 @@ use coffer_proto::v1;
 use coffer_service_spec::Service;
 use zeroize::Zeroizing;
 
-use super::undo::{self, Done, Rotated};
-use super::{StackError, folder_of, of_label, of_stack, read_files, variable};
+use super::undo::{self, AppliedChange, RotatedValue};
+use super::{StackError, folder_of, read_files, stack_filter, stack_services, variable};
 use crate::args::{DeployArgs, Prune, Registry};
-use crate::client::{CallError, Change, Client, Refusal, Rotation, Traits};
+use crate::client::{CallError, Client, CreateOptions, MetadataChange, RejectionKind, Rotation};
 use crate::commands::{converge, service};
-use crate::compose::{self, Around, STACK_LABEL, Source, Stack, StackService, StackValue};
+use crate::compose::{self, STACK_LABEL, Source, Stack, StackContext, StackService, StackValue};
 use crate::exit::Failure;
 use crate::host::Host;
 use crate::limits::REQUEST_BYTES_MAX;
@@ -24,20 +24,21 @@ use crate::out;
 use crate::plaintext::Plaintext;
 
 /// The note added to errors that occur after all changes were applied.
-const STAYS: &str = "The stack remains deployed. To revert it, deploy the previous files, or use 'coffer service rollback' and 'coffer secret rollback'.";
+const STILL_DEPLOYED: &str = "The stack remains deployed. To revert it, deploy the previous files, or use 'coffer service rollback' and 'coffer secret rollback'.";
 
 /// Updates the cluster to match the Compose files.
 pub(super) async fn deploy(host: &Host, args: DeployArgs) -> Result<(), Failure> {
     let files = read_files(&args.compose)?;
     let (document, unset) = compose::merged(&files, &folder_of(&args.compose), &variable, false)?;
     drop(files);
-    let stack = compose::read(&document, &Around { stack: &args.stack, variables: &variable })?;
+    let stack =
+        compose::read(&document, &StackContext { stack: &args.stack, variables: &variable })?;
     drop(document);
     let Stack { services, secrets, configs, warnings } = stack;
     unset.iter().chain(&warnings).for_each(out::error_line);
     for service in &services {
         service::refuse_duplicates(&service.secrets, &service.configs)?;
-        refuse_unfit(service)?;
+        validate_service(service)?;
     }
     if services.is_empty() && !args.prune.is_empty() {
         return Err(StackError::PruneAll(args.stack).into());
@@ -49,7 +50,7 @@ pub(super) async fn deploy(host: &Host, args: DeployArgs) -> Result<(), Failure>
     let secrets = with_values(Class::Secret, secrets)?;
     let configs = with_values(Class::Config, configs)?;
     let client = Client::connect(host).await?;
-    warn_of_nodes(&client, &services).await;
+    warn_about_shared_networks(&client, &services).await;
     let secrets = look_up(&client, Class::Secret, &args.stack, secrets).await?;
     let configs = look_up(&client, Class::Config, &args.stack, configs).await?;
     let mut found = Vec::new();
@@ -61,7 +62,7 @@ pub(super) async fn deploy(host: &Host, args: DeployArgs) -> Result<(), Failure>
     let mut done = Vec::new();
     let ids = match Box::pin(change(&client, [secrets, configs], found, &mut done)).await {
         Ok(ids) => ids,
-        Err(failure) => return Err(Box::pin(undo::take_back(&client, done, failure)).await),
+        Err(failure) => return Err(Box::pin(undo::roll_back_all(&client, done, failure)).await),
     };
     // Prune last, because removals cannot be undone. A failed wait is not rolled back, so that
     // `--detach` does not affect the result.
@@ -72,11 +73,11 @@ pub(super) async fn deploy(host: &Host, args: DeployArgs) -> Result<(), Failure>
         }
         Ok(())
     };
-    Box::pin(rest).await.map_err(|failure: Failure| failure.with_note_unless_said(STAYS))
+    Box::pin(rest).await.map_err(|failure: Failure| failure.with_note_unless_silent(STILL_DEPLOYED))
 }
 
 /// Rejects a service that is invalid regardless of the cluster's state.
-fn refuse_unfit(service: &StackService) -> Result<(), Failure> {
+fn validate_service(service: &StackService) -> Result<(), Failure> {
     let mut spec = service.spec.clone();
     let any = ObjectId::from_entropy([0; 17]);
     for (class, requests) in [(Class::Secret, &service.secrets), (Class::Config, &service.configs)]
@@ -101,12 +102,12 @@ async fn look_up_registry(
 /// Applies all changes, records them in `done`, and returns the service IDs.
 async fn change(
     client: &Client,
-    [secrets, configs]: [Vec<Wanted>; 2],
+    [secrets, configs]: [Vec<PlannedValue>; 2],
     mut services: Vec<(StackService, Option<Service>)>,
-    done: &mut Vec<Done>,
+    done: &mut Vec<AppliedChange>,
 ) -> Result<Vec<String>, Failure> {
-    Box::pin(settle(client, Class::Secret, secrets, done)).await?;
-    Box::pin(settle(client, Class::Config, configs, done)).await?;
+    Box::pin(apply_values(client, Class::Secret, secrets, done)).await?;
+    Box::pin(apply_values(client, Class::Config, configs, done)).await?;
     let mut ids = Vec::new();
     // A job's effects cannot be undone, so start jobs only after all other services are accepted.
     services.sort_by_key(|(service, _)| service.spec.is_job());
@@ -136,7 +137,7 @@ async fn prune(
 }
 
 /// Warns that services on a shared network can reach each other only on the same node.
-async fn warn_of_nodes(client: &Client, services: &[StackService]) {
+async fn warn_about_shared_networks(client: &Client, services: &[StackService]) {
     let mut networks = services.iter().flat_map(|service| service.spec.task.networks());
     let mut seen = BTreeSet::new();
     let Some(shared) = networks.find(|one| !seen.insert(&one.network)) else { return };
@@ -150,14 +151,14 @@ async fn warn_of_nodes(client: &Client, services: &[StackService]) {
 }
 
 /// A secret or config being deployed. External and driver-backed objects have no plaintext.
-struct Wanted {
+struct PlannedValue {
     value: StackValue,
     plaintext: Option<Plaintext>,
     found: Option<v1::Value>,
 }
 
 /// Reads all values, before anything is changed.
-fn with_values(class: Class, values: Vec<StackValue>) -> Result<Vec<Wanted>, Failure> {
+fn with_values(class: Class, values: Vec<StackValue>) -> Result<Vec<PlannedValue>, Failure> {
     let read = |mut value: StackValue| {
         let plaintext = match &mut value.source {
             Source::File(path) => Some(Plaintext::obtain(class, &value.key, Some(path))?),
@@ -175,7 +176,7 @@ fn with_values(class: Class, values: Vec<StackValue>) -> Result<Vec<Wanted>, Fai
             }
             Source::Driver(_) | Source::External => None,
         };
-        Ok(Wanted { value, plaintext, found: None })
+        Ok(PlannedValue { value, plaintext, found: None })
     };
     values.into_iter().map(read).collect()
 }
@@ -185,14 +186,14 @@ async fn look_up(
     client: &Client,
     class: Class,
     stack: &str,
-    values: Vec<Wanted>,
-) -> Result<Vec<Wanted>, Failure> {
+    values: Vec<PlannedValue>,
+) -> Result<Vec<PlannedValue>, Failure> {
     let mut found = Vec::new();
     for mut wanted in values {
         let StackValue { name, source, template_driver, .. } = &wanted.value;
         wanted.found = match client.inspect_secret(class, name).await {
             Ok(one) if one.spec().name.eq_ignore_ascii_case(name) => Some(one),
-            Ok(_) | Err(CallError::Refused { refusal: Refusal::Absence, .. }) => None,
+            Ok(_) | Err(CallError::Refused { refusal: RejectionKind::NotFound, .. }) => None,
             Err(error) => return Err(error.into()),
         };
         let driver = if let Source::Driver(driver) = source { driver.as_str() } else { "" };
@@ -202,8 +203,8 @@ async fn look_up(
             }
             (None, _) | (_, Source::External) => {}
             (Some(one), _) if one.spec().labels.get(STACK_LABEL).is_none_or(|of| of != stack) => {
-                let cure = "mark it as external or rename it in the Compose file";
-                return Err(StackError::Foreign(class.to_string(), name.clone(), cure).into());
+                let hint = "mark it as external or rename it in the Compose file";
+                return Err(StackError::Foreign(class.to_string(), name.clone(), hint).into());
             }
             (Some(one), _)
                 if one.spec().driver == driver
@@ -216,14 +217,14 @@ async fn look_up(
 }
 
 /// Creates missing objects, and rotates all changed values together.
-async fn settle(
+async fn apply_values(
     client: &Client,
     class: Class,
-    values: Vec<Wanted>,
-    done: &mut Vec<Done>,
+    values: Vec<PlannedValue>,
+    done: &mut Vec<AppliedChange>,
 ) -> Result<(), Failure> {
     let (mut again, mut before) = (Vec::new(), Vec::new());
-    for Wanted { value, plaintext, found } in values {
+    for PlannedValue { value, plaintext, found } in values {
         let StackValue { name, labels, template_driver, source, .. } = value;
         match (found, source) {
             (_, Source::External) => {}
@@ -232,24 +233,25 @@ async fn settle(
                     let (name, id) = (found.spec().name.clone(), found.id.clone());
                     let current = undo::current(&found).unwrap_or_default();
                     again.push((name.clone(), plaintext));
-                    before.push(Rotated { name, id, before: current, added: 0 });
+                    before.push(RotatedValue { name, id, before: current, added: 0 });
                 }
                 if found.spec().labels != labels {
                     let seen = Some((labels.clone(), found.version_index));
-                    let change = Change { labels: seen, version_limit: None };
+                    let change = MetadataChange { labels: seen, version_limit: None };
                     client.update_secret(class, &found.id, change).await?;
-                    done.push(Done::Labelled { class, before: Box::new(found), labels });
+                    done.push(AppliedChange::Labeled { class, before: Box::new(found), labels });
                 }
             }
             (None, source) => {
                 out::progress(format_args!("Creating {class} {name}"))?;
                 let driver =
                     if let Source::Driver(driver) = source { driver } else { String::new() };
-                let traits = Traits { labels, template_driver, driver, ..Traits::default() };
+                let traits =
+                    CreateOptions { labels, template_driver, driver, ..CreateOptions::default() };
                 let value = plaintext.unwrap_or_else(Plaintext::none);
                 let ids =
                     client.create_secrets(class, vec![(name.clone(), value)], &traits).await?;
-                done.push(Done::CreatedValue { class, name, id: ids.concat() });
+                done.push(AppliedChange::CreatedValue { class, name, id: ids.concat() });
             }
         }
     }
@@ -261,41 +263,41 @@ async fn rotate(
     client: &Client,
     class: Class,
     values: Vec<(String, Plaintext)>,
-    before: Vec<Rotated>,
-    done: &mut Vec<Done>,
+    before: Vec<RotatedValue>,
+    done: &mut Vec<AppliedChange>,
 ) -> Result<(), Failure> {
     let mut before = before.into_iter();
-    for part in parts(values) {
+    for part in batches(values) {
         let rotation = Rotation { is_active: true, only_changed: true, ..Rotation::default() };
         let numbers = client.rotate_secrets(class, part, rotation).await?;
         let all = numbers.into_iter().zip(&mut before).filter(|(added, _)| *added != 0);
-        let all: Vec<_> = all.map(|(added, one)| Rotated { added, ..one }).collect();
-        let line = |Rotated { name, added, .. }: &Rotated| {
+        let all: Vec<_> = all.map(|(added, one)| RotatedValue { added, ..one }).collect();
+        let line = |RotatedValue { name, added, .. }: &RotatedValue| {
             format!("Rotating {class} {name} to version {added}")
         };
         let lines: Vec<_> = all.iter().map(line).collect();
-        done.extend((!all.is_empty()).then_some(Done::Rotated(class, all)));
+        done.extend((!all.is_empty()).then_some(AppliedChange::RotatedValue(class, all)));
         lines.into_iter().try_for_each(out::progress)?;
     }
     Ok(())
 }
 
 /// Splits values into batches that each fit in one request.
-fn parts(values: Vec<(String, Plaintext)>) -> Vec<Vec<(String, Plaintext)>> {
-    let (mut parts, mut room) = (Vec::<Vec<_>>::new(), 0);
+fn batches(values: Vec<(String, Plaintext)>) -> Vec<Vec<(String, Plaintext)>> {
+    let (mut batches, mut room) = (Vec::<Vec<_>>::new(), 0);
     for (name, value) in values {
         // Allow for the name and the encoding overhead.
         let bytes = value.size_bytes() + name.len() + 64;
-        match parts.last_mut() {
+        match batches.last_mut() {
             Some(part) if bytes <= room => part.push((name, value)),
             _ => {
-                parts.push(vec![(name, value)]);
+                batches.push(vec![(name, value)]);
                 room = REQUEST_BYTES_MAX;
             }
         }
         room = room.saturating_sub(bytes);
     }
-    parts
+    batches
 }
 
 /// Looks up a service by name. Fails if it exists outside this stack.
@@ -310,10 +312,10 @@ async fn look_up_service(
             Ok(Some(known))
         }
         Ok(_) => {
-            let (kind, cure) = ("service".to_owned(), "rename it in the Compose file");
-            Err(StackError::Foreign(kind, name.to_owned(), cure).into())
+            let (kind, hint) = ("service".to_owned(), "rename it in the Compose file");
+            Err(StackError::Foreign(kind, name.to_owned(), hint).into())
         }
-        Err(CallError::Refused { refusal: Refusal::Absence, .. }) => Ok(None),
+        Err(CallError::Refused { refusal: RejectionKind::NotFound, .. }) => Ok(None),
         Err(error) => Err(error.into()),
     }
 }
@@ -323,7 +325,7 @@ async fn put(
     client: &Client,
     service: StackService,
     known: Option<Service>,
-    done: &mut Vec<Done>,
+    done: &mut Vec<AppliedChange>,
 ) -> Result<String, Failure> {
     let StackService { mut spec, secrets, configs, registry } = service;
     let task = Arc::make_mut(&mut spec.task);
@@ -332,7 +334,7 @@ async fn put(
     let Some(known) = known else {
         out::progress(format_args!("Creating service {}", spec.name))?;
         let id = client.create_service(&spec).await?;
-        done.push(Done::CreatedService { name: spec.name.to_string(), id: id.clone() });
+        done.push(AppliedChange::CreatedService { name: spec.name.to_string(), id: id.clone() });
         return Ok(id);
     };
     out::progress(format_args!("Updating service {} (id: {})", spec.name, known.id))?;
@@ -340,7 +342,8 @@ async fn put(
     client.update_service(&known, &spec).await?;
     let id = known.id.clone();
     done.extend(
-        (known.spec != spec || spec.is_job()).then(|| Done::UpdatedService(Box::new(known))),
+        (known.spec != spec || spec.is_job())
+            .then(|| AppliedChange::UpdatedService(Box::new(known))),
     );
     Ok(id)
 }
@@ -350,7 +353,7 @@ async fn prune_services(
     stack: &str,
     kept: &BTreeSet<String>,
 ) -> Result<(), Failure> {
-    let services = of_stack(client, stack).await?;
+    let services = stack_services(client, stack).await?;
     for service in services.iter().filter(|service| !kept.contains(service.spec.name.as_str())) {
         out::progress(format_args!("Removing service {}", service.spec.name))?;
         client.remove_service(&service.id).await?;
@@ -366,7 +369,7 @@ async fn prune_values(
     kept: &BTreeSet<String>,
 ) -> Result<(), Failure> {
     let services = client.list_services().await?;
-    for value in client.list_secrets(class, of_label(stack)).await? {
+    for value in client.list_secrets(class, stack_filter(stack)).await? {
         if kept.contains(&value.spec().name) {
             continue;
         }
@@ -408,8 +411,8 @@ mod tests {
             (&[most; 4], &[4]),
             (&[most, most, most, most, most, 1], &[4, 2]),
         ] {
-            let parts = parts(sizes.iter().map(|size| value(*size)).collect());
-            let counts: Vec<_> = parts.iter().map(Vec::len).collect();
+            let batches = batches(sizes.iter().map(|size| value(*size)).collect());
+            let counts: Vec<_> = batches.iter().map(Vec::len).collect();
             assert_eq!(counts, expected, "{sizes:?}");
         }
     }

@@ -7,23 +7,23 @@ use coffer_core::secret::Class;
 use coffer_proto::v1;
 use coffer_service_spec::Service;
 
-use crate::client::{CallError, Change, Client, Labels, Refusal};
+use crate::client::{CallError, Client, Labels, MetadataChange, RejectionKind};
 use crate::exit::Failure;
 
 /// One change that the cluster confirmed.
-pub(super) enum Done {
+pub(super) enum AppliedChange {
     CreatedValue {
         class: Class,
         name: String,
         id: String,
     },
-    Labelled {
+    Labeled {
         class: Class,
         before: Box<v1::Value>,
         labels: Labels,
     },
     /// The rotations from one request, which are also rolled back together.
-    Rotated(Class, Vec<Rotated>),
+    RotatedValue(Class, Vec<RotatedValue>),
     CreatedService {
         name: String,
         id: String,
@@ -32,7 +32,7 @@ pub(super) enum Done {
 }
 
 /// A secret or config with a new version.
-pub(super) struct Rotated {
+pub(super) struct RotatedValue {
     pub(super) name: String,
     pub(super) id: String,
     pub(super) before: u32,
@@ -57,7 +57,11 @@ pub(super) fn current(value: &v1::Value) -> Option<u32> {
 }
 
 /// Rolls back the changes in reverse order, and adds each outcome to `failure`.
-pub(super) async fn take_back(client: &Client, done: Vec<Done>, mut failure: Failure) -> Failure {
+pub(super) async fn roll_back_all(
+    client: &Client,
+    done: Vec<AppliedChange>,
+    mut failure: Failure,
+) -> Failure {
     let mut is_answering = true;
     let mut is_whole = true;
     for change in done.iter().rev() {
@@ -68,7 +72,7 @@ pub(super) async fn take_back(client: &Client, done: Vec<Done>, mut failure: Fai
         failure = failure.with_note(match undone {
             Some(Ok(())) => format!("Rolled back: {what}"),
             Some(Err(error)) => {
-                is_answering = !is_silence(&error);
+                is_answering = !is_unresponsive(&error);
                 format!("Not rolled back: {what}: {error}")
             }
             None => format!("Not rolled back: {what}"),
@@ -80,23 +84,25 @@ pub(super) async fn take_back(client: &Client, done: Vec<Done>, mut failure: Fai
     failure.with_note("The stack is partly deployed: fix the error and deploy again.")
 }
 
-fn is_silence(error: &UndoError) -> bool {
+fn is_unresponsive(error: &UndoError) -> bool {
     match error {
-        UndoError::Call(CallError::Refused { refusal, .. }) => *refusal == Refusal::Unavailable,
+        UndoError::Call(CallError::Refused { refusal, .. }) => {
+            *refusal == RejectionKind::Unavailable
+        }
         UndoError::Call(_) => true,
         UndoError::ChangedAgain | UndoError::Job => false,
     }
 }
 
-impl Done {
+impl AppliedChange {
     fn text(&self) -> String {
         match self {
             Self::CreatedValue { class, name, .. } => format!("the new {class} {name}"),
-            Self::Labelled { class, before, .. } => {
+            Self::Labeled { class, before, .. } => {
                 format!("the new labels of {class} {}", before.spec().name)
             }
-            Self::Rotated(class, all) => {
-                let one = |Rotated { name, before, added, .. }: &Rotated| {
+            Self::RotatedValue(class, all) => {
+                let one = |RotatedValue { name, before, added, .. }: &RotatedValue| {
                     format!("{class} {name} from version {before} to {added}")
                 };
                 format!("the rotation of {}", all.iter().map(one).collect::<Vec<_>>().join(", "))
@@ -109,16 +115,16 @@ impl Done {
     async fn undo(&self, client: &Client) -> Result<(), UndoError> {
         match self {
             Self::CreatedValue { class, id, .. } => Ok(client.remove_secret(*class, id).await?),
-            Self::Labelled { class, before, labels } => {
+            Self::Labeled { class, before, labels } => {
                 let now = client.inspect_secret(*class, &before.id).await?;
                 if now.spec().labels != *labels {
                     return Err(UndoError::ChangedAgain);
                 }
                 let labels = Some((before.spec().labels.clone(), now.version_index));
-                let change = Change { labels, version_limit: None };
+                let change = MetadataChange { labels, version_limit: None };
                 Ok(client.update_secret(*class, &now.id, change).await?)
             }
-            Self::Rotated(class, all) => rotate_back(client, *class, all).await,
+            Self::RotatedValue(class, all) => rotate_back(client, *class, all).await,
             Self::CreatedService { id, .. } => Ok(client.remove_service(id).await?),
             Self::UpdatedService(before) if before.spec.is_job() => Err(UndoError::Job),
             Self::UpdatedService(before) => roll_back(client, before).await,
@@ -128,9 +134,9 @@ impl Done {
 
 /// Reactivates the previous versions. The new ones are kept, because a task may have used them for
 /// something persistent.
-async fn rotate_back(client: &Client, class: Class, all: &[Rotated]) -> Result<(), UndoError> {
+async fn rotate_back(client: &Client, class: Class, all: &[RotatedValue]) -> Result<(), UndoError> {
     let mut versions = Vec::new();
-    for Rotated { id, before, added, .. } in all {
+    for RotatedValue { id, before, added, .. } in all {
         if current(&client.inspect_secret(class, id).await?) != Some(*added) {
             return Err(UndoError::ChangedAgain);
         }

@@ -10,7 +10,7 @@ use coffer_core::secret::Class;
 use super::wait::{self, Goal};
 use super::{VersionedError, confirm};
 use crate::args::ChangeArgs;
-use crate::client::{Change, Client, Labels, RollbackStep};
+use crate::client::{Client, Labels, MetadataChange, RollbackStep};
 use crate::commands::each;
 use crate::exit::Failure;
 use crate::host::Host;
@@ -64,7 +64,7 @@ pub(super) async fn roll_back(
 }
 
 /// The safety overrides for destroying a version.
-pub(super) struct Sure {
+pub(super) struct DestroyOptions {
     /// Skip the confirmation prompt.
     pub(super) yes: bool,
     /// Destroy the version even if tasks are using it.
@@ -77,7 +77,7 @@ pub(super) async fn destroy(
     class: Class,
     reference: &str,
     version: NonZeroU32,
-    sure: Sure,
+    sure: DestroyOptions,
 ) -> Result<(), Failure> {
     if !sure.yes {
         confirm::ask(
@@ -103,7 +103,7 @@ pub(super) async fn update(host: &Host, class: Class, args: ChangeArgs) -> Resul
         let labels = changed(class, found.spec().labels.clone(), labels_add, &labels_rm)?;
         Some((labels, found.version_index))
     };
-    client.update_secret(class, &reference, Change { labels, version_limit }).await?;
+    client.update_secret(class, &reference, MetadataChange { labels, version_limit }).await?;
     Ok(out::line(reference)?)
 }
 

@@ -10,7 +10,7 @@ use crate::out;
 /// Asks for confirmation, and fails if standard input is not a terminal.
 pub(crate) fn ask(host: &Host, question: &str) -> Result<(), VersionedError> {
     if !io::stdin().is_terminal() {
-        return Err(VersionedError::NobodyToAsk);
+        return Err(VersionedError::ConfirmationRequired);
     }
     if is_confirmed(host, question) { Ok(()) } else { Err(VersionedError::Cancelled) }
 }

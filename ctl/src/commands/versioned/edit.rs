@@ -21,7 +21,7 @@ use crate::host::Host;
 use crate::human::os_error;
 use crate::plaintext::Plaintext;
 use crate::signals::Signals;
-use crate::{chance, environment, out};
+use crate::{environment, out, random};
 
 /// A tmpfs that every Linux system has. Its contents do not survive a reboot.
 const MEMORY: &str = "/dev/shm";
@@ -58,7 +58,7 @@ pub(super) async fn edit(host: &Host, class: Class, reference: &str) -> Result<(
     let parent = if memory.is_dir() { memory } else { std::env::temp_dir() };
     let mut draft = Draft::create(&parent, name.as_str(), &found.data)?;
     // Leave Ctrl-C to the editor. Otherwise it would kill this process and leave the file behind.
-    Signals::listen().map_err(Failure::to_start)?;
+    Signals::listen().map_err(Failure::startup)?;
     let edited = run_editor(&draft, class);
     let text = draft.read()?;
     if text == found.data {
@@ -92,7 +92,7 @@ async fn store(
 
 /// Runs the editor and waits for it to exit.
 fn run_editor(draft: &Draft, class: Class) -> Result<(), EditError> {
-    let editor = editor(environment::of_caller);
+    let editor = editor(environment::inherited);
     // Use a shell, because the variable may contain flags or a full command line.
     let line = format!("{editor} \"$@\"");
     let mut command = Command::new("sh");
@@ -123,7 +123,7 @@ struct Draft {
 
 impl Draft {
     fn create(parent: &Path, name: &str, text: &[u8]) -> Result<Self, EditError> {
-        let folder = parent.join(format!("coffer-edit-{}", chance::hex::<8>()));
+        let folder = parent.join(format!("coffer-edit-{}", random::hex::<8>()));
         let draft = Self { file: folder.join(name), folder, is_kept: false };
         match draft.write(text) {
             Ok(()) => Ok(draft),

@@ -57,7 +57,7 @@ pub(super) fn lagging_lines(lagging: &[LaggingHolder]) -> Vec<String> {
 }
 
 /// Formats the holders of all versions, such as `3: api (1), web (2); 2: web (1)`.
-pub(super) fn in_a_cell(holders: &[Holder]) -> String {
+pub(super) fn table_cell(holders: &[Holder]) -> String {
     let mut numbers: Vec<_> = holders.iter().map(|holder| Reverse(holder.version)).collect();
     numbers.sort_unstable();
     numbers.dedup();
@@ -159,7 +159,7 @@ mod tests {
             ),
         ] {
             let holders: Vec<_> = holders.iter().map(holder).collect();
-            assert_eq!(in_a_cell(&holders), expected);
+            assert_eq!(table_cell(&holders), expected);
         }
     }
 }

@@ -11,7 +11,7 @@ use crate::client::Client;
 use crate::commands::each;
 use crate::exit::{self, Failure};
 use crate::host::Host;
-use crate::inspect::Shape;
+use crate::inspect::InspectFormat;
 use crate::{human, out};
 
 /// Prints the objects, reporting any errors at the end.
@@ -25,7 +25,7 @@ pub(super) async fn inspect(
     if pretty && format.is_some() {
         return Err(VersionedError::PrettyAndFormat.into());
     }
-    let shape = Shape::parse(format)?;
+    let shape = InspectFormat::parse(format)?;
     let client = Client::connect(host).await?;
     let (found, errors) =
         each::find(references, async |reference| client.inspect_secret(class, reference).await)

@@ -60,7 +60,7 @@ fn row(class: Class, found: v1::Value, now: i64) -> Row {
     cells.extend(times.map(|at| human::age(now, at)));
     cells.push(labels_cell(&spec.labels));
     if class == Class::Secret {
-        cells.push(holders::in_a_cell(&found.holders));
+        cells.push(holders::table_cell(&found.holders));
     }
     Row { cells, labels: spec.labels, mark: "" }
 }

@@ -7,7 +7,7 @@ use crate::plaintext::Plaintext;
 
 /// Trims one trailing newline from each value if requested. Otherwise warns about values that look
 /// like `echo` output.
-pub(super) fn settle(
+pub(super) fn trim_or_warn(
     values: &mut [(String, Plaintext)],
     is_trimmed: bool,
 ) -> Result<(), VersionedError> {

@@ -38,7 +38,7 @@ pub(super) async fn rotate(host: &Host, class: Class, args: RotateArgs) -> Resul
         values.push(((*name).to_owned(), value));
     }
     if !args.fetch && args.content.generate.is_none() {
-        newline::settle(&mut values, args.content.trim_newline)?;
+        newline::trim_or_warn(&mut values, args.content.trim_newline)?;
     }
     // Create pending or labeled versions even if the value is unchanged, since `activate` or a
     // service will look for them.

@@ -7,7 +7,7 @@ use coffer_proto::v1;
 use tokio::time::{Instant, sleep};
 
 use super::holders;
-use crate::client::{CallError, Client, Refusal};
+use crate::client::{CallError, Client, RejectionKind};
 use crate::out;
 use crate::progress::ProgressLine;
 
@@ -66,9 +66,9 @@ pub(super) async fn until(
         }
         loop {
             let progress = match client.inspect_secret(class, name).await {
-                Ok(found) => judge(class, &found, *version, goal)?,
+                Ok(found) => check_progress(class, &found, *version, goal)?,
                 // The rotation continues through a leader change.
-                Err(error @ CallError::Refused { refusal: Refusal::Unavailable, .. }) => {
+                Err(error @ CallError::Refused { refusal: RejectionKind::Unavailable, .. }) => {
                     Progress::Waiting("waiting for the managers".to_owned(), error.into())
                 }
                 Err(error) => return Err(error.into()),
@@ -99,7 +99,9 @@ fn done_text(found: &v1::Value, goal: Goal) -> String {
     let holders = match others.map(holders::total).sum::<u64>() {
         _ if !goal.holders => format!("v{version} is current"),
         0 => format!("every holder has v{version}"),
-        fixed => format!("v{version} is rolled out, except to holders pinned to another version ({fixed})"),
+        fixed => format!(
+            "v{version} is rolled out, except to holders pinned to another version ({fixed})"
+        ),
     };
     match goal.canary {
         true if found.holders.is_empty() => {
@@ -110,7 +112,12 @@ fn done_text(found: &v1::Value, goal: Goal) -> String {
     }
 }
 
-fn judge(class: Class, found: &v1::Value, version: u32, goal: Goal) -> Result<Progress, WaitError> {
+fn check_progress(
+    class: Class,
+    found: &v1::Value,
+    version: u32,
+    goal: Goal,
+) -> Result<Progress, WaitError> {
     let name = found.spec().name.clone();
     let current = found.current;
     let version = if version == 0 { current } else { version };

@@ -7,14 +7,14 @@ use coffer_proto::v1::services_server::Services;
 use futures_util::{Stream, StreamExt as _, stream};
 use tonic::{Request, Status};
 
-use super::{Answer, Answers, CREATED_AT, NODE, TASK, answer};
+use super::{CREATED_AT, FakeService, NODE, RpcResult, TASK, answer};
 
 #[tonic::async_trait]
-impl Services for Answers {
+impl Services for FakeService {
     async fn create_service(
         &self,
         request: Request<v1::CreateServiceRequest>,
-    ) -> Answer<v1::CreateServiceResponse> {
+    ) -> RpcResult<v1::CreateServiceResponse> {
         let spec = request.into_inner().spec.unwrap_or_default();
         let id = "sssssssssssssssssssssssss".to_owned();
         let service = v1::Service {
@@ -34,7 +34,7 @@ impl Services for Answers {
     async fn list_services(
         &self,
         _: Request<v1::ListServicesRequest>,
-    ) -> Answer<v1::ListServicesResponse> {
+    ) -> RpcResult<v1::ListServicesResponse> {
         let services = self.kept().services.values().cloned().collect();
         answer(v1::ListServicesResponse { services, next: String::new(), index: 13 })
     }
@@ -42,12 +42,15 @@ impl Services for Answers {
     async fn inspect_service(
         &self,
         request: Request<v1::InspectServiceRequest>,
-    ) -> Answer<v1::InspectServiceResponse> {
+    ) -> RpcResult<v1::InspectServiceResponse> {
         let service = self.service(&request.into_inner().reference)?;
         answer(v1::InspectServiceResponse { service: Some(service), index: 13, volume: None })
     }
 
-    async fn tasks(&self, request: Request<v1::ListTasksRequest>) -> Answer<v1::ListTasksResponse> {
+    async fn tasks(
+        &self,
+        request: Request<v1::ListTasksRequest>,
+    ) -> RpcResult<v1::ListTasksResponse> {
         let v1::ListTasksRequest { reference, node } = request.into_inner();
         let reference = if node.is_empty() { reference } else { "web".to_owned() };
         let service = self.service(&reference)?;
@@ -75,7 +78,7 @@ impl Services for Answers {
     async fn watch(
         &self,
         request: Request<v1::InspectServiceRequest>,
-    ) -> Answer<Self::WatchStream> {
+    ) -> RpcResult<Self::WatchStream> {
         let reference = request.into_inner().reference;
         let service = Some(self.service(&reference)?);
         let request = Request::new(v1::ListTasksRequest { reference, node: String::new() });
@@ -87,7 +90,7 @@ impl Services for Answers {
     async fn update_service(
         &self,
         request: Request<v1::UpdateServiceRequest>,
-    ) -> Answer<v1::ChangeResponse> {
+    ) -> RpcResult<v1::ChangeResponse> {
         let v1::UpdateServiceRequest { reference, spec, expected } = request.into_inner();
         let before = self.service(&reference)?;
         assert_eq!(expected, before.version_index);
@@ -104,7 +107,7 @@ impl Services for Answers {
     async fn rollback(
         &self,
         request: Request<v1::RollbackServiceRequest>,
-    ) -> Answer<v1::ChangeResponse> {
+    ) -> RpcResult<v1::ChangeResponse> {
         let before = self.service(&request.into_inner().reference)?;
         let Some(spec) = before.previous.clone() else {
             return Err(Status::failed_precondition("service web does not have a previous spec"));
@@ -117,7 +120,7 @@ impl Services for Answers {
     async fn remove(
         &self,
         request: Request<v1::RemoveServiceRequest>,
-    ) -> Answer<v1::RemoveServiceResponse> {
+    ) -> RpcResult<v1::RemoveServiceResponse> {
         let reference = request.into_inner().reference;
         match self.kept().services.remove(&reference) {
             Some(_) => answer(v1::RemoveServiceResponse { index: 14 }),
@@ -125,7 +128,10 @@ impl Services for Answers {
         }
     }
 
-    async fn kill(&self, _request: Request<v1::KillTasksRequest>) -> Answer<v1::KillTasksResponse> {
+    async fn kill(
+        &self,
+        _request: Request<v1::KillTasksRequest>,
+    ) -> RpcResult<v1::KillTasksResponse> {
         answer(v1::KillTasksResponse::default())
     }
 
@@ -133,7 +139,7 @@ impl Services for Answers {
 
     /// Logs one line to stderr, and then the first two versions of each secret, each followed by
     /// the matching `coffer dev` milestone.
-    async fn logs(&self, _: Request<v1::LogsRequest>) -> Answer<Self::LogsStream> {
+    async fn logs(&self, _: Request<v1::LogsRequest>) -> RpcResult<Self::LogsStream> {
         let chunk = |stream: v1::LogStream, line: &[u8]| v1::LogsChunk {
             task_id: TASK.to_owned(),
             slot: 1,
@@ -158,7 +164,7 @@ impl Services for Answers {
     }
 }
 
-impl Answers {
+impl FakeService {
     fn service(&self, reference: &str) -> Result<v1::Service, Status> {
         let kept = self.kept();
         let is_meant = |service: &&v1::Service| {

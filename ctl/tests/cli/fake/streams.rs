@@ -8,21 +8,24 @@ use coffer_proto::v1::events_server::Events;
 use futures_util::{Stream, StreamExt, stream};
 use tonic::{Request, Response, Status};
 
-use super::{Answer, Answers, answer};
+use super::{FakeService, RpcResult, answer};
 
-type Sent<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+type MessageStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 /// Streams `messages`, and then either closes or stays open forever.
-fn sent<T: Send + 'static>(messages: Vec<T>, ends: bool) -> Sent<T> {
+fn sent<T: Send + 'static>(messages: Vec<T>, ends: bool) -> MessageStream<T> {
     let messages = stream::iter(messages.into_iter().map(Ok));
     if ends { Box::pin(messages) } else { Box::pin(messages.chain(stream::pending())) }
 }
 
 #[tonic::async_trait]
-impl Events for Answers {
-    type WatchStream = Sent<v1::Event>;
+impl Events for FakeService {
+    type WatchStream = MessageStream<v1::Event>;
 
-    async fn watch(&self, request: Request<v1::WatchEventsRequest>) -> Answer<Self::WatchStream> {
+    async fn watch(
+        &self,
+        request: Request<v1::WatchEventsRequest>,
+    ) -> RpcResult<Self::WatchStream> {
         let kept = self.kept();
         let Some(after) = request.into_inner().after else {
             return answer(sent(Vec::new(), kept.events_end));
@@ -40,22 +43,25 @@ impl Events for Answers {
 }
 
 #[tonic::async_trait]
-impl Audit for Answers {
-    type QueryStream = Sent<v1::AuditAnswer>;
+impl Audit for FakeService {
+    type QueryStream = MessageStream<v1::AuditAnswer>;
 
-    async fn query(&self, _: Request<v1::AuditQuery>) -> Answer<Self::QueryStream> {
+    async fn query(&self, _: Request<v1::AuditQuery>) -> RpcResult<Self::QueryStream> {
         let records = self.kept().records.clone().into_iter().map(v1::audit_answer::Answer::Record);
         answer(sent(records.map(|one| v1::AuditAnswer { answer: Some(one) }).collect(), true))
     }
 
-    async fn verify(&self, _: Request<v1::VerifyAuditRequest>) -> Answer<v1::VerifyAuditResponse> {
+    async fn verify(
+        &self,
+        _: Request<v1::VerifyAuditRequest>,
+    ) -> RpcResult<v1::VerifyAuditResponse> {
         answer(v1::VerifyAuditResponse::default())
     }
 
     async fn checkpoint(
         &self,
         _: Request<v1::CheckpointRequest>,
-    ) -> Answer<v1::CheckpointResponse> {
+    ) -> RpcResult<v1::CheckpointResponse> {
         answer(v1::CheckpointResponse::default())
     }
 }

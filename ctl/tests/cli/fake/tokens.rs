@@ -4,19 +4,20 @@ use coffer_proto::v1;
 use coffer_proto::v1::tokens_server::Tokens;
 use tonic::{Request, Status};
 
-use super::{Answer, Answers, answer};
+use super::{FakeService, RpcResult, answer};
 
 const HOUR: i64 = 3_600_000_000_000;
 
 #[tonic::async_trait]
-impl Tokens for Answers {
+impl Tokens for FakeService {
     async fn create(
         &self,
         request: Request<v1::CreateTokenRequest>,
-    ) -> Answer<v1::CreateTokenResponse> {
+    ) -> RpcResult<v1::CreateTokenResponse> {
         let asked = request.into_inner();
-        let ends_at =
-            asked.ttl_secs.map(|secs| i64::try_from(secs).expect("the TTL fits in i64") * 1_000_000_000);
+        let ends_at = asked
+            .ttl_secs
+            .map(|secs| i64::try_from(secs).expect("the TTL fits in i64") * 1_000_000_000);
         answer(v1::CreateTokenResponse {
             token: "SWMTKN-1-f".to_owned(),
             listed: Some(v1::Token {
@@ -31,7 +32,7 @@ impl Tokens for Answers {
         })
     }
 
-    async fn list(&self, _: Request<v1::ListTokensRequest>) -> Answer<v1::ListTokensResponse> {
+    async fn list(&self, _: Request<v1::ListTokensRequest>) -> RpcResult<v1::ListTokensResponse> {
         let first = v1::Token {
             id: "tok1".to_owned(),
             role: v1::NodeRole::Manager.into(),
@@ -49,7 +50,10 @@ impl Tokens for Answers {
         answer(v1::ListTokensResponse { tokens: vec![first, second], index: 1 })
     }
 
-    async fn revoke(&self, request: Request<v1::RevokeTokenRequest>) -> Answer<v1::ChangeResponse> {
+    async fn revoke(
+        &self,
+        request: Request<v1::RevokeTokenRequest>,
+    ) -> RpcResult<v1::ChangeResponse> {
         match request.into_inner().reference.as_str() {
             "tok1" => answer(v1::ChangeResponse { index: 1 }),
             other => Err(Status::not_found(format!("token {other} not found"))),

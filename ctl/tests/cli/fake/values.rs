@@ -7,11 +7,11 @@ use coffer_proto::v1::configs_server::Configs;
 use coffer_proto::v1::secrets_server::Secrets;
 use tonic::{Request, Status};
 
-use super::{Answer, Answers, CREATED_AT, Kept, answer};
+use super::{CREATED_AT, FakeService, FakeState, RpcResult, answer};
 
 /// One secret or config.
 #[derive(Clone, Default)]
-pub(crate) struct Stored {
+pub(crate) struct StoredValue {
     pub(crate) id: String,
     pub(crate) spec: v1::ValueSpec,
     pub(crate) version_index: u64,
@@ -37,15 +37,19 @@ impl Class {
         }
     }
 
-    fn shelf(self, kept: &mut Kept) -> &mut BTreeMap<String, Stored> {
+    fn shelf(self, kept: &mut FakeState) -> &mut BTreeMap<String, StoredValue> {
         match self {
             Self::Secret => &mut kept.secrets,
             Self::Config => &mut kept.configs,
         }
     }
 
-    fn find<'a>(self, kept: &'a mut Kept, reference: &str) -> Result<&'a mut Stored, Status> {
-        let is_meant = |stored: &&mut Stored| {
+    fn find<'a>(
+        self,
+        kept: &'a mut FakeState,
+        reference: &str,
+    ) -> Result<&'a mut StoredValue, Status> {
+        let is_meant = |stored: &&mut StoredValue| {
             stored.spec.name.eq_ignore_ascii_case(reference) || stored.id.starts_with(reference)
         };
         let missing = || Status::not_found(format!("{} {reference} not found", self.word()));
@@ -53,7 +57,7 @@ impl Class {
     }
 }
 
-impl Stored {
+impl StoredValue {
     fn wire(&self, class: Class, with_versions: bool) -> v1::Value {
         let current = self.tags["current"];
         let version = |(number, value): (&u32, &Vec<u8>)| v1::Version {
@@ -128,12 +132,12 @@ fn known(class: Class, filters: &[v1::Filter]) -> Result<(), Status> {
     }
 }
 
-impl Answers {
+impl FakeService {
     fn create_secrets(
         &self,
         class: Class,
         request: v1::CreateValuesRequest,
-    ) -> Answer<v1::CreateValuesResponse> {
+    ) -> RpcResult<v1::CreateValuesResponse> {
         let mut kept = self.kept();
         let shelf = class.shelf(&mut kept);
         let mut after = shelf.clone();
@@ -141,7 +145,7 @@ impl Answers {
         for new in request.values {
             let spec = new.spec.unwrap_or_default();
             let id = format!("{:025}", after.len());
-            let stored = Stored {
+            let stored = StoredValue {
                 id: id.clone(),
                 spec: spec.clone(),
                 version_index: 11,
@@ -165,7 +169,7 @@ impl Answers {
         &self,
         class: Class,
         request: v1::ListValuesRequest,
-    ) -> Answer<v1::ListValuesResponse> {
+    ) -> RpcResult<v1::ListValuesResponse> {
         known(class, &request.filters)?;
         let mut kept = self.kept();
         let mut rest = class.shelf(&mut kept).iter().filter(|(name, stored)| {
@@ -181,7 +185,7 @@ impl Answers {
         &self,
         class: Class,
         request: v1::InspectValueRequest,
-    ) -> Answer<v1::InspectValueResponse> {
+    ) -> RpcResult<v1::InspectValueResponse> {
         let mut kept = self.kept();
         let found = class.find(&mut kept, &request.reference)?.wire(class, true);
         answer(v1::InspectValueResponse { value: Some(found), index: 11 })
@@ -192,7 +196,7 @@ impl Answers {
         &self,
         class: Class,
         request: v1::ReadValuesRequest,
-    ) -> Answer<v1::ReadValuesResponse> {
+    ) -> RpcResult<v1::ReadValuesResponse> {
         let mut kept = self.kept();
         let mut values = Vec::new();
         for one in request.values.iter().take(2) {
@@ -210,7 +214,7 @@ impl Answers {
         &self,
         class: Class,
         request: v1::RemoveValueRequest,
-    ) -> Answer<v1::ChangeResponse> {
+    ) -> RpcResult<v1::ChangeResponse> {
         let mut kept = self.kept();
         let name = class.find(&mut kept, &request.reference)?.spec.name.clone();
         class.shelf(&mut kept).remove(&name);
@@ -221,7 +225,7 @@ impl Answers {
         &self,
         class: Class,
         request: v1::RotateValuesRequest,
-    ) -> Answer<v1::RotateValuesResponse> {
+    ) -> RpcResult<v1::RotateValuesResponse> {
         let mut kept = self.kept();
         for new in &request.versions {
             class.find(&mut kept, &new.reference)?.refuse_stale(new.expected)?;
@@ -254,7 +258,7 @@ impl Answers {
         &self,
         class: Class,
         request: v1::ActivateValuesRequest,
-    ) -> Answer<v1::ChangeResponse> {
+    ) -> RpcResult<v1::ChangeResponse> {
         let mut kept = self.kept();
         let mut numbers = Vec::new();
         for one in &request.values {
@@ -277,7 +281,7 @@ impl Answers {
         &self,
         class: Class,
         request: v1::RollbackValuesRequest,
-    ) -> Answer<v1::RollbackValuesResponse> {
+    ) -> RpcResult<v1::RollbackValuesResponse> {
         let mut kept = self.kept();
         let mut steps = Vec::new();
         for reference in &request.references {
@@ -295,7 +299,7 @@ impl Answers {
         &self,
         class: Class,
         request: v1::DestroyVersionRequest,
-    ) -> Answer<v1::ChangeResponse> {
+    ) -> RpcResult<v1::ChangeResponse> {
         let mut kept = self.kept();
         let stored = class.find(&mut kept, &request.reference)?;
         if !request.force && stored.holders.iter().any(|(held, ..)| *held == request.number) {
@@ -311,7 +315,7 @@ impl Answers {
         &self,
         class: Class,
         request: v1::UpdateValueRequest,
-    ) -> Answer<v1::ChangeResponse> {
+    ) -> RpcResult<v1::ChangeResponse> {
         let mut kept = self.kept();
         let stored = class.find(&mut kept, &request.reference)?;
         stored.refuse_stale(request.expected)?;
@@ -329,8 +333,8 @@ impl Answers {
 macro_rules! answers_as {
     ($service:ident, $class:expr, $($call:ident: $request:ident => $response:ident by $by:ident;)*) => {
         #[tonic::async_trait]
-        impl $service for Answers {
-            $(async fn $call(&self, request: Request<v1::$request>) -> Answer<v1::$response> {
+        impl $service for FakeService {
+            $(async fn $call(&self, request: Request<v1::$request>) -> RpcResult<v1::$response> {
                 self.$by($class, request.into_inner())
             })*
         }

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use coffer_pki::csr::Fresh;
+use coffer_pki::csr::KeyAndCsr;
 use coffer_pki::pem::pem_to_der;
 use coffer_proto::swarmkit;
 use coffer_proto::swarmkit::dispatcher_client::DispatcherClient;
@@ -36,17 +36,17 @@ pub struct Identity {
 
 /// Instructions from the benchmark to all workers.
 #[derive(Clone, Copy, Default, PartialEq, Eq)]
-pub struct Wish {
+pub struct WorkerControl {
     /// The number of renewals requested so far. Incrementing it makes all workers renew at once.
     pub renewals: u64,
 }
 
 /// Joins a worker and runs it forever. Increments `renewed` after each renewal.
-pub async fn live(
+pub async fn run_worker(
     addr: String,
     token: String,
     roots: String,
-    mut wishes: watch::Receiver<Wish>,
+    mut wishes: watch::Receiver<WorkerControl>,
     renewed: Arc<std::sync::atomic::AtomicU64>,
 ) -> Result<(), Failure> {
     let mut own = issue(&addr, &token, &roots, None).await?;
@@ -72,7 +72,7 @@ type Session = (DispatcherClient<Wire>, tonic::Streaming<swarmkit::SessionMessag
 async fn hold(
     addr: &str,
     own: &mut Identity,
-    wishes: &mut watch::Receiver<Wish>,
+    wishes: &mut watch::Receiver<WorkerControl>,
     done: u64,
 ) -> Result<Session, Failure> {
     let origin = format!("https://{LEADER}").parse()?;
@@ -86,12 +86,12 @@ async fn hold(
     };
     let asked =
         swarmkit::SessionRequest { description: Some(description), session_id: String::new() };
-    let mut told = client.session(asked).await?.into_inner();
+    let mut messages = client.session(asked).await?.into_inner();
     let mut session_id = String::new();
     let mut beat_at = Instant::now() + Duration::from_secs(3600);
     loop {
         tokio::select! {
-            message = told.message() => {
+            message = messages.message() => {
                 let message = message?.ok_or("the session ended")?;
                 session_id = message.session_id;
                 let roots = String::from_utf8(message.root_ca)?;
@@ -102,7 +102,7 @@ async fn hold(
                 }
                 beat_at = beat_at.min(Instant::now() + Duration::from_secs(5));
                 if certificate.status.unwrap_or_default().state == i32::from(State::Rotate) {
-                    return Ok((client, told));
+                    return Ok((client, messages));
                 }
             }
             () = sleep_until(beat_at) => {
@@ -114,7 +114,7 @@ async fn hold(
             }
             wished = async { wishes.wait_for(|wish| wish.renewals > done).await.map(drop) } => {
                 wished?;
-                return Ok((client, told));
+                return Ok((client, messages));
             }
         }
     }
@@ -126,10 +126,10 @@ pub async fn issue(
     roots: &str,
     own: Option<&Identity>,
 ) -> Result<Identity, Failure> {
-    let fresh = Fresh::draw(&SystemRandom::new())?;
-    let nobody = Identity { chain: String::new(), roots: roots.to_owned(), key: Vec::new() };
+    let fresh = KeyAndCsr::generate(&SystemRandom::new())?;
+    let anonymous = Identity { chain: String::new(), roots: roots.to_owned(), key: Vec::new() };
     let origin = "https://swarm-ca".parse()?;
-    let stream = dial_as(addr, own.unwrap_or(&nobody), "swarm-ca").await?;
+    let stream = dial_as(addr, own.unwrap_or(&anonymous), "swarm-ca").await?;
     let mut calls = NodeCaClient::new(Wire::over(stream, &origin).await?);
     let asked = swarmkit::IssueNodeCertificateRequest {
         csr: fresh.request.clone().into_bytes(),

@@ -17,10 +17,10 @@ use crate::swarm::{self, Swarm};
 const CLIENTS: usize = 64;
 const BYTES: usize = 1_024;
 /// The number of list requests to time.
-const LOOKS: usize = 20;
+const LIST_REQUESTS: usize = 20;
 
 /// The benchmark's parameters.
-pub struct Wanted {
+pub struct ApiOptions {
     pub secs: f64,
     pub rounds: usize,
     /// The number of secrets to list.
@@ -29,7 +29,7 @@ pub struct Wanted {
 
 /// Measures list latency and the creation rate over gRPC and the Docker API, compared with Swarm.
 pub async fn measure(
-    wanted: &Wanted,
+    wanted: &ApiOptions,
     managers: &[Daemon],
     swarm: &Swarm,
 ) -> Result<Table, Box<dyn Error>> {
@@ -84,7 +84,7 @@ async fn list(socket: &Path, count: usize) -> Result<f64, Box<dyn Error>> {
     }
     let path = "/secrets?filters=%7B%22label%22%3A%7B%22listed%22%3Atrue%7D%7D";
     let mut latencies = Latencies::default();
-    for _ in 0..LOOKS {
+    for _ in 0..LIST_REQUESTS {
         let asked = Instant::now();
         let listed = engine.call("GET", path, "").await?;
         latencies.push(asked.elapsed());

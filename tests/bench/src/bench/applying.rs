@@ -27,7 +27,7 @@ const SNAPSHOTS: usize = 1_000;
 const BATCH: usize = 16;
 
 /// Timings for a single apply.
-pub struct Applied {
+pub struct ApplyTimings {
     /// The mean time while no view of the state is held.
     pub alone: Duration,
     /// The mean time while the previous batch's view is held, as in the daemon.
@@ -38,27 +38,27 @@ pub struct Applied {
 }
 
 /// Fills a state with `objects` secrets, and then times creates on it.
-pub fn measure(objects: usize, size: usize) -> Result<Applied, Box<dyn Error>> {
+pub fn measure(objects: usize, size: usize) -> Result<ApplyTimings, Box<dyn Error>> {
     let mut state = State::default();
     state.apply(1, command(cluster()));
-    let mut next = Next { number: 0, random: 1, size };
+    let mut next = CommandGenerator { number: 0, random: 1, size };
     for _ in 0..objects {
         next.apply(&mut state)?;
     }
     let alone = next.timed(&mut state, 0)?;
     let published = next.timed(&mut state, BATCH)?;
     let pause = next.longest_pause(&mut state)?;
-    Ok(Applied { alone, published, pause })
+    Ok(ApplyTimings { alone, published, pause })
 }
 
 /// A generator of create commands.
-struct Next {
+struct CommandGenerator {
     number: usize,
     random: u64,
     size: usize,
 }
 
-impl Next {
+impl CommandGenerator {
     /// Returns a command that creates a secret with a random name and ID.
     fn create(&mut self) -> Result<Command, Box<dyn Error>> {
         let mut entropy = [0; 17];
@@ -86,7 +86,10 @@ impl Next {
     fn apply(&mut self, state: &mut State) -> Result<(), Box<dyn Error>> {
         let command = self.create()?;
         let applied = state.apply(state.index() + 1, command);
-        assert!(matches!(applied.outcome, Outcome::Created(_)), "the generated name should be unused");
+        assert!(
+            matches!(applied.outcome, Outcome::Created(_)),
+            "the generated name should be unused"
+        );
         Ok(())
     }
 

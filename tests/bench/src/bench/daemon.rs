@@ -15,7 +15,7 @@ use tonic::codegen::http::Uri;
 use crate::wire::Wire;
 
 /// How long to wait for a daemon to accept connections.
-const PATIENCE: Duration = Duration::from_secs(60);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 /// The first manager's node port. The others use the following ports.
 const FIRST_PORT: u16 = 23_770;
 
@@ -32,7 +32,7 @@ impl Scratch {
         let path = parent.join(format!("coffer-bench-{}-{name}", std::process::id()));
         std::fs::DirBuilder::new().create(&path)?;
         let scratch = Self(path);
-        close(scratch.path())?;
+        make_private(scratch.path())?;
         Ok(scratch)
     }
 
@@ -47,7 +47,7 @@ impl Drop for Scratch {
     }
 }
 
-fn close(path: &Path) -> io::Result<()> {
+fn make_private(path: &Path) -> io::Result<()> {
     use std::os::unix::fs::PermissionsExt;
     std::fs::set_permissions(path, std::fs::Permissions::from_mode(0o700))
 }
@@ -71,7 +71,7 @@ pub struct Daemon {
 
 impl Daemon {
     /// Starts a daemon in new directories, and initializes a single-node cluster.
-    pub async fn found(program: &Path, parent: &Path) -> io::Result<Self> {
+    pub async fn init(program: &Path, parent: &Path) -> io::Result<Self> {
         let daemon = Self::start(program, parent, 0)?;
         let init = InitRequest { advertise_addr: node_addr(0), ..InitRequest::default() };
         SwarmClient::new(daemon.connect().await?).init(init).await.map_err(io::Error::other)?;
@@ -79,9 +79,9 @@ impl Daemon {
     }
 
     /// Like `init`, but runs the daemon under a supervisor.
-    pub async fn found_held(program: &Path, parent: &Path) -> io::Result<Self> {
+    pub async fn init_supervised(program: &Path, parent: &Path) -> io::Result<Self> {
         let mut daemon = Self::start(program, parent, 0)?;
-        daemon.end(Signal::TERM)?;
+        daemon.stop(Signal::TERM)?;
         daemon.child = start_as(&daemon.program, daemon.scratch.path(), 0, true)?;
         let init = InitRequest { advertise_addr: node_addr(0), ..InitRequest::default() };
         SwarmClient::new(daemon.connect().await?).init(init).await.map_err(io::Error::other)?;
@@ -101,7 +101,7 @@ impl Daemon {
 
     /// Starts a cluster of `count` managers. The first is the leader.
     pub async fn cluster(program: &Path, parent: &Path, count: u16) -> io::Result<Vec<Self>> {
-        let mut managers = vec![Self::found(program, parent).await?];
+        let mut managers = vec![Self::init(program, parent).await?];
         let mut first = SwarmClient::new(managers[0].connect().await?);
         let tokens = first.join_tokens(JoinTokensRequest {}).await.map_err(io::Error::other)?;
         let token = tokens.into_inner().manager;
@@ -124,7 +124,7 @@ impl Daemon {
         for name in ["state", "run"] {
             let path = scratch.path().join(name);
             std::fs::create_dir(&path)?;
-            close(&path)?;
+            make_private(&path)?;
         }
         let child = start(program, scratch.path(), number)?;
         Ok(Self { program: program.to_owned(), scratch, child, number })
@@ -145,8 +145,8 @@ impl Daemon {
     }
 
     /// Restarts the daemon with `--api-addr`.
-    pub async fn serve_people(&mut self) -> io::Result<()> {
-        self.end(Signal::TERM)?;
+    pub async fn enable_remote_api(&mut self) -> io::Result<()> {
+        self.stop(Signal::TERM)?;
         let mut command = command(&self.program, self.scratch.path(), self.number, false);
         self.child = command.args(["--api-addr", &self.api_addr()]).spawn()?;
         self.connect().await.map(drop)
@@ -167,7 +167,7 @@ impl Daemon {
         loop {
             match channel(&path).await {
                 Ok(channel) => return Ok(channel),
-                Err(error) if asked.elapsed() > PATIENCE => return Err(error),
+                Err(error) if asked.elapsed() > STARTUP_TIMEOUT => return Err(error),
                 Err(_) => tokio::time::sleep(Duration::from_millis(2)).await,
             }
         }
@@ -192,7 +192,7 @@ impl Daemon {
     /// Stops the daemon with a signal, waits for it to exit, and restarts it in the same
     /// directories.
     pub fn restart(&mut self, signal: Signal) -> io::Result<()> {
-        self.end(signal)?;
+        self.stop(signal)?;
         self.start_again()
     }
 
@@ -209,7 +209,7 @@ impl Daemon {
     }
 
     /// Stops the daemon with a signal.
-    pub fn end(&mut self, signal: Signal) -> io::Result<()> {
+    pub fn stop(&mut self, signal: Signal) -> io::Result<()> {
         kill_process(Pid::from_child(&self.child), signal)?;
         self.child.wait().map(drop)
     }
@@ -226,7 +226,7 @@ impl Daemon {
 
 impl Drop for Daemon {
     fn drop(&mut self) {
-        self.end(Signal::TERM).ok();
+        self.stop(Signal::TERM).ok();
     }
 }
 

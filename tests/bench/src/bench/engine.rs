@@ -41,12 +41,12 @@ impl Engine {
         self.stream.write_all(head.as_bytes()).await?;
         self.stream.write_all(body).await?;
         self.stream.flush().await?;
-        let (status, answer) = self.answer().await?;
+        let (status, response) = self.response().await?;
         if !(200..300).contains(&status) {
-            let text = String::from_utf8_lossy(&answer).into_owned();
+            let text = String::from_utf8_lossy(&response).into_owned();
             return Err(io::Error::other(format!("{method} {path}: {status} {text}")));
         }
-        Ok(serde_json::from_slice(&answer).unwrap_or(Value::Null))
+        Ok(serde_json::from_slice(&response).unwrap_or(Value::Null))
     }
 
     async fn line(&mut self) -> io::Result<String> {
@@ -57,7 +57,7 @@ impl Engine {
         Ok(line.trim_end().to_owned())
     }
 
-    async fn answer(&mut self) -> io::Result<(u16, Vec<u8>)> {
+    async fn response(&mut self) -> io::Result<(u16, Vec<u8>)> {
         let first = self.line().await?;
         let status = first.split(' ').nth(1).and_then(|status| status.parse().ok());
         let status = status.ok_or_else(|| garbled("status"))?;

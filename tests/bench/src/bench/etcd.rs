@@ -22,7 +22,7 @@ use tonic_prost::ProstCodec;
 use crate::daemon::Scratch;
 use crate::packages::unpack;
 
-const PATIENCE: Duration = Duration::from_secs(30);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(30);
 const CLIENT_PORT: u16 = 23_791;
 const PEER_PORT: u16 = 23_801;
 
@@ -95,7 +95,9 @@ impl Etcd {
             };
             match ready {
                 Ok(()) => break,
-                Err(status) if asked.elapsed() > PATIENCE => return Err(io::Error::other(status)),
+                Err(status) if asked.elapsed() > STARTUP_TIMEOUT => {
+                    return Err(io::Error::other(status));
+                }
                 Err(_) => tokio::time::sleep(Duration::from_millis(50)).await,
             }
         }

@@ -5,21 +5,21 @@ pub mod api;
 pub mod applying;
 pub mod creates;
 pub mod daemon;
+pub mod delivery_workers;
 pub mod engine;
 pub mod etcd;
+pub mod failover;
 pub mod figures;
 pub mod handshakes;
 pub mod load;
 pub mod machine;
 pub mod nodes;
-pub mod office;
 pub mod packages;
 pub mod probes;
 pub mod reader;
 pub mod rotating;
 pub mod signing;
 pub mod swarm;
-pub mod told;
 pub mod wire;
 
 /// An error that aborts a benchmark.

@@ -12,7 +12,7 @@ use crate::machine::Meter;
 use crate::swarm;
 
 /// The warm-up period before measuring starts.
-const WARM: Duration = Duration::from_millis(300);
+const WARM_UP: Duration = Duration::from_millis(300);
 
 /// A client with one request in flight at a time.
 pub trait Client: Send + 'static {
@@ -73,7 +73,7 @@ pub async fn load<C: Client>(
     server: &[u32],
     idle: &[u32],
 ) -> Result<Cell, Status> {
-    let from = Instant::now() + WARM;
+    let from = Instant::now() + WARM_UP;
     let until = from + secs;
     let asking: Vec<_> =
         clients.into_iter().map(|client| tokio::spawn(ask(client, from, until))).collect();

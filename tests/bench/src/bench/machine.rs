@@ -35,7 +35,7 @@ pub struct Meter {
 
 /// The CPU usage since a `Meter` was started.
 #[derive(Clone, Debug, Default)]
-pub struct Used {
+pub struct CpuUsage {
     /// CPU time of each server.
     pub servers: Vec<Duration>,
     /// CPU time of this process.
@@ -51,7 +51,7 @@ impl Meter {
         Self { servers, own: ticks_of("self"), busy, total }
     }
 
-    pub fn used(&self) -> Used {
+    pub fn used(&self) -> CpuUsage {
         let (busy, total) = machine_ticks();
         let now = |pid: &u32| ticks_of(&pid.to_string());
         let servers: Vec<u64> =
@@ -61,7 +61,7 @@ impl Meter {
         let others = (busy - self.busy).saturating_sub(ours);
         let tick = 1.0 / rustix::param::clock_ticks_per_second() as f64;
         let time = |ticks: u64| Duration::from_secs_f64(ticks as f64 * tick);
-        Used {
+        CpuUsage {
             servers: servers.into_iter().map(time).collect(),
             own: time(own),
             neighbours: others as f64 / (total - self.total).max(1) as f64,

@@ -7,18 +7,18 @@ use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use crate::office::{Office, Writer};
+use crate::failover::{FailoverCluster, Writer};
 
 /// The timeout after which a write is abandoned and retried.
-const ATTEMPT: Duration = Duration::from_millis(250);
+const WRITE_TIMEOUT: Duration = Duration::from_millis(250);
 /// The delay after a rejected write.
 const PAUSE: Duration = Duration::from_millis(5);
 /// The number of acknowledgments to wait for before stopping the leader.
 const SETTLED: usize = 100;
 /// How long to watch for gaps after a planned failover.
-const AFTER: Duration = Duration::from_secs(2);
+const OBSERVATION_WINDOW: Duration = Duration::from_secs(2);
 /// The overall timeout for any wait.
-const PATIENCE: Duration = Duration::from_secs(30);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A set of running writers, which stop when it is dropped.
 pub struct Writers {
@@ -27,28 +27,28 @@ pub struct Writers {
 }
 
 /// Starts writers on all nodes except `but`.
-pub async fn start<O: Office>(
+pub async fn start<O: FailoverCluster>(
     nodes: &O,
     but: usize,
     each: usize,
     round: usize,
 ) -> io::Result<Writers> {
-    let (tell, acks) = unbounded_channel();
+    let (sender, acks) = unbounded_channel();
     let mut tasks = JoinSet::new();
     for node in (0..nodes.count()).filter(|node| *node != but) {
         for number in 0..each {
             let prefix = format!("r{round}-{node}-{number}");
             let writer = nodes.writer(nodes.connect(node).await?, prefix);
-            tasks.spawn(write(writer, tell.clone()));
+            tasks.spawn(write(writer, sender.clone()));
         }
     }
     Ok(Writers { _tasks: tasks, acks: acks.into() })
 }
 
-async fn write(mut writer: Writer, tell: UnboundedSender<Instant>) {
+async fn write(mut writer: Writer, sender: UnboundedSender<Instant>) {
     loop {
-        match timeout(ATTEMPT, writer.write()).await {
-            Ok(Ok(())) => drop(tell.send(Instant::now())),
+        match timeout(WRITE_TIMEOUT, writer.write()).await {
+            Ok(Ok(())) => drop(sender.send(Instant::now())),
             Ok(Err(_)) => tokio::time::sleep(PAUSE).await,
             Err(_) => {}
         }
@@ -58,7 +58,7 @@ async fn write(mut writer: Writer, tell: UnboundedSender<Instant>) {
 impl Writers {
     async fn next(&self) -> io::Result<Instant> {
         let mut acks = self.acks.lock().await;
-        let ack = timeout(PATIENCE, acks.recv())
+        let ack = timeout(WAIT_TIMEOUT, acks.recv())
             .await
             .map_err(|_| io::Error::other("no write was acknowledged in time"))?;
         ack.ok_or_else(|| io::Error::other("all writers have stopped"))
@@ -83,7 +83,7 @@ impl Writers {
                 return Ok(ack.duration_since(at));
             }
             last = last.max(ack);
-            if last.duration_since(at) > AFTER {
+            if last.duration_since(at) > OBSERVATION_WINDOW {
                 return Ok(Duration::ZERO);
             }
         }
@@ -96,7 +96,7 @@ impl Writers {
             let ack = self.next().await?;
             longest = longest.max(ack.saturating_duration_since(last));
             last = last.max(ack);
-            if last.duration_since(at) > AFTER {
+            if last.duration_since(at) > OBSERVATION_WINDOW {
                 return Ok(longest);
             }
         }
@@ -104,8 +104,8 @@ impl Writers {
 }
 
 /// Waits until each node acknowledges a write and is up to date.
-pub async fn all_serve<O: Office>(nodes: &O, round: usize) -> io::Result<()> {
-    let until = Instant::now() + PATIENCE;
+pub async fn all_serve<O: FailoverCluster>(nodes: &O, round: usize) -> io::Result<()> {
+    let until = Instant::now() + WAIT_TIMEOUT;
     for node in 0..nodes.count() {
         let mut attempt = 0;
         loop {
@@ -120,7 +120,9 @@ pub async fn all_serve<O: Office>(nodes: &O, round: usize) -> io::Result<()> {
             match timeout(Duration::from_secs(2), asked).await {
                 Ok(Ok(())) => break,
                 _ if Instant::now() > until => {
-                    return Err(io::Error::other(format!("node {node} is no longer serving requests")));
+                    return Err(io::Error::other(format!(
+                        "node {node} is no longer serving requests"
+                    )));
                 }
                 _ => tokio::time::sleep(PAUSE).await,
             }

@@ -16,12 +16,12 @@ pub const SIZES: [(&str, usize); 3] = [("s64", 64), ("s4096", 4_096), ("s500000"
 pub const CHANGING: &str = "now";
 /// A value of the rotated secret, which is an increasing number, and the time in nanoseconds when
 /// it was first seen.
-pub type Seen = (usize, u128);
+pub type Observation = (usize, u128);
 /// The number of alternating rounds, and of reads per round.
 const ROUNDS: usize = 30;
 const READS: usize = 400;
 /// Reads slower than this count as stalls.
-const HELD_UP: Duration = Duration::from_millis(1);
+const STALL_THRESHOLD: Duration = Duration::from_millis(1);
 
 /// Runs one of the modes: `opens`, `follow`, `gaps`.
 pub fn run(words: &[String]) -> Result<(), Failure> {
@@ -125,7 +125,7 @@ fn gaps(out: &mut File) -> Result<(), Failure> {
         let took = start.elapsed();
         if let Some(failed) = failed {
             writeln!(out, "failed {failed}")?;
-        } else if took > HELD_UP {
+        } else if took > STALL_THRESHOLD {
             writeln!(out, "{}", took.as_micros())?;
         }
     }

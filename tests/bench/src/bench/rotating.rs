@@ -25,14 +25,14 @@ use crate::swarm::Swarm;
 type Failure = Box<dyn Error>;
 
 const NAME: &str = "db-password";
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 /// A script that logs each new value it sees.
 const READER: &str = "while :; do read now < /run/secrets/db-password; [ \"$now\" = \"$old\" ] || echo \"$now\" >> \"$0/$$-$(cat /proc/sys/kernel/random/uuid)\"; old=$now; done";
 
 async fn until(what: &str, mut is_so: impl FnMut() -> bool) -> Result<(), Failure> {
     let start = Instant::now();
     while !is_so() {
-        if start.elapsed() > PATIENCE {
+        if start.elapsed() > TIMEOUT {
             return Err(format!("timed out waiting until {what}").into());
         }
         sleep(Duration::from_micros(200)).await;
@@ -141,7 +141,7 @@ pub async fn theirs(swarm: &Swarm, dir: &Path, rounds: usize) -> Result<Latencie
     let all_run = async |value: &str| -> Result<(), Failure> {
         let start = Instant::now();
         while !running(value).await? {
-            if start.elapsed() > PATIENCE {
+            if start.elapsed() > TIMEOUT {
                 return Err("timed out waiting for the service update".into());
             }
             sleep(Duration::from_millis(5)).await;

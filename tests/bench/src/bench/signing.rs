@@ -23,14 +23,14 @@ const NOW_SECS: u64 = 1_800_000_000;
 const SIGNED_BYTES: usize = 500;
 
 /// Signing rates, in operations per second.
-pub struct Signed {
+pub struct SigningRates {
     pub certificates: f64,
     /// The rate when the root key is opened for each certificate, as a manager does.
     pub opened: f64,
     pub bare: f64,
 }
 
-pub fn measure(time: Duration) -> Result<Signed, Failure> {
+pub fn measure(time: Duration) -> Result<SigningRates, Failure> {
     let random = SystemRandom::new();
     let root_document = KeyDocument::generate(&random)?;
     let root_key = SigningKey::parse(root_document.expose(), &random)?;
@@ -69,7 +69,7 @@ pub fn measure(time: Duration) -> Result<Signed, Failure> {
         black_box(pair.sign(&random, black_box(&message)).map_err(|error| error.to_string())?);
         Ok(())
     })?;
-    Ok(Signed { certificates, opened, bare })
+    Ok(SigningRates { certificates, opened, bare })
 }
 
 fn rate(time: Duration, mut once: impl FnMut() -> Result<(), Failure>) -> Result<f64, Failure> {

@@ -15,9 +15,9 @@ use crate::daemon::Scratch;
 use crate::engine::Engine;
 use crate::packages::{run, unpack};
 
-const PATIENCE: Duration = Duration::from_secs(60);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long to wait for an engine to shut down, along with its containerd.
-const ENDS_IN: Duration = Duration::from_secs(15);
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(15);
 const PORT: u16 = 2377;
 /// The engine, the programs that it runs, and their libraries.
 const PACKAGES: [&str; 11] = [
@@ -182,11 +182,9 @@ impl Swarm {
         loop {
             match self.call(number, "GET", path, Value::Null).await {
                 Ok(answer) if is_there(&answer) => return Ok(()),
-                Err(error) if asked.elapsed() > PATIENCE => return Err(error),
-                Ok(_) if asked.elapsed() > PATIENCE => {
-                    return Err(io::Error::other(format!(
-                        "timed out polling {path} on an engine"
-                    )));
+                Err(error) if asked.elapsed() > STARTUP_TIMEOUT => return Err(error),
+                Ok(_) if asked.elapsed() > STARTUP_TIMEOUT => {
+                    return Err(io::Error::other(format!("timed out polling {path} on an engine")));
                 }
                 _ => tokio::time::sleep(Duration::from_millis(50)).await,
             }
@@ -251,7 +249,7 @@ impl Drop for Swarm {
         }
         let asked = Instant::now();
         for child in &mut self.children {
-            while asked.elapsed() < ENDS_IN && matches!(child.try_wait(), Ok(None)) {
+            while asked.elapsed() < SHUTDOWN_TIMEOUT && matches!(child.try_wait(), Ok(None)) {
                 std::thread::sleep(Duration::from_millis(20));
             }
             kill_process(Pid::from_child(child), Signal::KILL).ok();

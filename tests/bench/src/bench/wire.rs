@@ -44,7 +44,7 @@ impl Wire {
 }
 
 impl tower::Service<Request<Body>> for Wire {
-    type Response = Response<Answer>;
+    type Response = Response<ResponseBody>;
     type Error = h2::Error;
     type Future = Pin<Box<dyn Future<Output = Result<Self::Response, Self::Error>> + Send>>;
 
@@ -61,7 +61,7 @@ impl tower::Service<Request<Body>> for Wire {
         Box::pin(async move {
             let (answer, stream) = sent?;
             send(body, stream).await?;
-            Ok(answer.await?.map(|body| Answer { body, data_ended: false }))
+            Ok(answer.await?.map(|body| ResponseBody { body, data_ended: false }))
         })
     }
 }
@@ -80,12 +80,12 @@ async fn send(mut body: Body, mut stream: SendStream<Bytes>) -> Result<(), h2::E
 }
 
 /// A response body, including its trailers.
-pub struct Answer {
+pub struct ResponseBody {
     body: RecvStream,
     data_ended: bool,
 }
 
-impl http_body::Body for Answer {
+impl http_body::Body for ResponseBody {
     type Data = Bytes;
     type Error = h2::Error;
 

@@ -6,7 +6,7 @@ use std::fs;
 use std::os::unix::net::UnixListener;
 use std::time::{Duration, Instant};
 
-use coffer_core::access::{CALLS, Kind, Role, Verb, Who};
+use coffer_core::access::{CALLS, CallRule, Kind, Role, Verb};
 use coffer_proto::v1;
 use coffer_tests::wire::{field, number};
 use coffer_tests::{Node, Wire, cluster, wait_for, wait_until};
@@ -44,15 +44,15 @@ impl Person {
 }
 
 /// Connects with a key that the cluster does not know.
-fn stranger(node: &Node, believing: &Person) -> Wire {
+fn stranger(node: &Node, trusting: &Person) -> Wire {
     let own = rcgen::generate_simple_self_signed([]).unwrap();
-    let ca = fs::read_to_string(believing.session_folder().join("ca.pem")).unwrap();
+    let ca = fs::read_to_string(trusting.session_folder().join("ca.pem")).unwrap();
     Wire::remote(&api_addr(node), &ca, &own.cert.pem(), &own.signing_key.serialize_pem())
 }
 
 /// Retries a call until the daemon itself responds. An unauthenticated connection is closed after a
 /// few seconds and has to be reopened.
-fn answer(wire: &Wire, path: &str, message: &[u8]) -> Result<Vec<u8>, Status> {
+fn call_with_retry(wire: &Wire, path: &str, message: &[u8]) -> Result<Vec<u8>, Status> {
     wait_for("the daemon answers", || {
         Some(wire.call(path, message.to_vec()))
             .filter(|said| !said.as_ref().is_err_and(|no| no.source().is_some()))
@@ -75,11 +75,13 @@ fn every_call_requires_login_and_permission() {
     let (known, unknown) = (person.wire(&node), stranger(&node, &person));
     for (_, _, path, who) in CALLS {
         let expected = match who {
-            Who::Login => Code::Internal,
-            Who::Admin(_) | Who::Right(..) | Who::Known => Code::Unauthenticated,
+            CallRule::Login => Code::Internal,
+            CallRule::Admin(_) | CallRule::Right(..) | CallRule::Authenticated => {
+                Code::Unauthenticated
+            }
             _ => Code::PermissionDenied,
         };
-        assert_eq!(answer(&unknown, path, BROKEN).unwrap_err().code(), expected, "{path}");
+        assert_eq!(call_with_retry(&unknown, path, BROKEN).unwrap_err().code(), expected, "{path}");
     }
     for (role, names) in Role::ALL.iter().flat_map(|role| [(role, "*"), (role, "shop-*")]) {
         as_root(&node, &format!("access grant pat {role} {names}"));
@@ -88,9 +90,9 @@ fn every_call_requires_login_and_permission() {
         };
         for (_, _, path, who) in CALLS {
             let passes = match *who {
-                Who::Login | Who::Known => true,
-                Who::Right(verb, kind) => has(verb, kind),
-                Who::Admin(_) => has(Verb::Write, Kind::Cluster),
+                CallRule::Login | CallRule::Authenticated => true,
+                CallRule::Right(verb, kind) => has(verb, kind),
+                CallRule::Admin(_) => has(Verb::Write, Kind::Cluster),
                 _ => false,
             };
             let expected = if passes { Code::Internal } else { Code::PermissionDenied };
@@ -112,7 +114,7 @@ fn failed_logins_and_stolen_signatures_write_no_log_entry() {
     let ssh_signature = alice.login(&asked, &certificate).ssh_signature;
 
     let thief = stranger(&node, &alice);
-    let theirs = answer(&thief, "/coffer.v1.Access/Challenge", &[]).unwrap();
+    let theirs = call_with_retry(&thief, "/coffer.v1.Access/Challenge", &[]).unwrap();
     for challenge in
         [asked.challenge, v1::ChallengeResponse::decode(theirs.as_slice()).unwrap().challenge]
     {
@@ -122,14 +124,15 @@ fn failed_logins_and_stolen_signatures_write_no_log_entry() {
             ..v1::LoginRequest::default()
         };
         let refused =
-            answer(&thief, "/coffer.v1.Access/Login", &login.encode_to_vec()).unwrap_err();
+            call_with_retry(&thief, "/coffer.v1.Access/Login", &login.encode_to_vec()).unwrap_err();
         assert_eq!(refused.code(), Code::PermissionDenied, "{refused}");
     }
     let line = as_root(&node, "access login-line");
     refused(Person::new("mallory").coffer(&format!("login {line}")), "is not registered");
     let logins = wait_for("the rejected logins appear in the audit log", || {
-        let all =
-            node.coffer(&["audit", "tail", "--format", "{{.Call}} {{.Index}} {{.Detail}}"]).said();
+        let all = node
+            .coffer(&["audit", "tail", "--format", "{{.Call}} {{.Index}} {{.Detail}}"])
+            .assert_ok();
         all.contains("is not registered").then_some(all)
     });
     let remote = as_root(&node, "audit --call login --format {{.Address}}");
@@ -177,7 +180,11 @@ fn revocation_applies_on_all_managers_and_closes_streams() {
         assert!(logs.message().unwrap().is_some());
         change("/coffer.v1.Access/Revoke");
         let revoked = Instant::now();
-        assert_eq!(logs.message().unwrap_err().code(), Code::NotFound, "the service should now be hidden");
+        assert_eq!(
+            logs.message().unwrap_err().code(),
+            Code::NotFound,
+            "the service should now be hidden"
+        );
         revoked.elapsed() < Duration::from_secs(1)
     });
     assert!(is_prompt, "the stream should close within a second");
@@ -190,7 +197,7 @@ fn responses_hide_what_the_caller_may_not_see() {
     let wire = Person::new("aude").invited(&node, "--role auditor --names shop-*").wire(&node);
     node.secret("shop-db", b"value");
     node.secret("bank-db", b"value");
-    node.coffer_reading(&["config", "create", "shop-conf", "-"], b"tell-tale").said();
+    node.coffer_reading(&["config", "create", "shop-conf", "-"], b"tell-tale").assert_ok();
     node.service("shop-web", &["shop-db", "bank-db"], "echo tell-tale; sleep 1000");
     node.service("bank-web", &["shop-db"], "echo here; sleep 1000");
     node.logs_with("bank-web", "here");
@@ -279,14 +286,16 @@ fn wrong_guesses_are_rate_limited_but_rotations_are_not() {
         wire.code("/coffer.v1.Secrets/Rotate", [field(1, &version), number(6, 1)].concat())
     };
     assert_eq!([update(b"value"), rotate(b"value", 1), rotate(b"next", 0)], [Code::Ok; 3]);
-    assert!(dev.coffer("whoami").said().contains("1000 of 1000 wrong guesses of a value left"));
+    assert!(
+        dev.coffer("whoami").assert_ok().contains("1000 of 1000 wrong guesses of a value left")
+    );
     let guess = |n: u32| if n.is_multiple_of(2) { update(b"wrong") } else { rotate(b"wrong", 1) };
     let answered = (0..2_000).take_while(|n| guess(*n) != Code::ResourceExhausted).count();
     assert!((1_000..1_100).contains(&answered), "{answered}");
     // The limit grants a new guess every ten seconds, so one of these may get through.
     let hit = [guess(0), update(b"next"), guess(1), update(b"next")];
     assert!(hit[1] == Code::ResourceExhausted || hit[3] == Code::ResourceExhausted, "{hit:?}");
-    node.coffer_reading(&["secret", "rotate", "shop-db", "-"], b"root's").said();
+    node.coffer_reading(&["secret", "rotate", "shop-db", "-"], b"root's").assert_ok();
 }
 
 #[test]
@@ -294,7 +303,7 @@ fn service_wait_uses_one_stream_that_revocation_closes() {
     let Some([node]) = serving_nodes() else { return };
     let _daemon = node.start_cluster();
     let dev = Person::new("dev").invited(&node, "--role developer --names shop-*");
-    dev.coffer("service create --update-monitor 1s --name shop-web -- sleep 1000").said();
+    dev.coffer("service create --update-monitor 1s --name shop-web -- sleep 1000").assert_ok();
     let wire = dev.wire(&node);
     let status: v1::StatusResponse = ask(&wire, "Swarm/Status", v1::StatusRequest {}).unwrap();
     assert_eq!(status.services, 1);
@@ -328,11 +337,11 @@ fn connection_opened_before_login_stays_unauthenticated() {
     let connect =
         || Wire::remote(&api_addr(&node), &ca, &own.cert.pem(), &own.signing_key.serialize_pem());
     let wire = connect();
-    let asked = answer(&wire, "/coffer.v1.Access/Challenge", &[]).unwrap();
+    let asked = call_with_retry(&wire, "/coffer.v1.Access/Challenge", &[]).unwrap();
     let login =
         alice.login(&v1::ChallengeResponse::decode(asked.as_slice()).unwrap(), &own.cert.pem());
     let (connected, wire) = (Instant::now(), connect());
-    answer(&wire, "/coffer.v1.Access/Login", &login.encode_to_vec()).unwrap();
+    call_with_retry(&wire, "/coffer.v1.Access/Login", &login.encode_to_vec()).unwrap();
     let code = wire.code("/coffer.v1.Access/WhoAmI", Vec::new());
     // After a few seconds the client has reconnected, and the new connection is authenticated.
     assert!(
@@ -359,7 +368,7 @@ fn request_ids_are_per_caller_and_reads_are_not_changes() {
         wire.call("/coffer.v1.Secrets/Create", create(name)).unwrap();
     }
     assert_eq!(as_root(&node, "secret ls --format {{.Name}}"), "bank-db\nshop-db");
-    dev.coffer("secret read shop-db").said();
+    dev.coffer("secret read shop-db").assert_ok();
     wait_until("the read is recorded", || as_root(&node, "audit tail").contains("Secrets/Read"));
     let changes = as_root(&node, "audit tail --changes");
     assert!(!changes.contains("Secrets/Read") && !changes.contains("Access/Login"), "{changes}");
@@ -372,7 +381,7 @@ fn replayed_or_forged_jwts_cannot_lock_out_a_pipeline() {
     let ([issuer, forger], job) =
         ([(); 2].map(|()| Issuer::at("127.0.0.1")), Person::without_key("job"));
     let add = format!("access issuer add ci --kind jwt --url {} --keys -", issuer.url());
-    node.coffer_reading(&words(&add), issuer.state().keys().as_bytes()).said();
+    node.coffer_reading(&words(&add), issuer.state().keys().as_bytes()).assert_ok();
     as_root(&node, "access trust job ci sub=job");
     let audience = coffer_pki::jwt::audience(&as_root(&node, "whoami --format {{.ClusterID}}"));
     let sign = |by: &Issuer, jti: u32| {
@@ -380,7 +389,7 @@ fn replayed_or_forged_jwts_cannot_lock_out_a_pipeline() {
         by.state().sign(&audience, &claims)
     };
     let login = format!("login {} --jwt-file - --name work", as_root(&node, "access login-line"));
-    job.coffer_reading(&login, sign(&issuer, 0).as_bytes()).said();
+    job.coffer_reading(&login, sign(&issuer, 0).as_bytes()).assert_ok();
     let wire = job.wire(&node);
     let show = |jwt: &str| {
         let request = v1::LoginRequest { jwt: jwt.to_owned(), ..v1::LoginRequest::default() };
@@ -398,5 +407,5 @@ fn replayed_or_forged_jwts_cannot_lock_out_a_pipeline() {
     let stolen = sign(&issuer, 1);
     assert!((0..2_000).any(|_| show(&stolen).message().starts_with("too many logins")));
     assert!(logins_left() > 8_000);
-    job.coffer_reading(&login, sign(&issuer, 2).as_bytes()).said();
+    job.coffer_reading(&login, sign(&issuer, 2).as_bytes()).assert_ok();
 }

@@ -24,13 +24,13 @@ pub(crate) const BEARER: &str = "the-runners-own";
 
 /// The issuer's behavior.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) enum Manner {
+pub(crate) enum Behavior {
     Honest,
     Slow,
     Down,
     Redirects,
     Huge,
-    CallsItselfOtherwise,
+    WrongIssuerName,
     /// Advertises this URL for its keys.
     PointsAt(&'static str),
 }
@@ -45,11 +45,11 @@ pub(crate) struct Issuer {
 pub(crate) struct State {
     url: String,
     key: EcdsaKeyPair,
-    pub(crate) manner: Manner,
+    pub(crate) behavior: Behavior,
     /// How far ahead the issuer's clock is.
     pub(crate) ahead_secs: u64,
     /// The number of requests for the discovery document.
-    pub(crate) asked: u64,
+    pub(crate) discovery_requests: u64,
     /// The claims of the job that asks for a JWT.
     pub(crate) job: Value,
 }
@@ -85,8 +85,14 @@ impl Issuer {
             .block_on(TcpListener::bind(SocketAddr::new(address.parse().unwrap(), 0)))
             .unwrap();
         let (url, key) = (format!("https://{}", listener.local_addr().unwrap()), new_key());
-        let state =
-            State { url, key, manner: Manner::Honest, ahead_secs: 0, asked: 0, job: json!({}) };
+        let state = State {
+            url,
+            key,
+            behavior: Behavior::Honest,
+            ahead_secs: 0,
+            discovery_requests: 0,
+            job: json!({}),
+        };
         let state = Arc::new(Mutex::new(state));
         let shared = Arc::clone(&state);
         runtime.spawn(async move {
@@ -143,26 +149,29 @@ impl State {
     }
 
     /// Returns the status with any extra headers, and the body. Returns `None` to never respond.
-    fn answer(&mut self, head: &str) -> Option<(String, String)> {
+    fn respond(&mut self, head: &str) -> Option<(String, String)> {
         let (url, path) = (&self.url, head.split(' ').nth(1).unwrap_or_default());
-        self.asked += u64::from(path == "/.well-known/openid-configuration");
+        self.discovery_requests += u64::from(path == "/.well-known/openid-configuration");
         let described =
             |issuer: &str, keys: &str| json!({"issuer": issuer, "jwks_uri": keys}).to_string();
-        let body = match (self.manner, path.strip_prefix("/job?api-version=2.0&audience=")) {
+        let body = match (self.behavior, path.strip_prefix("/job?api-version=2.0&audience=")) {
             (_, Some(audience)) if head.contains(&format!("authorization: Bearer {BEARER}\r")) => {
-                assert!(audience.starts_with("coffer%3Aroot-"), "the cluster should choose the audience: {audience}");
+                assert!(
+                    audience.starts_with("coffer%3Aroot-"),
+                    "the cluster should choose the audience: {audience}"
+                );
                 json!({"value": self.sign(&audience.replace("%3A", ":"), &self.job)}).to_string()
             }
             (_, Some(_)) => return Some(("401 Unauthorized".into(), String::new())),
-            (Manner::Slow, _) => return None,
-            (Manner::Down, _) => return Some(("503 Service Unavailable".into(), String::new())),
-            (Manner::Redirects, _) if path == "/keys" => {
+            (Behavior::Slow, _) => return None,
+            (Behavior::Down, _) => return Some(("503 Service Unavailable".into(), String::new())),
+            (Behavior::Redirects, _) if path == "/keys" => {
                 return Some((format!("302 Found\r\nLocation: {url}/keys?moved"), self.keys()));
             }
-            (Manner::Huge, _) if path == "/keys" => self.keys() + &" ".repeat(256 << 10),
+            (Behavior::Huge, _) if path == "/keys" => self.keys() + &" ".repeat(256 << 10),
             _ if path.starts_with("/keys") => self.keys(),
-            (Manner::CallsItselfOtherwise, _) => described("https://other", &format!("{url}/keys")),
-            (Manner::PointsAt(keys), _) => described(url, keys),
+            (Behavior::WrongIssuerName, _) => described("https://other", &format!("{url}/keys")),
+            (Behavior::PointsAt(keys), _) => described(url, keys),
             _ => described(url, &format!("{url}/keys")),
         };
         Some(("200 OK".into(), body))
@@ -179,9 +188,9 @@ async fn serve(
     while !head.ends_with(b"\r\n\r\n") {
         head.push(stream.read_u8().await?);
     }
-    let answer = state.lock().unwrap().answer(&String::from_utf8_lossy(&head));
-    let Some((status, body)) = answer else { return std::future::pending().await };
-    let answer = format!("HTTP/1.1 {status}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
-    stream.write_all(answer.as_bytes()).await?;
+    let respond = state.lock().unwrap().respond(&String::from_utf8_lossy(&head));
+    let Some((status, body)) = respond else { return std::future::pending().await };
+    let respond = format!("HTTP/1.1 {status}\r\nContent-Length: {}\r\n\r\n{body}", body.len());
+    stream.write_all(respond.as_bytes()).await?;
     stream.shutdown().await
 }

@@ -20,7 +20,7 @@ fn invitation_admits_one_key_to_one_cluster() {
     let other = format!("login {}", line.replace(digest, &"0".repeat(digest.len())));
     refused(alice.coffer(&other), "its certificate was not issued by this cluster's API root");
     assert_eq!(alice.coffer("context ls -q").word(), "local");
-    alice.coffer(&format!("login {line}")).said();
+    alice.coffer(&format!("login {line}")).assert_ok();
     assert_eq!(alice.coffer(WHO).word(), "alice");
     let (without_code, code) = line.rsplit_once('/').unwrap();
     for line in [&line, without_code] {
@@ -44,16 +44,20 @@ fn login_is_private_revocable_and_survives_a_dead_address() {
     }
     assert_eq!(alice.coffer("logout").word(), "Logged out of work.");
     fs::rename(copy, &folder).unwrap();
-    assert_eq!(alice.coffer(WHO).code, LOGIN_ENDED, "a copy of the key should be useless after logout");
+    assert_eq!(
+        alice.coffer(WHO).code,
+        LOGIN_ENDED,
+        "a copy of the key should be useless after logout"
+    );
 
     let file = alice.home().path(".config/coffer/contexts/work.json");
     let mut context: Value = serde_json::from_slice(&fs::read(&file).unwrap()).unwrap();
     let dead = api_addr(&node).replace(":2376", ":1");
     context["Addresses"] = [dead, api_addr(&node)].as_slice().into();
     fs::write(&file, context.to_string()).unwrap();
-    alice.coffer("login").said();
+    alice.coffer("login").assert_ok();
     assert_eq!(alice.coffer(WHO).word(), "alice");
-    assert!(alice.coffer("context env").said().contains(&api_addr(&node)));
+    assert!(alice.coffer("context env").assert_ok().contains(&api_addr(&node)));
 }
 
 #[test]
@@ -64,6 +68,6 @@ fn new_api_root_requires_a_new_login_line() {
     let line = as_root(&node, "access login-line --rotate --yes");
     refused(alice.coffer("login"), "coffer access login-line");
     refused(alice.coffer(&format!("login {line}")), "add '--name work'");
-    alice.coffer(&format!("login {line} --name work")).said();
+    alice.coffer(&format!("login {line} --name work")).assert_ok();
     assert_eq!(alice.coffer(WHO).word(), "alice");
 }

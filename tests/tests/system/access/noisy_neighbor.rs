@@ -15,7 +15,7 @@ use prost::Message as _;
 
 use super::people::{Person, api_addr, as_root, serving_nodes, words};
 use super::tenants::{MIB, developer};
-use crate::attacks::doors::kib;
+use crate::attacks::listeners::kib;
 
 const MEMORY_BUDGET: usize = 128 * MIB;
 const TASK_DATA_MEMORY: usize = 32 * MIB;
@@ -220,5 +220,5 @@ fn noisy_neighbor_does_not_block_other_teams() {
     }
     let left = as_root(root, "service ls --format {{.Name}}");
     as_root(root, &format!("service rm {left}"));
-    wait_until("all tasks are gone", || root.coffer(&words("node ps -q")).said().is_empty());
+    wait_until("all tasks are gone", || root.coffer(&words("node ps -q")).assert_ok().is_empty());
 }

@@ -54,7 +54,7 @@ fn oidc_login_works_by_invitation_or_group() {
     refused(browsing("sam", &login), "sub=\"sam\", groups: corp:staff");
     let olga = enters("olga", &login);
     assert!(olga.starts_with("corp.olga."), "{olga}");
-    assert_eq!(laptop.coffer("secret read shop-db").said(), "value");
+    assert_eq!(laptop.coffer("secret read shop-db").assert_ok(), "value");
     assert_eq!(as_root(&node, "access who read secret/shop-db -q"), "local:coffer\ncorp:Ops");
     assert_eq!(
         enters("olga", "login"),

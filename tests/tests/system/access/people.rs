@@ -83,7 +83,7 @@ impl Person {
         fs::create_dir(person.home.path(".ssh")).unwrap();
         let mut keygen = person.command(Path::new("ssh-keygen"));
         keygen.args(["-q", "-t", "ed25519", "-N", "", "-f"]).arg(person.ssh_key());
-        Run::of(&mut keygen, b"").said();
+        Run::of(&mut keygen, b"").assert_ok();
         person
     }
 
@@ -115,7 +115,7 @@ impl Person {
     #[track_caller]
     pub(crate) fn invited(self, manager: &Node, flags: &str) -> Self {
         let line = as_root(manager, &format!("access invite -q {} {flags}", self.name));
-        let said = self.coffer_reading("login - --name work", line.as_bytes()).said();
+        let said = self.coffer_reading("login - --name work", line.as_bytes()).assert_ok();
         assert!(said.starts_with(&format!("Logged in to work as {}, ", self.name)), "{said}");
         self
     }

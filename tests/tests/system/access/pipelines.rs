@@ -8,7 +8,7 @@ use coffer_tests::hosts::Hosts;
 use coffer_tests::{Node, Run, cluster, engine, faketime, skipped, wait_for, wait_until};
 use serde_json::{Value, json};
 
-use crate::access::issuer::{BEARER, Issuer, Manner};
+use crate::access::issuer::{BEARER, Behavior, Issuer};
 use crate::access::people::{LOGIN_ENDED, Person, api_addr, as_root, refused, serving, words};
 
 const WHO: &str = "whoami --format {{.Identity}}";
@@ -20,7 +20,7 @@ fn login_in(screen: &str) -> String {
 }
 
 /// Returns the word that follows `before`.
-fn behind(screen: &str, before: &str) -> String {
+fn word_after(screen: &str, before: &str) -> String {
     screen.split_once(before).unwrap().1.split([',', '\n', ' ']).next().unwrap().to_owned()
 }
 
@@ -45,7 +45,9 @@ impl Person {
 #[test]
 fn pipeline_reads_only_its_secret_and_deploys_with_docker() {
     if engine::docker().is_none() {
-        return skipped("needs Debian's docker.io, which is not installed and cannot be downloaded");
+        return skipped(
+            "needs Debian's docker.io, which is not installed and cannot be downloaded",
+        );
     }
     let Some(hosts) = Hosts::for_test(3) else { return };
     let nodes = [0, 1].map(|at| serving(Node::for_test().unwrap().on_host(&hosts, at)));
@@ -70,9 +72,9 @@ fn pipeline_reads_only_its_secret_and_deploys_with_docker() {
         );
         assert!(said.contains(&format!("it has repository_id=\"{repository}\"")), "{said}");
     }
-    let said = job.on_github(&login, &github, claims("456789", Some("production"))).said();
+    let said = job.on_github(&login, &github, claims("456789", Some("production"))).assert_ok();
     assert!(said.starts_with("Logged in to work as ci-shop, until "), "{said}");
-    assert_eq!(job.coffer("secret read shop-db").said(), "shop's own");
+    assert_eq!(job.coffer("secret read shop-db").assert_ok(), "shop's own");
     assert_eq!(job.coffer("secret ls --format {{.Name}}").word(), "shop-db");
     refused(job.coffer("secret read shop-key"), "not found, or not visible to ci-shop");
     for line in
@@ -85,19 +87,19 @@ fn pipeline_reads_only_its_secret_and_deploys_with_docker() {
         "service create -d --no-resolve-image --replicas 0 --name shop-web --secret shop-db shop:1";
     assert_eq!(job.docker(deploy, b"").code, Some(1));
     as_root(leader, "access grant ci-shop deployer shop-*");
-    job.docker(deploy, b"").said();
+    job.docker(deploy, b"").assert_ok();
     assert_eq!(as_root(leader, "service ls --format {{.Name}}"), "shop-web");
 
-    let told = format!(r#"iss="{}" jti="run-17" sub="repo:shop/web\n""#, github.url());
+    let expected_note = format!(r#"iss="{}" jti="run-17" sub="repo:shop/web\n""#, github.url());
     let record = wait_for("the login appears in the audit log", || {
-        let all = follower.coffer(&words("audit tail -n 1000 --format json")).said();
+        let all = follower.coffer(&words("audit tail -n 1000 --format json")).assert_ok();
         assert!(!all.contains("eyJ"), "{all}");
         let mut all = all.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
         all.find(|one| one["Identity"] == "ci-shop" && one["Call"] == "/coffer.v1.Access/Login")
     });
-    assert_eq!(record["Note"], told, "{record}");
+    assert_eq!(record["Note"], expected_note, "{record}");
     let own = "jwt github repository_id=456789 environment=production";
-    leader.coffer(&["access", "update", "ci-shop", "--rm-login", own]).said();
+    leader.coffer(&["access", "update", "ci-shop", "--rm-login", own]).assert_ok();
     assert_eq!(job.coffer(WHO).code, LOGIN_ENDED);
 }
 
@@ -111,21 +113,22 @@ fn gitlab_jobs_and_pods_log_in_with_static_issuer_keys() {
         [("git", "gitlab", &gitlab), ("east", "kubernetes", &east), ("west", "kubernetes", &west)]
     {
         let add = format!("access issuer add {name} --kind {kind} --url https://{kind} --keys -");
-        node.coffer_reading(&words(&add), issuer.state().keys().as_bytes()).said();
+        node.coffer_reading(&words(&add), issuer.state().keys().as_bytes()).assert_ok();
     }
     refused(node.coffer(&words("access trust ci git project_id=42")), "needs ref_protected=true");
     let main = "git project_id=42 ref_protected=true ref_path=refs/heads/main";
     let screen = as_root(&node, &format!("access trust ci {main}"));
-    let (login, audience) = (login_in(&screen).replace(" --as ci", ""), behind(&screen, "aud: "));
+    let (login, audience) =
+        (login_in(&screen).replace(" --as ci", ""), word_after(&screen, "aud: "));
     let claims = json!({"iss": "https://gitlab", "project_id": "42", "ref_protected": "true", "ref_path": "refs/heads/main", "ref": "main"});
     let on_gitlab = |line: &str, audience| {
         job.coffer_with(line, &[("COFFER_JWT", &gitlab.state().sign(audience, &claims))])
     };
     refused(on_gitlab(&login, "coffer:other"), &format!("with the audience {audience}"));
-    on_gitlab(&login, &audience).said();
+    on_gitlab(&login, &audience).assert_ok();
     as_root(&node, &format!("access trust second {main} ref=main"));
     refused(on_gitlab("login", &audience), "matches several identities: ci, second");
-    assert!(on_gitlab("login --as second", &audience).said().contains(" as second, "));
+    assert!(on_gitlab("login --as second", &audience).assert_ok().contains(" as second, "));
     let another = main.replace("42", "77");
     let screen =
         as_root(&node, &format!("access trust second {another} --role deployer --names a-*"));
@@ -147,7 +150,7 @@ fn gitlab_jobs_and_pods_log_in_with_static_issuer_keys() {
     };
     refused(in_pod(&east), "this JWT from east matches no login");
     refused(in_pod(&gitlab), "key ID does not match any of the issuer's keys");
-    assert!(in_pod(&west).said().contains(" as pod, "));
+    assert!(in_pod(&west).assert_ok().contains(" as pod, "));
     refused(node.coffer(&words("access issuer rm west")), "is used by pod");
     as_root(&node, "access issuer rm --force west");
     assert_eq!(job.coffer(WHO).code, LOGIN_ENDED);
@@ -166,8 +169,10 @@ fn token_is_shown_once_network_bound_and_revocable() {
     );
     refused(node.coffer(&words(&format!("{create} --until never"))), "within a year");
     let screen = as_root(&node, &create);
-    let (token, login) =
-        (format!("coffer_{}", behind(&screen, "coffer_")), login_in(&screen).replace("FILE", "-"));
+    let (token, login) = (
+        format!("coffer_{}", word_after(&screen, "coffer_")),
+        login_in(&screen).replace("FILE", "-"),
+    );
     let listed = || as_root(&node, "access token ls --format json");
     assert!(listed().contains(r#""LastUsed":"never""#));
 
@@ -180,8 +185,8 @@ fn token_is_shown_once_network_bound_and_revocable() {
         thief.coffer_reading(&login, token.as_bytes()),
         &format!("may not be used from {}", hosts.address(2)),
     );
-    program.coffer_reading(&login, token.as_bytes()).said();
-    assert_eq!(program.coffer("secret read db-main").said(), "value");
+    program.coffer_reading(&login, token.as_bytes()).assert_ok();
+    assert_eq!(program.coffer("secret read db-main").assert_ok(), "value");
     let mut stolen = thief.coffer_command(WHO);
     assert_eq!(Run::of(stolen.env("HOME", program.home().folder()), b"").code, LOGIN_ENDED);
 
@@ -190,10 +195,10 @@ fn token_is_shown_once_network_bound_and_revocable() {
     refused(node.coffer(&words("access token create backup")), "already has 2 tokens");
     let seen = [said, listed(), as_root(&node, "audit tail -n 1000 --format json")].concat();
     assert!(!seen.contains(&token) && seen.contains(r#""LastUsed":"20"#), "{seen}");
-    as_root(&node, &format!("access token rm {}", behind(&screen, "token rm ")));
+    as_root(&node, &format!("access token rm {}", word_after(&screen, "token rm ")));
     assert_eq!(program.coffer(WHO).code, LOGIN_ENDED);
     refused(program.coffer_reading(&login, token.as_bytes()), "is not registered");
-    program.coffer_with("login", &[("COFFER_TOKEN_FILE", "token")]).said();
+    program.coffer_with("login", &[("COFFER_TOKEN_FILE", "token")]).assert_ok();
 }
 
 #[test]
@@ -205,27 +210,24 @@ fn misbehaving_or_forbidden_issuer_is_not_added() {
         |flags: &str| node.coffer(&words(&format!("access issuer add ci --kind jwt {flags}")));
     refused(add(&issuer.flags().replace("--private", "")), "is a private address");
     refused(add(&format!("--url {} --private", issuer.url())), "cannot fetch the keys");
-    refused(
-        add(&issuer.flags().replace("ca.pem", "key.pem")),
-        "expected only PEM certificates",
-    );
+    refused(add(&issuer.flags().replace("ca.pem", "key.pem")), "expected only PEM certificates");
     refused(add("--url https://localhost --private"), "keys are never fetched");
-    assert_eq!(issuer.state().asked, 0);
+    assert_eq!(issuer.state().discovery_requests, 0);
     for (manner, why) in [
-        (Manner::Down, "the server responded with status 503"),
-        (Manner::Redirects, "the server responded with status 302"),
-        (Manner::Huge, "the response is larger than 262144 bytes"),
-        (Manner::CallsItselfOtherwise, "the issuer identifies itself as \"https://other\""),
-        (Manner::PointsAt("https://169.254.169.254/keys"), "keys are never fetched"),
-        (Manner::PointsAt("https://[::ffff:127.0.0.1]/keys"), "keys are never fetched"),
-        (Manner::PointsAt("http://keys/"), "must use TLS"),
+        (Behavior::Down, "the server responded with status 503"),
+        (Behavior::Redirects, "the server responded with status 302"),
+        (Behavior::Huge, "the response is larger than 262144 bytes"),
+        (Behavior::WrongIssuerName, "the issuer identifies itself as \"https://other\""),
+        (Behavior::PointsAt("https://169.254.169.254/keys"), "keys are never fetched"),
+        (Behavior::PointsAt("https://[::ffff:127.0.0.1]/keys"), "keys are never fetched"),
+        (Behavior::PointsAt("http://keys/"), "must use TLS"),
     ] {
-        issuer.state().manner = manner;
+        issuer.state().behavior = manner;
         refused(add(&issuer.flags()), why);
     }
     assert_eq!(as_root(&node, "access issuer ls -q"), "");
-    issuer.state().manner = Manner::Honest;
-    add(&issuer.flags()).said();
+    issuer.state().behavior = Behavior::Honest;
+    add(&issuer.flags()).assert_ok();
     assert_eq!(as_root(&node, "access issuer ls --format {{.Keys}}"), "1 fetched");
 }
 
@@ -242,11 +244,11 @@ fn jwt_logins_survive_issuer_key_rotation_and_outages() {
     as_root(&node, &format!("access issuer add ci --kind jwt {}", issuer.flags()));
     let screen = as_root(&node, "access trust job ci sub=job");
     let (login, job) = (login_in(&screen).replace("FILE", "-"), Person::without_key("job"));
-    let sign = || issuer.state().sign(&behind(&screen, "audience "), &json!({"sub": "job"}));
+    let sign = || issuer.state().sign(&word_after(&screen, "audience "), &json!({"sub": "job"}));
     let show = |jwt: &str| job.coffer_reading(&login, jwt.as_bytes());
     let (first, since) = (sign(), Instant::now());
-    show(&first).said();
-    assert_eq!(issuer.state().asked, 1, "the keys should be cached");
+    show(&first).assert_ok();
+    assert_eq!(issuer.state().discovery_requests, 1, "the keys should be cached");
 
     issuer.state().change_key();
     wait_until("the new key is fetched", || show(&sign()).code == Some(0));
@@ -254,34 +256,38 @@ fn jwt_logins_survive_issuer_key_rotation_and_outages() {
         refused(show(&first), "key ID does not match any of the issuer's keys");
     }
     assert!(
-        issuer.state().asked <= 2 + since.elapsed().as_secs() / 60,
+        issuer.state().discovery_requests <= 2 + since.elapsed().as_secs() / 60,
         "unauthenticated callers should not trigger fetches"
     );
 
     // A JWT is not yet valid until the manager's clock has caught up.
     let later = |ahead_secs: u64, manner| {
-        (issuer.state().ahead_secs, issuer.state().manner) = (ahead_secs, manner);
+        (issuer.state().ahead_secs, issuer.state().behavior) = (ahead_secs, manner);
         faketime::step(&node, ahead_secs.try_into().unwrap());
     };
     for (ahead_secs, manner, why) in
-        [(400, Manner::Slow, "no response within 5 s"), (800, Manner::Down, "status 503")]
+        [(400, Behavior::Slow, "no response within 5 s"), (800, Behavior::Down, "status 503")]
     {
         later(ahead_secs, manner);
         wait_until("a login succeeds with the cached keys", || show(&sign()).code == Some(0));
         wait_until(why, || as_root(&node, "access issuer ls --format {{.Keys}}").ends_with(why));
     }
-    later(1_200, Manner::Honest);
+    later(1_200, Behavior::Honest);
     let withdrawn = sign();
     issuer.state().change_key();
-    wait_until("the withdrawn key is rejected", || show(&withdrawn).stderr.contains("key ID does not match"));
+    wait_until("the withdrawn key is rejected", || {
+        show(&withdrawn).stderr.contains("key ID does not match")
+    });
 
-    issuer.state().manner = Manner::Down;
+    issuer.state().behavior = Behavior::Down;
     drop(daemon);
-    let (_daemon, before) = (node.start(), issuer.state().asked);
+    let (_daemon, before) = (node.start(), issuer.state().discovery_requests);
     wait_until("a login fails because the restart cleared the key cache", || {
         show(&sign()).stderr.contains("cannot fetch the keys")
     });
-    wait_until("the job has retried automatically", || issuer.state().asked >= before + 2);
-    issuer.state().manner = Manner::Honest;
+    wait_until("the job has retried automatically", || {
+        issuer.state().discovery_requests >= before + 2
+    });
+    issuer.state().behavior = Behavior::Honest;
     wait_until("the issuer is back", || show(&sign()).code == Some(0));
 }

@@ -14,7 +14,8 @@ fn role_request_needs_another_approver_and_is_audited() {
     let lea = Person::new("lea").invited(&node, "--role admin --names shop-*");
     let dana = Person::new("dana").invited(&node, "--role admin --names lab-*");
     refused(dana.coffer("secret read shop-db"), "not found");
-    let asked = dana.coffer("access request reader shop-* --for 90m --reason incident-7").said();
+    let asked =
+        dana.coffer("access request reader shop-* --for 90m --reason incident-7").assert_ok();
     let id = asked.split_whitespace().last().unwrap();
     assert!(
         asked.contains("read on secret/shop-*\n") && asked.contains(": lea. Send them"),
@@ -23,23 +24,23 @@ fn role_request_needs_another_approver_and_is_audited() {
 
     refused(dana.coffer(&format!("access approve -y {id}")), "cannot approve your own request");
     refused(node.coffer(&["access", "approve", "-y", id]), "grant dana reader 'shop-*' --for 90m");
-    let listed = lea.coffer("access requests").said();
+    let listed = lea.coffer("access requests").assert_ok();
     assert!(
         listed.contains("incident-7") && listed.contains("secret/shop-* (today: shop-db)"),
         "{listed}"
     );
     let unseen = lea.coffer(&format!("access approve {id}"));
     assert!(unseen.code == Some(1) && unseen.stderr.contains("nothing was approved"), "{unseen:?}");
-    let approved = lea.coffer(&format!("access approve -y {id}")).said();
+    let approved = lea.coffer(&format!("access approve -y {id}")).assert_ok();
     assert!(approved.contains("dana is now reader over shop-* until "), "{approved}");
-    assert_eq!(dana.coffer("secret read shop-db").said(), "value");
+    assert_eq!(dana.coffer("secret read shop-db").assert_ok(), "value");
     refused(dana.coffer("secret rm shop-db"), "coffer access request developer 'shop-db'");
 
     for (person, verb) in [(&lea, "deny"), (&dana, "withdraw")] {
         let id = dana.coffer("access request -q admin shop-* --for 1h --reason more").word();
-        person.coffer(&format!("access {verb} {id}")).said();
+        person.coffer(&format!("access {verb} {id}")).assert_ok();
     }
-    let closed = dana.coffer("access requests --format {{.Status}}:{{.ClosedBy}}").said();
+    let closed = dana.coffer("access requests --format {{.Status}}:{{.ClosedBy}}").assert_ok();
     assert_eq!(closed, "withdrawn:dana\ndenied:lea\napproved:lea\n");
     let record = format!("lea:request {id} approved: dana reader 'shop-*' --for 90m:incident-7");
     wait_until("the audit log has the approval and its reason", || {
@@ -77,7 +78,7 @@ fn policy_file_is_exported_tested_planned_and_applied() {
         assert!(by_root("access apply -", &whole).word().ends_with(expected));
     }
 
-    let exported = lea.coffer("access export").said();
+    let exported = lea.coffer("access export").assert_ok();
     let write = |more: &str| {
         fs::write(lea.home().path("shop.policy"), format!("{exported}{more}")).unwrap()
     };

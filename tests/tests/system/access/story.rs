@@ -30,7 +30,9 @@ struct Team<'a> {
 #[test]
 fn team_members_can_do_only_what_their_roles_allow() {
     if engine::docker().is_none() {
-        return skipped("needs Debian's docker.io, which is not installed and cannot be downloaded");
+        return skipped(
+            "needs Debian's docker.io, which is not installed and cannot be downloaded",
+        );
     }
     let Some(hosts) = has_ssh().then(|| Hosts::for_test(4)).flatten() else { return };
     let nodes = [0, 1].map(|at| serving(Node::for_test().unwrap().on_host(&hosts, at)));
@@ -48,7 +50,7 @@ fn team_members_can_do_only_what_their_roles_allow() {
         auditor: person("aude", 3).invited(follower, "--role auditor --names *"),
         leaver: person("leo", 3).invited(follower, ""),
     };
-    let known = team.omar.coffer("context ls").said();
+    let known = team.omar.coffer("context ls").assert_ok();
     assert!(known.contains(&format!("{}, {}", api_addr(follower), api_addr(leader))), "{known}");
     assert!(as_root(leader, "access group add shop-team dana omar leo").contains("no rights yet"));
     let said = as_root(leader, "access invite bob --role reader --names shop");
@@ -58,13 +60,13 @@ fn team_members_can_do_only_what_their_roles_allow() {
     );
 
     team.nobody_has_a_right_before_it_is_granted();
-    team.the_lead_grants_within_the_shop_alone();
+    team.lead_grants_only_within_the_shop();
     team.a_developer_works_in_the_shop();
-    team.a_developer_learns_nothing_of_the_rest();
+    team.developer_cannot_see_outside_the_shop();
     team.dockers_client_has_the_same_rights();
     team.the_auditor_sees_everything_but_values();
-    team.the_leaver_is_out_at_once();
-    team.a_revoked_right_is_gone_at_every_manager();
+    team.suspension_takes_effect_immediately();
+    team.revocation_applies_on_every_manager();
 }
 
 /// Asserts that the daemon refuses each of these commands.
@@ -85,9 +87,9 @@ impl Team<'_> {
         assert!(asked.stdout.ends_with("coffer access grant dana reader 'shop-db'\n"), "{asked:?}");
     }
 
-    fn the_lead_grants_within_the_shop_alone(&self) {
+    fn lead_grants_only_within_the_shop(&self) {
         assert_eq!(
-            self.lead.coffer("access grant shop-team developer shop-*").said(),
+            self.lead.coffer("access grant shop-team developer shop-*").assert_ok(),
             "This applies to 3 identities. These names currently match 1 secret, 0 configs and 0 services.\nshop-team is now developer over shop-*.\n"
         );
         let lines = [
@@ -103,7 +105,7 @@ impl Team<'_> {
         ];
         all_refused(&lines, |line| self.lead.coffer(line));
         refused(self.lead.coffer("access invite eve"), "require root or an admin over '*'");
-        let listed = self.lead.coffer("access ls").said();
+        let listed = self.lead.coffer("access ls").assert_ok();
         assert!(
             listed.contains("developer over shop-*") && !listed.contains("auditor"),
             "{listed}"
@@ -113,29 +115,29 @@ impl Team<'_> {
 
     fn a_developer_works_in_the_shop(&self) {
         let dana = &self.dana;
-        let own = dana.coffer("whoami").said();
+        let own = dana.coffer("whoami").assert_ok();
         assert!(own.contains("developer over shop-*, via group shop-team"), "{own}");
-        assert_eq!(dana.coffer("secret read shop-db").said(), "shop's own");
-        dana.coffer_reading("secret create shop-key -", b"one").said();
+        assert_eq!(dana.coffer("secret read shop-db").assert_ok(), "shop's own");
+        dana.coffer_reading("secret create shop-key -", b"one").assert_ok();
         let edited =
             Run::of(dana.coffer_command("secret edit shop-key").env("EDITOR", "echo two >"), b"");
         assert_eq!(edited.word(), "shop-key version 2");
         assert_eq!(self.omar.coffer("exec --secret KEY=shop-key -- printenv KEY").word(), "two");
-        assert_eq!(self.omar.coffer("secret read shop-key@1").said(), "one");
+        assert_eq!(self.omar.coffer("secret read shop-key@1").assert_ok(), "one");
         assert_eq!(dana.coffer("run --secret shop-key -- cat /run/secrets/shop-key").word(), "two");
         let create =
             "service create -q --update-monitor 1ms --name shop-web --secret shop-db -- sleep 1000";
-        dana.coffer(create).said();
-        let reach = dana.coffer("can-i write secret/shop-db --explain").said();
+        dana.coffer(create).assert_ok();
+        let reach = dana.coffer("can-i write secret/shop-db --explain").assert_ok();
         assert!(reach.contains("would reach these services: shop-web."), "{reach}");
-        assert!(dana.coffer("service ps shop-web").said().contains("Running"));
+        assert!(dana.coffer("service ps shop-web").assert_ok().contains("Running"));
         assert!(matches!(dana.coffer("status").code, Some(0 | 2)));
         assert_eq!(dana.coffer("complete -- secret read shop-d").word(), "shop-db");
     }
 
-    fn a_developer_learns_nothing_of_the_rest(&self) {
+    fn developer_cannot_see_outside_the_shop(&self) {
         for developer in [&self.dana, &self.omar] {
-            assert_eq!(developer.coffer(NAMES).said(), "shop-db\nshop-key\n");
+            assert_eq!(developer.coffer(NAMES).assert_ok(), "shop-db\nshop-key\n");
             let [hidden, missing] = ["prod-db", "prod-xy"].map(|name| {
                 let run = developer.coffer(&format!("secret read {name}"));
                 refused(run, "not found").replace(name, "NAME")
@@ -160,35 +162,35 @@ impl Team<'_> {
 
     fn dockers_client_has_the_same_rights(&self) {
         let docker = |line: &str| self.omar.docker(line, b"by docker");
-        docker("secret create shop-token -").said();
-        assert_eq!(self.dana.coffer("secret read shop-token").said(), "by docker");
-        assert_eq!(docker(NAMES).said(), "shop-db\nshop-key\nshop-token\n");
+        docker("secret create shop-token -").assert_ok();
+        assert_eq!(self.dana.coffer("secret read shop-token").assert_ok(), "by docker");
+        assert_eq!(docker(NAMES).assert_ok(), "shop-db\nshop-key\nshop-token\n");
         assert_eq!(docker("service ls --format {{.Name}}").word(), "shop-web");
-        docker("service scale -d shop-web=0").said();
-        docker("secret rm shop-token").said();
+        docker("service scale -d shop-web=0").assert_ok();
+        docker("secret rm shop-token").assert_ok();
         all_refused(&["secret create prod-key -", "swarm join-token --rotate worker"], docker);
         for line in ["secret inspect prod-db", "secret rm prod-db"] {
             assert_eq!(docker(line).code, Some(1), "{line}");
         }
-        assert_eq!(self.dana.docker(NAMES, b"").said(), "shop-db\nshop-key\n");
+        assert_eq!(self.dana.docker(NAMES, b"").assert_ok(), "shop-db\nshop-key\n");
     }
 
     fn the_auditor_sees_everything_but_values(&self) {
         let auditor = &self.auditor;
         for listed in [auditor.coffer(NAMES), auditor.docker(NAMES, b"")] {
-            assert_eq!(listed.said(), "prod-db\nshop-db\nshop-key\n");
+            assert_eq!(listed.assert_ok(), "prod-db\nshop-db\nshop-key\n");
         }
         let changes = ["secret create shop-x -", "secret rm shop-key", "service rm shop-web"];
         all_refused(&changes, |line| auditor.coffer_reading(line, b"value"));
         all_refused(&changes, |line| auditor.docker(line, b"value"));
         all_refused(&["secret read shop-db", "service logs shop-web"], |line| auditor.coffer(line));
-        let readers = auditor.coffer("access who read secret/shop-db -q").said();
+        let readers = auditor.coffer("access who read secret/shop-db -q").assert_ok();
         for (name, reads) in [("dana", true), ("lea", true), ("aude", false)] {
             assert_eq!(readers.lines().any(|line| line == name), reads, "{name}: {readers}");
         }
         // Dana's read went to the other manager.
         let record = wait_for("the read appears in the audit log", || {
-            let all = auditor.coffer("audit tail -n 1000 --format json").said();
+            let all = auditor.coffer("audit tail -n 1000 --format json").assert_ok();
             let mut all = all.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
             let is_read =
                 |one: &Value| one["Call"] == "/coffer.v1.Secrets/Read" && one["Outcome"] == "OK";
@@ -196,15 +198,15 @@ impl Team<'_> {
         });
         assert_eq!(record["Binding"], "shop-team developer shop-*");
         assert!(cluster::text(&record, "Login").starts_with("session "), "{record}");
-        let table = auditor.coffer("audit tail -n 1000").said();
+        let table = auditor.coffer("audit tail -n 1000").assert_ok();
         let is_danas = |line: &str| line.split_whitespace().skip(1).take(2).eq(["dana", "remote"]);
         assert!(table.lines().any(is_danas), "{table}");
         assert!(table.contains(" root@") && !table.contains("'s own"), "{table}");
     }
 
-    fn the_leaver_is_out_at_once(&self) {
+    fn suspension_takes_effect_immediately(&self) {
         let (leaver, seen) = (&self.leaver, self.leaver.home().path("events"));
-        assert_eq!(leaver.coffer("secret read shop-db").said(), "shop's own");
+        assert_eq!(leaver.coffer("secret read shop-db").assert_ok(), "shop's own");
         let mut events = leaver.coffer_command("events --since 1h");
         events.stdout(File::create(&seen).unwrap()).stderr(Stdio::null());
         let mut events = Background(events.spawn().unwrap());
@@ -222,9 +224,9 @@ impl Team<'_> {
         refused(leaver.coffer("login"), BY_DAEMON);
     }
 
-    fn a_revoked_right_is_gone_at_every_manager(&self) {
-        self.lead.coffer("access grant dana reader shop-*").said();
-        let said = self.lead.coffer("access revoke dana reader shop-*").said();
+    fn revocation_applies_on_every_manager(&self) {
+        self.lead.coffer("access grant dana reader shop-*").assert_ok();
+        let said = self.lead.coffer("access revoke dana reader shop-*").assert_ok();
         assert!(
             said.ends_with(
                 "dana can still read these secrets, because shop-team is developer over shop-*.\n"

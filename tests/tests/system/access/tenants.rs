@@ -10,7 +10,7 @@ use coffer_tests::{Node, cluster, wait_until};
 use serde_json::Value;
 
 use crate::access::people::{Background, Person, api_addr, as_root, refused, serving_nodes, words};
-use crate::attacks::doors::kib;
+use crate::attacks::listeners::kib;
 
 pub(super) const MIB: usize = 1 << 20;
 
@@ -68,8 +68,10 @@ fn a_daemon_can_start_without_its_tasks() {
     let Some(node) = node_with("COFFERD_NO_TASKS", 1) else { return };
     let daemon = node.start_cluster();
     as_root(&node, "service create -d --name web -- sleep 1000");
-    wait_until("the task reports why it did not start", || errors(&node, "web").contains("started with --no-tasks"));
-    daemon.end();
+    wait_until("the task reports why it did not start", || {
+        errors(&node, "web").contains("started with --no-tasks")
+    });
+    daemon.stop();
 }
 
 #[test]
@@ -87,7 +89,7 @@ fn file_budget_leaves_room_for_other_teams() {
     node.secret("pw", b"works");
     node.service("bank-web", &["pw"], "cat /run/secrets/pw; echo; sleep 1000");
     node.logs_with("bank-web", "works");
-    daemon.end();
+    daemon.stop();
 }
 
 #[test]
@@ -108,7 +110,7 @@ fn prefix_gets_a_quarter_of_memory_and_tasks() {
         mallory.coffer(&format!("service create -d --name shop-b {many}")),
         "its share is 12500",
     );
-    daemon.end();
+    daemon.stop();
 }
 
 #[test]
@@ -135,7 +137,7 @@ fn docker_listings_of_large_services_use_bounded_memory() {
     let tasks: Vec<Value> = serde_json::from_str(answer.split_once("\r\n\r\n").unwrap().1).unwrap();
     let variables = |task: &Value| task["Spec"]["ContainerSpec"]["Env"].as_array().map(Vec::len);
     assert!(tasks.len() >= 12 && tasks.iter().all(|task| variables(task) == Some(9)));
-    daemon.end();
+    daemon.stop();
 }
 
 #[test]
@@ -150,7 +152,7 @@ fn removed_task_loses_secrets_despite_long_grace_period() {
             "service create -d --name {name} --isolation {isolation} --secret source={name},target=pw --stop-grace-period 168h -- sh -c"
         );
         node.coffer(&[&words(&create)[..], &[&format!("{script} # {name}-{stop}")]].concat())
-            .said();
+            .assert_ok();
         node.logs_with(name, "ready");
     }
     let tasks = ["removed", "updated"].map(|name| {
@@ -159,10 +161,8 @@ fn removed_task_loses_secrets_despite_long_grace_period() {
     as_root(&node, "service rm removed");
     as_root(&node, "service update -d --secret-rm updated updated");
     as_root(&node, "secret rm updated");
-    wait_until("both tasks lose access and exit", || {
-        !tasks.iter().any(|task| task.lives())
-    });
-    daemon.end();
+    wait_until("both tasks lose access and exit", || !tasks.iter().any(|task| task.is_alive()));
+    daemon.stop();
 }
 
 #[test]
@@ -192,7 +192,7 @@ fn secret_named_many_times_is_audited_once() {
     let records = || node.coffer(&["audit", "--call", "Secrets/Read"]).stdout;
     wait_until("the read is recorded", || records().contains("pw@1"));
     assert_eq!(records().matches("pw@1").count(), 1);
-    daemon.end();
+    daemon.stop();
 }
 
 #[test]
@@ -212,20 +212,21 @@ fn stuck_tasks_are_reported_and_root_can_kill_them() {
     as_root(&node, "service rm --kill shop-killed");
     as_root(&node, "service scale -d shop-scaled=0");
     as_root(&node, "service rm shop-removed");
-    wait_until("the task removed with --kill exits", || !killed.1.lives());
+    wait_until("the task removed with --kill exits", || !killed.1.is_alive());
     refused(mallory.coffer("service kill shop-scaled"), "only root and admins");
     wait_until("status lists both tasks", || {
         let status = node.coffer(&["status"]).stdout;
-        let warning = status.lines().find(|line| line.contains("still running after being told to stop"));
+        let warning =
+            status.lines().find(|line| line.contains("still running after being told to stop"));
         warning.is_some_and(|line| line.contains("shop-scaled") && line.contains(&removed.0))
     });
     for (reference, task) in [("shop-scaled", scaled.1), (&removed.0, removed.1)] {
-        assert!(task.lives());
+        assert!(task.is_alive());
         let said = as_root(&node, &format!("service kill {reference}"));
         assert_eq!(said, format!("{reference}: tasks killed: 1"));
-        wait_until("the task exits", || !task.lives());
+        wait_until("the task exits", || !task.is_alive());
     }
-    daemon.end();
+    daemon.stop();
 }
 
 #[test]
@@ -238,7 +239,7 @@ fn open_old_revisions_count_against_the_node_budget() {
         --config source=big,target=b --config source=big,target=c -- sh -c";
     let script = "cd /run/configs; while :; do now=$(readlink ..data); if [ $now != \"$seen\" ]; \
         then seen=$now; exec 3<big 4<b 5<c; sleep 1000 & echo holds $now.; fi; sleep 0.05; done";
-    node.coffer(&[&words(create)[..], &[script]].concat()).said();
+    node.coffer(&[&words(create)[..], &[script]].concat()).assert_ok();
     // The team's share is 32 MiB, and each revision takes 3 MB.
     let is_refused = || daemon.log().contains("--task-data-memory");
     let rotations = (1..20).take_while(|number| {
@@ -249,7 +250,7 @@ fn open_old_revisions_count_against_the_node_budget() {
         !is_refused()
     });
     assert!((4..12).contains(&rotations.count()), "{}", daemon.log());
-    daemon.end();
+    daemon.stop();
 }
 
 #[test]
@@ -276,7 +277,7 @@ fn audit_flood_does_not_evict_other_callers_records() {
     });
     let records = records().stdout;
     assert_eq!(records.matches("bank-pw").count(), 2, "{records}");
-    daemon.end();
+    daemon.stop();
 }
 
 #[test]
@@ -318,7 +319,7 @@ fn objects_with_many_labels_can_still_be_listed() {
         node.coffer_reading(&words(&import), part.concat().as_bytes()).succeeded();
     }
     assert_eq!(as_root(&node, "secret ls -q").lines().count(), 30);
-    daemon.end();
+    daemon.stop();
 }
 
 #[test]
@@ -327,8 +328,11 @@ fn a_mount_with_a_huge_path_is_refused() {
     let daemon = node.start_cluster();
     let mount = format!("type=tmpfs,target=/{}", "x".repeat(20_000));
     let create = node.coffer(&words(&format!("service create -d --mount {mount} busybox")));
-    assert!(create.code != Some(0) && create.stderr.contains("mount paths and names are too long"), "{create:?}");
-    daemon.end();
+    assert!(
+        create.code != Some(0) && create.stderr.contains("mount paths and names are too long"),
+        "{create:?}"
+    );
+    daemon.stop();
 }
 
 #[test]
@@ -341,5 +345,5 @@ fn canary_result_is_audited_under_its_initiator() {
     wait_until("the canary's result appears in Alice's records", || {
         node.coffer(&words("audit --changes --who alice")).stdout.contains("canary v2 passed")
     });
-    daemon.end();
+    daemon.stop();
 }

@@ -8,7 +8,7 @@ use coffer_tests::{Impostor, Node, wait_until};
 use rustix::process::Signal;
 use tonic::Code;
 
-use super::settled;
+use super::wait_settled;
 
 fn verified(node: &Node) -> coffer_tests::Run {
     node.coffer(&["audit", "verify"])
@@ -25,22 +25,23 @@ fn moved_audit_log_is_detected_and_sighup_is_ignored() {
     daemon.signal(Signal::HUP);
     wait_until("the daemon logs the signal", || daemon.log().contains("SIGHUP"));
     node.secret("after", b"value");
-    assert!(!daemon.has_ended());
-    assert!(verified(&node).said().contains("chain intact"));
-    daemon.end();
+    assert!(!daemon.has_exited());
+    assert!(verified(&node).assert_ok().contains("chain intact"));
+    daemon.stop();
     let folder = node.state_dir().join("cluster/audit");
     let moved = node.scratch().path("moved");
     fs::rename(&folder, &moved).unwrap();
-    let refused =
-        coffer_tests::Daemon::try_start(&node, node.cofferd()).err().expect("the missing audit log is detected");
+    let refused = coffer_tests::Daemon::try_start(&node, node.cofferd())
+        .err()
+        .expect("the missing audit log is detected");
     assert!(refused.log.contains(".seg is missing"), "{}", refused.log);
     if folder.exists() {
         fs::remove_dir_all(&folder).unwrap();
     }
     fs::rename(&moved, &folder).unwrap();
     let daemon = node.start();
-    assert!(verified(&node).said().contains("chain intact"));
-    daemon.end();
+    assert!(verified(&node).assert_ok().contains("chain intact"));
+    daemon.stop();
 }
 
 /// A newline in a manager's hostname or version could forge lines in other nodes' logs and output.
@@ -49,7 +50,7 @@ fn moved_audit_log_is_detected_and_sighup_is_ignored() {
 fn manager_description_cannot_inject_log_lines() {
     let Some(nodes) = nodes::<2>() else { return };
     let _daemons = form(&nodes);
-    settled(&nodes);
+    wait_settled(&nodes);
     let impostor = Impostor::of(&nodes[1]);
     let addr = nodes[1].address().unwrap().to_owned();
     for (hostname, version) in [
@@ -68,6 +69,6 @@ fn manager_description_cannot_inject_log_lines() {
         let code = refused.map_or_else(|status| status.code(), |_| Code::Ok);
         assert_eq!(code, Code::InvalidArgument, "{hostname:?} {version:?}");
     }
-    let shown = nodes[0].coffer(&["node", "inspect", &id(&nodes[1])]).said();
+    let shown = nodes[0].coffer(&["node", "inspect", &id(&nodes[1])]).assert_ok();
     assert!(!shown.contains("2J") && !shown.contains("disk is gone"), "{shown}");
 }

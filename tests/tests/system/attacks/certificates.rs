@@ -7,13 +7,13 @@ use coffer_tests::cluster::{demote, form, id, nodes};
 use coffer_tests::impostor::membership;
 use coffer_tests::{Impostor, Node, StolenRoot, wait_until};
 
-use super::tokens::{ask, request};
-use super::{Empty, settled};
+use super::tokens::{request, request_certificate};
+use super::{Empty, wait_settled};
 
 /// Returns the kind, node and serial number of each certificate in a manager's log.
 fn log(node: &Node) -> Vec<[String; 3]> {
     let format = "{{.Kind}}|{{.Node}}|{{.Serial}}";
-    let said = node.coffer(&["swarm", "ca", "log", "--format", format]).said();
+    let said = node.coffer(&["swarm", "ca", "log", "--format", format]).assert_ok();
     let fields = |line: &str| {
         let mut fields = line.split('|').map(str::to_owned);
         std::array::from_fn(|_| fields.next().unwrap_or_default())
@@ -22,7 +22,7 @@ fn log(node: &Node) -> Vec<[String; 3]> {
 }
 
 fn verified(node: &Node) -> String {
-    node.coffer(&["swarm", "ca", "log", "--verify"]).said().trim().to_owned()
+    node.coffer(&["swarm", "ca", "log", "--verify"]).assert_ok().trim().to_owned()
 }
 
 /// The test uses a stolen root key to sign a manager certificate without the managers' knowledge.
@@ -37,10 +37,12 @@ fn forged_certificate_raises_an_alarm() {
     let impostor = Impostor::with(&node, &forged);
     let refused = impostor.call(&node, "/coffer.v1.Managers/Keyring", &Empty {});
     assert_eq!(refused.unwrap_err().code(), tonic::Code::PermissionDenied);
-    wait_until("status reports the leak", || node.coffer(&["status"]).stdout.contains("root CA key has leaked"));
+    wait_until("status reports the leak", || {
+        node.coffer(&["status"]).stdout.contains("root CA key has leaked")
+    });
     // A restarted manager also rejects it, although it cannot yet know whether its records are
     // current.
-    daemon.end();
+    daemon.stop();
     let _daemon = node.start();
     for path in ["/coffer.v1.Managers/Keyring", "/coffer.v1.Managers/Admit"] {
         let refused = impostor.call(&node, path, &Empty {});
@@ -59,9 +61,12 @@ fn forged_certificates_do_not_consume_renewals() {
     let forged = stolen.manager(own.cluster.as_str(), own.node.as_str());
     let impostor = Impostor::with(&node, &forged);
     for _ in 0..=RENEWALS_MAX {
-        ask(&impostor, &node, &request(), "").unwrap_err();
+        request_certificate(&impostor, &node, &request(), "").unwrap_err();
     }
-    assert_eq!(ask(&Impostor::of(&node), &node, &request(), "").unwrap(), own.node.as_str());
+    assert_eq!(
+        request_certificate(&Impostor::of(&node), &node, &request(), "").unwrap(),
+        own.node.as_str()
+    );
 }
 
 // Cases C65, C78.
@@ -69,12 +74,13 @@ fn forged_certificates_do_not_consume_renewals() {
 fn issued_certificates_are_logged_and_revoked_ones_listed() {
     let Some(nodes) = nodes::<3>() else { return };
     let mut daemons = form(&nodes);
-    settled(&nodes);
+    wait_settled(&nodes);
     let ids = nodes.each_ref().map(id);
     let first = log(&nodes[0]);
-    let told: Vec<_> = first.iter().map(|[kind, node, _]| (kind.as_str(), node.as_str())).collect();
+    let entries: Vec<_> =
+        first.iter().map(|[kind, node, _]| (kind.as_str(), node.as_str())).collect();
     let manager = |n: usize| ("manager", ids[n].as_str());
-    assert_eq!(told, [("root", ""), manager(0), manager(1), manager(2)]);
+    assert_eq!(entries, [("root", ""), manager(0), manager(1), manager(2)]);
     let head = verified(&nodes[0]);
     assert!(head.starts_with("4 certificates in total, chain intact, head "), "{head}");
     for node in &nodes[1..] {
@@ -82,18 +88,20 @@ fn issued_certificates_are_logged_and_revoked_ones_listed() {
         assert_eq!(verified(node), head);
     }
     // The certificate log survives a restart, including the parts kept only in the audit log.
-    daemons.pop().expect("three").end();
+    daemons.pop().expect("three").stop();
     daemons.push(nodes[2].start());
-    settled(&nodes);
+    wait_settled(&nodes);
     assert_eq!(verified(&nodes[2]), head);
     let page = ["swarm", "ca", "log", "-n", "1", "--before", "3", "--format", "{{.Node}}"];
-    assert_eq!(nodes[1].coffer(&page).said().trim(), ids[0]);
+    assert_eq!(nodes[1].coffer(&page).assert_ok().trim(), ids[0]);
 
     let gone = first[3][2].to_uppercase();
     assert!(!revoked(&nodes[0]).is_some_and(|list| list.contains(&gone)));
     demote(&nodes[0], &ids[2]);
-    daemons.pop().expect("three").end();
-    wait_until("the node is removed", || nodes[0].coffer(&["node", "rm", "-f", &ids[2]]).code == Some(0));
+    daemons.pop().expect("three").stop();
+    wait_until("the node is removed", || {
+        nodes[0].coffer(&["node", "rm", "-f", &ids[2]]).code == Some(0)
+    });
     for node in &nodes[..2] {
         if let Some(list) = revoked(node) {
             assert!(list.contains(&gone), "expected {gone} in: {list}");
@@ -105,8 +113,9 @@ fn issued_certificates_are_logged_and_revoked_ones_listed() {
 /// signature.
 fn revoked(node: &Node) -> Option<String> {
     let [list, root] = ["crl.pem", "root.pem"].map(|name| node.scratch().path(name));
-    std::fs::write(&list, node.coffer(&["swarm", "ca", "crl"]).said()).expect("the file is writable");
-    std::fs::write(&root, node.coffer(&["swarm", "ca"]).said()).expect("the file is writable");
+    std::fs::write(&list, node.coffer(&["swarm", "ca", "crl"]).assert_ok())
+        .expect("the file is writable");
+    std::fs::write(&root, node.coffer(&["swarm", "ca"]).assert_ok()).expect("the file is writable");
     let mut openssl = Command::new("openssl");
     openssl.args(["crl", "-noout", "-text", "-in"]).arg(list).arg("-CAfile").arg(root);
     let Ok(read) = openssl.output() else {

@@ -7,7 +7,7 @@ use coffer_tests::impostor::credentials;
 use coffer_tests::{Impostor, Node, wait_until};
 use tonic::Code;
 
-use super::tokens::{ask, request};
+use super::tokens::{request, request_certificate};
 
 /// The rotation gives the real manager a new key. Connections opened before the rotation also stop
 /// working.
@@ -28,15 +28,20 @@ fn copied_disk_gets_no_certificate_after_root_rotation() {
     // The attacker simply trusts the new root CA.
     let copied = Credentials { roots: credentials(&nodes[0]).roots, ..copied };
     for manager in &nodes[..2] {
-        let copy = Impostor::with(&nodes[2], &copied).by_key_alone();
-        let refused = ask(&copy, manager, &request(), "").expect_err("the old key is no longer accepted");
+        let copy = Impostor::with(&nodes[2], &copied).by_key_only();
+        let refused = request_certificate(&copy, manager, &request(), "")
+            .expect_err("the old key is no longer accepted");
         assert_eq!(refused.code(), Code::FailedPrecondition, "{refused}");
     }
     list().expect_err("the old connection is closed");
     for manager in &nodes[..2] {
         keyring(manager).expect_err("the peer key was replaced");
     }
-    assert_eq!(nodes[2].coffer(&["secret", "ls"]).code, Some(0), "the real manager should keep working");
+    assert_eq!(
+        nodes[2].coffer(&["secret", "ls"]).code,
+        Some(0),
+        "the real manager should keep working"
+    );
 }
 
 /// The node missed both changes, so it is indistinguishable from an attacker who has its disk.
@@ -52,11 +57,11 @@ fn manager_demoted_offline_must_reenroll_after_root_rotation() {
     wait_listed(&nodes[0], &own, "Down");
     assert_eq!(nodes[0].coffer(&["swarm", "ca", "--rotate"]).code, Some(0));
     let returns = || {
-        let copy = Impostor::with(&nodes[2], &copied).by_key_alone();
-        ask(&copy, &nodes[0], &request(), "")
+        let copy = Impostor::with(&nodes[2], &copied).by_key_only();
+        request_certificate(&copy, &nodes[0], &request(), "")
     };
     let refused = returns().expect_err("a former manager needs reenrollment");
     assert!(refused.message().contains(&format!("coffer node reenroll {own}")), "{refused}");
-    nodes[0].coffer(&["node", "reenroll", &own]).said();
+    nodes[0].coffer(&["node", "reenroll", &own]).assert_ok();
     assert_eq!(returns().expect("an operator allowed reenrollment"), own);
 }

@@ -6,7 +6,7 @@ use coffer_tests::{Daemon, Impostor, Node};
 use prost::Message;
 use tonic::{Code, Status};
 
-use super::{FAR_TERM, go_on, settled};
+use super::{FAR_TERM, assert_serving, wait_settled};
 
 const HEARTBEAT: &str = "/coffer.v1.Raft/Heartbeat";
 const APPEND: &str = "/coffer.v1.Raft/Append";
@@ -36,16 +36,16 @@ fn send(impostor: &Impostor, to: &Node, request: &AppendRequest) -> Result<Appen
 /// Starts three managers, then kills one and returns an impostor with its credentials.
 fn taken_over<'a>(nodes: &'a [Node; 3]) -> (Impostor, Vec<Daemon<'a>>) {
     let mut daemons = form(nodes);
-    settled(nodes);
-    nodes[0].coffer_reading(&["config", "create", "before", "-"], b"value").said();
+    wait_settled(nodes);
+    nodes[0].coffer_reading(&["config", "create", "before", "-"], b"value").assert_ok();
     let impostor = Impostor::of(&nodes[2]);
     daemons.pop().expect("three daemons were started").kill();
     (impostor, daemons)
 }
 
-fn all_go_on(nodes: &[Node; 3], daemons: &mut [Daemon], name: &str) {
-    go_on(&[&nodes[0], &nodes[1]], &mut daemons.iter_mut().collect::<Vec<_>>(), name);
-    go_on(&[&nodes[1], &nodes[0]], &mut daemons.iter_mut().collect::<Vec<_>>(), "before");
+fn assert_all_serving(nodes: &[Node; 3], daemons: &mut [Daemon], name: &str) {
+    assert_serving(&[&nodes[0], &nodes[1]], &mut daemons.iter_mut().collect::<Vec<_>>(), name);
+    assert_serving(&[&nodes[1], &nodes[0]], &mut daemons.iter_mut().collect::<Vec<_>>(), "before");
 }
 
 /// An entry of an unknown kind is rejected before it reaches any log, so it cannot stop a manager,
@@ -69,10 +69,10 @@ fn undecodable_entry_is_rejected_before_it_is_stored() {
             assert!(answers.is_ok_and(|answers| answers.is_empty()), "{payload:?}");
         }
     }
-    all_go_on(&nodes, &mut daemons, "after");
+    assert_all_serving(&nodes, &mut daemons, "after");
     daemons.into_iter().for_each(Daemon::kill);
     let mut daemons: Vec<_> = nodes[..2].iter().map(Node::start).collect();
-    all_go_on(&nodes, &mut daemons, "after-a-restart");
+    assert_all_serving(&nodes, &mut daemons, "after-a-restart");
 }
 
 // Case 41.
@@ -92,12 +92,18 @@ fn misplaced_stale_or_oversized_entries_change_nothing() {
         let mut holes = append(&impostor, FAR_TERM, &[blank, blank]);
         holes.entries[1].id = Some(at(&impostor, FAR_TERM, u64::MAX));
         let holes = send(&impostor, node, &holes);
-        assert!(holes.is_err() || holes.is_ok_and(|answer| answer.kept.is_none()), "non-contiguous entries were accepted");
+        assert!(
+            holes.is_err() || holes.is_ok_and(|answer| answer.kept.is_none()),
+            "non-contiguous entries were accepted"
+        );
         let long = vec![b'x'; 80 << 20];
         let long = send(&impostor, node, &append(&impostor, FAR_TERM, &[&long]));
         assert!(long.is_err(), "an 80 MiB entry was accepted");
         let nothing = send(&impostor, node, &AppendRequest::default());
-        assert_eq!(nothing.expect_err("the empty request is rejected").code(), Code::InvalidArgument);
+        assert_eq!(
+            nothing.expect_err("the empty request is rejected").code(),
+            Code::InvalidArgument
+        );
     }
-    all_go_on(&nodes, &mut daemons, "after");
+    assert_all_serving(&nodes, &mut daemons, "after");
 }

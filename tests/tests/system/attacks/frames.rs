@@ -4,11 +4,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use coffer_core::access::{CALLS, Who};
+use coffer_core::access::{CALLS, CallRule};
 use coffer_core::id::NodeId;
 use coffer_core::limits::PEER_MESSAGE_BYTES_MAX;
 use coffer_tests::cluster::{form, join, nodes, token};
-use coffer_tests::http2::{Frames, PREFACE, floods, frame, pour};
+use coffer_tests::http2::{Frames, PREFACE, flood_with_data, floods, frame};
 use coffer_tests::impostor::{credentials, membership};
 use coffer_tests::wire::{field, number, varint};
 use coffer_tests::{Daemon, Impostor, Node, StolenRoot};
@@ -22,15 +22,15 @@ use tokio_rustls::rustls::ClientConfig;
 use tokio_rustls::rustls::pki_types::ServerName;
 use tonic::Code;
 
-use super::doors::kib;
-use super::{go_on, settled};
+use super::listeners::kib;
+use super::{assert_serving, wait_settled};
 
 /// The number of frames in one flood.
 const FLOOD: u32 = 20_000;
 /// The most memory that a manager may use for floods or maximum-size messages.
 const MEMORY_KIB: u64 = 96 << 10;
 
-async fn shaken(node: &Node, config: Arc<ClientConfig>) -> TlsStream<TcpStream> {
+async fn connect_tls(node: &Node, config: Arc<ClientConfig>) -> TlsStream<TcpStream> {
     let stream = TcpStream::connect(node.address().unwrap()).await.unwrap();
     let name = ServerName::try_from("swarm-manager").unwrap();
     TlsConnector::from(config).connect(name, stream).await.unwrap()
@@ -48,8 +48,8 @@ const SMALL_BYTES: usize = 64 << 10;
 
 /// Sends a flood, and returns how many frames were accepted before the server closed the connection
 /// or stopped reading.
-async fn poured(node: &Node, config: Arc<ClientConfig>, first: &[u8], next: &Frames) -> u32 {
-    let mut stream = shaken(node, config).await;
+async fn send_flood(node: &Node, config: Arc<ClientConfig>, first: &[u8], next: &Frames) -> u32 {
+    let mut stream = connect_tls(node, config).await;
     stream.write_all(&[PREFACE, &frame(4, 0, 0, &[]), first].concat()).await.unwrap();
     for count in 0..FLOOD {
         let frames = next(count);
@@ -66,7 +66,7 @@ async fn poured(node: &Node, config: Arc<ClientConfig>, first: &[u8], next: &Fra
 fn frame_floods_use_little_memory_and_block_no_one() {
     let Some(nodes) = nodes::<3>() else { return };
     let mut daemons = form(&nodes);
-    settled(&nodes);
+    wait_settled(&nodes);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let own = credentials(&nodes[2]);
     let configs = [
@@ -76,13 +76,13 @@ fn frame_floods_use_little_memory_and_block_no_one() {
     let before = kib(&daemons[0], "VmHWM");
     for (who, config) in ["an unauthenticated client", "a manager"].into_iter().zip(configs) {
         for (what, first, next) in floods() {
-            let flood = poured(&nodes[0], Arc::clone(&config), &first, &next);
+            let flood = send_flood(&nodes[0], Arc::clone(&config), &first, &next);
             let taken = runtime.block_on(flood);
             println!("{what} from {who}: {taken} accepted");
         }
         // A flow-control window that never opens must stall only its own responses.
         let stalled = runtime.block_on(async {
-            let mut stream = shaken(&nodes[0], Arc::clone(&config)).await;
+            let mut stream = connect_tls(&nodes[0], Arc::clone(&config)).await;
             let none = frame(4, 0, 0, &[0, 4, 0, 0, 0, 0]);
             let calls =
                 (0..1_000).flat_map(|count| frame(1, 5, count * 2 + 1, &[0x83, 0x86, 0x84]));
@@ -91,24 +91,24 @@ fn frame_floods_use_little_memory_and_block_no_one() {
             timeout(Duration::from_secs(2), stream.write_all(&all)).await.ok();
             stream
         });
-        go_on(&nodes.each_ref(), &mut daemons.iter_mut().collect::<Vec<_>>(), "during");
+        assert_serving(&nodes.each_ref(), &mut daemons.iter_mut().collect::<Vec<_>>(), "during");
         drop(stalled);
     }
     let taken = kib(&daemons[0], "VmHWM").saturating_sub(before);
     println!("peak memory growth: {taken} KiB");
     assert!(taken < MEMORY_KIB, "{taken} KiB");
-    go_on(&nodes.each_ref(), &mut daemons.iter_mut().collect::<Vec<_>>(), "after");
-    all_sound(&daemons);
+    assert_serving(&nodes.each_ref(), &mut daemons.iter_mut().collect::<Vec<_>>(), "after");
+    assert_no_panics(&daemons);
 }
 
-fn all_sound(daemons: &[Daemon]) {
+fn assert_no_panics(daemons: &[Daemon]) {
     for daemon in daemons {
         assert!(!daemon.log().contains("panicked"), "{}", daemon.log());
     }
 }
 
 /// After a valid request, this call waits indefinitely for events.
-const STANDS: &str = "/docker.swarmkit.v1.LogBroker/ListenSubscriptions";
+const LISTEN_SUBSCRIPTIONS: &str = "/docker.swarmkit.v1.LogBroker/ListenSubscriptions";
 /// A valid request is answered at once, and the call then stays open by design.
 const SESSION: &str = "/docker.swarmkit.v1.Dispatcher/Session";
 
@@ -119,7 +119,7 @@ const SESSION: &str = "/docker.swarmkit.v1.Dispatcher/Session";
 fn malformed_node_port_messages_are_rejected_in_bounded_memory() {
     let Some(nodes) = nodes::<3>() else { return };
     let mut daemons = form(&nodes);
-    settled(&nodes);
+    wait_settled(&nodes);
     let impostor = Impostor::of(&nodes[2]);
     let before = kib(&daemons[0], "VmHWM");
     let start = varint(1000 << 3 | 3);
@@ -137,16 +137,17 @@ fn malformed_node_port_messages_are_rejected_in_bounded_memory() {
         ("noise", true, vec![0xff; 4096]),
         ("too long", true, vec![0x78; PEER_MESSAGE_BYTES_MAX + 1]),
     ];
-    let by_nodes = |who: &Who| matches!(who, Who::Managers | Who::Nodes | Who::Anybody);
+    let by_nodes =
+        |who: &CallRule| matches!(who, CallRule::Managers | CallRule::Nodes | CallRule::Anybody);
     for (_, _, path, _) in CALLS.iter().filter(|(.., who)| by_nodes(who)) {
         let is_large = WITH_LARGE.contains(path);
         let fits = |message: &[u8]| is_large || message.len() <= SMALL_BYTES;
         for (what, is_broken, message) in messages.iter().filter(|(.., message)| fits(message)) {
-            if *path == STANDS && !is_broken {
+            if *path == LISTEN_SUBSCRIPTIONS && !is_broken {
                 continue;
             }
             let answer = if *path == SESSION && !is_broken {
-                impostor.first_answer(&nodes[0], path, message.clone())
+                impostor.first_response(&nodes[0], path, message.clone())
             } else {
                 impostor.send(&nodes[0], path, vec![message.clone()])
             };
@@ -159,13 +160,13 @@ fn malformed_node_port_messages_are_rejected_in_bounded_memory() {
     let taken = kib(&daemons[0], "VmHWM").saturating_sub(before);
     println!("peak memory growth: {taken} KiB");
     assert!(taken < MEMORY_KIB, "{taken} KiB");
-    go_on(&nodes.each_ref(), &mut daemons.iter_mut().collect::<Vec<_>>(), "after");
-    all_sound(&daemons);
+    assert_serving(&nodes.each_ref(), &mut daemons.iter_mut().collect::<Vec<_>>(), "after");
+    assert_no_panics(&daemons);
 }
 
 /// An attacker whose certificate expires between connecting and sending.
-const ENDED: &str = "the root CA key, with an expired certificate";
-const ENDS_AFTER: Duration = Duration::from_secs(4);
+const EXPIRED: &str = "the root CA key, with an expired certificate";
+const EXPIRES_AFTER: Duration = Duration::from_secs(4);
 
 /// Sends unfinished 16 MiB messages on as many calls as one connection allows.
 // Cases 52, C79.
@@ -174,17 +175,17 @@ fn worker_or_stolen_root_key_cannot_exhaust_manager_memory() {
     let Some(nodes) = nodes::<2>() else { return };
     let [manager, worker] = &nodes;
     let (daemon, _working) = (manager.start_cluster(), worker.start());
-    join(worker, manager, &token(manager, "worker")).said();
+    join(worker, manager, &token(manager, "worker")).assert_ok();
     let own = membership(manager);
-    let nobody = NodeId::from_entropy([9; 17]);
+    let unknown_node = NodeId::from_entropy([9; 17]);
     let (stolen, cluster) = (StolenRoot::of(manager), own.cluster.as_str());
-    let forged = stolen.manager(cluster, nobody.as_str());
-    let short = stolen.manager_for(cluster, nobody.as_str(), ENDS_AFTER.as_secs());
+    let forged = stolen.manager(cluster, unknown_node.as_str());
+    let short = stolen.manager_for(cluster, unknown_node.as_str(), EXPIRES_AFTER.as_secs());
     let admit = "/coffer.v1.Managers/Admit";
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     for (who, credentials, path, length, most_kib) in [
         ("the root CA key", forged, admit, 16 << 20, 32 << 10),
-        (ENDED, short, "/docker.swarmkit.v1.NodeCA/IssueNodeCertificate", 16 << 20, 32 << 10),
+        (EXPIRED, short, "/docker.swarmkit.v1.NodeCA/IssueNodeCertificate", 16 << 20, 32 << 10),
         (
             "a worker",
             credentials(worker),
@@ -196,16 +197,17 @@ fn worker_or_stolen_root_key_cannot_exhaust_manager_memory() {
         let before = kib(&daemon, "VmRSS");
         let config = Tls::new(&credentials).expect("the credentials are valid").client();
         let taken = runtime.block_on(async {
-            let stream = shaken(manager, config).await;
-            if who == ENDED {
-                tokio::time::sleep(2 * ENDS_AFTER).await;
+            let stream = connect_tls(manager, config).await;
+            if who == EXPIRED {
+                tokio::time::sleep(2 * EXPIRES_AFTER).await;
             }
-            timeout(Duration::from_secs(5), pour(stream, path, 150, length, 600 << 20)).await
+            timeout(Duration::from_secs(5), flood_with_data(stream, path, 150, length, 600 << 20))
+                .await
         });
         let more = kib(&daemon, "VmHWM").saturating_sub(before);
         println!("{who}: {taken:?} bytes accepted, memory grew by {more} KiB");
         assert!(more < most_kib, "{who}: {more} KiB");
     }
     manager.secret("after", b"value");
-    all_sound(&[daemon]);
+    assert_no_panics(&[daemon]);
 }

@@ -1,19 +1,19 @@
 //! Checks that the certificate determines a caller's identity, and the node record determines its
 //! permissions.
 
-use coffer_core::access::{CALLS, Who};
+use coffer_core::access::{CALLS, CallRule};
 use coffer_tests::cluster::{form, listed, nodes, voters, wait_listed};
 use coffer_tests::{Impostor, Node, wait_until};
 use tonic::{Code, Status};
 
-use super::{Empty, settled};
+use super::{Empty, wait_settled};
 
 fn code(answer: Result<Vec<u8>, Status>) -> Code {
     answer.map_or_else(|status| status.code(), |_| Code::Ok)
 }
 
 /// Asserts that each node in `by` rejects every call except those open to `may`.
-fn assert_shut_out(impostor: &Impostor, by: &[&Node], may: &[Who]) {
+fn assert_shut_out(impostor: &Impostor, by: &[&Node], may: &[CallRule]) {
     for (_, _, path, who) in CALLS.iter().filter(|(.., who)| !may.contains(who)) {
         for node in by {
             let call = || code(impostor.call(node, path, &Empty {}));
@@ -31,33 +31,33 @@ fn assert_shut_out(impostor: &Impostor, by: &[&Node], may: &[Who]) {
 fn demoted_or_removed_node_cannot_make_manager_calls() {
     let Some(nodes) = nodes::<3>() else { return };
     let mut daemons = form(&nodes);
-    settled(&nodes);
+    wait_settled(&nodes);
     let impostor = Impostor::of(&nodes[2]);
     // A manager may not act as an operator either.
     assert_shut_out(
         &impostor,
         &[&nodes[0]],
-        &[Who::Managers, Who::Nodes, Who::Certified, Who::Anybody],
+        &[CallRule::Managers, CallRule::Nodes, CallRule::Certified, CallRule::Anybody],
     );
-    nodes[0].coffer(&["node", "demote", &impostor.id()]).said();
+    nodes[0].coffer(&["node", "demote", &impostor.id()]).assert_ok();
     let left = [&nodes[0], &nodes[1]];
     for node in left {
         wait_until("two voters remain", || voters(node) == 2);
         // A read brings this manager up to date.
         listed(node, &impostor.id());
     }
-    assert_shut_out(&impostor, &left, &[Who::Nodes, Who::Certified, Who::Anybody]);
+    assert_shut_out(&impostor, &left, &[CallRule::Nodes, CallRule::Certified, CallRule::Anybody]);
     for node in left {
         let admitted = code(impostor.call(node, "/coffer.v1.Managers/Admit", &Empty {}));
         assert_eq!(admitted, Code::PermissionDenied);
     }
     daemons.pop().expect("three daemons were started").kill();
     wait_listed(&nodes[0], &impostor.id(), "Down");
-    nodes[0].coffer(&["node", "rm", &impostor.id()]).said();
+    nodes[0].coffer(&["node", "rm", &impostor.id()]).assert_ok();
     for node in left {
         assert!(listed(node, &impostor.id()).is_empty());
     }
-    assert_shut_out(&impostor, &left, &[Who::Anybody]);
+    assert_shut_out(&impostor, &left, &[CallRule::Anybody]);
 }
 
 // Case 12.
@@ -65,7 +65,7 @@ fn demoted_or_removed_node_cannot_make_manager_calls() {
 fn claimed_sender_must_match_the_certificate() {
     let Some(nodes) = nodes::<3>() else { return };
     let _daemons = form(&nodes);
-    settled(&nodes);
+    wait_settled(&nodes);
     let (impostor, other) = (Impostor::of(&nodes[2]), Impostor::of(&nodes[1]));
     let honest = impostor.envelope(&nodes[0]);
     let read =
@@ -81,7 +81,7 @@ fn claimed_sender_must_match_the_certificate() {
 fn calls_with_wrong_cluster_epoch_or_recipient_are_rejected() {
     let Some(nodes) = nodes::<3>() else { return };
     let _daemons = form(&nodes);
-    settled(&nodes);
+    wait_settled(&nodes);
     let impostor = Impostor::of(&nodes[2]);
     let honest = impostor.envelope(&nodes[0]);
     let with = |change: fn(&mut coffer_tests::impostor::Envelope)| {

@@ -4,12 +4,12 @@ use std::time::Instant;
 
 use coffer_core::limits::START_PROBE_MAX;
 use coffer_tests::cluster::{form, id, leader, nodes, wait_for_write};
-use coffer_tests::impostor::{FalseManager, membership, peer_keys};
+use coffer_tests::impostor::{FakeManager, membership, peer_keys};
 use coffer_tests::wire::{field, number};
 use coffer_tests::{Daemon, Impostor, KeyFiles, Node, wait_until};
 use tonic::Code;
 
-use super::{Empty, settled};
+use super::{Empty, wait_settled};
 
 const FORCE: [&str; 4] = ["swarm", "init", "--force-new-cluster", "--yes"];
 
@@ -24,9 +24,9 @@ fn remove(by: &Node, node_id: &str) {
 fn removed_unseen(
     nodes: &[Node],
     lie: impl Fn() -> Vec<u8>,
-) -> (Vec<Daemon<'_>>, Vec<(Impostor, FalseManager)>) {
+) -> (Vec<Daemon<'_>>, Vec<(Impostor, FakeManager)>) {
     let mut daemons = form(nodes);
-    settled(nodes);
+    wait_settled(nodes);
     let stolen: Vec<_> = nodes[3..].iter().map(Impostor::of).collect();
     daemons.remove(2).kill();
     let liars = stolen.into_iter().zip(&nodes[3..]).map(|(impostor, node)| {
@@ -68,13 +68,15 @@ fn two_liars_can_neither_lead_nor_provoke_forced_recovery() {
         victim.coffer(&["status"]).stdout.contains("each report that the other was removed")
     });
     for (liar, _) in &liars {
-        wait_until("the victim rejects the liar", || read_index(liar, victim) == Code::PermissionDenied);
+        wait_until("the victim rejects the liar", || {
+            read_index(liar, victim) == Code::PermissionDenied
+        });
     }
     let refused = victim.coffer(&FORCE);
     assert!(refused.code == Some(1) && refused.stderr.contains("has a leader"), "{refused:?}");
     // Apply the fix that `status` suggests.
     drop(liars);
-    daemon.end();
+    daemon.stop();
     let _daemon = victim.start();
     wait_for_write(victim);
 }
@@ -90,7 +92,7 @@ fn liar_cannot_shorten_the_startup_probe() {
     wait_until("the manager accepts Raft calls", || {
         read_index(&liars[0].0, &nodes[2]) == Code::FailedPrecondition
     });
-    assert!(!liars[0].1.heard().is_empty(), "the liar should have been probed");
+    assert!(!liars[0].1.received().is_empty(), "the liar should have been probed");
     assert!(start.elapsed() >= START_PROBE_MAX, "{:?}", start.elapsed());
 }
 
@@ -101,7 +103,7 @@ fn removed_manager_cannot_trigger_a_split_cluster_alarm() {
     let (_daemons, liars) = removed_unseen(&nodes, || recovery_epoch(99));
     let _daemon = nodes[2].start();
     wait_for_write(&nodes[2]);
-    assert!(!liars[0].1.heard().is_empty(), "the liar should have been probed");
+    assert!(!liars[0].1.received().is_empty(), "the liar should have been probed");
     let status = nodes[2].coffer(&["status"]);
     assert!(!status.stdout.contains("two clusters"), "{status:?}");
 }
@@ -110,7 +112,7 @@ fn removed_manager_cannot_trigger_a_split_cluster_alarm() {
 fn planted_data_key_is_unused_after_manager_removal() {
     let Some(nodes) = nodes::<2>() else { return };
     let daemons = form(&nodes);
-    settled(&nodes);
+    wait_settled(&nodes);
     let (victim, impostor) = (&nodes[0], Impostor::of(&nodes[1]));
     victim.secret("before", b"value");
     let planted = [7; 32];
@@ -140,7 +142,7 @@ fn planted_data_key_is_unused_after_manager_removal() {
 fn a_follower_cannot_change_another_managers_seat() {
     let Some(nodes) = nodes::<3>() else { return };
     let _daemons = form(&nodes);
-    settled(&nodes);
+    wait_settled(&nodes);
     let lead = leader(&nodes.each_ref());
     let (impostor, victim) = (Impostor::of(&nodes[(lead + 1) % 3]), &nodes[(lead + 2) % 3]);
     let (old, new) = (peer_keys(victim).unwrap().current.pin().0, [7; 32]);

@@ -10,7 +10,7 @@ use coffer_tests::{Daemon, Impostor, Node, wait_until};
 use rustix::process::Signal;
 use tonic::Code;
 
-use super::{Empty, go_on, settled};
+use super::{Empty, assert_serving, wait_settled};
 
 const NO_TOKEN: &str = "A valid join token is necessary to join this cluster";
 const READ_INDEX: &str = "/coffer.v1.Raft/ReadIndex";
@@ -24,14 +24,14 @@ fn names(node: &Node) -> String {
 fn removed_manager_cannot_return_with_old_disk_or_token() {
     let Some(nodes) = nodes::<4>() else { return };
     let mut daemons: Vec<_> = form(&nodes[..3]).into_iter().map(Some).collect();
-    settled(&nodes[..3]);
+    wait_settled(&nodes[..3]);
     nodes[0].secret("before", b"value");
     let (gone, stays) = (&nodes[2], [&nodes[0], &nodes[1]]);
     let (gone_id, old_token) = (id(gone), token(gone, "manager"));
     let impostor = Impostor::of(gone);
     daemons[2].take().unwrap().kill();
     wait_listed(stays[0], &gone_id, "Down Unreachable");
-    stays[0].coffer(&["node", "demote", &gone_id]).said();
+    stays[0].coffer(&["node", "demote", &gone_id]).assert_ok();
     wait_until("two voters remain", || voters(stays[0]) == 2);
     wait_for_newer_key(&stays, 1);
     // The old token no longer works, and the old certificate is rejected for manager calls.
@@ -46,10 +46,12 @@ fn removed_manager_cannot_return_with_old_disk_or_token() {
             assert_eq!(answer.unwrap_err().code(), Code::PermissionDenied, "{path}");
         }
     }
-    stays[0].coffer(&["node", "rm", &gone_id]).said();
+    stays[0].coffer(&["node", "rm", &gone_id]).assert_ok();
     // The removed manager restarts and calls elections, which the others ignore.
     daemons[2] = Some(gone.start());
-    wait_until("the removed manager reports no leader", || gone.coffer(&["status"]).code == Some(2));
+    wait_until("the removed manager reports no leader", || {
+        gone.coffer(&["status"]).code == Some(2)
+    });
     stays[1].secret("after", b"value");
     let refused = gone.coffer_reading(&["secret", "create", "no", "-"], b"value");
     assert_eq!(refused.code, Some(1), "{refused:?}");
@@ -57,8 +59,8 @@ fn removed_manager_cannot_return_with_old_disk_or_token() {
     assert_eq!(names(stays[0]), "after\nbefore\n");
     assert_eq!((voters(stays[0]), listed(stays[0], &gone_id)), (2, String::new()));
     // The machine can rejoin as a new node.
-    gone.coffer(&["swarm", "leave", "--force"]).said();
-    join(gone, stays[1], &token(stays[1], "manager")).said();
+    gone.coffer(&["swarm", "leave", "--force"]).assert_ok();
+    join(gone, stays[1], &token(stays[1], "manager")).assert_ok();
     assert_ne!(id(gone), gone_id);
     wait_until("the rejoined node lists both secrets", || names(gone) == "after\nbefore\n");
 }
@@ -69,7 +71,7 @@ fn removed_manager_cannot_return_with_old_disk_or_token() {
 fn forced_cluster_is_isolated_from_the_surviving_majority() {
     let Some(nodes) = nodes::<3>() else { return };
     let daemons = form(&nodes);
-    settled(&nodes);
+    wait_settled(&nodes);
     nodes[0].secret("before", b"value");
     let lead = leader(&nodes.each_ref());
     let (forced, stays) = (&nodes[(lead + 1) % 3], [&nodes[lead], &nodes[(lead + 2) % 3]]);
@@ -79,7 +81,7 @@ fn forced_cluster_is_isolated_from_the_surviving_majority() {
     // The command is refused while the others answer.
     let others = [&daemons[lead], &daemons[(lead + 2) % 3]];
     others.iter().for_each(|daemon| daemon.signal(Signal::STOP));
-    forced.coffer(&["swarm", "init", "--force-new-cluster", "--yes"]).said();
+    forced.coffer(&["swarm", "init", "--force-new-cluster", "--yes"]).assert_ok();
     others.iter().for_each(|daemon| daemon.signal(Signal::CONT));
     forced.secret("in-the-new", b"value");
     stays[0].secret("in-the-old", b"value");
@@ -90,12 +92,14 @@ fn forced_cluster_is_isolated_from_the_surviving_majority() {
         let refused = impostor.call(to, READ_INDEX, &Empty {}).unwrap_err();
         assert_eq!(refused.code(), Code::PermissionDenied, "from {} to {}", impostor.id(), id(to));
     }
-    wait_until("the old cluster lists the forced manager as down", || listed(stays[0], &forced_id).starts_with("Down"));
+    wait_until("the old cluster lists the forced manager as down", || {
+        listed(stays[0], &forced_id).starts_with("Down")
+    });
     assert_eq!((voters(forced), voters(stays[0])), (1, 3));
     assert_eq!(names(forced), "before\nin-the-new\n");
     assert_eq!(names(stays[1]), "before\nin-the-old\nin-the-old-too\n");
-    stays[0].coffer(&["node", "demote", &forced_id]).said();
-    stays[0].coffer(&["node", "rm", &forced_id]).said();
+    stays[0].coffer(&["node", "demote", &forced_id]).assert_ok();
+    stays[0].coffer(&["node", "rm", &forced_id]).assert_ok();
     stays[1].secret("without-it", b"value");
     assert_eq!(names(forced), "before\nin-the-new\n");
 }
@@ -107,7 +111,7 @@ fn forced_cluster_is_isolated_from_the_surviving_majority() {
 fn newer_manager_is_compatible_and_can_be_downgraded() {
     let Some(nodes) = nodes::<3>() else { return };
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
-    settled(&nodes);
+    wait_settled(&nodes);
     let newer_id = id(&nodes[2]);
     let version = |by: &Node| {
         let format = "{{.Description.Engine.EngineVersion}}";
@@ -127,7 +131,9 @@ fn newer_manager_is_compatible_and_can_be_downgraded() {
     ];
     let request = [field(1, &field(27, &place.concat())), field(900, b"what nobody knows yet")];
     impostor.send(&nodes[lead], "/coffer.v1.Raft/Propose", vec![request.concat()]).unwrap();
-    wait_until("all managers show the newer version", || nodes.iter().all(|node| version(node) == "99.0.0"));
+    wait_until("all managers show the newer version", || {
+        nodes.iter().all(|node| version(node) == "99.0.0")
+    });
     let unknown = [field(900, b"new"), number(901, 7)].concat();
     let answer = impostor.send(&nodes[lead], READ_INDEX, vec![unknown]);
     assert!(lead == 2 || answer.is_ok(), "{answer:?}");
@@ -140,9 +146,11 @@ fn newer_manager_is_compatible_and_can_be_downgraded() {
     // Downgrade the manager.
     daemons[2].take().unwrap().kill();
     daemons[2] = Some(nodes[2].start());
-    wait_until("all managers show the original version", || nodes.iter().all(|node| version(node) == known));
+    wait_until("all managers show the original version", || {
+        nodes.iter().all(|node| version(node) == known)
+    });
     let all_know = u64::from(Level::known().0);
     assert!(nodes.iter().all(|node| level(node) == Some(all_know)), "{:?}", level(&nodes[0]));
     let mut daemons: Vec<_> = daemons.iter_mut().flatten().collect::<Vec<&mut Daemon>>();
-    go_on(&nodes.each_ref(), &mut daemons, "after");
+    assert_serving(&nodes.each_ref(), &mut daemons, "after");
 }

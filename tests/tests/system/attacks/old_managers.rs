@@ -11,18 +11,18 @@ use coffer_tests::cluster::{
 };
 use coffer_tests::impostor::{Envelope, credentials, membership};
 use coffer_tests::peers::{AppendRequest, Vote};
-use coffer_tests::proxy::door;
+use coffer_tests::proxy::proxy;
 use coffer_tests::{Impostor, Node, StolenRoot, wait_until};
 use tonic::Code;
 
-use super::{Empty, FAR_TERM, settled};
+use super::{Empty, FAR_TERM, wait_settled};
 
 const HEARTBEAT: &str = "/coffer.v1.Raft/Heartbeat";
 const LIST: &str = "/coffer.v1.Managers/List";
 const SESSION: &str = "/docker.swarmkit.v1.Dispatcher/Session";
 
 /// Builds a heartbeat in which `raft_id` claims to be the leader of a far-future term.
-fn leads(raft_id: u64) -> AppendRequest {
+fn leader_heartbeat(raft_id: u64) -> AppendRequest {
     let vote = Vote { term: FAR_TERM, node: raft_id, committed: true };
     AppendRequest { vote: Some(vote), ..AppendRequest::default() }
 }
@@ -32,9 +32,9 @@ fn term(node: &Node) -> u64 {
 }
 
 /// Asserts that every manager call from this impostor is rejected.
-fn assert_nobody(impostor: &Impostor, node: &Node, raft_id: u64) {
+fn assert_all_calls_denied(impostor: &Impostor, node: &Node, raft_id: u64) {
     let envelope = Envelope { from: raft_id.to_string(), ..impostor.envelope(node) };
-    let led = impostor.call_as(node, &envelope, HEARTBEAT, &leads(raft_id));
+    let led = impostor.call_as(node, &envelope, HEARTBEAT, &leader_heartbeat(raft_id));
     assert_eq!(led.expect_err("the heartbeat is rejected").code(), Code::PermissionDenied);
     for path in [
         "/coffer.v1.Raft/Vote",
@@ -49,7 +49,11 @@ fn assert_nobody(impostor: &Impostor, node: &Node, raft_id: u64) {
         LIST,
     ] {
         let refused = impostor.call_as(node, &envelope, path, &Empty {});
-        assert_eq!(refused.expect_err("the call is rejected").code(), Code::PermissionDenied, "{path}");
+        assert_eq!(
+            refused.expect_err("the call is rejected").code(),
+            Code::PermissionDenied,
+            "{path}"
+        );
     }
 }
 
@@ -58,7 +62,7 @@ fn assert_nobody(impostor: &Impostor, node: &Node, raft_id: u64) {
 fn root_key_is_not_enough_to_impersonate_a_manager() {
     let Some(nodes) = nodes::<3>() else { return };
     let mut daemons = form(&nodes);
-    settled(&nodes);
+    wait_settled(&nodes);
     let stolen = StolenRoot::of(&nodes[0]);
     let own = membership(&nodes[0]);
     let unknown = NodeId::from_entropy([5; 17]);
@@ -73,20 +77,20 @@ fn root_key_is_not_enough_to_impersonate_a_manager() {
         let on_peer_link =
             Impostor::with(&nodes[1], credentials).with_peer_key(&PeerKey::generate().unwrap());
         for node in &nodes[1..] {
-            assert_nobody(&impostor, node, raft_id);
-            assert_nobody(&on_peer_link, node, raft_id);
+            assert_all_calls_denied(&impostor, node, raft_id);
+            assert_all_calls_denied(&on_peer_link, node, raft_id);
         }
     }
     wait_until("status reports the leak", || {
         nodes.iter().any(|node| node.coffer(&["status"]).stdout.contains("root CA key has leaked"))
     });
     // A manager that was offline does not trust the attacker either.
-    daemons.pop().expect("three").end();
+    daemons.pop().expect("three").stop();
     let _daemon = nodes[2].start();
     let impostor = Impostor::with(&nodes[1], &forged[0]);
-    assert_nobody(&impostor, &nodes[2], 77);
+    assert_all_calls_denied(&impostor, &nodes[2], 77);
     wait_until("the restarted manager is a voter again", || voters(&nodes[2]) == 3);
-    assert_nobody(&impostor, &nodes[2], 77);
+    assert_all_calls_denied(&impostor, &nodes[2], 77);
     assert!(nodes.iter().all(|node| term(node) < FAR_TERM));
 }
 
@@ -98,7 +102,7 @@ fn root_key_is_not_enough_to_impersonate_a_manager() {
 fn removed_manager_cannot_lead_a_manager_that_was_offline() {
     let Some(nodes) = nodes::<4>() else { return };
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
-    settled(&nodes);
+    wait_settled(&nodes);
     let (off, gone) = (&nodes[2], &nodes[3]);
     let (impostor, gone_id) = (Impostor::of(gone), id(gone));
     let disk = credentials(gone);
@@ -106,14 +110,15 @@ fn removed_manager_cannot_lead_a_manager_that_was_offline() {
     demote(&nodes[0], &gone_id);
     daemons[3].take().expect("the daemon is running").kill();
     wait_listed(&nodes[0], &gone_id, "Down");
-    nodes[0].coffer(&["node", "rm", &gone_id]).said();
+    nodes[0].coffer(&["node", "rm", &gone_id]).assert_ok();
     // The attacker reports no changes, as a manager running an older version would.
     let _false = Impostor::serve(&disk, gone.address().expect("the node has an address"), &[]);
     daemons[2] = Some(off.start());
     let envelope = impostor.envelope(off);
     let mut tries = 0;
     wait_until("the restarted manager has rejoined the other voters", || {
-        let led = impostor.call_as(off, &envelope, HEARTBEAT, &leads(impostor.raft_id()));
+        let led =
+            impostor.call_as(off, &envelope, HEARTBEAT, &leader_heartbeat(impostor.raft_id()));
         let code = led.expect_err("the removed manager's heartbeat is rejected").code();
         assert!(
             matches!(code, Code::PermissionDenied | Code::Unknown | Code::Unavailable),
@@ -134,14 +139,14 @@ fn removed_manager_cannot_control_a_worker_that_was_offline() {
     let mut managers = form(&nodes[..2]);
     let worker = &nodes[2];
     let daemon = worker.start();
-    join(worker, &nodes[0], &token(&nodes[0], "worker")).said();
+    join(worker, &nodes[0], &token(&nodes[0], "worker")).assert_ok();
     let worker_id = worker.coffer(&["info", "--format", "{{.Swarm.NodeID}}"]);
     let gone = &nodes[1];
     let (gone_id, disk) = (id(gone), credentials(gone));
     wait_until("the worker knows both managers", || {
         worker.coffer(&["status"]).code == Some(0) && leader(&[&nodes[0], gone]) < 2
     });
-    daemon.end();
+    daemon.stop();
     demote(&nodes[0], &gone_id);
     managers.pop().expect("two").kill();
     let addr = gone.address().expect("the node has an address");
@@ -151,9 +156,9 @@ fn removed_manager_cannot_control_a_worker_that_was_offline() {
         // The worker picks its first manager at random.
         let daemon = worker.start();
         wait_until("the worker has a session", || worker.coffer(&["status"]).code == Some(0));
-        daemon.end();
+        daemon.stop();
     }
-    let heard = false_manager.heard();
+    let heard = false_manager.received();
     assert!(heard.iter().all(|path| path == LIST), "{heard:?} {worker_id:?}");
 }
 
@@ -164,7 +169,7 @@ fn removed_managers_disk_is_useless_after_root_rotation() {
     let Some(nodes) = nodes::<3>() else { return };
     let mut managers = form(&nodes[..2]);
     let _worker = nodes[2].start();
-    join(&nodes[2], &nodes[0], &token(&nodes[0], "worker")).said();
+    join(&nodes[2], &nodes[0], &token(&nodes[0], "worker")).assert_ok();
     let asks = |node: &Node| node.coffer(&["status"]).stdout.contains("coffer swarm ca --rotate");
     let stolen = StolenRoot::of(&nodes[0]);
     assert!(!asks(&nodes[0]));
@@ -173,7 +178,7 @@ fn removed_managers_disk_is_useless_after_root_rotation() {
     demote(&nodes[0], &gone_id);
     managers.pop().expect("two").kill();
     wait_listed(&nodes[0], &gone_id, "Down");
-    nodes[0].coffer(&["node", "rm", &gone_id]).said();
+    nodes[0].coffer(&["node", "rm", &gone_id]).assert_ok();
     assert!(asks(&nodes[0]), "status should recommend a rotation until one is done");
     assert_eq!(nodes[0].coffer(&["swarm", "ca", "--rotate", "-q"]).code, Some(0));
     assert!(!asks(&nodes[0]));
@@ -183,7 +188,10 @@ fn removed_managers_disk_is_useless_after_root_rotation() {
         let refused = impostor.call(&nodes[0], LIST, &Empty {}).expect_err("the call is rejected");
         assert_ne!(refused.code(), Code::PermissionDenied, "{refused}");
     }
-    assert!(nodes[2].coffer(&["status"]).code == Some(0), "the worker should have followed the rotation");
+    assert!(
+        nodes[2].coffer(&["status"]).code == Some(0),
+        "the worker should have followed the rotation"
+    );
 }
 
 /// The attacker controls the network and has a valid certificate.
@@ -200,7 +208,7 @@ fn join_token_is_sent_only_to_the_first_manager() {
     let honest = nodes[0].address().expect("the node has an address").to_owned();
     let count = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&count);
-    let between = door(move |number| {
+    let between = proxy(move |number| {
         counted.fetch_add(1, Ordering::SeqCst);
         if number == 0 { honest.clone() } else { addr.clone() }
     });
@@ -212,6 +220,6 @@ fn join_token_is_sent_only_to_the_first_manager() {
     assert!(joined.stderr.contains("has an unknown key"), "{joined:?}");
     assert!(count.load(Ordering::SeqCst) > 1, "the node was never routed to the second manager");
     // The node only asks whether this is a newer key of the first manager. It reveals nothing.
-    let heard = false_manager.heard();
+    let heard = false_manager.received();
     assert!(heard.iter().all(|path| path == LIST), "{heard:?}");
 }

@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt;
 use coffer_tests::cluster::{form, leader, leader_of, nodes};
 use coffer_tests::{Daemon, Node, wait_until};
 
-use super::{go_on, settled};
+use super::{assert_serving, wait_settled};
 
 /// Enough data to exceed a manager's in-memory log cache several times over.
 const SECRETS: usize = 12;
@@ -38,9 +38,9 @@ fn count(node: &Node) -> usize {
 
 /// Makes the leader read its damaged log, and checks the outcome. Returns `false` if leadership
 /// moved to a healthy manager first, which can happen on a busy machine.
-fn asked_and_ended(nodes: &[Node; 3]) -> bool {
+fn try_damaged_leader(nodes: &[Node; 3]) -> bool {
     let mut daemons: Vec<_> = form(nodes).into_iter().map(Some).collect();
-    settled(nodes);
+    wait_settled(nodes);
     let away = (leader(&nodes.each_ref()) + 1) % 3;
     daemons[away].take().unwrap().kill();
     let left = [(away + 1) % 3, (away + 2) % 3];
@@ -54,14 +54,14 @@ fn asked_and_ended(nodes: &[Node; 3]) -> bool {
     let damaged = daemons[lead].as_mut().unwrap();
     let mut has_ended = false;
     wait_until("the leader exits or is replaced", || {
-        has_ended = damaged.has_ended();
+        has_ended = damaged.has_exited();
         has_ended || leader_of(&[&nodes[other]]).is_some()
     });
     let log = damaged.log();
     if !has_ended && !log.contains("Raft stopped unexpectedly") {
         return false;
     }
-    wait_until("the damaged manager exits", || damaged.has_ended());
+    wait_until("the damaged manager exits", || damaged.has_exited());
     assert!(log.contains(": damaged") && !log.contains("panicked"), "{log}");
     for node in [&nodes[away], &nodes[other]] {
         wait_until("all secrets are present", || count(node) == SECRETS);
@@ -72,7 +72,7 @@ fn asked_and_ended(nodes: &[Node; 3]) -> bool {
     assert!(refused.log.contains("offset"), "{}", refused.log);
     daemons.remove(lead);
     let mut left: Vec<_> = daemons.iter_mut().flatten().collect();
-    go_on(&[&nodes[other], &nodes[away]], &mut left, "after");
+    assert_serving(&[&nodes[other], &nodes[away]], &mut left, "after");
     true
 }
 
@@ -83,7 +83,7 @@ fn asked_and_ended(nodes: &[Node; 3]) -> bool {
 fn leader_with_unreadable_log_sends_nothing_and_exits() {
     for _ in 0..TRIES {
         let Some(nodes) = nodes::<3>() else { return };
-        if asked_and_ended(&nodes) {
+        if try_damaged_leader(&nodes) {
             return;
         }
         println!("leadership changed before the damaged log was read");

@@ -10,7 +10,7 @@ use coffer_tests::node::is_root;
 use coffer_tests::{Node, Operator, skipped, wait_until};
 
 #[track_caller]
-fn assert_roots(operator: &Operator, args: &[&str]) {
+fn assert_root_only(operator: &Operator, args: &[&str]) {
     let run = operator.coffer(args);
     let is_refused = run.code == Some(1) && run.stderr.contains("only root may");
     // Join tokens and unlock keys start with this prefix.
@@ -37,7 +37,7 @@ fn socket_group_member_cannot_escalate_to_manager_or_root() {
     let mut daemons = form(managers);
     daemons.push(worker[0].start());
     let [of_workers, of_managers] = ["worker", "manager"].map(|role| token(&managers[0], role));
-    join(&worker[0], &managers[0], &of_workers).said();
+    join(&worker[0], &managers[0], &of_workers).assert_ok();
     let worker = id(&worker[0]);
     // Try both the leader and a follower, which forwards calls.
     for node in managers {
@@ -59,17 +59,17 @@ fn socket_group_member_cannot_escalate_to_manager_or_root() {
             &["swarm", "init", "--force-new-cluster", "-y"],
             &["service", "create", "--name", "evil", "--user", "1000", "--", "id"],
         ] {
-            assert_roots(&operator, args);
+            assert_root_only(&operator, args);
         }
-        let swarm = operator.does(|node| docker(node, "/v1.41/swarm"));
+        let swarm = operator.run_as(|node| docker(node, "/v1.41/swarm"));
         assert!(swarm.starts_with("HTTP/1.1 200") && swarm.contains(&of_workers), "{swarm}");
         assert!(swarm.contains("only root may see the managers' join token"), "{swarm}");
         assert!(!swarm.contains(&of_managers), "the managers' token is shown");
 
         // Everything else is still allowed.
         assert_eq!(operator.coffer(&["swarm", "join-token", "-q", "worker"]).word(), of_workers);
-        operator.coffer(&["node", "update", "--label-add", "rack=a", &worker]).said();
-        operator.coffer(&["node", "update", "--availability", "pause", &worker]).said();
+        operator.coffer(&["node", "update", "--label-add", "rack=a", &worker]).assert_ok();
+        operator.coffer(&["node", "update", "--availability", "pause", &worker]).assert_ok();
     }
     assert_eq!(token(&managers[0], "manager"), of_managers, "the token should be unchanged");
     let role = managers[0].coffer(&["node", "inspect", "--format", "{{.Spec.Role}}", &worker]);
@@ -82,7 +82,7 @@ fn spoofed_hostname_gains_no_secret_or_role() {
     let [manager, worker] = &nodes;
     let _daemons = [manager.start_cluster(), worker.start()];
     // Both nodes run on this machine, so the worker reports the same hostname as the manager.
-    join(worker, manager, &token(manager, "worker")).said();
+    join(worker, manager, &token(manager, "worker")).assert_ok();
     let (own, liar) = (id(manager), id(worker));
     let hostname =
         manager.coffer(&["node", "inspect", "--format", "{{.Description.Hostname}}", &own]);
@@ -94,16 +94,16 @@ fn spoofed_hostname_gains_no_secret_or_role() {
     assert!(refused.code == Some(1) && names_both, "{refused:?}");
 
     manager.secret("pw", b"value");
-    manager.coffer(&["node", "update", "--availability", "drain", &own]).said();
+    manager.coffer(&["node", "update", "--availability", "drain", &own]).assert_ok();
     let constraint = format!("node.hostname=={hostname}");
     let create = ["service", "create", "--detach", "--name", "db", "--secret", "pw"];
     let command =
         ["--constraint", &constraint, "--", "sh", "-c", "cat /run/secrets/pw; echo; sleep 999"];
-    manager.coffer(&[&create[..], &command].concat()).said();
-    let cure = format!("coffer node confirm {liar}");
-    wait_until("the task shows the hint", || docker(manager, "/v1.41/tasks").contains(&cure));
-    assert_eq!(manager.coffer(&["node", "ps", "-q", &liar]).said(), "");
-    let said = manager.coffer(&["node", "confirm", &liar]).said();
+    manager.coffer(&[&create[..], &command].concat()).assert_ok();
+    let hint = format!("coffer node confirm {liar}");
+    wait_until("the task shows the hint", || docker(manager, "/v1.41/tasks").contains(&hint));
+    assert_eq!(manager.coffer(&["node", "ps", "-q", &liar]).assert_ok(), "");
+    let said = manager.coffer(&["node", "confirm", &liar]).assert_ok();
     assert_eq!(said, format!("Node {liar} is confirmed as {hostname}.\n"));
     manager.logs_with("db", "value");
 }
@@ -131,7 +131,7 @@ fn only_root_can_reach_the_proxied_docker_engine() {
     for path in ["/v1.41/containers/json", "/containers/json", "/images/../volumes", "/exec/a/json"]
     {
         assert!(docker(&node, path).ends_with("engine"), "{path}");
-        let said = operator.does(|node| docker(node, path));
+        let said = operator.run_as(|node| docker(node, path));
         assert!(said.contains("none is available to you on this node"), "{path}: {said}");
     }
 }

@@ -8,14 +8,14 @@ use coffer_tests::cluster::{form, join, leader, nodes, token};
 use coffer_tests::impostor::credentials;
 use coffer_tests::{Node, wait_until};
 
-use super::settled;
+use super::wait_settled;
 
 /// Throwaway age keys, used only by tests.
 const IDENTITY: &str = "AGE-SECRET-KEY-1QURSWPC8QURSWPC8QURSWPC8QURSWPC8QURSWPC8QURSWPC8QURSKMP32K";
 const RECIPIENT: &str = "age1zwlyl6h27gzv0lfntr7fcqrjrzqazap8sy5zylkxwneh7llf0dksu37mwt";
 
 /// Splits DER input into the first value's contents and the remaining bytes.
-fn opened(der: &[u8]) -> (&[u8], &[u8]) {
+fn split_der(der: &[u8]) -> (&[u8], &[u8]) {
     let (start, length) = match der[1] {
         0x81 => (3, usize::from(der[2])),
         0x82 => (4, usize::from(der[2]) << 8 | usize::from(der[3])),
@@ -29,10 +29,10 @@ fn serials(node: &Node) -> [Vec<u8>; 2] {
     let credentials = credentials(node);
     [&credentials.chain, &credentials.roots].map(|pem| {
         let der = pem_to_der(pem).expect("the certificate is valid PEM").remove(0);
-        let (version, rest) = opened(opened(opened(&der).0).0);
+        let (version, rest) = split_der(split_der(split_der(&der).0).0);
         assert_eq!(version, [2, 1, 2], "expected a version 3 certificate");
         assert_eq!(rest[0], 2, "expected an INTEGER tag");
-        opened(rest).0.to_vec()
+        split_der(rest).0.to_vec()
     })
 }
 
@@ -43,11 +43,11 @@ fn serial_numbers_stay_unique_across_failover_and_restore() {
     let Some(nodes) = nodes::<6>() else { return };
     let [first, second, third, late, restored, later] = &nodes;
     let mut daemons: Vec<_> = form(&nodes[..3]).into_iter().map(Some).collect();
-    settled(&nodes[..3]);
+    wait_settled(&nodes[..3]);
     let backup = first.scratch().path("cluster.age").to_str().unwrap().to_owned();
     let key = first.scratch().path("key.txt").to_str().unwrap().to_owned();
     fs::write(&key, IDENTITY).unwrap();
-    first.coffer(&["backup", "save", "-r", RECIPIENT, &backup]).said();
+    first.coffer(&["backup", "save", "-r", RECIPIENT, &backup]).assert_ok();
     let old = leader(&[first, second, third]);
     daemons[old].take().unwrap().kill();
     let left = [&nodes[(old + 1) % 3], &nodes[(old + 2) % 3]];
@@ -55,9 +55,9 @@ fn serial_numbers_stay_unique_across_failover_and_restore() {
     let by = left[leader(&left)];
     wait_until("another node joins", || join(late, by, &token(by, "worker")).code == Some(0));
     let _restored = restored.start();
-    restored.coffer(&["backup", "restore", "-i", &key, &backup]).said();
+    restored.coffer(&["backup", "restore", "-i", &key, &backup]).assert_ok();
     let _later = later.start();
-    join(later, restored, &token(restored, "manager")).said();
+    join(later, restored, &token(restored, "manager")).assert_ok();
 
     let all = nodes.each_ref().map(serials);
     let roots: BTreeSet<_> = all.iter().map(|[_, root]| root.clone()).collect();

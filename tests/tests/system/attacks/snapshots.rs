@@ -8,7 +8,7 @@ use coffer_tests::peers::{LogId, SnapshotHead, SnapshotPiece, Vote};
 use coffer_tests::{Impostor, Node};
 use prost::Message;
 
-use super::{FAR_TERM, go_on, settled};
+use super::{FAR_TERM, assert_serving, wait_settled};
 
 const SNAPSHOT: &str = "/coffer.v1.Raft/Snapshot";
 
@@ -37,7 +37,10 @@ struct Member {
 /// Reads a node's newest snapshot.
 fn newest(node: &Node) -> Vec<u8> {
     let folder = node.state_dir().join("cluster/snapshots");
-    let files = fs::read_dir(folder).expect("the snapshot directory exists").flatten().map(|entry| entry.path());
+    let files = fs::read_dir(folder)
+        .expect("the snapshot directory exists")
+        .flatten()
+        .map(|entry| entry.path());
     let newest = files.filter(|path| path.extension().is_some_and(|end| end == "snap")).max();
     fs::read(newest.expect("a snapshot exists")).expect("the snapshot is readable")
 }
@@ -79,12 +82,12 @@ fn foreign_or_damaged_snapshots_are_rejected_safely() {
     let Some(nodes) = nodes::<3>() else { return };
     let Some(foreign) = Node::for_test() else { return };
     let mut daemons = form(&nodes);
-    settled(&nodes);
+    wait_settled(&nodes);
     // Each manager writes a snapshot after a key rotation.
-    nodes[0].coffer_reading(&["config", "create", "before", "-"], b"value").said();
-    nodes[0].coffer(&["swarm", "rotate-keys"]).said();
+    nodes[0].coffer_reading(&["config", "create", "before", "-"], b"value").assert_ok();
+    nodes[0].coffer(&["swarm", "rotate-keys"]).assert_ok();
     let foreign_daemon = foreign.start_cluster();
-    foreign.coffer(&["swarm", "rotate-keys"]).said();
+    foreign.coffer(&["swarm", "rotate-keys"]).assert_ok();
     let (own, foreign) = (newest(&nodes[2]), newest(&foreign));
     drop(foreign_daemon);
     let impostor = Impostor::of(&nodes[2]);
@@ -101,7 +104,10 @@ fn foreign_or_damaged_snapshots_are_rejected_safely() {
         ("changed", vec![head.clone(), bytes(&changed)]),
         ("longer", vec![head.clone(), bytes(&own), bytes(b"more")]),
         ("without a header", vec![bytes(&own)]),
-        ("with two headers", vec![head.clone(), bytes(&own[..half]), head.clone(), bytes(&own[half..])]),
+        (
+            "with two headers",
+            vec![head.clone(), bytes(&own[..half]), head.clone(), bytes(&own[half..])],
+        ),
     ];
     for (what, pieces) in sent {
         for node in &nodes[..2] {
@@ -114,9 +120,13 @@ fn foreign_or_damaged_snapshots_are_rejected_safely() {
             assert!(answer.is_err(), "{what}");
         }
         let mut running: Vec<_> = daemons.iter_mut().collect();
-        go_on(&[&nodes[0], &nodes[1]], &mut running, "after");
-        assert_eq!(drafts(&nodes[0]) + drafts(&nodes[1]), 0, "{what}: the partial snapshot should be deleted");
+        assert_serving(&[&nodes[0], &nodes[1]], &mut running, "after");
+        assert_eq!(
+            drafts(&nodes[0]) + drafts(&nodes[1]),
+            0,
+            "{what}: the partial snapshot should be deleted"
+        );
     }
     let mut running: Vec<_> = daemons.iter_mut().collect();
-    go_on(&[&nodes[0], &nodes[1]], &mut running, "before");
+    assert_serving(&[&nodes[0], &nodes[1]], &mut running, "before");
 }

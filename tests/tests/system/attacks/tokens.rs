@@ -10,7 +10,7 @@ use coffer_tests::{Impostor, Node, wait_until};
 use prost::Message;
 use tonic::{Code, Status};
 
-use super::settled;
+use super::wait_settled;
 
 const ISSUE: &str = "/docker.swarmkit.v1.NodeCA/IssueNodeCertificate";
 const NO_TOKEN: &str = "A valid join token is necessary to join this cluster";
@@ -44,7 +44,7 @@ pub(super) fn request() -> Vec<u8> {
 
 /// Requests a node certificate from a manager and returns the node ID. With a token, the caller's
 /// own certificate is ignored.
-pub(super) fn ask(
+pub(super) fn request_certificate(
     by: &Impostor,
     manager: &Node,
     csr: &[u8],
@@ -61,7 +61,7 @@ fn create(node: &Node, more: &[&str]) -> String {
 }
 
 fn listed(node: &Node, format: &str) -> String {
-    node.coffer(&["swarm", "join-token", "ls", "--format", format]).said().trim().to_owned()
+    node.coffer(&["swarm", "join-token", "ls", "--format", format]).assert_ok().trim().to_owned()
 }
 
 fn assert_no_token(answer: Result<String, Status>, why: &str) {
@@ -75,14 +75,15 @@ fn assert_no_token(answer: Result<String, Status>, why: &str) {
 fn token_use_limit_holds_under_concurrent_requests() {
     let Some(nodes) = nodes::<2>() else { return };
     let _daemons = form(&nodes);
-    settled(&nodes);
+    wait_settled(&nodes);
     let token = create(&nodes[0], &["--uses", &USES.to_string()]);
     let keys: Vec<_> = (0..KEYS).map(|_| request()).collect();
     let answers: Vec<_> = thread::scope(|scope| {
         let token = &token;
         let calls = keys.iter().flat_map(|csr| nodes.iter().map(move |node| (csr, node)));
-        let calls = calls
-            .map(|(csr, node)| scope.spawn(move || ask(&Impostor::of(node), node, csr, token)));
+        let calls = calls.map(|(csr, node)| {
+            scope.spawn(move || request_certificate(&Impostor::of(node), node, csr, token))
+        });
         let calls: Vec<_> = calls.collect();
         calls.into_iter().map(|call| call.join().expect("no panic")).collect()
     });
@@ -90,19 +91,23 @@ fn token_use_limit_holds_under_concurrent_requests() {
     let mut let_in = BTreeSet::new();
     for (csr, answers) in keys.iter().zip(answers.chunks(2)) {
         // Repeat the request after the token is used up.
-        let again = ask(&by, &nodes[0], csr, &token);
+        let again = request_certificate(&by, &nodes[0], csr, &token);
         let Ok(id) = &again else {
             assert_no_token(again, "one too many");
             continue;
         };
         for answer in answers {
-            assert_eq!(answer.as_ref().ok(), Some(id), "one key should map to one node: {answer:?}");
+            assert_eq!(
+                answer.as_ref().ok(),
+                Some(id),
+                "one key should map to one node: {answer:?}"
+            );
         }
         assert!(let_in.insert(id.clone()), "one node for each key");
     }
     assert_eq!(let_in.len(), USES);
     assert_eq!(listed(&nodes[1], "{{.Status}} {{.Uses}}"), "used up 5/5");
-    let known = nodes[0].coffer(&["node", "ls", "-q"]).said();
+    let known = nodes[0].coffer(&["node", "ls", "-q"]).assert_ok();
     assert_eq!(known.lines().count(), USES + 2);
 }
 
@@ -113,7 +118,8 @@ fn expired_and_revoked_tokens_fail_like_unknown_ones() {
     let [node] = &nodes;
     let daemon = node.start_cluster();
     let by = Impostor::of(node);
-    let shown = |text: &str, why| assert_no_token(ask(&by, node, &request(), text), why);
+    let shown =
+        |text: &str, why| assert_no_token(request_certificate(&by, node, &request(), text), why);
     let lasting = token(node, "manager");
     let (end, other) = lasting.split_at(lasting.len() - 25);
     shown(&format!("{end}{}", other.chars().rev().collect::<String>()), "another secret");
@@ -126,14 +132,21 @@ fn expired_and_revoked_tokens_fail_like_unknown_ones() {
     shown(&short, "expired");
     let revoked = create(node, &["--ttl", "0"]);
     let csr = request();
-    let first = ask(&by, node, &csr, &revoked).expect("the token is valid");
+    let first = request_certificate(&by, node, &csr, &revoked).expect("the token is valid");
     let format = "{{.ID}} {{.Status}}";
     let good =
         listed(node, format).lines().find_map(|line| line.strip_suffix(" good").map(str::to_owned));
-    node.coffer(&["swarm", "join-token", "revoke", &good.expect("the token is listed")]).said();
+    node.coffer(&["swarm", "join-token", "revoke", &good.expect("the token is listed")])
+        .assert_ok();
     shown(&revoked, "revoked");
-    assert_no_token(ask(&by, node, &csr, &revoked), "revoked, even for a node that it admitted");
-    assert!(node.coffer(&["node", "ls", "-q"]).said().contains(&first), "the admitted node should remain");
+    assert_no_token(
+        request_certificate(&by, node, &csr, &revoked),
+        "revoked, even for a node that it admitted",
+    );
+    assert!(
+        node.coffer(&["node", "ls", "-q"]).assert_ok().contains(&first),
+        "the admitted node should remain"
+    );
     let log = daemon.log();
     for why in ["is expired", "is revoked"] {
         assert!(log.contains(why), "the log should give the reason: {log}");
@@ -150,7 +163,7 @@ fn expired_and_revoked_tokens_fail_like_unknown_ones() {
 fn no_certificate_is_issued_without_a_majority() {
     let Some(nodes) = nodes::<3>() else { return };
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
-    settled(&nodes);
+    wait_settled(&nodes);
     let token = token(&nodes[0], "manager");
     let led = leader(&nodes.each_ref());
     let (by, csr) = (Impostor::of(&nodes[led]), request());
@@ -158,13 +171,16 @@ fn no_certificate_is_issued_without_a_majority() {
     for other in others {
         daemons[other].take().expect("the daemon is running").kill();
     }
-    let refused = ask(&by, &nodes[led], &csr, &token).expect_err("the certificate cannot be replicated");
+    let refused = request_certificate(&by, &nodes[led], &csr, &token)
+        .expect_err("the certificate cannot be replicated");
     let codes = [Code::Unavailable, Code::DeadlineExceeded];
     assert!(codes.contains(&refused.code()), "{refused:?}");
-    let known = nodes[led].coffer(&["node", "ls", "-q", "--stale"]).said();
+    let known = nodes[led].coffer(&["node", "ls", "-q", "--stale"]).assert_ok();
     assert_eq!(known.lines().count(), 3, "no node record should be created");
     let _again = others.map(|other| nodes[other].start());
-    wait_until("the certificate is issued", || ask(&by, &nodes[led], &csr, &token).is_ok());
-    let known = nodes[led].coffer(&["node", "ls", "-q"]).said();
+    wait_until("the certificate is issued", || {
+        request_certificate(&by, &nodes[led], &csr, &token).is_ok()
+    });
+    let known = nodes[led].coffer(&["node", "ls", "-q"]).assert_ok();
     assert_eq!(known.lines().count(), 4, "retries should create only one node");
 }

@@ -24,29 +24,29 @@ fn restored_cluster_gets_a_new_unlock_key() {
     old.secret("pw", b"behind a lock");
     let before = key_in(&old.coffer(&["swarm", "update", "--autolock=true"]).stdout);
     let backup = text(&save(&old, "locked.age"));
-    daemon.end();
+    daemon.stop();
     let key = file(&new, "key.txt", IDENTITY.as_bytes());
 
     let other = new.start();
-    let said = new.coffer(&["backup", "restore", "-i", &key, &backup]).said();
+    let said = new.coffer(&["backup", "restore", "-i", &key, &backup]).assert_ok();
     assert!(said.contains("The unlock key has also been rotated."), "{said}");
     let after = key_in(&said);
     assert_ne!(after, before);
-    assert_eq!(new.coffer(&["swarm", "unlock-key", "-q"]).said().trim(), after);
-    other.end();
+    assert_eq!(new.coffer(&["swarm", "unlock-key", "-q"]).assert_ok().trim(), after);
+    other.stop();
 
     let other = new.start();
     assert_eq!(unlock(&new, &before).code, Some(1), "the old unlock key should be rejected");
     wait_until("the pause after a wrong key is over", || unlock(&new, &after).code == Some(0));
-    assert!(new.coffer(&["secret", "ls", "-q"]).said().lines().count() == 1);
-    other.end();
+    assert!(new.coffer(&["secret", "ls", "-q"]).assert_ok().lines().count() == 1);
+    other.stop();
 }
 
 #[test]
 fn an_interrupted_restore_leaves_the_disk_unlocked() {
     let (Some(old), Some(new)) = (Node::for_test(), Node::for_test()) else { return };
     let _old = old.start();
-    let before = key_in(&old.coffer(&["swarm", "init", "--autolock"]).said());
+    let before = key_in(&old.coffer(&["swarm", "init", "--autolock"]).assert_ok());
     let backup = text(&save(&old, "locked.age"));
     let key = file(&new, "key.txt", IDENTITY.as_bytes());
     let daemon = new.start();
@@ -54,7 +54,7 @@ fn an_interrupted_restore_leaves_the_disk_unlocked() {
     Wire::of(&new).call("/coffer.v1.Swarm/AwaitLock", Vec::new()).expect("the disk settles");
     daemon.kill();
     let _daemon = new.start();
-    new.coffer(&["secret", "ls"]).said();
+    new.coffer(&["secret", "ls"]).assert_ok();
     assert!(new.coffer(&["status"]).stdout.contains("a new unlock key is pending"));
     assert_ne!(key_in(&new.coffer(&["swarm", "unlock-key"]).stdout), before);
 }

@@ -49,7 +49,7 @@ fn missing_backup_schedule_warns_after_a_day() {
     assert_eq!(status.code, Some(0), "the cluster should still be healthy: {status:?}");
     let dir = node.scratch().path("backups");
     let at = ["--backup-dir", dir.to_str().unwrap()];
-    node.coffer(&[&UPDATE[..], &at[..]].concat()).said();
+    node.coffer(&[&UPDATE[..], &at[..]].concat()).assert_ok();
     wait_until("the warning clears", || !warned(&node, "no backups are scheduled"));
 }
 
@@ -61,7 +61,7 @@ fn follower_takes_backups_and_keeps_the_newest() {
     let at = dir.to_str().unwrap();
     nodes[0].secret("pw", b"a secret that is saved");
     let kept = ["--backup-keep", "2", "--backup-dir", at];
-    nodes[1].coffer(&[&UPDATE[..], &kept[..]].concat()).said();
+    nodes[1].coffer(&[&UPDATE[..], &kept[..]].concat()).assert_ok();
     let leads = leader(&[&nodes[0], &nodes[1]]);
     let made = wait_for("a backup is verified", || {
         let backups = backups(&nodes[0]);
@@ -74,7 +74,7 @@ fn follower_takes_backups_and_keeps_the_newest() {
         let files = files(&dir);
         files.len() <= 3 && !files.contains(&first)
     });
-    nodes[0].coffer(&["swarm", "update", "--backup-every", "0"]).said();
+    nodes[0].coffer(&["swarm", "update", "--backup-every", "0"]).assert_ok();
     wait_until("the schedule is disabled", || backups(&nodes[1])["EverySecs"] == 0);
     wait_until("two backups and no partial file remain", || {
         let all = fs::read_dir(&dir).unwrap().count();
@@ -88,7 +88,7 @@ fn follower_takes_backups_and_keeps_the_newest() {
         file(&nodes[0], "other.txt", OTHER.as_bytes()),
     );
     let newest = newest.to_str().unwrap();
-    let said = nodes[0].coffer(&["backup", "verify", "-i", &key, newest]).said();
+    let said = nodes[0].coffer(&["backup", "verify", "-i", &key, newest]).assert_ok();
     assert!(said.contains("1 secret,"), "{said}");
     assert_ne!(nodes[0].coffer(&["backup", "verify", "-i", &other, newest]).code, Some(0));
     let bytes = fs::read(newest).unwrap();
@@ -103,7 +103,7 @@ fn failed_backup_is_reported_and_retried() {
     fs::create_dir(&dir).unwrap();
     fs::set_permissions(&dir, fs::Permissions::from_mode(0o777)).unwrap();
     let at = dir.to_str().unwrap();
-    node.coffer(&[&UPDATE[..], &["--backup-dir", at]].concat()).said();
+    node.coffer(&[&UPDATE[..], &["--backup-dir", at]].concat()).assert_ok();
     wait_until("the failure is reported", || warned(&node, "the last backup failed"));
     let failed = backups(&node);
     assert!(text(&failed, "Failure").contains("chmod go-w"), "{failed}");
@@ -114,10 +114,12 @@ fn failed_backup_is_reported_and_retried() {
     wait_until("the warning clears", || !warned(&node, "the last backup failed"));
     // The schedule survives a restart.
     let before = backups(&node)["LastVerifiedIndex"].as_u64();
-    daemon.end();
+    daemon.stop();
     let daemon = node.start();
-    wait_until("the next backup is taken", || backups(&node)["LastVerifiedIndex"].as_u64() > before);
-    daemon.end();
+    wait_until("the next backup is taken", || {
+        backups(&node)["LastVerifiedIndex"].as_u64() > before
+    });
+    daemon.stop();
 }
 
 #[test]
@@ -142,5 +144,5 @@ fn invalid_backup_schedule_is_rejected() {
         assert!(run.stderr.contains(expected), "{expected}: {run:?}");
     }
     assert_eq!(backups(&node)["EverySecs"], 0);
-    daemon.end();
+    daemon.stop();
 }

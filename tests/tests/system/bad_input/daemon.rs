@@ -9,7 +9,7 @@ use std::process::Command;
 use coffer_tests::node::is_root;
 use coffer_tests::{Daemon, Node, Run, binaries, skipped};
 
-use crate::bad_input::SOMEBODY;
+use crate::bad_input::UNPRIVILEGED_UID;
 
 /// Asserts that the daemon exits during startup with `text` in its error log.
 #[track_caller]
@@ -39,7 +39,7 @@ fn unreachable_daemon_error_includes_socket_and_hint() {
     let elsewhere = "pass the path to cofferd's socket with -H";
     node.coffer(&["secret", "ls"]).refused(&said("it is not a socket", elsewhere));
     fs::remove_file(node.socket()).unwrap();
-    node.start().end();
+    node.start().stop();
     node.coffer(&["secret", "ls"]).refused(&said("no such socket", start));
 }
 
@@ -66,7 +66,7 @@ fn state_directory_accessible_to_others_is_rejected() {
 #[test]
 fn key_file_readable_by_others_is_rejected() {
     let Some(node) = Node::for_test() else { return };
-    node.start_cluster().end();
+    node.start_cluster().stop();
     let cluster = node.state_dir().join("cluster");
     for name in ["disk.key", "node", "keyring"] {
         let path = cluster.join(name);
@@ -85,7 +85,7 @@ fn key_file_readable_by_others_is_rejected() {
         refused(&node, node.cofferd(), &format!("{} is not a regular file", path.display()));
         fs::rename(&elsewhere, &path).unwrap();
     }
-    node.start().end();
+    node.start().stop();
 }
 
 #[test]
@@ -106,8 +106,8 @@ fn state_directory_locked_by_another_daemon_is_rejected() {
     let text = format!("{path} is held by another cofferd (process {})", daemon.pid());
     refused(&node, node.cofferd(), &text);
     // The running daemon is unaffected.
-    assert_eq!(node.coffer(&["secret", "ls", "--format", "{{.Name}}"]).said(), "pw\n");
-    daemon.end();
+    assert_eq!(node.coffer(&["secret", "ls", "--format", "{{.Name}}"]).assert_ok(), "pw\n");
+    daemon.stop();
 }
 
 /// This happens on a host that is already a Docker Swarm manager.
@@ -125,8 +125,8 @@ fn port_conflict_names_the_process_and_suggests_a_fix() {
         assert!(run.code == Some(1) && run.stderr.contains(part), "{part}: {run:?}");
     }
     drop(taken);
-    node.coffer(&["swarm", "init"]).said();
-    daemon.end();
+    node.coffer(&["swarm", "init"]).assert_ok();
+    daemon.stop();
     let _taken = TcpListener::bind(&address).unwrap();
     refused(&node, node.cofferd(), &format!("{address} is taken"));
 }
@@ -139,9 +139,9 @@ fn state_directory_owned_by_another_user_is_rejected() {
     let Some(node) = Node::for_test() else { return };
     fs::create_dir(node.state_dir()).unwrap();
     fs::set_permissions(node.state_dir(), PermissionsExt::from_mode(0o700)).unwrap();
-    std::os::unix::fs::chown(node.state_dir(), Some(SOMEBODY), None).unwrap();
+    std::os::unix::fs::chown(node.state_dir(), Some(UNPRIVILEGED_UID), None).unwrap();
     let path = node.state_dir().display().to_string();
-    let text = format!("{path} belongs to user {SOMEBODY}, but this daemon runs as user 0");
+    let text = format!("{path} belongs to user {UNPRIVILEGED_UID}, but this daemon runs as user 0");
     refused(&node, node.cofferd(), &text);
 }
 
@@ -152,7 +152,7 @@ fn unprivileged_daemon_suggests_rootless_mode() {
     let (_, cofferd) = binaries::installed(&scratch);
     let mut command = coffer_tests::node::clean(&cofferd);
     if is_root() {
-        command.uid(SOMEBODY).gid(SOMEBODY);
+        command.uid(UNPRIVILEGED_UID).gid(UNPRIVILEGED_UID);
     }
     let (state, run) = (scratch.path("state"), scratch.path("run"));
     command.arg("--state-dir").arg(&state).arg("--run-dir").arg(&run);

@@ -38,7 +38,7 @@ fn host_symlinks_do_not_redirect_secrets() {
     {
         let daemon = Daemon::start(&node, on_another_host(&layout, &node.cofferd()));
         if count == 0 {
-            node.coffer(&["swarm", "init"]).said();
+            node.coffer(&["swarm", "init"]).assert_ok();
             node.secret("pw", b"the value");
         }
         let name = format!("web-{count}");
@@ -47,9 +47,9 @@ fn host_symlinks_do_not_redirect_secrets() {
         node.service(&name, &["pw"], script);
         let (out, _) = node.logs_with(&name, "the value");
         assert!(out.contains("directory") && out.contains("regular file"), "{layout}: {out}");
-        node.coffer(&["service", "rm", &name]).said();
+        node.coffer(&["service", "rm", &name]).assert_ok();
         assert_eq!(fs::read_to_string(victim.join("pw")).unwrap(), "as it was", "{layout}");
         assert_eq!(fs::read_dir(&victim).unwrap().count(), 1, "{layout}");
-        daemon.end();
+        daemon.stop();
     }
 }

@@ -10,27 +10,27 @@ use coffer_tests::{Daemon, Node};
 // Case 36.
 #[test]
 fn files_are_private_with_a_permissive_umask() {
-    files_are_closed_under("000");
+    check_modes_with_umask("000");
 }
 
 // Case 36.
 #[test]
 fn files_are_private_with_a_restrictive_umask() {
-    files_are_closed_under("077");
+    check_modes_with_umask("077");
 }
 
-fn files_are_closed_under(umask: &str) {
+fn check_modes_with_umask(umask: &str) {
     let Some(node) = Node::for_test() else { return };
     let daemon = Daemon::start(&node, under_umask(umask, &node.cofferd()));
-    node.coffer(&["swarm", "init"]).said();
+    node.coffer(&["swarm", "init"]).assert_ok();
     node.secret("pw", b"value");
     node.service("web", &["pw"], "umask; exec sleep 1000");
     node.logs_with("web", "0022");
-    all_is_closed(&node);
+    assert_all_private(&node);
     daemon.kill();
     let daemon = Daemon::start(&node, under_umask(umask, &node.cofferd()));
-    all_is_closed(&node);
-    daemon.end();
+    assert_all_private(&node);
+    daemon.stop();
 }
 
 /// Wraps a command in a shell that sets the umask.
@@ -41,7 +41,7 @@ fn under_umask(umask: &str, command: &Command) -> Command {
     shell
 }
 
-fn all_is_closed(node: &Node) {
+fn assert_all_private(node: &Node) {
     let mut seen = 0;
     let mut open = vec![node.state_dir(), node.run_dir()];
     while let Some(path) = open.pop() {

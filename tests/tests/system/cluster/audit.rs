@@ -17,18 +17,18 @@ fn audit_finds_readers_of_removed_secret_and_reports_unreachable_nodes() {
     }
     let Some(nodes) = nodes::<3>() else { return };
     let (_managers, worker) = (form(&nodes[..2]), nodes[2].start());
-    join(&nodes[2], &nodes[0], &token(&nodes[0], "worker")).said();
+    join(&nodes[2], &nodes[0], &token(&nodes[0], "worker")).assert_ok();
     let leads = leader(&[&nodes[0], &nodes[1]]);
     let (leader, follower) = (&nodes[leads], &nodes[1 - leads]);
     ["db", "other"].iter().for_each(|name| drop(leader.secret(name, b"value")));
     let create =
         "service create -q -d --name web --secret db --constraint node.role==worker -- sh -c";
     let script = "cat /run/secrets/db; echo; sleep 1000";
-    leader.coffer(&create.split(' ').chain([script]).collect::<Vec<_>>()).said();
+    leader.coffer(&create.split(' ').chain([script]).collect::<Vec<_>>()).assert_ok();
     leader.logs_with("web", "value");
     ["secret read db", "secret read other", "service rm web"]
         .iter()
-        .for_each(|line| drop(coffer(leader, line).said()));
+        .for_each(|line| drop(coffer(leader, line).assert_ok()));
     wait_until("the secret is removed", || coffer(leader, "secret rm db").code == Some(0));
     let reads =
         "audit reads DB --records --since 7d --format {{.Call}},{{.ServiceName}},{{.ObjectName}}";
@@ -64,17 +64,19 @@ fn audit_paging_and_following_show_each_change_once() {
     let create = |number: usize| drop(nodes[number % 2].secret(&format!("s{number}"), b"value"));
     (0..5).for_each(create);
     // A read ensures that both managers have applied all the changes.
-    nodes.iter().for_each(|node| drop(coffer(node, "secret ls").said()));
+    nodes.iter().for_each(|node| drop(coffer(node, "secret ls").assert_ok()));
     let (cursor, output) = (nodes[0].scratch().path("cursor"), nodes[0].scratch().path("followed"));
     let creates = "audit --call Secrets/Create --format {{.ObjectName}}";
-    assert_eq!(coffer(&nodes[0], &format!("{creates} -n 2")).said(), "s3\ns4\n");
+    assert_eq!(coffer(&nodes[0], &format!("{creates} -n 2")).assert_ok(), "s3\ns4\n");
     let from_cursor = format!("{creates} --since 1h --cursor-file {}", cursor.display());
-    let pages = [0, 1].map(|at| coffer(&nodes[at], &format!("{from_cursor} -n 2")).said());
+    let pages = [0, 1].map(|at| coffer(&nodes[at], &format!("{from_cursor} -n 2")).assert_ok());
     assert_eq!(pages, ["s0\ns1\n", "s2\ns3\n"]);
     let follow = format!("{from_cursor} -f -n 4");
     let mut follower = nodes[0].coffer_command(&follow.split(' ').collect::<Vec<_>>());
     let mut follower = follower.stdout(File::create(&output).unwrap()).spawn().unwrap();
-    wait_until("the command prints the first record", || fs::read_to_string(&output).unwrap() == "s4\n");
+    wait_until("the command prints the first record", || {
+        fs::read_to_string(&output).unwrap() == "s4\n"
+    });
     (5..8).for_each(create);
     wait_until("the command exits at its record limit", || follower.try_wait().unwrap().is_some());
     assert!(follower.wait().unwrap().success());

@@ -6,7 +6,7 @@ use coffer_tests::cluster::{id, join, nodes, token};
 use coffer_tests::{Authority, Node, Run};
 
 fn root(node: &Node) -> String {
-    node.coffer(&["swarm", "ca"]).said()
+    node.coffer(&["swarm", "ca"]).assert_ok()
 }
 
 /// Configures the external CAs that sign for the current root.
@@ -29,7 +29,10 @@ fn cluster_uses_external_ca_and_rotates_away_from_it() {
     let made = first.coffer(&["swarm", "init", "--external-ca", &spec]);
     assert_eq!(made.code, Some(0), "{made:?}");
     assert_eq!(root(&first), own);
-    assert!(made.stdout.contains(&token(&first, "worker")), "init should print tokens for the new root: {made:?}");
+    assert!(
+        made.stdout.contains(&token(&first, "worker")),
+        "init should print tokens for the new root: {made:?}"
+    );
 
     // Every kind of invalid response is rejected with its own error.
     for (path, expected) in [
@@ -53,10 +56,13 @@ fn cluster_uses_external_ca_and_rotates_away_from_it() {
 
     let before = authority.signed();
     join(&second, &first, &token(&first, "worker")).word();
-    assert!(authority.signed() > before, "the external CA should sign the joining node's certificate");
+    assert!(
+        authority.signed() > before,
+        "the external CA should sign the joining node's certificate"
+    );
     let joined = id(&second);
-    second.coffer(&["swarm", "leave"]).said();
-    first.coffer(&["node", "rm", "--force", &joined]).said();
+    second.coffer(&["swarm", "leave"]).assert_ok();
+    first.coffer(&["node", "rm", "--force", &joined]).assert_ok();
     let list = first.coffer(&["swarm", "ca", "crl"]);
     assert!(list.stderr.contains("the root key is held by an external CA"), "{list:?}");
 
@@ -65,16 +71,16 @@ fn cluster_uses_external_ca_and_rotates_away_from_it() {
     let file = |name| third.scratch().path(name).to_str().expect("test paths are UTF-8").to_owned();
     let (words, backup) = (file("passphrase"), file("backup"));
     fs::write(&words, "correct horse battery staple").expect("the file is writable");
-    first.coffer(&["backup", "save", "--passphrase-file", &words, &backup]).said();
+    first.coffer(&["backup", "save", "--passphrase-file", &words, &backup]).assert_ok();
     let restored = third.coffer(&["backup", "restore", "--passphrase-file", &words, &backup]);
     assert_eq!(restored.code, Some(0), "{restored:?}");
     assert_eq!(root(&third), own);
 
     let left = first.coffer(&["swarm", "ca", "--rotate"]);
     assert_eq!(left.code, Some(0), "{left:?}");
-    let is_vouched = !left.stdout.contains("does not vouch for the new one");
+    let is_vouched = !left.stdout.contains("cannot be cross-signed");
     assert!(is_vouched, "the external CA should cross-sign the new root: {left:?}");
     assert_ne!(root(&first), own);
     // The managers hold the new root's key.
-    assert!(first.coffer(&["swarm", "ca", "crl"]).said().contains("X509 CRL"));
+    assert!(first.coffer(&["swarm", "ca", "crl"]).assert_ok().contains("X509 CRL"));
 }

@@ -19,9 +19,9 @@ fn forced_cluster_keeps_state_and_fences_off_old_managers() {
     let asked = left.coffer(&["swarm", "init", "--force-new-cluster"]);
     assert!(asked.code == Some(1) && asked.stderr.contains("pass --yes"), "{asked:?}");
     assert!(asked.stdout.contains("1 secret,"), "the output should summarize the state: {asked:?}");
-    let forced = left.coffer(&["swarm", "init", "--force-new-cluster", "--yes"]).said();
+    let forced = left.coffer(&["swarm", "init", "--force-new-cluster", "--yes"]).assert_ok();
     assert!(forced.contains("is now a manager"), "{forced}");
-    let names = || left.coffer(&["secret", "ls", "--format", "{{.Name}}"]).said();
+    let names = || left.coffer(&["secret", "ls", "--format", "{{.Name}}"]).assert_ok();
     assert_eq!(names(), "kept\n");
     left.secret("new", b"value");
     assert_eq!(voters(left), 1);
@@ -35,9 +35,9 @@ fn forced_cluster_keeps_state_and_fences_off_old_managers() {
     let said = join(back, left, &token(left, "manager")).word();
     assert_eq!(said, "This node joined a swarm as a manager.");
     assert_ne!(id(back), old);
-    assert_eq!(back.coffer(&["secret", "ls", "--format", "{{.Name}}"]).said(), "kept\nnew\n");
-    assert!(left.coffer(&["audit", "verify"]).said().contains("chain intact"));
-    daemons.into_iter().flatten().for_each(Daemon::end);
+    assert_eq!(back.coffer(&["secret", "ls", "--format", "{{.Name}}"]).assert_ok(), "kept\nnew\n");
+    assert!(left.coffer(&["audit", "verify"]).assert_ok().contains("chain intact"));
+    daemons.into_iter().flatten().for_each(Daemon::stop);
 }
 
 /// The remaining follower still hears from the leader, but that must not block the command.
@@ -52,6 +52,6 @@ fn minority_leader_with_a_follower_can_force_new_cluster() {
     wait_until("the leader has lost its majority", || {
         nodes[leads].coffer(&["status"]).stdout.contains("no leader")
     });
-    nodes[leads].coffer(&["swarm", "init", "--force-new-cluster", "--yes"]).said();
+    nodes[leads].coffer(&["swarm", "init", "--force-new-cluster", "--yes"]).assert_ok();
     nodes[leads].secret("after", b"value");
 }

@@ -18,7 +18,7 @@ fn interrupt(node: &Node, args: &[&str]) -> Process {
     let script =
         format!("trap 'echo stopping' TERM; echo up; while :; do sleep 0.05; done # {marker}");
     let create = ["service", "create", "--name", "web", "--stop-grace-period", "1m"];
-    node.coffer(&[&create[..], &["--", "sh", "-c", &script]].concat()).said();
+    node.coffer(&[&create[..], &["--", "sh", "-c", &script]].concat()).assert_ok();
     node.logs_with("web", "up");
     let task = wait_for("the task runs", || first_with_argument(&marker));
     let mut client = node.coffer_command(args).stdout(Stdio::null()).spawn().unwrap();
@@ -38,7 +38,7 @@ fn an_interrupted_force_new_cluster_finishes() {
     task.signal(Signal::KILL).unwrap();
     wait_until("the new cluster runs the service", || {
         let marker = format!("stubborn-{}", node.scratch().name());
-        !task.lives() && first_with_argument(&marker).is_some()
+        !task.is_alive() && first_with_argument(&marker).is_some()
     });
 }
 
@@ -49,9 +49,9 @@ fn an_interrupted_leave_finishes_even_after_sigterm() {
     let task = interrupt(&node, &["swarm", "leave", "--force"]);
     daemon.signal(Signal::TERM);
     // Other calls are aborted after two seconds.
-    holds_for("the daemon waits for the leave", Duration::from_secs(3), || !daemon.has_ended());
+    holds_for("the daemon waits for the leave", Duration::from_secs(3), || !daemon.has_exited());
     task.signal(Signal::KILL).unwrap();
-    daemon.end();
+    daemon.stop();
     let _daemon = node.start();
     node.coffer(&["swarm", "leave"]).refused_by_daemon("This node is not part of a swarm");
 }

@@ -2,7 +2,7 @@
 
 use coffer_pki::token::{JoinToken, RootDigest};
 use coffer_tests::cluster::{form, join, nodes, token, voters};
-use coffer_tests::proxy::door;
+use coffer_tests::proxy::proxy;
 use coffer_tests::{Node, faketime, wait_until};
 
 const HOUR: i64 = 3_600;
@@ -16,7 +16,7 @@ fn three_nodes_become_voting_managers() {
         wait_until("all managers are voters", || voters(node) == 3);
         let format = "{{.Status}} {{.ManagerStatus}}";
         wait_until("all nodes are ready", || {
-            let mut lines = node.coffer(&["node", "ls", "--format", format]).said();
+            let mut lines = node.coffer(&["node", "ls", "--format", format]).assert_ok();
             lines = lines.lines().map(str::trim).collect::<Vec<_>>().join(",");
             let mut states: Vec<_> = lines.split(',').collect();
             states.sort_unstable();
@@ -25,15 +25,15 @@ fn three_nodes_become_voting_managers() {
         assert_eq!(node.coffer(&["status"]).code, Some(0));
     }
     let text = "This node is already part of a swarm. Use \"coffer swarm leave\" to leave this swarm and join another one.";
-    let root = nodes[0].coffer(&["swarm", "ca"]).said();
+    let root = nodes[0].coffer(&["swarm", "ca"]).assert_ok();
     let token = token(&nodes[0], "manager");
     let known = JoinToken::parse(&token).expect("the token is valid").root;
     assert!(RootDigest::of(&root) == known, "the root CA should match the token's digest: {root}");
-    assert_eq!(nodes[2].coffer(&["swarm", "ca"]).said(), root);
+    assert_eq!(nodes[2].coffer(&["swarm", "ca"]).assert_ok(), root);
     join(&nodes[1], &nodes[0], &token).refused_by_daemon(text);
     nodes[1].coffer(&["swarm", "init"]).refused_by_daemon(text);
     for daemon in daemons {
-        daemon.end();
+        daemon.stop();
     }
 }
 
@@ -54,14 +54,18 @@ fn join_with_wrong_token_is_rejected() {
     let good = token(first, "manager");
     refused("SWMTKN-1-nonsense", "join token");
     refused(&token(other, "manager"), "remote CA does not match fingerprint");
-    assert_eq!(first.coffer(&["node", "ls", "-q"]).said().lines().count(), 1, "no node record should be created");
+    assert_eq!(
+        first.coffer(&["node", "ls", "-q"]).assert_ok().lines().count(),
+        1,
+        "no node record should be created"
+    );
     // Change the last character, so that the root digest matches but the secret does not.
     let end = if good.ends_with('0') { "1" } else { "0" };
     refused(&format!("{}{end}", &good[..good.len() - 1]), NO_TOKEN);
-    first.coffer(&["swarm", "join-token", "--rotate", "manager"]).said();
+    first.coffer(&["swarm", "join-token", "--rotate", "manager"]).assert_ok();
     refused(&good, NO_TOKEN);
-    let nobody = Node::for_test().map(Node::with_address);
-    let run = join(new, nobody.as_ref().unwrap(), &good);
+    let offline_node = Node::for_test().map(Node::with_address);
+    let run = join(new, offline_node.as_ref().unwrap(), &good);
     assert!(run.stderr.contains("cannot reach a manager at"), "{run:?}");
     let said = join(new, first, &token(first, "manager")).word();
     assert_eq!(said, "This node joined a swarm as a manager.");
@@ -92,10 +96,10 @@ fn join_with_skewed_clock_reports_the_offset() {
         let near = format!("clock is {}", offset.unsigned_abs() / 100 - 1);
         wait_until("the error reports the offset", || {
             let run = join(&second, &first, &token);
-            let is_told = run.stderr.contains(&hours) || run.stderr.contains(&near);
-            run.code == Some(1) && is_told && run.stderr.contains(text)
+            let shows_offset = run.stderr.contains(&hours) || run.stderr.contains(&near);
+            run.code == Some(1) && shows_offset && run.stderr.contains(text)
         });
-        assert_eq!(first.coffer(&["node", "ls", "-q"]).said().lines().count(), 1, "{offset}");
+        assert_eq!(first.coffer(&["node", "ls", "-q"]).assert_ok().lines().count(), 1, "{offset}");
     }
     faketime::step(&second, 0);
     wait_until("the node joins", || join(&second, &first, &token).code == Some(0));
@@ -120,14 +124,17 @@ fn managers_join_with_limited_tokens() {
     for node in &nodes {
         wait_until("all managers are voters", || voters(node) == 3);
         let format = "{{.Role}} {{.Status}} {{.Uses}}";
-        let listed = node.coffer(&["swarm", "join-token", "ls", "--format", format]).said();
+        let listed = node.coffer(&["swarm", "join-token", "ls", "--format", format]).assert_ok();
         let expected = "manager good 1\nworker good 0/1\nmanager used up 1/1\n";
         assert_eq!(listed, expected, "tokens should be listed newest first");
     }
     let id = coffer_tests::cluster::id(third);
     wait_until("the manager is demoted", || first.coffer(&["node", "demote", &id]).code == Some(0));
-    let left = second.coffer(&["swarm", "join-token", "ls", "--format", "{{.Status}}"]).said();
-    assert_eq!(left, "revoked\ngood\nrevoked\n", "tokens that the demoted manager may have seen should be revoked");
+    let left = second.coffer(&["swarm", "join-token", "ls", "--format", "{{.Status}}"]).assert_ok();
+    assert_eq!(
+        left, "revoked\ngood\nrevoked\n",
+        "tokens that the demoted manager may have seen should be revoked"
+    );
 }
 
 /// Joins through a follower, and reads the token from a pipe to keep it out of the arguments.
@@ -138,7 +145,7 @@ fn nodes_can_join_through_any_manager() {
     let _third = nodes[2].start();
     let token = token(&nodes[1], "manager");
     let args = ["swarm", "join", "--token", "-", nodes[1].address().unwrap()];
-    nodes[2].coffer_reading(&args, token.as_bytes()).said();
+    nodes[2].coffer_reading(&args, token.as_bytes()).assert_ok();
     for node in &nodes {
         wait_until("all managers are voters", || voters(node) == 3);
     }
@@ -150,6 +157,6 @@ fn join_retries_when_the_first_connection_hangs() {
     let _daemons = [manager.start_cluster(), node.start()];
     let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let targets = [silent.local_addr().unwrap().to_string(), manager.address().unwrap().to_owned()];
-    let door = door(move |number| targets[number.min(1)].clone()).unwrap();
-    node.coffer(&["swarm", "join", "--token", &token(&manager, "worker"), &door]).said();
+    let proxy_addr = proxy(move |number| targets[number.min(1)].clone()).unwrap();
+    node.coffer(&["swarm", "join", "--token", &token(&manager, "worker"), &proxy_addr]).assert_ok();
 }

@@ -11,17 +11,17 @@ fn shown(node: &Node) -> String {
 fn data_key_rotation_replaces_keys_on_every_manager() {
     let Some(nodes) = nodes::<3>() else { return };
     let daemons = form(&nodes);
-    nodes[0].coffer_reading(&["config", "create", "c", "-"], b"shown").said();
+    nodes[0].coffer_reading(&["config", "create", "c", "-"], b"shown").assert_ok();
     let mut before = 1;
     for by in &nodes {
-        let said = by.coffer(&["swarm", "rotate-keys"]).said();
+        let said = by.coffer(&["swarm", "rotate-keys"]).assert_ok();
         assert!(said.trim_end().ends_with("the old keys are destroyed."), "{said}");
         before = wait_for_newer_key(&nodes.each_ref(), before);
         for node in &nodes {
             assert_eq!(shown(node), "c2hvd24=\n");
         }
     }
-    daemons.into_iter().for_each(Daemon::end);
+    daemons.into_iter().for_each(Daemon::stop);
 }
 
 // Case 33.
@@ -29,11 +29,11 @@ fn data_key_rotation_replaces_keys_on_every_manager() {
 fn manager_offline_during_rotation_fetches_the_key() {
     let Some(nodes) = nodes::<3>() else { return };
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
-    nodes[0].coffer_reading(&["config", "create", "c", "-"], b"shown").said();
+    nodes[0].coffer_reading(&["config", "create", "c", "-"], b"shown").assert_ok();
     let away = (leader(&nodes.each_ref()) + 1) % 3;
     daemons[away].take().unwrap().kill();
     let here = [(away + 1) % 3, (away + 2) % 3];
-    nodes[here[0]].coffer(&["swarm", "rotate-keys", "-d"]).said();
+    nodes[here[0]].coffer(&["swarm", "rotate-keys", "-d"]).assert_ok();
     let newer = wait_for_newer_key(&here.map(|one| &nodes[one]), 1);
     daemons[away] = Some(nodes[away].start());
     assert_eq!(wait_for_newer_key(&nodes.each_ref(), 1), newer);
@@ -48,14 +48,16 @@ fn manager_offline_during_rotation_fetches_the_key() {
 fn key_rotation_converges_despite_killed_leaders() {
     let Some(nodes) = nodes::<3>() else { return };
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
-    nodes[0].coffer_reading(&["config", "create", "c", "-"], b"shown").said();
+    nodes[0].coffer_reading(&["config", "create", "c", "-"], b"shown").assert_ok();
     let mut before = 1;
     for round in 0..4 {
         let old = leader(&nodes.each_ref());
-        nodes[old].coffer(&["swarm", "rotate-keys", "-d"]).said();
+        nodes[old].coffer(&["swarm", "rotate-keys", "-d"]).assert_ok();
         daemons[old].take().unwrap().kill();
         let name = format!("c{round}");
-        nodes[(old + 1) % 3].coffer_reading(&["config", "create", &name, "-"], b"shown").said();
+        nodes[(old + 1) % 3]
+            .coffer_reading(&["config", "create", &name, "-"], b"shown")
+            .assert_ok();
         daemons[old] = Some(nodes[old].start());
         before = wait_for_newer_key(&nodes.each_ref(), before);
         for node in &nodes {

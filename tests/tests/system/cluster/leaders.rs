@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use coffer_core::limits::LEADER_SILENT_MS;
 use coffer_tests::cluster::{form, leader, leader_of, nodes, status, text};
-use coffer_tests::wait::PATIENCE;
+use coffer_tests::wait::WAIT_TIMEOUT;
 use coffer_tests::{Daemon, Node, Run, binaries, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -27,7 +27,7 @@ fn signal(daemon: &Daemon, signal: Signal) {
 }
 
 fn names(node: &Node) -> String {
-    node.coffer(&["secret", "ls", "--format", "{{.Name}}"]).said()
+    node.coffer(&["secret", "ls", "--format", "{{.Name}}"]).assert_ok()
 }
 
 /// Runs `coffer` in a pseudo-terminal and returns its output.
@@ -52,7 +52,11 @@ fn killed_leader_is_replaced_and_catches_up_on_restart() {
         println!("round {round}: a write succeeded {gap:?} after the leader was killed");
         daemons[old] = Some(nodes[old].start());
         let expected = names(&nodes[(old + 1) % 3]);
-        assert_eq!(names(&nodes[old]), expected, "the restarted manager should see the writes it missed");
+        assert_eq!(
+            names(&nodes[old]),
+            expected,
+            "the restarted manager should see the writes it missed"
+        );
     }
 }
 
@@ -85,7 +89,7 @@ fn redials_to_a_dead_manager_are_rate_limited() {
     nodes[leader].secret("there-is-something-to-send", b"value");
     let (start, mut calls) = (Instant::now(), 0);
     while start.elapsed() < Duration::from_secs(2) || calls <= 5 {
-        assert!(start.elapsed() < PATIENCE, "only {calls} connection attempts arrived");
+        assert!(start.elapsed() < WAIT_TIMEOUT, "only {calls} connection attempts arrived");
         match listener.accept() {
             Ok(_) => calls += 1,
             Err(_) => std::thread::sleep(Duration::from_millis(1)),
@@ -108,7 +112,7 @@ fn leader_transfers_leadership_before_shutdown() {
         let ending = daemons[old].take().unwrap();
         let mut longest = Duration::ZERO;
         std::thread::scope(|scope| {
-            let ended = scope.spawn(move || ending.end());
+            let ended = scope.spawn(move || ending.stop());
             let mut write = 0;
             while !ended.is_finished() || write < 5 {
                 let start = Instant::now();

@@ -5,7 +5,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use coffer_tests::cluster::{form, join, leader, nodes, token, voters};
-use coffer_tests::wait::Over;
+use coffer_tests::wait::StopOnDrop;
 use coffer_tests::wire::field;
 use coffer_tests::{Wire, wait_until};
 
@@ -25,16 +25,11 @@ fn create(wire: &Wire, name: &str, value: &[u8]) -> Duration {
 }
 
 /// Prints the median, p99 and maximum latency, and returns the maximum.
-fn say(what: &str, mut times: Vec<Duration>) -> Duration {
+fn print_latencies(what: &str, mut times: Vec<Duration>) -> Duration {
     times.sort_unstable();
     let at = |part: usize| times[(times.len() * part / 100).min(times.len() - 1)];
     let longest = at(100);
-    println!(
-        "{what}: {} writes, p50 {:?}, p99 {:?}, max {longest:?}",
-        times.len(),
-        at(50),
-        at(99)
-    );
+    println!("{what}: {} writes, p50 {:?}, p99 {:?}, max {longest:?}", times.len(), at(50), at(99));
     longest
 }
 
@@ -51,7 +46,7 @@ fn joining_manager_catches_up_without_blocking_writes() {
         create(&wire, &format!("large-{number}"), &vec![b'v'; SECRET_BYTES]);
     }
     let before = (0..BEFORE).map(|number| create(&wire, &format!("before-{number}"), b"value"));
-    say("before", before.collect());
+    print_latencies("before", before.collect());
     let _fourth = nodes[3].start();
     let (token, votes) = (token(lead, "manager"), AtomicBool::new(false));
     let (meanwhile, took) = thread::scope(|scope| {
@@ -60,8 +55,8 @@ fn joining_manager_catches_up_without_blocking_writes() {
             let times = going_on.map(|number| create(&wire, &format!("small-{number}"), b"value"));
             times.collect::<Vec<_>>()
         });
-        let (over, start) = (Over(&votes), Instant::now());
-        join(&nodes[3], lead, &token).said();
+        let (over, start) = (StopOnDrop(&votes), Instant::now());
+        join(&nodes[3], lead, &token).assert_ok();
         wait_until("the new manager is a voter", || voters(lead) == 4);
         let took = start.elapsed();
         drop(over);
@@ -69,7 +64,7 @@ fn joining_manager_catches_up_without_blocking_writes() {
     });
     let all = SECRETS + BEFORE + meanwhile.len();
     println!("the new manager became a voter after {took:?}");
-    let longest = say("meanwhile", meanwhile);
+    let longest = print_latencies("meanwhile", meanwhile);
     assert!(longest < STALL, "{longest:?}");
     wait_until("the new manager has all secrets", || {
         nodes[3].coffer(&["secret", "ls", "-q"]).stdout.lines().count() == all

@@ -11,7 +11,7 @@ use coffer_tests::{Daemon, Node, wait_until};
 fn demoting(is_leader: bool, is_by_itself: bool) {
     let Some(nodes) = nodes::<3>() else { return };
     let _daemons = form(&nodes);
-    nodes[0].coffer_reading(&["config", "create", "c", "-"], b"shown").said();
+    nodes[0].coffer_reading(&["config", "create", "c", "-"], b"shown").assert_ok();
     let old_tokens = ["worker", "manager"].map(|role| token(&nodes[0], role));
     let first = leader(&nodes.each_ref());
     let gone = if is_leader { first } else { (first + 1) % 3 };
@@ -44,13 +44,13 @@ fn demoting(is_leader: bool, is_by_itself: bool) {
     // The demoted manager can no longer read or write, and does not request the new key.
     let refused = gone.coffer_reading(&["secret", "create", "by-the-demoted", "-"], b"value");
     assert_eq!(refused.code, Some(1), "{refused:?}");
-    let names = stays[0].coffer(&["secret", "ls", "--format", "{{.Name}}"]).said();
+    let names = stays[0].coffer(&["secret", "ls", "--format", "{{.Name}}"]).assert_ok();
     assert_eq!(names, "right-after\n");
 
     // The node continues as a worker.
     wait_listed(stays[0], &gone_id, "Ready");
     assert_eq!(stays[0].coffer(&["node", "rm", "--force", &gone_id]).word(), gone_id);
-    assert!(!stays[0].coffer(&["node", "ls", "-q"]).said().contains(&gone_id));
+    assert!(!stays[0].coffer(&["node", "ls", "-q"]).assert_ok().contains(&gone_id));
 }
 
 // Case 47.
@@ -102,10 +102,10 @@ fn manager_leaves_and_rejoins_with_a_new_id() {
     let said = join(leaving, stays[1], &token(stays[1], "manager")).word();
     assert_eq!(said, "This node joined a swarm as a manager.");
     assert_ne!(id(leaving), old);
-    let names = leaving.coffer(&["secret", "ls", "--format", "{{.Name}}"]).said();
+    let names = leaving.coffer(&["secret", "ls", "--format", "{{.Name}}"]).assert_ok();
     assert_eq!(names, "kept\n");
     assert_eq!(stays[0].coffer(&["node", "rm", &old]).word(), old);
-    daemons.into_iter().for_each(Daemon::end);
+    daemons.into_iter().for_each(Daemon::stop);
 }
 
 // Case 47.
@@ -128,8 +128,8 @@ fn changes_that_would_lose_quorum_are_rejected() {
     let refused = by.coffer(&["node", "rm", &ids[down]]);
     assert!(refused.stderr.contains("must be demoted to worker before removal"), "{refused:?}");
     // The dead manager can be removed, because the others form a majority without it.
-    by.coffer(&["node", "demote", &ids[down]]).said();
-    by.coffer(&["node", "rm", &ids[down]]).said();
+    by.coffer(&["node", "demote", &ids[down]]).assert_ok();
+    by.coffer(&["node", "rm", &ids[down]]).assert_ok();
     wait_until("two voters remain", || voters(by) == 2);
     // The removed manager restarts, but is no longer a member.
     daemons[down] = Some(nodes[down].start());
@@ -152,7 +152,7 @@ fn changes_that_would_lose_quorum_are_rejected() {
 fn rotation_after_demotion_survives_leader_death() {
     let Some(nodes) = nodes::<4>() else { return };
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
-    nodes[0].coffer_reading(&["config", "create", "c", "-"], b"shown").said();
+    nodes[0].coffer_reading(&["config", "create", "c", "-"], b"shown").assert_ok();
     for node in &nodes {
         wait_until("all managers are voters", || voters(node) == 4);
     }
@@ -164,7 +164,7 @@ fn rotation_after_demotion_survives_leader_death() {
     let gone = (first + 1) % 4;
     let stays = [(first + 2) % 4, (first + 3) % 4];
     let old_token = token(&nodes[0], "manager");
-    nodes[first].coffer(&["node", "demote", &own_ids[gone]]).said();
+    nodes[first].coffer(&["node", "demote", &own_ids[gone]]).assert_ok();
     assert_eq!(voters(&nodes[first]), 3, "the demoted manager should already have left Raft");
     daemons[first].take().unwrap().kill();
     let left = stays.map(|one| &nodes[one]);
@@ -199,7 +199,7 @@ fn forced_leave_that_would_lose_quorum_changes_nothing() {
     assert!(refused.code == Some(1) && refused.stderr.contains("majority"), "{refused:?}");
     let format = "{{.Spec.Role}} {{.Status.State}}";
     let shown = nodes[0].coffer(&["node", "inspect", "-f", format, &id(&nodes[1])]);
-    assert_eq!(shown.said(), "manager ready\n");
+    assert_eq!(shown.assert_ok(), "manager ready\n");
 }
 
 #[test]

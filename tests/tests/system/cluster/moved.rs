@@ -67,7 +67,9 @@ fn moved_follower_is_reachable_and_counts_toward_quorum() {
     // With the third manager down, the majority depends on the moved one.
     daemons[third].take().unwrap().kill();
     nodes[lead].secret("two-of-three", b"value");
-    wait_until("the moved manager has every secret", || names(node) == "from-there\nmeanwhile\ntwo-of-three\n");
+    wait_until("the moved manager has every secret", || {
+        names(node) == "from-there\nmeanwhile\ntwo-of-three\n"
+    });
 }
 
 #[test]
@@ -75,13 +77,15 @@ fn manager_with_new_listen_address_counts_toward_quorum() {
     let Some([first, second]) = nodes::<2>() else { return };
     let _first = first.start_cluster();
     let daemon = second.start();
-    join(&second, &first, &token(&first, "manager")).said();
-    daemon.end();
+    join(&second, &first, &token(&first, "manager")).assert_ok();
+    daemon.stop();
     let second = second.listening_at(&own_address());
     let _second = second.start();
     for (node, name) in [(&first, "one"), (&second, "two")] {
         let create = || node.coffer_reading(&["secret", "create", name, "-"], b"value");
-        wait_until("the manager accepts a write", || create().code == Some(0) || names(node).contains(name));
+        wait_until("the manager accepts a write", || {
+            create().code == Some(0) || names(node).contains(name)
+        });
     }
 }
 
@@ -109,7 +113,9 @@ fn two_managers_move_in_turn_after_a_full_restart() {
     wait_known(&nodes.each_ref(), &ids[second], &theirs[1]);
     daemons[third].take().unwrap().kill();
     nodes[first].secret("two-that-moved", b"value");
-    wait_until("the moved manager has every secret", || names(node) == "before\nbetween\ntwo-that-moved\n");
+    wait_until("the moved manager has every secret", || {
+        names(node) == "before\nbetween\ntwo-that-moved\n"
+    });
 }
 
 #[test]
@@ -157,7 +163,7 @@ fn worker_finds_moved_manager_through_manager_addr() {
     command.args(["--manager-addr", &there]);
     let daemon = Daemon::start(&worker, command);
     wait_until("the worker has a session", is_connected);
-    daemon.end();
+    daemon.stop();
     let _daemon = worker.start();
     wait_until("the worker reconnects to the remembered address", is_connected);
 }
@@ -176,15 +182,15 @@ fn client_chosen_listen_address_persists_until_leave() {
         .unwrap();
     let answer = std::io::read_to_string(socket).unwrap();
     assert!(answer.contains(" 200 OK"), "{answer}");
-    let told = node.coffer(&["swarm", "join-token", "worker"]).said();
-    assert!(told.contains(&format!("{}:2400", hosts.address(0))), "{told}");
-    daemon.end();
+    let join_command = node.coffer(&["swarm", "join-token", "worker"]).assert_ok();
+    assert!(join_command.contains(&format!("{}:2400", hosts.address(0))), "{join_command}");
+    daemon.stop();
     let daemon = node.start();
     assert_eq!((is_open(2400), is_open(2377)), (true, false));
-    node.coffer(&["swarm", "leave", "--force"]).said();
-    node.coffer(&["swarm", "init"]).said();
+    node.coffer(&["swarm", "leave", "--force"]).assert_ok();
+    node.coffer(&["swarm", "init"]).assert_ok();
     assert_eq!((is_open(2400), is_open(2377)), (false, true));
-    daemon.end();
+    daemon.stop();
 }
 
 #[test]
@@ -195,7 +201,7 @@ fn single_manager_records_its_new_address() {
     let there = own_address();
     let _daemon = Daemon::start(&node, node.cofferd_moved_to(&there));
     wait_known(&[&node], &id(&node), &there);
-    let command = node.coffer(&["swarm", "join-token", "manager"]).said();
+    let command = node.coffer(&["swarm", "join-token", "manager"]).assert_ok();
     assert!(command.contains(&there), "{command}");
 }
 
@@ -230,7 +236,7 @@ fn manager_cannot_claim_another_managers_address() {
         }
     }
     nodes[2].secret("from-the-third", b"value");
-    wrong.end();
+    wrong.stop();
     let there = own_address();
     daemons[2] = Some(Daemon::start(&nodes[2], nodes[2].cofferd_moved_to(&there)));
     wait_known(&nodes.each_ref(), &ids[2], &there);
@@ -249,7 +255,7 @@ fn new_manager_follows_a_moved_and_rekeyed_leader() {
     daemons.into_iter().for_each(Daemon::kill);
     joining.wait().unwrap();
     let leader = Daemon::start(&first, first.cofferd_moved_to(&own_address()));
-    first.coffer(&["node", "renew", &id(&first)]).said();
+    first.coffer(&["node", "renew", &id(&first)]).assert_ok();
     wait_until("the key changes", || leader.log().contains("this manager has a new peer key"));
     let _second = Daemon::start(&second, second.cofferd_moved_to(&advertised));
     wait_until("both managers are voters", || voters(&first) == 2);

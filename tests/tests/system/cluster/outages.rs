@@ -6,7 +6,7 @@ use coffer_tests::cluster::{
 };
 use coffer_tests::{Daemon, Node, faketime, wait_until};
 
-use super::away::write_past;
+use super::offline::write_past;
 
 const DAY_SECS: i64 = 86_400;
 
@@ -30,7 +30,7 @@ fn leave_one_behind(nodes: &[Node; 3], seconds: i64) -> [Daemon<'_>; 2] {
     wait_for_write(&nodes[2]);
     daemons.remove(2).kill();
     wait_until("the last manager is down", || listed(&nodes[0], &last).starts_with("Down"));
-    daemons.into_iter().for_each(Daemon::end);
+    daemons.into_iter().for_each(Daemon::stop);
     nodes.iter().for_each(|node| faketime::step(node, seconds));
     [nodes[0].start(), nodes[1].start()]
 }
@@ -66,7 +66,7 @@ fn manager_that_missed_a_data_key_counts_toward_quorum() {
     let Some(nodes) = nodes::<3>() else { return };
     let nodes = nodes.map(|node| node.with_log_segments_of(65_536));
     let mut daemons = form(&nodes);
-    nodes[2].coffer_reading(&["config", "create", "kept", "-"], b"shown").said();
+    nodes[2].coffer_reading(&["config", "create", "kept", "-"], b"shown").assert_ok();
     daemons.remove(2).kill();
     let by = &nodes[leader(&[&nodes[0], &nodes[1]])];
     by.coffer(&["swarm", "rotate-keys", "--detach"]).succeeded();

@@ -7,7 +7,7 @@ const DAY: i64 = 86_400;
 
 /// Returns nodes whose clocks the test can set. Reports a skip and returns `None` if that is not
 /// possible.
-fn timed<const COUNT: usize>() -> Option<[Node; COUNT]> {
+fn nodes_with_clocks<const COUNT: usize>() -> Option<[Node; COUNT]> {
     let nodes = nodes::<COUNT>()?;
     if faketime::library().is_none() {
         coffer_tests::skipped("needs libfaketime to shift the clock");
@@ -23,11 +23,11 @@ fn writes(node: &Node, name: &str) -> bool {
     node.coffer_reading(&["secret", "create", name, "-"], b"value").code == Some(0)
 }
 
-fn end(node: &Node) -> i64 {
+fn certificate_expiry(node: &Node) -> i64 {
     status(node).and_then(|status| status["CertificateEnd"].as_i64()).unwrap_or(0)
 }
 
-fn works(worker: &Node) -> bool {
+fn is_connected(worker: &Node) -> bool {
     status(worker).is_some_and(|status| !text(&status, "SessionThrough").is_empty())
 }
 
@@ -36,34 +36,34 @@ fn works(worker: &Node) -> bool {
 // Cases C54, C67.
 #[test]
 fn managers_recover_after_missed_rotation_and_a_year_offline() {
-    let Some(nodes) = timed::<3>() else { return };
+    let Some(nodes) = nodes_with_clocks::<3>() else { return };
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
     let away = (leader(&nodes.each_ref()) + 1) % 3;
     let [one, other] = [1, 2].map(|step| &nodes[(away + step) % 3]);
     daemons[away].take().expect("the daemon is running").kill();
-    let first = one.coffer(&["swarm", "ca"]).said();
+    let first = one.coffer(&["swarm", "ca"]).assert_ok();
     // A rotation does not wait for a node that has been down this long.
     for node in &nodes {
         faketime::step(node, DAY);
     }
     wait_until("the root CA is rotated", || {
         let run = one.coffer(&["swarm", "ca", "--rotate"]);
-        run.code == Some(0) && one.coffer(&["swarm", "ca"]).said() != first
+        run.code == Some(0) && one.coffer(&["swarm", "ca"]).assert_ok() != first
     });
     daemons[away] = Some(nodes[away].start());
     wait_until("the manager recovers automatically", || writes(&nodes[away], "back"));
     let own = id(&nodes[away]);
-    one.coffer(&["node", "demote", &own]).said();
-    wait_until("the node is a worker", || works(&nodes[away]));
+    one.coffer(&["node", "demote", &own]).assert_ok();
+    wait_until("the node is a worker", || is_connected(&nodes[away]));
     wait_until("the node is ready", || listed(other, &own) == "Ready");
     assert_eq!(id(&nodes[away]), own);
-    daemons.into_iter().flatten().for_each(Daemon::end);
+    daemons.into_iter().flatten().for_each(Daemon::stop);
     nodes.iter().for_each(|node| faketime::step(node, 400 * DAY));
     let started = nodes.each_ref().map(|node| Daemon::spawn(node, node.cofferd()));
-    let _daemons = started.map(coffer_tests::daemon::Started::ready);
+    let _daemons = started.map(coffer_tests::daemon::StartingDaemon::ready);
     wait_until("the managers find each other", || writes(one, "later") && voters(other) == 2);
-    wait_until("the worker finds the managers", || works(&nodes[away]));
-    wait_until("the worker has a certificate again", || end(&nodes[away]) > 0);
+    wait_until("the worker finds the managers", || is_connected(&nodes[away]));
+    wait_until("the worker has a certificate again", || certificate_expiry(&nodes[away]) > 0);
 }
 
 /// The worker first returns with an expired certificate after a root rotation, and then without its
@@ -71,31 +71,34 @@ fn managers_recover_after_missed_rotation_and_a_year_offline() {
 // Case C54.
 #[test]
 fn worker_reenrolls_with_its_key_or_a_token() {
-    let Some(nodes) = timed::<2>() else { return };
+    let Some(nodes) = nodes_with_clocks::<2>() else { return };
     let [first, worker] = &nodes;
     let (manager, daemon) = (first.start_cluster(), worker.start());
-    join(worker, first, &token(first, "worker")).said();
-    wait_until("the worker has a session", || works(worker));
-    let (own, before) = (id(worker), end(first));
+    join(worker, first, &token(first, "worker")).assert_ok();
+    wait_until("the worker has a session", || is_connected(worker));
+    let (own, before) = (id(worker), certificate_expiry(first));
     daemon.kill();
     wait_until("the worker is down", || listed(first, &own) == "Down");
-    manager.end();
+    manager.stop();
     faketime::step(first, 75 * DAY);
     let _manager = first.start();
-    wait_until("the manager renews its certificate", || end(first) > before + 10 * DAY);
+    wait_until("the manager renews its certificate", || {
+        certificate_expiry(first) > before + 10 * DAY
+    });
     let rotated = first.coffer(&["swarm", "ca", "--rotate"]);
     assert_eq!(rotated.code, Some(0), "{rotated:?}");
     faketime::step(worker, 95 * DAY);
     faketime::step(first, 95 * DAY);
     let daemon = worker.start();
-    wait_until("the worker recovers automatically", || works(worker));
+    wait_until("the worker recovers automatically", || is_connected(worker));
     assert!(daemon.log().contains("this worker has a new certificate"), "{}", daemon.log());
-    daemon.end();
-    std::fs::remove_dir_all(worker.state_dir().join("cluster")).expect("the cluster directory exists");
+    daemon.stop();
+    std::fs::remove_dir_all(worker.state_dir().join("cluster"))
+        .expect("the cluster directory exists");
     let again = first.coffer(&["node", "reenroll", "-q", &own]).word();
     let _daemon = worker.start();
     wait_until("the node joins", || join(worker, first, &again).code == Some(0));
-    wait_until("the worker has a session", || works(worker));
+    wait_until("the worker has a session", || is_connected(worker));
     assert_eq!(id(worker), own, "the node ID should be unchanged");
     let other = join(worker, first, &again);
     assert_ne!(other.code, Some(0), "{other:?}");

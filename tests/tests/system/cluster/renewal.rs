@@ -7,14 +7,14 @@ use coffer_tests::{Daemon, Node, faketime, wait_until};
 const DAY: i64 = 86_400;
 
 /// Returns the expiry of a manager's certificate, in Unix seconds.
-fn end(node: &Node) -> Option<i64> {
+fn certificate_expiry(node: &Node) -> Option<i64> {
     status(node)?["CertificateEnd"].as_i64()
 }
 
 /// Returns the date on a manager's clock, taken from a fresh audit record.
 fn day(node: &Node) -> String {
-    node.coffer(&["config", "ls", "--stale"]).said();
-    let newest = node.coffer(&["audit", "tail", "-n", "1", "--format", "{{.Time}}"]).said();
+    node.coffer(&["config", "ls", "--stale"]).assert_ok();
+    let newest = node.coffer(&["audit", "tail", "-n", "1", "--format", "{{.Time}}"]).assert_ok();
     newest.chars().take_while(|letter| *letter != 'T').collect()
 }
 
@@ -33,14 +33,19 @@ fn managers_renew_certificates_before_they_expire() {
         node.with_environment(environment)
     });
     let daemons = form(&nodes);
-    let first = nodes.each_ref().map(|node| end(node).expect("the manager has a certificate"));
-    daemons.into_iter().for_each(Daemon::end);
+    let first = nodes
+        .each_ref()
+        .map(|node| certificate_expiry(node).expect("the manager has a certificate"));
+    daemons.into_iter().for_each(Daemon::stop);
     // After four fifths of 90 days, every certificate is due for renewal.
     nodes.iter().for_each(|node| faketime::step(node, 75 * DAY));
     let started = nodes.each_ref().map(|node| Daemon::spawn(node, node.cofferd()));
-    let daemons = started.map(coffer_tests::daemon::Started::ready);
+    let daemons = started.map(coffer_tests::daemon::StartingDaemon::ready);
     for (node, first) in nodes.iter().zip(first) {
-        wait_until("the certificate is renewed", || end(node).is_some_and(|end| end > first + 70 * DAY));
+        wait_until("the certificate is renewed", || {
+            certificate_expiry(node)
+                .is_some_and(|certificate_expiry| certificate_expiry > first + 70 * DAY)
+        });
     }
     // Move past the expiry of the original certificates, and of all connections made with them.
     let before = nodes.each_ref().map(day);
@@ -52,12 +57,13 @@ fn managers_renew_certificates_before_they_expire() {
         wait_until("a write succeeds", || writes(node, &format!("later{at}")));
         wait_until("a read succeeds", || node.coffer(&["secret", "ls"]).code == Some(0));
     }
-    daemons.into_iter().for_each(Daemon::end);
+    daemons.into_iter().for_each(Daemon::stop);
     let started = nodes.each_ref().map(|node| Daemon::spawn(node, node.cofferd()));
-    let _daemons = started.map(coffer_tests::daemon::Started::ready);
+    let _daemons = started.map(coffer_tests::daemon::StartingDaemon::ready);
     wait_until("the managers reconnect", || writes(&nodes[0], "again"));
     for node in &nodes {
-        let log = std::fs::read_to_string(node.scratch().path("cofferd.err")).expect("the log exists");
+        let log =
+            std::fs::read_to_string(node.scratch().path("cofferd.err")).expect("the log exists");
         assert!(log.contains("this manager has a new certificate"), "{log}");
     }
 }
@@ -73,17 +79,19 @@ fn failed_certificate_write_is_retried_without_lockout() {
         let environment = faketime::environment(&node).expect("libfaketime is installed");
         node.with_environment(environment)
     });
-    form(&nodes).into_iter().for_each(Daemon::end);
+    form(&nodes).into_iter().for_each(Daemon::stop);
     nodes.iter().for_each(|node| faketime::step(node, 75 * DAY));
     let in_the_way = nodes[1].state_dir().join("cluster/identity.new");
     std::fs::create_dir(&in_the_way).expect("the directory can be created");
     let started = nodes.each_ref().map(|node| Daemon::spawn(node, node.cofferd()));
-    let daemons = started.map(coffer_tests::daemon::Started::ready);
+    let daemons = started.map(coffer_tests::daemon::StartingDaemon::ready);
     let failed = || daemons[1].log().matches("certificate could not be renewed").count();
     wait_until("the renewal has failed three times", || failed() >= 3);
     assert!(writes(&nodes[1], "meanwhile"), "{}", daemons[1].log());
     std::fs::remove_dir(&in_the_way).expect("the directory is empty");
-    wait_until("the certificate is renewed", || daemons[1].log().contains("this manager has a new certificate"));
+    wait_until("the certificate is renewed", || {
+        daemons[1].log().contains("this manager has a new certificate")
+    });
     assert!(writes(&nodes[1], "afterwards"), "{}", daemons[1].log());
 }
 
@@ -92,27 +100,27 @@ fn node_renew_rotates_one_certificate_on_demand() {
     let Some(nodes) = nodes::<3>() else { return };
     let mut daemons = form(&nodes[..2]);
     let _worker = nodes[2].start();
-    join(&nodes[2], &nodes[0], &token(&nodes[0], "worker")).said();
+    join(&nodes[2], &nodes[0], &token(&nodes[0], "worker")).assert_ok();
     let (ids, by) = (nodes.each_ref().map(id), &nodes[1]);
-    let issued = || by.coffer(&["swarm", "ca", "log", "--format", "{{.Kind}}"]).said();
+    let issued = || by.coffer(&["swarm", "ca", "log", "--format", "{{.Kind}}"]).assert_ok();
     let identity = |node: &Node| std::fs::read(node.state_dir().join("cluster/identity")).unwrap();
     for (node, id) in nodes.iter().zip(&ids) {
         let (count, file) = (issued().lines().count(), identity(node));
-        let said = by.coffer(&["node", "renew", id]).said();
+        let said = by.coffer(&["node", "renew", id]).assert_ok();
         assert!(said.ends_with(&format!("Node {id} has a new certificate.\n")), "{said}");
         assert!(issued().lines().count() > count);
         wait_until("the node has stored its new key", || identity(node) != file);
     }
-    let audit = by.coffer(&["audit", "tail", "-n", "1000"]).said();
+    let audit = by.coffer(&["audit", "tail", "-n", "1000"]).assert_ok();
     assert!(audit.contains("Renew"), "{audit}");
     assert!(writes(by, "after"));
 
     // With a third manager, one can be down.
-    by.coffer(&["node", "promote", &ids[2]]).said();
+    by.coffer(&["node", "promote", &ids[2]]).assert_ok();
     wait_until("three managers vote", || coffer_tests::cluster::voters(by) == 3);
-    daemons.remove(0).end();
+    daemons.remove(0).stop();
     wait_until("the manager is down", || listed(by, &ids[0]).starts_with("Down"));
-    by.coffer(&["node", "renew", "-d", &ids[0]]).said();
+    by.coffer(&["node", "renew", "-d", &ids[0]]).assert_ok();
     let down = by.coffer(&["node", "renew", &ids[0]]);
     assert!(down.code == Some(1) && down.stderr.contains("when it returns"), "{down:?}");
     let _again = nodes[0].start();

@@ -59,7 +59,7 @@ impl<'a> Pair<'a> {
         let proxies = Proxies::start(&nodes.each_ref().map(route));
         let mut pair = Self { nodes, daemons: Vec::new(), proxies };
         pair.restart();
-        nodes[0].coffer(&["swarm", "init"]).said();
+        nodes[0].coffer(&["swarm", "init"]).assert_ok();
         join(&nodes[1], &nodes[0], &token(&nodes[0], "manager")).succeeded();
         wait_until("both managers are voters", || nodes.iter().all(|node| voters(node) == 2));
         wait_until("both are ready", || {
@@ -73,7 +73,7 @@ impl<'a> Pair<'a> {
         self.daemons.drain(..).for_each(Daemon::kill);
         for (at, node) in self.nodes.iter().enumerate() {
             let started = Daemon::spawn(node, node.cofferd());
-            self.proxies.runs(at, Some(started.pid()));
+            self.proxies.set_pid(at, Some(started.pid()));
             self.daemons.push(started.ready());
         }
     }
@@ -224,7 +224,7 @@ fn a_worker_with_a_new_address_can_be_promoted() {
     let Some([manager, worker]) = nodes::<2>() else { return };
     let (_manager, daemon) = (manager.start_cluster(), worker.start());
     let worker_id = add_worker(&worker, &manager);
-    daemon.end();
+    daemon.stop();
     let _daemon = Daemon::start(&worker, worker.cofferd_moved_to(&own_address()));
     manager.coffer(&["node", "promote", &worker_id]).succeeded();
     wait_until("both managers are voters", || voters(&worker) == 2);
@@ -237,10 +237,10 @@ fn offline_worker_recognizes_a_demoted_and_repromoted_manager() {
     let _managers = [first.start_cluster(), second.start()];
     let daemon = worker.start();
     add_worker(&worker, &first);
-    daemon.end();
-    join(&second, &first, &token(&first, "manager")).said();
+    daemon.stop();
+    join(&second, &first, &token(&first, "manager")).assert_ok();
     for change in ["demote", "promote"] {
-        second.coffer(&["node", change, &id(&first)]).said();
+        second.coffer(&["node", change, &id(&first)]).assert_ok();
     }
     let _worker = worker.start();
     wait_until("the worker has a session", || has_session(&worker));

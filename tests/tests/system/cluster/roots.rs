@@ -4,11 +4,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use coffer_tests::cluster::{add_worker, form, leader, nodes, token};
-use coffer_tests::wait::Over;
+use coffer_tests::wait::StopOnDrop;
 use coffer_tests::{Daemon, Node, Run, wait_until};
 
 fn root(node: &Node) -> String {
-    node.coffer(&["swarm", "ca"]).said()
+    node.coffer(&["swarm", "ca"]).assert_ok()
 }
 
 /// Returns whether a node reports a rotation in progress.
@@ -54,7 +54,7 @@ fn while_working(nodes: &[&Node], action: impl FnOnce()) -> (Vec<Run>, usize) {
     let is_over = AtomicBool::new(false);
     thread::scope(|scope| {
         let working = scope.spawn(|| work(nodes, &is_over));
-        let over = Over(&is_over);
+        let over = StopOnDrop(&is_over);
         action();
         drop(over);
         working.join().expect("the load thread does not panic")
@@ -100,7 +100,7 @@ fn root_rotation_can_be_aborted_and_retried() {
     let (first, before) = (root(&nodes[0]), token(&nodes[0], "worker"));
     let nothing = nodes[0].coffer(&["swarm", "ca", "--abort"]);
     assert!(nothing.stderr.contains("no root CA rotation is in progress"), "{nothing:?}");
-    nodes[0].coffer(&["swarm", "ca", "--rotate", "-d"]).said();
+    nodes[0].coffer(&["swarm", "ca", "--rotate", "-d"]).assert_ok();
     let second = nodes[1].coffer(&["swarm", "ca", "--rotate", "-d"]);
     assert!(second.stderr.contains("a root CA rotation is in progress"), "{second:?}");
     let aborted = nodes[1].coffer(&["swarm", "ca", "--abort"]);
@@ -110,9 +110,9 @@ fn root_rotation_can_be_aborted_and_retried() {
     assert_ne!(rotate(&nodes[2]), first);
     assert_ne!(root(&nodes[2]), first);
     // The state on disk is enough for the managers to reconnect.
-    daemons.into_iter().for_each(Daemon::end);
+    daemons.into_iter().for_each(Daemon::stop);
     let started = nodes.each_ref().map(|node| Daemon::spawn(node, node.cofferd()));
-    let _daemons = started.map(coffer_tests::daemon::Started::ready);
+    let _daemons = started.map(coffer_tests::daemon::StartingDaemon::ready);
     wait_until("the managers reconnect", || {
         nodes[1].coffer_reading(&["secret", "create", "again", "-"], b"value").code == Some(0)
     });
@@ -125,7 +125,7 @@ fn root_rotation_survives_killed_leaders() {
     let Some(nodes) = nodes::<3>() else { return };
     let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();
     let first = root(&nodes[0]);
-    nodes[0].coffer(&["swarm", "ca", "--rotate", "-d"]).said();
+    nodes[0].coffer(&["swarm", "ca", "--rotate", "-d"]).assert_ok();
     for _ in 0..4 {
         let lead = leader(&nodes.each_ref());
         daemons[lead].take().expect("the daemon is running").kill();

@@ -4,7 +4,7 @@ use std::fs;
 use std::time::Duration;
 
 use coffer_tests::hosts::Hosts;
-use coffer_tests::reader::{self, heard};
+use coffer_tests::reader::{self, parse_reader_output};
 use coffer_tests::{Node, cluster, wait_until};
 
 /// How long after a rotation's response an open may still return the old value. A release build
@@ -16,7 +16,7 @@ fn rotate(by: &Node, value: &str) -> f64 {
     let file = by.scratch().path(value);
     fs::write(&file, value).unwrap();
     let file = file.display();
-    by.coffer(&["secret", "rotate", &format!("a={file}"), &format!("b={file}")]).said();
+    by.coffer(&["secret", "rotate", &format!("a={file}"), &format!("b={file}")]).assert_ok();
     Duration::from_nanos(coffer_os::clock::now().nanos()).as_secs_f64()
 }
 
@@ -44,7 +44,7 @@ fn rotation_reaches_three_hosts_atomically_and_promptly() {
             .collect::<String>()
     };
     let reached = |value: &str| {
-        let (seen, _) = heard(&said());
+        let (seen, _) = parse_reader_output(&said());
         seen.iter().filter(|seen| seen.value == value).count()
     };
     wait_until("all three tasks read the first value", || reached("v0") == 3);
@@ -54,14 +54,17 @@ fn rotation_reaches_three_hosts_atomically_and_promptly() {
         answered.push(rotate(&nodes[round % 3], &value));
         wait_until("all three tasks read the new value", || reached(&value) == 3);
     }
-    let (seen, faults) = heard(&said());
+    let (seen, faults) = parse_reader_output(&said());
     assert_eq!(faults, Vec::<String>::new());
     for seen in &seen {
         let round: usize = seen.value.trim_start_matches('v').parse().unwrap();
         let late = seen.last_before - answered[round];
-        assert!(round == 0 || late < LATE.as_secs_f64(), "stale read {late} s after the response: {seen:?}");
+        assert!(
+            round == 0 || late < LATE.as_secs_f64(),
+            "stale read {late} s after the response: {seen:?}"
+        );
     }
-    first.coffer(&["secret", "rollback", "a", "b"]).said();
+    first.coffer(&["secret", "rollback", "a", "b"]).assert_ok();
     wait_until("all three tasks read the previous value", || reached("v7") == 6);
-    daemons.into_iter().rev().for_each(coffer_tests::Daemon::end);
+    daemons.into_iter().rev().for_each(coffer_tests::Daemon::stop);
 }

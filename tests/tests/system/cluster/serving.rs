@@ -7,7 +7,7 @@ use coffer_tests::cluster::{form, nodes};
 fn any_manager_accepts_writes_and_serves_fresh_reads() {
     let Some(nodes) = nodes::<3>() else { return };
     let _daemons = form(&nodes);
-    let names = |node: &Node| node.coffer(&["secret", "ls", "--format", "{{.Name}}"]).said();
+    let names = |node: &Node| node.coffer(&["secret", "ls", "--format", "{{.Name}}"]).assert_ok();
     let mut expected = String::new();
     for round in 0..10 {
         let (writer, reader) = (&nodes[round % 3], &nodes[(round + 1) % 3]);
@@ -19,19 +19,25 @@ fn any_manager_accepts_writes_and_serves_fresh_reads() {
     for round in 0..6 {
         let (writer, reader) = (&nodes[(round + 2) % 3], &nodes[round % 3]);
         let value = format!("next-{round}");
-        writer.coffer_reading(&["secret", "rotate", "s0", "-"], value.as_bytes()).said();
+        writer.coffer_reading(&["secret", "rotate", "s0", "-"], value.as_bytes()).assert_ok();
         let versions = reader.coffer(&["secret", "versions", "s0", "--format", "{{.Version}}"]);
         let newest = (round + 2).to_string();
-        assert!(versions.said().lines().any(|line| line.contains(&newest)), "{newest}");
+        assert!(versions.assert_ok().lines().any(|line| line.contains(&newest)), "{newest}");
     }
-    nodes[1].coffer(&["secret", "create", "s1", "/dev/null"]).code.expect("the command exits normally");
+    nodes[1]
+        .coffer(&["secret", "create", "s1", "/dev/null"])
+        .code
+        .expect("the command exits normally");
     let taken = nodes[1].coffer_reading(&["secret", "create", "s1", "-"], b"value");
-    assert!(taken.stderr.contains("already exists"), "a follower should forward the error: {taken:?}");
+    assert!(
+        taken.stderr.contains("already exists"),
+        "a follower should forward the error: {taken:?}"
+    );
     let removed = nodes[2].coffer(&["secret", "rm", "s1"]).word();
     assert_eq!(removed, "s1");
     assert!(!names(&nodes[0]).contains("s1\n"));
     // Inspecting a config shows that one manager can open a value sealed by another.
-    nodes[1].coffer_reading(&["config", "create", "c", "-"], b"shown").said();
+    nodes[1].coffer_reading(&["config", "create", "c", "-"], b"shown").assert_ok();
     let data = nodes[2].coffer(&["config", "inspect", "--format", "{{.Spec.Data}}", "c"]).word();
     assert_eq!(data, "c2hvd24=");
 }

@@ -20,7 +20,7 @@ fn daemons_in_tests_have_several_worker_threads() {
             threads.filter_map(|one| fs::read_to_string(one.ok()?.path().join("comm")).ok());
         names.filter(|name| name.starts_with("tokio-")).count() >= wanted
     });
-    daemon.end();
+    daemon.stop();
 }
 
 /// An anonymous connection runs on the low-priority runtime, but uses a timer from the main one.
@@ -30,7 +30,7 @@ fn sigterm_with_open_anonymous_connections_does_not_panic() {
     let daemon = node.start_cluster();
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     let connect = async |number| {
-        let mut connection = Stranger::new(number).shake(port(&node)).await.unwrap();
+        let mut connection = Stranger::new(number).handshake(port(&node)).await.unwrap();
         connection.write_all(PREFACE).await.unwrap();
         connection.flush().await.unwrap();
         // The server's first frame shows that it serves the connection.
@@ -38,7 +38,7 @@ fn sigterm_with_open_anonymous_connections_does_not_panic() {
         connection
     };
     let _open: Vec<_> = (1..=8).map(|number| runtime.block_on(connect(number))).collect();
-    daemon.end();
+    daemon.stop();
 }
 
 #[test]
@@ -47,6 +47,6 @@ fn a_panic_in_the_daemons_log_fails_the_test() {
     let daemon = node.start();
     let log = node.scratch().path("cofferd.err");
     fs::write(log, "thread 'cofferd-nodes' panicked at src/lib.rs:1:1:\n").unwrap();
-    let failure = catch_unwind(AssertUnwindSafe(|| daemon.end())).unwrap_err();
+    let failure = catch_unwind(AssertUnwindSafe(|| daemon.stop())).unwrap_err();
     assert!(failure.downcast_ref::<String>().unwrap().starts_with("cofferd panicked"));
 }

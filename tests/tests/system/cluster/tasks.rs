@@ -9,7 +9,7 @@ use serde_json::Value;
 /// A script that prints the secret whenever it changes.
 const READER: &str = "while :; do now=$(cat /run/secrets/pw); [ \"$now\" = \"$old\" ] || echo \"reads $now\"; old=$now; sleep 0.02; done";
 
-fn work(worker: &Node, first: &Node) -> String {
+fn join_as_worker(worker: &Node, first: &Node) -> String {
     join(worker, first, &token(first, "worker")).word();
     let own = id(worker);
     wait_listed(first, &own, "Ready");
@@ -26,35 +26,39 @@ fn worker_task_reads_its_secret_and_follows_rotations() {
     let Some(nodes) = nodes::<2>() else { return };
     let [first, worker] = &nodes;
     let (manager, daemon) = (first.start_cluster(), worker.start());
-    work(worker, first);
+    join_as_worker(worker, first);
     first.secret("pw", b"one");
     let create = ["service", "create", "--name", "web", "--constraint", "node.role==worker"];
     let marker = format!("reader-of-{}", worker.scratch().name());
     let marked = format!("{READER} # {marker}");
     let command = ["--secret", "pw", "--", "sh", "-c", &marked];
-    first.coffer(&[&create[..], &command].concat()).said();
+    first.coffer(&[&create[..], &command].concat()).assert_ok();
     first.logs_with("web", "reads one");
-    first.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").said();
+    first.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").assert_ok();
     first.logs_with("web", "reads two");
-    first.coffer(&["secret", "rollback", "pw"]).said();
+    first.coffer(&["secret", "rollback", "pw"]).assert_ok();
     wait_until("the task reads the first value again", || lines(first, "reads one") == 2);
     let runs = || first_with_argument(&marker);
     let before = runs();
     // The task is unaffected while the manager is down.
-    manager.end();
+    manager.stop();
     assert_eq!(runs(), before);
     let _manager = first.start();
     wait_until("a leader is elected", || leader_of(&[first]).is_some());
-    first.coffer_reading(&["secret", "rotate", "pw", "-"], b"three").said();
+    first.coffer_reading(&["secret", "rotate", "pw", "-"], b"three").assert_ok();
     first.logs_with("web", "reads three");
-    assert_eq!((lines(first, "reads"), lines(first, "reads one")), (4, 2), "the task should not have restarted");
+    assert_eq!(
+        (lines(first, "reads"), lines(first, "reads one")),
+        (4, 2),
+        "the task should not have restarted"
+    );
     wait_until("the service is listed as holding the version", || {
-        let versions = first.coffer(&["secret", "versions", "pw"]).said();
+        let versions = first.coffer(&["secret", "versions", "pw"]).assert_ok();
         versions.lines().any(|line| line.contains("web") && line.contains('3'))
     });
-    first.coffer(&["service", "rm", "web"]).said();
+    first.coffer(&["service", "rm", "web"]).assert_ok();
     wait_until("the task has exited", || runs().is_none());
-    daemon.end();
+    daemon.stop();
     worker.assert_nothing_runs();
 }
 
@@ -62,33 +66,33 @@ fn worker_task_reads_its_secret_and_follows_rotations() {
 fn assert_task_survives(change: &str, joins_as: &str, listed: &str) {
     let Some([first, second]) = nodes::<2>() else { return };
     let (_manager, daemon) = (first.start_cluster(), second.start());
-    join(&second, &first, &token(&first, joins_as)).said();
+    join(&second, &first, &token(&first, joins_as)).assert_ok();
     let own = id(&second);
     first.secret("pw", b"one");
     let marker = format!("reader-of-{}", second.scratch().name());
     let (there, script) = (format!("node.id=={own}"), format!("{READER} # {marker}"));
     let create = ["service", "create", "--name", "web", "--constraint", &there, "--secret", "pw"];
-    first.coffer(&[&create[..], &["--", "sh", "-c", &script]].concat()).said();
+    first.coffer(&[&create[..], &["--", "sh", "-c", &script]].concat()).assert_ok();
     first.logs_with("web", "reads one");
-    let tasks = || first.coffer(&["service", "ps", "-q", "web"]).said();
+    let tasks = || first.coffer(&["service", "ps", "-q", "web"]).assert_ok();
     let before = tasks();
 
-    first.coffer(&["node", change, &own]).said();
+    first.coffer(&["node", change, &own]).assert_ok();
     wait_until("the node has its new role", || {
         let is_worker = |status: Value| status["SessionThrough"].is_string();
         status(&second).is_some_and(|status| is_worker(status) == (change == "demote"))
     });
     wait_listed(&first, &own, listed);
-    first.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").said();
+    first.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").assert_ok();
     let (output, _) = first.logs_with("web", "reads two");
     assert_eq!(output.matches("reads one").count(), 1, "the task's log should be kept: {output}");
     wait_until("the task reports the new version", || {
         let versions = ["secret", "versions", "--format", "{{.Version}} {{.HeldBy}}", "pw"];
-        first.coffer(&versions).said().lines().any(|line| line == "2 web")
+        first.coffer(&versions).assert_ok().lines().any(|line| line == "2 web")
     });
     assert_eq!(tasks(), before);
     assert!(!daemon.log().contains("still reading from this manager"), "{}", daemon.log());
-    daemon.end();
+    daemon.stop();
     assert_eq!(first_with_argument(&marker), None);
 }
 
@@ -107,10 +111,10 @@ fn any_manager_serves_logs_from_all_nodes() {
     let Some(nodes) = nodes::<4>() else { return };
     let mut daemons: Vec<_> = form(&nodes[..3]).into_iter().map(Some).collect();
     let worker = nodes[3].start();
-    work(&nodes[3], &nodes[1]);
+    join_as_worker(&nodes[3], &nodes[1]);
     let create = ["service", "create", "--name", "web", "--mode", "global"];
     let command = ["--", "sh", "-c", "echo from $$; exec sleep 1000"];
-    nodes[0].coffer(&[&create[..], &command].concat()).said();
+    nodes[0].coffer(&[&create[..], &command].concat()).assert_ok();
     for node in &nodes[..3] {
         wait_until("logs from all four tasks arrive", || lines(node, "from ") == 4);
     }
@@ -127,17 +131,17 @@ fn template_is_rendered_on_the_tasks_node() {
     let Some(nodes) = nodes::<2>() else { return };
     let [first, worker] = &nodes;
     let (manager, daemon) = (first.start_cluster(), worker.start());
-    let own = work(worker, first);
+    let own = join_as_worker(worker, first);
     first.secret("pw", b"one");
     let create = ["config", "create", "--template-driver", "golang", "app", "-"];
-    first.coffer_reading(&create, b"{{secret \"pw\"}} at {{.Node.ID}}").said();
+    first.coffer_reading(&create, b"{{secret \"pw\"}} at {{.Node.ID}}").assert_ok();
     let create = ["service", "create", "--name", "web", "--constraint", "node.role==worker"];
     let show = "while :; do cat /run/configs/app; echo; sleep 0.1; done";
     let command = ["--secret", "pw", "--config", "app", "--", "sh", "-c", show];
-    first.coffer(&[&create[..], &command].concat()).said();
+    first.coffer(&[&create[..], &command].concat()).assert_ok();
     first.logs_with("web", &format!("one at {own}"));
-    first.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").said();
+    first.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").assert_ok();
     first.logs_with("web", &format!("two at {own}"));
-    first.coffer(&["service", "rm", "web"]).said();
+    first.coffer(&["service", "rm", "web"]).assert_ok();
     drop((manager, daemon));
 }

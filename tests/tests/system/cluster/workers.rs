@@ -8,14 +8,14 @@ use coffer_tests::{Daemon, Node, wait_until};
 const NO_MANAGER: &str = "This node is not a swarm manager. Worker nodes can't be used";
 
 /// Returns the manager that carries a worker's session, or an empty string if there is no session.
-fn through(worker: &Node) -> String {
+fn session_manager(worker: &Node) -> String {
     status(worker).map_or_else(String::new, |status| text(&status, "SessionThrough"))
 }
 
-fn work(worker: &Node, first: &Node) -> String {
+fn join_as_worker(worker: &Node, first: &Node) -> String {
     let said = join(worker, first, &token(first, "worker")).word();
     assert_eq!(said, "This node joined a swarm as a worker.");
-    wait_until("the worker has a session", || !through(worker).is_empty());
+    wait_until("the worker has a session", || !session_manager(worker).is_empty());
     let own = id(worker);
     wait_listed(first, &own, "Ready");
     own
@@ -26,7 +26,7 @@ fn worker_joins_restarts_and_leaves() {
     let Some(nodes) = nodes::<2>() else { return };
     let [first, worker] = &nodes;
     let (_manager, daemon) = (first.start_cluster(), worker.start());
-    let own = work(worker, first);
+    let own = join_as_worker(worker, first);
     for args in [&["node", "ls"][..], &["secret", "ls"], &["swarm", "join-token", "worker"]] {
         let run = worker.coffer(args);
         assert!(run.stderr.contains(NO_MANAGER), "{run:?}");
@@ -34,19 +34,19 @@ fn worker_joins_restarts_and_leaves() {
     assert_eq!(worker.coffer(&["status"]).code, Some(0));
     let already = worker.coffer(&["swarm", "init"]);
     assert!(already.stderr.contains("already part of a swarm"), "{already:?}");
-    let record = first.coffer(&["node", "inspect", &own]).said();
+    let record = first.coffer(&["node", "inspect", &own]).assert_ok();
     for part in ["\"OS\": \"linux\"", "\"Role\": \"worker\"", "\"IsDockerEngine\": false"] {
         assert!(record.contains(part), "{part}: {record}");
     }
-    daemon.end();
+    daemon.stop();
     let _daemon = worker.start();
-    wait_until("the worker has a session again", || !through(worker).is_empty());
+    wait_until("the worker has a session again", || !session_manager(worker).is_empty());
     assert_eq!(id(worker), own);
     assert_eq!(worker.coffer(&["swarm", "leave"]).word(), "Node left the swarm.");
     wait_listed(first, &own, "Down");
     assert_eq!(first.coffer(&["node", "rm", &own]).word(), own);
     assert!(!worker.state_dir().join("cluster").exists());
-    assert_ne!(work(worker, first), own, "the node should get a new ID");
+    assert_ne!(join_as_worker(worker, first), own, "the node should get a new ID");
 }
 
 /// Any manager forwards a worker's session to the leader. The session is reestablished when the
@@ -57,17 +57,17 @@ fn a_workers_session_outlives_the_leader() {
     let mut daemons: Vec<_> = form(&nodes[..3]).into_iter().map(Some).collect();
     let worker = &nodes[3];
     let _daemon = worker.start();
-    let own = work(worker, &nodes[1]);
+    let own = join_as_worker(worker, &nodes[1]);
     let managers = [&nodes[0], &nodes[1], &nodes[2]];
     let first = leader(&managers);
     daemons[first].take().expect("the daemon is running").kill();
     let left = [1, 2].map(|step| managers[(first + step) % 3]);
     wait_until("a new leader is elected", || leader_of(&left).is_some());
     for node in &left {
-        node.coffer(&["node", "update", "--availability", "drain", &own]).said();
-        node.coffer(&["node", "update", "--availability", "active", &own]).said();
+        node.coffer(&["node", "update", "--availability", "drain", &own]).assert_ok();
+        node.coffer(&["node", "update", "--availability", "active", &own]).assert_ok();
     }
-    wait_until("the worker has a session", || !through(worker).is_empty());
+    wait_until("the worker has a session", || !session_manager(worker).is_empty());
     assert_eq!(listed(left[0], &own), "Ready");
 }
 
@@ -76,7 +76,7 @@ fn a_worker_is_promoted_and_votes() {
     let Some(nodes) = nodes::<2>() else { return };
     let [first, worker] = &nodes;
     let (_manager, daemon) = (first.start_cluster(), worker.start());
-    let own = work(worker, first);
+    let own = join_as_worker(worker, first);
     first.secret("kept", b"value");
     let said = first.coffer(&["node", "promote", &own]).word();
     assert_eq!(said, format!("Node {own} promoted to a manager in the swarm."));
@@ -87,13 +87,13 @@ fn a_worker_is_promoted_and_votes() {
     });
     // Even the first response must be accurate, although the node has only just started to follow
     // the log.
-    assert!(!shown.contains("0 nodes") && !shown.contains("ended"), "{shown}");
+    assert!(!shown.contains("0 nodes") && !shown.contains("expired"), "{shown}");
     wait_until("both managers are voters", || voters(first) == 2);
     wait_until("the promoted node sees two voters", || voters(worker) == 2);
     assert_eq!(worker.coffer(&["secret", "ls", "--format", "{{.Name}}"]).word(), "kept");
     worker.secret("more", b"value");
     wait_listed(first, &own, "Ready Reachable");
-    daemon.end();
+    daemon.stop();
     let _daemon: Daemon = worker.start();
     wait_until("the restarted node is a voter again", || voters(worker) == 2);
 }

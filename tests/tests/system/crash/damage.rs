@@ -4,10 +4,10 @@
 use std::time::Instant;
 
 use coffer_storage::log::{LogError, Record};
-use coffer_tests::disk::chance::Chance;
+use coffer_tests::disk::random::SeededRng;
 use coffer_tests::disk::{FaultyDisk, Image};
 
-use crate::crash::model::{Known, Story, at, entry, open, open_as, vote, write};
+use crate::crash::model::{LogContents, LogHistory, at, entry, open, open_as, vote, write};
 
 const BLOCK: usize = 4096;
 /// The size of an entry that fills most of a block.
@@ -21,14 +21,14 @@ enum Verdict {
     /// Any other error, such as an unsupported version or a missing segment.
     Missing(LogError),
     Opened {
-        known: Known,
+        known: LogContents,
         is_torn: bool,
     },
 }
 
 fn verdict(image: &Image) -> Verdict {
     let disk = FaultyDisk::from(image.clone());
-    match open(&disk, &mut Chance::new(Chance::seed())) {
+    match open(&disk, &mut SeededRng::new(SeededRng::seed())) {
         Ok(log) => Verdict::Opened { known: log.known, is_torn: log.is_torn },
         Err(LogError::Damaged { file, offset }) => Verdict::Refused(file, offset),
         Err(other) => Verdict::Missing(other),
@@ -63,9 +63,9 @@ fn altered(image: &Image, file: &str, change: impl FnOnce(&mut Vec<u8>)) -> Imag
 
 /// Writes two segments. The first has a header, an opening and four batches. The second has a
 /// header, an opening, three batches and a seal.
-fn two_segments(size: usize) -> Story {
-    let mut chance = Chance::new(Chance::seed());
-    let mut story = Story::begin(&mut chance);
+fn two_segments(size: usize) -> LogHistory {
+    let mut rng = SeededRng::new(SeededRng::seed());
+    let mut story = LogHistory::begin(&mut rng);
     story.write(vec![vote(1)]);
     for index in 0..5 {
         story.write(vec![entry(index, size)]);
@@ -84,7 +84,7 @@ const END_OF_SECOND: usize = 5 * BLOCK;
 #[test]
 fn flipped_byte_is_reported_with_file_and_block() {
     let (story, started, mut tried) = (two_segments(150), Instant::now(), 0);
-    let (image, mut chance) = (story.disk.image(), Chance::new(Chance::seed()));
+    let (image, mut rng) = (story.disk.image(), SeededRng::new(SeededRng::seed()));
     for (number, end) in [(1, END_OF_FIRST), (2, END_OF_SECOND)] {
         let file = segment(number);
         let length = image.get(&file).unwrap().len();
@@ -93,7 +93,7 @@ fn flipped_byte_is_reported_with_file_and_block() {
             if offset > end + 128 && offset % 61 != 0 {
                 continue;
             }
-            let bit = 1 << chance.below(8);
+            let bit = 1 << rng.below(8);
             let flipped = altered(&image, &file, |bytes| bytes[offset] ^= bit);
             tried += 1;
             let place = format!("{file}: byte {offset} ^ {bit:#x}");
@@ -252,8 +252,8 @@ fn bad_length_in_unsealed_last_batch_drops_only_that_batch() {
 fn segment_from_another_node_is_rejected() {
     let image = two_segments(WIDE).disk.image();
     let disk = FaultyDisk::default();
-    let mut chance = Chance::new(5);
-    let log = open_as(&disk, "another", &mut chance).unwrap();
+    let mut rng = SeededRng::new(5);
+    let log = open_as(&disk, "another", &mut rng).unwrap();
     for index in 0..6 {
         write(&log.writer, vec![entry(index, 3700)]);
     }
@@ -278,8 +278,8 @@ fn segment_from_another_node_is_rejected() {
 // Case 29.
 #[test]
 fn rolled_back_segment_is_rejected_unless_newest() {
-    let mut chance = Chance::new(Chance::seed());
-    let mut story = Story::begin(&mut chance);
+    let mut rng = SeededRng::new(SeededRng::seed());
+    let mut story = LogHistory::begin(&mut rng);
     story.write(vec![vote(1), entry(0, 100)]);
     let early = story.disk.image();
     story.write(vec![entry(1, 100)]);
@@ -291,7 +291,7 @@ fn rolled_back_segment_is_rejected_unless_newest() {
         Verdict::Opened { known, .. } => assert_eq!(known, story.states[1]),
         other => panic!("{other:?}"),
     }
-    story.restart(&mut chance);
+    story.restart(&mut rng);
     let newest = story.disk.image();
     let put_back = altered(&newest, &segment(1), |bytes| {
         *bytes = early.get(&segment(1)).unwrap().to_vec();
@@ -302,8 +302,8 @@ fn rolled_back_segment_is_rejected_unless_newest() {
 // Case 30.
 #[test]
 fn missing_unpurged_segment_is_detected() {
-    let mut chance = Chance::new(Chance::seed());
-    let mut story = Story::begin(&mut chance);
+    let mut rng = SeededRng::new(SeededRng::seed());
+    let mut story = LogHistory::begin(&mut rng);
     for index in 0..20 {
         story.write(vec![entry(index, 3700)]);
     }
@@ -378,11 +378,11 @@ fn missing_newest_segment_is_reported_by_name() {
 /// detected.
 #[test]
 fn mark_detects_rollback_of_all_segments() {
-    let mut chance = Chance::new(Chance::seed());
-    let mut story = Story::begin(&mut chance);
+    let mut rng = SeededRng::new(SeededRng::seed());
+    let mut story = LogHistory::begin(&mut rng);
     story.write(vec![vote(1), entry(0, 100)]);
     let mut older = story.disk.image();
-    story.restart(&mut chance);
+    story.restart(&mut rng);
     let newer = story.disk.image();
     older.put(MARK, newer.get(MARK).unwrap().to_vec());
     match verdict(&older) {

@@ -5,12 +5,12 @@ use std::sync::mpsc::TryRecvError;
 use std::time::Instant;
 
 use coffer_storage::log::{LogError, Record};
-use coffer_tests::disk::chance::Chance;
 use coffer_tests::disk::power::Outage;
+use coffer_tests::disk::random::SeededRng;
 use coffer_tests::disk::{Call, Failure, FaultyDisk};
 use rustix::io::Errno;
 
-use crate::crash::model::{Known, at, entry, open, submit, vote, write};
+use crate::crash::model::{LogContents, at, entry, open, submit, vote, write};
 
 fn failure(call: Call, after: usize, errno: Errno) -> Failure {
     Failure { call, after, errno, for_ever: false }
@@ -18,9 +18,9 @@ fn failure(call: Call, after: usize, errno: Errno) -> Failure {
 
 #[test]
 fn failed_flush_fails_all_pending_and_later_writes() {
-    let mut chance = Chance::new(Chance::seed());
+    let mut rng = SeededRng::new(SeededRng::seed());
     let disk = FaultyDisk::default();
-    let log = open(&disk, &mut chance).unwrap();
+    let log = open(&disk, &mut rng).unwrap();
     write(&log.writer, vec![entry(0, 10)]);
     disk.hang(true);
     let first = submit(&log.writer, vec![entry(1, 10)]);
@@ -44,30 +44,30 @@ fn failed_flush_fails_all_pending_and_later_writes() {
 /// it is durable.
 #[test]
 fn recovery_persists_data_left_by_a_failed_flush() {
-    let mut chance = Chance::new(Chance::seed());
+    let mut rng = SeededRng::new(SeededRng::seed());
     let disk = FaultyDisk::default();
-    let log = open(&disk, &mut chance).unwrap();
+    let log = open(&disk, &mut rng).unwrap();
     write(&log.writer, vec![entry(0, 10)]);
     disk.fail(failure(Call::Flush, 0, Errno::IO));
     let refused = submit(&log.writer, vec![entry(1, 5000)]);
     assert!(refused.recv().expect("every submission is answered").is_err());
     drop(log);
-    let again = open(&disk, &mut chance).unwrap();
+    let again = open(&disk, &mut rng).unwrap();
     let found = again.known.clone();
     write(&again.writer, vec![vote(3)]);
     drop(again);
     let mut outage = Outage::of(&disk);
     while outage.step().is_some() {}
     let lost = FaultyDisk::from(outage.image(&[]));
-    let after = open(&lost, &mut chance).unwrap();
+    let after = open(&lost, &mut rng).unwrap();
     assert_eq!(after.known, found.after(&[vote(3)]));
 }
 
 #[test]
 fn nothing_is_acknowledged_while_a_flush_hangs() {
-    let mut chance = Chance::new(Chance::seed());
+    let mut rng = SeededRng::new(SeededRng::seed());
     let disk = FaultyDisk::default();
-    let log = open(&disk, &mut chance).unwrap();
+    let log = open(&disk, &mut rng).unwrap();
     disk.hang(true);
     let first = submit(&log.writer, vec![entry(0, 10)]);
     disk.wait_for_hanging_flush();
@@ -100,9 +100,9 @@ struct Outcome {
 }
 
 /// Runs the workload, and checks that nothing is acknowledged after the first failure.
-fn live(disk: &FaultyDisk, chance: &mut Chance, place: &str) -> Outcome {
+fn run_workload(disk: &FaultyDisk, rng: &mut SeededRng, place: &str) -> Outcome {
     let mut outcome = Outcome { acknowledged: 0, handed_over: 0 };
-    let log = match open(disk, chance) {
+    let log = match open(disk, rng) {
         Ok(log) => log,
         Err(LogError::Io { .. }) => return outcome,
         Err(other) => panic!("{place}: {other}"),
@@ -118,15 +118,18 @@ fn live(disk: &FaultyDisk, chance: &mut Chance, place: &str) -> Outcome {
         outcome.acknowledged += usize::from(answer.is_ok());
     }
     drop(log.writer);
-    let told = log.faults.try_iter().count();
-    assert!(told <= 1 && (told == 1 || !has_failed), "{place}: {told} faults were reported");
+    let reported = log.faults.try_iter().count();
+    assert!(
+        reported <= 1 && (reported == 1 || !has_failed),
+        "{place}: {reported} faults were reported"
+    );
     outcome
 }
 
 #[test]
 fn acknowledged_writes_survive_any_failing_disk_call() {
-    let (mut chance, started) = (Chance::new(Chance::seed()), Instant::now());
-    let mut states = vec![Known::default()];
+    let (mut rng, started) = (SeededRng::new(SeededRng::seed()), Instant::now());
+    let mut states = vec![LogContents::default()];
     for records in submissions() {
         states.push(states[states.len() - 1].after(&records));
     }
@@ -140,19 +143,19 @@ fn acknowledged_writes_survive_any_failing_disk_call() {
             for_ever,
         })
     });
-    let lives: usize = kinds.map(|kind| lives_with(kind, &states, &mut chance)).sum();
+    let lives: usize = kinds.map(|kind| sweep_failure(kind, &states, &mut rng)).sum();
     println!("{lives} runs with a failure in {:?}", started.elapsed());
 }
 
 /// Fails each call of one kind in turn, one per run. Returns the number of runs.
-fn lives_with(kind: Failure, states: &[Known], chance: &mut Chance) -> usize {
+fn sweep_failure(kind: Failure, states: &[LogContents], rng: &mut SeededRng) -> usize {
     for after in 0.. {
         let disk = FaultyDisk::default();
         disk.fail(Failure { after, ..kind });
         let place = format!("{kind:?} after {after}");
-        let outcome = live(&disk, chance, &place);
+        let outcome = run_workload(&disk, rng, &place);
         let allowed = outcome.acknowledged..=outcome.handed_over;
-        comes_back(&disk, &states[allowed], chance, &place);
+        assert_recovers(&disk, &states[allowed], rng, &place);
         if outcome.acknowledged + 1 == states.len() {
             return after + 1;
         }
@@ -162,13 +165,13 @@ fn lives_with(kind: Failure, states: &[Known], chance: &mut Chance) -> usize {
 
 /// Asserts that both a plain restart and a restart after power loss recover one of `states` and
 /// accept a write.
-fn comes_back(disk: &FaultyDisk, states: &[Known], chance: &mut Chance, place: &str) {
+fn assert_recovers(disk: &FaultyDisk, states: &[LogContents], rng: &mut SeededRng, place: &str) {
     let mut outage = Outage::of(disk);
     while outage.step().is_some() {}
-    let images = outage.images(chance, 1);
-    let after_outage = images[chance.below(images.len())].clone();
+    let images = outage.images(rng, 1);
+    let after_outage = images[rng.below(images.len())].clone();
     for image in [disk.image(), after_outage] {
-        let log = open(&image.into(), chance).unwrap_or_else(|error| panic!("{place}: {error}"));
+        let log = open(&image.into(), rng).unwrap_or_else(|error| panic!("{place}: {error}"));
         assert!(states.contains(&log.known), "{place}: {}", log.known.brief());
         write(&log.writer, vec![entry(log.known.next(), 9000)]);
     }
@@ -176,16 +179,16 @@ fn comes_back(disk: &FaultyDisk, states: &[Known], chance: &mut Chance, place: &
 
 #[test]
 fn random_purges_never_leave_the_log_without_a_spare_file() {
-    let mut chance = Chance::new(Chance::seed());
+    let mut rng = SeededRng::new(SeededRng::seed());
     for life in 0..20 {
         let disk = FaultyDisk::default();
-        let log = open(&disk, &mut chance).unwrap();
+        let log = open(&disk, &mut rng).unwrap();
         for index in 0..100 {
-            let answer = submit(&log.writer, vec![entry(index, chance.below(6000))]);
+            let answer = submit(&log.writer, vec![entry(index, rng.below(6000))]);
             let answer = answer.recv().expect("every submission is answered");
             assert!(answer.is_ok(), "run {life}: {}", log.faults.recv().unwrap());
-            if chance.below(6) == 0 {
-                let upto = index.saturating_sub(chance.number() % 12);
+            if rng.below(6) == 0 {
+                let upto = index.saturating_sub(rng.number() % 12);
                 write(&log.writer, vec![Record::Purge(at(upto))]);
             }
         }

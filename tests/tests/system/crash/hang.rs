@@ -11,16 +11,16 @@ use coffer_core::keys::seal::Epoch;
 use coffer_core::node::manager_list::ListedManager;
 use coffer_core::state::command::{Action, Command, KeysAction};
 use coffer_core::time::Timestamp;
-use coffer_raft::{Consensus, ProposeError, Start};
+use coffer_raft::{Consensus, ConsensusOptions, ProposeError};
 use coffer_storage::diskkey::DiskKey;
 use coffer_storage::keyring::Keyring;
 use coffer_storage::keys::Keys;
 use coffer_storage::log::LogKey;
-use coffer_storage::watch::{DiskState, Patience};
+use coffer_storage::watch::{DiskState, DiskTimeouts};
 use coffer_tests::disk::FaultyDisk;
 use coffer_tls::Dialer;
 
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 const HANGS_AFTER: Duration = Duration::from_millis(200);
 const LOST_AFTER: Duration = Duration::from_millis(600);
 
@@ -31,8 +31,8 @@ async fn manager(disk: &FaultyDisk) -> (Arc<Consensus>, Receiver<(&'static str, 
     let ring = Keyring::first(|key| key.fill(3)).unwrap();
     let other = Arc::new(FaultyDisk::default());
     let keys = Keys::new(ring, other.clone(), Arc::clone(&disk_key), Vec::new());
-    let (told, lost) = mpsc::channel();
-    let consensus = Consensus::start(Start {
+    let (sender, lost) = mpsc::channel();
+    let consensus = Consensus::start(ConsensusOptions {
         cluster: ClusterId::from_entropy([1; 17]),
         raft_id: 1,
         recovery_epoch: 1,
@@ -44,12 +44,12 @@ async fn manager(disk: &FaultyDisk) -> (Arc<Consensus>, Receiver<(&'static str, 
         snapshot_folder: other,
         audit: Audit::none(),
         fault: Box::new(|fault| panic!("{fault}")),
-        patience: Patience { hangs_after: HANGS_AFTER, lost_after: LOST_AFTER },
-        lost: Box::new(move |files, took| told.send((files, took)).unwrap_or_default()),
+        disk_timeouts: DiskTimeouts { hangs_after: HANGS_AFTER, lost_after: LOST_AFTER },
+        lost: Box::new(move |files, took| sender.send((files, took)).unwrap_or_default()),
     });
     let consensus = consensus.await.unwrap();
     let (id, addr) = (NodeId::from_entropy([2; 17]), "127.0.0.1:1".to_owned());
-    consensus.found(ListedManager { id, raft_id: 1, addr, keys: Vec::new() }).await.unwrap();
+    consensus.bootstrap(ListedManager { id, raft_id: 1, addr, keys: Vec::new() }).await.unwrap();
     consensus.lead().await.unwrap();
     (Arc::new(consensus), lost)
 }
@@ -72,17 +72,17 @@ async fn hung_flush_rejects_writes_but_allows_reads() {
         async move { manager.propose(command()).await }
     });
     let hangs = |state: &DiskState| matches!(state, DiskState::Hangs { .. });
-    tokio::time::timeout(PATIENCE, states.wait_for(hangs)).await.unwrap().unwrap();
+    tokio::time::timeout(TIMEOUT, states.wait_for(hangs)).await.unwrap().unwrap();
     assert!(matches!(manager.propose(command()).await, Err(ProposeError::DiskHangs { .. })));
     manager.read().await.unwrap();
-    let (files, took) = lost.recv_timeout(PATIENCE).unwrap();
+    let (files, took) = lost.recv_timeout(TIMEOUT).unwrap();
     assert!(files == "log" && took >= LOST_AFTER, "{files}: {took:?}");
     assert!(!under_way.is_finished(), "acknowledged while its flush hangs");
 
     disk.hang(false);
     under_way.await.unwrap().unwrap();
-    let answers = |state: &DiskState| *state == DiskState::Answers;
-    tokio::time::timeout(PATIENCE, states.wait_for(answers)).await.unwrap().unwrap();
+    let answers = |state: &DiskState| *state == DiskState::Responsive;
+    tokio::time::timeout(TIMEOUT, states.wait_for(answers)).await.unwrap().unwrap();
     manager.propose(command()).await.unwrap();
     assert!(lost.try_recv().is_err(), "the loss was reported twice");
     manager.stop().await;

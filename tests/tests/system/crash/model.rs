@@ -8,7 +8,7 @@ use coffer_storage::log::{
     self, BATCH_ALIGN, Fault, LogError, LogKey, LogWriter, Options, Position, Record, Recovered,
     Submission, Vote,
 };
-use coffer_tests::disk::chance::Chance;
+use coffer_tests::disk::random::SeededRng;
 use coffer_tests::disk::{FaultyDisk, Operation};
 
 /// Each segment fits a header, an opening, four one-block batches and a seal.
@@ -17,14 +17,14 @@ pub const OPTIONS: Options =
 
 /// The contents of a log, excluding any torn tail.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Known {
+pub struct LogContents {
     pub vote: Option<Vote>,
     pub committed: Option<Position>,
     pub purged: Option<Position>,
     pub entries: Vec<(Position, Vec<u8>)>,
 }
 
-impl From<Recovered> for Known {
+impl From<Recovered> for LogContents {
     fn from(recovered: Recovered) -> Self {
         let Recovered { vote, committed, purged, first, entries, torn: _ } = recovered;
         assert_eq!(first, entries.front().map(|(at, _)| at.index));
@@ -32,7 +32,7 @@ impl From<Recovered> for Known {
     }
 }
 
-impl Known {
+impl LogContents {
     /// Returns the contents after one more submission.
     pub fn after(&self, records: &[Record]) -> Self {
         let mut next = self.clone();
@@ -50,7 +50,9 @@ impl Known {
                     next.entries.retain(|(at, _)| at.index > upto.index);
                 }
                 Record::Committed(upto) => next.committed = Some(*upto),
-                Record::Open(_) | Record::Seal => unreachable!("only the log itself writes these records"),
+                Record::Open(_) | Record::Seal => {
+                    unreachable!("only the log itself writes these records")
+                }
             }
         }
         next
@@ -86,8 +88,8 @@ pub fn vote(term: u64) -> Record {
 /// Builds an entry whose payload is derived from its index and size.
 pub fn entry(index: u64, size: usize) -> Record {
     let seed = (index << 20) + u64::try_from(size).unwrap() + 1;
-    let mut chance = Chance::new(seed);
-    let mut payload = chance.bytes::<64>().repeat(size.div_ceil(64));
+    let mut rng = SeededRng::new(seed);
+    let mut payload = rng.bytes::<64>().repeat(size.div_ceil(64));
     payload.truncate(size);
     Record::Entry(at(index), payload)
 }
@@ -99,22 +101,22 @@ pub fn key_of(node: &str) -> LogKey {
 
 /// An open log, and the faults that it has reported.
 pub struct Log {
-    pub known: Known,
+    pub known: LogContents,
     pub is_torn: bool,
     pub writer: LogWriter,
     pub faults: Receiver<Fault>,
 }
 
 /// Opens a log, drawing salts from a separately seeded generator.
-pub fn open(disk: &FaultyDisk, chance: &mut Chance) -> Result<Log, LogError> {
-    open_as(disk, "node", chance)
+pub fn open(disk: &FaultyDisk, rng: &mut SeededRng) -> Result<Log, LogError> {
+    open_as(disk, "node", rng)
 }
 
-pub fn open_as(disk: &FaultyDisk, node: &str, chance: &mut Chance) -> Result<Log, LogError> {
-    let mut salts = Chance::new(chance.number() | 1);
-    let (told, faults) = mpsc::channel();
+pub fn open_as(disk: &FaultyDisk, node: &str, rng: &mut SeededRng) -> Result<Log, LogError> {
+    let mut salts = SeededRng::new(rng.number() | 1);
+    let (sender, faults) = mpsc::channel();
     let entropy = Box::new(move || salts.bytes());
-    let fault = Box::new(move |fault| told.send(fault).unwrap_or_default());
+    let fault = Box::new(move |fault| sender.send(fault).unwrap_or_default());
     let folder = Arc::new(disk.clone());
     let (recovered, writer) = log::open(folder, key_of(node), OPTIONS, entropy, fault)?;
     let is_torn = recovered.torn.is_some();
@@ -135,16 +137,16 @@ pub fn write(writer: &LogWriter, records: Vec<Record>) {
 }
 
 /// A log on a disk, with its expected contents after each submission.
-pub struct Story {
+pub struct LogHistory {
     pub disk: FaultyDisk,
     /// The state after `n` submissions, at index `n`.
-    pub states: Vec<Known>,
+    pub states: Vec<LogContents>,
     log: Option<Log>,
 }
 
 /// Decodes a mark in the disk recording. Mark `2n` means that submission `n` was submitted, and
 /// `2n + 1` that it was acknowledged.
-pub fn handed_over(mark: u64) -> Option<usize> {
+pub fn submitted(mark: u64) -> Option<usize> {
     mark.is_multiple_of(2).then(|| usize::try_from(mark / 2).unwrap())
 }
 
@@ -152,14 +154,14 @@ pub fn acknowledged(mark: u64) -> Option<usize> {
     (mark % 2 == 1).then(|| usize::try_from(mark / 2).unwrap())
 }
 
-impl Story {
-    pub fn begin(chance: &mut Chance) -> Self {
+impl LogHistory {
+    pub fn begin(rng: &mut SeededRng) -> Self {
         let disk = FaultyDisk::default();
-        let log = Some(open(&disk, chance).unwrap());
-        Self { disk, states: vec![Known::default()], log }
+        let log = Some(open(&disk, rng).unwrap());
+        Self { disk, states: vec![LogContents::default()], log }
     }
 
-    pub fn last(&self) -> &Known {
+    pub fn last(&self) -> &LogContents {
         self.states.last().expect("the initial state always exists")
     }
 
@@ -187,7 +189,7 @@ impl Story {
     }
 
     /// Waits until the idle log has sealed its last batch.
-    pub fn rest(&self) {
+    pub fn wait_for_seal(&self) {
         self.disk.wait_for("the seal of an idle log", |operations| {
             // A background thread zeroes and flushes spare files at the same time.
             let batch = |(at, operation): (usize, &Operation)| match operation {
@@ -206,9 +208,9 @@ impl Story {
     }
 
     /// Closes and reopens the log.
-    pub fn restart(&mut self, chance: &mut Chance) {
+    pub fn restart(&mut self, rng: &mut SeededRng) {
         drop(self.log.take());
-        let log = open(&self.disk, chance).unwrap();
+        let log = open(&self.disk, rng).unwrap();
         assert_eq!(&log.known, self.last(), "after an orderly restart");
         assert!(!log.is_torn, "a clean shutdown was reported as a torn write");
         self.log = Some(log);
@@ -220,18 +222,18 @@ impl Story {
 }
 
 /// Runs a small workload that exercises every kind of log operation.
-pub fn life(chance: &mut Chance, steps: usize) -> Story {
-    let mut story = Story::begin(chance);
+pub fn run_workload(rng: &mut SeededRng, steps: usize) -> LogHistory {
+    let mut story = LogHistory::begin(rng);
     for step in 0..steps {
         let next = story.last().next();
         let term = u64::try_from(step).unwrap();
         match step % 14 {
             0 => story.write(vec![vote(term + 1)]),
-            3 | 9 => story.rest(),
-            4 => story.write(vec![entry(next, 9_000 + chance.below(3_000))]),
+            3 | 9 => story.wait_for_seal(),
+            4 => story.write(vec![entry(next, 9_000 + rng.below(3_000))]),
             5 => {
                 let waiting: Vec<_> = (0..4)
-                    .map(|at| story.submit(vec![entry(next + at, 1 + chance.below(600))]))
+                    .map(|at| story.submit(vec![entry(next + at, 1 + rng.below(600))]))
                     .collect();
                 for answer in waiting {
                     answer.recv().expect("every submission is answered").unwrap();
@@ -239,14 +241,14 @@ pub fn life(chance: &mut Chance, steps: usize) -> Story {
             }
             6 => {
                 let keep = next.saturating_sub(2);
-                let size = 100 + chance.below(500);
+                let size = 100 + rng.below(500);
                 story.write(vec![Record::Truncate(Some(keep)), entry(keep + 1, size)]);
             }
-            10 => story.restart(chance),
+            10 => story.restart(rng),
             11 if step % 28 == 11 => {
                 // Restart twice without writing anything.
-                story.restart(chance);
-                story.restart(chance);
+                story.restart(rng);
+                story.restart(rng);
             }
             12 => story.write(vec![Record::Purge(at(next - 2))]),
             13 => {
@@ -255,7 +257,7 @@ pub fn life(chance: &mut Chance, steps: usize) -> Story {
             }
             _ => {
                 let committed = Record::Committed(at(next.saturating_sub(1)));
-                story.write(vec![entry(next, 1 + chance.below(700)), committed]);
+                story.write(vec![entry(next, 1 + rng.below(700)), committed]);
             }
         }
     }

@@ -3,11 +3,11 @@
 
 use std::collections::BTreeMap;
 
-use coffer_tests::disk::chance::Chance;
 use coffer_tests::disk::power::Outage;
+use coffer_tests::disk::random::SeededRng;
 use coffer_tests::disk::{FaultyDisk, Operation};
 
-use crate::crash::model::{entry, life, open, write};
+use crate::crash::model::{entry, open, run_workload, write};
 
 const SEGMENT_HEAD: usize = 4096;
 
@@ -54,20 +54,20 @@ impl Sealed {
 // Case 32.
 #[test]
 fn batch_nonces_are_unique_across_kills_and_disk_copies() {
-    let mut chance = Chance::new(Chance::seed());
-    let story = life(&mut chance, 45);
+    let mut rng = SeededRng::new(SeededRng::seed());
+    let story = run_workload(&mut rng, 45);
     let mut sealed = Sealed::default();
     sealed.look_at(&story.disk);
     let mut outage = Outage::of(&story.disk);
     let mut copies = 0;
     while outage.step().is_some() {
-        let images = outage.images(&mut chance, 1);
-        let image = images[chance.below(images.len())].clone();
+        let images = outage.images(&mut rng, 1);
+        let image = images[rng.below(images.len())].clone();
         // Copies of the same disk continue independently, and each is restarted once more.
         for disk in [outage.killed(), FaultyDisk::from(image.clone()), FaultyDisk::from(image)] {
             for _ in 0..2 {
-                let log = open(&disk, &mut chance).unwrap();
-                write(&log.writer, vec![entry(log.known.next(), 1 + chance.below(5000))]);
+                let log = open(&disk, &mut rng).unwrap();
+                write(&log.writer, vec![entry(log.known.next(), 1 + rng.below(5000))]);
             }
             sealed.look_at(&disk);
             copies += 1;

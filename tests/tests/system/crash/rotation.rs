@@ -11,7 +11,9 @@ use coffer_core::labels::Labels;
 use coffer_core::name::SecretName;
 use coffer_core::secret::{Class, VersionLimit};
 use coffer_manager::controllers::data_key_rotation::keep_keys;
-use coffer_manager::{Files, Founding, Limits, Manager, NewSecret, RequestContext, init_cluster};
+use coffer_manager::{
+    ClusterInitOptions, Files, Limits, Manager, NewSecret, RequestContext, init_cluster,
+};
 use coffer_os::disk_space::Space;
 use coffer_raft::View;
 use coffer_storage::diskkey::{self, DiskKey};
@@ -21,9 +23,9 @@ use coffer_storage::node::{self, Membership};
 use coffer_storage::peer::{self, PeerKeys};
 use coffer_storage::{identity, log};
 use coffer_tests::Scratch;
-use coffer_tests::disk::power::{Fate, Outage};
+use coffer_tests::disk::power::{CrashOutcome, Outage};
 use coffer_tests::disk::{FaultyDisk, Image, Operation};
-use coffer_tests::wait::PATIENCE;
+use coffer_tests::wait::WAIT_TIMEOUT;
 use tokio::task::JoinHandle;
 
 /// The value sizes, which total more than one `Reseal` command can hold.
@@ -81,7 +83,7 @@ impl Running {
                 tokio::time::sleep(Duration::from_millis(1)).await;
             }
         };
-        tokio::time::timeout(PATIENCE, done).await.expect("the rotation finishes");
+        tokio::time::timeout(WAIT_TIMEOUT, done).await.expect("the rotation finishes");
         let newest = self.manager.keys().ring().newest().epoch;
         assert_eq!(self.manager.consensus().view().state.sealed_before(newest), 0);
         self.read_all();
@@ -120,8 +122,11 @@ fn limits(scratch: &Scratch) -> Limits {
 
 /// Returns the disk image of a cluster with secrets.
 pub(crate) async fn cluster(scratch: &Scratch) -> Image {
-    let founding =
-        Founding { hostname: "here".into(), addr: "127.0.0.1:1".into(), ..Founding::default() };
+    let founding = ClusterInitOptions {
+        hostname: "here".into(),
+        addr: "127.0.0.1:1".into(),
+        ..ClusterInitOptions::default()
+    };
     let manager = init_cluster(scratch.folder(), founding, limits(scratch)).await.unwrap();
     let draft = |at| NewSecret {
         name: SecretName::parse(&format!("s{at}")).unwrap(),
@@ -183,7 +188,7 @@ async fn key_rotation_survives_a_crash_at_any_flush() {
             continue;
         }
         // Try both a kill and a power loss that drops all unflushed data.
-        let lost = outage.image(&vec![Fate::Lost; outage.pending().len()]);
+        let lost = outage.image(&vec![CrashOutcome::Lost; outage.pending().len()]);
         for (again, was_rotated) in
             [outage.killed(), FaultyDisk::from(lost)].iter().zip(&mut rotated)
         {

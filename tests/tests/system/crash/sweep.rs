@@ -5,19 +5,19 @@ use std::ops::RangeInclusive;
 use std::time::Instant;
 
 use coffer_storage::log::Record;
-use coffer_tests::disk::chance::Chance;
 use coffer_tests::disk::power::Outage;
+use coffer_tests::disk::random::SeededRng;
 use coffer_tests::disk::{FaultyDisk, Operation};
 
 use crate::crash::model::{
-    Known, Log, Story, acknowledged, at, entry, handed_over, life, open, write,
+    Log, LogContents, LogHistory, acknowledged, at, entry, open, run_workload, submitted, write,
 };
 
 /// The default workload length, which includes each kind of step twice.
 const STEPS: usize = 28;
 const STEPS_VARIABLE: &str = "COFFER_CRASH_STEPS";
 /// The number of failures to print in full.
-const TOLD: usize = 5;
+const FAILURES_SHOWN: usize = 5;
 
 fn steps() -> usize {
     std::env::var(STEPS_VARIABLE).map_or(STEPS, |steps| steps.parse().expect("a number of steps"))
@@ -33,10 +33,10 @@ struct Sweep {
 }
 
 impl Sweep {
-    fn start(name: &'static str) -> (Self, Chance) {
-        let seed = Chance::seed();
+    fn start(name: &'static str) -> (Self, SeededRng) {
+        let seed = SeededRng::seed();
         let sweep = Self { name, seed, started: Instant::now(), states: 0, failures: Vec::new() };
-        (sweep, Chance::new(seed))
+        (sweep, SeededRng::new(seed))
     }
 
     fn tried(&mut self, place: &str, result: Result<(), String>) {
@@ -48,22 +48,22 @@ impl Sweep {
         let Self { name, seed, started, states, failures } = self;
         let rate = f64::from(u32::try_from(states).unwrap()) / started.elapsed().as_secs_f64();
         println!("{name}: {states} states, {rate:.0} states/s, COFFER_SEED={seed}");
-        let told = failures.iter().take(TOLD).cloned().collect::<Vec<_>>().join("\n");
-        assert!(failures.is_empty(), "{name}: {} of {states} failed:\n{told}", failures.len());
+        let shown = failures.iter().take(FAILURES_SHOWN).cloned().collect::<Vec<_>>().join("\n");
+        assert!(failures.is_empty(), "{name}: {} of {states} failed:\n{shown}", failures.len());
     }
 }
 
 /// Opens a log after a power loss, and checks that it matches one of the `allowed` states.
 fn reopen(
     disk: &FaultyDisk,
-    states: &[Known],
+    states: &[LogContents],
     allowed: RangeInclusive<usize>,
-    chance: &mut Chance,
+    rng: &mut SeededRng,
 ) -> Result<(Log, usize), String> {
-    let log = open(disk, chance).map_err(|error| format!("refused: {error}"))?;
+    let log = open(disk, rng).map_err(|error| format!("refused: {error}"))?;
     let found = allowed.clone().rev().find(|at| states[*at] == log.known);
     let found = found.ok_or_else(|| {
-        let wanted: Vec<_> = states[allowed].iter().map(Known::brief).collect();
+        let wanted: Vec<_> = states[allowed].iter().map(LogContents::brief).collect();
         format!("holds {}, should hold one of {wanted:#?}", log.known.brief())
     })?;
     Ok((log, found))
@@ -73,31 +73,32 @@ fn reopen(
 /// write survives reopening.
 fn survives(
     disk: &FaultyDisk,
-    states: &[Known],
+    states: &[LogContents],
     allowed: RangeInclusive<usize>,
-    chance: &mut Chance,
+    rng: &mut SeededRng,
 ) -> Result<(), String> {
-    let (log, found) = reopen(disk, states, allowed, chance)?;
-    if chance.below(3) > 0 {
+    let (log, found) = reopen(disk, states, allowed, rng)?;
+    if rng.below(3) > 0 {
         return Ok(());
     }
     let more = vec![entry(log.known.next(), 50)];
     let expected = states[found].after(&more);
     write(&log.writer, more);
     drop(log);
-    let again = open(disk, chance).map_err(|error| format!("cannot reopen after another write: {error}"))?;
+    let again =
+        open(disk, rng).map_err(|error| format!("cannot reopen after another write: {error}"))?;
     let is_same = again.known == expected;
     is_same.then_some(()).ok_or_else(|| format!("after another write: {}", again.known.brief()))
 }
 
 /// Replays a history, and calls `here` with the allowed states at each point where a power loss
 /// matters.
-fn walk(story: &Story, mut here: impl FnMut(&Outage, RangeInclusive<usize>)) {
+fn walk(story: &LogHistory, mut here: impl FnMut(&Outage, RangeInclusive<usize>)) {
     let mut outage = Outage::of(&story.disk);
     let (mut handed, mut acked) = (0, 0);
     while let Some(operation) = outage.step() {
         if let Operation::Mark(mark) = operation {
-            handed = handed_over(mark).unwrap_or(handed);
+            handed = submitted(mark).unwrap_or(handed);
             let Some(number) = acknowledged(mark) else { continue };
             acked = number;
         }
@@ -107,11 +108,11 @@ fn walk(story: &Story, mut here: impl FnMut(&Outage, RangeInclusive<usize>)) {
 
 #[test]
 fn power_loss_at_any_point_keeps_acknowledged_writes() {
-    let (mut sweep, mut chance) = Sweep::start("outage");
-    let story = life(&mut chance, steps());
+    let (mut sweep, mut rng) = Sweep::start("outage");
+    let story = run_workload(&mut rng, steps());
     walk(&story, |outage, allowed| {
-        for image in outage.images(&mut chance, 6) {
-            let result = survives(&image.into(), &story.states, allowed.clone(), &mut chance);
+        for image in outage.images(&mut rng, 6) {
+            let result = survives(&image.into(), &story.states, allowed.clone(), &mut rng);
             sweep.tried(&format!("operation {}", outage.position()), result);
         }
     });
@@ -123,12 +124,12 @@ fn second_outage(
     sweep: &mut Sweep,
     disk: &FaultyDisk,
     place: &str,
-    states: &[Known],
+    states: &[LogContents],
     allowed: RangeInclusive<usize>,
-    chance: &mut Chance,
+    rng: &mut SeededRng,
 ) {
     let before = disk.recording().1.len();
-    let (log, found) = match reopen(disk, states, allowed.clone(), chance) {
+    let (log, found) = match reopen(disk, states, allowed.clone(), rng) {
         Ok(opened) => opened,
         Err(failure) => return sweep.tried(place, Err(failure)),
     };
@@ -147,12 +148,12 @@ fn second_outage(
         if outage.position() <= before {
             continue;
         }
-        let images = outage.images(chance, 1);
-        let disk = FaultyDisk::from(images[chance.below(images.len())].clone());
+        let images = outage.images(rng, 1);
+        let disk = FaultyDisk::from(images[rng.below(images.len())].clone());
         let result = match (is_open, is_acked) {
-            (false, _) => reopen(&disk, states, allowed.clone(), chance),
-            (true, false) => reopen(&disk, &with_more, 0..=1, chance),
-            (true, true) => reopen(&disk, &with_more, 1..=1, chance),
+            (false, _) => reopen(&disk, states, allowed.clone(), rng),
+            (true, false) => reopen(&disk, &with_more, 0..=1, rng),
+            (true, true) => reopen(&disk, &with_more, 1..=1, rng),
         };
         sweep.tried(&format!("{place}, then {}", outage.position() - before), result.map(|_| ()));
     }
@@ -160,40 +161,40 @@ fn second_outage(
 
 #[test]
 fn kill_then_power_loss_keeps_acknowledged_writes() {
-    let (mut sweep, mut chance) = Sweep::start("kill, outage");
-    let story = life(&mut chance, steps());
+    let (mut sweep, mut rng) = Sweep::start("kill, outage");
+    let story = run_workload(&mut rng, steps());
     walk(&story, |outage, allowed| {
         let place = format!("killed at {}", outage.position());
         let disk = outage.killed();
-        second_outage(&mut sweep, &disk, &place, &story.states, allowed, &mut chance);
+        second_outage(&mut sweep, &disk, &place, &story.states, allowed, &mut rng);
     });
     sweep.end();
 }
 
 #[test]
 fn two_power_losses_keep_acknowledged_writes() {
-    let (mut sweep, mut chance) = Sweep::start("outage, outage");
-    let story = life(&mut chance, steps());
+    let (mut sweep, mut rng) = Sweep::start("outage, outage");
+    let story = run_workload(&mut rng, steps());
     walk(&story, |outage, allowed| {
         let place = format!("outage at {}", outage.position());
-        let images = outage.images(&mut chance, 1);
-        let disk = FaultyDisk::from(images[chance.below(images.len())].clone());
-        second_outage(&mut sweep, &disk, &place, &story.states, allowed, &mut chance);
+        let images = outage.images(&mut rng, 1);
+        let disk = FaultyDisk::from(images[rng.below(images.len())].clone());
+        second_outage(&mut sweep, &disk, &place, &story.states, allowed, &mut rng);
     });
     sweep.end();
 }
 
 #[test]
 fn clean_shutdown_is_never_reported_as_torn() {
-    let mut chance = Chance::new(Chance::seed());
-    let mut story = Story::begin(&mut chance);
+    let mut rng = SeededRng::new(SeededRng::seed());
+    let mut story = LogHistory::begin(&mut rng);
     for index in 0..60 {
-        story.write(vec![entry(index, 1 + chance.below(3000))]);
+        story.write(vec![entry(index, 1 + rng.below(3000))]);
         if index % 3 == 2 {
             story.write(vec![Record::Purge(at(index - 1))]);
         }
         if index % 7 == 6 {
-            story.restart(&mut chance);
+            story.restart(&mut rng);
         }
     }
     let names = story.disk.image().names();

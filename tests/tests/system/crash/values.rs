@@ -13,14 +13,14 @@ use coffer_tests::disk::{FaultyDisk, Operation};
 
 use crate::crash::rotation::{Running, cluster};
 
-const LIVES: usize = 6;
+const RUNS: usize = 6;
 const VALUES: usize = 40;
 
 /// The nonces and salts seen so far.
 #[derive(Default)]
-struct Drawn(BTreeSet<Vec<u8>>);
+struct SeenNonces(BTreeSet<Vec<u8>>);
 
-impl Drawn {
+impl SeenNonces {
     /// Records a nonce, and panics if it was seen before.
     fn note(&mut self, nonce: &[u8]) {
         assert!(self.0.insert(nonce.to_vec()), "{nonce:02x?} was drawn twice");
@@ -40,7 +40,7 @@ impl Drawn {
 
 /// Creates secrets and versions, rotates the data key (which writes a snapshot), and stops the
 /// manager.
-async fn live(disk: &FaultyDisk, scratch: &Scratch, drawn: &mut Drawn) {
+async fn run_once(disk: &FaultyDisk, scratch: &Scratch, drawn: &mut SeenNonces) {
     let running = Running::on(disk, scratch).await;
     let manager = &running.manager;
     let draft = |at| NewSecret {
@@ -75,7 +75,7 @@ async fn live(disk: &FaultyDisk, scratch: &Scratch, drawn: &mut Drawn) {
     drawn.look_at(disk);
 }
 
-fn note_values(running: &Running, drawn: &mut Drawn) {
+fn note_values(running: &Running, drawn: &mut SeenNonces) {
     let view = running.manager.consensus().view();
     for object in view.state.of_class(Class::Secret).iter() {
         // Skip the secrets that predate the copies, because they are identical in all of them.
@@ -90,15 +90,15 @@ fn note_values(running: &Running, drawn: &mut Drawn) {
 async fn value_and_file_nonces_are_unique_across_disk_copies() {
     let scratch = Scratch::new();
     let image = cluster(&scratch).await;
-    let mut drawn = Drawn::default();
+    let mut drawn = SeenNonces::default();
     for name in [node::NAME, keyring::NAME] {
         drawn.note(&image.get(name).unwrap()[16..40]);
     }
-    for _ in 0..LIVES {
-        live(&FaultyDisk::from(image.clone()), &scratch, &mut drawn).await;
+    for _ in 0..RUNS {
+        run_once(&FaultyDisk::from(image.clone()), &scratch, &mut drawn).await;
     }
     // Besides the values, each run seals the root CA key, two tokens and three files.
-    let least = LIVES * (VALUES * 4 + 6);
+    let least = RUNS * (VALUES * 4 + 6);
     println!("{} nonces and salts", drawn.0.len());
     assert!(drawn.0.len() > least, "{} of {least}", drawn.0.len());
 }

@@ -8,11 +8,11 @@ use coffer_storage::log::BATCH_ALIGN;
 use coffer_storage::{diskkey, keyring, node};
 use coffer_tests::{Daemon, Node};
 
-use crate::damage::{assert_names, cluster, ended_cluster};
+use crate::damage::{assert_names, cluster, stopped_cluster};
 
 #[test]
 fn damaged_file_prevents_startup_and_is_reported() {
-    let Some(node) = ended_cluster() else { return };
+    let Some(node) = stopped_cluster() else { return };
     let first = "log/0000000000000001.seg";
     for (name, at) in [
         (diskkey::NAME, 40),
@@ -33,13 +33,13 @@ fn damaged_file_prevents_startup_and_is_reported() {
     }
     // With the damage undone the daemon starts, so the failed starts changed nothing.
     let daemon = node.start();
-    assert_eq!(node.coffer(&["secret", "ls", "-q"]).said().lines().count(), 8);
-    daemon.end();
+    assert_eq!(node.coffer(&["secret", "ls", "-q"]).assert_ok().lines().count(), 8);
+    daemon.stop();
 }
 
 #[test]
 fn torn_last_batch_is_truncated_and_reported() {
-    let Some(node) = ended_cluster() else { return };
+    let Some(node) = stopped_cluster() else { return };
     let name = "0000000000000003.seg";
     let path = cluster(&node).join("log").join(name);
     let bytes = fs::read(&path).unwrap();
@@ -48,18 +48,20 @@ fn torn_last_batch_is_truncated_and_reported() {
     let last = blocks.rfind(|block| bytes[*block..].starts_with(b"CBT1")).unwrap();
     flip_in_file(&path, last + 66);
     let daemon = node.start();
-    assert_eq!(node.coffer(&["secret", "ls", "-q"]).said().lines().count(), 8);
+    assert_eq!(node.coffer(&["secret", "ls", "-q"]).assert_ok().lines().count(), 8);
     let log = daemon.log();
-    let warning =
-        log.lines().find(|line| line.contains("it was discarded")).expect("the torn batch is reported");
+    let warning = log
+        .lines()
+        .find(|line| line.contains("it was discarded"))
+        .expect("the torn batch is reported");
     assert!(warning.contains("WARN"), "{warning}");
     assert_names(&warning.replace("offset=", "offset "), name, "the warning");
-    daemon.end();
+    daemon.stop();
 }
 
 #[test]
 fn missing_file_prevents_startup() {
-    let Some(node) = ended_cluster() else { return };
+    let Some(node) = stopped_cluster() else { return };
     for (name, text) in [
         (diskkey::NAME, "cannot open disk.key"),
         (node::NAME, "cannot open node"),
@@ -78,7 +80,7 @@ fn missing_file_prevents_startup() {
         assert!(ended.log.contains(text), "{name}: {}", ended.log);
         fs::rename(&aside, &path).unwrap();
     }
-    node.start().end();
+    node.start().stop();
 }
 
 #[track_caller]

@@ -9,7 +9,7 @@ use std::process::Command;
 use coffer_tests::node::clean;
 use coffer_tests::{Daemon, Node, wait_until};
 
-use crate::damage::{assert_names, cluster, ended_cluster, read};
+use crate::damage::{assert_names, cluster, read, stopped_cluster};
 
 /// The daemon's address space limit, in KiB. It is several times what the daemon needs, but too
 /// small to allocate a corrupt length of gigabytes.
@@ -36,16 +36,16 @@ fn newest(node: &Node, folder: &str, end: &str) -> String {
 // Case 31.
 #[test]
 fn huge_lengths_are_rejected_without_large_allocations() {
-    let Some(node) = ended_cluster() else { return };
+    let Some(node) = stopped_cluster() else { return };
     let daemon = Daemon::start(&node, with_little_memory(&node));
     // A rotation of the data key ends with a snapshot.
     let before = read(&node, "keyring");
-    node.coffer(&["swarm", "rotate-keys", "-d"]).said();
+    node.coffer(&["swarm", "rotate-keys", "-d"]).assert_ok();
     wait_until("the data key is rotated", || {
         let now = read(&node, "keyring");
         now != before && now.len() == before.len()
     });
-    daemon.end();
+    daemon.stop();
     let first = "log/0000000000000001.seg";
     let snapshot = newest(&node, "snapshots", ".snap");
     for (name, at) in
@@ -69,5 +69,5 @@ fn huge_lengths_are_rejected_without_large_allocations() {
         }
         file.write_all_at(&true_length, at).unwrap();
     }
-    Daemon::start(&node, with_little_memory(&node)).end();
+    Daemon::start(&node, with_little_memory(&node)).stop();
 }

@@ -14,18 +14,19 @@ fn passing_canary_is_promoted_and_failing_canary_rolled_back() {
          [ \"$now\" = \"$old\" ] || echo \"reads $now\"; old=$now; sleep 0.02; done";
     let create = ["service", "create", "-d", "--name", "web", "--replicas", "3"];
     let rest = ["--update-monitor", "6s", "--secret", "pw", "--", "sh", "-c", follow];
-    node.coffer(&[&create[..], &rest].concat()).said();
+    node.coffer(&[&create[..], &rest].concat()).assert_ok();
     let reading = |what: &str| {
-        let logs = node.coffer(&["service", "logs", "web"]).said();
+        let logs = node.coffer(&["service", "logs", "web"]).assert_ok();
         logs.matches(&format!("reads {what}")).count()
     };
     wait_until("all tasks read the first version", || reading("one") == 3);
     let labels = || {
-        node.coffer(&["secret", "versions", "--format", "{{.Version}} {{.Labels}}", "pw"]).said()
+        node.coffer(&["secret", "versions", "--format", "{{.Version}} {{.Labels}}", "pw"])
+            .assert_ok()
     };
 
     node.coffer_reading(&["secret", "rotate", "--canary", "1", "--detach", "pw", "-"], b"two")
-        .said();
+        .assert_ok();
     wait_until("the canary reads the new version", || reading("two") == 1);
     assert_eq!(labels(), "2 pending,canary=1\n1 current\n");
     wait_until("all tasks read the new version", || reading("two") == 3);
@@ -34,23 +35,25 @@ fn passing_canary_is_promoted_and_failing_canary_rolled_back() {
     let run = node.coffer_reading(&["secret", "rotate", "--canary", "1", "pw", "-"], b"bad");
     assert_eq!(run.code, Some(1), "{run:?}");
     assert_eq!(labels(), "3 pending\n2 current\n1 previous\n");
-    for report in [&run.stderr, &node.coffer(&["secret", "inspect", "pw"]).said()] {
+    for report in [&run.stderr, &node.coffer(&["secret", "inspect", "pw"]).assert_ok()] {
         assert!(report.contains("non-zero exit (3)"), "{report}");
     }
     // Events and the audit log omit the reason, which is only for callers who may read the service.
-    let events = node.coffer(&["events", "--since", "0", "--no-follow"]).said();
+    let events = node.coffer(&["events", "--since", "0", "--no-follow"]).assert_ok();
     assert!(events.contains("canary.new=v3 failed"), "{events}");
-    wait_until("the failure is audited", || node.coffer(&["audit"]).said().contains("canary v3 failed"));
-    assert!(node.coffer(&["status"]).said().contains("the last canary failed: secret pw"));
+    wait_until("the failure is audited", || {
+        node.coffer(&["audit"]).assert_ok().contains("canary v3 failed")
+    });
+    assert!(node.coffer(&["status"]).assert_ok().contains("the last canary failed: secret pw"));
     wait_until("the failed task is replaced", || reading("two") == 4);
-    let failed = node.coffer(&["service", "ps", "web"]).said();
+    let failed = node.coffer(&["service", "ps", "web"]).assert_ok();
     assert_eq!(failed.matches("non-zero exit (3)").count(), 1, "{failed}");
 
     let args = ["secret", "rotate", "--canary", "1", "--wait", "pw", "-"];
     assert_eq!(node.coffer_reading(&args, b"four").code, Some(0));
     let holders = node.coffer(&["secret", "versions", "--format", "{{.Holders}}", "pw"]);
-    assert!(holders.said().starts_with("3\n0\n"));
-    assert!(!node.coffer(&["status"]).said().contains("canary"));
-    daemon.end();
+    assert!(holders.assert_ok().starts_with("3\n0\n"));
+    assert!(!node.coffer(&["status"]).assert_ok().contains("canary"));
+    daemon.stop();
     node.assert_nothing_runs();
 }

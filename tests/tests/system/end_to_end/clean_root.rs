@@ -99,7 +99,9 @@ impl Machine {
             return None;
         }
         let Some(root) = debian_root() else {
-            skipped("needs a clean root file system, but debootstrap is missing or cannot download one");
+            skipped(
+                "needs a clean root file system, but debootstrap is missing or cannot download one",
+            );
             return None;
         };
         let scratch = Scratch::new();

@@ -24,7 +24,7 @@ fn acknowledged_secrets_survive_a_kill_at_any_moment() {
     let mut daemon = node.start_cluster();
     let mut all = Acknowledged::new();
     for round in 0..ROUNDS {
-        all.extend(creating_until_killed(&node, daemon, round));
+        all.extend(create_until_killed(&node, daemon, round));
         daemon = node.start();
         let stored = stored_secrets(&node);
         for (name, id) in &all {
@@ -35,14 +35,15 @@ fn acknowledged_secrets_survive_a_kill_at_any_moment() {
         assert!(unheard <= CLIENTS, "round {round}: {unheard} unacknowledged secrets");
         all.extend(stored);
     }
-    reading_some_back(&node, &all);
-    daemon.end();
+    read_back_sample(&node, &all);
+    daemon.stop();
 }
 
 /// Runs several clients that create secrets in a loop until the daemon is killed.
-fn creating_until_killed(node: &Node, daemon: Daemon<'_>, round: usize) -> Acknowledged {
+fn create_until_killed(node: &Node, daemon: Daemon<'_>, round: usize) -> Acknowledged {
     thread::scope(|scope| {
-        let clients = (0..CLIENTS).map(|client| scope.spawn(move || creating(node, round, client)));
+        let clients =
+            (0..CLIENTS).map(|client| scope.spawn(move || create_secrets(node, round, client)));
         let clients: Vec<_> = clients.collect();
         let before = format!("r{round}-");
         wait_until("the first acknowledgment", || {
@@ -55,7 +56,7 @@ fn creating_until_killed(node: &Node, daemon: Daemon<'_>, round: usize) -> Ackno
     })
 }
 
-fn creating(node: &Node, round: usize, client: usize) -> Acknowledged {
+fn create_secrets(node: &Node, round: usize, client: usize) -> Acknowledged {
     let mut acknowledged = Acknowledged::new();
     for count in 0.. {
         let name = format!("r{round}-c{client}-{count}");
@@ -74,20 +75,20 @@ fn value(name: &str) -> String {
 }
 
 fn stored_secrets(node: &Node) -> Acknowledged {
-    let listed = node.coffer(&["secret", "ls", "--format", "{{.Name}} {{.ID}}"]).said();
+    let listed = node.coffer(&["secret", "ls", "--format", "{{.Name}} {{.ID}}"]).assert_ok();
     let pairs = listed.lines().filter_map(|line| line.split_once(' '));
     pairs.map(|(name, id)| (name.to_owned(), id.to_owned())).collect()
 }
 
 /// Checks from a task that a sample of secrets from all rounds have the right values.
-fn reading_some_back(node: &Node, all: &Acknowledged) {
+fn read_back_sample(node: &Node, all: &Acknowledged) {
     let step = all.len() / READ_BACK + 1;
     let some: Vec<&String> = all.keys().step_by(step).collect();
     let mut args = vec!["service", "create", "-d", "--name", "reader"];
     args.extend(some.iter().flat_map(|name| ["--secret", name.as_str()]));
     let script = "for f in /run/secrets/r*; do echo \"${f##*/}: $(cat $f)\"; done; echo done";
     args.extend(["--", "sh", "-c", script]);
-    node.coffer(&args).said();
+    node.coffer(&args).assert_ok();
     let (out, _) = node.logs_with("reader", "done");
     for name in some {
         let line = format!("| {name}: {}", value(name));

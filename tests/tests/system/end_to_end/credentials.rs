@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use coffer_tests::scratch::random_name;
 use coffer_tests::supervisor::kill_daemon;
-use coffer_tests::wait::PATIENCE;
+use coffer_tests::wait::WAIT_TIMEOUT;
 use coffer_tests::{Daemon, Node, Operator, cluster, wait_until};
 use rustix::net::{
     AddressFamily, SocketAddrUnix, SocketFlags, SocketType, bind, connect, socket_with,
@@ -36,7 +36,7 @@ fn credentials(node: &Node) -> PathBuf {
 }
 
 /// Requests a credential, as systemd does when it starts a unit.
-fn ask(node: &Node, unit: &str, id: &str) -> UnixStream {
+fn request_credential(node: &Node, unit: &str, id: &str) -> UnixStream {
     let own = format!("{}/unit/{unit}/{id}", random_name());
     let (kind, flags) = (SocketType::STREAM, SocketFlags::CLOEXEC);
     let socket = socket_with(AddressFamily::UNIX, kind, flags, None).unwrap();
@@ -44,12 +44,12 @@ fn ask(node: &Node, unit: &str, id: &str) -> UnixStream {
     connect(&socket, &SocketAddrUnix::new(credentials(node)).unwrap()).unwrap();
     let stream = UnixStream::from(socket);
     stream.shutdown(Shutdown::Write).unwrap();
-    stream.set_read_timeout(Some(PATIENCE)).unwrap();
+    stream.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
     stream
 }
 
 /// Returns the credential's contents, or `None` if the unit would fail to start.
-fn found(mut unit: UnixStream) -> Option<String> {
+fn read_credential(mut unit: UnixStream) -> Option<String> {
     let mut read = Vec::new();
     if let Err(error) = unit.read_to_end(&mut read) {
         assert_ne!(error.kind(), io::ErrorKind::WouldBlock, "timed out waiting for the credential");
@@ -63,9 +63,10 @@ fn shop(node: &Node) -> String {
     let secret = node.secret("db-password", b"one");
     let create = ["service", "create", "-d", "--name", "shop", "--mode", "global"];
     let command = ["--secret", "db-password", "--", "sleep", "1000"];
-    node.coffer(&[&create[..], &command].concat()).said();
+    node.coffer(&[&create[..], &command].concat()).assert_ok();
     wait_until("the service's unit can read the secret", || {
-        found(ask(node, "shop.service", "db-password")).as_deref() == Some("one")
+        read_credential(request_credential(node, "shop.service", "db-password")).as_deref()
+            == Some("one")
     });
     secret
 }
@@ -76,12 +77,12 @@ fn unit_reads_only_secrets_granted_to_its_service() {
     let daemon = node.start_cluster();
     node.secret("other", b"of nobody");
     let secret = shop(&node);
-    let reads = |unit: &str, id: &str| found(ask(&node, unit, id));
+    let reads = |unit: &str, id: &str| read_credential(request_credential(&node, unit, id));
     assert_eq!(reads("shop@1.service", "db-password").as_deref(), Some("one"));
     for (unit, id) in [("shop.service", "other"), ("web.service", "db-password"), ("", "")] {
         assert_eq!(reads(unit, id), None, "{unit} {id}");
     }
-    node.coffer_reading(&["secret", "rotate", "db-password", "-"], b"two").said();
+    node.coffer_reading(&["secret", "rotate", "db-password", "-"], b"two").assert_ok();
     wait_until("the next start reads the new version", || {
         reads("shop.service", "db-password").as_deref() == Some("two")
     });
@@ -91,7 +92,7 @@ fn unit_reads_only_secrets_granted_to_its_service() {
         let opens = node.coffer(&[&["audit", "opens", "-n", "1000"][..], &format].concat());
         opens.stdout.lines().any(|line| line == own)
     });
-    daemon.end();
+    daemon.stop();
 }
 
 #[test]
@@ -101,11 +102,13 @@ fn unit_reads_its_secret_after_promotion_and_demotion() {
     let id = cluster::add_worker(&node, &manager);
     manager.secret("db-password", b"initial");
     manager.coffer(&["volume", "create", "shop", "--secret", "db-password"]).succeeded();
-    let reads = || found(ask(&node, "shop.service", "db-password"));
+    let reads = || read_credential(request_credential(&node, "shop.service", "db-password"));
     wait_until("the unit reads the secret", || reads().as_deref() == Some("initial"));
     for change in ["promote", "demote"] {
-        manager.coffer(&["node", change, &id]).said();
-        manager.coffer_reading(&["secret", "rotate", "db-password", "-"], change.as_bytes()).said();
+        manager.coffer(&["node", change, &id]).assert_ok();
+        manager
+            .coffer_reading(&["secret", "rotate", "db-password", "-"], change.as_bytes())
+            .assert_ok();
         wait_until("the unit reads the new version", || {
             reads().expect("no start fails during the role change") == change
         });
@@ -117,21 +120,21 @@ fn node_without_volume_plugin_is_reported_with_a_hint() {
     let Some(node) = node() else { return };
     let daemon = node.start_cluster();
     node.secret("db-password", b"one");
-    let is_told = |args: &[&str]| {
+    let shows_hint = |args: &[&str]| {
         let run = node.coffer(args);
         assert_eq!(run.code, Some(0), "{run:?}");
         run.stderr.contains("add COFFERD_VOLUMES=1 to /etc/default/coffer")
     };
     // Retry, because the commands do not wait for slow nodes.
     wait_until("`volume create` shows the hint", || {
-        is_told(&["volume", "create", &random_name(), "--secret", "db-password"])
+        shows_hint(&["volume", "create", &random_name(), "--secret", "db-password"])
     });
-    wait_until("`volume ls` shows the hint", || is_told(&["volume", "ls"]));
-    wait_until("`volume ps` shows the hint", || is_told(&["volume", "ps"]));
-    for volume in node.coffer(&["volume", "ls", "-q"]).said().lines() {
-        node.coffer(&["volume", "rm", volume]).said();
+    wait_until("`volume ls` shows the hint", || shows_hint(&["volume", "ls"]));
+    wait_until("`volume ps` shows the hint", || shows_hint(&["volume", "ps"]));
+    for volume in node.coffer(&["volume", "ls", "-q"]).assert_ok().lines() {
+        node.coffer(&["volume", "rm", volume]).assert_ok();
     }
-    daemon.end();
+    daemon.stop();
 }
 
 #[test]
@@ -143,9 +146,16 @@ fn only_root_can_read_credentials() {
     assert_eq!(fs::metadata(&socket).unwrap().permissions().mode() & 0o777, 0o600);
     fs::set_permissions(&socket, PermissionsExt::from_mode(0o666)).unwrap();
     let somebody = Operator::of(&node);
-    assert_eq!(somebody.does(|node| found(ask(node, "shop.service", "db-password"))), None);
+    assert_eq!(
+        somebody.run_as(|node| read_credential(request_credential(
+            node,
+            "shop.service",
+            "db-password"
+        ))),
+        None
+    );
     assert!(daemon.log().contains("only root may read credentials"), "{}", daemon.log());
-    daemon.end();
+    daemon.stop();
 }
 
 #[test]
@@ -153,10 +163,14 @@ fn idle_units_do_not_block_others() {
     let Some(node) = node() else { return };
     let daemon = node.start_cluster();
     shop(&node);
-    let silent: Vec<_> = (0..SILENT).map(|_| ask(&node, "nobody.service", "pw")).collect();
-    assert_eq!(found(ask(&node, "shop.service", "db-password")).as_deref(), Some("one"));
+    let silent: Vec<_> =
+        (0..SILENT).map(|_| request_credential(&node, "nobody.service", "pw")).collect();
+    assert_eq!(
+        read_credential(request_credential(&node, "shop.service", "db-password")).as_deref(),
+        Some("one")
+    );
     drop(silent);
-    daemon.end();
+    daemon.stop();
 }
 
 /// Returns whether a process holds the server side of a connection to this socket.
@@ -180,19 +194,19 @@ fn has_connection(pid: u32, socket: &Path) -> bool {
 fn daemon_kill_never_yields_an_empty_credential() {
     let Some(node) = node() else { return };
     let supervisor = Daemon::start(&node, node.supervisor());
-    node.coffer(&["swarm", "init"]).said();
+    node.coffer(&["swarm", "init"]).assert_ok();
     // The service's tasks fail, so the request waits for the next one.
     let create = ["service", "create", "-d", "--name", "shop", "--", "no-such-command"];
-    node.coffer(&create).said();
+    node.coffer(&create).assert_ok();
     wait_until("the service has a task on this node", || {
         node.coffer(&["service", "ps", "shop"]).stdout.contains("Rejected")
     });
-    let unit = ask(&node, "shop.service", "db-password");
+    let unit = request_credential(&node, "shop.service", "db-password");
     wait_until("the supervisor keeps the connection", || {
         has_connection(supervisor.pid(), &credentials(&node))
     });
     kill_daemon(&node);
-    assert_eq!(found(unit), None);
-    supervisor.end();
+    assert_eq!(read_credential(unit), None);
+    supervisor.stop();
     node.assert_nothing_runs();
 }

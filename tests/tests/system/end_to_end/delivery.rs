@@ -22,12 +22,12 @@ const READER: &str = "while :; do now=$(cat /run/secrets/pw) || echo failed; \
      [ \"$now\" = \"$old\" ] || echo \"reads $now\"; old=$now; sleep 0.05; done";
 
 /// Starts a service that prints what it reads, and returns the PID of one of its processes.
-fn reading(node: &Node, name: &str, isolation: &str) -> u32 {
+fn start_reader(node: &Node, name: &str, isolation: &str) -> u32 {
     let marker = format!("{name}-of-{}", node.scratch().name());
     let script = format!("{READER} # {marker}");
     let create = ["service", "create", "-d", "--name", name, "--secret", "pw", "--isolation"];
     node.coffer_reading(&[&create[..], &[isolation, "--", "sh", "-c", &script]].concat(), b"")
-        .said();
+        .assert_ok();
     wait_for("the task", || first_with_argument(&marker)).pid
 }
 
@@ -41,25 +41,25 @@ fn fuse_hides_secrets_from_root_and_all_modes_rotate() {
     for (isolation, seen_outside) in
         [("strict", None), ("shared", None), ("memory", Some(b"one".to_vec()))]
     {
-        let pid = reading(&node, isolation, isolation);
+        let pid = start_reader(&node, isolation, isolation);
         node.logs_with(isolation, "reads one");
         assert_eq!(from_outside(pid), seen_outside, "{isolation}");
         let names = fs::read_dir(format!("/proc/{pid}/root/run/secrets")).map(Iterator::count);
         assert_eq!(names.is_ok(), isolation == "memory", "{isolation}");
     }
-    node.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").said();
+    node.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").assert_ok();
     for isolation in ["strict", "shared", "memory"] {
         let (said, _) = node.logs_with(isolation, "reads two");
         assert!(!said.contains("failed"), "{isolation}: {said}");
     }
-    let versions = || node.coffer(&["secret", "versions", "pw"]).said();
+    let versions = || node.coffer(&["secret", "versions", "pw"]).assert_ok();
     wait_until("all services are listed as holding version 2", || {
         let shown = versions();
         ["strict", "shared", "memory"]
             .iter()
             .all(|name| shown.lines().any(|line| line.starts_with('2') && line.contains(name)))
     });
-    daemon.end();
+    daemon.stop();
     node.assert_nothing_runs();
 }
 
@@ -67,14 +67,14 @@ fn fuse_hides_secrets_from_root_and_all_modes_rotate() {
 fn allowed_and_denied_opens_are_audited() {
     let Some(node) = node() else { return };
     let daemon = node.start_cluster();
-    let verify = || node.coffer(&["audit", "verify", "--opens"]).said();
+    let verify = || node.coffer(&["audit", "verify", "--opens"]).assert_ok();
     assert!(verify().ends_with(" opens: 0 records, chain intact\n"));
     let secret = node.secret("pw", b"one");
-    let pid = reading(&node, "web", "shared");
+    let pid = start_reader(&node, "web", "shared");
     node.logs_with("web", "reads one");
     assert!(fs::read(format!("/proc/{pid}/root/run/secrets/pw")).is_err());
     let records = || -> Vec<Value> {
-        let said = node.coffer(&["audit", "opens", "-n", "1000", "--format", "json"]).said();
+        let said = node.coffer(&["audit", "opens", "-n", "1000", "--format", "json"]).assert_ok();
         said.lines().map(|line| serde_json::from_str(line).unwrap()).collect()
     };
     let with = |outcome: &str| {
@@ -90,7 +90,7 @@ fn allowed_and_denied_opens_are_audited() {
     assert!(verdict.contains("chain intact"), "{verdict}");
     let file = fs::read_to_string(node.state_dir().join("opens/opens.jsonl")).unwrap();
     assert!(!file.contains("\"pw") && file.contains(&*secret), "expected IDs and no names: {file}");
-    daemon.end();
+    daemon.stop();
 }
 
 #[test]
@@ -99,13 +99,13 @@ fn task_runs_when_healthy_and_is_replaced_when_unhealthy() {
     let daemon = node.start_cluster();
     let states = |name: &str| {
         let format = "{{.CurrentState}}|{{.Error}}";
-        node.coffer(&["service", "ps", "--no-trunc", "--format", format, name]).said()
+        node.coffer(&["service", "ps", "--no-trunc", "--format", format, name]).assert_ok()
     };
     let check = ["--health-interval", "100ms", "--health-retries", "2", "--health-cmd"];
     let create = |name: &'static str, test: &'static str, command: &'static str| {
         let create = ["service", "create", "-d", "--restart-delay", "0s", "--name", name];
         let args = [&create[..], &check, &[test, "--", "sh", "-c", command]].concat();
-        node.coffer_reading(&args, b"").said();
+        node.coffer_reading(&args, b"").assert_ok();
     };
     create("late", "test -e /tmp/up", "sleep 0.1; echo soon; touch /tmp/up; sleep 1000");
     create("never", "false", "sleep 1000");
@@ -114,15 +114,16 @@ fn task_runs_when_healthy_and_is_replaced_when_unhealthy() {
     node.logs_with("late", "soon");
     for name in ["never", "once"] {
         wait_until("the unhealthy task is replaced", || {
-            let told = states(name);
-            told.contains("unhealthy: 2 health checks in a row failed; the last exited with code 1")
-                && told.lines().count() > 1
+            let listing = states(name);
+            listing
+                .contains("unhealthy: 2 health checks in a row failed; the last exited with code 1")
+                && listing.lines().count() > 1
         });
     }
     assert!(!states("never").contains("Running"), "{}", states("never"));
-    node.coffer(&["service", "update", "-d", "--no-healthcheck", "never"]).said();
+    node.coffer(&["service", "update", "-d", "--no-healthcheck", "never"]).assert_ok();
     wait_until("the task runs without a health check", || states("never").contains("Running"));
-    daemon.end();
+    daemon.stop();
     node.assert_nothing_runs();
 }
 
@@ -160,9 +161,9 @@ fn task_without_free_descriptors_is_rejected_cleanly() {
         if is_heard {
             wait_until("the task is running or rejected", has_begun);
         }
-        let told = tasks();
+        let listing = tasks();
         allow(all);
-        let is_refused = told.contains("Rejected") && told.contains("open files");
+        let is_refused = listing.contains("Rejected") && listing.contains("open files");
         if !is_refused {
             node.coffer(&["service", "rm", "web"]);
             wait_until("the previous task is gone", || descriptors().len() <= before.len() + 2);
@@ -171,9 +172,9 @@ fn task_without_free_descriptors_is_rejected_cleanly() {
     });
     assert!(is_refused, "no descriptor limit caused a rejection");
     node.logs_with("web", "reads one");
-    node.coffer(&["service", "rm", "web"]).said();
+    node.coffer(&["service", "rm", "web"]).assert_ok();
     wait_until("nothing is left open", || descriptors().len() <= before.len() + 2);
-    daemon.end();
+    daemon.stop();
     node.assert_nothing_runs();
 }
 
@@ -186,7 +187,7 @@ fn nested_secrets_rotate_atomically_in_every_mode() {
         [ \"$now\" = \"$old\" ] || echo reads $now $(find /run/secrets/tls/ -type f); old=$now; sleep 0.05; done";
     let create = |name: &str, flags: &str| {
         let line = format!("service create -d --name {name} --secret pw {flags} -- sh -c");
-        node.coffer(&line.split(' ').chain([script]).collect::<Vec<_>>()).said();
+        node.coffer(&line.split(' ').chain([script]).collect::<Vec<_>>()).assert_ok();
     };
     let kinds = ["strict", "shared", "memory"];
     for kind in kinds {
@@ -197,10 +198,10 @@ fn nested_secrets_rotate_atomically_in_every_mode() {
     for kind in kinds {
         node.logs_with(kind, "reads oneone /run/secrets/tls/a/key");
     }
-    node.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").said();
+    node.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").assert_ok();
     for kind in kinds {
         let (said, errors) = node.logs_with(kind, "reads twotwo /run/secrets/tls/a/key");
         assert!(said.matches("reads").count() == 2 && errors.is_empty(), "{kind}: {said}{errors}");
     }
-    daemon.end();
+    daemon.stop();
 }

@@ -8,14 +8,14 @@ use coffer_tests::node::{clean, has_user_namespaces, is_root};
 use coffer_tests::{Run, Scratch, binaries, processes, skipped};
 
 /// The ID of an unprivileged user, which does not need an account.
-const SOMEBODY: u32 = 61_237;
+const UNPRIVILEGED_UID: u32 = 61_237;
 
 #[test]
 fn dev_runs_the_demo_and_cleans_up() {
     if !is_root() && !has_user_namespaces(|_| {}) {
         return skipped("needs root or user namespaces");
     }
-    shows_and_leaves_nothing(&Scratch::new(), &mut clean(&binaries::coffer()));
+    run_demo(&Scratch::new(), &mut clean(&binaries::coffer()));
 }
 
 #[test]
@@ -25,7 +25,7 @@ fn dev_works_for_an_unprivileged_user() {
         return;
     }
     let as_somebody = |command: &mut Command| {
-        command.uid(SOMEBODY).gid(SOMEBODY);
+        command.uid(UNPRIVILEGED_UID).gid(UNPRIVILEGED_UID);
     };
     if !has_user_namespaces(as_somebody) {
         return skipped("unprivileged user namespaces are disabled");
@@ -34,19 +34,20 @@ fn dev_works_for_an_unprivileged_user() {
     let (coffer, _) = binaries::installed(&scratch);
     let mut command = clean(&coffer);
     as_somebody(&mut command);
-    shows_and_leaves_nothing(&scratch, &mut command);
+    run_demo(&scratch, &mut command);
 }
 
 /// Runs `coffer dev` with a runtime directory that is checked for leftovers afterward.
-fn shows_and_leaves_nothing(scratch: &Scratch, coffer: &mut Command) {
+fn run_demo(scratch: &Scratch, coffer: &mut Command) {
     let runtime = scratch.path("runtime");
     std::fs::create_dir(&runtime).unwrap();
     std::fs::set_permissions(&runtime, PermissionsExt::from_mode(0o700)).unwrap();
     if is_root() && coffer.get_program() != binaries::coffer() {
-        chown(&runtime, Some(SOMEBODY), Some(SOMEBODY)).unwrap();
+        chown(&runtime, Some(UNPRIVILEGED_UID), Some(UNPRIVILEGED_UID)).unwrap();
     }
     let before = processes::mounts();
-    let said = Run::of(coffer.args(["dev", "--exit"]).env("XDG_RUNTIME_DIR", &runtime), b"").said();
+    let said =
+        Run::of(coffer.args(["dev", "--exit"]).env("XDG_RUNTIME_DIR", &runtime), b"").assert_ok();
     let step = said.split_once("4. ").expect("the demo has four steps").1;
     assert!(step.contains("    | hello from coffer "), "{said}");
     assert!(said.ends_with("Stopped. The temporary cluster has been removed.\n"), "{said}");

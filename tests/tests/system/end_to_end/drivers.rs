@@ -56,7 +56,7 @@ impl Plugin {
         reader.get_mut().write_all((head + &answer).as_bytes()).unwrap();
     }
 
-    fn gives(&self, answer: Value) {
+    fn set_response(&self, answer: Value) {
         *self.answer.lock().unwrap() = answer;
     }
 }
@@ -72,50 +72,50 @@ fn plugin_provides_and_refreshes_secret_values() {
         node.coffer(&["secret", "create", "-l", "a=b", "--driver", driver, "--refresh", "1s", name])
     };
     // Base64 of "one" and "two".
-    plugin.gives(json!({"Value": "b25l"}));
+    plugin.set_response(json!({"Value": "b25l"}));
     wait_until("the cluster supports drivers", || create("safe", "pw").code == Some(0));
     let asked = json!({"SecretName": "pw", "SecretLabels": {"a": "b"}});
     assert_eq!(plugin.asked.lock().unwrap().last(), Some(&asked));
-    let listed = node.coffer(&["secret", "ls", "--format", "{{.Name}} {{.Driver}}"]).said();
+    let listed = node.coffer(&["secret", "ls", "--format", "{{.Name}} {{.Driver}}"]).assert_ok();
     assert_eq!(listed, "pw safe\n");
     let script = "while :; do now=$(cat /run/secrets/pw); [ \"$now\" = \"$old\" ] || echo \"reads $now\"; old=$now; sleep 0.02; done";
     node.service("web", &["pw"], script);
     node.logs_with("web", "reads one");
     // The new value is fetched automatically, and creates only one version.
-    plugin.gives(json!({"Value": "dHdv"}));
+    plugin.set_response(json!({"Value": "dHdv"}));
     node.logs_with("web", "reads two");
-    let versions = || node.coffer(&["secret", "versions", "-q", "pw"]).said();
+    let versions = || node.coffer(&["secret", "versions", "-q", "pw"]).assert_ok();
     let asked = || plugin.asked.lock().unwrap().len();
     let before = asked();
     wait_until("the plugin is called twice more", || asked() >= before + 2);
     assert_eq!(versions(), "2\n1\n");
     // A failing plugin leaves the current value in place.
-    plugin.gives(json!({"Err": "it is sealed"}));
+    plugin.set_response(json!({"Err": "it is sealed"}));
     let refused = node.coffer(&["secret", "rotate", "--fetch", "pw"]);
     assert!(refused.stderr.contains("plugin \"safe\": it is sealed"), "{refused:?}");
-    plugin.gives(json!({"Value": "b25l", "DoNotReuse": true}));
+    plugin.set_response(json!({"Value": "b25l", "DoNotReuse": true}));
     assert!(create("safe", "own").stderr.contains("DoNotReuse"));
     assert!(create("nosuch", "none").stderr.contains("plugin \"nosuch\" not found"));
-    plugin.gives(json!({"Value": "dGhyZWU="}));
-    node.coffer(&["secret", "rotate", "--fetch", "pw"]).said();
+    plugin.set_response(json!({"Value": "dGhyZWU="}));
+    node.coffer(&["secret", "rotate", "--fetch", "pw"]).assert_ok();
     node.logs_with("web", "reads three");
     // Plugin values are validated like user input, because a broken template would keep every task
     // from starting.
-    plugin.gives(json!({"Value": "b25l"}));
+    plugin.set_response(json!({"Value": "b25l"}));
     let template =
         ["secret", "create", "--driver", "safe", "--template-driver", "golang", "filled"];
-    node.coffer(&template).said();
+    node.coffer(&template).assert_ok();
     // Base64 of "{{ nosuch }}".
-    plugin.gives(json!({"Value": "e3sgbm9zdWNoIH19"}));
+    plugin.set_response(json!({"Value": "e3sgbm9zdWNoIH19"}));
     let broken = node.coffer(&["secret", "rotate", "--fetch", "filled"]);
     assert!(broken.stderr.contains("there is no such function"), "{broken:?}");
     let refreshed =
         ["secret", "create", "--driver", "safe", "--refresh", "1s", "--template-driver", "golang"];
-    plugin.gives(json!({"Value": "b25l"}));
-    node.coffer(&[&refreshed[..], &["by-itself"]].concat()).said();
-    plugin.gives(json!({"Value": "e3sgbm9zdWNoIH19"}));
+    plugin.set_response(json!({"Value": "b25l"}));
+    node.coffer(&[&refreshed[..], &["by-itself"]].concat()).assert_ok();
+    plugin.set_response(json!({"Value": "e3sgbm9zdWNoIH19"}));
     let before = asked();
     wait_until("the plugin is called twice more", || asked() >= before + 2);
-    assert_eq!(node.coffer(&["secret", "versions", "-q", "by-itself"]).said(), "1\n");
-    daemon.end();
+    assert_eq!(node.coffer(&["secret", "versions", "-q", "by-itself"]).assert_ok(), "1\n");
+    daemon.stop();
 }

@@ -43,7 +43,7 @@ fn node_with_unreachable_engine_is_reported_and_not_scheduled() {
     let [manager, worker] = nodes.map(with_engine);
     let daemon = manager.start_cluster();
     let working = worker.start();
-    cluster::join(&worker, &manager, &cluster::token(&manager, "worker")).said();
+    cluster::join(&worker, &manager, &cluster::token(&manager, "worker")).assert_ok();
     let silent = || {
         let versions = manager.coffer(&["node", "ls", "--format", "{{.EngineVersion}}"]).stdout;
         versions.matches(SILENT).count()
@@ -55,14 +55,16 @@ fn node_with_unreachable_engine_is_reported_and_not_scheduled() {
     // The nodes share a hostname, so they are identified by ID.
     let named = [&manager, &worker].map(|node| format!("{} (", cluster::id(node)));
     assert!(named.iter().all(|name| status.stdout.contains(name)), "{status:?}");
-    let shown = manager.coffer(&["node", "inspect", "self"]).said();
+    let shown = manager.coffer(&["node", "inspect", "self"]).assert_ok();
     assert!(shown.contains("the Docker Engine has not responded since 20"), "{shown}");
-    manager.coffer(&["service", "create", "-d", "--mode", "global", "--name", "web", "x/y"]).said();
+    manager
+        .coffer(&["service", "create", "-d", "--mode", "global", "--name", "web", "x/y"])
+        .assert_ok();
     // Plain commands still run on these nodes.
     let command = ["service", "create", "-d", "--mode", "global", "--name", "command", "--"];
-    manager.coffer(&[&command[..], &["sleep", "1000"]].concat()).said();
+    manager.coffer(&[&command[..], &["sleep", "1000"]].concat()).assert_ok();
     let listed =
-        || manager.coffer(&["service", "ls", "--format", "{{.Name}} {{.Replicas}}"]).said();
+        || manager.coffer(&["service", "ls", "--format", "{{.Name}} {{.Replicas}}"]).assert_ok();
     wait_until("the command runs on both", || listed().contains("command 2/2"));
     assert!(listed().contains("web 0/2"), "{}", listed());
     let tasks = || manager.coffer(&["service", "ps", "-q", "web"]).stdout;
@@ -71,6 +73,6 @@ fn node_with_unreachable_engine_is_reported_and_not_scheduled() {
     serve(&worker.scratch().path("docker.sock"));
     wait_until("the worker gets a task", || !tasks().is_empty());
     assert_eq!(silent(), 1);
-    working.end();
-    daemon.end();
+    working.stop();
+    daemon.stop();
 }

@@ -9,7 +9,7 @@ use coffer_tests::{Daemon, Node, Run};
 use serde_json::Value;
 
 /// A script that prints the value's digest instead of the value.
-const SAY: &str = "printf %s \"$DB\" | sha256sum";
+const PRINT_DIGEST: &str = "printf %s \"$DB\" | sha256sum";
 
 /// Returns the digest that the script prints for a value.
 fn digest(value: &str) -> String {
@@ -17,7 +17,7 @@ fn digest(value: &str) -> String {
 }
 
 /// Searches for a value in the environment and arguments of the daemon and all its descendants.
-fn assert_in_the_environment_of_the_command_alone(daemon: &Daemon<'_>, value: &str) {
+fn assert_only_in_command_environment(daemon: &Daemon<'_>, value: &str) {
     let program = |pid: u32| fs::read_link(format!("/proc/{pid}/exe")).ok();
     let holds = |pid: u32, what: &str| {
         let text = fs::read(format!("/proc/{pid}/{what}")).unwrap_or_default();
@@ -32,7 +32,10 @@ fn assert_in_the_environment_of_the_command_alone(daemon: &Daemon<'_>, value: &s
     assert!(ours.len() > 2, "expected the daemon and the task's two helpers: {ours:?}");
     let ours: Vec<_> = ours.into_iter().filter(|pid| holds(*pid, "environ")).collect();
     assert!(ours.is_empty(), "the value is in the environment of {ours:?}");
-    assert!(commands.into_iter().any(|pid| holds(pid, "environ")), "the command's environment should contain the value");
+    assert!(
+        commands.into_iter().any(|pid| holds(pid, "environ")),
+        "the command's environment should contain the value"
+    );
 }
 
 #[test]
@@ -43,21 +46,21 @@ fn environment_secret_is_delivered_and_rotated() {
     let made = node.coffer_reading(&["secret", "create", "pw", "-"], b"correct horse\n");
     assert_eq!(made.code, Some(0), "{made:?}");
     let create = ["service", "create", "-d", "--name", "web", "--secret", "source=pw,env=DB"];
-    let script = format!("{SAY}; exec sleep 1000");
-    node.coffer(&[&create[..], &["--", "sh", "-c", &script]].concat()).said();
+    let script = format!("{PRINT_DIGEST}; exec sleep 1000");
+    node.coffer(&[&create[..], &["--", "sh", "-c", &script]].concat()).assert_ok();
     node.logs_with("web", &digest("correct horse"));
     if may_read_memory_of(daemon.pid()) {
-        assert_in_the_environment_of_the_command_alone(&daemon, "correct horse");
+        assert_only_in_command_environment(&daemon, "correct horse");
     }
-    let shown = node.coffer(&["service", "inspect", "--pretty", "web"]).said();
+    let shown = node.coffer(&["service", "inspect", "--pretty", "web"]).assert_ok();
     assert!(shown.contains("Secrets       pw (env DB)\n"), "{shown}");
-    let shown = node.coffer(&["service", "inspect", "web"]).said();
+    let shown = node.coffer(&["service", "inspect", "web"]).assert_ok();
     let shown: Value = serde_json::from_str(&shown).unwrap();
     let secret = shown.pointer("/0/Spec/TaskTemplate/ContainerSpec/Secrets/0/SecretEnv");
     assert_eq!(secret.and_then(Value::as_str), Some("DB"));
-    node.coffer_reading(&["secret", "rotate", "pw", "-"], b"battery staple").said();
+    node.coffer_reading(&["secret", "rotate", "pw", "-"], b"battery staple").assert_ok();
     node.logs_with("web", &digest("battery staple"));
-    daemon.end();
+    daemon.stop();
 }
 
 #[test]
@@ -83,10 +86,11 @@ fn unusable_environment_secret_is_rejected_with_a_reason() {
         let create = ["service", "create", "-d", "--name", "web", "--secret", "source=pw,env=DB"];
         node.coffer(&[&create[..], more].concat()).refused_by_daemon(expected);
     }
-    let run = |secret: &str| node.coffer(&["run", "--secret", secret, "--", "sh", "-c", SAY]);
+    let run =
+        |secret: &str| node.coffer(&["run", "--secret", secret, "--", "sh", "-c", PRINT_DIGEST]);
     assert_eq!(run("source=pw,env=DB").word(), digest("correct horse"));
     let refused = run("source=key,env=DB");
     let why = "secret key cannot be an environment variable: it contains a NUL byte";
     assert!(refused.code == Some(125) && refused.stderr.contains(why), "{refused:?}");
-    daemon.end();
+    daemon.stop();
 }

@@ -16,7 +16,7 @@ use coffer_tests::{Run, Scratch, binaries, wait_until};
 
 mod steps;
 
-use steps::{Step, Typed, read};
+use steps::{GuideStep, Script, read};
 
 /// The maximum number of skipped blocks across all guides. Raise it only for a good reason.
 const NOT_RUN_MAX: usize = 10;
@@ -42,7 +42,7 @@ fn guides() -> Vec<(String, String)> {
 }
 
 /// The hosts that one guide runs on.
-struct Desk {
+struct GuideRunner {
     name: String,
     scratch: Scratch,
     hosts: Hosts,
@@ -68,7 +68,7 @@ fn shell(scratch: &Scratch, host: &str, number: usize, engine: Option<&Engine>) 
 
 /// Replaces each word that ends in `...` with the last output word that has the same prefix. This
 /// is how a reader copies tokens and keys.
-fn pasted(text: &str, screen: &str) -> String {
+fn fill_placeholders(text: &str, screen: &str) -> String {
     let paste = |word: &str| {
         let start = word.trim_end().strip_suffix("...").filter(|start| start.len() > 3)?;
         let shown = screen.split_whitespace().rev();
@@ -80,7 +80,7 @@ fn pasted(text: &str, screen: &str) -> String {
     words.map(|word| paste(word).unwrap_or_else(|| word.to_owned())).collect()
 }
 
-impl Desk {
+impl GuideRunner {
     /// Creates the hosts. Reports a skip and returns `None` if that is not possible.
     fn new(name: String, count: usize, engine: Option<&Engine>) -> Option<Self> {
         let (scratch, hosts) = (Scratch::new(), Hosts::for_test(count)?);
@@ -94,10 +94,11 @@ impl Desk {
     }
 
     /// Runs a script in a host's shell and waits for it to finish.
-    fn types(&mut self, Typed { host, line, text }: &Typed) {
+    fn run_script(&mut self, Script { host, line, text }: &Script) {
         let place = format!("{}:{line}", self.name);
-        let file =
-            self.scratch.file(&format!("{place}@{host}"), pasted(text, &self.screen()).as_bytes());
+        let file = self
+            .scratch
+            .file(&format!("{place}@{host}"), fill_placeholders(text, &self.screen()).as_bytes());
         let shell = &mut self.shells[host - 1];
         writeln!(shell.stdin.as_mut().unwrap(), "{}", file.display()).unwrap();
         let done = self.scratch.path(&format!("{place}@{host}.done"));
@@ -130,27 +131,27 @@ impl Desk {
     }
 
     /// Runs the whole guide.
-    fn play(mut self, steps: &[Step]) {
+    fn play(mut self, steps: &[GuideStep]) {
         for step in steps {
             match step {
-                Step::File { name, text } => {
+                GuideStep::File { name, text } => {
                     self.scratch.file(name, text.as_bytes());
                 }
-                Step::Before(typed) => self.types(typed),
-                Step::Block { typed, is_healthy } => {
-                    self.types(typed);
+                GuideStep::Before(typed) => self.run_script(typed),
+                GuideStep::Block { typed, is_healthy } => {
+                    self.run_script(typed);
                     self.wait_for_health(typed.line, *is_healthy);
                 }
-                Step::NotRun { .. } => {}
+                GuideStep::NotRun { .. } => {}
             }
         }
         for host in 1..=self.shells.len() {
-            self.types(&Typed { host, line: 0, text: "systemctl stop coffer".to_owned() });
+            self.run_script(&Script { host, line: 0, text: "systemctl stop coffer".to_owned() });
         }
     }
 }
 
-impl Drop for Desk {
+impl Drop for GuideRunner {
     fn drop(&mut self) {
         if thread::panicking() {
             eprintln!("{}:\n{}", self.name, self.screen());
@@ -174,15 +175,16 @@ impl Drop for Desk {
 
 /// Runs either the container guides or all the others. They run in parallel because they mostly
 /// wait.
-fn type_guides(engine: Option<&Engine>) {
+fn run_guides(engine: Option<&Engine>) {
     let wanted = |(_, text): &(String, String)| text.contains(CONTAINERS) == engine.is_some();
     let mut desks = Vec::new();
     for (name, text) in guides().into_iter().filter(wanted) {
         let steps = read(&text);
-        let Some(count) = steps.iter().filter_map(Step::typed).map(|typed| typed.host).max() else {
+        let Some(count) = steps.iter().filter_map(GuideStep::typed).map(|typed| typed.host).max()
+        else {
             continue;
         };
-        let Some(desk) = Desk::new(name, count, engine) else { return };
+        let Some(desk) = GuideRunner::new(name, count, engine) else { return };
         desks.push((desk, steps));
     }
     assert!(desks.len() > 2, "too few guides were found");
@@ -195,7 +197,7 @@ fn type_guides(engine: Option<&Engine>) {
 
 #[test]
 fn guides_work_as_written() {
-    type_guides(None);
+    run_guides(None);
 }
 
 /// Returns the words that look like image names, such as `nginx:1.27`.
@@ -228,7 +230,7 @@ fn container_guides_work_as_written() {
         docker(&["commit", &container, image]);
     }
     docker(&["rm", &container]);
-    type_guides(Some(&engine));
+    run_guides(Some(&engine));
 }
 
 /// Each skipped block gives a reason, and any test named in the reason must exist.
@@ -237,7 +239,7 @@ fn few_guide_blocks_are_skipped() {
     let mut all = Vec::new();
     for (name, text) in guides() {
         for step in read(&text) {
-            let Step::NotRun { line, why } = step else { continue };
+            let GuideStep::NotRun { line, why } = step else { continue };
             for test in why.split([' ', ',']).filter(|word| word.matches('_').count() > 2) {
                 let mut grep = clean(Path::new("grep"));
                 grep.args(["-rqF", "--include=*.rs", &format!("fn {test}()"), "tests/tests"]);

@@ -8,7 +8,7 @@ use std::process::Command;
 use coffer_tests::{Daemon, Node, skipped, wait_for, wait_until};
 
 /// A script that evaluates each argument and prints `ok` or the errno name.
-const TRYING: &str = r#"
+const TRY_EACH: &str = r#"
 import ctypes, errno, os, socket, sys, threading, time
 from socket import *
 libc = ctypes.CDLL(None, use_errno=True)
@@ -55,21 +55,22 @@ fn started<'a>(node: &'a Node, lack: &str) -> Option<Daemon<'a>> {
 
 fn start_once(node: &Node, name: &str, flags: &str, command: &[&str]) {
     let line = format!("service create -d --restart-condition none --name {name} {flags} --");
-    node.coffer(&[&line.split_whitespace().collect::<Vec<_>>(), command].concat()).said();
+    node.coffer(&[&line.split_whitespace().collect::<Vec<_>>(), command].concat()).assert_ok();
 }
 
 fn error_of(node: &Node, service: &str) -> String {
     wait_for("the task fails", || {
-        let error =
-            node.coffer(&["service", "ps", "--no-trunc", "--format", "{{.Error}}", service]).said();
+        let error = node
+            .coffer(&["service", "ps", "--no-trunc", "--format", "{{.Error}}", service])
+            .assert_ok();
         (!error.trim().is_empty()).then_some(error)
     })
 }
 
-fn assert_ends(node: &Node, attempts: &[(String, &str)]) {
-    let mut args = vec!["run", "--", "python3", "-c", TRYING];
+fn assert_outcomes(node: &Node, attempts: &[(String, &str)]) {
+    let mut args = vec!["run", "--", "python3", "-c", TRY_EACH];
     args.extend(attempts.iter().map(|(attempt, _)| attempt.as_str()));
-    let said = node.coffer(&args).said();
+    let said = node.coffer(&args).assert_ok();
     let ends: Vec<_> =
         attempts.iter().map(|(attempt, _)| attempt.clone()).zip(said.lines()).collect();
     assert_eq!(ends, attempts);
@@ -80,7 +81,7 @@ fn task_cannot_use_namespaces_raw_sockets_or_dangerous_syscalls() {
     let Some(node) = node_with(&[]) else { return };
     let Some(_daemon) = started(&node, "no seccomp filter") else { return };
     let syscall = |number, first: i32| format!("call(libc.syscall({number}, {first}, 0, 0, 0, 0))");
-    assert_ends(
+    assert_outcomes(
         &node,
         &[
             (syscall(libc::SYS_unshare, libc::CLONE_NEWUSER), "EPERM"),
@@ -111,7 +112,7 @@ fn task_is_blocked_from_the_node_port_only() {
     let (host, port) = node.address().unwrap().rsplit_once(':').unwrap();
     let other = TcpListener::bind((host, 0)).unwrap();
     let other = other.local_addr().unwrap().port();
-    assert_ends(
+    assert_outcomes(
         &node,
         &[
             (format!("socket().connect(('{host}', {port}))"), "EPERM"),
@@ -150,9 +151,9 @@ fn fork_bomb_and_memory_hog_are_contained() {
         assert!(error.contains("out of memory") && error.contains(limit), "{name}: {error}");
     }
 
-    node.coffer_reading(&["secret", "rotate", "pw", "-"], b"after").said();
+    node.coffer_reading(&["secret", "rotate", "pw", "-"], b"after").assert_ok();
     node.logs_with("neighbour", "after");
-    daemon.end();
+    daemon.stop();
 }
 
 #[test]
@@ -170,12 +171,12 @@ fn process_and_cpu_limits_apply_and_cgroups_are_removed() {
                  while time.process_time() < end: pass\nprint('is slowed:', time.time() - began > 0.8)";
     start_once(&node, "slow", "--limit-cpu 0.25", &["python3", "-c", spins]);
     assert!(node.logs_with("slow", "is slowed:").0.contains("True"));
-    let limits = node.coffer(&["service", "inspect", "slow"]).said();
+    let limits = node.coffer(&["service", "inspect", "slow"]).assert_ok();
     assert!(limits.contains("\"NanoCPUs\": 250000000"), "{limits}");
-    let limits = node.coffer(&["service", "inspect", "--pretty", "slow"]).said();
+    let limits = node.coffer(&["service", "inspect", "--pretty", "slow"]).assert_ok();
     assert!(limits.contains("Limits        0.25 CPUs\n"), "{limits}");
 
-    let own = node.coffer(&["run", "--", "cat", "/proc/self/cgroup"]).said();
+    let own = node.coffer(&["run", "--", "cat", "/proc/self/cgroup"]).assert_ok();
     let all = own.split('/').find(|part| part.starts_with("coffer-tasks-")).unwrap();
     wait_until("no cgroup is left", || {
         let mut find = Command::new("find");
@@ -209,8 +210,8 @@ fn task_holding_its_pipe_lock_does_not_block_daemon() {
             == 4
     });
     node.secret("pw", b"the daemon answers");
-    node.coffer(&["service", "rm", "holder"]).said();
-    daemon.end();
+    node.coffer(&["service", "rm", "holder"]).assert_ok();
+    daemon.stop();
 }
 
 fn is_python(pid: u32) -> bool {

@@ -15,7 +15,7 @@ fn make(target: &str, root: &Path) -> String {
     let mut make = clean(Path::new("make"));
     make.arg(target).arg(format!("DESTDIR={}", root.display()));
     make.arg(format!("PROGRAMS={}", folder().display()));
-    Run::of(make.current_dir(source_tree()), b"").said()
+    Run::of(make.current_dir(source_tree()), b"").assert_ok()
 }
 
 /// Returns the relative paths of all files under a directory.
@@ -95,13 +95,13 @@ fn tasks_work_with_the_units_capability_set() {
     command.args(["--bounding-set", &taken, "--inh-caps", &taken]);
     command.arg(supervisor.get_program()).args(supervisor.get_args());
     let daemon = Daemon::start(&node, command);
-    node.coffer(&["swarm", "init"]).said();
+    node.coffer(&["swarm", "init"]).assert_ok();
     node.secret("pw", b"value");
     let create = ["service", "create", "-d", "--name", "web", "--secret", "pw", "--", "sh", "-c"];
     let script = "cat /run/secrets/pw; echo; exec sleep 1000";
-    node.coffer(&[&create[..], &[script]].concat()).said();
+    node.coffer(&[&create[..], &[script]].concat()).assert_ok();
     node.logs_with("web", "value");
-    daemon.end();
+    daemon.stop();
     node.assert_nothing_runs();
 }
 
@@ -111,7 +111,7 @@ fn program(scratch: &Scratch, path: &str, script: &str) {
     let draft = scratch.file("draft", format!("#!/bin/sh\n{script}\n").as_bytes());
     let mut install = Command::new("install");
     install.args(["-D", "-m", "755"]).arg(draft).arg(scratch.path(path));
-    Run::of(&mut install, b"").said();
+    Run::of(&mut install, b"").assert_ok();
 }
 
 /// Builds a package of small wrapper scripts, because the real binaries are slow to pack.

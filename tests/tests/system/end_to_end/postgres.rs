@@ -62,20 +62,21 @@ fn a_rollback_during_a_canary_keeps_every_login_working() {
 
     let daemon = node.start_cluster();
     node.secret("db", b"one");
-    node.coffer_reading(&["secret", "rotate", "db", "-"], b"two").said();
+    node.coffer_reading(&["secret", "rotate", "db", "-"], b"two").assert_ok();
     let create = ["service", "create", "-d", "--name", "web", "--replicas", "3", "--secret", "db"];
     let rest = ["--update-monitor", "1h", "--", "sh", "-c", CLIENT, root, &address];
-    node.coffer(&[&create[..], &rest].concat()).said();
-    let count = |text: &str| node.coffer(&["service", "logs", "web"]).said().matches(text).count();
+    node.coffer(&[&create[..], &rest].concat()).assert_ok();
+    let count =
+        |text: &str| node.coffer(&["service", "logs", "web"]).assert_ok().matches(text).count();
     wait_until("all tasks log in", || count("accepted two") == 3);
 
     let canary = ["secret", "rotate", "--canary", "1", "--detach", "db", "-"];
-    node.coffer_reading(&canary, b"three").said();
+    node.coffer_reading(&canary, b"three").assert_ok();
     wait_until("the canary is refused", || count("refused three") == 1);
     let rollback = || node.coffer(&["secret", "rollback", "db"]);
-    assert_eq!(rollback().said(), "db: v3 -> v2 (canary aborted)\n");
+    assert_eq!(rollback().assert_ok(), "db: v3 -> v2 (canary aborted)\n");
     wait_until("the canary logs in again", || count("accepted two") == 4);
     assert_eq!(rollback().code, Some(1), "a repeated command does not go back further");
     assert_eq!((count(" one"), count("refused three")), (0, 1));
-    daemon.end();
+    daemon.stop();
 }

@@ -15,21 +15,22 @@ fn reads_are_summarized_by_reader_and_version() {
     let daemon = node.start_cluster();
     node.secret("pw", b"one");
     for _ in 0..120 {
-        node.coffer(&["secret", "read", "pw"]).said();
+        node.coffer(&["secret", "read", "pw"]).assert_ok();
     }
-    node.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").said();
+    node.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").assert_ok();
     let mut by_sudo = node.coffer_command(&["secret", "read", "pw"]);
-    Run::of(by_sudo.env("SUDO_UID", "65534"), b"").said();
+    Run::of(by_sudo.env("SUDO_UID", "65534"), b"").assert_ok();
     wait_until("all reads are counted", || {
         let lines = readers(&node, "{{.Access}} {{.Version}} {{.Times}}").stdout;
         lines.contains("read 1 120\n") && lines.contains("read 2 1\n")
     });
     let format = "{{.Call}} {{.Version}} {{.LoginUser}}.";
-    let records = node.coffer(&["audit", "--object", "pw", "-n", "2", "--format", format]).said();
+    let records =
+        node.coffer(&["audit", "--object", "pw", "-n", "2", "--format", format]).assert_ok();
     assert!(records.contains("Rotate 2 "), "{records}");
     assert!(records.contains("Read 2 ") && !records.contains("Read 2 ."), "{records}");
 
-    node.coffer(&["exec", "--secret", "A=pw@1", "--secret", "B=pw@2", "--", "true"]).said();
+    node.coffer(&["exec", "--secret", "A=pw@1", "--secret", "B=pw@2", "--", "true"]).assert_ok();
     wait_until("both versions of one call are counted", || {
         let lines = readers(&node, "{{.Access}} {{.Version}} {{.Times}}").stdout;
         lines.contains("read 1 121\n") && lines.matches("read 2 1\n").count() == 2
@@ -37,10 +38,10 @@ fn reads_are_summarized_by_reader_and_version() {
 
     let create = ["service", "create", "-d", "--name", "blind", "--isolation", "memory"];
     node.coffer(&[&create[..], &["--secret", "source=pw,env=PW", "--", "sleep", "1000"]].concat())
-        .said();
+        .assert_ok();
     wait_until("the blind spot is named", || {
         readers(&node, "table").stderr.contains("opens by service blind are not recorded")
     });
     assert!(readers(&node, "table").stderr.contains("blind has it in an environment variable"));
-    daemon.end();
+    daemon.stop();
 }

@@ -31,7 +31,7 @@ fn on_terminal(node: &Node, variables: &str, args: &str) -> String {
 fn add_service(node: &Node) {
     node.secret("shop-production-db-password", b"value");
     let create = "service create -d --name web --secret shop-production-db-password -- sh -c";
-    node.coffer(&create.split(' ').chain(["echo up; sleep 1000"]).collect::<Vec<_>>()).said();
+    node.coffer(&create.split(' ').chain(["echo up; sleep 1000"]).collect::<Vec<_>>()).assert_ok();
     node.logs_with("web", "up");
 }
 
@@ -64,7 +64,7 @@ fn commands_that_show_data_print_json() {
     let generated = piped(&node, &format!("backup keygen {key}"));
     let mut words = generated.stdout.split_whitespace().chain(generated.stderr.split_whitespace());
     let recipient = words.find(|word| word.starts_with("age1")).unwrap();
-    piped(&node, &format!("backup save -r {recipient} {backup}")).said();
+    piped(&node, &format!("backup save -r {recipient} {backup}")).assert_ok();
     for (args, field) in [
         ("version", "/Server/Version"),
         ("access roles", "/Rights/secret"),
@@ -105,10 +105,10 @@ fn healthy_root_rotation_prints_each_step_once() {
 #[test]
 fn version_shows_a_daemon_outside_any_cluster() {
     let Some(node) = Node::for_test() else { return };
-    assert!(piped(&node, "version").said().contains("Server:\n Error: "));
+    assert!(piped(&node, "version").assert_ok().contains("Server:\n Error: "));
     let _daemon = node.start();
     let expected = concat!("Server:\n Version:  ", env!("CARGO_PKG_VERSION"), "\n");
-    assert!(piped(&node, "version").said().ends_with(expected));
+    assert!(piped(&node, "version").assert_ok().ends_with(expected));
 }
 
 #[test]
@@ -118,14 +118,14 @@ fn node_filter_must_name_an_existing_node() {
     add_service(&node);
     let run = piped(&node, "service ps web --filter node=nosuch");
     assert!(run.code == Some(1) && run.stderr.contains("nosuch"), "{run:?}");
-    assert!(piped(&node, "service ps web --filter node=self").said().contains("web.1"));
+    assert!(piped(&node, "service ps web --filter node=self").assert_ok().contains("web.1"));
 }
 
 #[test]
 fn cluster_is_an_alias_of_swarm() {
     let Some(node) = Node::for_test() else { return };
     let _daemon = node.start();
-    assert!(piped(&node, "cluster init").said().starts_with("Swarm initialized"));
+    assert!(piped(&node, "cluster init").assert_ok().starts_with("Swarm initialized"));
 }
 
 #[test]

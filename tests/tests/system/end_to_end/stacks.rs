@@ -31,7 +31,7 @@ fn a_stack_is_deployed_changed_in_place_and_removed() {
     let deploy = |word: &str, more: &[&str]| {
         let typed = ["stack", "deploy", "-c", file.to_str().unwrap(), "shop"];
         let mut command = node.coffer_command(&[&typed[..], more].concat());
-        Run::of(command.env("WORD", word), b"").said()
+        Run::of(command.env("WORD", word), b"").assert_ok()
     };
     let made = deploy("here", &[]);
     let expected = [
@@ -44,10 +44,10 @@ fn a_stack_is_deployed_changed_in_place_and_removed() {
     assert_eq!(made, expected.map(|part| format!("Creating {part}\n")).concat());
     node.logs_with("shop_web", "reads onehere");
     assert_eq!(
-        node.coffer(&["stack", "ls", "--format", "{{.Name}} {{.Services}}"]).said(),
+        node.coffer(&["stack", "ls", "--format", "{{.Name}} {{.Services}}"]).assert_ok(),
         "shop 2\n"
     );
-    let tasks = || node.coffer(&["stack", "ps", "-q", "shop"]).said();
+    let tasks = || node.coffer(&["stack", "ps", "-q", "shop"]).assert_ok();
     wait_until("both tasks exist", || tasks().lines().count() == 2);
     let before = tasks();
     // Both secrets change atomically, and the tasks keep running.
@@ -74,7 +74,7 @@ fn a_stack_is_deployed_changed_in_place_and_removed() {
             && pruned.contains("Removing secret shop_old\n"),
         "{pruned}"
     );
-    let services = node.coffer(&["stack", "services", "--format", "{{.Name}}", "shop"]).said();
+    let services = node.coffer(&["stack", "services", "--format", "{{.Name}}", "shop"]).assert_ok();
     assert_eq!(services, "shop_web\n");
     // A secret that a rollback would need is kept.
     let text = fs::read_to_string(&file).unwrap().replace("[pw, word]", "[pw]");
@@ -82,15 +82,15 @@ fn a_stack_is_deployed_changed_in_place_and_removed() {
     let typed = ["stack", "deploy", "--prune=secrets", "-c", file.to_str().unwrap(), "shop"];
     let kept = node.coffer(&typed);
     assert!(kept.code == Some(0) && kept.stderr.contains("secret shop_word stays"), "{kept:?}");
-    let gone = node.coffer(&["stack", "rm", "shop"]).said();
+    let gone = node.coffer(&["stack", "rm", "shop"]).assert_ok();
     assert_eq!(
         gone,
         "Removing service shop_web\nRemoving secret shop_pw\nRemoving secret shop_word\n"
     );
-    assert_eq!(node.coffer(&["secret", "ls", "-q"]).said(), "");
+    assert_eq!(node.coffer(&["secret", "ls", "-q"]).assert_ok(), "");
     let none = node.coffer(&["stack", "rm", "shop"]);
     assert_eq!((none.code, none.stderr.as_str()), (Some(0), "Nothing found in stack: shop\n"));
-    daemon.end();
+    daemon.stop();
 }
 
 #[test]
@@ -99,7 +99,7 @@ fn invalid_stack_changes_nothing() {
     let daemon = node.start_cluster();
     node.secret("own", b"one");
     let create = ["service", "create", "-d", "--name", "shop_web", "--", "sleep", "1000"];
-    node.coffer(&create).said();
+    node.coffer(&create).assert_ok();
     let services = |values: &str| format!("secrets: {values}\nservices: {{ a: {{ command: x }} }}");
     for (text, more, expected) in [
         (
@@ -138,18 +138,18 @@ fn invalid_stack_changes_nothing() {
         let refused = node.coffer_reading(typed, text.as_bytes());
         assert_eq!(refused.code, Some(1), "{refused:?}");
         assert!(refused.stderr.contains(expected) && refused.stdout.is_empty(), "{refused:?}");
-        let secrets = node.coffer(&["secret", "ls", "--format", "{{.Name}}"]).said();
+        let secrets = node.coffer(&["secret", "ls", "--format", "{{.Name}}"]).assert_ok();
         assert_eq!(secrets, "own\n", "{text}");
     }
-    assert_eq!(node.coffer(&["secret", "versions", "-q", "own"]).said(), "1\n");
-    daemon.end();
+    assert_eq!(node.coffer(&["secret", "versions", "-q", "own"]).assert_ok(), "1\n");
+    daemon.stop();
 }
 
 #[test]
 fn deploy_rejected_halfway_is_rolled_back() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
-    let coffer = |line: &str| node.coffer(&line.split(' ').collect::<Vec<_>>()).said();
+    let coffer = |line: &str| node.coffer(&line.split(' ').collect::<Vec<_>>()).assert_ok();
     let deploy = |text: &str| {
         node.coffer_reading(&["stack", "deploy", "--prune", "-c", "-", "shop"], text.as_bytes())
     };
@@ -158,7 +158,7 @@ fn deploy_rejected_halfway_is_rolled_back() {
           a: { command: sleep 1000, configs: [site] }
           old: { command: sleep 1000, deploy: { replicas: 0 } }
         configs: { site: { content: one } }";
-    deploy(first).said();
+    deploy(first).assert_ok();
     // This name conflicts with the stack's last service, which only the cluster can detect.
     coffer("service create -d --replicas 0 --name shop_Z -- sleep 1000");
     let shown = || {
@@ -193,8 +193,8 @@ fn deploy_rejected_halfway_is_rolled_back() {
     assert!(refused.code == Some(1) && refused.stderr.ends_with(&expected), "{refused:?}");
     assert_eq!(shown(), before);
     coffer("service rm shop_Z");
-    assert!(deploy(second).said().ends_with("Removing service shop_old\n"));
-    daemon.end();
+    assert!(deploy(second).assert_ok().ends_with("Removing service shop_old\n"));
+    daemon.stop();
 }
 
 #[test]
@@ -205,8 +205,8 @@ fn job_cannot_become_a_long_running_service() {
         let text = format!("services: {{ a: {{ command: 'true', deploy: {{ mode: {mode} }} }} }}");
         node.coffer_reading(&["stack", "deploy", "-c", "-", "shop"], text.as_bytes())
     };
-    deploy("replicated-job").said();
+    deploy("replicated-job").assert_ok();
     let refused = deploy("replicated");
     assert!(refused.stderr.contains("a job cannot become a long-running service"), "{refused:?}");
-    daemon.end();
+    daemon.stop();
 }

@@ -12,10 +12,10 @@ const STARTS: u64 = 30;
 const LEFT_BYTES_MAX: u64 = 256 << 10;
 
 /// Returns a directory's disk usage. It counts blocks because files may be sparse.
-fn taken(directory: &Path) -> u64 {
+fn disk_usage(directory: &Path) -> u64 {
     let entries = fs::read_dir(directory).unwrap().flatten();
     let of_entry = |entry: fs::DirEntry| match entry.metadata() {
-        Ok(known) if known.is_dir() => taken(&entry.path()),
+        Ok(known) if known.is_dir() => disk_usage(&entry.path()),
         Ok(known) => known.blocks() * 512,
         // A temporary file was removed in the meantime.
         Err(_) => 0,
@@ -43,7 +43,7 @@ fn crash_loop_does_not_fill_the_disk() {
         let daemon = node.start();
         node.secret(&format!("round-{round}"), b"value");
         daemon.kill();
-        taken(&node.state_dir())
+        disk_usage(&node.state_dir())
     };
     node.start_cluster().kill();
     // The log and the audit log each have one active file, and the log may have spares.
@@ -55,16 +55,16 @@ fn crash_loop_does_not_fill_the_disk() {
     assert!(last < first + STARTS * LEFT_BYTES_MAX, "{first} bytes became {last}");
     for _ in 0..3 {
         let daemon = node.start();
-        node.coffer(&["secret", "ls"]).said();
+        node.coffer(&["secret", "ls"]).assert_ok();
         // A clean shutdown leaves a segment that contains a record.
-        daemon.end();
+        daemon.stop();
     }
     fill(&node.state_dir().join("cluster/audit"));
-    let before = taken(&node.state_dir());
+    let before = disk_usage(&node.state_dir());
     let after = start(STARTS);
     assert!(after + (16 << 20) <= before, "{before} bytes became {after}");
     let daemon = node.start();
-    let said = node.coffer(&["audit", "verify"]).said();
+    let said = node.coffer(&["audit", "verify"]).assert_ok();
     assert!(said.contains("chain intact"), "{said}");
-    daemon.end();
+    daemon.stop();
 }

@@ -23,7 +23,7 @@ fn node() -> Option<Node> {
 /// Starts a supervised daemon with a cluster that has the secret `pw`.
 fn supervised(node: &Node) -> Daemon<'_> {
     let supervisor = Daemon::start(node, node.supervisor());
-    node.coffer(&["swarm", "init"]).said();
+    node.coffer(&["swarm", "init"]).assert_ok();
     node.secret("pw", b"one");
     supervisor
 }
@@ -44,14 +44,14 @@ fn supervised_task_survives_a_daemon_kill() {
     for round in 0..3 {
         kill_daemon(&node);
         let value = format!("value-{round}");
-        node.coffer_reading(&["secret", "rotate", "pw", "-"], value.as_bytes()).said();
+        node.coffer_reading(&["secret", "rotate", "pw", "-"], value.as_bytes()).assert_ok();
         let logs = node.logs_with("web", &format!("reads {value}"));
         assert_reads_survived(&supervisor, logs, round + 1);
         assert_eq!(runs(), before, "the task should not restart");
     }
-    let tasks = node.coffer(&["service", "ps", "--format", "{{.DesiredState}}", "web"]).said();
+    let tasks = node.coffer(&["service", "ps", "--format", "{{.DesiredState}}", "web"]).assert_ok();
     assert_eq!(tasks, "Running\n");
-    supervisor.end();
+    supervisor.stop();
     node.assert_nothing_runs();
 }
 
@@ -75,11 +75,11 @@ fn task_survives_daemon_kill_without_memfd_secret() {
             node.service("web", &["pw"], "while sleep 0.1; do cat /run/secrets/pw; echo; done");
             node.logs_with("web", "one");
             kill_daemon(&node);
-            node.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").said();
+            node.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").assert_ok();
             node.logs_with("web", "two");
             let tasks = node.coffer(&["service", "ps", "--format", "{{.DesiredState}}", "web"]);
-            assert_eq!(tasks.said(), "Running\n");
-            supervisor.end();
+            assert_eq!(tasks.assert_ok(), "Running\n");
+            supervisor.stop();
         });
     });
 }
@@ -100,7 +100,7 @@ fn task_survives_upgrade_and_downgrade() {
         );
         let create = ["service", "create", "-d", "--name", "web", "--secret", "pw"];
         let test = ["--health-cmd", "true", "--health-interval", "100ms", "--"];
-        node.coffer(&[&create[..], &test, &["sh", "-c", &script]].concat()).said();
+        node.coffer(&[&create[..], &test, &["sh", "-c", &script]].concat()).assert_ok();
         node.logs_with("web", "reads one");
         let before = first_with_argument(&marker);
         for (version, environment) in [("later", "LATER=1"), ("former", "-u LATER")] {
@@ -114,13 +114,20 @@ fn task_survives_upgrade_and_downgrade() {
             let running = daemon(&node);
             supervisor.signal(Signal::HUP);
             wait_for_another(&node, running);
-            node.coffer_reading(&["secret", "rotate", "pw", "-"], version.as_bytes()).said();
+            node.coffer_reading(&["secret", "rotate", "pw", "-"], version.as_bytes()).assert_ok();
             node.logs_with("web", &format!("reads {version}"));
-            assert_eq!(first_with_argument(&marker), before, "{version}: the task should not restart");
+            assert_eq!(
+                first_with_argument(&marker),
+                before,
+                "{version}: the task should not restart"
+            );
         }
         let log = supervisor.log();
-        assert!(!log.contains("the daemon died"), "the daemon should be replaced without dying: {log}");
-        supervisor.end();
+        assert!(
+            !log.contains("the daemon died"),
+            "the daemon should be replaced without dying: {log}"
+        );
+        supervisor.stop();
         node.assert_nothing_runs();
     }
 }
@@ -129,13 +136,13 @@ fn task_survives_upgrade_and_downgrade() {
 fn exit_status_is_kept_while_the_daemon_is_down() {
     let Some(node) = node() else { return };
     let supervisor = Daemon::start(&node, node.supervisor());
-    node.coffer(&["swarm", "init"]).said();
+    node.coffer(&["swarm", "init"]).assert_ok();
     let marker = format!("brief-{}", node.scratch().name());
     let script = format!(
         "echo begun; until [ -e /tmp/go ]; do sleep 0.02; done; echo late; exit 7 # {marker}"
     );
     let create = ["service", "create", "-d", "--name", "web", "--restart-condition", "none", "--"];
-    node.coffer(&[&create[..], &["sh", "-c", &script]].concat()).said();
+    node.coffer(&[&create[..], &["sh", "-c", &script]].concat()).assert_ok();
     node.logs_with("web", "begun");
     daemon(&node).signal(Signal::STOP).unwrap();
     let task = first_with_argument(&marker).unwrap().pid;
@@ -144,10 +151,11 @@ fn exit_status_is_kept_while_the_daemon_is_down() {
     kill_daemon(&node);
     node.logs_with("web", "late");
     wait_until("the exit status is reported", || {
-        let told = node.coffer(&["service", "ps", "--no-trunc", "--format", "{{.Error}}", "web"]);
-        told.stdout.contains("non-zero exit (7)")
+        let listing =
+            node.coffer(&["service", "ps", "--no-trunc", "--format", "{{.Error}}", "web"]);
+        listing.stdout.contains("non-zero exit (7)")
     });
-    supervisor.end();
+    supervisor.stop();
     node.assert_nothing_runs();
 }
 
@@ -156,7 +164,7 @@ fn exit_status_is_kept_while_the_daemon_is_down() {
 fn task_runs_under_a_locked_manager_until_it_leaves() {
     let Some(node) = node() else { return };
     let supervisor = Daemon::start(&node, node.supervisor());
-    node.coffer(&["swarm", "init", "--autolock"]).said();
+    node.coffer(&["swarm", "init", "--autolock"]).assert_ok();
     node.secret("pw", b"one");
     let marker = format!("reader-of-{}", node.scratch().name());
     // The script exits on the first failed read.
@@ -171,15 +179,19 @@ fn task_runs_under_a_locked_manager_until_it_leaves() {
         node.coffer(&["service", "ls"]).stderr.contains("needs to be unlocked")
     });
     let now = runs();
-    let told = || {
+    let listing = || {
         let tasks = node.coffer(&["service", "ps", "--no-trunc", "web"]).stdout;
         format!("{tasks}{:?}", node.coffer(&["service", "logs", "web"]))
     };
-    assert!(before.is_some() && now == before, "the task changed from {before:?} to {now:?}: {}", told());
+    assert!(
+        before.is_some() && now == before,
+        "the task changed from {before:?} to {now:?}: {}",
+        listing()
+    );
     let left = node.coffer(&["swarm", "leave", "--force"]);
     assert!(left.code == Some(0) && left.stderr.contains("No other manager was"), "{left:?}");
     wait_until("the task has exited", || runs().is_none());
-    supervisor.end();
+    supervisor.stop();
     node.assert_nothing_runs();
 }
 
@@ -197,16 +209,16 @@ fn pollers_are_woken_after_a_daemon_restart() {
         print('waits',flush=True)\n\
         while p.poll(): print('now '+os.pread(f,99,0).decode().strip(),flush=True)";
     let create = ["service", "create", "-d", "--name", "web", "--secret", "pw", "--"];
-    node.coffer(&[&create[..], &["python3", "-c", program]].concat()).said();
+    node.coffer(&[&create[..], &["python3", "-c", program]].concat()).assert_ok();
     node.logs_with("web", "waits");
-    node.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").said();
+    node.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").assert_ok();
     node.logs_with("web", "now pw 2");
     kill_daemon(&node);
     // The new daemon wakes all pollers once, in case they missed a change.
     node.logs_with("web", "now pw 2");
-    node.coffer_reading(&["secret", "rotate", "pw", "-"], b"three").said();
+    node.coffer_reading(&["secret", "rotate", "pw", "-"], b"three").assert_ok();
     node.logs_with("web", "now pw 3");
-    supervisor.end();
+    supervisor.stop();
 }
 
 // Case D41.
@@ -223,9 +235,9 @@ fn open_version_stays_readable_across_daemon_restarts() {
     node.service("web", &["pw", "beside"], &script);
     node.logs_with("web", "begun");
     for (name, value) in [("pw", "two"), ("beside", "2")] {
-        node.coffer_reading(&["secret", "rotate", name, "-"], value.as_bytes()).said();
+        node.coffer_reading(&["secret", "rotate", name, "-"], value.as_bytes()).assert_ok();
         wait_until("the task has the new version", || {
-            let versions = node.coffer(&["secret", "versions", name]).said();
+            let versions = node.coffer(&["secret", "versions", name]).assert_ok();
             versions.lines().any(|line| line.contains("web") && line.contains("current"))
         });
     }
@@ -236,7 +248,7 @@ fn open_version_stays_readable_across_daemon_restarts() {
     fs::write(format!("/proc/{task}/root/tmp/go"), "").unwrap();
     let (said, errors) = node.logs_with("web", "has");
     assert_eq!((said.contains("had one, has two"), errors.as_str()), (true, ""), "{said}");
-    supervisor.end();
+    supervisor.stop();
     node.assert_nothing_runs();
 }
 
@@ -271,7 +283,7 @@ fn hung_daemon_is_replaced_and_tasks_keep_running() {
     wait_for_another(&node, hung);
     let now = runs();
     assert!(before.is_some() && now == before, "the task should not restart: {before:?}, {now:?}");
-    supervisor.end();
+    supervisor.stop();
     node.assert_nothing_runs();
 }
 
@@ -288,8 +300,8 @@ fn daemon_survives_its_supervisor_and_leaves_nothing_behind() {
     node.logs_with("web", "reads one");
     let alone = daemon(&node);
     supervisor.signal(Signal::KILL);
-    wait_until("the supervisor is gone", || supervisor.has_ended());
-    node.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").said();
+    wait_until("the supervisor is gone", || supervisor.has_exited());
+    node.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").assert_ok();
     node.logs_with("web", "reads two");
     alone.signal(Signal::KILL).unwrap();
     wait_until("all of the task's processes have exited", || with_argument(&marker).is_empty());
@@ -300,7 +312,7 @@ fn daemon_survives_its_supervisor_and_leaves_nothing_behind() {
     lock.unlock().unwrap();
     let daemon = node.start();
     node.logs_with("web", "reads two");
-    daemon.end();
+    daemon.stop();
     node.assert_nothing_runs();
 }
 
@@ -333,6 +345,6 @@ fn task_is_replaced_when_its_fuse_connection_is_aborted() {
         let tasks = node.coffer(&["service", "ps", "--format", "{{.CurrentState}}", "web"]);
         tasks.stdout.lines().count() > 1 && tasks.stdout.contains("Running")
     });
-    supervisor.end();
+    supervisor.stop();
     node.assert_nothing_runs();
 }

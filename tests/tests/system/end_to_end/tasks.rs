@@ -15,17 +15,17 @@ fn two_replicas_run_and_each_reads_the_secret() {
     node.secret("pw", b"forty-two");
     let script = format!("cat /run/secrets/pw; echo; exec sleep 1000; : {}", node.scratch().name());
     let create = ["service", "create", "-d", "--name", "web", "--replicas", "2", "--secret", "pw"];
-    node.coffer(&[&create[..], &["--", "sh", "-c", &script]].concat()).said();
+    node.coffer(&[&create[..], &["--", "sh", "-c", &script]].concat()).assert_ok();
     wait_until("both replicas run", || {
-        node.coffer(&["service", "ls", "--format", "{{.Replicas}}"]).said() == "2/2\n"
+        node.coffer(&["service", "ls", "--format", "{{.Replicas}}"]).assert_ok() == "2/2\n"
     });
     let tasks = node.coffer(&["service", "ps", "--format", "{{.Name}} {{.DesiredState}}", "web"]);
-    assert_eq!(tasks.said(), "web.1 Running\nweb.2 Running\n");
+    assert_eq!(tasks.assert_ok(), "web.1 Running\nweb.2 Running\n");
     wait_until("both replicas have read the secret", || {
-        let out = node.coffer(&["service", "logs", "web"]).said();
+        let out = node.coffer(&["service", "logs", "web"]).assert_ok();
         out.contains("web.1.") && out.contains("web.2.") && out.matches("| forty-two").count() == 2
     });
-    daemon.end();
+    daemon.stop();
 }
 
 #[test]
@@ -38,7 +38,7 @@ fn service_logs_keep_stdout_and_stderr_separate() {
     let (out, err) = node.logs_with("web", "to err");
     assert!(out.contains("| to out\n") && !out.contains("to err"), "{out}");
     assert!(err.contains("| to err\n") && !err.contains("to out"), "{err}");
-    daemon.end();
+    daemon.stop();
 }
 
 #[test]
@@ -46,7 +46,7 @@ fn task_runs_with_its_service_settings() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     node.secret("pw", b"forty-two");
-    node.coffer_reading(&["config", "create", "app", "-"], b"level=info").said();
+    node.coffer_reading(&["config", "create", "app", "-"], b"level=info").assert_ok();
     let say = "cat /run/configs/app.conf; echo; ls /run; echo \"$(id -u):$(id -g) $(pwd) $(uname -n) $(stat -c %u:%g /run/secrets/pw)\"; \
                trap 'echo told; exit 3' USR1; while :; do sleep 0.05; done";
     let settings = "-w /usr --hostname box --stop-signal SIGUSR1 --restart-condition on-failure \
@@ -68,13 +68,14 @@ fn task_runs_with_its_service_settings() {
     );
     let refused = "config 'app' is in use by the following service: web";
     node.coffer(&["config", "rm", "app"]).refused_by_daemon(refused);
-    node.coffer(&["service", "rm", "web"]).said();
+    node.coffer(&["service", "rm", "web"]).assert_ok();
     let tries = ["--name", "tries", "--restart-max-attempts", "1", "--restart-delay", "10ms"];
     let create = [&["service", "create", "-d"][..], &tries, &["--", "false"]].concat();
-    node.coffer(&create).said();
-    let tasks = || node.coffer(&["service", "ps", "--format", "{{.CurrentState}}", "tries"]).said();
+    node.coffer(&create).assert_ok();
+    let tasks =
+        || node.coffer(&["service", "ps", "--format", "{{.CurrentState}}", "tries"]).assert_ok();
     wait_until("the only allowed restart has failed", || tasks().matches("Failed").count() == 2);
-    daemon.end();
+    daemon.stop();
 }
 
 #[test]
@@ -97,10 +98,10 @@ fn service_is_updated_scaled_rolled_back_and_signaled() {
     assert!(said.contains("overall progress: 2 out of 2 tasks"), "{said}");
     let format = ["--format", "{{.Name}} {{.DesiredState}}"];
     let running = || {
-        let tasks = node.coffer(&[&["service", "ps", "web"][..], &format].concat()).said();
+        let tasks = node.coffer(&[&["service", "ps", "web"][..], &format].concat()).assert_ok();
         tasks.matches("Running").count()
     };
-    node.coffer(&["service", "update", "--env-add", "V=second", "web"]).said();
+    node.coffer(&["service", "update", "--env-add", "V=second", "web"]).assert_ok();
     wait_until("two new tasks print the new variable", || {
         let out = node.coffer(&["service", "logs", "web"]).stdout;
         (out.matches("second: one").count(), running()) == (2, 2)
@@ -109,22 +110,22 @@ fn service_is_updated_scaled_rolled_back_and_signaled() {
     let run = node.coffer(&fails);
     let paused = "service update paused: update paused due to failure or early termination of task";
     assert!(run.code == Some(1) && run.stderr.starts_with(paused), "{run:?}");
-    let said = node.coffer(&["service", "rollback", "web"]).said();
+    let said = node.coffer(&["service", "rollback", "web"]).assert_ok();
     assert!(said.contains("rollback: manually requested rollback"), "{said}");
-    node.coffer(&["service", "scale", "web=1"]).said();
+    node.coffer(&["service", "scale", "web=1"]).assert_ok();
     wait_until("one task is left", || running() == 1);
     assert_eq!(node.coffer(&["node", "ps", "-q"]).code, Some(0));
     if Path::new("/dev/fuse").exists() && coffer_tests::node::is_root() {
-        node.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").said();
+        node.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").assert_ok();
         node.logs_with("web", "got two");
     }
     let pinned = ["--secret-update", "restart", "--secret-signal", ""];
-    node.coffer(&[&["service", "update"][..], &pinned, &["web"]].concat()).said();
-    node.coffer_reading(&["secret", "rotate", "pw", "-"], b"three").said();
+    node.coffer(&[&["service", "update"][..], &pinned, &["web"]].concat()).assert_ok();
+    node.coffer_reading(&["secret", "rotate", "pw", "-"], b"three").assert_ok();
     node.logs_with("web", "second: three");
-    let since = node.coffer(&["service", "logs", "--since", "2099-01-01", "web"]).said();
+    let since = node.coffer(&["service", "logs", "--since", "2099-01-01", "web"]).assert_ok();
     assert_eq!(since, "");
-    daemon.end();
+    daemon.stop();
 }
 
 #[test]
@@ -133,22 +134,22 @@ fn successful_rollback_is_not_shown_as_a_failure() {
     let daemon = node.start_cluster();
     let rules = ["--update-failure-action", "rollback", "--rollback-monitor", "300ms"];
     let create = ["service", "create", "-d", "--name", "web", "--update-monitor", "30s"];
-    node.coffer(&[&create[..], &rules, &["--", "sleep", "1000"]].concat()).said();
-    let replicas = || node.coffer(&["service", "ls", "--format", "{{.Replicas}}"]).said();
+    node.coffer(&[&create[..], &rules, &["--", "sleep", "1000"]].concat()).assert_ok();
+    let replicas = || node.coffer(&["service", "ls", "--format", "{{.Replicas}}"]).assert_ok();
     wait_until("the task is running", || replicas() == "1/1\n");
-    node.coffer(&["service", "update", "web", "--", "false"]).said();
-    let shown = || node.coffer(&["service", "inspect", "--pretty", "web"]).said();
+    node.coffer(&["service", "update", "web", "--", "false"]).assert_ok();
+    let shown = || node.coffer(&["service", "inspect", "--pretty", "web"]).assert_ok();
     wait_until("the rollback is over", || shown().contains("Last update   rolled back "));
     assert!(!shown().contains("fail"), "{}", shown());
     assert_eq!(replicas(), "1/1\n");
     let format = "{{.Command}} {{.DesiredState}} {{.CurrentState}} {{.Error}}";
-    let tasks = node.coffer(&["service", "ps", "--format", format, "web"]).said();
+    let tasks = node.coffer(&["service", "ps", "--format", format, "web"]).assert_ok();
     let first = tasks.lines().next().unwrap_or_default();
     assert!(
         first.starts_with("\"sleep 1000\" Running Running ") && first.ends_with("ago "),
         "{tasks}"
     );
-    daemon.end();
+    daemon.stop();
 }
 
 /// The trap starts a process that the test can see, which proves that the task received the signal.
@@ -163,13 +164,13 @@ fn stopped_task_receives_sigterm_first() {
     );
     node.service("web", &[], &script);
     node.logs_with("web", "ready");
-    let told = format!("told-{name}");
-    assert!(with_argument(&told).is_empty());
-    node.coffer(&["service", "rm", "web"]).said();
-    let last = wait_for("the task was told to stop", || first_with_argument(&told));
+    let signal_marker = format!("told-{name}");
+    assert!(with_argument(&signal_marker).is_empty());
+    node.coffer(&["service", "rm", "web"]).assert_ok();
+    let last = wait_for("the task was told to stop", || first_with_argument(&signal_marker));
     last.signal(Signal::KILL).unwrap();
     wait_until("the task is gone", || with_argument(name).iter().all(|pid| *pid == daemon.pid()));
-    daemon.end();
+    daemon.stop();
 }
 
 #[test]
@@ -179,7 +180,8 @@ fn failed_task_stays_listed_and_is_replaced() {
     let script = "echo once; exit 3";
     node.service("web", &[], script);
     let format = "{{.Name}} {{.DesiredState}} {{.CurrentState}} {{.Error}}";
-    let tasks = || node.coffer(&["service", "ps", "--no-trunc", "--format", format, "web"]).said();
+    let tasks =
+        || node.coffer(&["service", "ps", "--no-trunc", "--format", format, "web"]).assert_ok();
     let is_failed = |line: &str| {
         line.starts_with("web.1 Shutdown Failed ") && line.ends_with("\"task: non-zero exit (3)\"")
     };
@@ -188,7 +190,7 @@ fn failed_task_stays_listed_and_is_replaced() {
     wait_until("a replacement task exists", || tasks().lines().count() >= 2);
     assert!(tasks().lines().any(is_failed), "{}", tasks());
     node.logs_with("web", "once");
-    daemon.end();
+    daemon.stop();
 }
 
 #[test]
@@ -196,30 +198,35 @@ fn unschedulable_task_is_listed_with_the_reason() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     let create = ["service", "create", "-d", "--name", "web", "--constraint"];
-    node.coffer(&[&create[..], &["node.labels.disk==ssd", "--", "sleep", "1000"]].concat()).said();
+    node.coffer(&[&create[..], &["node.labels.disk==ssd", "--", "sleep", "1000"]].concat())
+        .assert_ok();
     let format = "{{.Name}} {{.Command}} {{.CurrentState}} {{.Error}}";
-    let tasks = || node.coffer(&["service", "ps", "--format", format, "web"]).said();
+    let tasks = || node.coffer(&["service", "ps", "--format", format, "web"]).assert_ok();
     let why = "no suitable node (scheduling constraints not satisfied on 1 node)";
     let expected = format!("web.1 \"sleep 1000\" Pending \"{why}\"\n");
     wait_until("the task is pending", || tasks() == expected);
-    assert_eq!(node.coffer(&["service", "ps", "-q", "web"]).said(), "", "a pending task has no ID yet");
+    assert_eq!(
+        node.coffer(&["service", "ps", "-q", "web"]).assert_ok(),
+        "",
+        "a pending task has no ID yet"
+    );
     let own = coffer_tests::cluster::id(&node);
-    node.coffer(&["node", "update", "--label-add", "disk=ssd", &own]).said();
+    node.coffer(&["node", "update", "--label-add", "disk=ssd", &own]).assert_ok();
     wait_until("the task is running", || tasks().contains(" Running "));
     assert_eq!(tasks().lines().count(), 1);
-    daemon.end();
+    daemon.stop();
 }
 
 #[test]
 fn missing_command_is_reported_in_the_task_list() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
-    node.coffer(&["service", "create", "-d", "--name", "web", "--", "no-such-command"]).said();
+    node.coffer(&["service", "create", "-d", "--name", "web", "--", "no-such-command"]).assert_ok();
     wait_until("the task is rejected", || {
-        let tasks = node.coffer(&["service", "ps", "--no-trunc", "web"]).said();
+        let tasks = node.coffer(&["service", "ps", "--no-trunc", "web"]).assert_ok();
         tasks.contains("Rejected") && tasks.contains("exec: \"no-such-command\": not found")
     });
-    daemon.end();
+    daemon.stop();
 }
 
 /// Follows the instructions in `docs/how-to/tasks.md` for listening on port 80.
@@ -241,16 +248,16 @@ fn task_binds_only_low_ports_that_the_node_allows() {
                  exec \"$0\" \"$@\"";
     shell.args(["--net", "sh", "-c", lines]).arg(daemon.get_program()).args(daemon.get_args());
     let daemon = Daemon::start(&node, shell);
-    node.coffer(&["swarm", "init"]).said();
+    node.coffer(&["swarm", "init"]).assert_ok();
     let listen = "import socket\n\
                   for port in 79, 80:\n\
                   \x20 try: socket.create_server(('', port)); print(port, 'listens', flush=True)\n\
                   \x20 except PermissionError: print(port, 'is refused', flush=True)";
     let create = ["service", "create", "-d", "--name", "web", "--restart-condition", "none"];
-    node.coffer(&[&create[..], &["--", "python3", "-c", listen]].concat()).said();
+    node.coffer(&[&create[..], &["--", "python3", "-c", listen]].concat()).assert_ok();
     let (out, _) = node.logs_with("web", "| 80 ");
     assert!(out.contains("| 79 is refused\n") && out.contains("| 80 listens\n"), "{out}");
-    daemon.end();
+    daemon.stop();
 }
 
 #[test]
@@ -268,7 +275,7 @@ fn task_sees_only_its_granted_secrets() {
     let hidden: &[&str] = if crate::has_fuse() { &[] } else { &["..1", "..data"] };
     let expected = [&["/run:", "secrets", "", "/run/secrets:"], hidden, &["mine", "kept"]].concat();
     assert_eq!(texts[..expected.len().min(texts.len())], expected);
-    daemon.end();
+    daemon.stop();
 }
 
 // Cases D3, D5.
@@ -283,7 +290,7 @@ fn unsupervised_task_dies_and_restarts_with_the_daemon() {
     daemon.kill();
     let daemon = node.start();
     node.logs_with("web", "forty-two");
-    daemon.end();
+    daemon.stop();
 }
 
 #[test]
@@ -310,18 +317,22 @@ fn run_forwards_output_and_exit_code() {
     assert_eq!(said.next().unwrap().unwrap(), "ends");
     let code = child.wait().unwrap().code();
     assert!([Some(7), Some(130)].contains(&code), "{code:?}");
-    assert_eq!(node.coffer(&["service", "ls", "-q"]).stdout, "", "the temporary service should be removed");
+    assert_eq!(
+        node.coffer(&["service", "ls", "-q"]).stdout,
+        "",
+        "the temporary service should be removed"
+    );
 }
 
 #[test]
 fn new_cluster_starts_at_the_highest_feature_level() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start();
-    node.coffer(&["swarm", "init"]).said();
+    node.coffer(&["swarm", "init"]).assert_ok();
     let status = node.coffer(&["status", "--format", "json"]).stdout;
     let status: serde_json::Value = serde_json::from_str(&status).unwrap();
     assert_eq!(status["FeatureLevel"], coffer_core::feature::Level::known().0);
-    daemon.end();
+    daemon.stop();
 }
 
 #[test]
@@ -334,18 +345,19 @@ fn job_create_waits_and_fails_if_the_job_fails() {
             &[&["service", "create", "--name", name], &flags[..], &["--", command]].concat(),
         )
     };
-    let done = job("good", "true").said();
+    let done = job("good", "true").assert_ok();
     assert!(done.ends_with("2 out of 2 tasks completed\njob complete\n"), "{done}");
     assert!(!done.contains("exited with code"), "{done}");
     let failed = job("bad", "false");
     assert_eq!(failed.code, Some(1), "{failed:?}");
     assert!(failed.stderr.contains("job bad failed: 2 of 2 tasks did not complete"), "{failed:?}");
-    let listed = node.coffer(&["service", "ls", "--format", "{{.Mode}} {{.Replicas}}"]).said();
+    let listed = node.coffer(&["service", "ls", "--format", "{{.Mode}} {{.Replicas}}"]).assert_ok();
     let expected =
         "replicated-job 0/2 (0/2 completed, 2 failed)\nreplicated-job 0/2 (2/2 completed)\n";
     assert_eq!(listed, expected);
-    node.coffer(&["service", "update", "--force", "good"]).said();
-    let tasks = node.coffer(&["service", "ps", "--format", "{{.CurrentState}}", "good"]).said();
+    node.coffer(&["service", "update", "--force", "good"]).assert_ok();
+    let tasks =
+        node.coffer(&["service", "ps", "--format", "{{.CurrentState}}", "good"]).assert_ok();
     assert_eq!(tasks.matches("Complete").count(), 4, "{tasks}");
-    daemon.end();
+    daemon.stop();
 }

@@ -10,9 +10,9 @@ fn templated_config_is_rendered_per_task_and_follows_rotations() {
     node.secret("pw", b"one");
     let url = br#"url=db://{{env "WHO"}}:{{secret "password"}}@{{.Node.Hostname}}/{{.Task.Slot}}"#;
     let create = ["config", "create", "--template-driver", "golang", "app", "-"];
-    node.coffer_reading(&create, url).said();
+    node.coffer_reading(&create, url).assert_ok();
     let shown: Value =
-        serde_json::from_str(&node.coffer(&["config", "inspect", "app"]).said()).unwrap();
+        serde_json::from_str(&node.coffer(&["config", "inspect", "app"]).assert_ok()).unwrap();
     assert_eq!(shown[0]["Spec"]["Templating"]["Name"], "golang");
 
     let follow = "uname -n; while :; do now=$(cat /run/configs/app); \
@@ -26,7 +26,7 @@ fn templated_config_is_rendered_per_task_and_follows_rotations() {
         "{{.Service.Name}}-{{.Task.Slot}}",
     ]);
     service.extend(["--", "sh", "-c", follow]);
-    node.coffer(&service).said();
+    node.coffer(&service).assert_ok();
     let host = rustix::system::uname();
     let host = host.nodename().to_str().unwrap();
     for slot in ["1", "2"] {
@@ -35,7 +35,7 @@ fn templated_config_is_rendered_per_task_and_follows_rotations() {
         node.logs_with("web", &line);
         node.logs_with("web", &format!("web-{slot}\n"));
     }
-    node.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").said();
+    node.coffer_reading(&["secret", "rotate", "pw", "-"], b"two").assert_ok();
     node.logs_with("web", &format!(":two@{host}/1"));
 
     let broken = "line 1 of a template: there is no such function";
@@ -49,14 +49,14 @@ fn templated_config_is_rendered_per_task_and_follows_rotations() {
 
     // A rendering error reveals its location, but none of the template's contents.
     let create = ["secret", "create", "--template-driver", "golang", "lost", "-"];
-    node.coffer_reading(&create, b"hunter2\n{{secret \"hunter3\"}}").said();
+    node.coffer_reading(&create, b"hunter2\n{{secret \"hunter3\"}}").assert_ok();
     node.coffer(&["service", "create", "-d", "--name", "no", "--secret", "lost", "--", "true"])
-        .said();
+        .assert_ok();
     coffer_tests::wait_until("the task reports why it cannot start", || {
-        let said = node.coffer(&["service", "ps", "--no-trunc", "no"]).said();
+        let said = node.coffer(&["service", "ps", "--no-trunc", "no"]).assert_ok();
         assert!(!said.contains("hunter"), "{said}");
         said.contains("secret lost: line 2 of a template: the task has no secret with this target")
     });
-    daemon.end();
+    daemon.stop();
     node.assert_nothing_runs();
 }

@@ -13,7 +13,7 @@ const STACK: &str = "version: '3.7'\nservices:\n  web:\n    image: box:1\n    co
     secrets:\n  one: {file: ./one.txt}\n  two: {file: ./two.txt, labels: {a: b}}\n";
 
 /// The two daemons under comparison, and the client.
-struct Both<'a> {
+struct Comparison<'a> {
     engine: &'a Engine,
     sockets: [String; 2],
     folder: &'a Path,
@@ -55,7 +55,7 @@ fn masked(text: &str) -> String {
     masked_text.replace("Invalid filter", "invalid filter")
 }
 
-impl Both<'_> {
+impl Comparison<'_> {
     fn run(&self, socket: &str, args: &[&str], input: &str) -> Run {
         let mut docker = self.engine.client();
         docker.current_dir(self.folder).env("DOCKER_CONFIG", self.folder);
@@ -65,7 +65,7 @@ impl Both<'_> {
     }
 
     /// Runs a command against both daemons and records any difference.
-    fn ask(&self, command: &str, input: &str, differences: &mut Vec<String>) {
+    fn compare(&self, command: &str, input: &str, differences: &mut Vec<String>) {
         let own = |word: &str| word.replace('~', " ").replace("HOST", &self.host);
         let args: Vec<String> = command.split(' ').map(own).collect();
         let args: Vec<&str> = args.iter().map(String::as_str).collect();
@@ -106,17 +106,18 @@ fn docker_cli_output_matches_a_real_swarm() {
     }
     let sockets = [node.socket(), engine.socket()].map(|path| path.to_str().unwrap().to_owned());
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap().trim().to_owned();
-    let both = Both { engine: &engine, sockets, folder: &folder, host };
+    let both = Comparison { engine: &engine, sockets, folder: &folder, host };
     let mut differences = Vec::new();
     let none = "";
-    both.ask("secret ls", none, &mut differences);
-    let own = node.address().and_then(|own| own.rsplit_once(':')).expect("the node has an address").0;
+    both.compare("secret ls", none, &mut differences);
+    let own =
+        node.address().and_then(|own| own.rsplit_once(':')).expect("the node has an address").0;
     for (socket, address) in both.sockets.iter().zip([own.to_owned(), engine.address()]) {
         let founded = both.run(socket, &["swarm", "init", "--advertise-addr", &address], none);
         assert!(founded.stdout.contains("docker swarm join --token TOKEN ADDRESS"), "{founded:?}");
     }
     for (command, input) in COMMANDS {
-        both.ask(command, input, &mut differences);
+        both.compare(command, input, &mut differences);
     }
     let replicas = "service ls --format {{.Name}}:{{.Replicas}}:{{.Image}}:{{.Mode}}";
     wait_until("both clusters run the service", || {
@@ -124,10 +125,10 @@ fn docker_cli_output_matches_a_real_swarm() {
         both.sockets.iter().all(|socket| both.run(socket, &args, none).stdout.contains("2/2"))
     });
     for (command, input) in LATER {
-        both.ask(command, input, &mut differences);
+        both.compare(command, input, &mut differences);
     }
     assert!(differences.is_empty(), "{}", differences.join("\n"));
-    daemon.end();
+    daemon.stop();
 }
 
 const DEFAULTS: &[&str] = &[
@@ -364,7 +365,7 @@ fn docker_python_sdk_completes_a_full_lifecycle() {
     python.env("PYTHONPATH", library).args(["-c", ROUND, &socket, &address, &behind]);
     let run = Run::of(&mut python, b"");
     assert_eq!(run.stdout, "done\n", "{}", run.stderr);
-    daemon.end();
+    daemon.stop();
     drop(engine);
 }
 
@@ -388,7 +389,7 @@ fn bollard_completes_a_full_lifecycle() {
     let address = node.address().expect("the node has an address").to_owned();
     let run = Run::of(Command::new(client).arg(node.socket()).arg(address), b"");
     assert_eq!(run.stdout, "done\n", "{}", run.stderr);
-    daemon.end();
+    daemon.stop();
     drop(engine);
 }
 
@@ -403,7 +404,9 @@ fn client_of(node: &Node, line: &str) -> Run {
 #[test]
 fn docker_cli_updates_swarm_settings_and_rotates_the_root() {
     if docker().is_none() {
-        return skipped("needs Debian's docker.io, which is not installed and cannot be downloaded");
+        return skipped(
+            "needs Debian's docker.io, which is not installed and cannot be downloaded",
+        );
     }
     let Some(node) = Node::for_test().map(Node::with_address) else { return };
     let daemon = node.start();
@@ -415,9 +418,9 @@ fn docker_cli_updates_swarm_settings_and_rotates_the_root() {
             assert!(refused.code != Some(0) && refused.stderr.contains(name), "{refused:?}");
         }
     }
-    run("swarm init --cert-expiry 1h --task-history-limit 0 --dispatcher-heartbeat 5s").said();
+    run("swarm init --cert-expiry 1h --task-history-limit 0 --dispatcher-heartbeat 5s").assert_ok();
     let settings = |expected: &str| {
-        let screen = coffer("status").said();
+        let screen = coffer("status").assert_ok();
         assert!(screen.contains(expected) && screen.contains("Healthy"), "{screen}");
         screen
     };
@@ -428,23 +431,23 @@ fn docker_cli_updates_swarm_settings_and_rotates_the_root() {
     );
     let refused = run("swarm update --task-history-limit 9 --dispatcher-heartbeat 9s");
     assert!(refused.stderr.contains("--dispatcher-heartbeat"), "{refused:?}");
-    let first = run("swarm ca").said();
-    run("swarm update --cert-expiry 2160h").said();
+    let first = run("swarm ca").assert_ok();
+    run("swarm update --cert-expiry 2160h").assert_ok();
     settings("certificate expiry 90 days, task history limit 0");
-    coffer("swarm update --task-history-limit 7").said();
+    coffer("swarm update --task-history-limit 7").assert_ok();
     settings("certificate expiry 90 days, task history limit 7");
-    assert_eq!(run("swarm ca").said(), first);
-    run("swarm ca --rotate --detach").said();
+    assert_eq!(run("swarm ca").assert_ok(), first);
+    run("swarm ca --rotate --detach").assert_ok();
     // As in Swarm, the first rotation may finish between the client's read and its update.
     let mut second = run("swarm ca --rotate");
     if second.stderr.contains("update out of sequence") {
         second = run("swarm ca --rotate");
     }
-    let (progress, root) = (second.said(), run("swarm ca").said());
+    let (progress, root) = (second.assert_ok(), run("swarm ca").assert_ok());
     assert!(root != first && progress.ends_with(&root), "{progress}");
     let counted = run("info --format {{.Swarm.Cluster.Spec.CAConfig.ForceRotate}}");
     assert_eq!(counted.stdout, "2\n");
-    daemon.end();
+    daemon.stop();
 }
 
 /// Returns the first shell block that follows `part` in the documentation.
@@ -460,7 +463,9 @@ fn lines_of_docs(part: &str) -> String {
 #[test]
 fn docker_cli_connects_remotely_with_a_client_certificate() {
     let Some(docker) = docker() else {
-        return skipped("needs Debian's docker.io, which is not installed and cannot be downloaded");
+        return skipped(
+            "needs Debian's docker.io, which is not installed and cannot be downloaded",
+        );
     };
     let Some(node) = Node::for_test().map(Node::with_address) else { return };
     let folder = node.scratch().path("laptop");
@@ -472,10 +477,11 @@ fn docker_cli_connects_remotely_with_a_client_certificate() {
         shell.env("PATH", format!("{own}:/usr/bin:/bin"));
         Run::of(&mut shell, b"")
     };
-    let (own, _) = node.address().and_then(|own| own.rsplit_once(':')).expect("the node has an address");
+    let (own, _) =
+        node.address().and_then(|own| own.rsplit_once(':')).expect("the node has an address");
     let own = own.to_owned();
     let here = |lines: String| lines.replace("10.0.0.1", &own);
-    shell(&here(lines_of_docs("## From another machine"))).said();
+    shell(&here(lines_of_docs("## From another machine"))).assert_ok();
     let file = |name: &str| folder.join(name).display().to_string();
     let environment = [
         ("COFFERD_API_ADDR", format!("{own}:2376")),
@@ -494,12 +500,12 @@ fn docker_cli_connects_remotely_with_a_client_certificate() {
     assert!(root.stderr.contains("none is available to you on this node"), "{root:?}");
     // `docker inspect` looks for a container with that name first.
     let found = shell("docker --context coffer inspect --format '{{.Spec.Name}}' db-password");
-    assert_eq!(found.said(), "db-password\n");
+    assert_eq!(found.assert_ok(), "db-password\n");
     // Clients with no certificate, or with one from another CA, are rejected.
     let other = "openssl req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=x \
                  -keyout other-key.pem -out other.pem 2>/dev/null";
-    shell(other).said();
-    let ask = |more: &str| {
+    shell(other).assert_ok();
+    let compare = |more: &str| {
         shell(&format!(
             "printf 'GET /_ping HTTP/1.1\\r\\nHost: x\\r\\nConnection: close\\r\\n\\r\\n' | timeout 5 openssl s_client \
              -quiet -no_ign_eof -connect {own}:2376 {more} 2>&1 || true"
@@ -507,11 +513,11 @@ fn docker_cli_connects_remotely_with_a_client_certificate() {
         .stdout
     };
     assert!(
-        !ask("").contains("200 OK")
-            && !ask("-cert other.pem -key other-key.pem").contains("200 OK")
+        !compare("").contains("200 OK")
+            && !compare("-cert other.pem -key other-key.pem").contains("200 OK")
     );
     let plain =
         coffer_tests::http::exchange(&format!("{own}:2376"), b"GET /_ping HTTP/1.1\r\n\r\n");
     assert!(!plain.unwrap_or_default().contains("200 OK"));
-    daemon.end();
+    daemon.stop();
 }

@@ -30,14 +30,14 @@ fn docker(engine: &Engine, args: &[&str]) -> Run {
 fn start(engine: &Engine, name: &str, flags: &[&str]) {
     let mount = "type=volume,volume-driver=coffer,source=shop,target=/run/secrets";
     let run = ["run", "-d", "--network=none", "--name", name, "--mount", mount];
-    docker(engine, &[&run, flags, &["box:1", "sh", "-c", PROGRAM]].concat()).said();
+    docker(engine, &[&run, flags, &["box:1", "sh", "-c", PROGRAM]].concat()).assert_ok();
     wait_until("the container has started", || !reads(engine, name).is_empty());
 }
 
 /// Removes containers, and then the engine's volume.
 fn remove(engine: &Engine, names: &[&str]) {
-    docker(engine, &[&["rm", "-f"], names].concat()).said();
-    docker(engine, &["volume", "rm", "shop"]).said();
+    docker(engine, &[&["rm", "-f"], names].concat()).assert_ok();
+    docker(engine, &["volume", "rm", "shop"]).assert_ok();
 }
 
 /// Returns the values that a container has read, separated by spaces.
@@ -48,12 +48,12 @@ fn reads(engine: &Engine, name: &str) -> String {
 
 fn state(engine: &Engine, name: &str, field: &str) -> String {
     let format = format!("{{{{.State.{field}}}}}");
-    docker(engine, &["inspect", "--format", &format, name]).said().trim_end().to_owned()
+    docker(engine, &["inspect", "--format", &format, name]).assert_ok().trim_end().to_owned()
 }
 
 fn create_volume(node: &Node) {
     node.secret("pw", b"one");
-    node.coffer(&["volume", "create", "shop", "--secret", "pw"]).said();
+    node.coffer(&["volume", "create", "shop", "--secret", "pw"]).assert_ok();
 }
 
 fn wait_for_consumers(node: &Node, expected: &str) {
@@ -76,7 +76,7 @@ fn only_containers_that_opt_in_are_restarted_or_signaled() {
     start(&engine, "signaled", &["--label=coffer.on-rotation=SIGHUP"]);
     wait_for_consumers(&node, "plain pw@1 nothing\nrestarted pw@1 restart\nsignaled pw@1 signal\n");
     let holders = node.coffer(&["secret", "versions", "--format", "{{.Holders}}", "pw"]);
-    assert_eq!(holders.said(), "4\n", "the volume's files, and three containers");
+    assert_eq!(holders.assert_ok(), "4\n", "the volume's files, and three containers");
     let names = ["plain", "restarted", "signaled"];
     let starts = || names.map(|name| state(&engine, name, "StartedAt"));
     let before = starts();
@@ -96,7 +96,7 @@ fn only_containers_that_opt_in_are_restarted_or_signaled() {
         expected.iter().all(|reader| readers.contains(&format!("container {reader}\n")))
     });
 
-    assert_eq!(node.coffer(&["service", "ls", "-q"]).said(), "", "a volume is not listed");
+    assert_eq!(node.coffer(&["service", "ls", "-q"]).assert_ok(), "", "a volume is not listed");
     let refused = node.coffer(&["service", "rm", "shop"]);
     assert!(refused.stderr.contains("volume shop is in use by container"), "{refused:?}");
     let unlabel = ["service", "update", "-d", "--label-rm", "coffer.volume", "shop"];
@@ -105,8 +105,10 @@ fn only_containers_that_opt_in_are_restarted_or_signaled() {
         assert!(node.coffer(args).stderr.contains("is reserved for volumes"), "{args:?}");
     }
     remove(&engine, &names);
-    wait_until("the volume can be removed", || node.coffer(&["volume", "rm", "shop"]).code == Some(0));
-    daemon.end();
+    wait_until("the volume can be removed", || {
+        node.coffer(&["volume", "rm", "shop"]).code == Some(0)
+    });
+    daemon.stop();
 }
 
 /// A script that takes a lease on a file while its opens are still queued for the observer. It then
@@ -167,7 +169,7 @@ fn hostile_volume_reader_blocks_nothing_and_gap_is_reported() {
     assert!(begun.elapsed() < LEASE_BREAK, "the daemon waited for the lease");
     holder.wait().unwrap();
     remove(&engine, &["web"]);
-    daemon.end();
+    daemon.stop();
 }
 
 #[test]
@@ -189,7 +191,10 @@ fn restarts_roll_node_by_node_and_stop_on_failure() {
         date.args(["+%s", "-d", &state(&engines[at], "web", "StartedAt")]);
         Run::of(&mut date, b"").word().parse::<u64>().unwrap()
     });
-    assert!(first.abs_diff(second) >= 5, "the second restart should wait until the first container has stayed up");
+    assert!(
+        first.abs_diff(second) >= 5,
+        "the second restart should wait until the first container has stayed up"
+    );
 
     let run = rotate(&manager, "bad");
     assert_eq!(run.code, Some(1), "{run:?}");
@@ -225,7 +230,7 @@ fn containers_restart_after_reboot_once_their_volume_is_ready() {
     let mut daemon = node.start_cluster();
     create_volume(&node);
     node.coffer(&["swarm", "update", "--autolock=true"]).succeeded();
-    let key = node.coffer(&["swarm", "unlock-key", "-q"]).said();
+    let key = node.coffer(&["swarm", "unlock-key", "-q"]).assert_ok();
     // A signal sent through the engine would count as a manual stop.
     start(&engine, "web", &["--restart=unless-stopped", "--label=coffer.on-rotation=SIGHUP"]);
     wait_for_consumers(&node, "web pw@1 signal\n");
@@ -233,12 +238,12 @@ fn containers_restart_after_reboot_once_their_volume_is_ready() {
     wait_until("the container has handled the signal", || reads(&engine, "web") == "one two");
     start(&engine, "stopped", &["--restart=unless-stopped"]);
     start(&engine, "once", &[]);
-    docker(&engine, &["stop", "stopped"]).said();
+    docker(&engine, &["stop", "stopped"]).assert_ok();
 
     // Docker starts after a locked daemon in the first round, and before the daemon in the second.
     for (is_daemon_first, expected) in [(true, "one two two"), (false, "one two two two")] {
         engine.shut_down();
-        daemon.end_by(Signal::TERM);
+        daemon.stop_with(Signal::TERM);
         forget_run_dir(&node);
         let early = is_daemon_first.then(|| node.start());
         engine.boot(&link_driver(&node));
@@ -246,13 +251,15 @@ fn containers_restart_after_reboot_once_their_volume_is_ready() {
         let error = state(&engine, "web", "Error");
         assert_eq!(error.contains("the node is locked"), is_daemon_first, "{error}");
         daemon = early.unwrap_or_else(|| node.start());
-        node.coffer_reading(&["swarm", "unlock"], key.as_bytes()).said();
-        wait_until(&format!("the container is started after: {error}"), || reads(&engine, "web") == expected);
+        node.coffer_reading(&["swarm", "unlock"], key.as_bytes()).assert_ok();
+        wait_until(&format!("the container is started after: {error}"), || {
+            reads(&engine, "web") == expected
+        });
         let others = ["stopped", "once"].map(|name| state(&engine, name, "Status"));
         assert_eq!(others, ["exited", "exited"]);
     }
     remove(&engine, &["web", "stopped", "once"]);
-    daemon.end();
+    daemon.stop();
 }
 
 /// Removes what a reboot removes: the run directory and the mounts in it.

@@ -38,10 +38,10 @@ pub(super) fn states(node: &Node, service: &str) -> String {
 fn container_reads_secrets_across_rotations_and_daemon_kills() {
     let Some((engine, image, node)) = node() else { return };
     let daemon = Daemon::start(&node, node.supervisor());
-    node.coffer(&["swarm", "init"]).said();
+    node.coffer(&["swarm", "init"]).assert_ok();
     node.secret("pw", b"one");
-    node.coffer_reading(&["config", "create", "conf", "-"], b"port=1").said();
-    node.coffer_reading(&["config", "create", "plain", "-"], b"plain").said();
+    node.coffer_reading(&["config", "create", "conf", "-"], b"port=1").assert_ok();
+    node.coffer_reading(&["config", "create", "plain", "-"], b"plain").assert_ok();
     let grants =
         ["--secret", "pw", "--config", "source=conf,target=/etc/app/conf", "--config", "plain"];
     let create = ["service", "create", "-d", "--name", "web", "-e", "A={{.Service.Name}}"];
@@ -59,24 +59,24 @@ fn container_reads_secrets_across_rotations_and_daemon_kills() {
     for round in 0..2 {
         kill_daemon(&node);
         let value = format!("value-{round}");
-        node.coffer_reading(&["secret", "rotate", "pw", "-"], value.as_bytes()).said();
+        node.coffer_reading(&["secret", "rotate", "pw", "-"], value.as_bytes()).assert_ok();
         let logs = node.logs_with("web", &format!("reads {value}"));
         assert_reads_survived(&daemon, logs, round + 1);
     }
     let [now] = &containers(&engine)[..] else { panic!("expected exactly one container") };
     assert_eq!(now["Id"], container["Id"], "the container should not be replaced");
     assert!(states(&node, "web").starts_with("Running"), "{}", states(&node, "web"));
-    node.coffer(&["service", "rm", "web"]).said();
+    node.coffer(&["service", "rm", "web"]).assert_ok();
     wait_until("the container is gone", || containers(&engine).is_empty());
     // With `--secret-update restart`, the container is replaced only when a value changes.
     let restart = ["--secret", "pw", "--secret-update", "restart", image, "sh", "-c", READER];
-    node.coffer(&[&create[..], &restart].concat()).said();
+    node.coffer(&[&create[..], &restart].concat()).assert_ok();
     node.logs_with("web", "reads value-1");
-    node.coffer_reading(&["secret", "rotate", "pw", "-"], b"last").said();
+    node.coffer_reading(&["secret", "rotate", "pw", "-"], b"last").assert_ok();
     node.logs_with("web", "reads last");
     assert_eq!(states(&node, "web").lines().count(), 2, "{}", states(&node, "web"));
-    node.coffer(&["service", "rm", "web"]).said();
-    daemon.end();
+    node.coffer(&["service", "rm", "web"]).assert_ok();
+    daemon.stop();
 }
 
 #[test]
@@ -92,7 +92,7 @@ fn container_exit_is_reported_and_cleaned_up() {
     create("entry", &["--entrypoint", "echo 'from here'"], &[image, "to", "there"]);
     create("nothing", &[], &[image, "/no/such/program"]);
     create("missing", &[], &["localhost/no/such/image"]);
-    node.coffer_reading(&["config", "create", "conf", "-"], b"x").said();
+    node.coffer_reading(&["config", "create", "conf", "-"], b"x").assert_ok();
     create("over", &["--config", "source=conf,target=/bin"], &[image, "true"]);
     wait_until("the task has failed", || states(&node, "code").contains("Failed"));
     assert!(states(&node, "code").contains("task: non-zero exit (3)"), "{}", states(&node, "code"));
@@ -124,7 +124,7 @@ fn container_exit_is_reported_and_cleaned_up() {
     kill_process(helper, Signal::KILL).unwrap();
     wait_until("no container is left", || containers(&engine).is_empty());
     assert!(states(&node, "deaf").contains("helper process"), "{}", states(&node, "deaf"));
-    daemon.end();
+    daemon.stop();
 }
 
 #[test]
@@ -134,7 +134,7 @@ fn image_health_check_applies_unless_the_service_overrides_it() {
     let docker = |args: &[&str]| {
         let mut docker = engine.client();
         docker.env("DOCKER_HOST", format!("unix://{}", engine.socket().display())).args(args);
-        Run::of(&mut docker, b"").said()
+        Run::of(&mut docker, b"").assert_ok()
     };
     docker(&["create", "--name", "base", image, "true"]);
     let check = "HEALTHCHECK --interval=100ms --retries=2 CMD test ! -e /sick";
@@ -151,9 +151,9 @@ fn image_health_check_applies_unless_the_service_overrides_it() {
     wait_until("the unhealthy task fails", || states(&node, "watched").contains("Failed"));
     assert!(states(&node, "watched").contains("unhealthy"), "{}", states(&node, "watched"));
     assert!(states(&node, "left-alone").contains("Running"), "{}", states(&node, "left-alone"));
-    let shown = node.coffer(&["service", "inspect", "left-alone"]).said();
+    let shown = node.coffer(&["service", "inspect", "left-alone"]).assert_ok();
     assert!(shown.contains("NONE"), "{shown}");
-    daemon.end();
+    daemon.stop();
 }
 
 #[test]
@@ -211,20 +211,20 @@ fn container_starts_with_its_service_settings() {
     assert_eq!((port, &host["ReadonlyRootfs"]), (&"8080".into(), &true.into()), "{host}");
     assert!(host["Mounts"].to_string().contains("data-1"), "{host}");
     // A limit that this kernel does not support must not be dropped silently.
-    let is_told = || daemon.log().contains("ignored some task options");
-    assert!(host["PidsLimit"] == 50 || is_told(), "{host}");
-    let shown = node.coffer(&["service", "inspect", "-f", "{{json .Spec}}", "web"]).said();
+    let is_logged = || daemon.log().contains("ignored some task options");
+    assert!(host["PidsLimit"] == 50 || is_logged(), "{host}");
+    let shown = node.coffer(&["service", "inspect", "-f", "{{json .Spec}}", "web"]).assert_ok();
     for part in ["\"Target\":\"/shared\"", "\"PublishedPort\":8080", "\"CapabilityDrop\":[\"ALL\"]"]
     {
         assert!(shown.contains(part), "{part}: {shown}");
     }
     // Only one task per node can publish a given port.
-    node.coffer(&["service", "scale", "-d", "web=2"]).said();
+    node.coffer(&["service", "scale", "-d", "web=2"]).assert_ok();
     let more = ["service", "update", "-q", "--publish-rm", "80", "--network", "host", "web"];
-    node.coffer(&more).said();
+    node.coffer(&more).assert_ok();
     let (said, _) = node.logs_with("web", "closed");
     assert!(said.contains("reads one"), "{said}");
-    daemon.end();
+    daemon.stop();
 }
 
 #[test]
@@ -252,7 +252,7 @@ fn private_image_is_pulled_with_a_registry_secret() {
         states(&node, "thief").contains("a private image needs")
     });
     // No task holds the registry secret, and it cannot be removed while a service refers to it.
-    assert!(!node.coffer(&["secret", "versions", "ghcr"]).said().contains("friend"));
+    assert!(!node.coffer(&["secret", "versions", "ghcr"]).assert_ok().contains("friend"));
     assert_ne!(node.coffer(&["secret", "rm", "ghcr"]).code, Some(0));
     // Docker's client sends its own registry credentials.
     assert_eq!(engine.call("DELETE", &format!("/images/{image}?force=1"), "").unwrap().status, 200);
@@ -268,11 +268,11 @@ fn private_image_is_pulled_with_a_registry_secret() {
     };
     let with = ["--with-registry-auth", "--no-resolve-image", "--restart-condition", "none"];
     let named = ["--name", "other", &image, "echo", "it", "runs"];
-    docker(&[&["service", "create", "-d"][..], &with, &named].concat()).said();
+    docker(&[&["service", "create", "-d"][..], &with, &named].concat()).assert_ok();
     node.logs_with("other", "it runs");
-    let names = || node.coffer(&["secret", "ls", "--format", "{{.Name}}"]).said();
+    let names = || node.coffer(&["secret", "ls", "--format", "{{.Name}}"]).assert_ok();
     assert!(names().contains("other.registry-auth"), "{}", names());
-    docker(&["service", "rm", "other"]).said();
+    docker(&["service", "rm", "other"]).assert_ok();
     assert_eq!(names(), "ghcr\n");
-    daemon.end();
+    daemon.stop();
 }

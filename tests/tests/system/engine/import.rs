@@ -48,14 +48,18 @@ fn swarm_secrets_are_imported_without_leaving_a_service() {
     assert_eq!((run.code, run.stdout.as_str()), (Some(1), lines), "{run:?}\n{}", engine.log());
     assert_nothing_is_left();
     let labelled = node.coffer(&["secret", "ls", "-f", "label=env=prod", "--format", "{{.Name}}"]);
-    assert_eq!(labelled.said(), "db-password\n");
+    assert_eq!(labelled.assert_ok(), "db-password\n");
     for class in ["secret db-password", "config web"] {
         let (class, name) = class.split_once(' ').expect("two words");
         let again = node.coffer_reading(&[class, "rotate", name, "-"], b"correct horse");
-        assert_eq!(again.said(), format!("{name} already has this value: nothing was changed\n"));
+        assert_eq!(
+            again.assert_ok(),
+            format!("{name} already has this value: nothing was changed\n")
+        );
     }
     // The plaintext must not be in the engine's logs or any of its other files.
-    let folder = engine.socket().parent().expect("the socket has a parent directory").display().to_string();
+    let folder =
+        engine.socket().parent().expect("the socket has a parent directory").display().to_string();
     engine.inside(&format!("! grep -rqs 'correct horse' {folder}/data"));
-    daemon.end();
+    daemon.stop();
 }

@@ -37,19 +37,21 @@ fn mixed_cluster_keeps_running_while_managers_are_killed() {
         cluster::form(&managers).into_iter().map(Some).collect();
     let token = cluster::token(&managers[0], "worker");
     let working = worker.start();
-    cluster::join(&worker, &managers[0], &token).said();
+    cluster::join(&worker, &managers[0], &token).assert_ok();
     let joined = stock.join(&stock.host(PORT), &token);
     assert_eq!(joined.status, 200, "{joined:?}\n{}", stock.log());
     managers[0].secret("pw", b"first");
     let create = ["service", "create", "-d", "--name", "web", "--replicas", "4", "--secret", "pw"];
-    managers[0].coffer_reading(&["config", "create", "conf", "-"], b"!").said();
+    managers[0].coffer_reading(&["config", "create", "conf", "-"], b"!").assert_ok();
     let below =
         ["--secret", "source=pw,target=sub/dir/pw", "--config", "source=conf,target=app/conf"];
     let create = [&create[..], &below].concat();
     let update = ["--update-parallelism", "0", "--update-monitor", "100ms"];
     let all = [&create[..], &update, &["--replicas-max-per-node", "2", image, "sh", "-c", SLEEPER]];
     wait_until("the cluster supports images", || managers[0].coffer(&all.concat()).code == Some(0));
-    wait_until("each engine runs two containers", || [&stock, &own].map(|one| running(one).len()) == [2, 2]);
+    wait_until("each engine runs two containers", || {
+        [&stock, &own].map(|one| running(one).len()) == [2, 2]
+    });
     let first = running(&own);
     for round in 0..3 {
         let leader = cluster::leader(&managers.iter().collect::<Vec<_>>());
@@ -71,8 +73,10 @@ fn mixed_cluster_keeps_running_while_managers_are_killed() {
     assert_eq!(running(&own), first, "the Coffer worker's containers should not be replaced");
     let ended = containers(&stock).into_iter().filter(|one: &Value| one["State"] != "running");
     assert!(ended.count() <= 8, "only a few stopped containers should be kept for four slots");
-    managers[0].coffer(&["service", "rm", "web"]).said();
-    wait_until("no container is left", || [&stock, &own].iter().all(|one| containers(one).is_empty()));
-    working.end();
-    daemons.into_iter().flatten().for_each(Daemon::end);
+    managers[0].coffer(&["service", "rm", "web"]).assert_ok();
+    wait_until("no container is left", || {
+        [&stock, &own].iter().all(|one| containers(one).is_empty())
+    });
+    working.stop();
+    daemons.into_iter().flatten().for_each(Daemon::stop);
 }

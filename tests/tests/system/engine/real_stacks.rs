@@ -145,7 +145,7 @@ impl Machine<'_> {
         });
     }
 
-    fn life_of(&self, stack: &Stack) {
+    fn run_lifecycle(&self, stack: &Stack) {
         let folder = self.node.scratch().path(&format!("{}-{}", self.client, stack.name));
         let (run, page) = (|line: &str| self.run(&folder, line), format!("GET {}", stack.page));
         stack.write(&folder, "alpha");
@@ -203,9 +203,9 @@ fn three_stacks_are_deployed_updated_and_removed() {
         for stack in &STACKS {
             let start = Instant::now();
             println!("{client} stack deploy: {}", stack.name);
-            Machine { engine: &engine, node: &node, client }.life_of(stack);
+            Machine { engine: &engine, node: &node, client }.run_lifecycle(stack);
             println!("  deployed, updated and removed in {} s", start.elapsed().as_secs());
         }
     }
-    daemon.end();
+    daemon.stop();
 }

@@ -49,7 +49,7 @@ impl Machine {
         let create = "service create --no-resolve-image --name migrate --network proxy";
         assert!(
             self.docker(&format!("{create} {flags} box:1 sh -c {fetch}"))
-                .said()
+                .assert_ok()
                 .contains("job complete")
         );
     }
@@ -76,7 +76,7 @@ fn stack_networks_connect_services_and_jobs_then_clean_up() {
             && on.node.coffer(&["service", "logs", "shop_web"]).stdout.contains("from-db")
     });
     assert!(on.bridges().contains("10.213.1.0/24"), "{}", on.bridges());
-    let ports = || on.docker("service ps --format {{.Ports}} shop_db").said();
+    let ports = || on.docker("service ps --format {{.Ports}} shop_db").assert_ok();
     wait_until("the published port is reported", || ports().contains("->80/tcp"));
     let task = on.docker("service ps -q shop_db").word();
     let container =
@@ -84,7 +84,7 @@ fn stack_networks_connect_services_and_jobs_then_clean_up() {
     assert_eq!(on.docker(&format!("exec {container} cat /index.html")).word(), "from-db");
     let own =
         on.node.coffer(&["service", "ps", "--format", "{{.ContainerID}} {{.Ports}}", "shop_db"]);
-    assert_eq!(own.said(), format!("{container} {}", ports()));
+    assert_eq!(own.assert_ok(), format!("{container} {}", ports()));
     let driver = on.docker(&format!("inspect -f {{{{.HostConfig.LogConfig.Type}}}} {container}"));
     assert_eq!(driver.word(), "local");
     for (flags, listed) in [
@@ -92,19 +92,22 @@ fn stack_networks_connect_services_and_jobs_then_clean_up() {
         ("--mode global-job", "0/0 (1/1 completed)\n"),
     ] {
         on.run_job(flags);
-        assert!(on.docker("service update --force migrate").said().contains("job complete"));
-        assert_eq!(on.docker("service ls -f name=migrate --format {{.Replicas}}").said(), listed);
-        on.docker("service rm migrate").said();
+        assert!(on.docker("service update --force migrate").assert_ok().contains("job complete"));
+        assert_eq!(
+            on.docker("service ls -f name=migrate --format {{.Replicas}}").assert_ok(),
+            listed
+        );
+        on.docker("service rm migrate").assert_ok();
     }
     assert!(on.docker("network rm proxy").stderr.contains("is in use by service shop_db"));
-    assert!(on.docker("stack rm shop").said().contains("Removing network shop_default"));
+    assert!(on.docker("stack rm shop").assert_ok().contains("Removing network shop_default"));
     wait_until("the stack has no tasks", || on.docker("stack ps -q shop").stdout.is_empty());
     let running = on.engine.call("GET", "/containers/json", "").expect("the engine responds").body;
     assert!(!running.contains("shop_web"), "{running}");
-    on.docker("network rm proxy").said();
+    on.docker("network rm proxy").assert_ok();
     wait_until("the bridges are gone", || !on.bridges().contains("coffer.network"));
     // Tasks must not reach containers on a network that was not created for them.
-    on.docker("network create private").said();
+    on.docker("network create private").assert_ok();
     on.node
         .coffer(&[
             "service",
@@ -117,7 +120,9 @@ fn stack_networks_connect_services_and_jobs_then_clean_up() {
             "box:1",
             "true",
         ])
-        .said();
-    wait_until("the task is rejected", || super::states(&on.node, "spy").contains("Coffer did not create"));
-    daemon.end();
+        .assert_ok();
+    wait_until("the task is rejected", || {
+        super::states(&on.node, "spy").contains("Coffer did not create")
+    });
+    daemon.stop();
 }

@@ -76,7 +76,8 @@ fn engine() -> Option<Engine> {
 /// Returns the documentation section about these suites.
 fn documented() -> String {
     let text = fs::read_to_string(binaries::source_tree().join("docs/how-to/docker.md")).unwrap();
-    let (_, part) = text.split_once("## docker-py's own tests").expect("the guide has this section");
+    let (_, part) =
+        text.split_once("## docker-py's own tests").expect("the guide has this section");
     part.split("\n## ").next().unwrap().to_owned()
 }
 
@@ -124,5 +125,5 @@ fn docker_py_failures_match_the_documentation() {
         "tests that fail only with Coffer and are not in docs/how-to/docker.md: {unlisted:#?}\nlisted tests that now pass: {mended:#?}"
     );
     assert!(part.contains(&own.score()), "docs/how-to/docker.md does not say {}", own.score());
-    daemon.end();
+    daemon.stop();
 }

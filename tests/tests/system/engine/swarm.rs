@@ -8,12 +8,12 @@ use std::process::Command;
 use coffer_tests::engine::Engine;
 use coffer_tests::{Daemon, Node, Run, binaries, wait_until};
 
-use super::tutorial::{Typed, is_said, read};
+use super::tutorial::{TutorialCommand, output_matches, read};
 
 /// Docker Swarm already uses the default port.
 const PORT: u16 = 2378;
 /// Read-only commands, which are retried until their output matches.
-const LOOKS: [&str; 2] = ["volume ps", "docker exec"];
+const READ_ONLY_COMMANDS: [&str; 2] = ["volume ps", "docker exec"];
 
 /// Three machines, and a directory that they share.
 struct Machines {
@@ -70,7 +70,7 @@ impl Machines {
         run.stdout.trim_end().to_owned()
     }
 
-    fn found_swarm(&self) {
+    fn init_swarm(&self) {
         let addresses: Vec<String> = self.all.iter().map(|(engine, _)| engine.address()).collect();
         self.word(0, &format!("docker swarm init --advertise-addr {}", addresses[0]));
         let token = self.word(0, "docker swarm join-token -q worker");
@@ -83,7 +83,7 @@ impl Machines {
     }
 
     /// Runs a line of the guide, substituting this test's addresses and a local image.
-    fn type_line(&self, Typed { host, line, expected }: &Typed) {
+    fn run_guide_line(&self, TutorialCommand { host, line, expected }: &TutorialCommand) {
         let own = fs::read_to_string("/proc/sys/kernel/hostname").unwrap();
         let line = line
             .replace("10.0.0.1", &self.all[0].0.address())
@@ -102,11 +102,11 @@ impl Machines {
             let stdout = run.stdout.lines().map(squeezed).collect::<Vec<_>>().join("\n");
             Run { stdout, ..run }
         };
-        if LOOKS.iter().any(|look| line.contains(look)) {
-            return wait_until(&line, || is_said(&try_it(), &expected));
+        if READ_ONLY_COMMANDS.iter().any(|look| line.contains(look)) {
+            return wait_until(&line, || output_matches(&try_it(), &expected));
         }
         let run = try_it();
-        assert!(run.code == Some(0) && is_said(&run, &expected), "{line}: {run:?}");
+        assert!(run.code == Some(0) && output_matches(&run, &expected), "{line}: {run:?}");
     }
 
     fn containers(&self) -> Vec<String> {
@@ -122,19 +122,21 @@ fn squeezed(line: &str) -> String {
 #[test]
 fn docker_swarm_guide_works_as_written() {
     let Some(machines) = Machines::for_test() else { return };
-    machines.found_swarm();
+    machines.init_swarm();
     let daemons: Vec<Daemon<'_>> = machines.all.iter().map(|(_, node)| node.start()).collect();
     let guide = binaries::source_tree().join("docs/how-to/docker-swarm.md");
     let (lines, _) = read(&fs::read_to_string(guide).unwrap());
     assert!(lines.len() > 10, "{lines:?}");
     for typed in &lines {
-        machines.type_line(typed);
+        machines.run_guide_line(typed);
     }
     let before = machines.containers();
     machines.word(0, "printf third | coffer secret rotate db-password -");
     let look = "docker exec $(docker ps -q -f volume=shop) cat /run/secrets/db-password";
     for at in 0..3 {
-        wait_until("the container reads the new value", || machines.run(at, look).stdout == "third");
+        wait_until("the container reads the new value", || {
+            machines.run(at, look).stdout == "third"
+        });
     }
     assert_eq!(machines.containers(), before, "no container should restart");
     let readers = || machines.run(0, "coffer volume ps --format '{{.Name}} {{.Secrets}}'");
@@ -145,6 +147,8 @@ fn docker_swarm_guide_works_as_written() {
     let used = machines.run(0, "coffer volume rm shop");
     assert!(used.stderr.contains("volume shop is in use by container web."), "{used:?}");
     machines.word(0, "docker service rm web");
-    wait_until("the volume is no longer in use", || machines.run(0, "coffer volume rm shop").code == Some(0));
+    wait_until("the volume is no longer in use", || {
+        machines.run(0, "coffer volume rm shop").code == Some(0)
+    });
     daemons.into_iter().for_each(Daemon::kill);
 }

@@ -11,20 +11,20 @@ use coffer_tests::hosts::Hosts;
 use coffer_tests::{Daemon, Node, Run, binaries, wait_until};
 
 /// Subcommands that Docker lacks, and the comment that marks other lines as Coffer-only.
-const COFFER_ALONE: &[&str] = &["secret rotate", "secret rollback"];
-const ALONE: &str = " # coffer only";
+const COFFER_ONLY_COMMANDS: &[&str] = &["secret rotate", "secret rollback"];
+const COFFER_ONLY_MARKER: &str = " # coffer only";
 
 /// One command and its expected output.
 #[derive(Debug, Default)]
-pub(super) struct Typed {
+pub(super) struct TutorialCommand {
     pub(super) host: usize,
     pub(super) line: String,
     pub(super) expected: Vec<String>,
 }
 
 /// Parses the fenced lines that start with a host prompt. Also returns the YAML file listing.
-pub(super) fn read(text: &str) -> (Vec<Typed>, String) {
-    let (mut typed, mut stack) = (Vec::<Typed>::new(), String::new());
+pub(super) fn read(text: &str) -> (Vec<TutorialCommand>, String) {
+    let (mut typed, mut stack) = (Vec::<TutorialCommand>::new(), String::new());
     for (at, block) in text.split("```").enumerate().filter(|(at, _)| at % 2 == 1) {
         if let Some(yaml) = block.strip_prefix("yaml\n") {
             yaml.clone_into(&mut stack);
@@ -33,7 +33,7 @@ pub(super) fn read(text: &str) -> (Vec<Typed>, String) {
         for line in block.trim().lines() {
             let prompt = line.strip_prefix("host-").and_then(|rest| rest.split_once("$ "));
             match (prompt, typed.last_mut()) {
-                (Some((host, line)), _) => typed.push(Typed {
+                (Some((host, line)), _) => typed.push(TutorialCommand {
                     host: host.parse().expect("hosts have numbers"),
                     line: line.to_owned(),
                     expected: Vec::new(),
@@ -47,7 +47,7 @@ pub(super) fn read(text: &str) -> (Vec<Typed>, String) {
 }
 
 /// Returns whether an output line matches the expected one, in which `...` is a wildcard.
-fn fits(said: &str, expected: &str) -> bool {
+fn line_matches(said: &str, expected: &str) -> bool {
     let parts: Vec<&str> = expected.split("...").collect();
     let [first, middle @ .., last] = &parts[..] else { return said.trim_end() == expected };
     let Some(mut rest) = said.strip_prefix(first) else { return false };
@@ -58,21 +58,21 @@ fn fits(said: &str, expected: &str) -> bool {
     rest.trim_end().ends_with(last)
 }
 
-pub(super) fn is_said(run: &Run, expected: &[String]) -> bool {
+pub(super) fn output_matches(run: &Run, expected: &[String]) -> bool {
     let said = format!("{}{}", run.stdout, run.stderr);
     // Accept any order, because lists are sorted by hostname and all test hosts have the same one.
     let mut lines: Vec<&str> = said.lines().collect();
     expected.iter().all(|expected| {
-        let found = lines.iter().position(|line| fits(line, expected));
+        let found = lines.iter().position(|line| line_matches(line, expected));
         found.map(|at| lines.remove(at)).is_some()
     })
 }
 
 /// The most recent output, which is printed if the test fails.
 #[derive(Default)]
-struct Last(RefCell<String>);
+struct LastOutput(RefCell<String>);
 
-impl Drop for Last {
+impl Drop for LastOutput {
     fn drop(&mut self) {
         if std::thread::panicking() {
             eprintln!("{}", self.0.borrow());
@@ -91,8 +91,8 @@ struct Shell<'a> {
 impl Shell<'_> {
     /// Adapts a command to this test. It substitutes the addresses, and uses node IDs because all
     /// hosts share one name.
-    fn line(&self, typed: &Typed) -> String {
-        let mut line = typed.line.trim_end_matches(ALONE).to_owned();
+    fn line(&self, typed: &TutorialCommand) -> String {
+        let mut line = typed.line.trim_end_matches(COFFER_ONLY_MARKER).to_owned();
         for at in 0..self.nodes.len() {
             line = line.replace(&format!("10.0.0.{}", at + 1), &self.hosts.address(at));
             let name = format!(" host-{}", at + 1);
@@ -102,11 +102,11 @@ impl Shell<'_> {
                 line = line.replace(&name, &format!(" {}", status["NodeID"].as_str().unwrap()));
             }
         }
-        let is_alone = COFFER_ALONE.iter().any(|words| line.contains(words));
+        let is_alone = COFFER_ONLY_COMMANDS.iter().any(|words| line.contains(words));
         if self.is_docker && !is_alone { line.replace("coffer ", "docker ") } else { line }
     }
 
-    fn run(&self, typed: &Typed) -> Run {
+    fn run(&self, typed: &TutorialCommand) -> Run {
         let socket = format!("unix://{}", self.nodes[typed.host - 1].socket().display());
         let mut shell = Command::new("sh");
         shell.args(["-c", &self.line(typed)]).current_dir(self.folder).env_clear();
@@ -119,7 +119,7 @@ impl Shell<'_> {
     }
 
     /// Returns the input that the reader would paste at the command's prompt.
-    fn answer(&self, typed: &Typed) -> String {
+    fn answer(&self, typed: &TutorialCommand) -> String {
         if !typed.line.ends_with("swarm unlock") {
             return String::new();
         }
@@ -133,24 +133,24 @@ impl Shell<'_> {
         self.nodes[0].coffer(&[&["node", "ps", "--no-trunc"][..], &ids].concat()).stdout
     }
 
-    fn look(&self, typed: &Typed) {
-        let last = Last::default();
+    fn look(&self, typed: &TutorialCommand) {
+        let last = LastOutput::default();
         wait_until(&format!("{typed:?}"), || {
             let run = self.run(typed);
             *last.0.borrow_mut() = format!("{run:?}\n{}", self.tasks());
-            is_said(&run, &typed.expected)
+            output_matches(&run, &typed.expected)
         });
     }
 
     /// Runs a command and checks its output. Read-only commands are retried until the output
     /// matches.
-    fn check(&self, typed: &Typed) {
+    fn check(&self, typed: &TutorialCommand) {
         let looks = [" ls", " logs", " inspect"];
         if looks.iter().any(|look| typed.line.contains(look)) {
             return self.look(typed);
         }
         let run = self.run(typed);
-        assert!(run.code == Some(0) && is_said(&run, &typed.expected), "{typed:?}: {run:?}");
+        assert!(run.code == Some(0) && output_matches(&run, &typed.expected), "{typed:?}: {run:?}");
     }
 }
 
@@ -159,7 +159,7 @@ fn is_locked(node: &Node) -> bool {
     matches!(DiskKey::parse(&file), Err(DiskKeyError::Locked))
 }
 
-fn go_through(is_docker: bool) {
+fn run_tutorial(is_docker: bool) {
     let Some(engine) = Engine::for_test() else { return };
     if engine.image().is_none() {
         return;
@@ -186,11 +186,13 @@ fn go_through(is_docker: bool) {
     let client = engine.client().get_program().to_owned();
     let client = Path::new(&client);
     let shell = Shell { nodes: &nodes, hosts: &hosts, folder: &folder, client, is_docker };
-    for typed in lines.iter().filter(|typed| !(is_docker && typed.line.ends_with(ALONE))) {
+    for typed in
+        lines.iter().filter(|typed| !(is_docker && typed.line.ends_with(COFFER_ONLY_MARKER)))
+    {
         let at = typed.host - 1;
         match typed.line.strip_prefix("systemctl ") {
             Some(verb) => {
-                daemons[at].take().unwrap().end();
+                daemons[at].take().unwrap().stop();
                 if verb.starts_with("restart") {
                     daemons[at] = Some(nodes[at].start());
                 }
@@ -212,10 +214,10 @@ fn go_through(is_docker: bool) {
 
 #[test]
 fn tutorial_works_with_coffer() {
-    go_through(false);
+    run_tutorial(false);
 }
 
 #[test]
 fn tutorial_works_with_the_docker_cli() {
-    go_through(true);
+    run_tutorial(true);
 }

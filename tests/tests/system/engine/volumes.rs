@@ -7,7 +7,7 @@ use std::process::Command;
 
 use coffer_tests::engine::{Engine, docker};
 use coffer_tests::packages::{conda, debian};
-use coffer_tests::wait::PATIENCE;
+use coffer_tests::wait::WAIT_TIMEOUT;
 use coffer_tests::{Node, Run, binaries, cluster, skipped, wait_until};
 use rustix::process::Signal;
 
@@ -81,14 +81,14 @@ pub(super) fn node_beside(engine: &Engine) -> Option<Node> {
 }
 
 /// Runs a script in the node's `shop` directory, using the given Compose and Docker socket.
-fn typed(node: &Node, compose: &str, socket: &Path, lines: &str) -> Run {
+fn run_script(node: &Node, compose: &str, socket: &Path, lines: &str) -> Run {
     // Compose is a standalone program here, so redirect `docker compose` to it.
     let own = format!(
         "docker() {{ if [ \"$1\" = compose ]; then shift; {compose} \"$@\"; \
          else command docker \"$@\"; fi; }}\n"
     );
     let (mut shell, folder) = (Command::new("timeout"), node.scratch().path("shop"));
-    shell.arg(PATIENCE.as_secs().to_string());
+    shell.arg(WAIT_TIMEOUT.as_secs().to_string());
     shell.args(["sh", "-ec", &format!("{own}{lines}")]).current_dir(&folder);
     let (docker, coffer) = (docker().expect("an engine runs"), binaries::coffer());
     let programs = [docker.get_program().as_ref(), coffer.as_path()];
@@ -111,14 +111,14 @@ fn compose_volume_secrets_rotate_and_survive_daemon_restarts() {
     let (folder, (file, lines)) = (node.scratch().path("shop"), documented());
     fs::create_dir(&folder).unwrap();
     fs::write(folder.join("compose.yml"), file).unwrap();
-    let shell = |lines: &str| typed(&node, &compose, &engine.socket(), lines);
+    let shell = |lines: &str| run_script(&node, &compose, &engine.socket(), lines);
     let run = shell(&lines);
     assert!(run.code == Some(0) && run.stdout.ends_with("one"), "{run:?}");
     // Use plain `docker exec`, because Compose queries the volumes each time and the daemon will be
     // down for a while.
     let reads = || shell("docker exec $(docker ps -q) cat /run/secrets/db-password");
     let rotate = |value: &[u8]| {
-        node.coffer_reading(&["secret", "rotate", "db-password", "-"], value).said();
+        node.coffer_reading(&["secret", "rotate", "db-password", "-"], value).assert_ok();
     };
     rotate(b"two");
     wait_until("the container reads the next version", || reads().stdout == "two");
@@ -126,14 +126,14 @@ fn compose_volume_secrets_rotate_and_survive_daemon_restarts() {
         node.coffer(&["volume", "ps", "shop"]).stdout.contains("db-password@2")
     });
     let below = "source=db-password,target=sub/dir/pw";
-    node.coffer(&["volume", "update", "shop", "--secret-add", below]).said();
+    node.coffer(&["volume", "update", "shop", "--secret-add", below]).assert_ok();
     wait_until("the nested secret appears", || {
         shell("docker exec $(docker ps -q) cat /run/secrets/sub/dir/pw").stdout == "two"
     });
     let used = node.coffer(&["volume", "rm", "shop"]);
     assert!(used.stderr.contains("volume shop is in use by"), "{used:?}");
     // The kernel owns the memory and the mount, so both outlive the daemon.
-    daemon.end_by(Signal::KILL);
+    daemon.stop_with(Signal::KILL);
     let run = reads();
     assert_eq!(run.stdout, "two", "{run:?}");
     let daemon = node.start();
@@ -143,14 +143,14 @@ fn compose_volume_secrets_rotate_and_survive_daemon_restarts() {
     assert!(write.stderr.contains("Read-only file system"), "{write:?}");
     let refused = shell("docker volume create -d coffer -o a=b x");
     assert!(refused.stderr.contains("a volume takes no options"), "{refused:?}");
-    node.coffer(&["volume", "rm", "--force", "shop"]).said();
+    node.coffer(&["volume", "rm", "--force", "shop"]).assert_ok();
     wait_until("the secret disappears with the volume", || {
         reads().stderr.contains("No such file or directory")
     });
     let down = shell("docker compose down -v -t 0");
     assert_eq!(down.code, Some(0), "{down:?}");
     wait_until("no mount is left", || !node.run_dir().join("volumes").exists());
-    daemon.end();
+    daemon.stop();
 }
 
 #[test]
@@ -163,13 +163,15 @@ fn container_keeps_its_volume_across_promotion_and_demotion() {
     manager.secret("db-password", b"initial");
     manager.coffer(&["volume", "create", "shop", "--secret", "db-password"]).succeeded();
     fs::create_dir(node.scratch().path("shop")).unwrap();
-    let shell = |lines: &str| typed(&node, "false", &engine.socket(), lines);
+    let shell = |lines: &str| run_script(&node, "false", &engine.socket(), lines);
     let volume = "--volume-driver coffer -v shop:/run/secrets";
     shell(&format!("docker run -d --name web --network none {volume} box:1 sleep 1000"))
         .succeeded();
     for change in ["promote", "demote"] {
-        manager.coffer(&["node", change, &id]).said();
-        manager.coffer_reading(&["secret", "rotate", "db-password", "-"], change.as_bytes()).said();
+        manager.coffer(&["node", change, &id]).assert_ok();
+        manager
+            .coffer_reading(&["secret", "rotate", "db-password", "-"], change.as_bytes())
+            .assert_ok();
         wait_until("the container reads the new version", || {
             let read = shell("docker exec web cat /run/secrets/db-password");
             assert_eq!(read.code, Some(0), "no read should fail during the role change: {read:?}");
@@ -201,7 +203,7 @@ fn compose_v1_and_v2_work_through_coffers_socket() {
     let Some(node) = node_beside(&engine) else { return };
     let daemon = node.start_cluster();
     node.secret("db-password", b"one");
-    node.coffer(&["volume", "create", "shop", "--secret", "db-password"]).said();
+    node.coffer(&["volume", "create", "shop", "--secret", "db-password"]).assert_ok();
     fs::create_dir(node.scratch().path("shop")).unwrap();
     node.scratch().file("shop/compose.yml", PROJECT.as_bytes());
     round(&node, &old);
@@ -209,11 +211,11 @@ fn compose_v1_and_v2_work_through_coffers_socket() {
         Some(new) => round(&node, new.join("bin/docker-compose").to_str().unwrap()),
         None => skipped("Compose v2 needs micromamba and conda-forge; 1.29 was tested"),
     }
-    daemon.end();
+    daemon.stop();
 }
 
 fn round(node: &Node, compose: &str) {
-    let run = |lines: &str| typed(node, compose, &node.socket(), lines);
+    let run = |lines: &str| run_script(node, compose, &node.socket(), lines);
     let said = |lines: &str| {
         let run = run(lines);
         assert_eq!(run.code, Some(0), "{compose}: {lines}: {run:?}");
@@ -222,7 +224,9 @@ fn round(node: &Node, compose: &str) {
     said("docker compose up -d");
     let listed = said("docker compose ps");
     assert!(listed.lines().any(|line| line.contains("web") && line.contains("Up")), "{listed}");
-    wait_until("the container's output appears", || said("docker compose logs web").contains("read one"));
+    wait_until("the container's output appears", || {
+        said("docker compose logs web").contains("read one")
+    });
     assert_eq!(said("docker compose exec -T web cat /run/secrets/db-password"), "one");
     // In the foreground, Compose follows the container until it exits.
     let job = run("docker compose --profile once up --exit-code-from job job");

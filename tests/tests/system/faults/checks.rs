@@ -1,6 +1,6 @@
 //! Tests the checkers on valid and invalid histories.
 
-use super::history::{CallResult, Call, CallKind};
+use super::history::{Call, CallKind, CallResult};
 use super::order::violations;
 use super::wgl::{Verdict, judge};
 
@@ -19,14 +19,14 @@ fn read(start: u64, end: u64, value: u64, version: u32, index: u64) -> Call {
     Call { client: 2, manager: 0, key: 0, start, end, what }
 }
 
-fn is_right(calls: &[Call]) {
+fn assert_valid(calls: &[Call]) {
     assert_eq!(violations(calls), Vec::<String>::new());
     assert_eq!(judge(calls), Verdict::Linearizable);
 }
 
 /// Asserts that the version-based checker finds a violation, and checks whether the search finds it
 /// too.
-fn is_wrong(calls: &[Call], word: &str, is_seen_without_versions: bool) {
+fn assert_violation(calls: &[Call], word: &str, is_seen_without_versions: bool) {
     let found = violations(calls);
     assert!(found.iter().any(|one| one.contains(word)), "expected {word:?}: {found:?}");
     assert_eq!(judge(calls) == Verdict::NotLinearizable, is_seen_without_versions);
@@ -35,51 +35,55 @@ fn is_wrong(calls: &[Call], word: &str, is_seen_without_versions: bool) {
 #[test]
 fn valid_histories_are_accepted() {
     let first = write(0, 10, 1, 1, 5);
-    is_right(&[first, read(20, 30, 1, 1, 6)]);
+    assert_valid(&[first, read(20, 30, 1, 1, 6)]);
     // Two concurrent writes ordered by their versions, and a read that may see either.
-    is_right(&[first, write(20, 90, 2, 3, 9), write(20, 80, 3, 2, 8), read(30, 70, 3, 2, 8)]);
+    assert_valid(&[first, write(20, 90, 2, 3, 9), write(20, 80, 3, 2, 8), read(30, 70, 3, 2, 8)]);
     // A write with an unknown outcome may be seen late or never.
-    is_right(&[first, lost(20, 2), read(30, 40, 1, 1, 6)]);
-    is_right(&[first, lost(20, 2), read(30, 40, 1, 1, 6), read(50, 60, 2, 2, 9)]);
-    is_right(&[first, lost(20, 2), lost(21, 4), write(30, 40, 3, 3, 9), read(50, 60, 3, 3, 9)]);
+    assert_valid(&[first, lost(20, 2), read(30, 40, 1, 1, 6)]);
+    assert_valid(&[first, lost(20, 2), read(30, 40, 1, 1, 6), read(50, 60, 2, 2, 9)]);
+    assert_valid(&[first, lost(20, 2), lost(21, 4), write(30, 40, 3, 3, 9), read(50, 60, 3, 3, 9)]);
 }
 
 #[test]
 fn a_stale_read_is_found() {
     let first = write(0, 10, 1, 1, 5);
-    is_wrong(&[first, write(20, 30, 2, 2, 7), read(40, 50, 1, 1, 6)], "stale", true);
+    assert_violation(&[first, write(20, 30, 2, 2, 7), read(40, 50, 1, 1, 6)], "stale", true);
     // The stale read is found even if its index is recent.
-    is_wrong(&[first, write(20, 30, 2, 2, 7), read(40, 50, 1, 1, 9)], "old version", true);
+    assert_violation(&[first, write(20, 30, 2, 2, 7), read(40, 50, 1, 1, 9)], "old version", true);
     // A newer read before an older one.
     let two = write(20, 90, 2, 2, 7);
-    is_wrong(&[first, two, read(30, 40, 2, 2, 7), read(50, 60, 1, 1, 7)], "old version", true);
+    assert_violation(
+        &[first, two, read(30, 40, 2, 2, 7), read(50, 60, 1, 1, 7)],
+        "old version",
+        true,
+    );
 }
 
 #[test]
 fn a_lost_write_is_found() {
     let calls = [write(0, 10, 1, 1, 5), write(20, 30, 2, 2, 7), read(40, 50, 1, 1, 8)];
-    is_wrong(&calls, "old version", true);
+    assert_violation(&calls, "old version", true);
     // Another write reuses the version number.
     let calls = [write(0, 10, 1, 1, 5), write(20, 30, 2, 2, 7), write(40, 50, 3, 2, 9)];
-    is_wrong(&calls, "version 2 of key 0 is 2 and 3", false);
+    assert_violation(&calls, "version 2 of key 0 is 2 and 3", false);
 }
 
 #[test]
 fn write_applied_twice_is_found() {
     let calls = [write(0, 10, 1, 1, 5), write(20, 30, 2, 2, 7), read(40, 50, 2, 3, 8)];
-    is_wrong(&calls, "doubled", false);
+    assert_violation(&calls, "doubled", false);
 }
 
 #[test]
 fn a_skipped_version_is_found() {
     let calls = [write(0, 10, 1, 1, 5), write(20, 30, 2, 3, 7)];
-    is_wrong(&calls, "versions that nobody wrote", false);
+    assert_violation(&calls, "versions that nobody wrote", false);
 }
 
 #[test]
 fn read_of_an_unwritten_value_is_found() {
     let calls = [write(0, 10, 1, 1, 5), read(20, 30, 7, 2, 7)];
-    is_wrong(&calls, "nobody wrote 7", true);
+    assert_violation(&calls, "nobody wrote 7", true);
     let calls = [write(0, 10, 1, 1, 5), read(20, 30, 2, 2, 7), write(40, 50, 2, 2, 7)];
-    is_wrong(&calls, "read before it was written", true);
+    assert_violation(&calls, "read before it was written", true);
 }

@@ -6,31 +6,31 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
-use coffer_tests::disk::chance::Chance;
+use coffer_tests::disk::random::SeededRng;
 use coffer_tests::messages::{
     CreateValuesRequest, CreateValuesResponse, InspectValueRequest, InspectValueResponse, NewValue,
     NewVersion, RotateValuesRequest, RotateValuesResponse, ValueSpec,
 };
-use coffer_tests::wait::Over;
+use coffer_tests::wait::StopOnDrop;
 use coffer_tests::{Node, Wire};
 use prost::Message;
 
-use super::history::{CallResult, Call, CallKind};
+use super::history::{Call, CallKind, CallResult};
 
 /// The number of configs that clients read and write.
 pub const KEYS: usize = 6;
 const CLIENTS: usize = 6;
 /// How long a client waits for a response.
-const PATIENCE: Duration = Duration::from_secs(3);
+const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 /// The pause between a client's calls. It keeps histories short enough for the linearizability
 /// search.
 const PAUSE: Duration = Duration::from_millis(15);
 /// How long the first write may take after all faults are healed.
-const PROGRESS: Duration = Duration::from_secs(30);
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Runs the clients while `happens` executes. Returns their calls, and any failures to make
 /// progress afterward.
-pub fn during(nodes: &[Node], happens: impl FnOnce()) -> (Vec<Call>, Vec<String>) {
+pub fn run_during(nodes: &[Node], happens: impl FnOnce()) -> (Vec<Call>, Vec<String>) {
     let first = Client::new(nodes, 0, Instant::now());
     let (is_over, values, start) = (AtomicBool::new(false), AtomicU64::new(1), first.start);
     let calls = Mutex::new((0..KEYS).map(|key| first.create(key)).collect::<Vec<_>>());
@@ -42,21 +42,25 @@ pub fn during(nodes: &[Node], happens: impl FnOnce()) -> (Vec<Call>, Vec<String>
                 calls.lock().expect("no client panics").extend(own);
             });
         }
-        let _over = Over(&is_over);
+        let _over = StopOnDrop(&is_over);
         happens();
     });
     let mut calls = calls.into_inner().expect("no client panics");
     let mut stuck = Vec::new();
     let last = Client::new(nodes, CLIENTS, start);
     for key in 0..KEYS {
-        match last.at_last(key, key % nodes.len(), &values) {
+        match last.write_until_acknowledged(key, key % nodes.len(), &values) {
             Some(more) => calls.extend(more),
-            None => stuck.push(format!("key {key}: no progress in {PROGRESS:?} without faults")),
+            None => {
+                stuck.push(format!("key {key}: no progress in {PROGRESS_TIMEOUT:?} without faults"))
+            }
         }
         for manager in 0..nodes.len() {
-            match last.patiently(|| last.read(key, manager)) {
+            match last.retry(|| last.read(key, manager)) {
                 Some(read) => calls.push(read),
-                None => stuck.push(format!("manager {manager} serves no reads after the faults were healed")),
+                None => stuck.push(format!(
+                    "manager {manager} serves no reads after the faults were healed"
+                )),
             }
         }
     }
@@ -90,7 +94,7 @@ impl Client {
         let request = CreateValuesRequest { values: vec![value], request_id: Vec::new() };
         let path = "/coffer.v1.Configs/Create";
         let start = micros(self.start);
-        let made = self.wires[0].call_within(PROGRESS, path, request.encode_to_vec());
+        let made = self.wires[0].call_within(PROGRESS_TIMEOUT, path, request.encode_to_vec());
         let made = made.expect("the manager responds in time").expect("the config is created");
         let made = CreateValuesResponse::decode(&made[..]).expect("the response decodes");
         let answer = Some(CallResult { version: 1, index: made.index });
@@ -99,13 +103,13 @@ impl Client {
     }
 
     fn work(self, is_over: &AtomicBool, values: &AtomicU64) -> Vec<Call> {
-        let mut chance = Chance::new(0x1234_5678 + self.number as u64 * 77);
+        let mut rng = SeededRng::new(0x1234_5678 + self.number as u64 * 77);
         let mut calls = Vec::new();
         while !is_over.load(Ordering::Relaxed) {
-            let (key, manager) = (chance.below(KEYS), chance.below(self.wires.len()));
-            if chance.below(3) == 0 {
+            let (key, manager) = (rng.below(KEYS), rng.below(self.wires.len()));
+            if rng.below(3) == 0 {
                 let value = values.fetch_add(1, Ordering::Relaxed);
-                calls.push(self.write(key, manager, value, chance.bytes(), chance.toss()));
+                calls.push(self.write(key, manager, value, rng.bytes(), rng.toss()));
             } else {
                 calls.extend(self.read(key, manager));
             }
@@ -135,7 +139,7 @@ impl Client {
         let start = micros(self.start);
         let send = |manager: usize| {
             let (path, bytes) = ("/coffer.v1.Configs/Rotate", request.encode_to_vec());
-            let answer = self.wires[manager].call_within(PATIENCE, path, bytes)?.ok()?;
+            let answer = self.wires[manager].call_within(CALL_TIMEOUT, path, bytes)?.ok()?;
             let answer = RotateValuesResponse::decode(&answer[..]).ok()?;
             Some(CallResult { version: *answer.numbers.first()?, index: answer.index })
         };
@@ -150,7 +154,7 @@ impl Client {
         let request = InspectValueRequest { reference: name(key) };
         let (path, bytes) = ("/coffer.v1.Configs/Inspect", request.encode_to_vec());
         let start = micros(self.start);
-        let answer = self.wires[manager].call_within(PATIENCE, path, bytes)?.ok()?;
+        let answer = self.wires[manager].call_within(CALL_TIMEOUT, path, bytes)?.ok()?;
         let end = micros(self.start);
         let answer = InspectValueResponse::decode(&answer[..]).ok()?;
         let config = answer.value?;
@@ -165,8 +169,8 @@ impl Client {
         let request = InspectValueRequest { reference: name(key) };
         let path = "/coffer.v1.Configs/Inspect";
         let held = self.wires.iter().map(|wire| {
-            self.patiently(|| {
-                let answer = wire.call_within(PATIENCE, path, request.encode_to_vec())?.ok()?;
+            self.retry(|| {
+                let answer = wire.call_within(CALL_TIMEOUT, path, request.encode_to_vec())?.ok()?;
                 InspectValueResponse::decode(&answer[..]).ok()?.value
             })
         });
@@ -177,9 +181,14 @@ impl Client {
 
     /// Writes until one attempt is acknowledged. Returns all attempts, including the unanswered
     /// ones.
-    fn at_last(&self, key: usize, manager: usize, values: &AtomicU64) -> Option<Vec<Call>> {
+    fn write_until_acknowledged(
+        &self,
+        key: usize,
+        manager: usize,
+        values: &AtomicU64,
+    ) -> Option<Vec<Call>> {
         let mut calls = Vec::new();
-        self.patiently(|| {
+        self.retry(|| {
             let value = values.fetch_add(1, Ordering::Relaxed);
             let id = coffer_tests::scratch::random_number().to_le_bytes().repeat(2);
             let id = id.try_into().expect("two u64 values are 16 bytes");
@@ -189,9 +198,9 @@ impl Client {
         Some(calls)
     }
 
-    fn patiently<T>(&self, mut look: impl FnMut() -> Option<T>) -> Option<T> {
+    fn retry<T>(&self, mut look: impl FnMut() -> Option<T>) -> Option<T> {
         let start = Instant::now();
-        while start.elapsed() < PROGRESS {
+        while start.elapsed() < PROGRESS_TIMEOUT {
             let found = look();
             if found.is_some() {
                 return found;

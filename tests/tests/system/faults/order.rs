@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::history::{CallResult, Call};
+use super::history::{Call, CallResult};
 
 /// Returns one line for each violation in a history.
 pub fn violations(calls: &[Call]) -> Vec<String> {
@@ -90,7 +90,9 @@ fn values(key: usize, calls: &[&Call], found: &mut Wrong) {
         }
         let other = *of_value.entry(value).or_insert(answer.version);
         if other != answer.version {
-            found.push(format!("doubled: value {value} of key {key} is also version {other}: {call:?}"));
+            found.push(format!(
+                "doubled: value {value} of key {key} is also version {other}: {call:?}"
+            ));
         }
     }
     let writes: BTreeMap<u64, &Call> =

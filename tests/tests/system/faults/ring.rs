@@ -3,14 +3,14 @@
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-use coffer_tests::disk::chance::Chance;
+use coffer_tests::disk::random::SeededRng;
 use coffer_tests::node::own_address;
 use coffer_tests::proxy::{Proxies, Rule};
 use coffer_tests::{BadDisk, Daemon, Node, faketime, wait_until};
 use rustix::process::Signal;
 
 /// The managers and the proxies between them.
-pub struct Ring<'a> {
+pub struct FaultyCluster<'a> {
     /// The permanent managers.
     pub nodes: &'a [Node],
     pub guest: &'a Node,
@@ -19,7 +19,7 @@ pub struct Ring<'a> {
     /// The faulty disk, with the index of its manager.
     disk: Option<(usize, BadDisk)>,
     /// Decides what the disk keeps after a power loss.
-    chance: Mutex<Chance>,
+    rng: Mutex<SeededRng>,
     /// Whether clocks can be set.
     pub has_clocks: bool,
 }
@@ -37,26 +37,27 @@ pub fn nodes<const COUNT: usize>() -> Option<Vec<Node>> {
     Some(nodes?.into_iter().map(prepared).collect())
 }
 
-impl<'a> Ring<'a> {
+impl<'a> FaultyCluster<'a> {
     /// Starts the nodes, and forms a cluster from all but the last, which is the guest. One manager
     /// gets a faulty disk.
     pub fn form(nodes: &'a [Node], seed: u64) -> Self {
-        let doors = nodes.iter().map(|node| {
-            let address = |address: Option<&str>| address.expect("the node has an address").to_owned();
+        let routes = nodes.iter().map(|node| {
+            let address =
+                |address: Option<&str>| address.expect("the node has an address").to_owned();
             (address(node.advertised()), address(node.address()))
         });
-        let proxies = Proxies::start(&doors.collect::<Vec<_>>());
+        let proxies = Proxies::start(&routes.collect::<Vec<_>>());
         let daemons = nodes.iter().map(|_| Mutex::new(None)).collect();
         let (guest, nodes) = nodes.split_last().expect("there is a guest");
-        let mut chance = Chance::new(seed);
-        let bad = chance.below(nodes.len());
+        let mut rng = SeededRng::new(seed);
+        let bad = rng.below(nodes.len());
         let disk = BadDisk::under(&nodes[bad]).map(|disk| (bad, disk));
-        let (chance, has_clocks) = (Mutex::new(chance), faketime::library().is_some());
-        let ring = Self { nodes, guest, daemons, proxies, disk, chance, has_clocks };
+        let (rng, has_clocks) = (Mutex::new(rng), faketime::library().is_some());
+        let ring = Self { nodes, guest, daemons, proxies, disk, rng, has_clocks };
         for (at, node) in nodes.iter().enumerate() {
             ring.start(at);
             if at == 0 {
-                node.coffer(&["swarm", "init"]).said();
+                node.coffer(&["swarm", "init"]).assert_ok();
             } else {
                 ring.join(node);
             }
@@ -68,8 +69,8 @@ impl<'a> Ring<'a> {
     /// Joins a node through the first manager. Returns whether that succeeded.
     pub fn join(&self, node: &Node) -> bool {
         let said = self.nodes[0].coffer(&["swarm", "join-token", "-q", "manager"]);
-        let door = self.nodes[0].advertised().expect("the node has an address");
-        let join = ["swarm", "join", "--token", said.stdout.trim(), door];
+        let proxy_addr = self.nodes[0].advertised().expect("the node has an address");
+        let join = ["swarm", "join", "--token", said.stdout.trim(), proxy_addr];
         said.code == Some(0) && node.coffer(&join).code == Some(0)
     }
 
@@ -96,26 +97,26 @@ impl<'a> Ring<'a> {
         if let Some(disk) = self.disk_of(at) {
             disk.set(|trouble| trouble.heal());
         }
-        if daemon.as_mut().is_some_and(Daemon::has_ended) {
+        if daemon.as_mut().is_some_and(Daemon::has_exited) {
             *daemon = None;
             self.forget_unflushed(at);
         }
         if daemon.is_none() {
             let started = Daemon::spawn(self.node(at), self.node(at).cofferd());
-            self.proxies.runs(at, Some(started.pid()));
+            self.proxies.set_pid(at, Some(started.pid()));
             *daemon = Some(started.ready());
         }
     }
 
     fn forget_unflushed(&self, at: usize) {
         if let Some(disk) = self.disk_of(at) {
-            disk.power_on(&mut self.chance.lock().unwrap_or_else(PoisonError::into_inner));
+            disk.power_on(&mut self.rng.lock().unwrap_or_else(PoisonError::into_inner));
         }
     }
 
     /// Kills a manager with SIGKILL. If it has the faulty disk, that also loses power.
     pub fn kill(&self, at: usize) {
-        self.proxies.runs(at, None);
+        self.proxies.set_pid(at, None);
         let Some(daemon) = self.daemon(at).take() else { return };
         daemon.signal(Signal::KILL);
         if let Some(disk) = self.disk_of(at) {
@@ -131,15 +132,15 @@ impl<'a> Ring<'a> {
         if let Some(disk) = self.disk_of(at) {
             disk.set(|trouble| trouble.heal());
         }
-        if daemon.as_mut().is_some_and(Daemon::has_ended) {
+        if daemon.as_mut().is_some_and(Daemon::has_exited) {
             *daemon = None;
             return self.forget_unflushed(at);
         }
         if let Some(daemon) = daemon.take() {
             daemon.signal(Signal::CONT);
-            daemon.end_by(Signal::TERM);
+            daemon.stop_with(Signal::TERM);
         }
-        self.proxies.runs(at, None);
+        self.proxies.set_pid(at, None);
     }
 
     /// Sends a signal to a manager if it is running.
@@ -171,9 +172,11 @@ impl<'a> Ring<'a> {
     }
 
     /// Waits until every manager serves a linearizable read.
-    pub fn wait_until_whole(&self) {
+    pub fn wait_until_recovered(&self) {
         for node in self.nodes {
-            wait_until("every manager serves reads", || node.coffer(&["config", "ls"]).code == Some(0));
+            wait_until("every manager serves reads", || {
+                node.coffer(&["config", "ls"]).code == Some(0)
+            });
         }
     }
 }

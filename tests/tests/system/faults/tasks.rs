@@ -9,10 +9,10 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
-use coffer_tests::disk::chance::Chance;
+use coffer_tests::disk::random::SeededRng;
 use coffer_tests::hosts::Hosts;
-use coffer_tests::reader::{self, heard};
-use coffer_tests::wait::Over;
+use coffer_tests::reader::{self, parse_reader_output};
+use coffer_tests::wait::StopOnDrop;
 use coffer_tests::{Daemon, Node, cluster, supervisor, wait_until};
 use rustix::process::Signal;
 
@@ -22,13 +22,13 @@ const KINDS: usize = 5;
 const LASTS_MS: usize = 2_500;
 
 /// Three hosts, each with a supervised daemon.
-struct Ground<'a> {
+struct SupervisedCluster<'a> {
     hosts: &'a Hosts,
     nodes: &'a [Node],
     daemons: Vec<Option<Daemon<'a>>>,
 }
 
-impl Ground<'_> {
+impl SupervisedCluster<'_> {
     fn start(&mut self, at: usize) {
         let node = &self.nodes[at];
         self.daemons[at] = None;
@@ -36,9 +36,9 @@ impl Ground<'_> {
     }
 
     /// Injects one fault, heals it, and returns a description.
-    fn suffer(&mut self, chance: &mut Chance) -> String {
-        let (kind, at) = (chance.below(KINDS), chance.below(self.nodes.len()));
-        let lasts = Duration::from_millis(u64::try_from(300 + chance.below(LASTS_MS)).unwrap());
+    fn inject_fault(&mut self, rng: &mut SeededRng) -> String {
+        let (kind, at) = (rng.below(KINDS), rng.below(self.nodes.len()));
+        let lasts = Duration::from_millis(u64::try_from(300 + rng.below(LASTS_MS)).unwrap());
         match kind {
             0 => {
                 let daemon = supervisor::daemon(&self.nodes[at]);
@@ -60,7 +60,7 @@ impl Ground<'_> {
                 format!("{at} is cut off for {lasts:?}")
             }
             3 => {
-                self.kill_holder(at);
+                self.kill_supervisor(at);
                 supervisor::kill_orphan(&self.nodes[at]);
                 sleep(lasts);
                 self.start(at);
@@ -68,7 +68,7 @@ impl Ground<'_> {
             }
             _ => {
                 // The daemon runs without its supervisor for a while.
-                self.kill_holder(at);
+                self.kill_supervisor(at);
                 sleep(lasts);
                 supervisor::kill_orphan(&self.nodes[at]);
                 self.start(at);
@@ -77,13 +77,13 @@ impl Ground<'_> {
         }
     }
 
-    fn kill_holder(&self, at: usize) {
+    fn kill_supervisor(&self, at: usize) {
         let supervisor = self.daemons[at].as_ref();
         supervisor.inspect(|supervisor| supervisor.signal(Signal::KILL));
     }
 }
 
-impl Drop for Ground<'_> {
+impl Drop for SupervisedCluster<'_> {
     /// Kills orphaned daemons, which would otherwise run forever.
     fn drop(&mut self) {
         for (node, daemon) in self.nodes.iter().zip(&mut self.daemons) {
@@ -127,11 +127,12 @@ fn rotate(nodes: &[Node], folder: &Path, is_over: &AtomicBool, done: &AtomicUsiz
     }
 }
 
-fn form<'a>(hosts: &'a Hosts, nodes: &'a [Node]) -> Ground<'a> {
-    let mut ground = Ground { hosts, nodes, daemons: nodes.iter().map(|_| None).collect() };
+fn form<'a>(hosts: &'a Hosts, nodes: &'a [Node]) -> SupervisedCluster<'a> {
+    let mut ground =
+        SupervisedCluster { hosts, nodes, daemons: nodes.iter().map(|_| None).collect() };
     (0..nodes.len()).for_each(|at| ground.start(at));
     let (first, others) = nodes.split_first().unwrap();
-    first.coffer(&["swarm", "init"]).said();
+    first.coffer(&["swarm", "init"]).assert_ok();
     let token = cluster::token(first, "manager");
     others.iter().for_each(|node| drop(cluster::join(node, first, &token).word()));
     wait_until("all managers are voters", || cluster::voters(first) == nodes.len());
@@ -147,11 +148,11 @@ fn tasks_never_read_stale_torn_or_foreign_secrets() {
     let nodes: Option<Vec<_>> =
         (0..3).map(|at| Some(Node::for_test()?.on_host(&hosts, at))).collect();
     let Some(nodes) = nodes else { return };
-    let (length, seed) = (super::length(SHORT), Chance::seed());
+    let (length, seed) = (super::length(SHORT), SeededRng::seed());
     println!(
         "reproduce with: COFFER_SEED={seed} cargo test -p coffer-tests --test system faults::tasks -- --nocapture"
     );
-    let (mut ground, mut chance) = (form(&hosts, &nodes), Chance::new(seed));
+    let (mut ground, mut rng) = (form(&hosts, &nodes), SeededRng::new(seed));
     let first = &nodes[0];
     for name in ["a", "b", "c"] {
         first.secret(name, b"v0");
@@ -164,18 +165,18 @@ fn tasks_never_read_stale_torn_or_foreign_secrets() {
     let all = [&create[..], &web, &["TASK={{.Task.ID}}", "--"], &reader].concat();
     wait_until("the cluster supports templates", || first.coffer(&all).code == Some(0));
     let other = ["--name", "other", "--secret", "c", "--", "sleep", "1000000"];
-    first.coffer(&[&create[..], &other].concat()).said();
-    let said = || heard(&fs::read_to_string(&log).unwrap());
+    first.coffer(&[&create[..], &other].concat()).assert_ok();
+    let said = || parse_reader_output(&fs::read_to_string(&log).unwrap());
     let reached = |value: &str| said().0.iter().filter(|seen| seen.value == value).count();
     wait_until("all tasks read the first value", || reached("v0") >= 3);
     let (is_over, done, start) = (AtomicBool::new(false), AtomicUsize::new(0), Instant::now());
     thread::scope(|scope| {
-        let _over = Over(&is_over);
+        let _over = StopOnDrop(&is_over);
         scope.spawn(|| rotate(&nodes, &folder, &is_over, &done));
         while start.elapsed() < length {
-            let word = ground.suffer(&mut chance);
+            let word = ground.inject_fault(&mut rng);
             println!("{:>6} ms: {word}", start.elapsed().as_millis());
-            sleep(Duration::from_millis(u64::try_from(chance.below(LASTS_MS)).unwrap()));
+            sleep(Duration::from_millis(u64::try_from(rng.below(LASTS_MS)).unwrap()));
         }
     });
     let last = folder.join("last");
@@ -197,7 +198,7 @@ fn tasks_never_read_stale_torn_or_foreign_secrets() {
     );
     assert_eq!(wrong, Vec::<String>::new(), "seed {seed}");
     for daemon in ground.daemons.iter_mut().rev().filter_map(Option::take) {
-        daemon.end();
+        daemon.stop();
     }
     fs::remove_dir_all(&folder).ok();
 }

@@ -4,13 +4,13 @@ use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 use std::time::{Duration, Instant};
 
-use coffer_tests::disk::chance::Chance;
-use coffer_tests::http2::{PREFACE, frame, pour};
+use coffer_tests::disk::random::SeededRng;
+use coffer_tests::http2::{PREFACE, flood_with_data, frame};
 use coffer_tests::node::is_root;
-use coffer_tests::stranger::want_descriptors;
+use coffer_tests::stranger::raise_descriptor_limit;
 use coffer_tests::{Node, Operator, skipped, wait_for, wait_until};
 
-use super::{goes_on, kib};
+use super::{assert_still_serving, kib};
 
 /// More than the daemon's connection limit (`CONNECTIONS`).
 const TOO_MANY: usize = 1_100;
@@ -22,8 +22,8 @@ const STORM_VARIABLE: &str = "COFFER_TEST_CONNECTIONS";
 type Frames = Box<dyn Fn(u32) -> Vec<u8>>;
 
 /// Reads from a connection until the daemon closes it.
-fn hears(mut connection: UnixStream) -> Vec<u8> {
-    connection.set_read_timeout(Some(coffer_tests::wait::PATIENCE)).unwrap();
+fn read_until_closed(mut connection: UnixStream) -> Vec<u8> {
+    connection.set_read_timeout(Some(coffer_tests::wait::WAIT_TIMEOUT)).unwrap();
     let mut heard = Vec::new();
     let mut part = [0; 4096];
     loop {
@@ -43,9 +43,9 @@ fn hears(mut connection: UnixStream) -> Vec<u8> {
 fn invalid_http2_closes_the_connection() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
-    let mut chance = Chance::new(Chance::seed());
+    let mut rng = SeededRng::new(SeededRng::seed());
     let settings = frame(4, 0, 0, &[]);
-    let noise: Vec<u8> = (0..1000).map(|_| u8::try_from(chance.below(256)).unwrap()).collect();
+    let noise: Vec<u8> = (0..1000).map(|_| u8::try_from(rng.below(256)).unwrap()).collect();
     let huge = [PREFACE, &settings, &[0xff, 0xff, 0xff, 0, 0, 0, 0, 0, 1]].concat();
     for (what, bytes) in [
         ("HTTP/1", b"GET / HTTP/1.1\r\nHost: x\r\n\r\n".to_vec()),
@@ -58,17 +58,20 @@ fn invalid_http2_closes_the_connection() {
             let window = frame(8, 0, 0, &0x7fff_ffff_u32.to_be_bytes());
             [PREFACE, &settings, &window, &window].concat()
         }),
-        ("headers that cannot be decompressed", [PREFACE, &settings, &frame(1, 5, 1, &[0xff; 64])].concat()),
+        (
+            "headers that cannot be decompressed",
+            [PREFACE, &settings, &frame(1, 5, 1, &[0xff; 64])].concat(),
+        ),
     ] {
         let mut connection = UnixStream::connect(node.socket()).unwrap();
         // The daemon may hang up before everything is sent.
         connection.write_all(&bytes).ok();
         connection.shutdown(std::net::Shutdown::Write).ok();
-        let heard = hears(connection);
+        let heard = read_until_closed(connection);
         assert!(heard.len() < 10_000, "{what}: {} bytes", heard.len());
     }
-    goes_on(&node, &daemon, "after");
-    daemon.end();
+    assert_still_serving(&node, &daemon, "after");
+    daemon.stop();
 }
 
 /// Sends endless headers, and calls that are reset as soon as they are opened.
@@ -105,8 +108,8 @@ fn frame_floods_on_the_socket_use_little_memory() {
     }
     let taken = kib(&daemon, "VmHWM") - before;
     assert!(taken < 64 << 10, "{taken} KiB");
-    goes_on(&node, &daemon, "after");
-    daemon.end();
+    assert_still_serving(&node, &daemon, "after");
+    daemon.stop();
 }
 
 // Cases 22, 50, 52.
@@ -119,9 +122,11 @@ fn idle_connections_are_evicted_for_active_clients() {
     let mut slow = None;
     let storm = std::env::var(STORM_VARIABLE).ok().map(|count| count.parse::<usize>().unwrap());
     for count in 0..storm.unwrap_or(TOO_MANY) {
-        let connection = match connect_at_once(&node) {
+        let connection = match connect_nonblocking(&node) {
             Ok(connection) => connection,
-            Err(_) if storm.is_some() => wait_for("a free connection slot", || connect_at_once(&node).ok()),
+            Err(_) if storm.is_some() => {
+                wait_for("a free connection slot", || connect_nonblocking(&node).ok())
+            }
             // There are enough connections once the backlog is full or the test runs out of
             // descriptors.
             Err(_) => break,
@@ -149,11 +154,11 @@ fn idle_connections_are_evicted_for_active_clients() {
         std::thread::sleep(Duration::from_millis(400));
         gone
     });
-    goes_on(&node, &daemon, "after");
+    assert_still_serving(&node, &daemon, "after");
     let taken = kib(&daemon, "VmRSS").saturating_sub(before);
     assert!(taken < 64 << 10, "{taken} KiB");
     drop(silent);
-    daemon.end();
+    daemon.stop();
 }
 
 /// The user sends the HTTP/2 preface or one complete request and then goes idle, or sends huge
@@ -165,7 +170,7 @@ fn authorized_user_cannot_exhaust_memory_or_connection_slots() {
         return skipped("needs root to act as another user");
     }
     let Some(node) = Node::for_test() else { return };
-    want_descriptors(4_096);
+    raise_descriptor_limit(4_096);
     let daemon = node.start_cluster();
     let operator = Operator::of(&node);
     let before = kib(&daemon, "VmRSS");
@@ -174,7 +179,7 @@ fn authorized_user_cannot_exhaust_memory_or_connection_slots() {
         b"GET /_ping HTTP/1.1\r\nHost: x\r\n\r\n".to_vec(),
     ];
     for greeting in &greetings {
-        let silent = operator.does(|node| {
+        let silent = operator.run_as(|node| {
             let connect = |_| {
                 let mut connection = UnixStream::connect(node.socket()).unwrap();
                 // The user with the most connections loses the oldest, which may be this one.
@@ -184,28 +189,29 @@ fn authorized_user_cannot_exhaust_memory_or_connection_slots() {
             (0..TOO_MANY).map(connect).collect::<Vec<_>>()
         });
         let asked = Instant::now();
-        node.coffer(&["secret", "ls"]).said();
+        node.coffer(&["secret", "ls"]).assert_ok();
         println!("root was answered after {:?}", asked.elapsed());
-        operator.coffer(&["secret", "ls"]).said();
+        operator.coffer(&["secret", "ls"]).assert_ok();
         drop(silent);
     }
-    let poured = operator.does(|node| {
+    let poured = operator.run_as(|node| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(async {
             let stream = tokio::net::UnixStream::connect(node.socket()).await.unwrap();
-            let pouring = pour(stream, "/coffer.v1.Secrets/List", 60, 4 << 20, 240 << 20);
+            let pouring =
+                flood_with_data(stream, "/coffer.v1.Secrets/List", 60, 4 << 20, 240 << 20);
             tokio::time::timeout(Duration::from_secs(5), pouring).await
         })
     });
     let taken = kib(&daemon, "VmHWM").saturating_sub(before);
     println!("{poured:?} bytes accepted, memory grew by {taken} KiB");
     assert!(taken < 128 << 10, "{taken} KiB");
-    goes_on(&node, &daemon, "after");
-    daemon.end();
+    assert_still_serving(&node, &daemon, "after");
+    daemon.stop();
 }
 
 /// Connects without waiting for room in the socket's backlog.
-fn connect_at_once(node: &Node) -> std::io::Result<UnixStream> {
+fn connect_nonblocking(node: &Node) -> std::io::Result<UnixStream> {
     use rustix::net::{AddressFamily, SocketAddrUnix, SocketFlags, SocketType};
     let flags = SocketFlags::CLOEXEC | SocketFlags::NONBLOCK;
     let socket = rustix::net::socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None)?;

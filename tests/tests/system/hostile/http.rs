@@ -3,15 +3,15 @@
 use std::io::{Read, Write};
 use std::os::unix::net::UnixStream;
 
-use coffer_tests::wait::PATIENCE;
+use coffer_tests::wait::WAIT_TIMEOUT;
 use coffer_tests::{Node, wait_until};
 
-use super::{goes_on, kib};
+use super::{assert_still_serving, kib};
 
 /// Sends a request, and returns all that the daemon sends before it hangs up or the read times out.
-fn told(node: &Node, request: &[u8]) -> String {
+fn send_request(node: &Node, request: &[u8]) -> String {
     let mut connection = UnixStream::connect(node.socket()).unwrap();
-    connection.set_read_timeout(Some(PATIENCE)).unwrap();
+    connection.set_read_timeout(Some(WAIT_TIMEOUT)).unwrap();
     // The daemon may hang up before everything is sent.
     connection.write_all(request).ok();
     connection.shutdown(std::net::Shutdown::Write).ok();
@@ -51,7 +51,7 @@ fn disconnected_client_frees_its_connection_slot() {
     assert!(open() >= before + 20);
     drop(connections);
     wait_until("the connections are released", || open() <= before + 2);
-    daemon.end();
+    daemon.stop();
 }
 
 // Case 52.
@@ -89,15 +89,15 @@ fn malformed_http1_requests_get_clear_errors() {
         ("5 MiB", post(create, "", &vec![b' '; 5 << 20]), "413"),
         ("a Docker Engine endpoint", get("/containers/json"), "501"),
     ] {
-        let answer = told(&node, &request);
+        let answer = send_request(&node, &request);
         let line = answer.lines().next().unwrap_or_default().to_owned();
         assert_eq!(line.split(' ').nth(1), Some(status), "{what}: {answer:.300}");
     }
     // The daemon may honor either length header, but must never serve a smuggled request.
-    let answer = told(&node, smuggled);
+    let answer = send_request(&node, smuggled);
     assert!(answer.matches("HTTP/1.1").count() <= 2 && !answer.contains("200 OK"), "{answer}");
     let taken = kib(&daemon, "VmHWM") - before;
     assert!(taken < 64 << 10, "{taken} KiB");
-    goes_on(&node, &daemon, "after");
-    daemon.end();
+    assert_still_serving(&node, &daemon, "after");
+    daemon.stop();
 }

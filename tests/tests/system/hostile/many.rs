@@ -8,7 +8,7 @@ use coffer_core::limits::VERSIONS_KEPT_DEFAULT;
 use coffer_tests::wire::{Stream, field};
 use coffer_tests::{Node, Wire};
 
-use super::{goes_on, kib};
+use super::{assert_still_serving, kib};
 
 /// The limit on open calls per connection (`STREAMS_PER_CONNECTION_MAX`).
 const STREAMS_MAX: usize = 1_000;
@@ -38,14 +38,14 @@ fn many_watchers_are_notified_in_bounded_time_and_memory() {
         let mut next = || watcher.message().unwrap().expect("the stream stays open");
         while !String::from_utf8_lossy(&next()).contains(&id) {}
     }
-    let (taken, told) = (kib(&daemon, "VmRSS").saturating_sub(before), start.elapsed());
-    println!("{count} watchers: {taken} KiB, notified in {told:?}");
+    let (taken, elapsed) = (kib(&daemon, "VmRSS").saturating_sub(before), start.elapsed());
+    println!("{count} watchers: {taken} KiB, notified in {elapsed:?}");
     let allowed = WATCHER_KIB_MAX * u64::try_from(count).unwrap();
     assert!(taken < allowed, "{taken} KiB for {count} watchers");
     drop(watchers);
     drop(wires);
-    goes_on(&node, &daemon, "after");
-    daemon.end();
+    assert_still_serving(&node, &daemon, "after");
+    daemon.stop();
 }
 
 // Case 54.
@@ -70,13 +70,13 @@ fn thousands_of_rotations_keep_versions_and_memory_bounded() {
     let second = rotate_all(versions / 2);
     let grown = kib(&daemon, "VmRSS").saturating_sub(before);
     println!("{versions} versions: {first:?}, then {second:?} and {grown} KiB more");
-    let kept = node.coffer(&["secret", "versions", "-q", "db"]).said();
+    let kept = node.coffer(&["secret", "versions", "-q", "db"]).assert_ok();
     let expected = usize::try_from(VERSIONS_KEPT_DEFAULT).unwrap();
     assert_eq!(kept.lines().count(), expected, "{kept}");
     // Log entries and their values stay in memory until the next snapshot. Apart from those and the
     // retained versions, nothing may grow.
     assert!(grown < 64 << 10, "{grown} KiB");
-    daemon.end();
+    daemon.stop();
 }
 
 /// The number of secrets per request.
@@ -127,9 +127,9 @@ fn cost_per_secret_does_not_grow_with_their_number() {
     let took = usual(&[(); 9].map(|()| look()));
     assert!(took < Duration::from_secs(1), "one list page and one inspect took {took:?}");
     drop(wire);
-    daemon.end();
+    daemon.stop();
     let daemon = node.start();
-    let last = node.coffer(&["secret", "versions", "-q", &name(secrets - 1)]).said();
+    let last = node.coffer(&["secret", "versions", "-q", &name(secrets - 1)]).assert_ok();
     assert_eq!(last.lines().count(), 1, "the secrets should survive a restart: {last}");
-    daemon.end();
+    daemon.stop();
 }

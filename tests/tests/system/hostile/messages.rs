@@ -1,15 +1,15 @@
 //! Tests messages that are deeply nested, have very many fields, contain invalid UTF-8, are too
 //! long, or are otherwise malformed.
 
-use coffer_core::access::{CALLS, Who};
+use coffer_core::access::{CALLS, CallRule};
 use coffer_core::limits::REQUEST_BYTES_MAX;
 use coffer_tests::wire::{field, number, varint};
 use coffer_tests::{Node, Wire};
 use tonic::Code;
 
-use super::{goes_on, kib};
+use super::{assert_still_serving, kib};
 
-const NO_UTF8: &[u8] = &[b'a', 0xff, 0xfe, 0xc0, 0x80];
+const INVALID_UTF8: &[u8] = &[b'a', 0xff, 0xfe, 0xc0, 0x80];
 
 fn new_value(spec: &[u8]) -> Vec<u8> {
     field(1, &[field(1, spec), field(2, b"value")].concat())
@@ -25,24 +25,24 @@ fn invalid_utf8_is_rejected_in_every_field() {
     let named = field(1, b"name");
     let spec = |part: &[u8]| field(1, &[field(1, b"web"), part.to_vec()].concat());
     for (path, message) in [
-        ("Secrets/Create", new_value(&field(1, NO_UTF8))),
-        ("Secrets/Create", new_value(&[named.clone(), label(NO_UTF8, b"x")].concat())),
-        ("Configs/Create", new_value(&[named, label(b"x", NO_UTF8)].concat())),
-        ("Secrets/List", field(2, NO_UTF8)),
-        ("Secrets/List", field(3, &field(1, NO_UTF8))),
-        ("Secrets/Inspect", field(1, NO_UTF8)),
-        ("Secrets/Remove", field(1, NO_UTF8)),
-        ("Secrets/Rotate", field(1, &field(1, NO_UTF8))),
-        ("Secrets/Rotate", field(3, NO_UTF8)),
-        ("Configs/Activate", field(1, &field(2, NO_UTF8))),
-        ("Configs/Rollback", field(1, NO_UTF8)),
-        ("Secrets/Destroy", field(1, NO_UTF8)),
-        ("Secrets/Update", field(1, NO_UTF8)),
-        ("Services/CreateService", spec(&field(3, NO_UTF8))),
-        ("Services/CreateService", spec(&field(4, NO_UTF8))),
-        ("Services/CreateService", spec(&field(5, &field(3, NO_UTF8)))),
-        ("Services/InspectService", field(1, NO_UTF8)),
-        ("Swarm/Init", field(1, NO_UTF8)),
+        ("Secrets/Create", new_value(&field(1, INVALID_UTF8))),
+        ("Secrets/Create", new_value(&[named.clone(), label(INVALID_UTF8, b"x")].concat())),
+        ("Configs/Create", new_value(&[named, label(b"x", INVALID_UTF8)].concat())),
+        ("Secrets/List", field(2, INVALID_UTF8)),
+        ("Secrets/List", field(3, &field(1, INVALID_UTF8))),
+        ("Secrets/Inspect", field(1, INVALID_UTF8)),
+        ("Secrets/Remove", field(1, INVALID_UTF8)),
+        ("Secrets/Rotate", field(1, &field(1, INVALID_UTF8))),
+        ("Secrets/Rotate", field(3, INVALID_UTF8)),
+        ("Configs/Activate", field(1, &field(2, INVALID_UTF8))),
+        ("Configs/Rollback", field(1, INVALID_UTF8)),
+        ("Secrets/Destroy", field(1, INVALID_UTF8)),
+        ("Secrets/Update", field(1, INVALID_UTF8)),
+        ("Services/CreateService", spec(&field(3, INVALID_UTF8))),
+        ("Services/CreateService", spec(&field(4, INVALID_UTF8))),
+        ("Services/CreateService", spec(&field(5, &field(3, INVALID_UTF8)))),
+        ("Services/InspectService", field(1, INVALID_UTF8)),
+        ("Swarm/Init", field(1, INVALID_UTF8)),
     ] {
         let status = wire.call(&format!("/coffer.v1.{path}"), message).unwrap_err();
         assert!(
@@ -50,8 +50,8 @@ fn invalid_utf8_is_rejected_in_every_field() {
             "{path}: {status}"
         );
     }
-    goes_on(&node, &daemon, "after");
-    daemon.end();
+    assert_still_serving(&node, &daemon, "after");
+    daemon.stop();
 }
 
 /// Nests as many groups as fit in one request, inside an unknown field.
@@ -70,7 +70,11 @@ fn deeply_nested_messages_are_rejected_by_every_call() {
             // Node-to-node calls are not available on the socket.
             let is_open = matches!(
                 who,
-                Who::Root(_) | Who::Admin(_) | Who::Socket | Who::Right(..) | Who::Known
+                CallRule::Root(_)
+                    | CallRule::Admin(_)
+                    | CallRule::Socket
+                    | CallRule::Right(..)
+                    | CallRule::Authenticated
             );
             let expected = match *path {
                 // Rejected before the message is read, because this node is already in a cluster.
@@ -81,8 +85,8 @@ fn deeply_nested_messages_are_rejected_by_every_call() {
             assert_eq!(code, expected, "{path}, {depth} deep");
         }
     }
-    goes_on(&node, &daemon, "after");
-    daemon.end();
+    assert_still_serving(&node, &daemon, "after");
+    daemon.stop();
 }
 
 // Case 52.
@@ -119,8 +123,8 @@ fn million_tiny_fields_use_bounded_memory() {
     let taken = kib(&daemon, "VmHWM") - before;
     assert!(taken < 64 << 10, "{taken} KiB for messages of {REQUEST_BYTES_MAX} bytes");
     println!("peak memory growth: {taken} KiB");
-    goes_on(&node, &daemon, "after");
-    daemon.end();
+    assert_still_serving(&node, &daemon, "after");
+    daemon.stop();
 }
 
 // Case 52.
@@ -147,6 +151,6 @@ fn oversized_message_is_rejected_without_buffering() {
     }
     let taken = kib(&daemon, "VmHWM") - before;
     assert!(taken < 32 << 10, "{taken} KiB");
-    goes_on(&node, &daemon, "after");
-    daemon.end();
+    assert_still_serving(&node, &daemon, "after");
+    daemon.stop();
 }

@@ -9,7 +9,7 @@ use tonic::Code;
 
 /// Returns each record's call and outcome, oldest first, excluding audit queries.
 fn records(node: &Node) -> Vec<(String, String)> {
-    let said = node.coffer(&["audit", "tail", "-n", "1000", "--format", "json"]).said();
+    let said = node.coffer(&["audit", "tail", "-n", "1000", "--format", "json"]).assert_ok();
     let records = said.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let pairs = records.map(|record| (text(&record["Call"]), text(&record["Outcome"])));
@@ -18,7 +18,7 @@ fn records(node: &Node) -> Vec<(String, String)> {
 
 /// Returns the records once `swarm init` is among them. Records are written shortly after the
 /// response.
-fn told(node: &Node) -> Vec<(String, String)> {
+fn initial_records(node: &Node) -> Vec<(String, String)> {
     let mut all = Vec::new();
     wait_until("swarm init is recorded", || {
         all = records(node);
@@ -32,7 +32,7 @@ fn told(node: &Node) -> Vec<(String, String)> {
 fn rejected_and_undecodable_calls_are_audited() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
-    let before = told(&node).len();
+    let before = initial_records(&node).len();
     let wire = Wire::of(&node);
     let deep = varint(1000 << 3 | 3).repeat(1_000);
     let spec = field(1, &field(1, b"../canary"));
@@ -60,7 +60,7 @@ fn rejected_and_undecodable_calls_are_audited() {
         assert_eq!((call.as_str(), outcome), (known, &format!("{code:?}")), "{all:?}");
     }
     assert_eq!(records(&node).len() - before, 10, "one record each");
-    daemon.end();
+    daemon.stop();
 }
 
 // Case 8.
@@ -71,11 +71,11 @@ fn user_without_socket_access_leaves_no_audit_record() {
         return coffer_tests::skipped("needs root to act as another user");
     }
     let daemon = node.start_cluster();
-    let before = told(&node);
+    let before = initial_records(&node);
     let (coffer, _) = coffer_tests::binaries::installed(node.scratch());
     let mut command: Command = node.coffer_at(&coffer, &["secret", "ls"]);
     std::os::unix::process::CommandExt::uid(&mut command, 61_239);
     assert_eq!(coffer_tests::Run::of(&mut command, b"").code, Some(1));
     assert_eq!(records(&node), before);
-    daemon.end();
+    daemon.stop();
 }

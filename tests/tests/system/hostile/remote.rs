@@ -115,7 +115,7 @@ impl Api<'_> {
         self.runtime.block_on(asking).unwrap_or_default()
     }
 
-    fn lets_in(&self, own: &Pair) -> bool {
+    fn accepts(&self, own: &Pair) -> bool {
         self.ask(own, "GET /_ping", "").contains("200 OK")
     }
 
@@ -133,10 +133,11 @@ impl Api<'_> {
     }
 
     /// Waits until the other side closes.
-    fn wait_for_end(&self, mut stream: TlsStream<TcpStream>) {
+    fn wait_for_close(&self, mut stream: TlsStream<TcpStream>) {
         let mut said = Vec::new();
-        let ended =
-            async { timeout(coffer_tests::wait::PATIENCE, stream.read_to_end(&mut said)).await };
+        let ended = async {
+            timeout(coffer_tests::wait::WAIT_TIMEOUT, stream.read_to_end(&mut said)).await
+        };
         // EOF and an error both count as closed.
         assert!(self.runtime.block_on(ended).is_ok(), "the connection stayed open");
     }
@@ -186,16 +187,19 @@ fn tls_api_reloads_its_ca_and_rejects_server_certificates() {
     let laptop = ca.for_use("lap\ntop", ExtendedKeyUsagePurpose::ClientAuth);
     let web = ca.for_use("web", ExtendedKeyUsagePurpose::ServerAuth);
     let silent = ca.issue("silent", |_| {});
-    assert!(api.lets_in(&laptop));
-    assert!(!api.lets_in(&web) && !api.lets_in(&second_pair));
-    wait_until("the other manager's server certificate is rejected", || !api.lets_in(&first_pair));
-    assert!(api.lets_in(&silent));
+    assert!(api.accepts(&laptop));
+    assert!(!api.accepts(&web) && !api.accepts(&second_pair));
+    wait_until("the other manager's server certificate is rejected", || !api.accepts(&first_pair));
+    assert!(api.accepts(&silent));
     let status = follower.coffer(&["status"]).stdout;
     assert!(status.contains("silent (serial number 4A3F)"), "{status}");
     assert!(!status.contains("laptop"), "{status}");
 
     let create = || api.ask(&laptop, "POST /secrets/create", r#"{"Name":"remote","Data":"eA=="}"#);
-    assert!(create().contains("403 Forbidden"), "a new cluster should grant the CA's clients no permissions");
+    assert!(
+        create().contains("403 Forbidden"),
+        "a new cluster should grant the CA's clients no permissions"
+    );
     leader.coffer(&["access", "grant", "tls-ca", "developer", "*", "--yes"]).word();
 
     // A change that is forwarded to the leader keeps its caller's name.
@@ -203,7 +207,7 @@ fn tls_api_reloads_its_ca_and_rejects_server_certificates() {
     assert!(created.contains("201 Created"), "{created}");
     let format = "{{.Call}} {{.Client}} {{.ClientSerial}}";
     for node in [leader, follower] {
-        let calls = node.coffer(&["audit", "tail", "--format", format]).said();
+        let calls = node.coffer(&["audit", "tail", "--format", format]).assert_ok();
         assert!(calls.contains("/coffer.v1.Secrets/Create laptop 4A3F\n"), "{calls}");
     }
 
@@ -216,16 +220,16 @@ fn tls_api_reloads_its_ca_and_rejects_server_certificates() {
         let certificate = params.signed_by(&key, &ca.issuer).unwrap();
         api.follow(&Pair { certificate, key })
     });
-    api.wait_for_end(short.expect("the short-lived certificate is accepted"));
+    api.wait_for_close(short.expect("the short-lived certificate is accepted"));
 
     let following = api.follow(&laptop).expect("the client is accepted");
     replace_ca(follower, &Ca::new());
-    api.wait_for_end(following);
-    assert!(!api.lets_in(&laptop));
+    api.wait_for_close(following);
+    assert!(!api.accepts(&laptop));
     replace_ca(follower, &ca);
-    wait_until("the client is accepted again", || api.lets_in(&laptop));
+    wait_until("the client is accepted again", || api.accepts(&laptop));
     let following = api.follow(&laptop).expect("the client is accepted");
     fs::remove_file(follower.scratch().path("ca.pem")).unwrap();
-    api.wait_for_end(following);
-    assert!(!api.lets_in(&laptop));
+    api.wait_for_close(following);
+    assert!(!api.accepts(&laptop));
 }

@@ -37,7 +37,7 @@ fn assert_nowhere(node: &Node, what: &str, needle: &[u8]) {
 }
 
 /// Builds a standalone disk key from one generation's bytes.
-fn alone(bytes: &[u8; 32]) -> DiskKey {
+fn disk_key_from(bytes: &[u8; 32]) -> DiskKey {
     DiskKey::filled(|key| key.copy_from_slice(bytes)).unwrap()
 }
 
@@ -64,12 +64,14 @@ fn locked_disk_holds_no_plaintext_key() {
     let cluster = node.state_dir().join("cluster");
     let read = |name| fs::read(cluster.join(name)).unwrap();
     assert_ne!(read("identity"), identity, "the node's key is new");
-    let own = Membership::parse(disk_key.expose(), &read("node")).expect("the node file is sealed under the new key");
+    let own = Membership::parse(disk_key.expose(), &read("node"))
+        .expect("the node file is sealed under the new key");
     let ring = Keyring::parse(disk_key.expose(), &own.context(), &read("keyring"));
     assert!(ring.is_ok(), "the keyring should be sealed under the new key");
     // The whole log is re-encrypted, and nothing remains under the old key.
     let folder = RealFolder::open(&cluster.join("log")).unwrap();
-    let log_key = |bytes| LogKey { context: own.context(), disk_key: Arc::new(alone(bytes)) };
+    let log_key =
+        |bytes| LogKey { context: own.context(), disk_key: Arc::new(disk_key_from(bytes)) };
     verify(&folder, &log_key(disk_key.expose()), &|| true).expect("the log opens with the new key");
     assert!(verify(&folder, &log_key(before.disk_key.expose()), &|| true).is_err());
     let spares = fs::read_dir(cluster.join("log")).unwrap().map(|entry| entry.unwrap());
@@ -79,8 +81,8 @@ fn locked_disk_holds_no_plaintext_key() {
     }
     let daemon = node.start();
     unlock(&node, &key);
-    node.coffer(&["audit", "verify"]).said();
-    daemon.end();
+    node.coffer(&["audit", "verify"]).assert_ok();
+    daemon.stop();
 }
 
 /// No matter when the daemon is killed, either the disk is unlocked or the operator has seen the
@@ -115,13 +117,13 @@ fn crash_while_locking_the_disk_loses_nothing() {
             was_locked += 1;
             unlock(&node, key.as_ref().expect("the key was shown before the disk was locked"));
         }
-        assert_eq!(node.coffer(&["secret", "ls", "--format", "{{.Name}}"]).said(), "s\n");
+        assert_eq!(node.coffer(&["secret", "ls", "--format", "{{.Name}}"]).assert_ok(), "s\n");
         if let Some(shown) = &key {
             // This also activates the key if the crash came between printing and activating it.
             assert_eq!(node.coffer(&["swarm", "unlock-key", "-q"]).stdout.trim(), shown);
             wait_until("the interrupted locking finishes", || lock_version(&node).is_some());
             let off = node.coffer(&["swarm", "update", "--autolock=false"]);
-            assert_eq!(off.said(), "Swarm updated.\n");
+            assert_eq!(off.assert_ok(), "Swarm updated.\n");
             assert_eq!(lock_version(&node), None);
             key = None;
         } else {
@@ -133,5 +135,5 @@ fn crash_while_locking_the_disk_loses_nothing() {
         }
     }
     assert!(was_locked > 0, "at least one crash should come after the lock");
-    daemon.end();
+    daemon.stop();
 }

@@ -18,7 +18,7 @@ fn restarted_manager_serves_nothing_until_unlocked() {
     node.secret("kept-before", b"value");
     let key = lock(&node);
     node.secret("kept-after", b"value");
-    daemon.end();
+    daemon.stop();
     let daemon = node.start();
     for command in [
         &["secret", "ls"][..],
@@ -68,35 +68,37 @@ fn restarted_manager_serves_nothing_until_unlocked() {
         skipped("needs root to test throttling as another user");
     }
     // Root is never throttled.
-    assert_eq!(node.coffer_reading(&["swarm", "unlock"], key.as_bytes()).said(), "");
-    let names = node.coffer(&["secret", "ls", "--format", "{{.Name}}"]).said();
+    assert_eq!(node.coffer_reading(&["swarm", "unlock"], key.as_bytes()).assert_ok(), "");
+    let names = node.coffer(&["secret", "ls", "--format", "{{.Name}}"]).assert_ok();
     assert_eq!(names, "kept-after\nkept-before\n");
     try_unlock(&node, &key).refused("Error: swarm is not locked");
-    let audit = node.coffer(&["audit", "tail", "-n", "1000"]).said();
+    let audit = node.coffer(&["audit", "tail", "-n", "1000"]).assert_ok();
     let tried = audit.lines().filter(|line| line.contains("Swarm/Unlock") && !line.contains("Key"));
     // Three wrong keys, the right one, and at least one try as another user.
     let least = 4 + usize::from(is_root());
     assert!(tried.count() >= least, "attempts made while locked should be audited too: {audit}");
     assert!(!daemon.log().contains("SWMKEY"), "no key in the log");
-    daemon.end();
+    daemon.stop();
 }
 
 #[test]
 fn correct_key_is_accepted_right_after_a_wrong_one() {
     let Some(node) = Node::for_test() else { return };
     if !is_root() {
-        return skipped("needs root to act as another user: the daemon's own user is never throttled");
+        return skipped(
+            "needs root to act as another user: the daemon's own user is never throttled",
+        );
     }
     let daemon = node.start_cluster();
     let key = lock(&node);
-    daemon.end();
+    daemon.stop();
     let daemon = node.start();
     let operator = Operator::of(&node);
     let give = |key: &str| operator.coffer_reading(&["swarm", "unlock"], key.as_bytes());
     give(OTHER).refused_by_daemon("swarm could not be unlocked: invalid key provided");
-    assert_eq!(give(&key).said(), "");
+    assert_eq!(give(&key).assert_ok(), "");
     assert!(!is_locked(&node));
-    daemon.end();
+    daemon.stop();
 }
 
 // Case 35.
@@ -105,7 +107,7 @@ fn a_locked_manager_can_leave_by_force() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start();
     node.coffer(&["swarm", "unlock"]).refused("Error: This node is not part of a swarm");
-    key_in(&node.coffer(&["swarm", "init", "--autolock"]).said());
+    key_in(&node.coffer(&["swarm", "init", "--autolock"]).assert_ok());
     daemon.kill();
     let daemon = node.start();
     assert!(is_locked(&node));
@@ -114,22 +116,22 @@ fn a_locked_manager_can_leave_by_force() {
     assert!(left.stderr.starts_with("No other manager was notified."), "{left:?}");
     assert!(!node.state_dir().join("cluster").exists());
     node.coffer(&["swarm", "unlock"]).refused("Error: This node is not part of a swarm");
-    node.coffer(&["swarm", "init"]).said();
-    daemon.end();
+    node.coffer(&["swarm", "init"]).assert_ok();
+    daemon.stop();
 }
 
 #[test]
 fn cluster_created_with_autolock_unlocks_after_a_crash() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start();
-    let key = key_in(&node.coffer(&["swarm", "init", "--autolock"]).said());
+    let key = key_in(&node.coffer(&["swarm", "init", "--autolock"]).assert_ok());
     node.secret("s", b"value");
     assert_eq!(node.coffer(&["swarm", "unlock-key", "-q"]).word(), key);
     daemon.kill();
     let daemon = node.start();
     unlock(&node, &key);
-    assert_eq!(node.coffer(&["secret", "ls", "--format", "{{.Name}}"]).said(), "s\n");
-    daemon.end();
+    assert_eq!(node.coffer(&["secret", "ls", "--format", "{{.Name}}"]).assert_ok(), "s\n");
+    daemon.stop();
 }
 
 // Case 34.
@@ -141,7 +143,7 @@ fn rotated_unlock_key_replaces_the_old_one() {
     node.coffer(&["swarm", "unlock-key", "--rotate"])
         .refused_by_daemon("cannot rotate because autolock is not turned on");
     let old = lock(&node);
-    let said = node.coffer(&["swarm", "unlock-key", "--rotate"]).said();
+    let said = node.coffer(&["swarm", "unlock-key", "--rotate"]).assert_ok();
     assert!(said.starts_with("Successfully rotated manager unlock key.\n\n"), "{said}");
     let new = key_in(&said);
     assert_ne!(old, new);
@@ -150,13 +152,16 @@ fn rotated_unlock_key_replaces_the_old_one() {
     let wrong = "swarm could not be unlocked: invalid key provided";
     try_unlock(&node, &old).refused_by_daemon(wrong);
     unlock(&node, &new);
-    assert_eq!(node.coffer(&["swarm", "update", "--autolock=false"]).said(), "Swarm updated.\n");
+    assert_eq!(
+        node.coffer(&["swarm", "update", "--autolock=false"]).assert_ok(),
+        "Swarm updated.\n"
+    );
     daemon.kill();
     let daemon = node.start();
     assert!(!is_locked(&node), "the node should not be locked with autolock off");
     let newest = lock(&node);
     assert!(newest != new && newest != old);
-    daemon.end();
+    daemon.stop();
 }
 
 #[test]
@@ -193,5 +198,5 @@ fn rejected_swarm_update_changes_nothing() {
     wait_until("the new key is active", || {
         node.coffer(&["swarm", "unlock-key", "-q"]).stdout.trim() != key
     });
-    daemon.end();
+    daemon.stop();
 }

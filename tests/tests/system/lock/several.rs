@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 
 use coffer_storage::diskkey::DiskKey;
 use coffer_storage::rollovers;
-use coffer_tests::proxy::door;
+use coffer_tests::proxy::proxy;
 use coffer_tests::{Daemon, Node, Run, cluster, wait_until};
 
 use super::{disk_key_file, is_locked, key_in, lock, lock_version, parsed, unlock};
@@ -41,11 +41,12 @@ fn join<'a>(first: &Node, node: &'a Node) -> Daemon<'a> {
 #[track_caller]
 fn join_at<'a>(first: &Node, node: &'a Node, addr: &str) -> Daemon<'a> {
     let daemon = Daemon::start(node, cofferd_at(node, addr));
-    let said = first.coffer(&["swarm", "join-token", "manager"]).said();
-    let command = said.lines().find(|line| line.contains("--token")).expect("the join command is printed");
+    let said = first.coffer(&["swarm", "join-token", "manager"]).assert_ok();
+    let command =
+        said.lines().find(|line| line.contains("--token")).expect("the join command is printed");
     let mut words = command.split_whitespace().skip(4);
     let (token, addr) = (words.next().unwrap(), words.next().unwrap());
-    node.coffer(&["swarm", "join", "--token", token, addr]).said();
+    node.coffer(&["swarm", "join", "--token", token, addr]).assert_ok();
     daemon
 }
 
@@ -63,9 +64,17 @@ fn autolock_and_a_new_key_reach_every_manager() {
     let third = join_at(one, three, &address);
     one.secret("s", b"value");
     let key = lock(two);
-    assert_eq!([one, two, three].map(lock_version), [Some(1); 3], "the command should wait for all managers");
+    assert_eq!(
+        [one, two, three].map(lock_version),
+        [Some(1); 3],
+        "the command should wait for all managers"
+    );
     let fourth = join(one, late);
-    assert_eq!(lock_version(late), Some(1), "a new manager should never store its keys in plaintext");
+    assert_eq!(
+        lock_version(late),
+        Some(1),
+        "a new manager should never store its keys in plaintext"
+    );
     DiskKey::parse_locked(&disk_key_file(late), &parsed(&key)).map(drop).expect("the same key");
     // One manager is offline during the rotation.
     third.kill();
@@ -82,7 +91,9 @@ fn autolock_and_a_new_key_reach_every_manager() {
     });
     unlock(three, &key);
     wait_until("the returning manager switches to the new key", || lock_version(three) == Some(2));
-    wait_until("the manager logs the rotation", || third.log().contains("the unlock key was rotated"));
+    wait_until("the manager logs the rotation", || {
+        third.log().contains("the unlock key was rotated")
+    });
     DiskKey::parse_locked(&disk_key_file(three), &parsed(&newer)).map(drop).expect("the new key");
     for daemon in [fourth, third, second, first] {
         daemon.kill();
@@ -119,7 +130,7 @@ fn join_survives_the_managers_tls_key_rotation() {
     let followed = one.state_dir().join("cluster").join(rollovers::NAME);
     let count = Arc::new(AtomicUsize::new(0));
     let counted = Arc::clone(&count);
-    let door = door(move |number| {
+    let proxy = proxy(move |number| {
         counted.fetch_add(1, Ordering::SeqCst);
         // The node uses its first connection to request a certificate, and its second to fetch the
         // manager's current key.
@@ -130,7 +141,7 @@ fn join_survives_the_managers_tls_key_rotation() {
         address.clone()
     });
     let token = cluster::token(&one, "manager");
-    let joined = two.coffer(&["swarm", "join", "--token", &token, &door.expect("a port is free")]);
+    let joined = two.coffer(&["swarm", "join", "--token", &token, &proxy.expect("a port is free")]);
     assert_eq!(joined.word(), "This node joined a swarm as a manager.");
     assert!(count.load(Ordering::SeqCst) > 2, "the key was changed in between");
 }
@@ -166,7 +177,9 @@ fn locked_manager_forces_new_cluster_with_its_unlock_key() {
     let daemons = [one.start_cluster(), join(one, two)];
     one.secret("s", b"value");
     let key = lock(one);
-    wait_until("both managers have locked their disks", || [one, two].iter().all(|node| lock_version(node).is_some()));
+    wait_until("both managers have locked their disks", || {
+        [one, two].iter().all(|node| lock_version(node).is_some())
+    });
     for daemon in daemons {
         daemon.kill();
     }
@@ -185,6 +198,6 @@ fn locked_manager_forces_new_cluster_with_its_unlock_key() {
     let again = one.start();
     assert!(is_locked(one), "the new cluster should be locked with the same key");
     unlock(one, &key);
-    assert_eq!(one.coffer(&["secret", "ls", "--format", "{{.Name}}"]).said(), "new\ns\n");
-    again.end();
+    assert_eq!(one.coffer(&["secret", "ls", "--format", "{{.Name}}"]).assert_ok(), "new\ns\n");
+    again.stop();
 }

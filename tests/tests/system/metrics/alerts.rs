@@ -60,18 +60,18 @@ impl Pages {
 
     #[track_caller]
     fn value(&self, expression: &str) -> Value {
-        let mut reader = Reader { pages: self, words: words(expression) };
+        let mut reader = Evaluator { pages: self, words: words(expression) };
         let value = reader.both();
         assert!(reader.words.is_empty(), "{expression}: unparsed tokens: {:?}", reader.words);
         value
     }
 
     /// Returns a metric's samples in one scrape.
-    fn samples(&self, at: usize, name: &str, wanted: &Labels) -> BTreeMap<Labels, f64> {
+    fn samples(&self, at: usize, name: &str, matchers: &Labels) -> BTreeMap<Labels, f64> {
         let (_, page) = &self.0[at];
         if name == "up" {
             let up = if page.is_some() { 1.0 } else { 0.0 };
-            return BTreeMap::from([(wanted.clone(), up)]);
+            return BTreeMap::from([(matchers.clone(), up)]);
         }
         let lines = page.iter().flat_map(|page| page.lines());
         let samples = lines.filter_map(|line| {
@@ -81,7 +81,7 @@ impl Pages {
                 labels => labels.strip_prefix('{')?.strip_suffix('}')?,
             };
             let labels = labels(inner);
-            let is_wanted = wanted.iter().all(|(key, value)| labels.get(key) == Some(value));
+            let is_wanted = matchers.iter().all(|(key, value)| labels.get(key) == Some(value));
             is_wanted.then(|| (labels, value.parse().expect("a number")))
         });
         samples.collect()
@@ -121,13 +121,13 @@ fn words(text: &str) -> Vec<String> {
 }
 
 /// An expression evaluator. The tokens are reversed, so the next one is last.
-struct Reader<'a> {
+struct Evaluator<'a> {
     pages: &'a Pages,
     words: Vec<String>,
 }
 
-impl Reader<'_> {
-    fn takes(&mut self, word: &str) -> bool {
+impl Evaluator<'_> {
+    fn consume(&mut self, word: &str) -> bool {
         let is_next = self.words.last().is_some_and(|next| next == word);
         if is_next {
             self.words.pop();
@@ -137,7 +137,7 @@ impl Reader<'_> {
 
     fn both(&mut self) -> Value {
         let mut left = self.comparison();
-        while self.takes("and") {
+        while self.consume("and") {
             let Value::Samples(right) = self.comparison() else { panic!("`and` needs samples") };
             let Value::Samples(samples) = &mut left else { panic!("`and` needs samples") };
             samples.retain(|labels, _| right.contains_key(labels));
@@ -148,7 +148,7 @@ impl Reader<'_> {
     fn comparison(&mut self) -> Value {
         let left = self.sum();
         for (word, holds) in COMPARISONS {
-            if self.takes(word) {
+            if self.consume(word) {
                 let right = self.sum();
                 // Samples that satisfy the comparison keep their value.
                 return paired(left, right, |a, b| holds(a, b).then_some(a));
@@ -160,9 +160,9 @@ impl Reader<'_> {
     fn sum(&mut self) -> Value {
         let mut left = self.product();
         loop {
-            if self.takes("+") {
+            if self.consume("+") {
                 left = paired(left, self.product(), |a, b| Some(a + b));
-            } else if self.takes("-") {
+            } else if self.consume("-") {
                 left = paired(left, self.product(), |a, b| Some(a - b));
             } else {
                 return left;
@@ -172,7 +172,7 @@ impl Reader<'_> {
 
     fn product(&mut self) -> Value {
         let mut left = self.one();
-        while self.takes("*") {
+        while self.consume("*") {
             left = paired(left, self.one(), |a, b| Some(a * b));
         }
         left
@@ -186,18 +186,18 @@ impl Reader<'_> {
         match word.as_str() {
             "(" => {
                 let inner = self.both();
-                assert!(self.takes(")"));
+                assert!(self.consume(")"));
                 inner
             }
             "time" => {
-                assert!(self.takes("(") && self.takes(")"));
+                assert!(self.consume("(") && self.consume(")"));
                 Value::Number(self.pages.now())
             }
             // Treat `sum` as a no-op. With a single instance, it would only merge a bucket's other
             // labels.
             "sum" => {
-                assert!(self.takes("by") && self.takes("("));
-                while !self.takes(")") {
+                assert!(self.consume("by") && self.consume("("));
+                while !self.consume(")") {
                     self.words.pop();
                 }
                 self.one()
@@ -210,21 +210,21 @@ impl Reader<'_> {
             },
             "changes" | "increase" | "rate" => self.over_time(&word),
             "histogram_quantile" => {
-                assert!(self.takes("("));
+                assert!(self.consume("("));
                 let Value::Number(part) = self.sum() else { panic!("expected a quantile") };
-                assert!(self.takes(","));
+                assert!(self.consume(","));
                 let Value::Samples(buckets) = self.sum() else { panic!("buckets") };
-                assert!(self.takes(")"));
+                assert!(self.consume(")"));
                 quantile(part, &buckets)
             }
             name => {
-                let wanted = self.wanted();
-                Value::Samples(self.pages.samples(self.pages.0.len() - 1, name, &wanted))
+                let matchers = self.matchers();
+                Value::Samples(self.pages.samples(self.pages.0.len() - 1, name, &matchers))
             }
         }
     }
 
-    fn wanted(&mut self) -> Labels {
+    fn matchers(&mut self) -> Labels {
         match self.words.last() {
             Some(word) if word.starts_with('{') => {
                 let word = self.words.pop().expect("the token was just peeked");
@@ -236,13 +236,13 @@ impl Reader<'_> {
 
     /// Evaluates a range function. All scrapes count as within the range.
     fn over_time(&mut self, function: &str) -> Value {
-        assert!(self.takes("("));
+        assert!(self.consume("("));
         let name = self.words.pop().expect("a name");
-        let wanted = self.wanted();
+        let matchers = self.matchers();
         assert!(self.words.pop().is_some_and(|range| range.starts_with('[')));
-        assert!(self.takes(")"));
+        assert!(self.consume(")"));
         let all: Vec<_> =
-            (0..self.pages.0.len()).map(|at| self.pages.samples(at, &name, &wanted)).collect();
+            (0..self.pages.0.len()).map(|at| self.pages.samples(at, &name, &matchers)).collect();
         let newest = all.last().expect("there is a page");
         let took = (self.pages.now() - self.pages.0[0].0).max(1.0);
         let of = |labels: &Labels| {

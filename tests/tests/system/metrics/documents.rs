@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 
-use coffer_tests::http::ask;
+use coffer_tests::http::http_get;
 use coffer_tests::{Node, binaries};
 use serde_json::Value;
 
@@ -49,8 +49,8 @@ fn queries(value: &Value, found: &mut Vec<String>) {
 fn documented_metrics_match_served_metrics() {
     let Some(node) = Node::for_test() else { return };
     let (daemon, addr) = start(&node);
-    node.coffer(&["swarm", "init"]).said();
-    let page = ask(&addr, "/metrics").body;
+    node.coffer(&["swarm", "init"]).assert_ok();
+    let page = http_get(&addr, "/metrics").body;
     let served = served(&page);
     assert!(served.len() > 30, "{served:?}");
     for name in names_in(&page) {
@@ -79,5 +79,5 @@ fn documented_metrics_match_served_metrics() {
     for key in ["expr:", "severity:", "summary:", "description:"] {
         assert_eq!(of(key), of("- alert:"), "{key}");
     }
-    daemon.end();
+    daemon.stop();
 }

@@ -4,7 +4,7 @@ use std::io::Write;
 use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
-use coffer_tests::http::{ask, exchange};
+use coffer_tests::http::{exchange, http_get};
 use coffer_tests::{Daemon, Node, Run};
 
 use crate::metrics::start;
@@ -56,9 +56,12 @@ fn malformed_or_idle_clients_do_not_block_others() {
         stream.write_all(b"GET /metrics HTTP/1.1\r\n").ok();
     }
     let start = Instant::now();
-    assert_eq!(ask(&addr, "/healthz").status, 200);
-    assert!(start.elapsed() < Duration::from_secs(9), "the response should not wait for idle connections to time out");
+    assert_eq!(http_get(&addr, "/healthz").status, 200);
+    assert!(
+        start.elapsed() < Duration::from_secs(9),
+        "the response should not wait for idle connections to time out"
+    );
     drop(silent);
-    assert_eq!(ask(&addr, "/healthz").status, 200);
-    daemon.end();
+    assert_eq!(http_get(&addr, "/healthz").status, 200);
+    daemon.stop();
 }

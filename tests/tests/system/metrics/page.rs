@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use coffer_tests::cluster::{id, join, nodes, token};
-use coffer_tests::http::ask;
+use coffer_tests::http::http_get;
 use coffer_tests::{Node, wait_until};
 
 use crate::metrics::start;
@@ -24,9 +24,9 @@ pub(crate) fn samples(page: &str) -> BTreeMap<String, f64> {
 fn leader_reports_each_managers_progress() {
     let Some([first, second]) = nodes::<2>() else { return };
     let (one, addr) = start(&first);
-    first.coffer(&["swarm", "init"]).said();
+    first.coffer(&["swarm", "init"]).assert_ok();
     let other = second.start();
-    join(&second, &first, &token(&first, "manager")).said();
+    join(&second, &first, &token(&first, "manager")).assert_ok();
     let (own, second_id) = (id(&first), id(&second));
     for n in 0..3 {
         first.secret(&format!("s{n}"), b"value");
@@ -35,9 +35,9 @@ fn leader_reports_each_managers_progress() {
     let of = |name: &str, node: &str| format!("{name}{{node_id=\"{node}\"}}");
     let clock = of("coffer_clock_difference_seconds", &second_id);
     wait_until("the other manager's clock offset is reported", || {
-        samples(&ask(&addr, "/metrics").body).contains_key(&clock)
+        samples(&http_get(&addr, "/metrics").body).contains_key(&clock)
     });
-    let page = ask(&addr, "/metrics").body;
+    let page = http_get(&addr, "/metrics").body;
     let all = samples(&page);
     let value = |name: &str| *all.get(name).unwrap_or_else(|| panic!("{name}: {page}"));
     assert!(value(&clock).abs() < 1.0, "both managers share one clock");
@@ -77,7 +77,7 @@ fn leader_reports_each_managers_progress() {
     let counts: Vec<f64> =
         buckets.map(|line| line.rsplit_once(' ').unwrap().1.parse().unwrap()).collect();
     assert!(counts.len() > 10 && counts.is_sorted(), "{counts:?}");
-    other.end();
+    other.stop();
     drop(one);
 }
 
@@ -86,24 +86,25 @@ fn leader_reports_each_managers_progress() {
 fn metrics_contain_no_object_names_or_values() {
     let Some(node) = Node::for_test() else { return };
     let (daemon, addr) = start(&node);
-    node.coffer(&["swarm", "init"]).said();
+    node.coffer(&["swarm", "init"]).assert_ok();
     let canary = "zk8q7canary";
     let secret =
         ["secret", "create", "-l", "zk8q7canary-label=zk8q7canary", "zk8q7canary-secret", "-"];
-    node.coffer_reading(&secret, b"zk8q7canary-value").said();
-    node.coffer_reading(&["config", "create", "zk8q7canary-config", "-"], b"zk8q7canary").said();
+    node.coffer_reading(&secret, b"zk8q7canary-value").assert_ok();
+    node.coffer_reading(&["config", "create", "zk8q7canary-config", "-"], b"zk8q7canary")
+        .assert_ok();
     node.coffer_reading(&["secret", "create", "zk8q7canary-secret", "-"], b"zk8q7canary");
     node.coffer(&["secret", "inspect", "zk8q7canary-missing"]);
     node.coffer(&["secret", "rm", "zk8q7canary-missing"]);
     let script = format!("exec sleep 1000; : {}", node.scratch().name());
     let service = ["service", "create", "-d", "--name", "zk8q7canary-service", "--secret"];
     let rest = ["zk8q7canary-secret", "--", "sh", "-c", &script];
-    node.coffer(&[&service[..], &rest[..]].concat()).said();
+    node.coffer(&[&service[..], &rest[..]].concat()).assert_ok();
     let tokens = node.coffer(&["swarm", "join-token", "-q", "manager"]).word();
     for path in ["/metrics", "/readyz", "/healthz", "/zk8q7canary"] {
-        let body = ask(&addr, path).body;
+        let body = http_get(&addr, path).body;
         assert!(!body.contains(canary), "{path}: {body}");
         assert!(!body.contains(tokens.rsplit('-').next().unwrap()), "{path}: a token");
     }
-    daemon.end();
+    daemon.stop();
 }

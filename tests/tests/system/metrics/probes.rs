@@ -3,40 +3,40 @@
 use std::time::Duration;
 
 use coffer_tests::cluster::{join, leader, nodes, status, token, voters};
-use coffer_tests::http::{Answer, ask};
+use coffer_tests::http::{HttpResponse, http_get};
 use coffer_tests::{Node, holds_for, wait_until};
 use rustix::process::Signal;
 
 use crate::metrics::{start, start_at};
 
-fn answer(status: u16, body: &str) -> Answer {
-    Answer { status, body: body.to_owned() }
+fn answer(status: u16, body: &str) -> HttpResponse {
+    HttpResponse { status, body: body.to_owned() }
 }
 
 #[test]
 fn node_is_live_immediately_and_ready_once_serving() {
     let Some(node) = Node::for_test() else { return };
     let (daemon, addr) = start(&node);
-    assert_eq!(ask(&addr, "/healthz"), answer(200, "alive\n"));
-    let unready = ask(&addr, "/readyz");
+    assert_eq!(http_get(&addr, "/healthz"), answer(200, "alive\n"));
+    let unready = http_get(&addr, "/readyz");
     assert_eq!(unready.status, 503);
     assert!(unready.body.contains("not in a cluster: run coffer swarm init"), "{unready:?}");
-    node.coffer(&["swarm", "init", "--autolock"]).said();
-    assert_eq!(ask(&addr, "/readyz"), answer(200, "ready\n"));
-    assert_eq!(ask(&addr, "/nothing").status, 404);
+    node.coffer(&["swarm", "init", "--autolock"]).assert_ok();
+    assert_eq!(http_get(&addr, "/readyz"), answer(200, "ready\n"));
+    assert_eq!(http_get(&addr, "/nothing").status, 404);
     let key = node.coffer(&["swarm", "unlock-key", "-q"]).word();
-    daemon.end();
+    daemon.stop();
 
     let daemon = start_at(&node, &addr);
-    assert_eq!(ask(&addr, "/healthz"), answer(200, "alive\n"));
-    let unready = ask(&addr, "/readyz");
+    assert_eq!(http_get(&addr, "/healthz"), answer(200, "alive\n"));
+    let unready = http_get(&addr, "/readyz");
     assert!(unready.status == 503 && unready.body.contains("locked"), "{unready:?}");
-    let page = ask(&addr, "/metrics").body;
+    let page = http_get(&addr, "/metrics").body;
     assert!(page.contains("\ncoffer_locked 1\n") && !page.contains("coffer_raft"), "{page}");
-    node.coffer_reading(&["swarm", "unlock"], key.as_bytes()).said();
-    wait_until("the node is ready", || ask(&addr, "/readyz").status == 200);
-    assert!(ask(&addr, "/metrics").body.contains("\ncoffer_locked 0\n"));
-    daemon.end();
+    node.coffer_reading(&["swarm", "unlock"], key.as_bytes()).assert_ok();
+    wait_until("the node is ready", || http_get(&addr, "/readyz").status == 200);
+    assert!(http_get(&addr, "/metrics").body.contains("\ncoffer_locked 0\n"));
+    daemon.stop();
 }
 
 /// A single manager has no peer to confirm its leadership.
@@ -44,36 +44,36 @@ fn node_is_live_immediately_and_ready_once_serving() {
 fn single_manager_stays_healthy_and_reports_a_leader() {
     let Some(node) = Node::for_test() else { return };
     let (daemon, addr) = start(&node);
-    node.coffer(&["swarm", "init"]).said();
+    node.coffer(&["swarm", "init"]).assert_ok();
     holds_for("the manager is healthy", Duration::from_secs(4), || {
         let status = node.coffer(&["status"]);
-        let page = ask(&addr, "/metrics").body;
+        let page = http_get(&addr, "/metrics").body;
         let is_known = page.contains("\ncoffer_raft_leader_known 1\n");
         let has_urgent = !page.contains("\ncoffer_warnings{urgent=\"true\"} 0\n");
         status.code == Some(0) && status.stdout.contains("Healthy.") && is_known && !has_urgent
     });
-    daemon.end();
+    daemon.stop();
 }
 
 #[test]
 fn manager_without_quorum_is_live_but_not_ready() {
     let Some([first, second]) = nodes::<2>() else { return };
     let (_one, addr) = start(&first);
-    first.coffer(&["swarm", "init"]).said();
+    first.coffer(&["swarm", "init"]).assert_ok();
     let other = second.start();
-    join(&second, &first, &token(&first, "manager")).said();
-    wait_until("the cluster is ready", || ask(&addr, "/readyz").status == 200);
+    join(&second, &first, &token(&first, "manager")).assert_ok();
+    wait_until("the cluster is ready", || http_get(&addr, "/readyz").status == 200);
     other.kill();
     wait_until("the manager is not ready", || {
-        let unready = ask(&addr, "/readyz");
+        let unready = http_get(&addr, "/readyz");
         unready.status == 503 && unready.body.contains("no leader is known")
     });
-    assert_eq!(ask(&addr, "/healthz"), answer(200, "alive\n"));
+    assert_eq!(http_get(&addr, "/healthz"), answer(200, "alive\n"));
     wait_until("the metric reports no leader", || {
-        ask(&addr, "/metrics").body.contains("\ncoffer_raft_leader_known 0\n")
+        http_get(&addr, "/metrics").body.contains("\ncoffer_raft_leader_known 0\n")
     });
     let again = second.start();
-    wait_until("the manager is ready again", || ask(&addr, "/readyz").status == 200);
+    wait_until("the manager is ready again", || http_get(&addr, "/readyz").status == 200);
     drop(again);
 }
 
@@ -82,9 +82,9 @@ fn manager_without_quorum_is_live_but_not_ready() {
 fn no_node_is_healthy_without_a_majority() {
     let Some(nodes) = nodes::<5>() else { return };
     let (daemons, addrs): (Vec<_>, Vec<_>) = nodes.iter().map(start).unzip();
-    nodes[0].coffer(&["swarm", "init"]).said();
+    nodes[0].coffer(&["swarm", "init"]).assert_ok();
     for (node, role) in nodes[1..].iter().zip(["manager", "manager", "manager", "worker"]) {
-        join(node, &nodes[0], &token(&nodes[0], role)).said();
+        join(node, &nodes[0], &token(&nodes[0], role)).assert_ok();
     }
     wait_until("four managers vote", || voters(&nodes[0]) == 4);
     let code = |at: usize| nodes[at].coffer(&["status"]).code;
@@ -99,25 +99,25 @@ fn no_node_is_healthy_without_a_majority() {
         for at in [leads, follower, 4] {
             scope.spawn(move || assert_eq!(code(at), Some(2), "node {at}"));
         }
-        scope.spawn(|| assert_eq!(ask(&addrs[follower], "/readyz").status, 503));
-        let page = ask(&addrs[follower], "/metrics").body;
+        scope.spawn(|| assert_eq!(http_get(&addrs[follower], "/readyz").status, 503));
+        let page = http_get(&addrs[follower], "/metrics").body;
         assert!(!page.contains("\ncoffer_warnings{urgent=\"true\"} 0\n"), "{page}");
     });
     wait_until("the follower reports no leader", || {
         status(&nodes[follower]).is_some_and(|status| status["LeaderID"] == "")
     });
-    assert!(ask(&addrs[follower], "/metrics").body.contains("\ncoffer_raft_leader_known 0\n"));
+    assert!(http_get(&addrs[follower], "/metrics").body.contains("\ncoffer_raft_leader_known 0\n"));
 }
 
 #[test]
 fn daemon_shuts_down_cleanly_while_being_probed() {
     let Some([node]) = nodes::<1>() else { return };
     let (daemon, addr) = start(&node);
-    node.coffer(&["swarm", "init"]).said();
+    node.coffer(&["swarm", "init"]).assert_ok();
     let asking =
         std::thread::spawn(
-            move || while coffer_tests::http::try_ask(&addr, "/readyz").is_some() {},
+            move || while coffer_tests::http::try_http_get(&addr, "/readyz").is_some() {},
         );
-    daemon.end();
+    daemon.stop();
     asking.join().unwrap();
 }

@@ -1,7 +1,6 @@
 //! Tests each row of `tests/src/warnings.rs`. A test creates the real condition, checks that every
 //! kind of node keeps reporting it, and then checks that the warning clears.
 
-mod alone;
 mod audit;
 mod delivery;
 mod disks;
@@ -11,6 +10,7 @@ mod losses;
 mod membership;
 mod services;
 mod slow;
+mod small_clusters;
 mod stored;
 
 use std::cell::RefCell;
@@ -18,7 +18,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 
 use coffer_tests::cluster::{join, token};
-use coffer_tests::http::try_ask;
+use coffer_tests::http::try_http_get;
 use coffer_tests::node::own_address;
 use coffer_tests::warnings::{WARNINGS, Warning};
 use coffer_tests::{Daemon, Node, faketime, wait_until, wait_until_lasting};
@@ -31,7 +31,7 @@ use crate::metrics::alerts::Pages;
 const LASTS: Duration = Duration::from_secs(1);
 
 /// A node whose status and metrics the test polls.
-struct Watched<'a> {
+struct WatchedNode<'a> {
     node: &'a Node,
     metrics: String,
     daemon: RefCell<Option<Daemon<'a>>>,
@@ -39,7 +39,7 @@ struct Watched<'a> {
     since: Instant,
 }
 
-impl<'a> Watched<'a> {
+impl<'a> WatchedNode<'a> {
     /// Starts a node's daemon with extra arguments.
     #[track_caller]
     fn start(node: &'a Node, args: &[&str]) -> Self {
@@ -50,13 +50,13 @@ impl<'a> Watched<'a> {
             pages: RefCell::default(),
             since: Instant::now(),
         };
-        one.again(args);
+        one.restart(args);
         one
     }
 
     /// Starts the daemon again.
     #[track_caller]
-    fn again(&self, args: &[&str]) {
+    fn restart(&self, args: &[&str]) {
         let mut command = self.node.cofferd();
         command.args(["--metrics-addr", &self.metrics]).args(args);
         self.daemon.replace(Some(Daemon::start(self.node, command)));
@@ -71,7 +71,7 @@ impl<'a> Watched<'a> {
     }
 
     fn end(&self) {
-        self.daemon.take().expect("the daemon is running").end();
+        self.daemon.take().expect("the daemon is running").stop();
     }
 
     /// Returns each warning's text and whether it is urgent. Also checks that each has a hint and
@@ -82,7 +82,7 @@ impl<'a> Watched<'a> {
         let status: Value = serde_json::from_str(&run.stdout).unwrap_or_default();
         let given = status["Warnings"].as_array().cloned().unwrap_or_default();
         let warnings = given.iter().map(|one| {
-            assert!(one["Cure"].as_str().is_some_and(|cure| !cure.is_empty()), "{run:?}");
+            assert!(one["Cure"].as_str().is_some_and(|hint| !hint.is_empty()), "{run:?}");
             (one["Text"].as_str().unwrap_or_default().to_owned(), one["Urgent"] == true)
         });
         let warnings: Vec<_> = warnings.collect();
@@ -91,12 +91,12 @@ impl<'a> Watched<'a> {
         warnings
     }
 
-    fn gives(&self, row: &Warning) -> bool {
+    fn reports(&self, row: &Warning) -> bool {
         self.warnings().iter().any(|(text, urgent)| row.is(text) && *urgent == row.is_urgent)
     }
 
     /// Returns whether `coffer doctor` reports the same warning on this node.
-    fn finds(&self, row: &Warning) -> bool {
+    fn doctor_reports(&self, row: &Warning) -> bool {
         let state_dir = self.node.state_dir();
         let state_dir = state_dir.to_str().expect("test paths are UTF-8");
         let run = self.node.coffer(&["doctor", "--format", "json", "--state-dir", state_dir]);
@@ -111,7 +111,7 @@ impl<'a> Watched<'a> {
 
     /// Scrapes the node and returns the alerts that are firing.
     fn alerts(&self) -> Vec<String> {
-        let page = try_ask(&self.metrics, "/metrics").map(|answer| answer.body);
+        let page = try_http_get(&self.metrics, "/metrics").map(|answer| answer.body);
         // Use the node's own clock, which a test may have shifted.
         let now = faketime::now(self.node);
         let mut pages = self.pages.borrow_mut();
@@ -120,7 +120,7 @@ impl<'a> Watched<'a> {
     }
 
     /// Returns the firing alerts, except the one that a slow test machine's disk can trigger.
-    fn alerts_of_ours(&self) -> Vec<String> {
+    fn relevant_alerts(&self) -> Vec<String> {
         let mut alerts = self.alerts();
         alerts.retain(|alert| alert != "CofferDiskSlow");
         alerts
@@ -130,18 +130,20 @@ impl<'a> Watched<'a> {
 /// Waits until all nodes in `by` report the warning, its alerts fire, and it has persisted for a
 /// while.
 #[track_caller]
-fn told(text: &str, by: &[&Watched<'_>]) {
+fn wait_for_warning(text: &str, by: &[&WatchedNode<'_>]) {
     let row = Warning::of(text);
-    let is_told = || by.iter().all(|one| one.gives(row));
-    wait_until(row.text, is_told);
+    let is_reported = || by.iter().all(|one| one.reports(row));
+    wait_until(row.text, is_reported);
     let unhealthy = row.is_urgent.then_some("CofferUnhealthy");
     let expected: BTreeSet<&str> = row.alerts.iter().copied().chain(unhealthy).collect();
     wait_until(&format!("{}: {expected:?}", row.text), || {
         let firing: BTreeSet<_> = by.iter().flat_map(|one| one.alerts()).collect();
         expected.iter().all(|alert| firing.contains(*alert))
     });
-    wait_until_lasting(row.text, LASTS, is_told);
-    wait_until(&format!("the doctor: {}", row.text), || by.iter().all(|one| one.finds(row)));
+    wait_until_lasting(row.text, LASTS, is_reported);
+    wait_until(&format!("the doctor: {}", row.text), || {
+        by.iter().all(|one| one.doctor_reports(row))
+    });
     wait_until("all nodes report the same warnings", || {
         let all: BTreeSet<_> = by.iter().map(|one| kinds(one)).collect();
         all.len() == 1
@@ -150,7 +152,7 @@ fn told(text: &str, by: &[&Watched<'_>]) {
 
 /// Returns the table rows that match a node's current warnings.
 #[track_caller]
-fn kinds(one: &Watched<'_>) -> BTreeSet<&'static str> {
+fn kinds(one: &WatchedNode<'_>) -> BTreeSet<&'static str> {
     let row = |text: &str| {
         let row = WARNINGS.iter().find(|row| row.is(text));
         row.unwrap_or_else(|| panic!("{text} has no row in tests/src/warnings.rs")).text
@@ -162,26 +164,30 @@ fn kinds(one: &Watched<'_>) -> BTreeSet<&'static str> {
 
 /// Waits until no node in `by` reports the warning.
 #[track_caller]
-fn cured(text: &str, by: &[&Watched<'_>]) {
+fn wait_until_cleared(text: &str, by: &[&WatchedNode<'_>]) {
     let row = Warning::of(text);
-    wait_until(&format!("the warning clears: {}", row.text), || !by.iter().any(|one| one.gives(row)));
+    wait_until(&format!("the warning clears: {}", row.text), || {
+        !by.iter().any(|one| one.reports(row))
+    });
 }
 
 /// Starts the nodes and forms a cluster, initialized by the first.
 #[track_caller]
-fn form<'a>(nodes: &'a [Node], args: &[&str]) -> Vec<Watched<'a>> {
-    let all: Vec<_> = nodes.iter().map(|node| Watched::start(node, args)).collect();
-    unite(nodes);
+fn form<'a>(nodes: &'a [Node], args: &[&str]) -> Vec<WatchedNode<'a>> {
+    let all: Vec<_> = nodes.iter().map(|node| WatchedNode::start(node, args)).collect();
+    join_all(nodes);
     all
 }
 
 /// Forms a cluster from nodes that are already running.
 #[track_caller]
-fn unite(nodes: &[Node]) {
-    nodes[0].coffer(&["swarm", "init"]).said();
+fn join_all(nodes: &[Node]) {
+    nodes[0].coffer(&["swarm", "init"]).assert_ok();
     let token = token(&nodes[0], "manager");
     for node in &nodes[1..] {
-        join(node, &nodes[0], &token).said();
+        join(node, &nodes[0], &token).assert_ok();
     }
-    wait_until("all managers are voters", || coffer_tests::cluster::voters(&nodes[0]) == nodes.len());
+    wait_until("all managers are voters", || {
+        coffer_tests::cluster::voters(&nodes[0]) == nodes.len()
+    });
 }

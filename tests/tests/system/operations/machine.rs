@@ -97,7 +97,7 @@ impl<'a> Machine<'a> {
     pub fn terminate(&mut self) {
         self.resume();
         if let Some(daemon) = self.daemon.take() {
-            let status = daemon.end_by(Signal::TERM).status;
+            let status = daemon.stop_with(Signal::TERM).status;
             assert!(status.success(), "{} after SIGTERM: {status}", self.address);
         }
     }
@@ -128,7 +128,7 @@ impl<'a> Machine<'a> {
     }
 
     pub fn assert_not_exited(&mut self) {
-        let has_exited = self.daemon.as_mut().is_some_and(Daemon::has_ended);
+        let has_exited = self.daemon.as_mut().is_some_and(Daemon::has_exited);
         assert!(!has_exited, "the daemon at {} exited by itself", self.address);
     }
 

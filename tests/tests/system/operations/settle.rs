@@ -7,7 +7,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use coffer_tests::cluster::text;
-use coffer_tests::wait::PATIENCE;
+use coffer_tests::wait::WAIT_TIMEOUT;
 use serde_json::Value;
 
 use super::machine::{Machine, Vote};
@@ -63,7 +63,11 @@ impl Cluster<'_> {
             match self.try_settle(&mut healthy_at) {
                 Ok(survey) => break survey,
                 Err(why) => {
-                    assert!(start.elapsed() < PATIENCE, "unsettled: {why}\n{}", self.describe());
+                    assert!(
+                        start.elapsed() < WAIT_TIMEOUT,
+                        "unsettled: {why}\n{}",
+                        self.describe()
+                    );
                 }
             }
             thread::sleep(PAUSE);
@@ -76,7 +80,10 @@ impl Cluster<'_> {
             let voter = machine.id.as_ref().filter(|id| survey.voter(id).is_some());
             let vote = if voter.is_some() { Vote::Yes } else { Vote::No };
             let promised = std::mem::replace(&mut machine.vote, vote);
-            assert!([vote, Vote::Unknown].contains(&promised), "node {at} has the wrong voter status; expected {promised:?}");
+            assert!(
+                [vote, Vote::Unknown].contains(&promised),
+                "node {at} has the wrong voter status; expected {promised:?}"
+            );
             self.episode.managers.extend(voter.map(|id| (id.clone(), machine.address.clone())));
         }
         let roles: Vec<_> = self.machines.iter().map(|one| (&one.id, one.vote)).collect();

@@ -3,11 +3,11 @@
 use std::time::{Duration, Instant};
 
 use coffer_tests::cluster::{form, leader, leader_of, voters};
-use coffer_tests::disk::chance::Chance;
+use coffer_tests::disk::random::SeededRng;
 use coffer_tests::{Daemon, Node, wait_until};
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::{Verdict, proves};
+use super::{Verdict, assert_check_finds};
 
 /// The duration of a flush on a slow disk. It leaves enough time to cut power mid-flush.
 const FLUSH_MS: u64 = 300;
@@ -37,9 +37,9 @@ fn signal(daemon: &Daemon, signal: Signal) {
 // Case 44.
 #[test]
 fn acknowledged_writes_survive_power_loss() {
-    let check = "nothing_acknowledged_is_lost_when_the_power_goes";
-    proves(check, &["acknowledged-before-flush"], |planted| {
-        let mut chance = Chance::new(Chance::seed());
+    let check = "acknowledged_writes_survive_power_loss";
+    assert_check_finds(check, &["acknowledged-before-flush"], |planted| {
+        let mut rng = SeededRng::new(SeededRng::seed());
         let node = planted.node();
         let disk = planted.disk(&node);
         let mut daemon = node.start_cluster();
@@ -53,7 +53,7 @@ fn acknowledged_writes_survive_power_loss() {
             signal(&daemon, Signal::KILL);
             disk.power_off();
             daemon.kill();
-            disk.power_on(&mut chance);
+            disk.power_on(&mut rng);
             daemon = Daemon::try_start(&node, node.cofferd()).map_err(|ended| ended.log)?;
             lost(&node, &acknowledged)?;
         }
@@ -64,9 +64,9 @@ fn acknowledged_writes_survive_power_loss() {
 // Case 45.
 #[test]
 fn nothing_is_acknowledged_after_a_failed_flush() {
-    let check = "nothing_is_acknowledged_after_a_flush_that_failed";
-    proves(check, &["flush-error-forgiven"], |planted| {
-        let mut chance = Chance::new(Chance::seed());
+    let check = "nothing_is_acknowledged_after_a_failed_flush";
+    assert_check_finds(check, &["flush-error-forgiven"], |planted| {
+        let mut rng = SeededRng::new(SeededRng::seed());
         let node = planted.node();
         let disk = planted.disk(&node);
         let daemon = node.start_cluster();
@@ -77,7 +77,7 @@ fn nothing_is_acknowledged_after_a_failed_flush() {
         // Without the bug, the daemon has exited by now.
         disk.power_off();
         daemon.kill();
-        disk.power_on(&mut chance);
+        disk.power_on(&mut rng);
         let _daemon = Daemon::try_start(&node, node.cofferd()).map_err(|ended| ended.log)?;
         lost(&node, &acknowledged)
     });
@@ -87,8 +87,8 @@ fn nothing_is_acknowledged_after_a_failed_flush() {
 /// its vote, so no candidate may win a majority.
 #[test]
 fn unpersisted_vote_elects_no_leader() {
-    let check = "nobody_is_elected_by_a_vote_that_is_not_on_a_disk";
-    proves(check, &["vote-answered-before-stored"], |planted| {
+    let check = "unpersisted_vote_elects_no_leader";
+    assert_check_finds(check, &["vote-answered-before-stored"], |planted| {
         let nodes = planted.nodes::<3>();
         let disks = nodes.each_ref().map(|node| planted.disk(node));
         let mut daemons: Vec<_> = form(&nodes).into_iter().map(Some).collect();

@@ -10,7 +10,7 @@ use coffer_tests::{Daemon, Impostor, Node, wait_until};
 use prost::Message;
 use tonic::Status;
 
-use super::{Verdict, proves};
+use super::{Verdict, assert_check_finds};
 
 /// A manager-only call. A follower responds that it is not the leader.
 const READ_INDEX: &str = "/coffer.v1.Raft/ReadIndex";
@@ -24,8 +24,8 @@ struct Empty {}
 // Case 12.
 #[test]
 fn audit_names_the_manager_that_forwarded_a_call() {
-    let check = "who_hands_a_call_on_is_named_in_the_audit";
-    proves(check, &["forwarded-caller-believed"], |planted| {
+    let check = "audit_names_the_manager_that_forwarded_a_call";
+    assert_check_finds(check, &["forwarded-caller-believed"], |planted| {
         let nodes = planted.nodes::<3>();
         let _daemons = form(&nodes);
         let first = leader(&nodes.each_ref());
@@ -38,7 +38,8 @@ fn audit_names_the_manager_that_forwarded_a_call() {
             ProposeRequest { command: Some(RemoveCommand { actor: Some(actor), remove }) };
         let answer = impostor.call(&nodes[first], "/coffer.v1.Raft/Propose", &request);
         answer.map_err(|status| status.to_string())?;
-        let shown = nodes[first].coffer(&["audit", "tail", "-n", "50", "--format", "json"]).said();
+        let shown =
+            nodes[first].coffer(&["audit", "tail", "-n", "50", "--format", "json"]).assert_ok();
         let record = shown.lines().find(|line| line.contains("4321"));
         let record = record.ok_or_else(|| format!("the call is not in the audit log: {shown}"))?;
         let named = format!("\"Node\":\"{}\"", impostor.id());
@@ -64,14 +65,14 @@ fn ask(impostor: &Impostor, by: &Node) -> Result<Vec<u8>, Status> {
     first.unwrap_or_else(|| Err(Status::unknown("the connection was closed on every attempt")))
 }
 
-fn is_heard(impostor: &Impostor, by: &Node) -> bool {
+fn is_accepted(impostor: &Impostor, by: &Node) -> bool {
     match ask(impostor, by) {
         Err(status) => status.code() == tonic::Code::FailedPrecondition,
         Ok(_) => true,
     }
 }
 
-fn is_not_heard(impostor: &Impostor, by: &Node) -> Verdict {
+fn check_rejected(impostor: &Impostor, by: &Node) -> Verdict {
     match ask(impostor, by) {
         Err(status) if status.code() == tonic::Code::PermissionDenied => Ok(()),
         Err(status) => Err(format!("accepted, or rejected for another reason: {status}")),
@@ -82,8 +83,8 @@ fn is_not_heard(impostor: &Impostor, by: &Node) -> Verdict {
 fn demoted<'a>(nodes: &'a [Node; 3], daemons: Vec<Daemon<'a>>) -> (Impostor, Vec<Daemon<'a>>) {
     three_ready(nodes);
     let impostor = Impostor::of(&nodes[2]);
-    assert!(is_heard(&impostor, &nodes[0]), "a manager's call should be accepted");
-    nodes[0].coffer(&["node", "demote", &impostor.id()]).said();
+    assert!(is_accepted(&impostor, &nodes[0]), "a manager's call should be accepted");
+    nodes[0].coffer(&["node", "demote", &impostor.id()]).assert_ok();
     for node in &nodes[..2] {
         wait_until("two voters remain", || voters(node) == 2);
         // A read brings this manager up to date. The record changed before the voter set did.
@@ -95,39 +96,49 @@ fn demoted<'a>(nodes: &'a [Node; 3], daemons: Vec<Daemon<'a>>) -> (Impostor, Vec
 // Cases 11, 13, 14.
 #[test]
 fn raft_calls_from_a_demoted_manager_are_rejected() {
-    proves("who_was_demoted_is_not_heard", &["demoted-member-believed"], |planted| {
-        let nodes = planted.nodes::<3>();
-        let daemons = form(&nodes);
-        let (impostor, _daemons) = demoted(&nodes, daemons);
-        is_not_heard(&impostor, &nodes[0])?;
-        is_not_heard(&impostor, &nodes[1])
-    });
+    assert_check_finds(
+        "raft_calls_from_a_demoted_manager_are_rejected",
+        &["demoted-member-believed"],
+        |planted| {
+            let nodes = planted.nodes::<3>();
+            let daemons = form(&nodes);
+            let (impostor, _daemons) = demoted(&nodes, daemons);
+            check_rejected(&impostor, &nodes[0])?;
+            check_rejected(&impostor, &nodes[1])
+        },
+    );
 }
 
 // Cases 11, 13, 14.
 #[test]
 fn raft_calls_from_a_removed_manager_are_rejected() {
-    proves("who_was_removed_is_not_heard", &["removed-member-believed"], |planted| {
-        let nodes = planted.nodes::<3>();
-        let daemons = form(&nodes);
-        let (impostor, mut daemons) = demoted(&nodes, daemons);
-        daemons.pop().expect("three daemons were started").kill();
-        wait_listed(&nodes[0], &impostor.id(), "Down");
-        nodes[0].coffer(&["node", "rm", &impostor.id()]).said();
-        for node in &nodes[..2] {
-            // A linearizable read ensures that this manager has applied the removal.
-            wait_until("the node is no longer listed", || listed(node, &impostor.id()).is_empty());
-            is_not_heard(&impostor, node)?;
-        }
-        Ok(())
-    });
+    assert_check_finds(
+        "raft_calls_from_a_removed_manager_are_rejected",
+        &["removed-member-believed"],
+        |planted| {
+            let nodes = planted.nodes::<3>();
+            let daemons = form(&nodes);
+            let (impostor, mut daemons) = demoted(&nodes, daemons);
+            daemons.pop().expect("three daemons were started").kill();
+            wait_listed(&nodes[0], &impostor.id(), "Down");
+            nodes[0].coffer(&["node", "rm", &impostor.id()]).assert_ok();
+            for node in &nodes[..2] {
+                // A linearizable read ensures that this manager has applied the removal.
+                wait_until("the node is no longer listed", || {
+                    listed(node, &impostor.id()).is_empty()
+                });
+                check_rejected(&impostor, node)?;
+            }
+            Ok(())
+        },
+    );
 }
 
 /// Kills two of three managers, and requests the survivor's vote in their names, starting with the
 /// higher-ranked candidate.
 #[test]
 fn raft_vote_survives_a_restart() {
-    proves("a_vote_outlives_a_restart", &["vote-forgotten-at-restart"], |planted| {
+    assert_check_finds("raft_vote_survives_a_restart", &["vote-forgotten-at-restart"], |planted| {
         let nodes = planted.nodes::<3>();
         let mut daemons = form(&nodes);
         three_ready(&nodes);
@@ -136,15 +147,19 @@ fn raft_vote_survives_a_restart() {
         // reverse.
         candidates.sort_by_key(|one| std::cmp::Reverse(one.raft_id()));
         daemons.drain(1..).for_each(Daemon::kill);
-        wait_until("the manager votes for the first candidate", || is_granted(&candidates[0], &nodes[0]));
+        wait_until("the manager votes for the first candidate", || {
+            is_granted(&candidates[0], &nodes[0])
+        });
         daemons.pop().expect("one daemon is left").kill();
         let _daemon = Daemon::try_start(&nodes[0], nodes[0].cofferd()).map_err(|e| e.log)?;
-        wait_until("the manager accepts Raft calls", || is_heard(&candidates[1], &nodes[0]));
+        wait_until("the manager accepts Raft calls", || is_accepted(&candidates[1], &nodes[0]));
         let start = Instant::now();
         // Keep trying, because the first requests may be rejected for another reason.
         while start.elapsed() < planted.look_for(Duration::from_secs(3)) {
             if is_granted(&candidates[1], &nodes[0]) {
-                return Err("the manager voted for a lower-ranked candidate after its restart".to_owned());
+                return Err(
+                    "the manager voted for a lower-ranked candidate after its restart".to_owned()
+                );
             }
         }
         Ok(())

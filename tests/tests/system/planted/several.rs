@@ -10,24 +10,24 @@ use coffer_tests::proxy::Proxies;
 use coffer_tests::{Daemon, Node, Wire, wait_until};
 use prost::Message;
 
-use super::{Planted, Verdict, proves};
+use super::{Planted, Verdict, assert_check_finds};
 
 /// How long a partitioned manager may take to reject a read.
-const ANSWER: Duration = Duration::from_secs(4);
+const CALL_TIMEOUT: Duration = Duration::from_secs(4);
 
-fn config(node: &Node, patience: Duration) -> Option<InspectValueResponse> {
+fn config(node: &Node, timeout: Duration) -> Option<InspectValueResponse> {
     let request = InspectValueRequest { reference: "c".to_owned() };
     let path = "/coffer.v1.Configs/Inspect";
-    let answer = Wire::lazy(node).call_within(patience, path, request.encode_to_vec())?.ok()?;
+    let answer = Wire::lazy(node).call_within(timeout, path, request.encode_to_vec())?.ok()?;
     InspectValueResponse::decode(&answer[..]).ok()
 }
 
-fn version(node: &Node, patience: Duration) -> Option<u32> {
-    Some(config(node, patience)?.value?.current)
+fn version(node: &Node, timeout: Duration) -> Option<u32> {
+    Some(config(node, timeout)?.value?.current)
 }
 
 /// Returns three managers, each behind its own proxy.
-fn behind(planted: &Planted) -> [Node; 3] {
+fn proxied_nodes(planted: &Planted) -> [Node; 3] {
     planted.nodes::<3>().map(|node| node.behind(&coffer_tests::node::own_address()))
 }
 
@@ -41,7 +41,7 @@ fn rotate(node: &Node) {
     };
     wait_until("the other managers accept a write", || {
         let path = "/coffer.v1.Configs/Rotate";
-        let answer = Wire::lazy(node).call_within(ANSWER, path, request.encode_to_vec());
+        let answer = Wire::lazy(node).call_within(CALL_TIMEOUT, path, request.encode_to_vec());
         answer.is_some_and(|answer| answer.is_ok())
     });
 }
@@ -49,9 +49,9 @@ fn rotate(node: &Node) {
 /// Fully partitions first the leader and then a follower, while the other managers accept a write.
 #[test]
 fn partitioned_manager_serves_no_stale_reads() {
-    let check = "a_manager_that_is_cut_off_reads_nothing_old";
+    let check = "partitioned_manager_serves_no_stale_reads";
     let bugs = ["stale-read-by-old-leader", "stale-read-by-follower"];
-    proves(check, &bugs, |planted| {
+    assert_check_finds(check, &bugs, |planted| {
         for is_leader in [true, false] {
             cut_off(planted, is_leader)?;
         }
@@ -60,28 +60,28 @@ fn partitioned_manager_serves_no_stale_reads() {
 }
 
 fn cut_off(planted: &Planted, is_leader: bool) -> Verdict {
-    let nodes = behind(planted);
-    let doors = nodes.each_ref().map(|node| {
+    let nodes = proxied_nodes(planted);
+    let routes = nodes.each_ref().map(|node| {
         let own = |address: Option<&str>| address.expect("the node has an address").to_owned();
         (own(node.advertised()), own(node.address()))
     });
-    let proxies = Proxies::start(&doors);
+    let proxies = Proxies::start(&routes);
     let mut daemons = Vec::new();
     for (at, node) in nodes.iter().enumerate() {
         let started = Daemon::spawn(node, node.cofferd());
-        proxies.runs(at, Some(started.pid()));
+        proxies.set_pid(at, Some(started.pid()));
         daemons.push(started.ready());
         if at == 0 {
-            node.coffer(&["swarm", "init"]).said();
+            node.coffer(&["swarm", "init"]).assert_ok();
             continue;
         }
         let token = coffer_tests::cluster::token(&nodes[0], "manager");
-        let door = nodes[0].advertised().expect("the node has an address");
-        node.coffer(&["swarm", "join", "--token", &token, door]).said();
+        let proxy_addr = nodes[0].advertised().expect("the node has an address");
+        node.coffer(&["swarm", "join", "--token", &token, proxy_addr]).assert_ok();
     }
-    nodes[0].coffer_reading(&["config", "create", "c", "-"], b"one").said();
+    nodes[0].coffer_reading(&["config", "create", "c", "-"], b"one").assert_ok();
     for node in &nodes {
-        wait_until("every manager has the config", || version(node, ANSWER) == Some(1));
+        wait_until("every manager has the config", || version(node, CALL_TIMEOUT) == Some(1));
         wait_until("all managers are voters", || coffer_tests::cluster::voters(node) == 3);
     }
     let first = leader(&nodes.each_ref());
@@ -93,7 +93,7 @@ fn cut_off(planted: &Planted, is_leader: bool) -> Verdict {
         }
     });
     rotate(&nodes[rest]);
-    let read = version(&nodes[cut], ANSWER);
+    let read = version(&nodes[cut], CALL_TIMEOUT);
     proxies.heal();
     match read {
         Some(1) => Err(format!(
@@ -106,19 +106,27 @@ fn cut_off(planted: &Planted, is_leader: bool) -> Verdict {
 
 #[test]
 fn all_managers_have_identical_state() {
-    proves("all_managers_hold_the_same", &["apply-differs-by-node"], |planted| {
-        let nodes = planted.nodes::<3>();
-        let _daemons = form(&nodes);
-        nodes[0].coffer_reading(&["config", "create", "c", "-"], b"one").said();
-        let shown = nodes.each_ref().map(|node| {
-            let mut shown = String::new();
-            wait_until("the manager serves the config", || {
-                let run = node.coffer(&["config", "inspect", "c"]);
-                shown = run.stdout;
-                run.code == Some(0)
+    assert_check_finds(
+        "all_managers_have_identical_state",
+        &["apply-differs-by-node"],
+        |planted| {
+            let nodes = planted.nodes::<3>();
+            let _daemons = form(&nodes);
+            nodes[0].coffer_reading(&["config", "create", "c", "-"], b"one").assert_ok();
+            let shown = nodes.each_ref().map(|node| {
+                let mut shown = String::new();
+                wait_until("the manager serves the config", || {
+                    let run = node.coffer(&["config", "inspect", "c"]);
+                    shown = run.stdout;
+                    run.code == Some(0)
+                });
+                shown
             });
-            shown
-        });
-        if shown.iter().all(|one| *one == shown[0]) { Ok(()) } else { Err(format!("{shown:?}")) }
-    });
+            if shown.iter().all(|one| *one == shown[0]) {
+                Ok(())
+            } else {
+                Err(format!("{shown:?}"))
+            }
+        },
+    );
 }

@@ -9,16 +9,16 @@ use std::time::{Duration, Instant};
 use coffer_core::feature::Level;
 use coffer_tests::cluster::{form, leader, nodes, status};
 use coffer_tests::messages::{NewVersion, RotateValuesRequest};
-use coffer_tests::wait::Over;
+use coffer_tests::wait::StopOnDrop;
 use coffer_tests::{Daemon, Node, Wire, wait_until};
 use prost::Message;
 
 /// The longest that a write may take, even during restarts.
-const PATIENCE: Duration = Duration::from_secs(20);
+const WRITE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// A manager and its daemon. Writers hold `open` for reading, so that no write goes to a stopped
 /// manager.
-struct Place<'a> {
+struct ManagerSlot<'a> {
     node: &'a Node,
     daemon: Mutex<Option<Daemon<'a>>>,
     open: RwLock<()>,
@@ -39,31 +39,33 @@ fn newer(node: &Node) -> Command {
     command
 }
 
-impl Place<'_> {
+impl ManagerSlot<'_> {
     /// Stops the daemon and starts `program` in its place.
-    fn runs(&self, program: fn(&Node) -> Command) {
+    fn restart_as(&self, program: fn(&Node) -> Command) {
         let _alone = self.open.write().unwrap();
         let mut daemon = self.daemon.lock().unwrap();
-        daemon.take().expect("the daemon is running").end();
+        daemon.take().expect("the daemon is running").stop();
         *daemon = Some(Daemon::start(self.node, program(self.node)));
         drop(daemon);
-        wait_until("the manager serves reads", || self.node.coffer(&["config", "ls"]).code == Some(0));
+        wait_until("the manager serves reads", || {
+            self.node.coffer(&["config", "ls"]).code == Some(0)
+        });
     }
 }
 
 /// The results that one writer saw.
 #[derive(Default)]
-struct Told {
+struct WriteStats {
     done: u64,
     longest: Duration,
     refused: Vec<String>,
 }
 
-fn write(places: &[Place<'_>], by: usize, is_over: &AtomicBool) -> Told {
-    let mut told = Told::default();
+fn write(places: &[ManagerSlot<'_>], by: usize, is_over: &AtomicBool) -> WriteStats {
+    let mut stats = WriteStats::default();
     for round in by.. {
         if is_over.load(Ordering::Relaxed) {
-            return told;
+            return stats;
         }
         let place = &places[round % places.len()];
         let Ok(_open) = place.open.try_read() else { continue };
@@ -72,14 +74,15 @@ fn write(places: &[Place<'_>], by: usize, is_over: &AtomicBool) -> Told {
         let request =
             RotateValuesRequest { versions: vec![version], ..RotateValuesRequest::default() };
         let (wire, start) = (Wire::lazy(place.node), Instant::now());
-        match wire.call_within(PATIENCE, "/coffer.v1.Configs/Rotate", request.encode_to_vec()) {
-            Some(Ok(_)) => told.done += 1,
-            Some(Err(status)) => told.refused.push(format!("{status:?}")),
-            None => told.refused.push("no answer".to_owned()),
+        match wire.call_within(WRITE_TIMEOUT, "/coffer.v1.Configs/Rotate", request.encode_to_vec())
+        {
+            Some(Ok(_)) => stats.done += 1,
+            Some(Err(status)) => stats.refused.push(format!("{status:?}")),
+            None => stats.refused.push("no answer".to_owned()),
         }
-        told.longest = told.longest.max(start.elapsed());
+        stats.longest = stats.longest.max(start.elapsed());
     }
-    told
+    stats
 }
 
 fn level(node: &Node) -> Option<u64> {
@@ -93,11 +96,11 @@ fn change_label(node: &Node) -> coffer_tests::Run {
 }
 
 /// Restarts the current leader until manager `wanted` is elected.
-fn has_lead(places: &[Place<'_>; 3], wanted: usize, program: [fn(&Node) -> Command; 3]) {
+fn make_leader(places: &[ManagerSlot<'_>; 3], wanted: usize, program: [fn(&Node) -> Command; 3]) {
     wait_until("the chosen manager is the leader", || {
         let leads = leader(&places.each_ref().map(|place| place.node));
         if leads != wanted {
-            places[leads].runs(program[leads]);
+            places[leads].restart_as(program[leads]);
         }
         leads == wanted
     });
@@ -111,62 +114,62 @@ fn mixed_versions_interoperate_and_late_downgrade_is_refused() {
     }
     let Some(nodes) = nodes::<3>() else { return };
     let mut daemons = form(&nodes).into_iter();
-    let places = nodes.each_ref().map(|node| Place {
+    let places = nodes.each_ref().map(|node| ManagerSlot {
         node,
         daemon: Mutex::new(daemons.next()),
         open: RwLock::default(),
     });
     for name in ["w0", "w1", "quiet"] {
-        nodes[0].coffer_reading(&["config", "create", name, "-"], b"first").said();
+        nodes[0].coffer_reading(&["config", "create", name, "-"], b"first").assert_ok();
     }
     let is_over = AtomicBool::new(false);
-    let told = thread::scope(|scope| {
+    let stats = thread::scope(|scope| {
         let writers = [0, 1].map(|by| {
             let (places, is_over) = (&places, &is_over);
             scope.spawn(move || write(places, by, is_over))
         });
-        let over = Over(&is_over);
+        let over = StopOnDrop(&is_over);
         upgrade(&places);
         drop(over);
         writers.map(|writer| writer.join().unwrap())
     });
-    for Told { done, longest, refused } in told {
+    for WriteStats { done, longest, refused } in stats {
         println!("{done} writes, the longest took {longest:.1?}");
         assert!(refused.is_empty(), "refused: {refused:?}");
         assert!(done > 20, "{done} writes");
     }
 }
 
-fn upgrade(places: &[Place<'_>; 3]) {
+fn upgrade(places: &[ManagerSlot<'_>; 3]) {
     let nodes = places.each_ref().map(|place| place.node);
     // An older manager leads first, and then the newer one. The new feature is rejected, while
     // everything else works.
     let first = (leader(&nodes) + 1) % 3;
-    places[first].runs(newer);
+    places[first].restart_as(newer);
     let (known, next) = (Level::known().0, next_level());
     let early = format!("this needs feature level {next}, and the cluster is at level {known}");
     let refused = |node: &Node| change_label(node).stderr.contains(&early);
     assert!(refused(nodes[first]));
     let mut programs: [fn(&Node) -> Command; 3] = [older; 3];
     programs[first] = newer;
-    has_lead(places, first, programs);
+    make_leader(places, first, programs);
     assert!(refused(nodes[first]));
 
     // Downgrade, and then upgrade all managers.
-    places[first].runs(older);
+    places[first].restart_as(older);
     for place in places {
         assert_eq!(level(place.node), Some(known.into()));
-        place.runs(newer);
+        place.restart_as(newer);
     }
     for node in nodes {
         wait_until("the feature level is raised", || level(node) == Some(next.into()));
-        change_label(node).said();
+        change_label(node).assert_ok();
     }
 
     // From here on, a downgrade fails and changes nothing.
     let place = &places[first];
     let _alone = place.open.write().unwrap();
-    place.daemon.lock().unwrap().take().expect("the daemon is running").end();
+    place.daemon.lock().unwrap().take().expect("the daemon is running").stop();
     let Err(ended) = Daemon::try_start(place.node, older(place.node)) else {
         panic!("an older version started on a state that it does not support")
     };
@@ -175,6 +178,6 @@ fn upgrade(places: &[Place<'_>; 3]) {
     let version = format!("feature level {next} of cofferd {}", env!("CARGO_PKG_VERSION"));
     assert!(last.contains(&version), "{last}");
     let daemon = Daemon::start(place.node, newer(place.node));
-    change_label(place.node).said();
-    daemon.end();
+    change_label(place.node).assert_ok();
+    daemon.stop();
 }

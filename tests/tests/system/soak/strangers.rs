@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use std::{fs, thread};
 
 use coffer_tests::cluster::{form, leader, nodes, status, text};
-use coffer_tests::stranger::{attack, port, want_descriptors};
+use coffer_tests::stranger::{attack, port, raise_descriptor_limit};
 use coffer_tests::{Daemon, Node, wait_for};
 use rustix::process::Signal;
 use rustix::time::{ClockId, clock_gettime};
@@ -25,11 +25,11 @@ const WRITERS: usize = 6;
 const MORE_KIB: u64 = 64 << 10;
 const ELECTION: Duration = Duration::from_secs(2);
 /// The interval between checks of the CPU time used.
-const LOOK_EVERY: Duration = Duration::from_millis(5);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The totals for one kind of round.
 #[derive(Debug, Default)]
-struct Come {
+struct RoundStats {
     rotations: u64,
     /// One election time per round.
     elections: Vec<Duration>,
@@ -46,15 +46,15 @@ fn used() -> Duration {
 async fn held_to_half_a_core() {
     let (start, first) = (Instant::now(), used());
     loop {
-        tokio::time::sleep(LOOK_EVERY).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         thread::sleep(((used() - first) * 2).saturating_sub(start.elapsed()));
     }
 }
 
 /// A guard that stops the background threads even if the test fails.
-struct Ends<'a>([&'a AtomicBool; 2]);
+struct StopThreads<'a>([&'a AtomicBool; 2]);
 
-impl Drop for Ends<'_> {
+impl Drop for StopThreads<'_> {
     fn drop(&mut self) {
         let [is_wanted, is_over] = self.0;
         is_over.store(true, Ordering::Relaxed);
@@ -66,7 +66,7 @@ impl Drop for Ends<'_> {
 fn attack_all(ports: [SocketAddr; 3], is_wanted: &AtomicBool, is_over: &AtomicBool) {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
     while !is_over.load(Ordering::Relaxed) {
-        thread::sleep(LOOK_EVERY);
+        thread::sleep(POLL_INTERVAL);
         LocalSet::new().block_on(&runtime, async {
             let mut attacks = JoinSet::new();
             if is_wanted.load(Ordering::Relaxed) {
@@ -74,7 +74,7 @@ fn attack_all(ports: [SocketAddr; 3], is_wanted: &AtomicBool, is_over: &AtomicBo
                 drop(ports.map(|port| attacks.spawn_local(attack(port))));
             }
             while is_wanted.load(Ordering::Relaxed) {
-                tokio::time::sleep(LOOK_EVERY).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         });
     }
@@ -102,7 +102,7 @@ fn elect(nodes: &[Node; 3], daemons: &[Daemon]) -> Duration {
     took
 }
 
-impl Come {
+impl RoundStats {
     /// Returns the median election time.
     fn election(&self) -> Duration {
         let mut sorted = self.elections.clone();
@@ -112,7 +112,7 @@ impl Come {
 }
 
 /// Returns which measurement the attack degraded too much, if any.
-fn lost([peace, attacked]: &[Come; 2]) -> Option<&'static str> {
+fn regression([peace, attacked]: &[RoundStats; 2]) -> Option<&'static str> {
     // On a busy machine, elections are slow even without an attack.
     let election = ELECTION.max(peace.election() * 2);
     let too_much = [
@@ -124,15 +124,15 @@ fn lost([peace, attacked]: &[Come; 2]) -> Option<&'static str> {
 }
 
 /// Runs one round: rotations for a while, and then an election.
-fn turn(come: &mut Come, nodes: &[Node; 3], daemons: &[Daemon], done: &AtomicU64) {
+fn turn(stats: &mut RoundStats, nodes: &[Node; 3], daemons: &[Daemon], done: &AtomicU64) {
     let (start, before) = (Instant::now(), done.load(Ordering::Relaxed));
     while start.elapsed() < TURN {
         thread::sleep(TURN / 20);
         let most = daemons.iter().map(memory_kib).max().unwrap_or_default();
-        come.memory_kib = come.memory_kib.max(most);
+        stats.memory_kib = stats.memory_kib.max(most);
     }
-    come.rotations += done.load(Ordering::Relaxed) - before;
-    come.elections.push(elect(nodes, daemons));
+    stats.rotations += done.load(Ordering::Relaxed) - before;
+    stats.elections.push(elect(nodes, daemons));
     // Wait for the old leader to rejoin, or its recovery would skew the next round.
     leader(&nodes.each_ref());
 }
@@ -141,17 +141,17 @@ fn turn(come: &mut Come, nodes: &[Node; 3], daemons: &[Daemon], done: &AtomicU64
 #[test]
 fn rotations_and_elections_continue_under_attack() {
     let Some(nodes) = nodes::<3>() else { return };
-    want_descriptors(8_000);
+    raise_descriptor_limit(8_000);
     let nodes = nodes.map(|node| node.with_log_segments_of(super::SEGMENT_BYTES));
     let daemons = form(&nodes);
     (0..WRITERS).for_each(|writer| super::create(&nodes[0], "Secrets", writer));
     let (is_over, is_wanted, done) =
         (AtomicBool::new(false), AtomicBool::new(false), AtomicU64::new(0));
     let (start, length) = (Instant::now(), super::length());
-    let mut come = [Come::default(), Come::default()];
+    let mut stats = [RoundStats::default(), RoundStats::default()];
     let ports = nodes.each_ref().map(port);
     thread::scope(|scope| {
-        let _ends = Ends([&is_wanted, &is_over]);
+        let _ends = StopThreads([&is_wanted, &is_over]);
         scope.spawn(|| attack_all(ports, &is_wanted, &is_over));
         for writer in 0..WRITERS {
             let (node, is_over, done) = (&nodes[writer % 3], &is_over, &done);
@@ -159,16 +159,16 @@ fn rotations_and_elections_continue_under_attack() {
         }
         for count in 0.. {
             let is_long = length == super::SHORT || start.elapsed() >= length;
-            let is_clear = lost(&come).is_none() || count >= TURNS_MAX;
+            let is_clear = regression(&stats).is_none() || count >= TURNS_MAX;
             if count >= TURNS_MIN && count % 2 == 0 && is_long && is_clear {
                 break;
             }
             let is_attacked = count % 2 == 1;
             is_wanted.store(is_attacked, Ordering::Relaxed);
-            turn(&mut come[usize::from(is_attacked)], &nodes, &daemons, &done);
+            turn(&mut stats[usize::from(is_attacked)], &nodes, &daemons, &done);
         }
     });
-    let [peace, attacked] = &come;
+    let [peace, attacked] = &stats;
     println!("baseline {peace:?}, under attack {attacked:?}");
-    assert_eq!(lost(&come), None);
+    assert_eq!(regression(&stats), None);
 }

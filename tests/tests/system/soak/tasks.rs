@@ -16,12 +16,12 @@ const SLACK_DESCRIPTORS: u64 = 16;
 
 /// A process's anonymous memory and open descriptors.
 #[derive(Clone, Copy, Debug)]
-struct Held {
+struct ResourceUsage {
     bytes: u64,
     descriptors: u64,
 }
 
-impl Held {
+impl ResourceUsage {
     fn by(daemon: &Daemon<'_>) -> Self {
         let folder = format!("/proc/{}", daemon.pid());
         let status = fs::read_to_string(format!("{folder}/status")).unwrap();
@@ -40,16 +40,17 @@ fn long_running_tasks_leak_no_memory_or_descriptors() {
     }
     let Some(node) = Node::for_test() else { return };
     let count = std::env::var("COFFER_SOAK_TASKS").ok();
-    let count = count.map_or(SHORT_COUNT, |text| text.parse().expect("COFFER_SOAK_TASKS is a number"));
+    let count =
+        count.map_or(SHORT_COUNT, |text| text.parse().expect("COFFER_SOAK_TASKS is a number"));
     let daemon = node.start_cluster();
     node.secret("pw", b"value-0");
     let script = "while :; do read now < /run/secrets/pw; sleep 10; done";
     let replicas = count.to_string();
     let create = ["service", "create", "-d", "--name", "web", "--secret", "pw", "--replicas"];
-    node.coffer(&[&create[..], &[&replicas, "--", "sh", "-c", script]].concat()).said();
+    node.coffer(&[&create[..], &[&replicas, "--", "sh", "-c", script]].concat()).assert_ok();
     let fewer = (count - count.div_ceil(20)).to_string();
     let scale = |replicas: &str| {
-        node.coffer(&["service", "scale", "-d", &format!("web={replicas}")]).said();
+        node.coffer(&["service", "scale", "-d", &format!("web={replicas}")]).assert_ok();
         wait_until(&format!("{replicas} tasks are running"), || {
             runs(&node) == format!("{replicas}/{replicas}\n")
         });
@@ -59,23 +60,24 @@ fn long_running_tasks_leak_no_memory_or_descriptors() {
     // The comparison needs at least three rounds.
     while start.elapsed() < length || held.len() < 3 {
         let value = format!("value-{}", held.len() + 1);
-        node.coffer_reading(&["secret", "rotate", "pw", "-"], value.as_bytes()).said();
+        node.coffer_reading(&["secret", "rotate", "pw", "-"], value.as_bytes()).assert_ok();
         scale(&fewer);
         scale(&replicas);
-        held.push(Held::by(&daemon));
+        held.push(ResourceUsage::by(&daemon));
     }
     // The first third is warm-up. The minimum of the last third must not exceed the maximum of the
     // middle third.
     let third = held.len() / 3;
     let (middle, end) = (&held[third..2 * third], &held[2 * third..]);
-    let most = |of: fn(&Held) -> u64| middle.iter().map(of).max().expect("there are rounds");
-    let least = |of: fn(&Held) -> u64| end.iter().map(of).min().expect("there are rounds");
+    let most =
+        |of: fn(&ResourceUsage) -> u64| middle.iter().map(of).max().expect("there are rounds");
+    let least = |of: fn(&ResourceUsage) -> u64| end.iter().map(of).min().expect("there are rounds");
     let (before, after) = (most(|held| held.bytes), least(|held| held.bytes));
     println!("{count} tasks, {} rounds: {:?}, then {:?}", held.len(), held[0], held.last());
     assert!(after <= before + before / 10 + SLACK_BYTES, "{before} bytes became {after}");
     let (before, after) = (most(|held| held.descriptors), least(|held| held.descriptors));
     assert!(after <= before + SLACK_DESCRIPTORS, "{before} descriptors became {after}");
-    daemon.end();
+    daemon.stop();
     node.assert_nothing_runs();
 }
 

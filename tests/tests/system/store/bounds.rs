@@ -15,7 +15,7 @@ fn memory_budget_rejects_writes_but_allows_reads() {
     let mut command = node.cofferd();
     command.args(["--memory-budget", "100000"]);
     let daemon = Daemon::start(&node, command);
-    node.coffer(&["swarm", "init"]).said();
+    node.coffer(&["swarm", "init"]).assert_ok();
     node.secret("a", &[b'v'; 60_000]);
     let refused = node.coffer_reading(&["secret", "create", "b", "-"], &[b'v'; 60_000]);
     assert_eq!(refused.code, Some(1));
@@ -35,9 +35,9 @@ fn memory_budget_rejects_writes_but_allows_reads() {
         assert!(refused.stderr.contains("100000 are allowed"), "{refused:?}");
     }
     assert_eq!(lines(&node, &["secret", "ls", "-q"]).len(), 1);
-    node.coffer(&["secret", "rm", "a"]).said();
+    node.coffer(&["secret", "rm", "a"]).assert_ok();
     node.secret("b", &[b'v'; 60_000]);
-    daemon.end();
+    daemon.stop();
 }
 
 // Case 55.
@@ -68,7 +68,7 @@ fn nearly_full_disk_rejects_writes_until_space_is_freed() {
     wait_until("writes succeed again", || {
         node.coffer_reading(&["secret", "create", "after", "-"], b"v").code == Some(0)
     });
-    let ended = daemon.end_by(Signal::TERM);
+    let ended = daemon.stop_with(Signal::TERM);
     assert!(ended.status.success(), "{}", ended.log);
     assert!(Command::new("umount").arg(path).status().unwrap().success());
 }

@@ -17,11 +17,11 @@ fn data_key_rotation_survives_a_kill() {
     for count in 0..2_000 {
         fs::write(folder.join(format!("s{count}")), vec![b'v'; 1_000]).unwrap();
     }
-    node.coffer(&["secret", "create", "--from-dir", folder.to_str().unwrap()]).said();
+    node.coffer(&["secret", "create", "--from-dir", folder.to_str().unwrap()]).assert_ok();
     node.secret("db", b"kept");
     let keyring = node.state_dir().join("cluster/keyring");
     let before = fs::read(&keyring).unwrap();
-    node.coffer(&["swarm", "rotate-keys", "-d"]).said();
+    node.coffer(&["swarm", "rotate-keys", "-d"]).assert_ok();
     daemon.kill();
 
     let daemon = node.start();
@@ -32,7 +32,7 @@ fn data_key_rotation_survives_a_kill() {
     assert_eq!(versions_of(&node, "db").len(), 1);
     node.service("web", &["db"], "cat /run/secrets/db; echo; sleep 100");
     node.logs_with("web", "kept");
-    daemon.end();
+    daemon.stop();
 }
 
 // Cases 55, 57, 58.
@@ -43,7 +43,7 @@ fn every_call_is_audited_once_without_its_value() {
     let id = node.secret("canary-name", b"canary-value");
     node.coffer_reading(&["secret", "create", "canary-name", "-"], b"x")
         .refused_by_daemon("secret canary-name already exists");
-    node.coffer(&["secret", "ls"]).said();
+    node.coffer(&["secret", "ls"]).assert_ok();
     let calls: Vec<_> = audit(&node).iter().map(|record| record.to_string()).collect();
     let creates: Vec<_> = calls.iter().filter(|call| call.contains("Secrets/Create")).collect();
     assert_eq!(creates.len(), 2, "{calls:#?}");
@@ -62,9 +62,9 @@ fn every_call_is_audited_once_without_its_value() {
         2,
         "{calls:#?}"
     );
-    let verified = node.coffer(&["audit", "verify"]).said();
+    let verified = node.coffer(&["audit", "verify"]).assert_ok();
     assert!(verified.contains("chain intact"), "{verified}");
-    daemon.end();
+    daemon.stop();
 }
 
 #[test]
@@ -75,7 +75,7 @@ fn event_watchers_do_not_delay_shutdown() {
     wait_until("the watch is audited", || {
         audit(&node).iter().any(|record| record.to_string().contains("Events/Watch"))
     });
-    let ended = daemon.end_by(Signal::TERM);
+    let ended = daemon.stop_with(Signal::TERM);
     assert_eq!(ended.status.code(), Some(0), "{}", ended.log);
     follower.wait().unwrap();
 }

@@ -23,18 +23,18 @@ fn version_lifecycle_survives_a_kill() {
 
     let daemon = node.start();
     assert_eq!(versions_of(&node, "db"), expected);
-    node.coffer(&["secret", "activate", "db"]).said();
+    node.coffer(&["secret", "activate", "db"]).assert_ok();
     let activated = [pair("3", "blue,current"), pair("2", "previous"), pair("1", "")];
     assert_eq!(versions_of(&node, "db"), activated);
-    node.coffer(&["secret", "rollback", "db"]).said();
+    node.coffer(&["secret", "rollback", "db"]).assert_ok();
     let back = [pair("3", "blue,previous"), pair("2", "current"), pair("1", "")];
     assert_eq!(versions_of(&node, "db"), back);
     node.coffer(&["secret", "destroy", "-f", "--version", "2", "db"]).refused_by_daemon(
         "version 2 of secret 'db' is the current version: activate another version first",
     );
-    node.coffer(&["secret", "destroy", "-f", "--version", "1", "db"]).said();
+    node.coffer(&["secret", "destroy", "-f", "--version", "1", "db"]).assert_ok();
     assert_eq!(versions_of(&node, "db"), back[..2]);
-    daemon.end();
+    daemon.stop();
 }
 
 #[test]
@@ -53,7 +53,7 @@ fn unchanged_value_creates_no_version_unless_forced() {
     assert_eq!(versions_of(&node, "a"), [pair("1", "current")]);
     assert_eq!(rotate(&["--force", "a", "-"], b"one"), "a version 2");
     assert_eq!(versions_of(&node, "a"), [pair("2", "current"), pair("1", "previous")]);
-    daemon.end();
+    daemon.stop();
 }
 
 #[test]
@@ -76,24 +76,26 @@ fn multi_secret_rotation_reaches_a_task_atomically() {
         std::fs::write(&user, format!("u{round}")).unwrap();
         std::fs::write(&pass, format!("p{round}")).unwrap();
         let both = [format!("user={}", user.display()), format!("pass={}", pass.display())];
-        node.coffer(&["secret", "rotate", &both[0], &both[1]]).said();
+        node.coffer(&["secret", "rotate", &both[0], &both[1]]).assert_ok();
         node.logs_with("web", &format!("u{round}/p{round}"));
         // The task has switched, and holds only the new versions.
         let newest = format!("{round} web 1");
         for secret in ["user", "pass"] {
-            wait_until("the task reports the new version", || holders_of(&node, secret)[0] == newest);
+            wait_until("the task reports the new version", || {
+                holders_of(&node, secret)[0] == newest
+            });
             let older = &holders_of(&node, secret)[1..];
             assert!(older.iter().all(|line| line.ends_with("  0")), "{older:?}");
         }
     }
     // No task holds the older versions, so they can be destroyed.
-    node.coffer(&["secret", "destroy", "-y", "--version", "4", "user"]).said();
+    node.coffer(&["secret", "destroy", "-y", "--version", "4", "user"]).assert_ok();
     let (seen, _) = node.logs_with("web", "u5/p5");
     for line in seen.lines() {
         let (user, pass) = line.rsplit_once('u').unwrap().1.split_once("/p").unwrap();
         assert_eq!(user, pass, "one new and one old in {line}");
     }
-    daemon.end();
+    daemon.stop();
 }
 
 /// Uses two services, each pinned to its own version and with a task that is slow to stop.
@@ -103,7 +105,7 @@ fn held_version_can_only_be_destroyed_by_force() {
     let daemon = node.start_cluster();
     node.secret("db", b"one");
     for value in [&b"two"[..], b"three"] {
-        node.coffer_reading(&["secret", "rotate", "db", "-"], value).said();
+        node.coffer_reading(&["secret", "rotate", "db", "-"], value).assert_ok();
     }
     let script = "trap '' TERM; echo ready; while :; do sleep 0.05; done";
     let mut ids = vec![];
@@ -112,13 +114,12 @@ fn held_version_can_only_be_destroyed_by_force() {
         node.logs_with(name, "ready");
     }
     assert_eq!(holders_of(&node, "db"), ["3  0", "2 two 1", "1 one 1"]);
-    let listed = node.coffer(&["secret", "ls", "--format", "{{.HeldBy}}"]).said();
+    let listed = node.coffer(&["secret", "ls", "--format", "{{.HeldBy}}"]).assert_ok();
     assert_eq!(listed, "2: two (1); 1: one (1)\n");
-    node.coffer(&["secret", "destroy", "-f", "--version", "1", "db"]).refused_by_daemon(
-        "version 1 of secret 'db' is granted to a service by number or label",
-    );
+    node.coffer(&["secret", "destroy", "-f", "--version", "1", "db"])
+        .refused_by_daemon("version 1 of secret 'db' is granted to a service by number or label");
     // Stopping tasks outlive their service, and keep holding their versions.
-    node.coffer(&["service", "rm", "one", "two"]).said();
+    node.coffer(&["service", "rm", "one", "two"]).assert_ok();
     let destroy = |sure: &str, version: &str| {
         node.coffer(&["secret", "destroy", sure, "--version", version, "db"])
     };
@@ -126,11 +127,11 @@ fn held_version_can_only_be_destroyed_by_force() {
         "version 1 of secret 'db' is held by 1 task: {} (1). Wait until they have switched, or destroy it with --force (they keep their copy)",
         ids[0]
     ));
-    destroy("-f", "1").said();
+    destroy("-f", "1").assert_ok();
     wait_until("the tasks have exited", || holders_of(&node, "db") == ["3  0", "2  0"]);
-    destroy("-y", "2").said();
+    destroy("-y", "2").assert_ok();
     assert_eq!(holders_of(&node, "db"), ["3  0"]);
-    daemon.end();
+    daemon.stop();
 }
 
 /// Whether the task switches versions (FUSE) or keeps its own (files in memory), its node reports
@@ -143,7 +144,8 @@ fn superseded_version_is_destroyable_once_reported_unused() {
     let script = "echo ready; while :; do sleep 0.05; done";
     node.service("web", &["db"], script);
     node.logs_with("web", "ready");
-    let rotate = |value| drop(node.coffer_reading(&["secret", "rotate", "db", "-"], value).said());
+    let rotate =
+        |value| drop(node.coffer_reading(&["secret", "rotate", "db", "-"], value).assert_ok());
     let destroy = |version| {
         wait_until("no task holds the version", || {
             node.coffer(&["secret", "destroy", "-y", "--version", version, "db"]).code == Some(0)
@@ -154,9 +156,9 @@ fn superseded_version_is_destroyable_once_reported_unused() {
     destroy("2");
     // Rotate and roll back, so that the task ends up with the version it had.
     rotate(b"four");
-    node.coffer(&["secret", "rollback", "db"]).said();
+    node.coffer(&["secret", "rollback", "db"]).assert_ok();
     destroy("4");
-    daemon.end();
+    daemon.stop();
 }
 
 fn fusefs_works() -> bool {
@@ -182,7 +184,7 @@ fn batch_create_is_atomic() {
     assert_eq!(lines(&node, &["secret", "ls", "-q"]).len(), 300);
     let wanted = lines(&node, &["secret", "ls", "-q", "-f", "name=S29"]);
     assert_eq!(wanted.len(), 11, "s29 and s290 to s299");
-    daemon.end();
+    daemon.stop();
 }
 
 #[test]
@@ -190,12 +192,12 @@ fn inspect_shows_config_values_but_not_secret_values() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     node.secret("s", b"hidden");
-    node.coffer_reading(&["config", "create", "c", "-"], b"shown").said();
-    let config = node.coffer(&["config", "inspect", "c"]).said();
+    node.coffer_reading(&["config", "create", "c", "-"], b"shown").assert_ok();
+    let config = node.coffer(&["config", "inspect", "c"]).assert_ok();
     assert!(config.contains("\"Data\": \"c2hvd24=\""), "{config}");
-    let secret = node.coffer(&["secret", "inspect", "s"]).said();
+    let secret = node.coffer(&["secret", "inspect", "s"]).assert_ok();
     assert!(!secret.contains("Data") && !secret.contains("aGlkZGVu"), "{secret}");
-    daemon.end();
+    daemon.stop();
 }
 
 #[test]
@@ -203,8 +205,8 @@ fn events_are_replayed_from_an_index() {
     let Some(node) = Node::for_test() else { return };
     let daemon = node.start_cluster();
     node.secret("db", b"one");
-    node.coffer_reading(&["secret", "rotate", "db", "-"], b"two").said();
-    node.coffer(&["secret", "rm", "db"]).said();
+    node.coffer_reading(&["secret", "rotate", "db", "-"], b"two").assert_ok();
+    node.coffer(&["secret", "rm", "db"]).assert_ok();
     let mut seen = vec![];
     wait_until("all three events are listed", || {
         let said =
@@ -214,7 +216,7 @@ fn events_are_replayed_from_an_index() {
         seen.len() == 3
     });
     assert_eq!(seen, ["create", "update", "remove"]);
-    daemon.end();
+    daemon.stop();
 }
 
 #[test]
@@ -223,13 +225,13 @@ fn events_since_a_time_warn_when_history_is_gone() {
     let daemon = node.start_cluster();
     node.secret("db", b"value");
     let args = ["events", "--since", "1h", "--no-follow", "--filter", "type=secret"];
-    wait_until("the event is listed", || node.coffer(&args).said().contains("secret create"));
+    wait_until("the event is listed", || node.coffer(&args).assert_ok().contains("secret create"));
     // A key rotation purges the log up to the newest snapshot, which is where a restart begins.
-    node.coffer(&["swarm", "rotate-keys"]).said();
-    daemon.end();
+    node.coffer(&["swarm", "rotate-keys"]).assert_ok();
+    daemon.stop();
     let daemon = node.start();
     let run = node.coffer(&args);
     assert_eq!((run.code, run.stdout.as_str()), (Some(0), ""), "{run:?}");
     assert!(run.stderr.contains("has discarded events up to"), "{run:?}");
-    daemon.end();
+    daemon.stop();
 }

@@ -7,7 +7,7 @@ use coffer_core::service::Signal;
 use coffer_core::time::Timestamp;
 use coffer_memory::sys;
 use coffer_os::error_chain::chain;
-use coffer_runner::{ContainerState, Engine, Inspected, VolumeUser};
+use coffer_runner::{ContainerState, Engine, InspectedContainer, VolumeUser};
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 use tokio::time::{Instant, sleep};
 
@@ -17,13 +17,13 @@ const CONTAINER_ID_BYTES: usize = 64;
 /// The prefix of the failure reason when a restart leaves the container stopped.
 pub(super) const EXITED: &str = "it exited";
 
-pub(super) fn started_secs(container: &Inspected) -> u64 {
+pub(super) fn started_secs(container: &InspectedContainer) -> u64 {
     let whole_seconds = container.state.started_at.split('.').next().unwrap_or_default();
     Timestamp::parse(whole_seconds).map_or(0, Timestamp::secs)
 }
 
 /// Opens a pidfd for a container's init process, if this daemon can see it.
-fn process(container: &Inspected) -> Option<OwnedFd> {
+fn process(container: &InspectedContainer) -> Option<OwnedFd> {
     let pid = container.pid()?;
     let process = pidfd_open(Pid::from_raw(pid.try_into().ok()?)?, PidfdFlags::empty()).ok()?;
     // The PID may have been reused, or may belong to another PID namespace.
@@ -33,7 +33,7 @@ fn process(container: &Inspected) -> Option<OwnedFd> {
 
 /// Returns whether a failed volume mount is all that keeps a container from running as its restart
 /// policy requires. `was_refused` is true if this daemon has refused a mount since boot.
-pub(super) fn is_stranded(container: &Inspected, was_refused: bool) -> bool {
+pub(super) fn is_stranded(container: &InspectedContainer, was_refused: bool) -> bool {
     let ContainerState { status, running, error, .. } = &container.state;
     // The engine keeps errors across reboots. At each boot it retries containers that have run
     // before, so a failure to reach this daemon must be recent. A refusal from us may be stale.

@@ -12,7 +12,7 @@ use std::os::unix::net;
 use std::sync::Arc;
 use std::time::Duration;
 
-use coffer_audit::secret_access::{What, program_of};
+use coffer_audit::secret_access::{OpenDetails, program_of};
 use coffer_core::name::{NameError, ServiceName};
 use coffer_fusefs::File;
 use coffer_os::entropy;
@@ -23,7 +23,7 @@ use rustix::net::sockopt::set_socket_send_buffer_size_force;
 use tokio::net::UnixStream;
 
 use super::ledger::Record;
-use super::plugin::{Serving, accept, listen};
+use super::plugin::{ListenerGuard, accept, listen};
 use super::{Inner, Volumes};
 
 /// One byte over the limit on a unit's total credential size, which is 1 MiB in systemd 247 to 257.
@@ -34,11 +34,11 @@ const REFUSAL: &[u8] = b"refused: journalctl -u coffer says why\n";
 /// backlog.
 const UNITS_MAX: usize = 64;
 /// How long a unit waits for a task that is about to start. Most units have a 90 s start timeout.
-const PATIENCE: Duration = Duration::from_secs(75);
+const TASK_WAIT_TIMEOUT: Duration = Duration::from_secs(75);
 /// How long to wait for the reader if the response does not fit in the socket buffer.
 const WRITE_DEADLINE: Duration = Duration::from_secs(1);
 /// The key prefix for pending connections saved with the supervisor.
-const KEPT: &str = "credential-";
+const SUPERVISOR_KEY_PREFIX: &str = "credential-";
 
 /// An error that prevents a unit from loading a credential.
 #[derive(Debug, thiserror::Error)]
@@ -63,22 +63,22 @@ enum CredentialError {
 
 /// A unit's request for a credential.
 #[derive(Debug, PartialEq, Eq)]
-struct Asked {
+struct CredentialRequest {
     unit: String,
     /// The credential's name, which is also the file name in the task.
     id: String,
 }
 
 /// Parses the address of systemd's end of the connection: `RANDOM/unit/UNIT/ID`.
-fn parse_address(name: &[u8]) -> Option<Asked> {
+fn parse_address(name: &[u8]) -> Option<CredentialRequest> {
     let is_plain = |byte: u8| byte == b' ' || byte.is_ascii_graphic();
     let name = str::from_utf8(name).ok().filter(|name| name.bytes().all(is_plain))?;
     let parts: Vec<&str> = name.split('/').collect();
     let [_, "unit", unit, id] = parts[..] else { return None };
-    Some(Asked { unit: unit.to_owned(), id: id.to_owned() })
+    Some(CredentialRequest { unit: unit.to_owned(), id: id.to_owned() })
 }
 
-impl Asked {
+impl CredentialRequest {
     /// Returns the unit's service name: `shop` for both `shop.service` and `shop@1.service`.
     /// Service names cannot contain dots, so `php8.2-fpm.service` maps to `php8-2-fpm`.
     fn service(&self) -> Result<ServiceName, NameError> {
@@ -93,7 +93,7 @@ impl Asked {
 /// The protocol has no way to signal a refusal. Once a connection is accepted, systemd treats EOF
 /// as success: it would start the unit with an empty or truncated secret. It does reject oversized
 /// credentials, however, so one is sent whenever this value is dropped without a response.
-struct Waiting {
+struct PendingConnection {
     stream: net::UnixStream,
     /// The key under which the supervisor holds a copy of the connection, keeping it open if this
     /// process is killed.
@@ -102,9 +102,9 @@ struct Waiting {
     is_answered: bool,
 }
 
-impl Waiting {
+impl PendingConnection {
     fn new(stream: net::UnixStream, supervisor: SupervisorClient) -> Self {
-        let key = format!("{KEPT}{:016x}", u64::from_le_bytes(entropy::random()));
+        let key = format!("{SUPERVISOR_KEY_PREFIX}{:016x}", u64::from_le_bytes(entropy::random()));
         // If the supervisor does not respond, the connection closes when this process exits.
         supervisor.keep(&key, &[], &[stream.as_fd()]).ok();
         // With a large enough buffer, the kernel accepts the whole response without blocking. If
@@ -115,12 +115,12 @@ impl Waiting {
         Self { stream, key, supervisor, is_answered: false }
     }
 
-    fn answer(mut self, value: &[u8]) {
+    fn respond(mut self, value: &[u8]) {
         self.is_answered = self.stream.write_all(value).is_ok();
     }
 }
 
-impl Drop for Waiting {
+impl Drop for PendingConnection {
     fn drop(&mut self) {
         if !self.is_answered {
             // Ignore errors: a client that is not reading does not get a secret either.
@@ -134,15 +134,16 @@ impl Drop for Waiting {
 
 /// Refuses the connections that were pending when the previous daemon was killed, because it may
 /// have written a partial response.
-pub fn refuse_left(kept: &mut Vec<SavedDescriptors>, supervisor: &SupervisorClient) {
-    for SavedDescriptors { key, files, .. } in kept.extract_if(.., |one| one.key.starts_with(KEPT))
+pub fn refuse_inherited(kept: &mut Vec<SavedDescriptors>, supervisor: &SupervisorClient) {
+    for SavedDescriptors { key, files, .. } in
+        kept.extract_if(.., |one| one.key.starts_with(SUPERVISOR_KEY_PREFIX))
     {
         tracing::warn!(
             "a systemd unit was waiting for a secret when cofferd was killed: start it again"
         );
         for stream in files.into_iter().map(net::UnixStream::from) {
             let (key, supervisor) = (key.clone(), supervisor.clone());
-            drop(Waiting { stream, key, supervisor, is_answered: false });
+            drop(PendingConnection { stream, key, supervisor, is_answered: false });
         }
     }
 }
@@ -153,7 +154,7 @@ pub fn serve(
     run_dir: &RunDir,
     volumes: Option<&Arc<Volumes>>,
     supervisor: &SupervisorClient,
-) -> Option<Serving> {
+) -> Option<ListenerGuard> {
     let (volumes, path) = (Arc::clone(volumes?), run_dir.credentials_socket());
     let socket = listen(&path).inspect_err(|error| {
         tracing::warn!(%error, path = %path.display(), "cannot serve secrets to systemd units");
@@ -165,22 +166,23 @@ pub fn serve(
         let asked = address.and_then(|address| parse_address(address.as_abstract_name()?));
         // Wrap the stream right away, so that dropping it sends a refusal instead of just closing
         // it.
-        let waiting = stream.into_std().map(|stream| Waiting::new(stream, supervisor.clone()));
+        let waiting =
+            stream.into_std().map(|stream| PendingConnection::new(stream, supervisor.clone()));
         let volumes = Arc::clone(&volumes);
         async move {
             if let Ok(waiting) = waiting {
-                answer(waiting, peer, asked, &volumes).await;
+                respond(waiting, peer, asked, &volumes).await;
             }
         }
     };
     let accepting = tokio::spawn(accept(socket.ok()?, UNITS_MAX, speak)).abort_handle();
-    Some(Serving { accepting, path })
+    Some(ListenerGuard { accepting, path })
 }
 
-async fn answer(
-    waiting: Waiting,
+async fn respond(
+    waiting: PendingConnection,
     (uid, pid): (u32, Option<i32>),
-    asked: Option<Asked>,
+    asked: Option<CredentialRequest>,
     volumes: &Volumes,
 ) {
     let found = match &asked {
@@ -196,15 +198,20 @@ async fn answer(
             // Record the open first. The process exits once it has the response, and its executable
             // can then no longer be looked up.
             let pid = pid.and_then(|pid| u32::try_from(pid).ok()).unwrap_or(0);
-            volumes.opens.record(What { pid, uid, program: program_of(pid), ..open });
+            volumes.opens.record(OpenDetails { pid, uid, program: program_of(pid), ..open });
             volumes.save_ledger();
             volumes.changed.notify_one();
-            waiting.answer(file.content.expose());
+            waiting.respond(file.content.expose());
             tracing::info!(unit, credential = id, "a systemd unit read a secret");
         }
         Err(error) => {
             let error = chain(&error);
-            tracing::warn!(unit, credential = id, error, "refused a secret to a systemd unit; the unit will fail");
+            tracing::warn!(
+                unit,
+                credential = id,
+                error,
+                "refused a secret to a systemd unit; the unit will fail"
+            );
         }
     }
 }
@@ -212,10 +219,13 @@ async fn answer(
 impl Volumes {
     /// Returns the requested file from the service's newest task, along with its audit record. From
     /// then on, the unit counts as holding that version.
-    async fn credential(&self, asked: &Asked) -> Result<(What, File), CredentialError> {
+    async fn credential(
+        &self,
+        asked: &CredentialRequest,
+    ) -> Result<(OpenDetails, File), CredentialError> {
         let service = asked.service()?;
         let name = service.as_str();
-        self.comes(name, Inner::is_read, PATIENCE).await;
+        self.wait_for_files(name, Inner::has_source, TASK_WAIT_TIMEOUT).await;
         let mut inner = self.inner.lock();
         // No task started in time, or it has just exited.
         let Some(source) = inner.source(name) else {
@@ -227,7 +237,7 @@ impl Volumes {
         let missing =
             || CredentialError::NoSecret { service: name.to_owned(), id: asked.id.clone() };
         let (file, held) = source.credential(&asked.id).ok_or_else(missing)?;
-        let open = What {
+        let open = OpenDetails {
             reader: format!("unit {}", asked.unit),
             ..source.open_of(file).ok_or_else(missing)?
         };
@@ -253,7 +263,9 @@ mod tests {
 
     #[test]
     fn only_unit_addresses_are_parsed() {
-        let asked = |unit: &str, id: &str| Some(Asked { unit: unit.to_owned(), id: id.to_owned() });
+        let asked = |unit: &str, id: &str| {
+            Some(CredentialRequest { unit: unit.to_owned(), id: id.to_owned() })
+        };
         for (address, expected) in [
             (&b"7f/unit/shop.service/pw"[..], asked("shop.service", "pw")),
             (b"7f/unit/shop@a-1.service/tls key", asked("shop@a-1.service", "tls key")),
@@ -280,7 +292,7 @@ mod tests {
             ("-.mount", None),
             ("", None),
         ] {
-            let asked = Asked { unit: unit.to_owned(), id: String::new() };
+            let asked = CredentialRequest { unit: unit.to_owned(), id: String::new() };
             let service = asked.service().ok();
             assert_eq!(service.as_ref().map(ServiceName::as_str), expected, "{unit}");
         }
@@ -305,17 +317,18 @@ mod tests {
     async fn unit_waits_for_a_task_and_reads_the_newest() {
         let folder = coffer_testkit::folder();
         let volumes = volumes_in(folder.path());
-        let asked = |id: &str| Asked { unit: "shop.service".to_owned(), id: id.to_owned() };
+        let asked =
+            |id: &str| CredentialRequest { unit: "shop.service".to_owned(), id: id.to_owned() };
         let begun = Instant::now();
         let found = volumes.credential(&asked("pw")).await;
         assert!(matches!(found, Err(CredentialError::Unknown)));
-        assert_eq!(begun.elapsed().as_secs(), PATIENCE.as_secs());
+        assert_eq!(begun.elapsed().as_secs(), TASK_WAIT_TIMEOUT.as_secs());
         volumes.assign(BTreeSet::new());
         let found = volumes.credential(&asked("pw")).await;
         assert!(matches!(found, Err(CredentialError::NoTask(_))));
-        assert!(begun.elapsed() < PATIENCE + Duration::from_secs(5));
+        assert!(begun.elapsed() < TASK_WAIT_TIMEOUT + Duration::from_secs(5));
         for (number, value) in [(1, b"one"), (2, b"two")] {
-            volumes.tell("shop", source(number, vec![file("pw", value)]));
+            volumes.publish("shop", source(number, vec![file("pw", value)]));
             let (_, file) = volumes.credential(&asked("pw")).await.ok().unwrap();
             assert_eq!(file.content.expose(), value);
         }
@@ -324,20 +337,20 @@ mod tests {
     }
 
     /// Runs `what` on a connection, and returns the bytes that systemd would read.
-    fn read_of(what: impl FnOnce(Waiting)) -> Vec<u8> {
+    fn read_of(what: impl FnOnce(PendingConnection)) -> Vec<u8> {
         let (near, mut far) = net::UnixStream::pair().unwrap();
         let reading = std::thread::spawn(move || {
             let mut read = Vec::new();
             far.read_to_end(&mut read).unwrap();
             read
         });
-        what(Waiting::new(near, SupervisorClient::default()));
+        what(PendingConnection::new(near, SupervisorClient::default()));
         reading.join().unwrap()
     }
 
     #[test]
     fn dropped_connection_sends_an_oversized_credential() {
-        assert_eq!(read_of(|waiting| waiting.answer(b"value")), b"value");
+        assert_eq!(read_of(|waiting| waiting.respond(b"value")), b"value");
         let refused = read_of(drop);
         assert!(refused.len() > 1 << 20 && refused.starts_with(REFUSAL), "{}", refused.len());
     }

@@ -8,13 +8,13 @@ use std::path::Path;
 use std::{fs, io};
 
 use coffer_core::id::ObjectId;
-use coffer_core::service::task::Held;
+use coffer_core::service::task::HeldVersion;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Ledger {
     /// The versions in each mounted volume.
-    pub shown: BTreeMap<String, Shown>,
+    pub shown: BTreeMap<String, VolumeVersions>,
     /// The last load of each credential, by unit and credential name.
     #[serde(with = "pairs")]
     pub loads: BTreeMap<(String, String), Record>,
@@ -29,11 +29,11 @@ pub(super) struct Ledger {
 
 /// The versions in a volume's files.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Shown {
+pub(super) struct VolumeVersions {
     #[serde(with = "versions")]
-    pub now: Vec<Held>,
+    pub now: Vec<HeldVersion>,
     #[serde(with = "versions")]
-    pub before: Vec<Held>,
+    pub before: Vec<HeldVersion>,
     pub changed_secs: u64,
 }
 
@@ -43,14 +43,14 @@ pub(super) struct Record {
     /// The name of the container, the unit's volume, or the consumer that failed.
     pub name: String,
     #[serde(with = "versions")]
-    pub held: Vec<Held>,
+    pub held: Vec<HeldVersion>,
     /// Identifies a particular run of the consumer, and is empty until known. For a failure, this
     /// holds the reason instead.
     pub note: String,
 }
 
-impl Shown {
-    pub(super) fn change(&mut self, now: Vec<Held>, at_secs: u64) {
+impl VolumeVersions {
+    pub(super) fn change(&mut self, now: Vec<HeldVersion>, at_secs: u64) {
         if now != self.now {
             self.before = std::mem::replace(&mut self.now, now);
             self.changed_secs = at_secs;
@@ -61,7 +61,7 @@ impl Shown {
     ///
     /// The engine records the start time after the process has started, so a start just after a
     /// change counts as before it.
-    pub(super) fn at(&self, started_secs: u64) -> &[Held] {
+    pub(super) fn at(&self, started_secs: u64) -> &[HeldVersion] {
         let is_before = started_secs <= self.changed_secs.saturating_add(1);
         if is_before && !self.before.is_empty() { &self.before } else { &self.now }
     }
@@ -110,15 +110,17 @@ mod pairs {
 mod versions {
     use serde::de::Error as _;
 
-    use super::{Deserialize, Deserializer, Held, ObjectId, Serializer};
+    use super::{Deserialize, Deserializer, HeldVersion, ObjectId, Serializer};
 
-    pub(super) fn serialize<S: Serializer>(all: &[Held], to: S) -> Result<S::Ok, S::Error> {
+    pub(super) fn serialize<S: Serializer>(all: &[HeldVersion], to: S) -> Result<S::Ok, S::Error> {
         to.collect_seq(all.iter().map(|one| (one.object.as_str(), one.version)))
     }
 
-    pub(super) fn deserialize<'a, D: Deserializer<'a>>(from: D) -> Result<Vec<Held>, D::Error> {
+    pub(super) fn deserialize<'a, D: Deserializer<'a>>(
+        from: D,
+    ) -> Result<Vec<HeldVersion>, D::Error> {
         let parse = |(id, version): (String, u32)| {
-            Ok(Held { object: ObjectId::parse(&id).map_err(D::Error::custom)?, version })
+            Ok(HeldVersion { object: ObjectId::parse(&id).map_err(D::Error::custom)?, version })
         };
         Vec::deserialize(from)?.into_iter().map(parse).collect()
     }
@@ -128,13 +130,13 @@ mod versions {
 mod tests {
     use super::*;
 
-    fn version(version: u32) -> Vec<Held> {
-        vec![Held { object: ObjectId::from_entropy([1; 17]), version }]
+    fn version(version: u32) -> Vec<HeldVersion> {
+        vec![HeldVersion { object: ObjectId::from_entropy([1; 17]), version }]
     }
 
     #[test]
     fn container_holds_the_versions_current_at_its_start() {
-        let mut shown = Shown::default();
+        let mut shown = VolumeVersions::default();
         shown.change(version(1), 100);
         assert_eq!(shown.at(100), version(1));
         shown.change(version(2), 200);
@@ -147,8 +149,11 @@ mod tests {
         let record = Record { name: "a".into(), held: version(3), note: "b".into() };
         let keyed = BTreeMap::from([(("c".to_owned(), "d".to_owned()), record.clone())]);
         let ledger = Ledger {
-            shown: [("e".into(), Shown { now: version(2), before: version(1), changed_secs: 9 })]
-                .into(),
+            shown: [(
+                "e".into(),
+                VolumeVersions { now: version(2), before: version(1), changed_secs: 9 },
+            )]
+            .into(),
             loads: keyed.clone(),
             containers: keyed,
             failures: [("f".into(), record)].into(),

@@ -11,8 +11,8 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 use std::{fs, io, thread};
 
-use coffer_audit::secret_access::{What, program_of, shortened};
-use coffer_core::limits::ENGINE_ANSWER_MAX;
+use coffer_audit::secret_access::{OpenDetails, program_of, shortened};
+use coffer_core::limits::ENGINE_RESPONSE_TIMEOUT;
 use coffer_core::time::Timestamp;
 use coffer_os::clock;
 use nix::sys::fanotify::{EventFFlags, Fanotify, FanotifyEvent, InitFlags, MarkFlags, MaskFlags};
@@ -43,9 +43,9 @@ enum Origin {
 
 /// Opens that are awaiting a container name lookup.
 #[derive(Default)]
-pub(super) struct Pending {
+pub(super) struct PendingOpens {
     /// The time of the first occurrence and the count, for each distinct open.
-    opens: BTreeMap<(Origin, What), (Timestamp, u64)>,
+    opens: BTreeMap<(Origin, OpenDetails), (Timestamp, u64)>,
     /// An open file on each mount in `opens`, which keeps the mount ID from being reused.
     pins: BTreeMap<u64, OwnedFd>,
 }
@@ -76,7 +76,7 @@ fn listen(group: &Fanotify, volumes: &Weak<Volumes>) {
         let events = group.read_events();
         let Some(volumes) = volumes.upgrade() else { return };
         match events {
-            Ok(events) => events.iter().for_each(|event| take(&volumes, event)),
+            Ok(events) => events.iter().for_each(|event| handle_event(&volumes, event)),
             Err(nix::errno::Errno::EINTR) => {}
             Err(_) => volumes.note_lost_opens(),
         }
@@ -85,7 +85,7 @@ fn listen(group: &Fanotify, volumes: &Weak<Volumes>) {
     }
 }
 
-fn take(volumes: &Volumes, event: &FanotifyEvent) {
+fn handle_event(volumes: &Volumes, event: &FanotifyEvent) {
     // An event without a file means that the kernel's queue overflowed.
     let Some(file) = event.fd() else { return volumes.note_lost_opens() };
     let pid = event.pid().cast_unsigned();
@@ -104,7 +104,7 @@ fn take(volumes: &Volumes, event: &FanotifyEvent) {
         None if !program.is_empty() => Origin::Host,
         None => Origin::Mount(mount_of(file).unwrap_or(0)),
     };
-    let detailed = What { pid, uid: uid.unwrap_or(what.uid), program, ..what.clone() };
+    let detailed = OpenDetails { pid, uid: uid.unwrap_or(what.uid), program, ..what.clone() };
     let pending = &mut *volumes.pending.lock();
     if let (Origin::Mount(mount), Ok(pin)) = (&origin, file.try_clone_to_owned()) {
         pending.pins.entry(*mount).or_insert(pin);
@@ -119,12 +119,12 @@ pub(super) async fn record(volumes: Arc<Volumes>) {
     let mut names = BTreeMap::new();
     loop {
         volumes.opened.notified().await;
-        let Pending { opens, pins } = std::mem::take(&mut *volumes.pending.lock());
-        let users = timeout(ENGINE_ANSWER_MAX, volumes.containers()).await;
+        let PendingOpens { opens, pins } = std::mem::take(&mut *volumes.pending.lock());
+        let users = timeout(ENGINE_RESPONSE_TIMEOUT, volumes.containers()).await;
         let users = users.ok().and_then(Result::ok).unwrap_or_default();
         let mut mounts = BTreeMap::new();
         for user in users.iter().filter(|user| !pins.is_empty() && user.state != "exited") {
-            let details = timeout(ENGINE_ANSWER_MAX, volumes.engine.inspect(&user.id)).await;
+            let details = timeout(ENGINE_RESPONSE_TIMEOUT, volumes.engine.inspect(&user.id)).await;
             let pid = details.ok().and_then(|details| details.ok()?.pid());
             mounts.extend(pid.into_iter().flat_map(mounts_of).map(|mount| (mount, &user.name)));
         }
@@ -142,7 +142,7 @@ pub(super) async fn record(volumes: Arc<Volumes>) {
                 None if origin == Origin::Host => "host process".to_owned(),
                 None => "unidentified process".to_owned(),
             };
-            volumes.opens.record_earlier(at, What { reader, ..what }, times);
+            volumes.opens.record_earlier(at, OpenDetails { reader, ..what }, times);
         }
         drop(pins);
         sleep(RECORD_EVERY).await;

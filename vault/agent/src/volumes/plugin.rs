@@ -29,12 +29,12 @@ const HEADERS_DEADLINE: Duration = Duration::from_mins(1);
 const ACCEPT_RETRY: Duration = Duration::from_millis(50);
 
 /// A guard that stops the listener when dropped.
-pub struct Serving {
+pub struct ListenerGuard {
     pub(super) accepting: AbortHandle,
     pub(super) path: PathBuf,
 }
 
-impl Drop for Serving {
+impl Drop for ListenerGuard {
     fn drop(&mut self) {
         self.accepting.abort();
         // Remove the socket so that clients do not wait for a server that is gone.
@@ -43,14 +43,14 @@ impl Drop for Serving {
 }
 
 /// Serves the driver on a socket in the engine's plugin directory.
-pub(super) fn serve(folder: &Path, volumes: Arc<Volumes>) -> io::Result<Serving> {
+pub(super) fn serve(folder: &Path, volumes: Arc<Volumes>) -> io::Result<ListenerGuard> {
     std::fs::create_dir_all(folder)?;
     let path = folder.join(SOCKET);
     let socket = listen(&path)?;
     tracing::info!(socket = %path.display(), "serving secrets volumes to the Docker Engine");
     let speak = move |stream| speak(stream, Arc::clone(&volumes));
     let accepting = tokio::spawn(accept(socket, CONNECTIONS_MAX, speak)).abort_handle();
-    Ok(Serving { accepting, path })
+    Ok(ListenerGuard { accepting, path })
 }
 
 /// Binds a root-only socket, replacing any stale one.
@@ -65,12 +65,12 @@ pub(super) fn listen(path: &Path) -> io::Result<UnixListener> {
 }
 
 /// Serves up to `connections_max` connections at a time. The rest wait in the kernel's backlog.
-pub(super) async fn accept<Spoken>(
+pub(super) async fn accept<Handler>(
     socket: UnixListener,
     connections_max: usize,
-    speak: impl Fn(UnixStream) -> Spoken,
+    speak: impl Fn(UnixStream) -> Handler,
 ) where
-    Spoken: Future<Output = ()> + Send + 'static,
+    Handler: Future<Output = ()> + Send + 'static,
 {
     let places = Arc::new(Semaphore::new(connections_max));
     while let Ok(place) = Arc::clone(&places).acquire_owned().await {
@@ -95,7 +95,7 @@ async fn speak(stream: UnixStream, volumes: Arc<Volumes>) {
     let Some(engine) = stream.peer_cred().ok().and_then(|peer| peer.pid()) else { return };
     let service = service_fn(move |request| {
         let volumes = Arc::clone(&volumes);
-        async move { Ok::<_, Infallible>(answer(&volumes, engine, request).await) }
+        async move { Ok::<_, Infallible>(respond(&volumes, engine, request).await) }
     });
     let served = http1::Builder::new()
         .timer(TokioTimer::new())
@@ -136,7 +136,7 @@ struct VolumeEntry {
     mountpoint: PathBuf,
 }
 
-async fn answer(volumes: &Volumes, engine: i32, request: Request<Incoming>) -> Response<String> {
+async fn respond(volumes: &Volumes, engine: i32, request: Request<Incoming>) -> Response<String> {
     let call = request.uri().path().trim_start_matches('/').to_owned();
     let body = unix::read(request.into_body()).await.ok();
     let request = body.and_then(|text| serde_json::from_slice(&text).ok()).unwrap_or_default();

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::io;
 
-use coffer_audit::secret_access::{OpenLog, What};
+use coffer_audit::secret_access::{OpenDetails, OpenLog};
 use coffer_core::id::{ObjectId, ServiceId, TaskId};
-use coffer_core::service::task::Held;
+use coffer_core::service::task::HeldVersion;
 use coffer_fusefs::File;
 use coffer_fusefs::ram::RamFiles;
 use rustix::fs::{AtFlags, Stat};
@@ -32,11 +32,11 @@ pub(super) struct Volume {
     pub is_observed: Option<bool>,
     device: u64,
     /// For each revision, the audit record of each file by its device and inode. Newest first.
-    revisions: VecDeque<BTreeMap<(u64, u64), What>>,
+    revisions: VecDeque<BTreeMap<(u64, u64), OpenDetails>>,
 }
 
-fn version_of(file: &File) -> Option<Held> {
-    Some(Held {
+fn version_of(file: &File) -> Option<HeldVersion> {
+    Some(HeldVersion {
         object: ObjectId::parse(&file.object).ok()?,
         version: file.version.try_into().ok()?,
     })
@@ -44,20 +44,20 @@ fn version_of(file: &File) -> Option<Held> {
 
 impl Source {
     /// Returns the files' versions, sorted.
-    pub(super) fn held(&self) -> Vec<Held> {
+    pub(super) fn held(&self) -> Vec<HeldVersion> {
         self.files.iter().filter_map(version_of).collect::<BTreeSet<_>>().into_iter().collect()
     }
 
     /// Returns a file and the versions it was built from. A template may include any of the task's
     /// versions.
-    pub(super) fn credential(&self, name: &str) -> Option<(&File, Vec<Held>)> {
+    pub(super) fn credential(&self, name: &str) -> Option<(&File, Vec<HeldVersion>)> {
         let file = self.files.iter().find(|file| file.name.as_str() == name)?;
         Some((file, if file.blend == 0 { vec![version_of(file)?] } else { self.held() }))
     }
 
     /// Returns the audit record for opening one of the files.
-    pub(super) fn open_of(&self, file: &File) -> Option<What> {
-        Some(What::new((self.task, self.service), version_of(file)?))
+    pub(super) fn open_of(&self, file: &File) -> Option<OpenDetails> {
+        Some(OpenDetails::new((self.task, self.service), version_of(file)?))
     }
 
     /// Records that the audit log may be missing opens through the volume.
@@ -112,7 +112,7 @@ impl Volume {
     }
 
     /// Returns the audit record for an open of a file, if it belongs to a recent revision.
-    pub(super) fn identify(&self, file: &Stat) -> Option<&What> {
+    pub(super) fn identify(&self, file: &Stat) -> Option<&OpenDetails> {
         self.revisions.iter().find_map(|revision| revision.get(&key_of(file)))
     }
 }

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use coffer_core::limits::ENGINE_ANSWER_MAX;
+use coffer_core::limits::ENGINE_RESPONSE_TIMEOUT;
 use coffer_core::service::volume::{Consumer, HolderKind, OnRotation};
 use coffer_os::error_chain::chain;
-use coffer_runner::{Inspected, VolumeUser};
+use coffer_runner::{InspectedContainer, VolumeUser};
 use tokio::time::timeout;
 
 use super::ledger::{Ledger, Record};
@@ -19,7 +19,7 @@ pub(super) struct Survey {
     /// The containers with volumes, running or not, by ID.
     pub containers: BTreeMap<String, VolumeUser>,
     /// Details of the running containers that opted in to an action on rotation.
-    pub inspected: BTreeMap<String, Inspected>,
+    pub inspected: BTreeMap<String, InspectedContainer>,
     pub units: BTreeMap<String, Unit>,
     /// The error from the latest query to the engine or to systemd, if it failed.
     pub engine_error: Option<String>,
@@ -28,7 +28,7 @@ pub(super) struct Survey {
 
 /// A volume's consumer, with the details needed to signal or restart it.
 #[derive(Clone)]
-pub(super) struct Found {
+pub(super) struct TrackedConsumer {
     pub volume: String,
     /// The ID of the container, or the name of the unit.
     pub id: String,
@@ -42,7 +42,7 @@ pub(super) struct Found {
 impl Survey {
     pub(super) async fn refresh(&mut self, volumes: &Arc<Volumes>) {
         if volumes.serves_docker() {
-            let asked = timeout(ENGINE_ANSWER_MAX, self.refresh_containers(volumes)).await;
+            let asked = timeout(ENGINE_RESPONSE_TIMEOUT, self.refresh_containers(volumes)).await;
             let error = asked.unwrap_or_else(|_| Err("timed out".to_owned())).err();
             self.engine_error = error.map(|error| format!("cannot query Docker: {error}"));
         }
@@ -130,7 +130,7 @@ impl Survey {
     }
 
     /// Returns all consumers listed in the ledger.
-    pub(super) fn consumers(&self, inner: &Inner) -> Vec<Found> {
+    pub(super) fn consumers(&self, inner: &Inner) -> Vec<TrackedConsumer> {
         let containers = inner.ledger.containers.iter();
         let mut found: Vec<_> =
             containers.map(|(key, record)| self.container(key, record, inner)).collect();
@@ -150,7 +150,12 @@ impl Survey {
         found
     }
 
-    fn container(&self, (id, volume): &(String, String), record: &Record, inner: &Inner) -> Found {
+    fn container(
+        &self,
+        (id, volume): &(String, String),
+        record: &Record,
+        inner: &Inner,
+    ) -> TrackedConsumer {
         let shown = inner.ledger.shown.get(volume).map_or(&[][..], |shown| &shown.now);
         let (user, details) = (self.containers.get(id), self.inspected.get(id));
         let has_opted_in = !record.note.is_empty();
@@ -158,7 +163,7 @@ impl Survey {
         let is_running = user.is_some_and(|user| user.state == "running");
         let healthy = details.filter(|details| details.health() == "healthy");
         let on_rotation = user.map_or(OnRotation::Nothing, VolumeUser::on_rotation);
-        Found {
+        TrackedConsumer {
             volume: volume.clone(),
             id: id.clone(),
             is_outdated: is_running && !shown.is_empty() && held != shown,
@@ -172,11 +177,11 @@ impl Survey {
         }
     }
 
-    fn unit(&self, name: &str, volume: &str) -> Found {
+    fn unit(&self, name: &str, volume: &str) -> TrackedConsumer {
         let unit = self.units.get(name).cloned().unwrap_or_default();
         let on_rotation =
             if unit.wants_restart { OnRotation::Restart } else { OnRotation::Nothing };
-        Found {
+        TrackedConsumer {
             volume: volume.to_owned(),
             id: name.to_owned(),
             consumer: Consumer {

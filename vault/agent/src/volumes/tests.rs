@@ -18,13 +18,13 @@ pub(super) fn source(task: u8, files: Vec<coffer_fusefs::File>) -> Source {
 fn old_tasks_cannot_refill_a_strict_services_volume() {
     let folder = coffer_testkit::folder();
     let volumes = volumes_in(folder.path());
-    volumes.tell("web", source(1, Vec::new()));
+    volumes.publish("web", source(1, Vec::new()));
     volumes.expect("web", source(3, Vec::new()).task);
     volumes.refuse("web");
-    volumes.tell("web", source(3, Vec::new()));
-    volumes.tell("web", source(1, Vec::new()));
+    volumes.publish("web", source(3, Vec::new()));
+    volumes.publish("web", source(1, Vec::new()));
     assert!(!volumes.inner.lock().has("web"), "a rotation reached the old task");
-    volumes.tell("web", source(2, Vec::new()));
+    volumes.publish("web", source(2, Vec::new()));
     assert!(volumes.inner.lock().has("web"), "the service is no longer strict");
 }
 
@@ -34,10 +34,10 @@ async fn mount_waits_only_if_a_task_may_start() {
     let volumes = volumes_in(folder.path());
     volumes.create("web").unwrap();
     let rows: [(Option<&[&str]>, Duration); 4] = [
-        (None, PATIENCE),
-        (Some(&["api", "web"]), PATIENCE),
-        (Some(&["api"]), ABSENT_PATIENCE),
-        (Some(&[]), ABSENT_PATIENCE),
+        (None, MOUNT_TIMEOUT),
+        (Some(&["api", "web"]), MOUNT_TIMEOUT),
+        (Some(&["api"]), UNASSIGNED_TIMEOUT),
+        (Some(&[]), UNASSIGNED_TIMEOUT),
     ];
     let names = |all: &[&str]| all.iter().map(|name| (*name).to_owned()).collect();
     for (assigned, expected) in rows {
@@ -45,7 +45,7 @@ async fn mount_waits_only_if_a_task_may_start() {
         let begun = Instant::now();
         let refused = volumes.mount("web", 0).await;
         let says_to_create = refused.unwrap_err().to_string().contains("coffer volume create");
-        assert_eq!(says_to_create, expected == ABSENT_PATIENCE, "{assigned:?}");
+        assert_eq!(says_to_create, expected == UNASSIGNED_TIMEOUT, "{assigned:?}");
         assert_eq!(begun.elapsed().as_secs(), expected.as_secs(), "{assigned:?}");
     }
 }

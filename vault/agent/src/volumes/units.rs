@@ -59,7 +59,7 @@ async fn state(name: &str) -> Result<Unit, String> {
 
 /// Restarts a unit if it is running, and waits until it has stayed up for a while.
 pub(super) async fn restart(name: String) -> Result<(), String> {
-    order("try-restart", name).await
+    run_job("try-restart", name).await
 }
 
 /// Starts a unit that is still in the failed state after a restart.
@@ -69,10 +69,10 @@ pub(super) async fn revive(name: String) -> Result<(), String> {
     }
     // The unit may have hit its start rate limit.
     systemctl(&["reset-failed"], vec![name.clone()]).await?;
-    order("start", name).await
+    run_job("start", name).await
 }
 
-async fn order(verb: &str, name: String) -> Result<(), String> {
+async fn run_job(verb: &str, name: String) -> Result<(), String> {
     let before = state(&name).await?.invocation;
     systemctl(&[verb, "--no-block"], vec![name.clone()]).await?;
     let (deadline, mut started) = (Instant::now() + RESTART_TIMEOUT, None);

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use coffer_core::id::TaskId;
 use coffer_core::limits::WORKER_CALL_MAX;
-use coffer_core::service::task::Held;
+use coffer_core::service::task::HeldVersion;
 use coffer_core::service::volume::{
     Consumer, HolderKind, OnRotation, Restart, VolumeReport, VolumeUse,
 };
@@ -18,12 +18,12 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::ledger::Record;
-use super::survey::{Found, Survey};
+use super::survey::{Survey, TrackedConsumer};
 use super::{RESTART_SETTLE, Volumes, containers, units};
-use crate::reports::Seats;
+use crate::reports::RoleReceiver;
 
 /// Changes within this window are handled as one batch.
-const GATHER: Duration = Duration::from_millis(100);
+const DEBOUNCE: Duration = Duration::from_millis(100);
 /// The initial delay after a change. It is short because a container starts soon after its volume
 /// is mounted, and it doubles while nothing happens.
 const PAUSE_FIRST: Duration = Duration::from_secs(1);
@@ -36,16 +36,16 @@ const RECOVERY_WINDOW: Duration = Duration::from_mins(2);
 
 /// The result of a restart. For a container, it includes the ID and start time of the running
 /// instance.
-type Restarted = Result<Option<(String, String)>, String>;
+type RestartResult = Result<Option<(String, String)>, String>;
 
 struct Watcher {
     volumes: Arc<Volumes>,
-    seats: Seats,
+    seats: RoleReceiver,
     tasks_unaudited: bool,
     survey: Survey,
     /// For each volume, the consumer that is being restarted, and the versions that it will get.
-    restarting: BTreeMap<String, (Found, Vec<Held>)>,
-    restarts: JoinSet<(String, Restarted)>,
+    restarting: BTreeMap<String, (TrackedConsumer, Vec<HeldVersion>)>,
+    restarts: JoinSet<(String, RestartResult)>,
     /// For each volume with a failed restart, the consumer's current healthy run and when that run
     /// was first seen.
     recovered: BTreeMap<String, (String, Instant)>,
@@ -55,7 +55,11 @@ struct Watcher {
 }
 
 /// Runs for as long as this node is in a cluster.
-pub(crate) async fn watch(volumes: Option<Arc<Volumes>>, seats: Seats, tasks_unaudited: bool) {
+pub(crate) async fn watch(
+    volumes: Option<Arc<Volumes>>,
+    seats: RoleReceiver,
+    tasks_unaudited: bool,
+) {
     let Some(volumes) = volumes else { return std::future::pending().await };
     let mut watcher = Watcher {
         volumes,
@@ -74,7 +78,7 @@ pub(crate) async fn watch(volumes: Option<Arc<Volumes>>, seats: Seats, tasks_una
         tokio::select! {
             () = sleep(pause.min(longest)) => pause = PAUSE_MAX.min(pause * 2),
             () = watcher.volumes.changed.notified() => {
-                sleep(GATHER).await;
+                sleep(DEBOUNCE).await;
                 pause = PAUSE_FIRST;
             }
             Some(Ok((volume, outcome))) = watcher.restarts.join_next() => watcher.finish(&volume, outcome),
@@ -109,12 +113,13 @@ impl Watcher {
         }
     }
 
-    fn report(&self, found: &[Found]) -> VolumeReport {
+    fn report(&self, found: &[TrackedConsumer]) -> VolumeReport {
         let inner = self.volumes.inner.lock();
         // A consumer is reported with its old versions until its restart has succeeded.
         let restarting = self.restarting.values().map(|(one, _)| one);
-        let is_settled =
-            |one: &&Found| self.restarting.get(&one.volume).is_none_or(|(it, _)| it.id != one.id);
+        let is_settled = |one: &&TrackedConsumer| {
+            self.restarting.get(&one.volume).is_none_or(|(it, _)| it.id != one.id)
+        };
         // A mounted volume is reported even without consumers, since a container may be starting.
         let mounted = inner.ledger.shown.keys().filter(|name| inner.volumes.contains_key(*name));
         let mut uses: BTreeMap<_, _> = mounted.map(|name| (name, VolumeUse::default())).collect();
@@ -177,7 +182,7 @@ impl Watcher {
         Some(turns)
     }
 
-    fn restart_next(&mut self, volume: String, found: &[Found]) {
+    fn restart_next(&mut self, volume: String, found: &[TrackedConsumer]) {
         let next = found.iter().find(|one| one.volume == volume && wants_restart(one));
         let Some(next) = next.filter(|_| !self.restarting.contains_key(&volume)) else { return };
         tracing::info!(volume, kind = %next.consumer.kind, name = next.consumer.name, "restarting after a rotation");
@@ -199,7 +204,7 @@ impl Watcher {
             let (name, held) = (name.to_owned(), failure.held.clone());
             let consumer = Consumer { kind, name, held, on_rotation: OnRotation::Restart };
             let (volume, id) = (volume.clone(), id.to_owned());
-            Found { volume, id, consumer, is_outdated: true, healthy_run: String::new() }
+            TrackedConsumer { volume, id, consumer, is_outdated: true, healthy_run: String::new() }
         };
         let is_it = |user: &&VolumeUser| {
             user.name == name
@@ -217,7 +222,11 @@ impl Watcher {
         }
     }
 
-    fn begin(&mut self, one: Found, restart: impl Future<Output = Restarted> + Send + 'static) {
+    fn begin(
+        &mut self,
+        one: TrackedConsumer,
+        restart: impl Future<Output = RestartResult> + Send + 'static,
+    ) {
         let volume = one.volume.clone();
         if let Entry::Vacant(entry) = self.restarting.entry(volume.clone()) {
             entry.insert((one, self.volumes.inner.lock().shown(&volume)));
@@ -225,7 +234,7 @@ impl Watcher {
         }
     }
 
-    fn finish(&mut self, volume: &str, outcome: Restarted) {
+    fn finish(&mut self, volume: &str, outcome: RestartResult) {
         let Some((one, held)) = self.restarting.remove(volume) else { return };
         let ledger = &mut self.volumes.inner.lock().ledger;
         match outcome {
@@ -244,13 +253,14 @@ impl Watcher {
 
     /// Clears failures after the next rotation or rollback, or once the consumer stays up. Returns
     /// the failures that were superseded by new versions and whose consumers are still stopped.
-    fn clear_failures(&mut self, found: &[Found]) -> Vec<(String, Record)> {
+    fn clear_failures(&mut self, found: &[TrackedConsumer]) -> Vec<(String, Record)> {
         let mut stopped = Vec::new();
         let inner = &mut *self.volumes.inner.lock();
         let mut recovered = std::mem::take(&mut self.recovered);
         for (volume, failure) in inner.ledger.failures.clone() {
-            let is_it =
-                |one: &&Found| one.volume == volume && slot(&describe(one)) == slot(&failure.name);
+            let is_it = |one: &&TrackedConsumer| {
+                one.volume == volume && slot(&describe(one)) == slot(&failure.name)
+            };
             let run = found
                 .iter()
                 .find(is_it)
@@ -335,11 +345,11 @@ impl Watcher {
     }
 }
 
-fn wants_restart(one: &Found) -> bool {
+fn wants_restart(one: &TrackedConsumer) -> bool {
     one.is_outdated && one.consumer.on_rotation == OnRotation::Restart
 }
 
-fn describe(one: &Found) -> String {
+fn describe(one: &TrackedConsumer) -> String {
     format!("{} {}", one.consumer.kind, one.consumer.name)
 }
 

@@ -17,19 +17,19 @@ use tokio::time::timeout;
 use crate::assignments::{AssignmentUpdate, Reporter};
 use crate::{Values, Work};
 
-pub struct Assigned {
+pub struct WorkerAssignments {
     works: watch::Sender<Arc<Work>>,
     /// `None` while there is no session.
     reporter: watch::Sender<Option<Reporter>>,
 }
 
-impl Default for Assigned {
+impl Default for WorkerAssignments {
     fn default() -> Self {
         Self { works: watch::Sender::new(Arc::default()), reporter: watch::Sender::new(None) }
     }
 }
 
-impl Assigned {
+impl WorkerAssignments {
     pub(crate) fn works(&self) -> watch::Receiver<Arc<Work>> {
         self.works.subscribe()
     }
@@ -57,15 +57,15 @@ impl Assigned {
     }
 
     /// Sets or clears the reporter when a session opens or closes.
-    pub(super) fn through(&self, reporter: Option<Reporter>) {
+    pub(super) fn set_reporter(&self, reporter: Option<Reporter>) {
         self.reporter.send_replace(reporter);
     }
 
     /// Applies one part of an assignment update. The update takes effect when its last part
     /// arrives.
-    pub(super) fn take(&self, sheet: &mut Sheet, given: AssignmentUpdate) {
-        if given.is_whole {
-            *sheet = Sheet::default();
+    pub(super) fn apply(&self, sheet: &mut ReceivedAssignments, given: AssignmentUpdate) {
+        if given.is_complete {
+            *sheet = ReceivedAssignments::default();
         }
         for (task, assignment) in given.tasks {
             match assignment {
@@ -82,25 +82,25 @@ impl Assigned {
                 None => sheet.values.remove(&key),
             };
         }
-        if !given.goes_on {
+        if !given.has_more {
             sheet.forget_unused();
             let (assignments, values) = (sheet.assignments.clone(), sheet.values.clone());
             let values = Values::Opened(values);
-            self.works.send_replace(Arc::new(Work { assignments, values, is_told: true }));
+            self.works.send_replace(Arc::new(Work { assignments, values, is_synced: true }));
         }
     }
 }
 
 /// The assignments and values received so far in one session.
 #[derive(Default)]
-pub(super) struct Sheet {
+pub(super) struct ReceivedAssignments {
     assignments: Assignments,
     values: BTreeMap<coffer_core::service::assignment::ValueKey, crate::Value>,
     /// The labels and specifications of each service, so that its tasks share one copy.
     shared: BTreeMap<ServiceId, (Labels, Vec<Weak<TaskSpec>>)>,
 }
 
-impl Sheet {
+impl ReceivedAssignments {
     /// Deduplicates the large parts of an assignment by reusing equal ones that are already in
     /// memory.
     fn share(&mut self, mut assignment: Assignment) -> Assignment {
@@ -136,7 +136,7 @@ mod tests {
 
     #[test]
     fn tasks_of_a_service_share_one_spec() {
-        let mut sheet = Sheet::default();
+        let mut sheet = ReceivedAssignments::default();
         let [one, other] = [1, 2].map(|slot| {
             let (service, labels) = (ServiceId::from_entropy([1; 17]), Labels::default());
             sheet.share(Assignment {

@@ -4,65 +4,65 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use coffer_core::limits::{SESSION_RETRY_FIRST, SESSION_RETRY_MOST, WORKER_CALL_MAX};
-use coffer_core::node::{Described, Role};
+use coffer_core::limits::{SESSION_RETRY_FIRST, SESSION_RETRY_MAX, WORKER_CALL_MAX};
+use coffer_core::node::{Role, WorkerDescription};
 use coffer_core::time::Timestamp;
 use coffer_manager::client::certificate::ANY_MANAGER;
 use coffer_os::entropy;
 use coffer_storage::worker::Peer;
-use coffer_tls::{UNKNOWN_KEY, dial_once, is_believed};
+use coffer_tls::{UNKNOWN_KEY, dial_once, is_trusted_by_server};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 use tonic::Status;
 
-use super::assigned::Sheet;
-use super::{Seen, Worker, WorkerError};
+use super::assigned::ReceivedAssignments;
+use super::{SessionStatus, Worker, WorkerError};
 use crate::Logs;
 use crate::assignments::Reporter;
-use crate::session::{self, News};
+use crate::session::{self, SessionUpdate};
 
 /// The TLS server name of the leader. Other managers forward such connections to the leader.
 pub(super) const LEADER: &str = "swarm-manager";
 /// The minimum heartbeat interval, regardless of what the manager requests.
-const BEAT_LEAST: Duration = Duration::from_millis(100);
+const HEARTBEAT_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// The maximum heartbeat interval.
-const BEAT_MOST: Duration = Duration::from_mins(1);
+const HEARTBEAT_INTERVAL_MAX: Duration = Duration::from_mins(1);
 /// The number of recent errors to remember, so that alternating errors from several managers are
 /// not logged repeatedly.
-const SAID_MAX: usize = 16;
+const RECENT_ERRORS_MAX: usize = 16;
 
 /// An instruction from the daemon to its worker.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Word {
-    GoOn,
+pub enum WorkerControl {
+    Continue,
     /// The daemon is shutting down.
-    End,
+    Stop,
     /// The node is leaving the cluster and should notify the leader.
     Leave,
 }
 
 /// The reason that the session loop exited.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Ended {
+pub enum LoopExit {
     Stopped,
     /// Both the node's record and its certificate now have the manager role.
     Promoted,
 }
 
 /// The outcome of a single session.
-enum Over {
+enum SessionOutcome {
     /// The certificate was renewed, so a new session starts immediately.
     Renewed,
-    Ended(Ended),
+    LoopExit(LoopExit),
 }
 
 #[derive(Debug, thiserror::Error)]
-enum LostError {
+enum SessionError {
     #[error("cannot reach {addr}: {text}")]
     Dial { addr: String, text: String },
     #[error("timed out")]
-    Late,
+    TimedOut,
     #[error("{}", .0.message())]
     Refused(#[from] Status),
     #[error(transparent)]
@@ -73,8 +73,8 @@ enum LostError {
 
 /// The information that a worker reports about itself.
 #[derive(Clone)]
-pub struct Said {
-    pub described: Described,
+pub struct WorkerInfo {
+    pub described: WorkerDescription,
     /// The location of this node's log of secret opens.
     pub opens: PathBuf,
     /// The output of this node's tasks.
@@ -83,8 +83,8 @@ pub struct Said {
     pub engine_silent_since: watch::Receiver<Option<Timestamp>>,
 }
 
-impl Said {
-    fn now(&mut self) -> Described {
+impl WorkerInfo {
+    fn now(&mut self) -> WorkerDescription {
         let mut now = self.described.clone();
         now.machine.engine_silent_since = *self.engine_silent_since.borrow_and_update();
         now
@@ -99,7 +99,7 @@ impl Said {
     }
 }
 
-impl LostError {
+impl SessionError {
     /// Returns whether the manager presented an unknown key, because it is new or has rotated its
     /// key.
     fn is_unknown_key(&self) -> bool {
@@ -111,82 +111,82 @@ impl LostError {
 /// reports about itself.
 pub async fn keep_session(
     worker: &Arc<Worker>,
-    said: &mut Said,
-    words: &mut watch::Receiver<Word>,
-) -> Ended {
-    let mut tries = Tries { pause: SESSION_RETRY_FIRST, said: Vec::new() };
+    said: &mut WorkerInfo,
+    words: &mut watch::Receiver<WorkerControl>,
+) -> LoopExit {
+    let mut tries = RetryState { pause: SESSION_RETRY_FIRST, said: Vec::new() };
     // Refresh the list first, because a manager may have been removed while this node was offline.
     let mut asks = true;
     loop {
         if std::mem::take(&mut asks) {
             tokio::select! {
-                asked = worker.ask_managers() => {
+                asked = worker.refresh_managers() => {
                     if let Err(error) = asked {
-                        tries.tell(&error.to_string(), "cannot save the manager list");
+                        tries.warn_once(&error.to_string(), "cannot save the manager list");
                     }
                 }
-                _ = told(words) => return Ended::Stopped,
+                _ = stop_requested(words) => return LoopExit::Stopped,
             }
         }
         for peer in worker.managers() {
             let begun = Instant::now();
-            let held = hold(worker, said, &peer, words).await;
+            let held = run_session(worker, said, &peer, words).await;
             worker.seen.send_modify(|seen| seen.through = None);
             match held {
-                Ok(Over::Ended(ended)) => return ended,
-                Ok(Over::Renewed) => tries.pause = SESSION_RETRY_FIRST,
+                Ok(SessionOutcome::LoopExit(ended)) => return ended,
+                Ok(SessionOutcome::Renewed) => tries.pause = SESSION_RETRY_FIRST,
                 Err(error) => {
-                    asks |= error.is_unknown_key() || tries.pause == SESSION_RETRY_MOST;
+                    asks |= error.is_unknown_key() || tries.pause == SESSION_RETRY_MAX;
                     tries.failed(&peer, &error, begun.elapsed());
                 }
             }
-            if *words.borrow() != Word::GoOn {
-                return Ended::Stopped;
+            if *words.borrow() != WorkerControl::Continue {
+                return LoopExit::Stopped;
             }
         }
         let back = tokio::select! {
-            back = come_back(worker) => back,
-            _ = told(words) => return Ended::Stopped,
+            back = renew_if_rejected(worker) => back,
+            _ = stop_requested(words) => return LoopExit::Stopped,
         };
         match back {
             Ok(has_renewed) => asks |= has_renewed,
             Err(error) => {
                 let error = coffer_os::error_chain::chain(&error);
-                tries.tell(&error, "the managers reject this worker's certificate");
+                tries.warn_once(&error, "the managers reject this worker's certificate");
             }
         }
         // Add jitter, so that nodes that lost the leader together do not all reconnect at once.
         let draw = f64::from(u32::from_le_bytes(entropy::random())) / f64::from(u32::MAX);
         tokio::select! {
             () = sleep(tries.pause.mul_f64(0.5 + draw / 2.0)) => {}
-            _ = told(words) => return Ended::Stopped,
+            _ = stop_requested(words) => return LoopExit::Stopped,
         }
-        tries.pause = (tries.pause * 2).min(SESSION_RETRY_MOST);
+        tries.pause = (tries.pause * 2).min(SESSION_RETRY_MAX);
     }
 }
 
 /// The retry state of the session loop.
-struct Tries {
+struct RetryState {
     pause: Duration,
     /// Recent errors, each of which is logged only once.
     said: Vec<String>,
 }
 
-impl Tries {
-    fn failed(&mut self, peer: &Peer, error: &LostError, lasted: Duration) {
+impl RetryState {
+    fn failed(&mut self, peer: &Peer, error: &SessionError, lasted: Duration) {
         // A long-lived session counts as a success and resets the backoff.
-        if lasted > SESSION_RETRY_MOST {
+        if lasted > SESSION_RETRY_MAX {
             self.pause = SESSION_RETRY_FIRST;
         }
         let error = format!("{}: {}", peer.addr, coffer_os::error_chain::chain(error));
-        self.tell(&error, "no session with the managers");
+        self.warn_once(&error, "no session with the managers");
     }
 
-    fn tell(&mut self, error: &str, what: &str) {
+    fn warn_once(&mut self, error: &str, what: &str) {
         if !self.said.iter().any(|said| said == error) {
             tracing::warn!(error, "{what}");
             self.said.push(error.to_owned());
-            let surplus = self.said.len().saturating_sub(SAID_MAX);
+            let surplus = self.said.len().saturating_sub(RECENT_ERRORS_MAX);
             self.said.drain(..surplus);
         }
     }
@@ -194,9 +194,9 @@ impl Tries {
 
 /// Renews the certificate if a reachable manager rejects it, because it has expired or its root CA
 /// was retired. Returns whether it was renewed.
-async fn come_back(worker: &Worker) -> Result<bool, WorkerError> {
+async fn renew_if_rejected(worker: &Worker) -> Result<bool, WorkerError> {
     for peer in worker.managers() {
-        let known = is_believed(worker.tls.client(), &peer.addr, ANY_MANAGER).await;
+        let known = is_trusted_by_server(worker.tls.client(), &peer.addr, ANY_MANAGER).await;
         if matches!(known, Ok(false)) {
             return worker.renew().await.map(|()| true);
         }
@@ -205,75 +205,79 @@ async fn come_back(worker: &Worker) -> Result<bool, WorkerError> {
 }
 
 /// Waits for the daemon to request a stop or a leave. A closed channel counts as a stop.
-async fn told(words: &mut watch::Receiver<Word>) -> Word {
-    words.wait_for(|word| *word != Word::GoOn).await.map_or(Word::End, |word| *word)
+async fn stop_requested(words: &mut watch::Receiver<WorkerControl>) -> WorkerControl {
+    words
+        .wait_for(|word| *word != WorkerControl::Continue)
+        .await
+        .map_or(WorkerControl::Stop, |word| *word)
 }
 
-async fn hold(
+async fn run_session(
     worker: &Arc<Worker>,
-    said: &mut Said,
+    said: &mut WorkerInfo,
     peer: &Peer,
-    words: &mut watch::Receiver<Word>,
-) -> Result<Over, LostError> {
+    words: &mut watch::Receiver<WorkerControl>,
+) -> Result<SessionOutcome, SessionError> {
     let mut renewed = worker.renewed.subscribe();
     let client = worker.client().map_err(WorkerError::from)?;
     let dialling = dial_once(client, &peer.addr, LEADER);
     let channel = tokio::select! {
-        dialled = dialling => dialled.map_err(|error| LostError::Dial {
+        dialled = dialling => dialled.map_err(|error| SessionError::Dial {
             addr: peer.addr.clone(),
             text: coffer_os::error_chain::chain(&error),
         })?,
-        _ = told(words) => return Ok(Over::Ended(Ended::Stopped)),
+        _ = stop_requested(words) => return Ok(SessionOutcome::LoopExit(LoopExit::Stopped)),
     };
     let mut roots = worker.tls.roots();
     let begun = timeout(WORKER_CALL_MAX, session::begin(channel, &said.now(), &roots)).await;
-    let (mut session, mut tidings, first) = begun.map_err(|_| LostError::Late)??;
+    let (mut session, mut tidings, first) = begun.map_err(|_| SessionError::TimedOut)??;
     tracing::info!(manager = peer.addr, "this worker has a session");
     worker.seen.send_modify(|seen| seen.through = Some(peer.clone()));
-    if take(worker, first).await? {
-        return Ok(Over::Ended(Ended::Promoted));
+    if apply_update(worker, first).await? {
+        return Ok(SessionOutcome::LoopExit(LoopExit::Promoted));
     }
-    let mut assignments =
-        timeout(WORKER_CALL_MAX, session.assignments()).await.map_err(|_| LostError::Late)??;
-    let mut sheet = Sheet::default();
-    let _speaking = Speaking::begin(worker, session.reporter());
+    let mut assignments = timeout(WORKER_CALL_MAX, session.assignments())
+        .await
+        .map_err(|_| SessionError::TimedOut)??;
+    let mut sheet = ReceivedAssignments::default();
+    let _speaking = ReporterGuard::begin(worker, session.reporter());
     // Dropping the set aborts the task when the session closes.
     let mut output = JoinSet::new();
-    output.spawn(tell_output(Arc::clone(worker), peer.addr.clone(), said.clone()));
+    output.spawn(serve_output(Arc::clone(worker), peer.addr.clone(), said.clone()));
     let mut beat_at = Instant::now();
     loop {
         let trusted = worker.tls.roots();
         if trusted != roots {
             // Root CA rotation waits for this report.
-            timeout(WORKER_CALL_MAX, session.trusts(&trusted))
+            timeout(WORKER_CALL_MAX, session.report_trusted_roots(&trusted))
                 .await
-                .map_err(|_| LostError::Late)??;
+                .map_err(|_| SessionError::TimedOut)??;
             roots = trusted;
         }
         tokio::select! {
             news = tidings.next() => {
-                if take(worker, news?).await? {
-                    return Ok(Over::Ended(Ended::Promoted));
+                if apply_update(worker, news?).await? {
+                    return Ok(SessionOutcome::LoopExit(LoopExit::Promoted));
                 }
             }
-            given = assignments.next() => worker.assigned.take(&mut sheet, given?),
+            given = assignments.next() => worker.assigned.apply(&mut sheet, given?),
             () = sleep_until(beat_at) => {
-                let period = timeout(WORKER_CALL_MAX, session.beat(&said.now())).await;
-                let period = period.map_err(|_| LostError::Late)??;
-                beat_at = Instant::now() + period.clamp(BEAT_LEAST, BEAT_MOST);
+                let period = timeout(WORKER_CALL_MAX, session.heartbeat(&said.now())).await;
+                let period = period.map_err(|_| SessionError::TimedOut)??;
+                beat_at = Instant::now() + period.clamp(HEARTBEAT_INTERVAL_MIN, HEARTBEAT_INTERVAL_MAX);
             }
             () = said.changed() => beat_at = Instant::now(),
             changed = renewed.changed() => {
                 if changed.is_ok() {
-                    return Ok(Over::Renewed);
+                    return Ok(SessionOutcome::Renewed);
                 }
             }
-            word = told(words) => {
-                if word == Word::Leave {
+            word = stop_requested(words) => {
+                if word == WorkerControl::Leave {
                     // If this fails, the leader finds out through the missing heartbeats.
                     timeout(WORKER_CALL_MAX, session.leave()).await.ok();
                 }
-                return Ok(Over::Ended(Ended::Stopped));
+                return Ok(SessionOutcome::LoopExit(LoopExit::Stopped));
             }
         }
     }
@@ -281,7 +285,11 @@ async fn hold(
 
 /// Serves task output and open records on a separate connection, so that a slow reader does not
 /// block the session.
-async fn tell_output(worker: Arc<Worker>, addr: String, Said { opens, logs, .. }: Said) {
+async fn serve_output(
+    worker: Arc<Worker>,
+    addr: String,
+    WorkerInfo { opens, logs, .. }: WorkerInfo,
+) {
     let Ok(client) = worker.client() else { return };
     match dial_once(client, &addr, LEADER).await {
         Ok(channel) => {
@@ -290,7 +298,10 @@ async fn tell_output(worker: Arc<Worker>, addr: String, Said { opens, logs, .. }
             if let ((), Err(status)) =
                 tokio::join!(output, coffer_manager::client::audit::serve(channel, opens))
             {
-                tracing::debug!(error = status.message(), "cannot send this node's secret opens to the managers");
+                tracing::debug!(
+                    error = status.message(),
+                    "cannot send this node's secret opens to the managers"
+                );
             }
         }
         Err(error) => {
@@ -301,29 +312,29 @@ async fn tell_output(worker: Arc<Worker>, addr: String, Said { opens, logs, .. }
 }
 
 /// A guard that enables task status reports until it is dropped.
-struct Speaking<'a>(&'a Worker);
+struct ReporterGuard<'a>(&'a Worker);
 
-impl<'a> Speaking<'a> {
+impl<'a> ReporterGuard<'a> {
     fn begin(worker: &'a Worker, reporter: Reporter) -> Self {
-        worker.assigned.through(Some(reporter));
+        worker.assigned.set_reporter(Some(reporter));
         Self(worker)
     }
 }
 
-impl Drop for Speaking<'_> {
+impl Drop for ReporterGuard<'_> {
     fn drop(&mut self) {
-        self.0.assigned.through(None);
+        self.0.assigned.set_reporter(None);
     }
 }
 
 /// Applies a session update. Returns whether this node has been promoted to manager.
-async fn take(worker: &Worker, news: News) -> Result<bool, LostError> {
-    let News { role, availability, managers, roots, is_renewal_wanted } = news;
-    worker.told.send_replace(managers);
+async fn apply_update(worker: &Worker, news: SessionUpdate) -> Result<bool, SessionError> {
+    let SessionUpdate { role, availability, managers, roots, is_renewal_wanted } = news;
+    worker.announced.send_replace(managers);
     worker.seen.send_modify(|seen| {
-        *seen = Seen { availability: Some(availability), ..std::mem::take(seen) };
+        *seen = SessionStatus { availability: Some(availability), ..std::mem::take(seen) };
     });
-    worker.believe(&roots).await?;
+    worker.trust_roots(&roots).await?;
     let is_certified = worker.is_certified(role);
     if role == Role::Manager {
         if !is_certified {

@@ -12,7 +12,7 @@ use data_encoding::HEXLOWER;
 use ring::digest::{SHA256, digest};
 use serde_json::{Value, json};
 
-use super::{Opened, What};
+use super::{OpenDetails, OpenLogEntry};
 
 /// A file is rotated once it exceeds this size.
 const FILE_BYTES: u64 = 8 << 20;
@@ -68,13 +68,13 @@ impl Files {
     /// loss is logged.
     pub(super) fn write(
         &mut self,
-        records: impl Iterator<Item = (Timestamp, What, u64)>,
-    ) -> Vec<Opened> {
+        records: impl Iterator<Item = (Timestamp, OpenDetails, u64)>,
+    ) -> Vec<OpenLogEntry> {
         let (mut lines, mut numbered) = (String::new(), Vec::new());
         let before = (self.number, self.chain.clone());
         for (at, what, times) in records {
             self.number += 1;
-            let record = Opened { number: self.number, at, what, times };
+            let record = OpenLogEntry { number: self.number, at, what, times };
             let (line, chain) = line_of(&record, &self.chain);
             lines.push_str(&line);
             lines.push('\n');
@@ -117,9 +117,10 @@ fn ends_a_line(path: &Path) -> io::Result<bool> {
     Ok(last == *b"\n")
 }
 
-fn line_of(record: &Opened, before: &str) -> (String, String) {
-    let Opened { number, at, what, times } = record;
-    let What { task, service, object, version, pid, uid, program, is_refused, reader, gap } = what;
+fn line_of(record: &OpenLogEntry, before: &str) -> (String, String) {
+    let OpenLogEntry { number, at, what, times } = record;
+    let OpenDetails { task, service, object, version, pid, uid, program, is_refused, reader, gap } =
+        what;
     let mut line = json!({
         "Number": number,
         "Time": at.to_string(),
@@ -150,11 +151,11 @@ fn chained(before: &str, line: &str) -> String {
 }
 
 /// Parses a line into a record and its digest.
-pub(super) fn read(line: &[u8]) -> Option<(Opened, String)> {
+pub(super) fn read(line: &[u8]) -> Option<(OpenLogEntry, String)> {
     let line: Value = serde_json::from_slice(line).ok()?;
     let text = |name: &str| line.get(name)?.as_str();
     let number = |name: &str| line.get(name)?.as_u64();
-    let what = What {
+    let what = OpenDetails {
         task: TaskId::parse(text("Task")?).ok()?,
         service: ServiceId::parse(text("Service")?).ok(),
         object: text("Object")?.to_owned(),
@@ -167,7 +168,7 @@ pub(super) fn read(line: &[u8]) -> Option<(Opened, String)> {
         gap: text("Gap").unwrap_or_default().to_owned(),
     };
     let at = Timestamp::from_nanos(number("At")?);
-    let record = Opened { number: number("Number")?, at, what, times: number("Times")? };
+    let record = OpenLogEntry { number: number("Number")?, at, what, times: number("Times")? };
     Some((record, text("Chain")?.to_owned()))
 }
 
@@ -191,7 +192,10 @@ pub(super) fn verify(directory: &Path, is_wanted: &dyn Fn() -> bool) -> Result<(
             };
             let fits = |before: &String| line_of(&record, before).1 == chain;
             if !before.as_ref().is_none_or(fits) || (last > 0 && record.number != last + 1) {
-                return Err(format!("{}: the record does not follow from the previous one", place()));
+                return Err(format!(
+                    "{}: the record does not follow from the previous one",
+                    place()
+                ));
             }
             first = if first == 0 { record.number } else { first };
             (last, before) = (record.number, Some(chain));

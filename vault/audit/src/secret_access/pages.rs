@@ -8,7 +8,7 @@ use std::path::Path;
 use coffer_core::id::ObjectId;
 use coffer_core::time::Timestamp;
 
-use super::Opened;
+use super::OpenLogEntry;
 use super::files::{FILES_KEPT, path, read};
 use crate::filter::{Matcher, Term};
 use crate::{Filter, OPEN_CALL, Page, Span};
@@ -18,14 +18,14 @@ use crate::{Filter, OPEN_CALL, Page, Span};
 const END_BYTES: u64 = 8 << 10;
 
 /// A non-empty log file.
-struct Part {
+struct LogFile {
     file: File,
     bytes: u64,
-    first: Opened,
-    last: Opened,
+    first: OpenLogEntry,
+    last: OpenLogEntry,
 }
 
-impl Part {
+impl LogFile {
     fn open(path: &Path) -> Option<Self> {
         let file = File::open(path).ok()?;
         let bytes = file.metadata().ok()?.len();
@@ -44,11 +44,11 @@ fn text(file: &File, start: u64, end: u64) -> io::Result<String> {
 }
 
 /// Returns the next page of matching records.
-pub fn page(directory: &Path, filter: &Filter, span: Span) -> io::Result<Page<Opened>> {
+pub fn page(directory: &Path, filter: &Filter, span: Span) -> io::Result<Page<OpenLogEntry>> {
     // Open the newest file first. A concurrent rotation can then make a file appear twice, but
     // cannot hide one.
-    let parts: Vec<Part> =
-        (0..FILES_KEPT).filter_map(|age| Part::open(&path(directory, age))).collect();
+    let parts: Vec<LogFile> =
+        (0..FILES_KEPT).filter_map(|age| LogFile::open(&path(directory, age))).collect();
     let oldest = parts
         .last()
         .map_or((1, Timestamp::from_nanos(0)), |part| (part.first.number, part.first.at));
@@ -96,7 +96,7 @@ fn field(line: &str, name: &str) -> Option<u64> {
     line.split_once(name)?.1.split([',', '}']).next()?.parse().ok()
 }
 
-fn terms(record: &Opened) -> impl Iterator<Item = Term<'_>> + Clone {
+fn terms(record: &OpenLogEntry) -> impl Iterator<Item = Term<'_>> + Clone {
     let what = &record.what;
     let all = [
         Some(Term::Call(OPEN_CALL)),

@@ -4,8 +4,8 @@ use super::*;
 use crate::Filter;
 use crate::tests::all_pages;
 
-fn what(pid: u32, program: &str) -> What {
-    What {
+fn what(pid: u32, program: &str) -> OpenDetails {
+    OpenDetails {
         task: TaskId::from_entropy([1; 17]),
         service: Some(ServiceId::from_entropy([2; 17])),
         object: "an-object".to_owned(),
@@ -19,11 +19,11 @@ fn what(pid: u32, program: &str) -> What {
     }
 }
 
-fn record(pid: u32) -> (Timestamp, What, u64) {
+fn record(pid: u32) -> (Timestamp, OpenDetails, u64) {
     (Timestamp::from_nanos(5), what(pid, "/bin/\"x\"\n"), 7)
 }
 
-fn paged(directory: &Path, filter: &Filter, is_backwards: bool) -> Vec<Opened> {
+fn paged(directory: &Path, filter: &Filter, is_backwards: bool) -> Vec<OpenLogEntry> {
     all_pages(is_backwards, |span| page(directory, filter, span).unwrap())
 }
 
@@ -33,7 +33,7 @@ fn paging_covers_all_files_in_both_directions() {
     let mut written = Vec::new();
     for age in [2, 1, 0] {
         let mut files = Files::open(folder.path()).unwrap();
-        let wanted = |pid| What { object: object.to_string(), ..what(pid, "/bin/cat") };
+        let wanted = |pid| OpenDetails { object: object.to_string(), ..what(pid, "/bin/cat") };
         let opens = (0..60)
             .map(|pid| if pid % 3 == 0 { (record(pid).0, wanted(pid), 1) } else { record(pid) });
         written.extend(files.write(opens).into_iter().filter(|one| one.what.pid % 3 == 0));
@@ -92,7 +92,7 @@ fn tampering_breaks_the_chain_but_torn_writes_do_not() {
 // Case 55.
 #[test]
 fn opens_from_many_processes_use_bounded_memory() {
-    let mut waiting = Waiting::default();
+    let mut waiting = OpenBuffer::default();
     for pid in 1..=40_000 {
         waiting.count(Timestamp::default(), what(pid, "/bin/cat"), 1);
     }
@@ -100,10 +100,10 @@ fn opens_from_many_processes_use_bounded_memory() {
         waiting.count(Timestamp::default(), what(1_000_000, &format!("/tmp/{number}")), 1);
     }
     for uid in 0..20_000 {
-        waiting.count(Timestamp::default(), What { uid, ..what(1_000_000, "/bin/cat") }, 1);
+        waiting.count(Timestamp::default(), OpenDetails { uid, ..what(1_000_000, "/bin/cat") }, 1);
     }
     assert!(waiting.counted.len() <= 2 * TASK_LINES + 2, "{}", waiting.counted.len());
-    let other = What { task: TaskId::from_entropy([3; 17]), ..what(7, "/bin/cat") };
+    let other = OpenDetails { task: TaskId::from_entropy([3; 17]), ..what(7, "/bin/cat") };
     waiting.count(Timestamp::default(), other.clone(), 1);
     assert!(waiting.counted.contains_key(&other), "another task's open is not aggregated");
     assert_eq!(waiting.counted.values().map(|(_, times)| times).sum::<u64>(), 80_001);
@@ -112,13 +112,13 @@ fn opens_from_many_processes_use_bounded_memory() {
 // Case 55.
 #[test]
 fn sustained_opens_do_not_evict_other_records() {
-    let (mut waiting, mut lines, mut times, mut told_at) = (Waiting::default(), 0, 0, 0);
+    let (mut waiting, mut lines, mut times, mut told_at) = (OpenBuffer::default(), 0, 0, 0);
     for secs in 0..10_000_u64 {
         let at = Timestamp::from_nanos(secs * 1_000_000_000);
         // The service's tasks are short-lived and keep being replaced.
         let task = TaskId::from_entropy([u8::try_from(secs / 100).unwrap(); 17]);
         for pid in 1..=70 {
-            waiting.count(at, What { task, ..what(pid, &format!("/tmp/{pid}")) }, 1);
+            waiting.count(at, OpenDetails { task, ..what(pid, &format!("/tmp/{pid}")) }, 1);
         }
         waiting.is_ending = secs == 9_999;
         let taken = waiting.take(secs);
@@ -133,12 +133,12 @@ fn sustained_opens_do_not_evict_other_records() {
 
 #[test]
 fn flood_does_not_delay_another_secrets_first_open() {
-    let mut waiting = Waiting::default();
+    let mut waiting = OpenBuffer::default();
     for pid in 1..2_000 {
         waiting.count(Timestamp::default(), what(pid, "/bin/cat"), 1);
         waiting.take(0);
     }
-    let prize = What { object: "prize".to_owned(), ..what(1, "/bin/cat") };
+    let prize = OpenDetails { object: "prize".to_owned(), ..what(1, "/bin/cat") };
     waiting.count(Timestamp::default(), prize.clone(), 1);
     assert_eq!(waiting.take(0), [(prize, (Timestamp::default(), 1))]);
 }

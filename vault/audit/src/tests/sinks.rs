@@ -37,7 +37,7 @@ fn stalled_sink_blocks_nothing_and_reports_missed_records() {
     };
     assert!(next()["Detail"].as_str().unwrap().starts_with("sink changed from none to journal /"));
     // Nothing reads from the socket during this, and it buffers only a few entries.
-    audit.written(large(Call::SecretsRead, 1..=800));
+    audit.record_applied(large(Call::SecretsRead, 1..=800));
     audit.flush().unwrap();
     assert!(audit.sinks()[0].behind > 0);
     let (mut taken, mut has_said) = (0, false);
@@ -59,7 +59,7 @@ fn file_sink_resumes_and_its_removal_is_audited() {
     let path = elsewhere.path().join("audit.jsonl");
     for index in 1..=2 {
         let audit = with_sink(&folder, Some(Sink::File(path.clone())));
-        audit.written(vec![change(index)]);
+        audit.record_applied(vec![change(index)]);
         let cursor = || std::fs::read_to_string(folder.path().join("file.cursor")).unwrap();
         wait_until("the sink has caught up", || cursor().contains(&format!("[{},0,0]", index + 1)));
     }

@@ -10,7 +10,7 @@ use hyper::http::request::Parts;
 use serde_json::Value;
 use tokio::time::timeout;
 
-use crate::refused::Refused;
+use crate::http_error::HttpError;
 
 /// The same size limit as for every other call.
 pub(crate) const BYTES_MAX: usize = 4 << 20;
@@ -20,13 +20,14 @@ const DEADLINE: Duration = Duration::from_mins(1);
 const VALUES_MAX: usize = 100_000;
 
 /// Reads the whole body, up to the size limit.
-pub(crate) async fn all(body: hyper::body::Incoming) -> Result<Bytes, Refused> {
+pub(crate) async fn all(body: hyper::body::Incoming) -> Result<Bytes, HttpError> {
     let all = timeout(DEADLINE, Limited::new(body, BYTES_MAX).collect()).await;
-    let all =
-        all.map_err(|_| Refused::new(StatusCode::REQUEST_TIMEOUT, "timed out reading the request body"))?;
+    let all = all.map_err(|_| {
+        HttpError::new(StatusCode::REQUEST_TIMEOUT, "timed out reading the request body")
+    })?;
     let bytes = all.map_err(|_| {
         let text = format!("the request was cut off, or is larger than {BYTES_MAX} bytes");
-        Refused::new(StatusCode::PAYLOAD_TOO_LARGE, text)
+        HttpError::new(StatusCode::PAYLOAD_TOO_LARGE, text)
     })?;
     Ok(bytes.to_bytes())
 }
@@ -48,7 +49,7 @@ fn values_in(text: &[u8]) -> usize {
 }
 
 /// Parses the body as a single JSON value. An empty body becomes `null`.
-pub(crate) fn json(head: &Parts, bytes: &[u8]) -> Result<Value, Refused> {
+pub(crate) fn json(head: &Parts, bytes: &[u8]) -> Result<Value, HttpError> {
     if bytes.is_empty() {
         return Ok(Value::Null);
     }
@@ -58,19 +59,19 @@ pub(crate) fn json(head: &Parts, bytes: &[u8]) -> Result<Value, Refused> {
         kind.trim().eq_ignore_ascii_case("application/json")
     };
     if let Some(kind) = kind.filter(|kind| !is_json(kind)) {
-        return Err(Refused::bad(format!(
+        return Err(HttpError::bad(format!(
             "unsupported Content-Type header ({kind}): must be 'application/json'"
         )));
     }
     if values_in(bytes) > VALUES_MAX {
-        return Err(Refused::bad(format!("invalid JSON: more than {VALUES_MAX} values")));
+        return Err(HttpError::bad(format!("invalid JSON: more than {VALUES_MAX} values")));
     }
     // Parser errors give a position but never quote the input, so they are safe to return.
     serde_json::from_slice(bytes).map_err(|error| match error.to_string() {
         text if text.starts_with("trailing characters") => {
-            Refused::bad("unexpected content after JSON")
+            HttpError::bad("unexpected content after JSON")
         }
-        text => Refused::bad(format!("invalid JSON: {text}")),
+        text => HttpError::bad(format!("invalid JSON: {text}")),
     })
 }
 

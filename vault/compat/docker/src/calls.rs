@@ -16,7 +16,7 @@ use tonic::body::Body;
 use tonic::{Response, Status};
 use tower::util::BoxCloneSyncService;
 
-use crate::refused::Refused;
+use crate::http_error::HttpError;
 
 /// A type-erased gRPC service.
 pub type Calls = BoxCloneSyncService<http::Request<Body>, http::Response<Body>, Infallible>;
@@ -27,12 +27,12 @@ const DEADLINE: Duration = Duration::from_secs(20);
 /// joining node waits until it has caught up.
 const LONG_DEADLINE: Duration = Duration::from_mins(1);
 /// This can be generous, because our own handlers already limit their response sizes.
-const ANSWER_BYTES_MAX: usize = 64 << 20;
+const RESPONSE_BYTES_MAX: usize = 64 << 20;
 
 macro_rules! clients {
     ($($name:ident: $client:ident,)*) => {
         $(pub(crate) fn $name(calls: &Calls) -> $client<Calls> {
-            $client::new(calls.clone()).max_decoding_message_size(ANSWER_BYTES_MAX)
+            $client::new(calls.clone()).max_decoding_message_size(RESPONSE_BYTES_MAX)
         })*
     };
 }
@@ -48,25 +48,25 @@ clients! {
 }
 
 /// Awaits a call's response with the default timeout.
-pub(crate) async fn ask<T>(
+pub(crate) async fn rpc<T>(
     call: impl Future<Output = Result<Response<T>, Status>>,
-) -> Result<T, Refused> {
-    ask_within(DEADLINE, call).await
+) -> Result<T, HttpError> {
+    rpc_with_timeout(DEADLINE, call).await
 }
 
 /// Awaits a call that changes this node's role, with a longer timeout. The call keeps running if it
 /// times out.
-pub(crate) async fn ask_to_its_end<T>(
+pub(crate) async fn long_rpc<T>(
     call: impl Future<Output = Result<Response<T>, Status>>,
-) -> Result<T, Refused> {
-    ask_within(LONG_DEADLINE, call).await
+) -> Result<T, HttpError> {
+    rpc_with_timeout(LONG_DEADLINE, call).await
 }
 
-async fn ask_within<T>(
-    patience: Duration,
+async fn rpc_with_timeout<T>(
+    limit: Duration,
     call: impl Future<Output = Result<Response<T>, Status>>,
-) -> Result<T, Refused> {
-    match timeout(patience, call).await {
+) -> Result<T, HttpError> {
+    match timeout(limit, call).await {
         Ok(answered) => Ok(answered?.into_inner()),
         Err(_) => Err(Status::deadline_exceeded("context deadline exceeded").into()),
     }

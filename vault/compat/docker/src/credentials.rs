@@ -10,18 +10,18 @@ use hyper::header::HeaderMap;
 use serde_json::Value;
 
 use crate::Backend;
-use crate::calls::{self, ask};
-use crate::refused::Refused;
+use crate::calls::{self, rpc};
+use crate::http_error::HttpError;
 
 /// How many secret names to try if the first ones are taken.
-const NAMES: usize = 8;
+const NAME_ATTEMPTS: usize = 8;
 /// The maximum length of a secret name.
 const NAME_BYTES_MAX: usize = 64;
 
 /// Returns the registry credentials from the request headers, or `None` if they are missing or
 /// anonymous.
-pub(crate) fn sent(headers: &HeaderMap) -> Result<Option<Vec<u8>>, Refused> {
-    let wrong = || Refused::bad("invalid X-Registry-Auth header");
+pub(crate) fn from_headers(headers: &HeaderMap) -> Result<Option<Vec<u8>>, HttpError> {
+    let wrong = || HttpError::bad("invalid X-Registry-Auth header");
     let Some(header) = headers.get("X-Registry-Auth") else { return Ok(None) };
     // Go clients send Base64 both with and without padding.
     let text = header.to_str().map_err(|_| wrong())?.trim_end_matches('=');
@@ -43,30 +43,33 @@ fn name_for(service: &str, at: usize) -> String {
 
 /// Returns the first name that is free or already belongs to this service, along with the secret if
 /// it exists.
-async fn place_for(
+async fn find_secret(
     backend: &Backend,
     service: &str,
-) -> Result<(String, Option<v1::Value>), Refused> {
-    for name in (0..NAMES).map(|at| name_for(service, at)) {
+) -> Result<(String, Option<v1::Value>), HttpError> {
+    for name in (0..NAME_ATTEMPTS).map(|at| name_for(service, at)) {
         let inspect = v1::InspectValueRequest { reference: name.clone() };
-        let known = ask(calls::secrets(&backend.calls).inspect(inspect)).await;
+        let known = rpc(calls::secrets(&backend.calls).inspect(inspect)).await;
         let known = known.ok().and_then(|known| known.value);
         match known.filter(|known| is_named(known, &name)) {
             Some(known) if !is_ours(&known, service) => {}
             known => return Ok((name, known)),
         }
     }
-    let text = format!("secret {} already exists and does not belong to this service", name_for(service, 0));
-    Err(Refused::new(hyper::StatusCode::CONFLICT, text))
+    let text = format!(
+        "secret {} already exists and does not belong to this service",
+        name_for(service, 0)
+    );
+    Err(HttpError::new(hyper::StatusCode::CONFLICT, text))
 }
 
 /// Stores a service's registry credentials, and returns the grant that refers to them.
-pub(crate) async fn keep(
+pub(crate) async fn store(
     backend: &Backend,
     service: &str,
     words: Vec<u8>,
-) -> Result<Grant, Refused> {
-    let (name, known) = place_for(backend, service).await?;
+) -> Result<Grant, HttpError> {
+    let (name, known) = find_secret(backend, service).await?;
     let secret_id = if let Some(known) = known {
         let version = v1::NewVersion { reference: known.id.clone(), value: words, expected: 0 };
         let rotate = v1::RotateValuesRequest {
@@ -74,7 +77,7 @@ pub(crate) async fn keep(
             only_changed: true,
             ..v1::RotateValuesRequest::default()
         };
-        ask(calls::secrets(&backend.calls).rotate(rotate)).await?;
+        rpc(calls::secrets(&backend.calls).rotate(rotate)).await?;
         known.id
     } else {
         let spec = v1::ValueSpec {
@@ -84,10 +87,10 @@ pub(crate) async fn keep(
         };
         let value = v1::NewValue { spec: Some(spec), value: words, version_limit: 0 };
         let create = v1::CreateValuesRequest { values: vec![value], request_id: Vec::new() };
-        let made = ask(calls::secrets(&backend.calls).create(create)).await?;
+        let made = rpc(calls::secrets(&backend.calls).create(create)).await?;
         made.ids.into_iter().next().unwrap_or_default()
     };
-    Grant::of_registry(&secret_id, &name).map_err(|error| Refused::bad(error.to_string()))
+    Grant::for_registry(&secret_id, &name).map_err(|error| HttpError::bad(error.to_string()))
 }
 
 fn is_named(value: &v1::Value, name: &str) -> bool {
@@ -101,14 +104,14 @@ fn is_ours(value: &v1::Value, service: &str) -> bool {
 
 /// Removes credentials that their service did not end up using. Secrets created by others are left
 /// alone.
-pub(crate) async fn forget(backend: &Backend, service: &str, registry: &Grant) {
+pub(crate) async fn remove_unused(backend: &Backend, service: &str, registry: &Grant) {
     let reference = registry.object.to_string();
     let inspect = v1::InspectValueRequest { reference: reference.clone() };
-    let known = ask(calls::secrets(&backend.calls).inspect(inspect)).await;
+    let known = rpc(calls::secrets(&backend.calls).inspect(inspect)).await;
     if known.is_ok_and(|known| known.value.is_some_and(|value| is_ours(&value, service))) {
         // If removal fails, the secret simply stays in the list of secrets.
         let remove = v1::RemoveValueRequest { reference };
-        ask(calls::secrets(&backend.calls).remove(remove)).await.ok();
+        rpc(calls::secrets(&backend.calls).remove(remove)).await.ok();
     }
 }
 
@@ -132,12 +135,12 @@ mod tests {
         };
         let words = br#"{"username":"u","password":"p"}"#;
         let encoded = URL_SAFE.encode(words);
-        assert_eq!(sent(&headers(&encoded)).unwrap().unwrap(), words);
-        assert_eq!(sent(&headers(encoded.trim_end_matches('='))).unwrap().unwrap(), words);
-        assert_eq!(sent(&HeaderMap::new()), Ok(None));
-        assert_eq!(sent(&headers(&URL_SAFE.encode("{}"))), Ok(None));
+        assert_eq!(from_headers(&headers(&encoded)).unwrap().unwrap(), words);
+        assert_eq!(from_headers(&headers(encoded.trim_end_matches('='))).unwrap().unwrap(), words);
+        assert_eq!(from_headers(&HeaderMap::new()), Ok(None));
+        assert_eq!(from_headers(&headers(&URL_SAFE.encode("{}"))), Ok(None));
         for text in ["?", &URL_SAFE.encode("hunter2")] {
-            let refused = sent(&headers(text)).unwrap_err().message;
+            let refused = from_headers(&headers(text)).unwrap_err().message;
             assert_eq!(refused, "invalid X-Registry-Auth header");
         }
     }

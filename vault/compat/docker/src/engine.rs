@@ -17,8 +17,8 @@ use tokio::io::copy_bidirectional;
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 
-use crate::answer::{Answer, Body, whole};
-use crate::refused::Refused;
+use crate::http_error::HttpError;
+use crate::response::{Body, HttpResult, full_body};
 use crate::version::Versions;
 
 /// The timeout for a simple query to the engine.
@@ -28,17 +28,17 @@ const DEADLINE: Duration = Duration::from_secs(20);
 /// before their first call.
 const VERSION_DEADLINE: Duration = Duration::from_secs(2);
 /// How long to cache the engine's API versions, which an upgrade can change.
-const VERSION_KNOWN_FOR: Duration = Duration::from_secs(2);
+const VERSION_CACHE_TTL: Duration = Duration::from_secs(2);
 
 /// The local Docker Engine. It can be stopped, restarted or replaced at any time.
 pub struct Engine {
     socket: PathBuf,
-    spoken: Mutex<Spoken>,
+    spoken: Mutex<VersionCache>,
 }
 
 /// The cached API versions of the engine.
 #[derive(Clone, Copy, Default)]
-struct Spoken {
+struct VersionCache {
     versions: Option<Versions>,
     asked_at: Option<Instant>,
 }
@@ -49,7 +49,7 @@ impl Engine {
     }
 
     /// Sends a GET request to the engine and parses the JSON response.
-    pub(crate) async fn ask(&self, path: &str) -> Result<Value, Refused> {
+    pub(crate) async fn get_json(&self, path: &str) -> Result<Value, HttpError> {
         let (local, body) = (Local::at(self.socket.clone()), (JSON, String::new()));
         let bytes = local.answer(Method::GET, path, body, DEADLINE).await;
         serde_json::from_slice(&bytes.map_err(|error| broken(&error))?)
@@ -57,7 +57,7 @@ impl Engine {
     }
 
     /// Forwards a client's request to the engine.
-    pub(crate) async fn pass<B>(&self, mut request: Request<B>) -> Answer
+    pub(crate) async fn forward<B>(&self, mut request: Request<B>) -> HttpResult
     where
         B: hyper::body::Body<Data = Bytes, Error: std::error::Error + Send + Sync> + Send + 'static,
     {
@@ -80,7 +80,7 @@ impl Engine {
             }
         });
         let (head, _) = answer.into_parts();
-        Ok(Response::<Body>::from_parts(head, whole(Bytes::new())))
+        Ok(Response::<Body>::from_parts(head, full_body(Bytes::new())))
     }
 
     /// Returns the cached range of API versions that both the engine and this server support.
@@ -91,9 +91,9 @@ impl Engine {
     /// Returns the supported API versions, refreshing the cache if it is stale. Keeps the cached
     /// versions if the engine does not respond.
     pub(crate) async fn versions(&self) -> Versions {
-        let is_known = |at: Instant| at.elapsed() < VERSION_KNOWN_FOR;
+        let is_known = |at: Instant| at.elapsed() < VERSION_CACHE_TTL;
         if !self.spoken.lock().asked_at.is_some_and(is_known) {
-            let answer = timeout(VERSION_DEADLINE, self.ask("/version")).await;
+            let answer = timeout(VERSION_DEADLINE, self.get_json("/version")).await;
             let said = answer.ok().and_then(Result::ok).and_then(|said| Versions::shared(&said));
             let mut spoken = self.spoken.lock();
             spoken.versions = said.or(spoken.versions);
@@ -103,12 +103,12 @@ impl Engine {
     }
 }
 
-fn broken(error: &dyn std::error::Error) -> Refused {
+fn broken(error: &dyn std::error::Error) -> HttpError {
     let text = format!("the Docker Engine on this machine is not responding: {error}");
-    Refused::new(StatusCode::BAD_GATEWAY, text)
+    HttpError::new(StatusCode::BAD_GATEWAY, text)
 }
 
-async fn connect<B>(engine: &Path) -> Result<http1::SendRequest<B>, Refused>
+async fn connect<B>(engine: &Path) -> Result<http1::SendRequest<B>, HttpError>
 where
     B: hyper::body::Body<Data = Bytes, Error: std::error::Error + Send + Sync> + Send + 'static,
 {

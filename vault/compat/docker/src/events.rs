@@ -12,10 +12,10 @@ use hyper::{Request, StatusCode};
 use serde_json::{Value, json};
 use tokio_stream::StreamExt as _;
 
-use crate::answer::{Answer, plain};
-use crate::calls::{self, ask};
+use crate::calls::{self, rpc};
+use crate::http_error::HttpError;
 use crate::query::Query;
-use crate::refused::Refused;
+use crate::response::{HttpResult, plain};
 use crate::{Backend, time};
 
 /// The object types that the swarm emits events for. Each is also a filter name.
@@ -30,7 +30,11 @@ type Lines = BoxStream<'static, Result<Vec<u8>, Box<dyn Error + Send + Sync>>>;
 
 /// Streams events from the swarm, the engine or both, depending on the filters. If both are
 /// requested, only one needs to be available.
-pub(crate) async fn follow(backend: &Backend, query: &Query, request: Request<Incoming>) -> Answer {
+pub(crate) async fn follow(
+    backend: &Backend,
+    query: &Query,
+    request: Request<Incoming>,
+) -> HttpResult {
     let known = [&["type", "event", "scope", "label"], KINDS, KINDS_OF_ENGINE].concat();
     let wanted = query.wanted(&known)?;
     let lines = if !asks_for(&wanted, "local", KINDS_OF_ENGINE, KINDS) {
@@ -63,12 +67,12 @@ fn until_one_ends(one: Lines, other: Lines) -> Lines {
     Box::pin(with_end(one).merge(with_end(other)).map_while(|lines| lines))
 }
 
-async fn of_engine(backend: &Backend, request: Request<Incoming>) -> Result<Lines, Refused> {
-    let engine = backend.engine.as_ref().ok_or_else(Refused::no_engine)?;
-    let (head, body) = engine.pass(request).await?.into_parts();
+async fn of_engine(backend: &Backend, request: Request<Incoming>) -> Result<Lines, HttpError> {
+    let engine = backend.engine.as_ref().ok_or_else(HttpError::no_engine)?;
+    let (head, body) = engine.forward(request).await?.into_parts();
     if head.status != StatusCode::OK {
         let text = "the Docker Engine on this machine rejected the request for events: check the API version";
-        return Err(Refused::new(head.status, text));
+        return Err(HttpError::new(head.status, text));
     }
     let mut rest = Vec::new();
     Ok(Box::pin(body.into_data_stream().map(move |piece| {
@@ -92,12 +96,12 @@ fn take_local(read: &mut Vec<u8>) -> Vec<u8> {
     lines.split_inclusive(|byte| *byte == b'\n').filter(is_local).flatten().copied().collect()
 }
 
-async fn of_swarm(backend: &Backend, query: &Query, wanted: Pairs) -> Result<Lines, Refused> {
+async fn of_swarm(backend: &Backend, query: &Query, wanted: Pairs) -> Result<Lines, HttpError> {
     let (since, until) = (time::parse(query.text("since"))?, time::parse(query.text("until"))?);
     // With `since`, replay the past events that are still retained.
     let after = since.map(|_| 0);
     let request = v1::WatchEventsRequest { after, only_past: false, until };
-    let events = ask(calls::events(&backend.calls).watch(request)).await?;
+    let events = rpc(calls::events(&backend.calls).watch(request)).await?;
     let is_wanted = move |event: &v1::Event| {
         let by_object = |kind: &str| {
             wanted.admits(kind, |one| event.kind == kind && (one == event.id || one == event.name))

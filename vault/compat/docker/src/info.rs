@@ -5,7 +5,7 @@ use hyper::Response;
 use hyper::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderName, HeaderValue, PRAGMA};
 use serde_json::{Value, json};
 
-use crate::answer::{Answer, Body, ok, whole};
+use crate::response::{Body, HttpResult, full_body, ok};
 use crate::version::Versions;
 use crate::{Backend, nodes, swarm};
 
@@ -16,7 +16,7 @@ const TWO_MANAGERS: &str = "WARNING: Running Swarm in a two-manager configuratio
 
 /// Returns the node's state, as reported by `/info` and the `Swarm` header, and whether it is a
 /// manager.
-fn standing(status: Option<&v1::StatusResponse>) -> (&'static str, bool) {
+fn node_state(status: Option<&v1::StatusResponse>) -> (&'static str, bool) {
     match status {
         None => ("inactive", false),
         Some(status) if status.locked => ("locked", false),
@@ -27,12 +27,12 @@ fn standing(status: Option<&v1::StatusResponse>) -> (&'static str, bool) {
 /// Handles `/_ping`, which every `docker` command calls first. The HTTP server omits the body for
 /// HEAD requests.
 pub(crate) async fn ping(backend: &Backend) -> Response<Body> {
-    let swarm = match standing(swarm::status(backend).await.as_ref()) {
+    let swarm = match node_state(swarm::status(backend).await.as_ref()) {
         ("active", true) => "active/manager",
         ("active", false) => "active/worker",
         (state, _) => state,
     };
-    let mut response = Response::new(whole("OK"));
+    let mut response = Response::new(full_body("OK"));
     // Refresh the cached API version, which every response reports in a header.
     versions(backend).await;
     let no_cache = HeaderValue::from_static("no-cache, no-store, must-revalidate");
@@ -53,7 +53,7 @@ async fn versions(backend: &Backend) -> Versions {
     }
 }
 
-pub(crate) async fn version(backend: &Backend) -> Answer {
+pub(crate) async fn version(backend: &Backend) -> HttpResult {
     let Versions { oldest, newest } = versions(backend).await;
     let details = json!({
         "ApiVersion": format!("1.{newest}"),
@@ -85,7 +85,7 @@ fn architecture() -> &'static str {
 }
 
 /// Handles `/info`. If there is a local engine, returns its response with our own `Swarm` section.
-pub(crate) async fn info(backend: &Backend) -> Answer {
+pub(crate) async fn info(backend: &Backend) -> HttpResult {
     let own = || {
         json!({
             "ServerVersion": VERSION,
@@ -96,7 +96,7 @@ pub(crate) async fn info(backend: &Backend) -> Answer {
     };
     let mut info = match &backend.engine {
         // The swarm keeps working when the engine is down.
-        Some(engine) => engine.ask("/info").await.unwrap_or_else(|refused| {
+        Some(engine) => engine.get_json("/info").await.unwrap_or_else(|refused| {
             let mut info = own();
             info["Warnings"] = json!([format!("WARNING: {}", refused.message)]);
             info
@@ -109,7 +109,7 @@ pub(crate) async fn info(backend: &Backend) -> Answer {
 
 async fn of_swarm(backend: &Backend) -> Value {
     let status = swarm::status(backend).await;
-    let (state, is_manager) = standing(status.as_ref());
+    let (state, is_manager) = node_state(status.as_ref());
     let status = status.unwrap_or_default();
     let mut shown = json!({
         "NodeID": status.node_id,

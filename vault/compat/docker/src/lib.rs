@@ -5,20 +5,20 @@
 //! authorization and enforce all the rules. Requests that are meant for an engine are forwarded to
 //! the local Docker Engine.
 
-mod answer;
 mod body;
 mod calls;
 mod credentials;
 mod engine;
 mod events;
 mod flush;
+mod http_error;
 mod info;
 mod logs;
 mod networks;
 mod nodes;
 mod query;
-mod reach;
-mod refused;
+mod reachability;
+mod response;
 mod root_certificate;
 mod root_change;
 mod route;
@@ -62,7 +62,7 @@ pub struct Backend {
     /// The Docker Engine that handles images, containers and networks.
     pub engine: Option<Arc<Engine>>,
     /// A source of randomness for naming services that were created without a name.
-    pub chance: fn() -> [u8; 4],
+    pub random: fn() -> [u8; 4],
     /// The caller's memory quota for request bodies, in KiB.
     pub quota: Arc<Semaphore>,
     /// The caller's memory quota for list requests, which wait until enough is available.
@@ -82,7 +82,7 @@ pub async fn serve(
         // A HEAD response has no body, so it does not deliver the key.
         let is_get = request.method() == Method::GET;
         async move {
-            let response = route::answer(&backend, request).await;
+            let response = route::handle(&backend, request).await;
             if is_get && let Some(&key) = response.extensions().get::<swarm::PendingKey>() {
                 tokio::spawn(key.activate_after(flushes.next(), backend));
             }

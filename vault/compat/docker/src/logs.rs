@@ -10,17 +10,17 @@ use hyper::StatusCode;
 use hyper::body::{Bytes, Frame};
 use tokio_stream::StreamExt as _;
 
-use crate::answer::{self, Answer, plain};
-use crate::calls::{self, ask};
+use crate::calls::{self, rpc};
+use crate::http_error::HttpError;
 use crate::query::Query;
-use crate::refused::Refused;
+use crate::response::{self, HttpResult, plain};
 use crate::{Backend, nodes, services, tasks, time};
 
 /// The first API version in which multiplexed streams have their own content type.
 const MULTIPLEXED_SINCE: u32 = 42;
 
 /// The client's options for selecting and formatting log lines.
-struct Wanted {
+struct LogOptions {
     /// The selected streams: 1 for standard output, 2 for standard error.
     streams: Vec<u8>,
     timestamps: bool,
@@ -39,7 +39,7 @@ pub(crate) async fn of_service(
     reference: &str,
     query: &Query,
     version: u32,
-) -> Answer {
+) -> HttpResult {
     let service = services::find(backend, reference).await?;
     follow(backend, service.id, service.spec.task.has_tty(), None, query, version).await
 }
@@ -49,11 +49,11 @@ pub(crate) async fn of_task(
     reference: &str,
     query: &Query,
     version: u32,
-) -> Answer {
+) -> HttpResult {
     // Match the TTY setting shown in the task's template, because clients use it to decode the
     // stream.
     let (task, is_raw) =
-        answer::with_room(backend, tasks::find_with_tty(backend, reference)).await?.0;
+        response::with_list_quota(backend, tasks::find_with_tty(backend, reference)).await?.0;
     follow(backend, task.service_id, is_raw, Some(task.id), query, version).await
 }
 
@@ -64,16 +64,20 @@ async fn follow(
     task: Option<String>,
     query: &Query,
     version: u32,
-) -> Answer {
+) -> HttpResult {
     let streams = [("stdout", 1), ("stderr", 2)].into_iter();
     let streams: Vec<u8> =
         streams.filter(|(name, _)| query.flag(name)).map(|(_, number)| number).collect();
     if streams.is_empty() {
-        return Err(Refused::bad("Bad parameters: you must choose at least one stream"));
+        return Err(HttpError::bad("Bad parameters: you must choose at least one stream"));
     }
     let tail = match query.text("tail") {
         "" | "all" => None,
-        lines => Some(lines.parse().map_err(|_| Refused::bad("invalid tail: expected a number or 'all'"))?),
+        lines => Some(
+            lines
+                .parse()
+                .map_err(|_| HttpError::bad("invalid tail: expected a number or 'all'"))?,
+        ),
     };
     let request = v1::LogsRequest {
         reference: service.clone(),
@@ -82,7 +86,7 @@ async fn follow(
         since: time::parse(query.text("since"))?.unwrap_or(0),
     };
     let known = nodes::all(backend).await?.nodes.into_iter();
-    let wanted = Wanted {
+    let wanted = LogOptions {
         streams,
         timestamps: query.flag("timestamps"),
         details: query.flag("details"),
@@ -91,7 +95,7 @@ async fn follow(
         service,
         nodes: known.map(|node| (node.hostname, node.id)).collect(),
     };
-    let lines = ask(calls::services(&backend.calls).logs(request)).await?;
+    let lines = rpc(calls::services(&backend.calls).logs(request)).await?;
     let frames = lines.filter_map(move |line| match line {
         Ok(line) => wanted.frame(&line).map(|bytes| Ok(Frame::data(Bytes::from(bytes)))),
         Err(status) => Some(Err(Box::<dyn Error + Send + Sync>::from(status))),
@@ -104,7 +108,7 @@ async fn follow(
     Ok(plain(StatusCode::OK, kind, StreamBody::new(frames).boxed_unsync()))
 }
 
-impl Wanted {
+impl LogOptions {
     fn frame(&self, line: &v1::LogsChunk) -> Option<Vec<u8>> {
         let stream = match line.stream() {
             v1::LogStream::Stderr => 2,
@@ -145,7 +149,7 @@ mod tests {
 
     #[test]
     fn log_frame_has_stream_length_and_details() {
-        let wanted = Wanted {
+        let wanted = LogOptions {
             streams: vec![2],
             timestamps: true,
             details: true,

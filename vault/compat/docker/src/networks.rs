@@ -8,17 +8,17 @@ use std::collections::BTreeMap;
 use coffer_core::service::{Attachment, NETWORK_LABEL};
 use coffer_core::state::filter::Pairs;
 use coffer_proto::v1;
-use coffer_service_spec::given::Given;
+use coffer_service_spec::request_json::JsonObject;
 use futures_util::TryStreamExt as _;
 use http_body_util::Full;
 use hyper::body::Incoming;
 use hyper::{Request, StatusCode};
 use serde_json::{Value, json};
 
-use crate::answer::{Answer, created, done, ok};
-use crate::calls::{self, ask};
+use crate::calls::{self, rpc};
+use crate::http_error::HttpError;
 use crate::query::Query;
-use crate::refused::Refused;
+use crate::response::{HttpResult, created, done, ok};
 use crate::{Backend, body, services};
 
 const NO_OVERLAY: &str = "this swarm has no overlay networks: this network is a separate bridge on each node, so its tasks can only reach tasks on the same node";
@@ -28,7 +28,7 @@ pub(crate) const STACK: &str = "com.docker.stack.namespace";
 const FILTERS: &[&str] = &["label", "name", "id", "driver", "scope", "type", "dangling"];
 /// A prefix added to IDs only when listing a stack's networks. Clients send these IDs back after
 /// the stack is already gone.
-const OF_STACK: &str = "stack.";
+const STACK_ID_PREFIX: &str = "stack.";
 /// The name suffix of a network's placeholder config.
 const CONFIG_SUFFIX: &str = ".network";
 
@@ -43,12 +43,12 @@ struct Network {
 }
 
 /// Handles requests for swarm networks, and forwards the rest to the engine.
-pub(crate) async fn answer(
+pub(crate) async fn handle(
     backend: &Backend,
     path: &[&str],
     query: &Query,
     request: Request<Incoming>,
-) -> Answer {
+) -> HttpResult {
     let method = request.method().clone();
     match (method.as_str(), path) {
         ("GET", [] | [""]) => list(backend, query, request).await,
@@ -56,16 +56,16 @@ pub(crate) async fn answer(
             let (head, body) = request.into_parts();
             let bytes = body::all(body).await?;
             let value = body::json(&head, &bytes)?;
-            let given = Given::of(&value)?;
+            let given = JsonObject::of(&value)?;
             let is_of_stack = given.labels("Labels")?.contains_key(STACK);
             if is_of_stack || given.text("Driver")? == "overlay" || given.text("Scope")? == "swarm"
             {
                 return create(backend, given, is_of_stack).await;
             }
-            pass(backend, NO_ENGINE, Request::from_parts(head, Full::new(bytes))).await
+            forward(backend, NO_ENGINE, Request::from_parts(head, Full::new(bytes))).await
         }
         // The network disappears along with its stack.
-        ("DELETE", [id]) if id.starts_with(OF_STACK) => done(StatusCode::NO_CONTENT),
+        ("DELETE", [id]) if id.starts_with(STACK_ID_PREFIX) => done(StatusCode::NO_CONTENT),
         // These networks exist on every node. Clients look up each network that they refer to.
         ("GET", [name @ ("host" | "bridge" | "none")])
             if query.text("scope") == "swarm" || backend.engine.is_none() =>
@@ -73,40 +73,40 @@ pub(crate) async fn answer(
             ok(&json!({ "Name": name, "Id": name, "Scope": "swarm", "Driver": name, "Labels": {} }))
         }
         ("GET" | "DELETE", [id]) => {
-            let name = id.strip_prefix(OF_STACK).unwrap_or(id);
+            let name = id.strip_prefix(STACK_ID_PREFIX).unwrap_or(id);
             match all_beside_engine(backend).await?.remove(name) {
-                Some(network) if method == "GET" => ok(&shown(name, name, &network)),
+                Some(network) if method == "GET" => ok(&to_json(name, name, &network)),
                 Some(network) => remove(backend, name, network).await,
-                None => pass(backend, &format!("network {id} not found"), request).await,
+                None => forward(backend, &format!("network {id} not found"), request).await,
             }
         }
-        _ => pass(backend, NO_ENGINE, request).await,
+        _ => forward(backend, NO_ENGINE, request).await,
     }
 }
 
 /// Forwards a request to the engine. If there is no engine, fails with the message `without`.
-async fn pass<B>(backend: &Backend, without: &str, request: Request<B>) -> Answer
+async fn forward<B>(backend: &Backend, without: &str, request: Request<B>) -> HttpResult
 where
     B: hyper::body::Body<Data = hyper::body::Bytes, Error: std::error::Error + Send + Sync>
         + Send
         + 'static,
 {
     match &backend.engine {
-        Some(engine) => engine.pass(request).await,
-        None => Err(Refused::new(StatusCode::NOT_FOUND, without)),
+        Some(engine) => engine.forward(request).await,
+        None => Err(HttpError::new(StatusCode::NOT_FOUND, without)),
     }
 }
 
 /// Lists the swarm networks. If there is an engine, errors are ignored so that its networks stay
 /// usable while the swarm is unavailable.
-async fn all_beside_engine(backend: &Backend) -> Result<BTreeMap<String, Network>, Refused> {
+async fn all_beside_engine(backend: &Backend) -> Result<BTreeMap<String, Network>, HttpError> {
     match all(backend).await {
         Err(_) if backend.engine.is_some() => Ok(BTreeMap::new()),
         all => all,
     }
 }
 
-async fn all(backend: &Backend) -> Result<BTreeMap<String, Network>, Refused> {
+async fn all(backend: &Backend) -> Result<BTreeMap<String, Network>, HttpError> {
     let mut all: BTreeMap<String, Network> = BTreeMap::new();
     let mut services = services::all(backend).await?;
     while let Some(service) = services.try_next().await? {
@@ -122,7 +122,7 @@ async fn all(backend: &Backend) -> Result<BTreeMap<String, Network>, Refused> {
     let mut after = Some(String::new());
     while let Some(from) = after {
         let request = v1::ListValuesRequest { limit: 0, after: from, filters: filters.clone() };
-        let page = ask(calls::configs(&backend.calls).list(request)).await?;
+        let page = rpc(calls::configs(&backend.calls).list(request)).await?;
         for v1::Value { id, spec, .. } in page.values {
             let v1::ValueSpec { name, mut labels, .. } = spec.unwrap_or_default();
             let Some(name) = name.strip_suffix(CONFIG_SUFFIX) else { continue };
@@ -136,7 +136,7 @@ async fn all(backend: &Backend) -> Result<BTreeMap<String, Network>, Refused> {
 }
 
 /// Returns the network's name, rejecting any options that a bridge cannot honor.
-fn parse_name(given: Given<'_>) -> Result<String, Refused> {
+fn parse_name(given: JsonObject<'_>) -> Result<String, HttpError> {
     given.only(&[
         "Name",
         "CheckDuplicate",
@@ -150,54 +150,56 @@ fn parse_name(given: Given<'_>) -> Result<String, Refused> {
     ])?;
     let driver = given.text("Driver")?;
     if !["", "overlay", "bridge"].contains(&driver.as_str()) {
-        return Err(Refused::unsupported(&format!("network driver {driver}")));
+        return Err(HttpError::unsupported(&format!("network driver {driver}")));
     }
     // `encrypted` is safe to accept, because traffic never leaves the node.
     given.object("Options")?.only(&["encrypted"])?;
     let ipam = given.object("IPAM")?;
     if ipam.only(&["Driver"]).is_err() || !["", "default"].contains(&ipam.text("Driver")?.as_str())
     {
-        return Err(Refused::unsupported("IPAM (network subnets and addresses)"));
+        return Err(HttpError::unsupported("IPAM (network subnets and addresses)"));
     }
     let named = Attachment::parse(given.text("Name")?, Vec::new());
-    Ok(named.map_err(|error| Refused::bad(error.to_string()))?.network)
+    Ok(named.map_err(|error| HttpError::bad(error.to_string()))?.network)
 }
 
 /// Creates a swarm network. A stack's network needs no placeholder config, because its services are
 /// created right afterward.
-async fn create(backend: &Backend, given: Given<'_>, is_of_stack: bool) -> Answer {
+async fn create(backend: &Backend, given: JsonObject<'_>, is_of_stack: bool) -> HttpResult {
     let name = parse_name(given)?;
     if !is_of_stack {
         if all(backend).await?.contains_key(&name) {
             let text = format!("network with name {name} already exists");
-            return Err(Refused::new(StatusCode::CONFLICT, text));
+            return Err(HttpError::new(StatusCode::CONFLICT, text));
         }
         let mut labels = given.labels("Labels")?;
         labels.insert(NETWORK_LABEL.to_owned(), name.clone());
         let spec =
             v1::ValueSpec { name: format!("{name}{CONFIG_SUFFIX}"), labels, ..Default::default() };
-        let value = format!("Placeholder for network {name}. To remove it, run: docker network rm {name}\n");
+        let value = format!(
+            "Placeholder for network {name}. To remove it, run: docker network rm {name}\n"
+        );
         let values = vec![v1::NewValue { spec: Some(spec), value: value.into(), version_limit: 0 }];
         let request = v1::CreateValuesRequest { values, request_id: Vec::new() };
-        ask(calls::configs(&backend.calls).create(request)).await?;
+        rpc(calls::configs(&backend.calls).create(request)).await?;
     }
     created(&json!({ "Id": name, "Warning": NO_OVERLAY }))
 }
 
-async fn remove(backend: &Backend, name: &str, network: Network) -> Answer {
+async fn remove(backend: &Backend, name: &str, network: Network) -> HttpResult {
     if let Some(service) = network.used_by {
-        return Err(Refused::bad(format!("network {name} is in use by service {service}")));
+        return Err(HttpError::bad(format!("network {name} is in use by service {service}")));
     }
     let request = v1::RemoveValueRequest { reference: network.config.unwrap_or_default() };
-    ask(calls::configs(&backend.calls).remove(request)).await?;
+    rpc(calls::configs(&backend.calls).remove(request)).await?;
     done(StatusCode::NO_CONTENT)
 }
 
-fn shown(id: &str, name: &str, network: &Network) -> Value {
+fn to_json(id: &str, name: &str, network: &Network) -> Value {
     json!({ "Name": name, "Id": id, "Scope": "swarm", "Driver": "bridge", "Attachable": true, "Labels": network.labels })
 }
 
-fn fits(wanted: &Pairs, name: &str, network: &Network) -> bool {
+fn matches_filters(wanted: &Pairs, name: &str, network: &Network) -> bool {
     let is_dangling = network.used_by.is_none();
     wanted.admits_labels("label", &network.labels)
         && wanted.admits("name", |part| name.contains(part))
@@ -209,20 +211,20 @@ fn fits(wanted: &Pairs, name: &str, network: &Network) -> bool {
         && wanted.admits("dangling", |word| ["true", "1"].contains(&word) == is_dangling)
 }
 
-async fn list(backend: &Backend, query: &Query, request: Request<Incoming>) -> Answer {
+async fn list(backend: &Backend, query: &Query, request: Request<Incoming>) -> HttpResult {
     let wanted = query.wanted(FILTERS)?;
     let is_for_stack = query.text("filters").contains(STACK);
     let all = if is_for_stack { all(backend).await? } else { all_beside_engine(backend).await? };
-    let prefix = if is_for_stack { OF_STACK } else { "" };
-    let own = all.iter().filter(|(name, network)| fits(&wanted, name, network));
+    let prefix = if is_for_stack { STACK_ID_PREFIX } else { "" };
+    let own = all.iter().filter(|(name, network)| matches_filters(&wanted, name, network));
     let mut listed: Vec<_> =
-        own.map(|(name, network)| shown(&format!("{prefix}{name}"), name, network)).collect();
+        own.map(|(name, network)| to_json(&format!("{prefix}{name}"), name, network)).collect();
     if let Some(engine) = backend.engine.as_ref().filter(|_| !is_for_stack) {
         if listed.is_empty() {
-            return engine.pass(request).await;
+            return engine.forward(request).await;
         }
         let path = request.uri().path_and_query().map_or("/networks", |path| path.as_str());
-        let theirs = engine.ask(path).await?;
+        let theirs = engine.get_json(path).await?;
         // Skip the bridges that back swarm networks, which are already listed.
         let is_other = |one: &&Value| !one["Labels"][NETWORK_LABEL].is_string();
         listed.extend(theirs.as_array().into_iter().flatten().filter(is_other).cloned());

@@ -3,41 +3,41 @@
 use std::collections::BTreeMap;
 
 use coffer_proto::v1;
-use coffer_service_spec::given::Given;
 use coffer_service_spec::objects;
+use coffer_service_spec::request_json::JsonObject;
 use hyper::StatusCode;
 use serde_json::Value;
 
-use crate::answer::{Answer, done, ok};
-use crate::calls::{self, ask};
+use crate::calls::{self, rpc};
+use crate::http_error::HttpError;
 use crate::query::Query;
-use crate::refused::Refused;
+use crate::response::{HttpResult, done, ok};
 use crate::{Backend, root_certificate};
 
 const FILTERS: &[&str] = &["id", "name", "label", "node.label", "role", "membership"];
 
-pub(crate) fn availability_from(text: &str) -> Result<v1::Availability, Refused> {
+pub(crate) fn availability_from(text: &str) -> Result<v1::Availability, HttpError> {
     let word = if text.is_empty() { "active" } else { &text.to_lowercase() };
     v1::Availability::from_word(word)
-        .ok_or_else(|| Refused::bad(format!("invalid Availability: {text:?}")))
+        .ok_or_else(|| HttpError::bad(format!("invalid Availability: {text:?}")))
 }
 
-fn role_from(text: &str) -> Result<v1::NodeRole, Refused> {
+fn role_from(text: &str) -> Result<v1::NodeRole, HttpError> {
     v1::NodeRole::from_word(&text.to_lowercase())
-        .ok_or_else(|| Refused::bad(format!("invalid Role: {text:?}")))
+        .ok_or_else(|| HttpError::bad(format!("invalid Role: {text:?}")))
 }
 
-pub(crate) async fn all(backend: &Backend) -> Result<v1::ListNodesResponse, Refused> {
-    ask(calls::nodes(&backend.calls).list(v1::ListNodesRequest {})).await
+pub(crate) async fn all(backend: &Backend) -> Result<v1::ListNodesResponse, HttpError> {
+    rpc(calls::nodes(&backend.calls).list(v1::ListNodesRequest {})).await
 }
 
-async fn find(backend: &Backend, reference: &str) -> Result<v1::Node, Refused> {
+async fn find(backend: &Backend, reference: &str) -> Result<v1::Node, HttpError> {
     let request = v1::InspectNodeRequest { reference: reference.to_owned() };
-    let found = ask(calls::nodes(&backend.calls).inspect(request)).await;
-    Ok(found.map_err(Refused::looked_up)?.node.unwrap_or_default())
+    let found = rpc(calls::nodes(&backend.calls).inspect(request)).await;
+    Ok(found.map_err(HttpError::without_rpc_prefix)?.node.unwrap_or_default())
 }
 
-pub(crate) async fn list(backend: &Backend, query: &Query) -> Answer {
+pub(crate) async fn list(backend: &Backend, query: &Query) -> HttpResult {
     let wanted = query.wanted(FILTERS)?;
     query.require_one_of("role", &["manager", "worker"])?;
     query.require_one_of("membership", &["accepted", "pending"])?;
@@ -51,30 +51,30 @@ pub(crate) async fn list(backend: &Backend, query: &Query) -> Answer {
             && wanted.admits_labels("label", &node.engine_labels)
     };
     let nodes = all(backend).await?.nodes;
-    ok(&nodes.iter().filter(is_wanted).map(|node| shown(node, &trust)).collect())
+    ok(&nodes.iter().filter(is_wanted).map(|node| node_json(node, &trust)).collect())
 }
 
-pub(crate) async fn inspect(backend: &Backend, reference: &str) -> Answer {
+pub(crate) async fn inspect(backend: &Backend, reference: &str) -> HttpResult {
     let node = find(backend, reference).await?;
-    ok(&shown(&node, &root_certificate::trust(backend).await?))
+    ok(&node_json(&node, &root_certificate::trust(backend).await?))
 }
 
-fn shown(node: &v1::Node, trust: &Value) -> Value {
-    let mut shown = objects::node(node);
-    shown["Description"]["TLSInfo"] = trust.clone();
+fn node_json(node: &v1::Node, trust: &Value) -> Value {
+    let mut node_json = objects::node(node);
+    node_json["Description"]["TLSInfo"] = trust.clone();
     let host = node.addr.rsplit_once(':').map_or(node.addr.as_str(), |(host, _)| host);
-    shown["Status"]["Addr"] = host.into();
+    node_json["Status"]["Addr"] = host.into();
     if node.engine_silent_since != 0 {
         // Leave the state unchanged, because the node can still run commands. Put the notice in the
         // version, which `docker node ls` prints.
         let version = format!("{} (Docker not responding)", node.engine_version);
-        shown["Description"]["Engine"]["EngineVersion"] = version.into();
+        node_json["Description"]["Engine"]["EngineVersion"] = version.into();
     }
     // Docker omits fields that are false.
-    if let Some(Value::Object(manager)) = shown.get_mut("ManagerStatus") {
+    if let Some(Value::Object(manager)) = node_json.get_mut("ManagerStatus") {
         manager.retain(|_, value| *value != false);
     }
-    shown
+    node_json
 }
 
 /// Updates a node. The client sends the full spec, and only the differences are applied.
@@ -83,11 +83,11 @@ pub(crate) async fn update(
     reference: &str,
     query: &Query,
     body: &Value,
-) -> Answer {
+) -> HttpResult {
     let expected = query.version("node")?;
-    let given = Given::of(body)?;
+    let given = JsonObject::of(body)?;
     if !given.text("Name")?.is_empty() {
-        return Err(Refused::unsupported("the Name of a node (use a label)"));
+        return Err(HttpError::unsupported("the Name of a node (use a label)"));
     }
     given.only(&["Labels", "Role", "Availability"])?;
     let (role, labels) = (role_from(&given.text("Role")?)?, given.labels("Labels")?);
@@ -103,7 +103,7 @@ pub(crate) async fn update(
     };
     // A role change waits for Raft, which may take longer than an ordinary call.
     let mut nodes = calls::nodes(&backend.calls);
-    calls::ask_to_its_end(async move { nodes.update(request).await }).await?;
+    calls::long_rpc(async move { nodes.update(request).await }).await?;
     done(StatusCode::OK)
 }
 
@@ -119,9 +119,9 @@ fn added(
     new
 }
 
-pub(crate) async fn remove(backend: &Backend, reference: &str, query: &Query) -> Answer {
+pub(crate) async fn remove(backend: &Backend, reference: &str, query: &Query) -> HttpResult {
     let reference = find(backend, reference).await?.id;
     let request = v1::RemoveNodeRequest { reference, force: query.flag("force") };
-    ask(calls::nodes(&backend.calls).remove(request)).await?;
+    rpc(calls::nodes(&backend.calls).remove(request)).await?;
     done(StatusCode::OK)
 }

@@ -4,7 +4,7 @@ use coffer_core::state::filter::Pairs;
 use coffer_pki::url::percent_decoded;
 use serde_json::Value;
 
-use crate::refused::Refused;
+use crate::http_error::HttpError;
 
 /// The maximum number of filters in one request. More would be either a mistake or an attack.
 const FILTERS_MAX: usize = 1_000;
@@ -14,13 +14,13 @@ const FILTERS_MAX: usize = 1_000;
 pub(crate) struct Query(Vec<(String, String)>);
 
 impl Query {
-    pub(crate) fn parse(text: &str) -> Result<Self, Refused> {
+    pub(crate) fn parse(text: &str) -> Result<Self, HttpError> {
         let decode = |text: &str| {
-            percent_decoded(&text.replace('+', " ")).ok_or_else(|| Refused::bad("invalid query"))
+            percent_decoded(&text.replace('+', " ")).ok_or_else(|| HttpError::bad("invalid query"))
         };
         let pairs = text.split('&').filter(|pair| !pair.is_empty()).map(|pair| {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-            Ok::<_, Refused>((decode(name)?, decode(value)?))
+            Ok::<_, HttpError>((decode(name)?, decode(value)?))
         });
         Ok(Self(pairs.collect::<Result<_, _>>()?))
     }
@@ -37,22 +37,22 @@ impl Query {
     }
 
     /// Returns the object version that an update is based on.
-    pub(crate) fn version(&self, of: &str) -> Result<u64, Refused> {
+    pub(crate) fn version(&self, of: &str) -> Result<u64, HttpError> {
         match self.text("version").parse() {
             // No object has version 0, and the underlying API would treat it as "any version".
-            Ok(0) => Err(Refused::out_of_sequence()),
+            Ok(0) => Err(HttpError::out_of_sequence()),
             Ok(version) => Ok(version),
-            Err(_) => Err(Refused::bad(format!("invalid {of} version"))),
+            Err(_) => Err(HttpError::bad(format!("invalid {of} version"))),
         }
     }
 
     /// Parses filters in the form `{"name":{"a":true}}`, or `{"name":["a"]}` from older clients.
-    pub(crate) fn filters(&self) -> Result<Vec<(String, String)>, Refused> {
+    pub(crate) fn filters(&self) -> Result<Vec<(String, String)>, HttpError> {
         let text = self.text("filters");
         if text.is_empty() {
             return Ok(Vec::new());
         }
-        let invalid = || Refused::bad("invalid filter");
+        let invalid = || HttpError::bad("invalid filter");
         let Ok(Value::Object(given)) = serde_json::from_str(text) else { return Err(invalid()) };
         let mut filters = Vec::new();
         for (name, values) in given {
@@ -71,26 +71,26 @@ impl Query {
             filters.extend(values.into_iter().map(|value| (name.clone(), value)));
         }
         if filters.len() > FILTERS_MAX {
-            return Err(Refused::bad(format!("more than {FILTERS_MAX} filters")));
+            return Err(HttpError::bad(format!("more than {FILTERS_MAX} filters")));
         }
         Ok(filters)
     }
 
     /// Rejects filter values that are not in `words`, since returning an empty list would hide the
     /// mistake. The error text matches Swarm's.
-    pub(crate) fn require_one_of(&self, filter: &str, words: &[&str]) -> Result<(), Refused> {
+    pub(crate) fn require_one_of(&self, filter: &str, words: &[&str]) -> Result<(), HttpError> {
         let mut filters = self.filters()?.into_iter();
         match filters.find(|(name, value)| name == filter && !words.contains(&value.as_str())) {
-            Some((_, value)) => Err(Refused::bad(format!("Invalid {filter} filter: '{value}'"))),
+            Some((_, value)) => Err(HttpError::bad(format!("Invalid {filter} filter: '{value}'"))),
             None => Ok(()),
         }
     }
 
     /// Returns the filters for a list that this crate filters itself, rejecting names that are not
     /// in `known`.
-    pub(crate) fn wanted(&self, known: &[&str]) -> Result<Pairs, Refused> {
+    pub(crate) fn wanted(&self, known: &[&str]) -> Result<Pairs, HttpError> {
         let wanted = Pairs::of(self.filters()?, known);
-        wanted.map_err(|name| Refused::bad(format!("invalid filter '{name}'")))
+        wanted.map_err(|name| HttpError::bad(format!("invalid filter '{name}'")))
     }
 }
 

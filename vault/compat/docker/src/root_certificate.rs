@@ -6,15 +6,15 @@ use coffer_proto::v1;
 use serde_json::{Value, json};
 
 use crate::Backend;
-use crate::calls::{self, ask};
-use crate::refused::Refused;
+use crate::calls::{self, rpc};
+use crate::http_error::HttpError;
 
 /// Returns the root CA's status, including the current issuer and any rotations.
-pub(crate) async fn of(backend: &Backend) -> Result<v1::RootStatusResponse, Refused> {
-    ask(calls::roots(&backend.calls).status(v1::RootStatusRequest {})).await
+pub(crate) async fn status(backend: &Backend) -> Result<v1::RootStatusResponse, HttpError> {
+    rpc(calls::roots(&backend.calls).status(v1::RootStatusRequest {})).await
 }
 
-pub(crate) fn shown(root: &v1::RootStatusResponse) -> Value {
+pub(crate) fn to_json(root: &v1::RootStatusResponse) -> Value {
     let issuer = coffer_pki::root::issuer(&root.certificate);
     let encoded = |bytes: Vec<u8>| STANDARD.encode(bytes);
     let (subject, key) =
@@ -28,7 +28,7 @@ pub(crate) fn shown(root: &v1::RootStatusResponse) -> Value {
 
 /// Returns the trust information to show for nodes. It is empty during a rotation, when it differs
 /// from node to node.
-pub(crate) async fn trust(backend: &Backend) -> Result<Value, Refused> {
-    let root = of(backend).await?;
-    Ok(if root.rotation.is_some() { json!({}) } else { shown(&root) })
+pub(crate) async fn trust(backend: &Backend) -> Result<Value, HttpError> {
+    let root = status(backend).await?;
+    Ok(if root.rotation.is_some() { json!({}) } else { to_json(&root) })
 }

@@ -3,17 +3,17 @@
 use std::time::Duration;
 
 use coffer_proto::v1;
-use coffer_service_spec::given::Given;
+use coffer_service_spec::request_json::JsonObject;
 use tokio::time::timeout;
 
 use crate::Backend;
-use crate::calls::{self, ask};
-use crate::refused::Refused;
+use crate::calls::{self, rpc};
+use crate::http_error::HttpError;
 use crate::swarm_settings::refuse;
 
 /// How long a rotation waits for the previous one to finish. This is longer than a rotation waits
 /// for an unresponsive node, but shorter than the one-minute timeout of Docker's Python library.
-const PATIENCE: Duration = Duration::from_secs(45);
+const PREVIOUS_ROTATION_TIMEOUT: Duration = Duration::from_secs(45);
 
 pub(crate) enum RootChange {
     Rotate(v1::RotateRootRequest),
@@ -24,10 +24,10 @@ impl RootChange {
     /// Determines the requested change. A client requests a rotation by changing `ForceRotate` or
     /// by supplying its own root CA.
     pub(crate) fn of(
-        given: Given<'_>,
+        given: JsonObject<'_>,
         settings: &v1::SwarmSettings,
         root: &v1::RootStatusResponse,
-    ) -> Result<Option<Self>, Refused> {
+    ) -> Result<Option<Self>, HttpError> {
         let (certificate, key) = (given.text("SigningCACert")?, given.text("SigningCAKey")?);
         let is_brought = !certificate.is_empty() || !key.is_empty();
         let signer = if is_brought { &certificate } else { &root.certificate };
@@ -48,11 +48,11 @@ impl RootChange {
         })))
     }
 
-    pub(crate) async fn ask(self, backend: &Backend) -> Result<(), Refused> {
+    pub(crate) async fn apply(self, backend: &Backend) -> Result<(), HttpError> {
         match self {
             Self::Rotate(request) => rotate(backend, request).await,
             Self::SignBy(request) => {
-                ask(calls::roots(&backend.calls).sign_by(request)).await.map(drop)
+                rpc(calls::roots(&backend.calls).sign_by(request)).await.map(drop)
             }
         }
     }
@@ -61,28 +61,28 @@ impl RootChange {
 /// Starts a rotation after any running one has finished. Docker would abandon the running rotation
 /// instead. We cannot, because nodes may already have certificates from its root CA and can trust
 /// at most two.
-async fn rotate(backend: &Backend, request: v1::RotateRootRequest) -> Result<(), Refused> {
+async fn rotate(backend: &Backend, request: v1::RotateRootRequest) -> Result<(), HttpError> {
     let mut roots = calls::roots(&backend.calls);
     let running = coffer_core::cluster::root::RootRefusal::Running.to_string();
-    match ask(roots.rotate(request.clone())).await {
+    match rpc(roots.rotate(request.clone())).await {
         Err(refused) if refused.message.ends_with(&running) => {}
         begun => return begun.map(drop),
     }
-    let mut changes = ask(roots.watch(v1::RootStatusRequest {})).await?;
+    let mut changes = rpc(roots.watch(v1::RootStatusRequest {})).await?;
     let ended = async {
         while let Ok(Some(v1::RootStatusResponse { rotation: Some(_), .. })) =
             changes.message().await
         {}
     };
     // If the rotation is still running, the manager's error explains what to do.
-    timeout(PATIENCE, ended).await.ok();
-    ask(roots.rotate(request)).await.map(drop)
+    timeout(PREVIOUS_ROTATION_TIMEOUT, ended).await.ok();
+    rpc(roots.rotate(request)).await.map(drop)
 }
 
 /// Returns the URLs of the external CAs, which must sign with the given root CA.
-fn external_cas(given: Given<'_>, root: &str) -> Result<Vec<String>, Refused> {
+fn external_cas(given: JsonObject<'_>, root: &str) -> Result<Vec<String>, HttpError> {
     let refused = |field, instead| Err(refuse(Some("--external-ca"), field, instead));
-    let url = |one: Given<'_>| {
+    let url = |one: JsonObject<'_>| {
         if !["", "cfssl"].contains(&one.text("Protocol")?.as_str()) {
             return refused("ExternalCAs.Protocol", "the only supported protocol is cfssl");
         }
@@ -118,7 +118,7 @@ mod tests {
             let given =
                 json!({ "ExternalCAs": shown, "SigningCACert": certificate, "SigningCAKey": key });
             let settings = v1::SwarmSettings { force_rotate, ..v1::SwarmSettings::default() };
-            let change = RootChange::of(Given::of(&given).unwrap(), &settings, &root).unwrap();
+            let change = RootChange::of(JsonObject::of(&given).unwrap(), &settings, &root).unwrap();
             let asked = change.map(|change| match change {
                 RootChange::Rotate(request) => request.external.len(),
                 RootChange::SignBy(_) => unreachable!("the external CAs are unchanged"),

@@ -8,9 +8,9 @@ use hyper::{Request, Response, StatusCode};
 use serde_json::Value;
 use tokio::sync::oneshot;
 
-use crate::answer::{self, Answer, Body};
+use crate::http_error::HttpError;
 use crate::query::Query;
-use crate::refused::Refused;
+use crate::response::{self, Body, HttpResult};
 use crate::secrets::{self, Class};
 use crate::version::Versions;
 use crate::{
@@ -20,7 +20,7 @@ use crate::{
 pub(crate) type Incoming = Request<hyper::body::Incoming>;
 
 /// The path prefixes that are forwarded to the engine. Any other unknown path returns 404.
-const OF_ENGINE: &[&str] = &[
+const ENGINE_PATHS: &[&str] = &[
     "auth",
     "build",
     "commit",
@@ -35,39 +35,42 @@ const OF_ENGINE: &[&str] = &[
     "volumes",
 ];
 
-pub(crate) async fn answer(backend: &Backend, request: Incoming) -> Response<Body> {
+pub(crate) async fn handle(backend: &Backend, request: Incoming) -> Response<Body> {
     let response =
-        take(backend, request).await.and_then(|response| answer::reserved(backend, response));
-    let mut response = response.unwrap_or_else(|refused| answer::refused(&refused));
+        dispatch(backend, request).await.and_then(|response| response::reserved(backend, response));
+    let mut response = response.unwrap_or_else(|refused| response::refused(&refused));
     let engine = backend.engine.as_ref();
-    answer::sign(&mut response, engine.map_or(Versions::OWN, |engine| engine.known_versions()));
+    response::add_server_headers(
+        &mut response,
+        engine.map_or(Versions::OWN, |engine| engine.known_versions()),
+    );
     response
 }
 
 /// Splits a version prefix such as `v1.41` off a path. Defaults to the newest version.
-fn versioned<'a>(segments: &'a [&'a str]) -> Result<(u32, &'a [&'a str]), Refused> {
+fn versioned<'a>(segments: &'a [&'a str]) -> Result<(u32, &'a [&'a str]), HttpError> {
     let version = segments.first().and_then(|first| first.strip_prefix("v1.")?.parse().ok());
     let Some(version) = version else { return Ok((Versions::OWN.newest, segments)) };
     Versions::OWN.require(version)?;
     Ok((version, segments.get(1..).unwrap_or_default()))
 }
 
-async fn take(backend: &Backend, request: Incoming) -> Answer {
+async fn dispatch(backend: &Backend, request: Incoming) -> HttpResult {
     let address = request.uri().clone();
     let segments: Vec<&str> = address.path().trim_start_matches('/').split('/').collect();
     let (version, path) = versioned(&segments)?;
     let names: Option<Vec<String>> = path.iter().map(|segment| percent_decoded(segment)).collect();
-    let names = names.ok_or_else(|| Refused::bad("invalid path"))?;
+    let names = names.ok_or_else(|| HttpError::bad("invalid path"))?;
     let (path, names): (_, Vec<&str>) = (names.clone(), names.iter().map(String::as_str).collect());
     let method = request.method().clone();
     let is_own = match names.as_slice() {
-        [first, ..] => !OF_ENGINE.contains(first),
+        [first, ..] => !ENGINE_PATHS.contains(first),
         [] => true,
     };
     if !is_own {
         return match &backend.engine {
-            Some(engine) => engine.pass(request).await,
-            None => Err(Refused::no_engine()),
+            Some(engine) => engine.forward(request).await,
+            None => Err(HttpError::no_engine()),
         };
     }
     let query = Query::parse(address.query().unwrap_or_default())?;
@@ -76,11 +79,11 @@ async fn take(backend: &Backend, request: Incoming) -> Answer {
     let length = u32::try_from(length.div_ceil(1 << 10)).unwrap_or(u32::MAX);
     // The reservation is held until the request has been handled.
     let reserved = Arc::clone(&backend.quota).try_acquire_many_owned(length);
-    let reserved = reserved.map_err(|_| answer::too_many())?;
+    let reserved = reserved.map_err(|_| response::too_many())?;
     if let ["networks", rest @ ..] = names.as_slice() {
-        return answer::in_turn(
+        return response::list_within_quota(
             backend,
-            Box::pin(networks::answer(backend, rest, &query, request)),
+            Box::pin(networks::handle(backend, rest, &query, request)),
         )
         .await;
     }
@@ -88,10 +91,10 @@ async fn take(backend: &Backend, request: Incoming) -> Answer {
         if names == ["events"] {
             return Box::pin(events::follow(backend, &query, request)).await;
         }
-        let looked = Box::pin(look(backend, &names, &query, version));
+        let looked = Box::pin(route_read(backend, &names, &query, version));
         return match names.as_slice() {
             ["services" | "tasks" | "secrets" | "configs" | "nodes"] | ["tasks", _] => {
-                answer::in_turn(backend, looked).await
+                response::list_within_quota(backend, looked).await
             }
             _ => looked.await,
         };
@@ -99,25 +102,25 @@ async fn take(backend: &Backend, request: Incoming) -> Answer {
     let (head, body) = request.into_parts();
     let body =
         if method == "POST" { body::json(&head, &body::all(body).await?)? } else { Value::Null };
-    let words = credentials::sent(&head.headers)?;
-    let (owned, (sender, answer)) = (backend.clone(), oneshot::channel());
+    let words = credentials::from_headers(&head.headers)?;
+    let (owned, (sender, handle)) = (backend.clone(), oneshot::channel());
     (backend.protect)(Box::pin(async move {
         let _reserved = reserved;
         let names: Vec<&str> = path.iter().map(String::as_str).collect();
-        let changed = change(&owned, (method.as_str(), &names), &query, &body, words, version);
+        let changed = route_write(&owned, (method.as_str(), &names), &query, &body, words, version);
         // The client may have disconnected.
         sender.send(changed.await).ok();
     }))
     .await;
-    answer.await.expect("a completed change always sends its response")
+    handle.await.expect("a completed change always sends its response")
 }
 
-fn nowhere() -> Refused {
-    Refused::new(StatusCode::NOT_FOUND, "page not found")
+fn not_found() -> HttpError {
+    HttpError::new(StatusCode::NOT_FOUND, "page not found")
 }
 
 /// Routes read-only requests.
-async fn look(backend: &Backend, path: &[&str], query: &Query, version: u32) -> Answer {
+async fn route_read(backend: &Backend, path: &[&str], query: &Query, version: u32) -> HttpResult {
     match path {
         ["_ping"] => Ok(info::ping(backend).await),
         ["version"] => info::version(backend).await,
@@ -136,18 +139,18 @@ async fn look(backend: &Backend, path: &[&str], query: &Query, version: u32) -> 
         ["secrets", secret] => secrets::inspect(backend, Class::Secret, secret).await,
         ["configs"] => secrets::list(backend, Class::Config, query).await,
         ["configs", config] => secrets::inspect(backend, Class::Config, config).await,
-        _ => Err(nowhere()),
+        _ => Err(not_found()),
     }
 }
 
-async fn change(
+async fn route_write(
     backend: &Backend,
     asked: (&str, &[&str]),
     query: &Query,
     body: &Value,
     words: Option<Vec<u8>>,
     version: u32,
-) -> Answer {
+) -> HttpResult {
     match asked {
         ("POST", ["swarm", "init"]) => swarm::init(backend, body).await,
         ("POST", ["swarm", "join"]) => swarm::join(backend, body).await,
@@ -169,10 +172,10 @@ async fn change(
                     secrets::update(backend, class, name, query, body).await
                 }
                 ("DELETE", [name]) => secrets::remove(backend, class, name).await,
-                _ => Err(nowhere()),
+                _ => Err(not_found()),
             }
         }
-        _ => Err(nowhere()),
+        _ => Err(not_found()),
     }
 }
 

@@ -3,17 +3,17 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use coffer_proto::v1;
-use coffer_service_spec::given::Given;
 use coffer_service_spec::objects;
+use coffer_service_spec::request_json::JsonObject;
 use futures_util::{StreamExt as _, future, stream};
 use hyper::StatusCode;
 use serde_json::{Value, json};
 
 use crate::Backend;
-use crate::answer::{self, Answer, created, done};
-use crate::calls::{self, ask};
+use crate::calls::{self, rpc};
+use crate::http_error::HttpError;
 use crate::query::Query;
-use crate::refused::Refused;
+use crate::response::{self, HttpResult, created, done};
 
 /// The page size, large enough to list thousands of objects in a few calls.
 const PAGE: u32 = 1_000;
@@ -39,8 +39,8 @@ impl Class {
 macro_rules! ask {
     ($backend:expr, $class:expr, $call:ident, $request:expr) => {
         match $class {
-            Class::Secret => ask(calls::secrets(&$backend.calls).$call($request)).await,
-            Class::Config => ask(calls::configs(&$backend.calls).$call($request)).await,
+            Class::Secret => rpc(calls::secrets(&$backend.calls).$call($request)).await,
+            Class::Config => rpc(calls::configs(&$backend.calls).$call($request)).await,
         }
     };
 }
@@ -52,7 +52,7 @@ async fn page(
     class: Class,
     filters: &[v1::Filter],
     after: String,
-) -> Result<(Vec<u8>, Option<String>), Refused> {
+) -> Result<(Vec<u8>, Option<String>), HttpError> {
     let request = v1::ListValuesRequest { limit: PAGE, after, filters: filters.to_vec() };
     let page = ask!(backend, class, list, request)?;
     let next = Some(page.next).filter(|next| !next.is_empty());
@@ -66,13 +66,17 @@ async fn page(
     Ok((text, next))
 }
 
-pub(crate) async fn list(backend: &Backend, class: Class, query: &Query) -> Answer {
+pub(crate) async fn list(backend: &Backend, class: Class, query: &Query) -> HttpResult {
     let filters = query.filters()?.into_iter();
     let filters: Vec<_> = filters.map(|(key, value)| v1::Filter { key, value }).collect();
     // Docker validates filters before calling a manager, so that error has no gRPC prefix.
     let first = page(backend, class, &filters, String::new()).await;
     let (first, next) = first.map_err(|refused| {
-        if refused.message.contains("invalid filter") { refused.looked_up() } else { refused }
+        if refused.message.contains("invalid filter") {
+            refused.without_rpc_prefix()
+        } else {
+            refused
+        }
     })?;
     let backend = backend.clone();
     let rest = stream::try_unfold(next, move |next| {
@@ -82,20 +86,20 @@ pub(crate) async fn list(backend: &Backend, class: Class, query: &Query) -> Answ
             page(&backend, class, &filters, after).await.map(Some)
         }
     });
-    answer::list(stream::once(future::ready(Ok(first))).chain(rest))
+    response::list(stream::once(future::ready(Ok(first))).chain(rest))
 }
 
-async fn find(backend: &Backend, class: Class, reference: &str) -> Result<v1::Value, Refused> {
+async fn find(backend: &Backend, class: Class, reference: &str) -> Result<v1::Value, HttpError> {
     let request = v1::InspectValueRequest { reference: reference.to_owned() };
-    let found = ask!(backend, class, inspect, request).map_err(Refused::looked_up)?;
+    let found = ask!(backend, class, inspect, request).map_err(HttpError::without_rpc_prefix)?;
     Ok(found.value.unwrap_or_default())
 }
 
-pub(crate) async fn inspect(backend: &Backend, class: Class, reference: &str) -> Answer {
+pub(crate) async fn inspect(backend: &Backend, class: Class, reference: &str) -> HttpResult {
     let mut text = Vec::new();
     write(&mut text, class, &find(backend, class, reference).await?);
     text.push(b'\n');
-    Ok(answer::plain(StatusCode::OK, "application/json", answer::whole(text)))
+    Ok(response::plain(StatusCode::OK, "application/json", response::full_body(text)))
 }
 
 fn write(text: &mut Vec<u8>, class: Class, value: &v1::Value) {
@@ -104,11 +108,15 @@ fn write(text: &mut Vec<u8>, class: Class, value: &v1::Value) {
 }
 
 /// Parses the spec and value of a new object.
-fn spec(class: Class, given: Given<'_>, version: u32) -> Result<(v1::ValueSpec, Vec<u8>), Refused> {
+fn spec(
+    class: Class,
+    given: JsonObject<'_>,
+    version: u32,
+) -> Result<(v1::ValueSpec, Vec<u8>), HttpError> {
     given.only(&["Name", "Labels", "Data", "Driver", "Templating"])?;
     let templating = given.object("Templating")?;
     if given.has("Templating") && version < TEMPLATES_SINCE {
-        return Err(Refused::bad(format!(
+        return Err(HttpError::bad(format!(
             "{} templating is not supported on the specified API version: 1.{version}",
             class.name()
         )));
@@ -126,11 +134,16 @@ fn spec(class: Class, given: Given<'_>, version: u32) -> Result<(v1::ValueSpec, 
     };
     let data = STANDARD.decode(given.text("Data")?);
     // Discard the decoder's error, which would quote a byte of the value.
-    Ok((spec, data.map_err(|_| Refused::bad("invalid JSON: Data must be base64"))?))
+    Ok((spec, data.map_err(|_| HttpError::bad("invalid JSON: Data must be base64"))?))
 }
 
-pub(crate) async fn create(backend: &Backend, class: Class, body: &Value, version: u32) -> Answer {
-    let (spec, value) = spec(class, Given::of(body)?, version)?;
+pub(crate) async fn create(
+    backend: &Backend,
+    class: Class,
+    body: &Value,
+    version: u32,
+) -> HttpResult {
+    let (spec, value) = spec(class, JsonObject::of(body)?, version)?;
     let values = vec![v1::NewValue { spec: Some(spec), value, version_limit: 0 }];
     let request = v1::CreateValuesRequest { values, request_id: Vec::new() };
     let made = ask!(backend, class, create, request)?;
@@ -144,9 +157,9 @@ pub(crate) async fn update(
     reference: &str,
     query: &Query,
     body: &Value,
-) -> Answer {
+) -> HttpResult {
     let expected = query.version(class.name())?;
-    let (spec, same_value) = spec(class, Given::of(body)?, u32::MAX)?;
+    let (spec, same_value) = spec(class, JsonObject::of(body)?, u32::MAX)?;
     let found = find(backend, class, reference).await?;
     require_same_drivers(&spec, &found.spec.unwrap_or_default())?;
     let request = v1::UpdateValueRequest {
@@ -161,19 +174,21 @@ pub(crate) async fn update(
 }
 
 /// Checks that the drivers are unchanged. A client may either omit them or echo the current ones.
-fn require_same_drivers(given: &v1::ValueSpec, known: &v1::ValueSpec) -> Result<(), Refused> {
+fn require_same_drivers(given: &v1::ValueSpec, known: &v1::ValueSpec) -> Result<(), HttpError> {
     for (name, given, known) in [
         ("Driver", &given.driver, &known.driver),
         ("Templating", &given.template_driver, &known.template_driver),
     ] {
         if !given.is_empty() && given != known {
-            return Err(Refused::bad(format!("only updates to Labels are allowed, not to {name}")));
+            return Err(HttpError::bad(format!(
+                "only updates to Labels are allowed, not to {name}"
+            )));
         }
     }
     Ok(())
 }
 
-pub(crate) async fn remove(backend: &Backend, class: Class, reference: &str) -> Answer {
+pub(crate) async fn remove(backend: &Backend, class: Class, reference: &str) -> HttpResult {
     let reference = find(backend, class, reference).await?.id;
     ask!(backend, class, remove, v1::RemoveValueRequest { reference })?;
     done(StatusCode::NO_CONTENT)
@@ -216,14 +231,14 @@ mod tests {
     #[test]
     fn invalid_base64_is_not_quoted_in_the_error() {
         let body = json!({ "Name": "x", "Data": "hunter2!" });
-        let refused = spec(Class::Secret, Given::of(&body).unwrap(), 51).unwrap_err();
+        let refused = spec(Class::Secret, JsonObject::of(&body).unwrap(), 51).unwrap_err();
         assert!(!refused.message.contains("hunter2"), "{}", refused.message);
     }
 
     #[test]
     fn old_api_versions_reject_templates() {
         let body = json!({ "Name": "x", "Templating": { "Name": "golang" } });
-        let refused = spec(Class::Secret, Given::of(&body).unwrap(), 36).unwrap_err();
+        let refused = spec(Class::Secret, JsonObject::of(&body).unwrap(), 36).unwrap_err();
         assert_eq!(
             refused.message,
             "secret templating is not supported on the specified API version: 1.36"

@@ -3,20 +3,20 @@
 use std::future::ready;
 use std::sync::Arc;
 
-use coffer_core::service::{Word, name_for_unnamed};
+use coffer_core::service::{Word, random_service_name};
 use coffer_proto::v1;
 use coffer_service_spec::Service;
-use coffer_service_spec::docker::{self, Read};
-use coffer_service_spec::given::Given;
+use coffer_service_spec::docker::{self, ParsedSpec};
 use coffer_service_spec::message::{self, MessageError};
+use coffer_service_spec::request_json::JsonObject;
 use futures_util::stream::{self, BoxStream, StreamExt as _, TryStreamExt as _};
 use hyper::StatusCode;
 use serde_json::{Value, json};
 
-use crate::answer::{self, Answer, created, done, ok};
-use crate::calls::{self, ask};
+use crate::calls::{self, rpc};
+use crate::http_error::HttpError;
 use crate::query::Query;
-use crate::refused::Refused;
+use crate::response::{self, HttpResult, created, done, ok};
 use crate::{Backend, credentials};
 
 const PAGE: u32 = 1_000;
@@ -26,13 +26,13 @@ const FILTERS: &[&str] = &["id", "name", "label", "mode", "runtime"];
 /// so that an error can still set the response status.
 pub(crate) async fn all(
     backend: &Backend,
-) -> Result<BoxStream<'static, Result<Service, Refused>>, Refused> {
+) -> Result<BoxStream<'static, Result<Service, HttpError>>, HttpError> {
     let (first, backend) = (page(backend, String::new()).await?, backend.clone());
     let next = Some(first.next).filter(|next| !next.is_empty());
     let rest = stream::try_unfold(next, move |next| {
         let backend = backend.clone();
         async move {
-            let Some(after) = next else { return Ok::<_, Refused>(None) };
+            let Some(after) = next else { return Ok::<_, HttpError>(None) };
             let page = page(&backend, after).await?;
             let next = Some(page.next).filter(|next| !next.is_empty());
             Ok(Some((stream::iter(page.services).map(known), next)))
@@ -41,23 +41,23 @@ pub(crate) async fn all(
     Ok(stream::iter(first.services).map(known).chain(rest.try_flatten()).boxed())
 }
 
-async fn page(backend: &Backend, after: String) -> Result<v1::ListServicesResponse, Refused> {
+async fn page(backend: &Backend, after: String) -> Result<v1::ListServicesResponse, HttpError> {
     let request = v1::ListServicesRequest { limit: PAGE, after, with_volumes: false };
-    ask(calls::services(&backend.calls).list_services(request)).await
+    rpc(calls::services(&backend.calls).list_services(request)).await
 }
 
 /// Converts a service message. The manager is in the same process, so the versions always match.
-fn known(service: v1::Service) -> Result<Service, Refused> {
-    service.try_into().map_err(|error: MessageError| Refused::bad(error.to_string()))
+fn known(service: v1::Service) -> Result<Service, HttpError> {
+    service.try_into().map_err(|error: MessageError| HttpError::bad(error.to_string()))
 }
 
-pub(crate) async fn find(backend: &Backend, reference: &str) -> Result<Service, Refused> {
+pub(crate) async fn find(backend: &Backend, reference: &str) -> Result<Service, HttpError> {
     let request = v1::InspectServiceRequest { reference: reference.to_owned() };
-    let found = ask(calls::services(&backend.calls).inspect_service(request)).await;
-    known(found.map_err(Refused::looked_up)?.service.unwrap_or_default())
+    let found = rpc(calls::services(&backend.calls).inspect_service(request)).await;
+    known(found.map_err(HttpError::without_rpc_prefix)?.service.unwrap_or_default())
 }
 
-pub(crate) async fn list(backend: &Backend, query: &Query) -> Answer {
+pub(crate) async fn list(backend: &Backend, query: &Query) -> HttpResult {
     let wanted = query.wanted(FILTERS)?;
     query.require_one_of("mode", &["replicated", "global", "replicated-job", "global-job"])?;
     let is_wanted = move |service: &Service| {
@@ -70,31 +70,31 @@ pub(crate) async fn list(backend: &Backend, query: &Query) -> Answer {
     };
     let with_tasks = query.flag("status");
     let services = all(backend).await?.try_filter(move |service| ready(is_wanted(service)));
-    answer::list(
+    response::list(
         services.map_ok(move |one| docker::service(&one, with_tasks).to_string().into_bytes()),
     )
 }
 
-pub(crate) async fn inspect(backend: &Backend, reference: &str) -> Answer {
+pub(crate) async fn inspect(backend: &Backend, reference: &str) -> HttpResult {
     ok(&docker::service(&find(backend, reference).await?, false))
 }
 
-fn told(warnings: Vec<String>) -> Value {
+fn warnings_json(warnings: Vec<String>) -> Value {
     if warnings.is_empty() { Value::Null } else { warnings.into() }
 }
 
 /// Creates a service. `words` holds the registry credentials for its image.
-pub(crate) async fn create(backend: &Backend, body: &Value, words: Option<Vec<u8>>) -> Answer {
+pub(crate) async fn create(backend: &Backend, body: &Value, words: Option<Vec<u8>>) -> HttpResult {
     let mut named = body.clone();
-    let has_name = !Given::of(body)?.text("Name")?.is_empty();
+    let has_name = !JsonObject::of(body)?.text("Name")?.is_empty();
     if !has_name {
         if words.is_some() {
             let why = "a service with registry credentials needs a name";
-            return Err(Refused::bad(why));
+            return Err(HttpError::bad(why));
         }
-        named["Name"] = name_for_unnamed((backend.chance)()).into();
+        named["Name"] = random_service_name((backend.random)()).into();
     }
-    let Read { mut spec, warnings } = docker::read(Given::of(&named)?, None)?;
+    let ParsedSpec { mut spec, warnings } = docker::read(JsonObject::of(&named)?, None)?;
     let name = spec.name.clone();
     let mut registry = None;
     if let Some(words) = words {
@@ -104,18 +104,18 @@ pub(crate) async fn create(backend: &Backend, body: &Value, words: Option<Vec<u8
         let is_there =
             |known: Service| known.spec.name.as_str().eq_ignore_ascii_case(name.as_str());
         if !known.is_some_and(is_there) {
-            registry = Some(credentials::keep(backend, name.as_str(), words).await?);
+            registry = Some(credentials::store(backend, name.as_str(), words).await?);
             Arc::make_mut(&mut spec.task).set_registry(registry.clone());
         }
     }
     let spec = Some(message::spec_to(&spec));
     let request = v1::CreateServiceRequest { spec, request_id: Vec::new() };
-    let made = Box::pin(ask(calls::services(&backend.calls).create_service(request))).await;
+    let made = Box::pin(rpc(calls::services(&backend.calls).create_service(request))).await;
     if let (Err(_), Some(registry)) = (&made, registry) {
-        credentials::forget(backend, name.as_str(), &registry).await;
+        credentials::remove_unused(backend, name.as_str(), &registry).await;
     }
     let made = made?;
-    created(&json!({ "ID": made.id, "Warnings": told(warnings) }))
+    created(&json!({ "ID": made.id, "Warnings": warnings_json(warnings) }))
 }
 
 pub(crate) async fn update(
@@ -123,24 +123,24 @@ pub(crate) async fn update(
     reference: &str,
     query: &Query,
     (body, words): (&Value, Option<Vec<u8>>),
-) -> Answer {
+) -> HttpResult {
     let expected = query.version("service")?;
     let rolls_back = match query.text("rollback") {
         "" | "none" => false,
         "previous" => true,
-        other => return Err(Refused::bad(format!("unrecognized rollback option {other}"))),
+        other => return Err(HttpError::bad(format!("unrecognized rollback option {other}"))),
     };
     if !rolls_back && !["", "spec"].contains(&query.text("registryAuthFrom")) {
-        return Err(Refused::unsupported("a registryAuthFrom other than spec"));
+        return Err(HttpError::unsupported("a registryAuthFrom other than spec"));
     }
     let Service { id: reference, version_index, spec: before, .. } =
         find(backend, reference).await?;
     if rolls_back {
         let request = v1::RollbackServiceRequest { reference, expected };
-        ask(calls::services(&backend.calls).rollback(request)).await?;
+        rpc(calls::services(&backend.calls).rollback(request)).await?;
         return ok(&json!({ "Warnings": null }));
     }
-    let Read { mut spec, warnings } = docker::read(Given::of(body)?, Some(&before))?;
+    let ParsedSpec { mut spec, warnings } = docker::read(JsonObject::of(body)?, Some(&before))?;
     let name = spec.name.clone();
     let mut new = None;
     // An update that is going to be rejected must not change the credentials.
@@ -148,23 +148,23 @@ pub(crate) async fn update(
         && name == before.name
         && expected == version_index
     {
-        let registry = credentials::keep(backend, name.as_str(), words).await?;
+        let registry = credentials::store(backend, name.as_str(), words).await?;
         new = Some(registry.clone()).filter(|_| before.task.registry().is_none());
         Arc::make_mut(&mut spec.task).set_registry(Some(registry));
     }
     let spec = Some(message::spec_to(&spec));
     let request = v1::UpdateServiceRequest { reference, spec, expected };
-    let updated = Box::pin(ask(calls::services(&backend.calls).update_service(request))).await;
+    let updated = Box::pin(rpc(calls::services(&backend.calls).update_service(request))).await;
     if let (Err(_), Some(registry)) = (&updated, new) {
-        credentials::forget(backend, name.as_str(), &registry).await;
+        credentials::remove_unused(backend, name.as_str(), &registry).await;
     }
     updated?;
-    ok(&json!({ "Warnings": told(warnings) }))
+    ok(&json!({ "Warnings": warnings_json(warnings) }))
 }
 
-pub(crate) async fn remove(backend: &Backend, reference: &str) -> Answer {
+pub(crate) async fn remove(backend: &Backend, reference: &str) -> HttpResult {
     let reference = find(backend, reference).await?.id;
-    ask(calls::services(&backend.calls)
+    rpc(calls::services(&backend.calls)
         .remove(v1::RemoveServiceRequest { reference, force: false }))
     .await?;
     done(StatusCode::OK)

@@ -1,43 +1,43 @@
 //! The `/swarm` endpoints: init, join, leave and cluster-wide settings.
 
 use coffer_proto::v1;
-use coffer_service_spec::given::Given;
+use coffer_service_spec::request_json::JsonObject;
 use hyper::StatusCode;
 use serde_json::{Value, json};
 use tokio::sync::oneshot;
 
-use crate::answer::{Answer, done, ok};
-use crate::calls::{self, ask, ask_to_its_end};
+use crate::calls::{self, long_rpc, rpc};
+use crate::http_error::HttpError;
 use crate::query::Query;
-use crate::refused::Refused;
+use crate::response::{HttpResult, done, ok};
 use crate::root_change::RootChange;
 use crate::swarm_settings::{self, refuse};
 use crate::{Backend, nodes, root_certificate, time};
 
 const PORT: &str = "2377";
 const STILL_JOINING: &str = "Timeout was reached before node joined. The attempt to join the swarm will continue in the background. Use the \"docker info\" command to see the current swarm status of your node.";
-const ALREADY: &str = "This node is already part of a swarm. Use \"docker swarm leave\" to leave this swarm and join another one.";
+const ALREADY_IN_SWARM: &str = "This node is already part of a swarm. Use \"docker swarm leave\" to leave this swarm and join another one.";
 
-fn unavailable(message: &str) -> Refused {
-    Refused::new(StatusCode::SERVICE_UNAVAILABLE, message)
+fn unavailable(message: &str) -> HttpError {
+    HttpError::new(StatusCode::SERVICE_UNAVAILABLE, message)
 }
 
 /// Returns this node's status, or `None` if it is not in a cluster.
 pub(crate) async fn status(backend: &Backend) -> Option<v1::StatusResponse> {
-    ask(calls::swarm(&backend.calls).status(v1::StatusRequest {})).await.ok()
+    rpc(calls::swarm(&backend.calls).status(v1::StatusRequest {})).await.ok()
 }
 
-async fn refuse_second(backend: &Backend) -> Result<(), Refused> {
+async fn require_no_swarm(backend: &Backend) -> Result<(), HttpError> {
     match status(backend).await {
-        Some(_) => Err(unavailable(ALREADY)),
+        Some(_) => Err(unavailable(ALREADY_IN_SWARM)),
         None => Ok(()),
     }
 }
 
-pub(crate) async fn init(backend: &Backend, body: &Value) -> Answer {
-    let given = Given::of(body)?;
+pub(crate) async fn init(backend: &Backend, body: &Value) -> HttpResult {
+    let given = JsonObject::of(body)?;
     if !given.flag("ForceNewCluster")? {
-        refuse_second(backend).await?;
+        require_no_swarm(backend).await?;
     }
     given.only(&[
         "ListenAddr",
@@ -53,7 +53,8 @@ pub(crate) async fn init(backend: &Backend, body: &Value) -> Answer {
     ])?;
     swarm_settings::refuse_overlay(given)?;
     if nodes::availability_from(&given.text("Availability")?)? != v1::Availability::Active {
-        let instead = "the first node always starts as active; change it afterward with 'docker node update'";
+        let instead =
+            "the first node always starts as active; change it afterward with 'docker node update'";
         return Err(refuse(Some("--availability"), "Availability", instead));
     }
     let spec = given.object("Spec")?;
@@ -73,17 +74,17 @@ pub(crate) async fn init(backend: &Backend, body: &Value) -> Answer {
         settings: Some(swarm_settings::changed(settings, &swarm_settings::defaults())),
     };
     let mut swarm = calls::swarm(&backend.calls);
-    let founded = ask_to_its_end(async move { swarm.init(request).await }).await?;
+    let founded = long_rpc(async move { swarm.init(request).await }).await?;
     ok(&founded.node_id.into())
 }
 
-pub(crate) async fn join(backend: &Backend, body: &Value) -> Answer {
-    refuse_second(backend).await?;
-    let given = Given::of(body)?;
+pub(crate) async fn join(backend: &Backend, body: &Value) -> HttpResult {
+    require_no_swarm(backend).await?;
+    let given = JsonObject::of(body)?;
     swarm_settings::refuse_overlay(given)?;
     given.only(&["ListenAddr", "AdvertiseAddr", "RemoteAddrs", "JoinToken", "Availability"])?;
     let remotes = given.texts("RemoteAddrs")?;
-    let mut last = Refused::bad("at least 1 RemoteAddr is required to join");
+    let mut last = HttpError::bad("at least 1 RemoteAddr is required to join");
     for remote in remotes {
         let has_port = remote.rsplit_once(':').is_some_and(|(_, port)| port.parse::<u16>().is_ok());
         let request = v1::JoinRequest {
@@ -95,30 +96,30 @@ pub(crate) async fn join(backend: &Backend, body: &Value) -> Answer {
             volumes: false,
         };
         let mut swarm = calls::swarm(&backend.calls);
-        match ask_to_its_end(async move { swarm.join(request).await }).await {
+        match long_rpc(async move { swarm.join(request).await }).await {
             Ok(joined) if joined.done => return done(StatusCode::OK),
             Ok(_) => return Err(unavailable(STILL_JOINING)),
-            Err(refused) => last = not_joined(refused),
+            Err(refused) => last = join_error(refused),
         }
     }
     Err(last)
 }
 
 /// Strips the gRPC prefix from join errors that this node detected locally, as Docker does.
-fn not_joined(refused: Refused) -> Refused {
+fn join_error(refused: HttpError) -> HttpError {
     let is_managers = refused.message.ends_with("necessary to join this cluster");
     if refused.status == StatusCode::BAD_REQUEST && !is_managers {
-        Refused { status: StatusCode::INTERNAL_SERVER_ERROR, ..refused.looked_up() }
+        HttpError { status: StatusCode::INTERNAL_SERVER_ERROR, ..refused.without_rpc_prefix() }
     } else {
         refused
     }
 }
 
-pub(crate) async fn leave(backend: &Backend, query: &Query) -> Answer {
+pub(crate) async fn leave(backend: &Backend, query: &Query) -> HttpResult {
     let request = v1::LeaveRequest { force: query.flag("force") };
     let mut swarm = calls::swarm(&backend.calls);
-    let left = ask_to_its_end(async move { swarm.leave(request).await }).await;
-    left.map_err(|refused| unavailable(&refused.looked_up().message))?;
+    let left = long_rpc(async move { swarm.leave(request).await }).await;
+    left.map_err(|refused| unavailable(&refused.without_rpc_prefix().message))?;
     done(StatusCode::OK)
 }
 
@@ -134,7 +135,7 @@ impl PendingKey {
             return;
         }
         let request = v1::ActivateUnlockKeyRequest { version: self.0 };
-        if let Err(refused) = ask(calls::swarm(&backend.calls).activate_unlock_key(request)).await {
+        if let Err(refused) = rpc(calls::swarm(&backend.calls).activate_unlock_key(request)).await {
             tracing::warn!(
                 error = refused.message,
                 "cannot activate the unlock key that a Docker client fetched; \
@@ -145,9 +146,9 @@ impl PendingKey {
 }
 
 /// Returns the pending key if there is one, and otherwise the active key.
-pub(crate) async fn unlock_key(backend: &Backend) -> Answer {
+pub(crate) async fn unlock_key(backend: &Backend) -> HttpResult {
     let request = v1::UnlockKeyRequest::default();
-    let keys = ask(calls::swarm(&backend.calls).unlock_key(request)).await?;
+    let keys = rpc(calls::swarm(&backend.calls).unlock_key(request)).await?;
     let Some(pending) = keys.pending_key else {
         return ok(&json!({ "UnlockKey": keys.unlock_key }));
     };
@@ -156,46 +157,48 @@ pub(crate) async fn unlock_key(backend: &Backend) -> Answer {
     Ok(response)
 }
 
-pub(crate) async fn unlock(backend: &Backend, body: &Value) -> Answer {
-    let request = v1::UnlockRequest { unlock_key: Given::of(body)?.text("UnlockKey")? };
+pub(crate) async fn unlock(backend: &Backend, body: &Value) -> HttpResult {
+    let request = v1::UnlockRequest { unlock_key: JsonObject::of(body)?.text("UnlockKey")? };
     let mut swarm = calls::swarm(&backend.calls);
-    let unlocked = ask_to_its_end(async move { swarm.unlock(request).await }).await.map(drop);
-    unlocked.map_err(Refused::looked_up).map_err(|refused| match refused.message.as_str() {
-        "swarm is not locked" => Refused { status: StatusCode::CONFLICT, ..refused },
-        "This node is not part of a swarm" => unavailable(&refused.message),
-        _ => refused,
+    let unlocked = long_rpc(async move { swarm.unlock(request).await }).await.map(drop);
+    unlocked.map_err(HttpError::without_rpc_prefix).map_err(|refused| {
+        match refused.message.as_str() {
+            "swarm is not locked" => HttpError { status: StatusCode::CONFLICT, ..refused },
+            "This node is not part of a swarm" => unavailable(&refused.message),
+            _ => refused,
+        }
     })?;
     done(StatusCode::OK)
 }
 
-async fn own(backend: &Backend) -> Result<v1::InspectSwarmResponse, Refused> {
-    ask(calls::swarm(&backend.calls).inspect(v1::InspectSwarmRequest {})).await
+async fn inspect_swarm(backend: &Backend) -> Result<v1::InspectSwarmResponse, HttpError> {
+    rpc(calls::swarm(&backend.calls).inspect(v1::InspectSwarmRequest {})).await
 }
 
 /// Returns whether autolock is on. A pending key counts, because clients expect to read the setting
 /// back before they fetch the key.
-async fn is_locking(backend: &Backend) -> bool {
+async fn has_autolock(backend: &Backend) -> bool {
     status(backend).await.is_some_and(|status| status.autolock || status.unlock_key_pending)
 }
 
 /// Returns the cluster's JSON, without the join tokens.
-pub(crate) async fn cluster(backend: &Backend) -> Result<Value, Refused> {
-    let swarm = own(backend).await?;
-    let root = root_certificate::of(backend).await?;
-    let mut spec = swarm_settings::shown(&swarm.settings.unwrap_or_default());
-    spec["EncryptionConfig"] = json!({ "AutoLockManagers": is_locking(backend).await });
+pub(crate) async fn cluster(backend: &Backend) -> Result<Value, HttpError> {
+    let swarm = inspect_swarm(backend).await?;
+    let root = root_certificate::status(backend).await?;
+    let mut spec = swarm_settings::to_json(&swarm.settings.unwrap_or_default());
+    spec["EncryptionConfig"] = json!({ "AutoLockManagers": has_autolock(backend).await });
     let external = |url: &String| json!({ "Protocol": "cfssl", "URL": url });
     if !root.external.is_empty() {
         spec["CAConfig"]["ExternalCAs"] = root.external.iter().map(external).collect();
     }
-    let created = time::shown(swarm.created_at);
+    let created = time::rfc3339(swarm.created_at);
     Ok(json!({
         "ID": swarm.cluster_id,
         "Version": { "Index": swarm.version_index },
         "CreatedAt": created,
         "UpdatedAt": created,
         "Spec": spec,
-        "TLSInfo": root_certificate::shown(&root),
+        "TLSInfo": root_certificate::to_json(&root),
         "RootRotationInProgress": root.rotation.is_some(),
         "DefaultAddrPool": [swarm_settings::ADDRESS_POOL],
         "SubnetSize": swarm_settings::SUBNET_SIZE,
@@ -203,13 +206,13 @@ pub(crate) async fn cluster(backend: &Backend) -> Result<Value, Refused> {
     }))
 }
 
-pub(crate) async fn inspect(backend: &Backend) -> Answer {
+pub(crate) async fn inspect(backend: &Backend) -> HttpResult {
     let mut cluster = cluster(backend).await?;
     // If access is denied, return the reason in place of the token, so that clients print it.
-    let tokens = match ask(calls::swarm(&backend.calls).join_tokens(v1::JoinTokensRequest {})).await
+    let tokens = match rpc(calls::swarm(&backend.calls).join_tokens(v1::JoinTokensRequest {})).await
     {
         Err(refused) if refused.status == StatusCode::FORBIDDEN => {
-            let why = refused.looked_up().message;
+            let why = refused.without_rpc_prefix().message;
             v1::JoinTokensResponse {
                 worker: why.clone(),
                 manager_withheld: why,
@@ -224,40 +227,40 @@ pub(crate) async fn inspect(backend: &Backend) -> Answer {
 }
 
 /// Updates the swarm. Clients send back the entire spec, including the unchanged parts.
-pub(crate) async fn update(backend: &Backend, query: &Query, body: &Value) -> Answer {
+pub(crate) async fn update(backend: &Backend, query: &Query, body: &Value) -> HttpResult {
     let expected = query.version("swarm")?;
-    let swarm = own(backend).await?;
+    let swarm = inspect_swarm(backend).await?;
     if swarm.version_index != expected {
-        return Err(Refused::out_of_sequence());
+        return Err(HttpError::out_of_sequence());
     }
-    let given = Given::of(body)?;
+    let given = JsonObject::of(body)?;
     let wanted = swarm_settings::parse(given)?;
     let mut settings = swarm_settings::changed(wanted, &swarm.settings.unwrap_or_default());
-    let now = root_certificate::of(backend).await?;
+    let now = root_certificate::status(backend).await?;
     let root = RootChange::of(given.object("CAConfig")?, &settings, &now)?;
     let force_rotate = settings.force_rotate.take();
     if matches!(root, Some(RootChange::Rotate(_))) {
         // The rotation request sets the expiry.
         settings.cert_expiry_secs = None;
     }
-    let mut changes = changes(given, is_locking(backend).await, query)?;
+    let mut changes = changes(given, has_autolock(backend).await, query)?;
     changes.extend((settings != v1::SwarmSettings::default()).then_some(Change::Set(settings)));
     // Dry-run all changes but the first, so that a rejection cannot leave the update half applied.
     // If the first is rejected, nothing has changed yet.
     for change in changes.iter().skip(usize::from(root.is_none())) {
-        change.ask(backend, true).await?;
+        change.apply(backend, true).await?;
     }
     if let Some(root) = root {
-        root.ask(backend).await?;
+        root.apply(backend).await?;
     }
     if force_rotate.is_some() {
         // The rotation has begun, so a failure here must not fail the call. A lost count does no
         // harm: a client adds one to the stored count, and that starts a rotation either way.
         let counted = v1::SwarmSettings { force_rotate, ..v1::SwarmSettings::default() };
-        Change::Set(counted).ask(backend, false).await.ok();
+        Change::Set(counted).apply(backend, false).await.ok();
     }
     for change in &changes {
-        change.ask(backend, false).await?;
+        change.apply(backend, false).await?;
     }
     done(StatusCode::OK)
 }
@@ -273,43 +276,47 @@ enum Change {
 
 impl Change {
     /// Applies the change. With `dry_run`, only checks whether it would be accepted.
-    async fn ask(&self, backend: &Backend, dry_run: bool) -> Result<(), Refused> {
+    async fn apply(&self, backend: &Backend, dry_run: bool) -> Result<(), HttpError> {
         let mut swarm = calls::swarm(&backend.calls);
         match self {
             Self::Autolock(is_on) => {
                 let request =
                     v1::UpdateSwarmRequest { autolock: Some(*is_on), settings: None, dry_run };
-                ask(swarm.update(request)).await.map(drop)
+                rpc(swarm.update(request)).await.map(drop)
             }
             Self::Set(settings) => {
                 let settings = Some(settings.clone());
                 let request = v1::UpdateSwarmRequest { autolock: None, settings, dry_run };
-                ask(swarm.update(request)).await.map(drop)
+                rpc(swarm.update(request)).await.map(drop)
             }
             Self::Token(role) => {
                 let request = v1::RotateTokenRequest { role: (*role).into(), dry_run };
-                ask(swarm.rotate_token(request)).await.map(drop)
+                rpc(swarm.rotate_token(request)).await.map(drop)
             }
             Self::UnlockKey => {
                 let request = v1::UnlockKeyRequest { rotate: true, dry_run };
-                ask(swarm.unlock_key(request)).await.map(drop)
+                rpc(swarm.unlock_key(request)).await.map(drop)
             }
         }
     }
 }
 
-fn changes(given: Given<'_>, is_locking: bool, query: &Query) -> Result<Vec<Change>, Refused> {
+fn changes(
+    given: JsonObject<'_>,
+    has_autolock: bool,
+    query: &Query,
+) -> Result<Vec<Change>, HttpError> {
     const LOCKS: &str = "AutoLockManagers";
     let wanted = given.object("EncryptionConfig")?;
     // Some clients send only the fields that change, so turn autolock off only when explicitly
     // asked to.
-    let locks = if wanted.has(LOCKS) { wanted.flag(LOCKS)? } else { is_locking };
+    let locks = if wanted.has(LOCKS) { wanted.flag(LOCKS)? } else { has_autolock };
     let rotates_key = query.flag("rotateManagerUnlockKey");
     if rotates_key && !locks {
-        return Err(Refused::bad("cannot rotate because autolock is not turned on"));
+        return Err(HttpError::bad("cannot rotate because autolock is not turned on"));
     }
     let all = [
-        (locks != is_locking, Change::Autolock(locks)),
+        (locks != has_autolock, Change::Autolock(locks)),
         (query.flag("rotateWorkerToken"), Change::Token(v1::NodeRole::Worker)),
         (query.flag("rotateManagerToken"), Change::Token(v1::NodeRole::Manager)),
         (rotates_key, Change::UnlockKey),
@@ -348,7 +355,7 @@ mod tests {
         ] {
             let given = spec(given.clone());
             let query = Query::parse(query).unwrap();
-            let found = changes(Given::of(&given).unwrap(), *shown == on, &query);
+            let found = changes(JsonObject::of(&given).unwrap(), *shown == on, &query);
             assert_eq!(found.ok(), expected, "{given} {shown}");
         }
     }

@@ -2,10 +2,10 @@
 //! them.
 
 use coffer_proto::v1;
-use coffer_service_spec::given::Given;
+use coffer_service_spec::request_json::JsonObject;
 use serde_json::{Value, json};
 
-use crate::refused::Refused;
+use crate::http_error::HttpError;
 
 const SECOND_NS: u64 = 1_000_000_000;
 /// Docker's network defaults.
@@ -28,14 +28,14 @@ const FIXED: &[(&str, &str, u64, Option<&str>)] = &[
 ];
 
 /// Builds an error for an unsupported setting, naming both the CLI flag and the API field.
-pub(crate) fn refuse(flag: Option<&str>, field: &str, instead: &str) -> Refused {
+pub(crate) fn refuse(flag: Option<&str>, field: &str, instead: &str) -> HttpError {
     let name = flag.map_or_else(|| field.to_owned(), |flag| format!("{flag} ({field})"));
-    let refused = Refused::unsupported(&name);
-    Refused { message: format!("{}: {instead}", refused.message), ..refused }
+    let refused = HttpError::unsupported(&name);
+    HttpError { message: format!("{}: {instead}", refused.message), ..refused }
 }
 
 /// Returns the spec as JSON, without autolock and external CAs.
-pub(crate) fn shown(settings: &v1::SwarmSettings) -> Value {
+pub(crate) fn to_json(settings: &v1::SwarmSettings) -> Value {
     let mut spec = json!({
         "Name": "default",
         "Labels": settings.labels.clone().unwrap_or_default().labels,
@@ -55,7 +55,7 @@ pub(crate) fn shown(settings: &v1::SwarmSettings) -> Value {
 }
 
 /// Parses the settings in a spec, rejecting unsupported ones.
-pub(crate) fn parse(spec: Given<'_>) -> Result<v1::SwarmSettings, Refused> {
+pub(crate) fn parse(spec: JsonObject<'_>) -> Result<v1::SwarmSettings, HttpError> {
     refuse_fixed(spec)?;
     let (orchestration, authority) = (spec.object("Orchestration")?, spec.object("CAConfig")?);
     let history = "TaskHistoryRetentionLimit";
@@ -105,7 +105,7 @@ pub(crate) fn defaults() -> v1::SwarmSettings {
     }
 }
 
-fn refuse_fixed(spec: Given<'_>) -> Result<(), Refused> {
+fn refuse_fixed(spec: JsonObject<'_>) -> Result<(), HttpError> {
     spec.only(&[
         "Name",
         "Labels",
@@ -117,7 +117,7 @@ fn refuse_fixed(spec: Given<'_>) -> Result<(), Refused> {
         "EncryptionConfig",
     ])?;
     if !["", "default"].contains(&spec.text("Name")?.as_str()) {
-        return Err(Refused::bad("swarm spec must be named \"default\""));
+        return Err(HttpError::bad("swarm spec must be named \"default\""));
     }
     for &(part, field, default, flag) in FIXED {
         if !is_default(spec.object(part)?, field, default) {
@@ -133,7 +133,7 @@ fn refuse_fixed(spec: Given<'_>) -> Result<(), Refused> {
 }
 
 /// Rejects overlay network options in `init` and `join` requests.
-pub(crate) fn refuse_overlay(given: Given<'_>) -> Result<(), Refused> {
+pub(crate) fn refuse_overlay(given: JsonObject<'_>) -> Result<(), HttpError> {
     let is_usual_pool = given.texts("DefaultAddrPool")?.iter().all(|pool| pool == ADDRESS_POOL);
     let has_usual_size = is_default(given, "SubnetSize", SUBNET_SIZE);
     let all = [
@@ -149,7 +149,7 @@ pub(crate) fn refuse_overlay(given: Given<'_>) -> Result<(), Refused> {
 }
 
 /// Returns whether a numeric field is unset or equal to its default.
-fn is_default(given: Given<'_>, field: &str, default: u64) -> bool {
+fn is_default(given: JsonObject<'_>, field: &str, default: u64) -> bool {
     given.number(field).is_ok_and(|number| [0, default].contains(&number.unwrap_or(0)))
 }
 
@@ -158,7 +158,7 @@ mod tests {
     use super::*;
 
     fn change_of(spec: &Value) -> Result<v1::SwarmSettings, String> {
-        let wanted = parse(Given::of(spec).unwrap()).map_err(|refused| refused.message)?;
+        let wanted = parse(JsonObject::of(spec).unwrap()).map_err(|refused| refused.message)?;
         Ok(changed(wanted, &defaults()))
     }
 
@@ -166,7 +166,7 @@ mod tests {
     fn client_defaults_change_nothing() {
         let of_go = json!({ "Labels": null, "Orchestration": {}, "CAConfig": {}, "TaskDefaults": {},
             "Raft": { "ElectionTick": 0, "HeartbeatTick": 0 }, "Dispatcher": {} });
-        for spec in [json!(null), of_go, shown(&defaults())] {
+        for spec in [json!(null), of_go, to_json(&defaults())] {
             assert_eq!(change_of(&spec), Ok(v1::SwarmSettings::default()), "{spec}");
         }
     }
@@ -179,7 +179,7 @@ mod tests {
             labels: Some(v1::Labels { labels: [("a".into(), "b".into())].into() }),
             force_rotate: Some(6_000_000_000_000),
         };
-        assert_eq!(change_of(&shown(&settings)), Ok(settings));
+        assert_eq!(change_of(&to_json(&settings)), Ok(settings));
     }
 
     #[test]
@@ -197,14 +197,14 @@ mod tests {
             assert!(refused.starts_with(name), "{spec}: {refused}");
         }
         let usual = json!({ "DefaultAddrPool": [ADDRESS_POOL], "SubnetSize": 24 });
-        assert_eq!(refuse_overlay(Given::of(&usual).unwrap()), Ok(()));
+        assert_eq!(refuse_overlay(JsonObject::of(&usual).unwrap()), Ok(()));
         for (init, name) in [
             (json!({ "DefaultAddrPool": ["2.0.0.0/16"] }), "--default-addr-pool ("),
             (json!({ "SubnetSize": 26 }), "--default-addr-pool-mask-length"),
             (json!({ "DataPathAddr": "eth0" }), "--data-path-addr"),
             (json!({ "DataPathPort": 4242 }), "--data-path-port"),
         ] {
-            let refused = refuse_overlay(Given::of(&init).unwrap()).unwrap_err().message;
+            let refused = refuse_overlay(JsonObject::of(&init).unwrap()).unwrap_err().message;
             assert!(refused.starts_with(name), "{init}: {refused}");
         }
     }

@@ -10,12 +10,12 @@ use coffer_service_spec::{Service, docker, message};
 use futures_util::{TryStreamExt as _, stream};
 use serde_json::{Value, json};
 
-use crate::answer::{self, Answer, ok};
-use crate::calls::{self, ask};
+use crate::calls::{self, rpc};
+use crate::http_error::HttpError;
 use crate::networks::STACK;
 use crate::query::Query;
-use crate::refused::Refused;
-use crate::{Backend, nodes, reach, services, time};
+use crate::response::{self, HttpResult, ok};
+use crate::{Backend, nodes, reachability, services, time};
 
 const FILTERS: &[&str] =
     &["id", "name", "label", "service", "node", "desired-state", "runtime", "_up-to-date"];
@@ -44,18 +44,21 @@ const TEMPLATE_BYTES_KEPT: u64 = 4 << 20;
 
 /// Returns all tasks, including unschedulable ones, and a summary of each service. `wanted`
 /// supplies the label filters.
-async fn all(backend: &Backend, wanted: &Pairs) -> Result<(Vec<v1::Task>, Outlines), Refused> {
+async fn all(
+    backend: &Backend,
+    wanted: &Pairs,
+) -> Result<(Vec<v1::Task>, ServiceSummaries), HttpError> {
     let request = v1::ListTasksRequest::default();
-    let mut tasks = ask(calls::services(&backend.calls).tasks(request)).await?.tasks;
-    let (mut services, mut outlines) = (services::all(backend).await?, Outlines::new());
+    let mut tasks = rpc(calls::services(&backend.calls).tasks(request)).await?.tasks;
+    let (mut services, mut outlines) = (services::all(backend).await?, ServiceSummaries::new());
     let (mut networks, mut bytes) = (BTreeMap::new(), 0_u64);
     while let Some(service) = services.try_next().await? {
-        tasks.extend(waiting(&service, &tasks));
+        tasks.extend(placeholder_tasks(&service, &tasks));
         let Service { id, spec, job, .. } = service;
         let names: Vec<_> = spec.task.networks().iter().map(|one| one.network.clone()).collect();
         networks.extend((!names.is_empty()).then(|| (id.clone(), names)));
         bytes = bytes.saturating_add(spec.memory_bytes());
-        let outline = Outline {
+        let outline = ServiceSummary {
             has_labels: wanted.admits_labels("label", spec.labels.as_map()),
             has_tty: spec.task.has_tty(),
             iteration: job.map(|job| job.iteration),
@@ -66,7 +69,7 @@ async fn all(backend: &Backend, wanted: &Pairs) -> Result<(Vec<v1::Task>, Outlin
     if !networks.is_empty() {
         let nodes = nodes::all(backend).await?.nodes.into_iter();
         let engines = nodes.filter(|node| node.is_engine).map(|node| node.id).collect();
-        reach::warn(&mut tasks, &networks, &engines);
+        reachability::warn(&mut tasks, &networks, &engines);
     }
     Ok((tasks, outlines))
 }
@@ -76,7 +79,7 @@ const SLOT_DIGITS: usize = 7;
 
 /// Returns placeholder tasks for the replicas that no node can accept. Swarm represents these as
 /// tasks without a node, and clients read the reason from them.
-fn waiting(service: &Service, tasks: &[v1::Task]) -> Vec<v1::Task> {
+fn placeholder_tasks(service: &Service, tasks: &[v1::Task]) -> Vec<v1::Task> {
     let spec = &service.spec;
     if service.obstacle.is_empty() || spec.is_global() {
         return Vec::new();
@@ -126,7 +129,7 @@ fn state(state: v1::TaskState) -> String {
 }
 
 /// The details of a service that are needed to list its tasks.
-struct Outline {
+struct ServiceSummary {
     has_labels: bool,
     has_tty: bool,
     /// The current iteration, if the service is a job.
@@ -135,25 +138,25 @@ struct Outline {
 }
 
 /// Service summaries, by service ID.
-type Outlines = BTreeMap<String, Outline>;
+type ServiceSummaries = BTreeMap<String, ServiceSummary>;
 
 /// A JSON formatter for tasks, which holds one service's template in memory at a time.
-struct Shown {
+struct TaskFormatter {
     backend: Backend,
-    services: Outlines,
+    services: ServiceSummaries,
     /// The previous task's service ID, and its template if the service still exists.
     last: (String, Option<Value>),
 }
 
-impl Shown {
-    fn new(backend: &Backend, services: Outlines) -> Self {
+impl TaskFormatter {
+    fn new(backend: &Backend, services: ServiceSummaries) -> Self {
         Self { backend: backend.clone(), services, last: (String::new(), None) }
     }
 
     async fn show(&mut self, task: &v1::Task) -> Value {
         if self.last.0 != task.service_id {
             let template = match self.services.get(&task.service_id) {
-                Some(Outline { spec: Some(spec), .. }) => Some(docker::task(spec)),
+                Some(ServiceSummary { spec: Some(spec), .. }) => Some(docker::task(spec)),
                 Some(_) => services::find(&self.backend, &task.service_id)
                     .await
                     .ok()
@@ -175,7 +178,7 @@ impl Shown {
 
     fn task(&self, task: &v1::Task) -> Value {
         let mut status = json!({
-            "Timestamp": time::shown(task.status_at),
+            "Timestamp": time::rfc3339(task.status_at),
             "State": state(task.state()),
             "Message": state(task.state()),
             "ContainerStatus": { "ExitCode": task.exit_code.unwrap_or(0) },
@@ -194,8 +197,8 @@ impl Shown {
         let mut shown = json!({
             "ID": task.id,
             "Version": { "Index": 1 },
-            "CreatedAt": time::shown(task.created_at),
-            "UpdatedAt": time::shown(task.status_at),
+            "CreatedAt": time::rfc3339(task.created_at),
+            "UpdatedAt": time::rfc3339(task.status_at),
             "Labels": {},
             "Spec": self.template(task),
             "ServiceID": task.service_id,
@@ -216,7 +219,7 @@ impl Shown {
     }
 }
 
-pub(crate) async fn list(backend: &Backend, query: &Query) -> Answer {
+pub(crate) async fn list(backend: &Backend, query: &Query) -> HttpResult {
     let wanted = query.wanted(FILTERS)?;
     query.require_one_of("desired-state", STATES)?;
     let (mut tasks, services) = all(backend, &wanted).await?;
@@ -262,8 +265,8 @@ pub(crate) async fn list(backend: &Backend, query: &Query) -> Answer {
     tasks.retain(is_wanted);
     tasks.sort_by(|one, other| one.service_id.cmp(&other.service_id));
     // Stream the tasks, because each includes its own copy of a potentially large template.
-    let start = (tasks.into_iter(), Shown::new(backend, services));
-    answer::list(stream::unfold(start, async |(mut tasks, mut shown)| {
+    let start = (tasks.into_iter(), TaskFormatter::new(backend, services));
+    response::list(stream::unfold(start, async |(mut tasks, mut shown)| {
         let text = shown.show(&tasks.next()?).await.to_string();
         Some((Ok(text.into_bytes()), (tasks, shown)))
     }))
@@ -273,31 +276,34 @@ pub(crate) async fn list(backend: &Backend, query: &Query) -> Answer {
 pub(crate) async fn find_with_tty(
     backend: &Backend,
     reference: &str,
-) -> Result<(v1::Task, bool), Refused> {
+) -> Result<(v1::Task, bool), HttpError> {
     let (task, services) = find(backend, reference).await?;
     let has_tty =
         !task.is_outdated && services.get(&task.service_id).is_some_and(|one| one.has_tty);
     Ok((task, has_tty))
 }
 
-async fn find(backend: &Backend, reference: &str) -> Result<(v1::Task, Outlines), Refused> {
+async fn find(
+    backend: &Backend,
+    reference: &str,
+) -> Result<(v1::Task, ServiceSummaries), HttpError> {
     let (tasks, services) = all(backend, &Query::default().wanted(FILTERS)?).await?;
     let mut fitting = tasks.into_iter().filter(|task| task.id.starts_with(reference));
     let missing =
-        || Refused::new(hyper::StatusCode::NOT_FOUND, format!("task {reference} not found"));
+        || HttpError::new(hyper::StatusCode::NOT_FOUND, format!("task {reference} not found"));
     let first = fitting.next().filter(|_| !reference.is_empty()).ok_or_else(missing)?;
     match fitting.count() {
         0 => Ok((first, services)),
-        others => Err(Refused::bad(format!(
+        others => Err(HttpError::bad(format!(
             "task {reference} is ambiguous ({} matches found)",
             others.saturating_add(1)
         ))),
     }
 }
 
-pub(crate) async fn inspect(backend: &Backend, reference: &str) -> Answer {
+pub(crate) async fn inspect(backend: &Backend, reference: &str) -> HttpResult {
     let (task, services) = find(backend, reference).await?;
-    ok(&Shown::new(backend, services).show(&task).await)
+    ok(&TaskFormatter::new(backend, services).show(&task).await)
 }
 
 #[cfg(test)]
@@ -330,7 +336,7 @@ mod tests {
             ..v1::Task::default()
         };
         let tasks = [task(2, v1::TaskState::Running), task(1, v1::TaskState::Shutdown)];
-        let shown = waiting(&service, &tasks);
+        let shown = placeholder_tasks(&service, &tasks);
         let ids: Vec<_> = shown.iter().map(|task| (task.slot, task.id.as_str())).collect();
         assert_eq!(ids, [(1, "0000001rqponmlkjihgfedcba"), (3, "0000003rqponmlkjihgfedcba")]);
         assert!(shown.iter().all(|task| task.error == service.obstacle));
@@ -338,8 +344,11 @@ mod tests {
         once.spec.restart.condition = RestartCondition::Never;
         let mut done = tasks.clone();
         done[1].state = v1::TaskState::Complete.into();
-        assert_eq!(waiting(&once, &done).iter().map(|task| task.slot).collect::<Vec<_>>(), [3]);
+        assert_eq!(
+            placeholder_tasks(&once, &done).iter().map(|task| task.slot).collect::<Vec<_>>(),
+            [3]
+        );
         let open = Service { obstacle: String::new(), ..service };
-        assert!(waiting(&open, &tasks).is_empty());
+        assert!(placeholder_tasks(&open, &tasks).is_empty());
     }
 }

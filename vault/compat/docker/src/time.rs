@@ -2,24 +2,24 @@
 
 use coffer_core::time::Timestamp;
 
-use crate::refused::Refused;
+use crate::http_error::HttpError;
 
-fn moment(nanos: i64) -> Timestamp {
+fn timestamp(nanos: i64) -> Timestamp {
     Timestamp::from_nanos(u64::try_from(nanos).unwrap_or(0))
 }
 
 /// Formats a time as Go's `RFC3339Nano`, without trailing zeros.
-pub(crate) fn shown(nanos: i64) -> String {
-    moment(nanos).short()
+pub(crate) fn rfc3339(nanos: i64) -> String {
+    timestamp(nanos).short()
 }
 
 /// Formats a time with all nine fractional digits, as used at the start of log lines.
 pub(crate) fn fixed(nanos: i64) -> String {
-    moment(nanos).to_string()
+    timestamp(nanos).to_string()
 }
 
 /// Parses a time in a query: Unix seconds with an optional fraction.
-pub(crate) fn parse(text: &str) -> Result<Option<i64>, Refused> {
+pub(crate) fn parse(text: &str) -> Result<Option<i64>, HttpError> {
     if text.is_empty() {
         return Ok(None);
     }
@@ -31,7 +31,7 @@ pub(crate) fn parse(text: &str) -> Result<Option<i64>, Refused> {
         Some((seconds, nanos)) => {
             Ok(Some(seconds.saturating_mul(1_000_000_000).saturating_add(nanos)))
         }
-        None => Err(Refused::bad(format!("invalid time '{text}': expected seconds since 1970"))),
+        None => Err(HttpError::bad(format!("invalid time '{text}': expected seconds since 1970"))),
     }
 }
 
@@ -47,7 +47,7 @@ mod tests {
             (1_763_670_672_500_000_000, "2025-11-20T20:31:12.5Z"),
             (1_763_670_600_000_000_000, "2025-11-20T20:30:00Z"),
         ] {
-            assert_eq!(shown(nanos), text);
+            assert_eq!(rfc3339(nanos), text);
         }
     }
 

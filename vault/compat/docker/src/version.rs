@@ -3,7 +3,7 @@
 use hyper::StatusCode;
 use serde_json::Value;
 
-use crate::refused::Refused;
+use crate::http_error::HttpError;
 
 /// A range of API versions, from 1.`oldest` to 1.`newest`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -27,9 +27,9 @@ impl Versions {
     }
 
     /// Rejects a requested API version that is outside this range.
-    pub(crate) fn require(self, version: u32) -> Result<(), Refused> {
+    pub(crate) fn require(self, version: u32) -> Result<(), HttpError> {
         let Self { oldest, newest } = self;
-        let refused = |text: String| Err(Refused::new(StatusCode::BAD_REQUEST, text));
+        let refused = |text: String| Err(HttpError::new(StatusCode::BAD_REQUEST, text));
         if version > newest {
             return refused(format!(
                 "client version 1.{version} is too new. Maximum supported API version is 1.{newest}"

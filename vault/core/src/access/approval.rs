@@ -7,11 +7,11 @@ use std::ops::Bound::{Excluded, Unbounded};
 use super::identity::{Binding, Identity, Login};
 use super::names::SubjectName;
 use super::policy::Policy;
+use super::policy_change::PolicyChange;
 use super::refusal::{AccessRefusal, RefusalKind};
-use super::request::{AccessRequest, Decision, RequestStep, Verdict, Wanted};
-use super::rights::{Need, Rights};
+use super::request::{AccessRequest, Decision, RequestChange, RequestedGrant, Verdict};
+use super::rights::{RequiredRight, Rights};
 use super::role::{Kind, Verb};
-use super::step::Step;
 use crate::audit::attribution::Note;
 use crate::id::ObjectId;
 use crate::limits::{
@@ -20,9 +20,9 @@ use crate::limits::{
 };
 use crate::time::Timestamp;
 
-impl Wanted {
+impl RequestedGrant {
     fn is_within(&self, rights: &Rights, now: Timestamp) -> bool {
-        rights.binding_for(&Need::to_grant(&self.binding(now))).is_some()
+        rights.binding_for(&RequiredRight::to_grant(&self.binding(now))).is_some()
     }
 }
 
@@ -54,15 +54,24 @@ impl Policy {
     }
 
     /// Returns up to `limit` identities that could approve a request now.
-    pub fn approvers(&self, wanted: &Wanted, now: Timestamp, limit: usize) -> Vec<SubjectName> {
-        let need = Need::to_grant(&wanted.binding(now));
+    pub fn approvers(
+        &self,
+        wanted: &RequestedGrant,
+        now: Timestamp,
+        limit: usize,
+    ) -> Vec<SubjectName> {
+        let need = RequiredRight::to_grant(&wanted.binding(now));
         let holders = self.holders(&need, now).map(|holder| holder.subject);
         holders.filter(|name| !name.is_built_in() && *name != wanted.subject).take(limit).collect()
     }
 
     /// Returns the policy that would result from approving a request now. An existing binding that
     /// lasts longer is left unchanged.
-    pub fn with_approved(&self, wanted: &Wanted, now: Timestamp) -> Result<Self, AccessRefusal> {
+    pub fn with_approved(
+        &self,
+        wanted: &RequestedGrant,
+        now: Timestamp,
+    ) -> Result<Self, AccessRefusal> {
         let (mut next, binding) = (self.clone(), wanted.binding(now));
         if !self.outlasts(&binding) {
             next.grant(&binding, now)?;
@@ -70,13 +79,17 @@ impl Policy {
         Ok(next)
     }
 
-    pub(super) fn needs_of_request(&self, step: &RequestStep, now: Timestamp) -> Vec<Need> {
-        let RequestStep::Close(id, decision) = step else { return Vec::new() };
+    pub(super) fn needs_of_request(
+        &self,
+        step: &RequestChange,
+        now: Timestamp,
+    ) -> Vec<RequiredRight> {
+        let RequestChange::Close(id, decision) = step else { return Vec::new() };
         let Some(request) = self.requests.get(id) else { return Vec::new() };
         let binding = request.wanted.binding(now);
         match decision.verdict {
-            Verdict::Approved => self.needs(&Step::Grant(binding), now),
-            Verdict::Denied => self.needs(&Step::Revoke(binding), now),
+            Verdict::Approved => self.needs(&PolicyChange::Grant(binding), now),
+            Verdict::Denied => self.needs(&PolicyChange::Revoke(binding), now),
             Verdict::Withdrawn => Vec::new(),
         }
     }
@@ -85,30 +98,32 @@ impl Policy {
     /// also applies to root.
     pub(crate) fn require_author(
         &self,
-        step: &RequestStep,
+        step: &RequestChange,
         rights: &Rights,
         now: Timestamp,
     ) -> Result<(), AccessRefusal> {
         rights.require_login()?;
         let own = rights.identity().map(|one| &one.name);
         let (id, decision) = match step {
-            RequestStep::Open(_, wanted) if own != Some(&wanted.subject) => {
+            RequestChange::Open(_, wanted) if own != Some(&wanted.subject) => {
                 return denied("only an identity can request a role, and only for itself");
             }
-            RequestStep::Open(_, wanted) if wanted.is_within(rights, now) => {
+            RequestChange::Open(_, wanted) if wanted.is_within(rights, now) => {
                 let grant = wanted.as_grant();
                 return denied(&format!(
                     "you do not need approval for this. Run: coffer access grant {grant}"
                 ));
             }
-            RequestStep::Open(..) => return Ok(()),
-            RequestStep::Close(id, decision) => (id, decision),
+            RequestChange::Open(..) => return Ok(()),
+            RequestChange::Close(id, decision) => (id, decision),
         };
         let mut seen = self.requests_for(rights, None, now);
         let wanted = &seen.find(|one| one.id == *id).ok_or_else(|| no_request(*id))?.wanted;
         let (subject, is_requester) = (&wanted.subject, own == Some(&wanted.subject));
         match decision.verdict {
-            _ if decision.by.as_ref() != own => denied("you cannot decide on behalf of another identity"),
+            _ if decision.by.as_ref() != own => {
+                denied("you cannot decide on behalf of another identity")
+            }
             // The requester could be root on a manager, or a member of a built-in group, and there
             // would be no way to tell.
             Verdict::Approved if own.is_none() => denied(&format!(
@@ -127,22 +142,22 @@ impl Policy {
 
     pub(super) fn change_request(
         &mut self,
-        step: &RequestStep,
+        step: &RequestChange,
         now: Timestamp,
     ) -> Result<(), AccessRefusal> {
         match step {
-            RequestStep::Open(id, wanted) => self.open_request(*id, wanted, now),
-            RequestStep::Close(id, decision) => self.close_request(*id, decision, now),
+            RequestChange::Open(id, wanted) => self.open_request(*id, wanted, now),
+            RequestChange::Close(id, decision) => self.close_request(*id, decision, now),
         }
     }
 
     fn open_request(
         &mut self,
         id: ObjectId,
-        wanted: &Wanted,
+        wanted: &RequestedGrant,
         now: Timestamp,
     ) -> Result<(), AccessRefusal> {
-        let Wanted { subject, role, names, lasts_secs, reason } = wanted;
+        let RequestedGrant { subject, role, names, lasts_secs, reason } = wanted;
         let identity = self.identity(subject.as_str());
         let requester = identity.ok_or_else(|| AccessRefusal::no_subject(subject))?.id;
         if !(1..=REQUESTED_DAYS_MAX * 86_400).contains(lasts_secs) {
@@ -156,7 +171,9 @@ impl Policy {
             ));
         }
         if self.outlasts(&wanted.binding(now)) {
-            return invalid(format!("{subject} is already {role} over '{names}' for at least that long"));
+            return invalid(format!(
+                "{subject} is already {role} over '{names}' for at least that long"
+            ));
         }
         let ended = self.requests().filter(|one| one.until <= now).map(|one| one.id);
         for id in ended.collect::<Vec<_>>() {
@@ -208,7 +225,7 @@ impl Policy {
     /// Returns whether the identity could make this grant through any of its logins. Adding a login
     /// to an identity requires all of that identity's rights, so a caller who cannot grant a
     /// binding cannot create a login to approve it either.
-    fn could_grant(&self, identity: &Identity, wanted: &Wanted, now: Timestamp) -> bool {
+    fn could_grant(&self, identity: &Identity, wanted: &RequestedGrant, now: Timestamp) -> bool {
         let users = identity.logins.iter().filter(|login| matches!(login, Login::User(..)));
         let on_socket = users.map(|user| self.rights_of_user(Some(user.clone()), now));
         // A session also has the groups that its identity provider reported.
@@ -232,10 +249,10 @@ impl Policy {
 
     /// Returns the audit details for a change to a request: the full requested grant, and the
     /// reason.
-    pub(crate) fn describe_request(&self, step: &RequestStep) -> (String, Note) {
+    pub(crate) fn describe_request(&self, step: &RequestChange) -> (String, Note) {
         let wanted = match step {
-            RequestStep::Open(_, wanted) => Some(wanted),
-            RequestStep::Close(id, _) => self.requests.get(id).map(|one| &one.wanted),
+            RequestChange::Open(_, wanted) => Some(wanted),
+            RequestChange::Close(id, _) => self.requests.get(id).map(|one| &one.wanted),
         };
         wanted.map_or_else(
             || (step.to_string(), Note::NONE),

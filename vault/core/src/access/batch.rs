@@ -8,11 +8,11 @@ use std::fmt;
 use super::identity::{FOREVER, Identity};
 use super::names::SubjectName;
 use super::policy::Policy;
+use super::policy_change::{Batch, IdentityChange, PolicyChange};
 use super::refusal::{AccessRefusal, RefusalKind};
-use super::request::{RequestStep, Verdict};
-use super::rights::Need;
+use super::request::{RequestChange, Verdict};
+use super::rights::RequiredRight;
 use super::role::{Kind, Verb};
-use super::step::{Batch, IdentityChange, Step};
 use crate::limits::{GROUPS_MAX, IDENTITIES_MAX};
 use crate::time::Timestamp;
 
@@ -41,55 +41,55 @@ impl Policy {
 
     /// Returns the rights that a batch requires. Each change is evaluated after the earlier ones,
     /// since a new member, for example, gains whatever rights the group has by then.
-    pub(super) fn needs_of_batch(&self, batch: &Batch, now: Timestamp) -> Vec<Need> {
+    pub(super) fn needs_of_batch(&self, batch: &Batch, now: Timestamp) -> Vec<RequiredRight> {
         let (mut policy, mut needs) = (self.clone(), Vec::new());
         for step in &batch.steps {
             needs.extend(policy.needs_in_batch(step, now));
             // This error will cause the whole batch to be rejected.
-            if policy.take_in_batch(step, now).is_err() {
+            if policy.apply_in_batch(step, now).is_err() {
                 break;
             }
         }
         needs
     }
 
-    pub(crate) fn needs_in_batch(&self, step: &Step, now: Timestamp) -> Vec<Need> {
-        if step.is_of_files() {
+    pub(crate) fn needs_in_batch(&self, step: &PolicyChange, now: Timestamp) -> Vec<RequiredRight> {
+        if step.is_allowed_in_file() {
             self.needs(step, now)
         } else {
-            vec![Need::of_all(Verb::Write, Kind::Access)]
+            vec![RequiredRight::of_all(Verb::Write, Kind::Access)]
         }
     }
 
-    pub(super) fn take_batch(
+    pub(super) fn apply_batch(
         &mut self,
         batch: &Batch,
         now: Timestamp,
     ) -> Result<(), AccessRefusal> {
         self.require_index(batch.index)?;
-        batch.steps.iter().try_for_each(|step| self.take_in_batch(step, now))
+        batch.steps.iter().try_for_each(|step| self.apply_in_batch(step, now))
     }
 
     /// Applies one change in a batch. Unlike individual commands, a file can create an identity
     /// with no logins or a group with no members.
-    pub(crate) fn take_in_batch(
+    pub(crate) fn apply_in_batch(
         &mut self,
-        step: &Step,
+        step: &PolicyChange,
         now: Timestamp,
     ) -> Result<(), AccessRefusal> {
-        if !step.is_of_files() {
+        if !step.is_allowed_in_file() {
             return Err(RefusalKind::Invalid.because("this change is not allowed in a policy file"));
         }
         let is_new = |policy: &Self, name: &SubjectName| {
             !policy.has_subject(name) && name.issuer().is_none()
         };
-        if let Step::Identity(change) = step
+        if let PolicyChange::Identity(change) = step
             && is_new(self, &change.name)
         {
             AccessRefusal::require_room(self.identities().len(), IDENTITIES_MAX, "identities")?;
             self.put_identity(Identity::new(change.id, change.name.clone()));
         }
-        if let Step::Group { name, .. } = step
+        if let PolicyChange::Group { name, .. } = step
             && is_new(self, name)
         {
             AccessRefusal::require_room(self.groups().len(), GROUPS_MAX, "groups")?;
@@ -100,10 +100,10 @@ impl Policy {
     }
 }
 
-impl Step {
+impl PolicyChange {
     /// Returns whether this change invalidates earlier plans. Accepting an invitation does, because
     /// it adds a login.
-    pub(crate) fn outdates_plans(&self) -> bool {
+    pub(crate) fn invalidates_plans(&self) -> bool {
         match self {
             Self::Grant(_)
             | Self::Revoke(_)
@@ -113,16 +113,18 @@ impl Step {
             | Self::Apply(_)
             | Self::SetIssuer(_)
             | Self::RemoveIssuer { .. } => true,
-            Self::Request(RequestStep::Close(_, decision)) => decision.verdict == Verdict::Approved,
+            Self::Request(RequestChange::Close(_, decision)) => {
+                decision.verdict == Verdict::Approved
+            }
             Self::Login { code, .. } => code.is_some(),
             Self::JwtLogin(entry) => entry.code.is_some(),
-            Self::Request(RequestStep::Open(..)) | Self::Logout(_) | Self::TokenLogin { .. } => {
+            Self::Request(RequestChange::Open(..)) | Self::Logout(_) | Self::TokenLogin { .. } => {
                 false
             }
         }
     }
 
-    fn is_of_files(&self) -> bool {
+    fn is_allowed_in_file(&self) -> bool {
         matches!(
             self,
             Self::Grant(_)
@@ -139,7 +141,7 @@ impl fmt::Display for Batch {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         out.write_str("apply")?;
         self.steps.iter().try_for_each(|step| {
-            if let Step::Identity(change) = step
+            if let PolicyChange::Identity(change) = step
                 && let IdentityChange { name, until: Some(FOREVER), .. } = change.as_ref()
             {
                 return write!(out, "; identity {name}");

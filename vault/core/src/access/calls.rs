@@ -34,7 +34,7 @@ pub enum Caller {
 
 /// The rule that determines which callers may make a call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Who {
+pub enum CallRule {
     /// Only root. The string explains why.
     Root(&'static str),
     /// Root, and anyone with write access to the cluster. The string explains why.
@@ -45,7 +45,7 @@ pub enum Who {
     /// Anyone who has this right on at least one name.
     Right(Verb, Kind),
     /// Any operator or logged-in user.
-    Known,
+    Authenticated,
     /// Any remote client with a key.
     Login,
     Managers,
@@ -59,12 +59,14 @@ pub enum Who {
     Anybody,
 }
 
-const ALL_SECRETS: Who = Who::Root("it exposes or replaces every secret in the cluster");
-const ROOT_CERTIFICATE: Who = Who::Admin("the root certificate decides which nodes are managers");
-const SETTINGS: Who = Who::Admin("autolock and the other settings apply to the whole swarm");
-const UNLOCK_KEY: Who = Who::Admin("the unlock key decrypts the managers' disks");
-const OTHER_CLUSTER: Who =
-    Who::Root("joining lets the other cluster's root user run anything on this machine");
+const ALL_SECRETS: CallRule = CallRule::Root("it exposes or replaces every secret in the cluster");
+const ROOT_CERTIFICATE: CallRule =
+    CallRule::Admin("the root certificate decides which nodes are managers");
+const SETTINGS: CallRule =
+    CallRule::Admin("autolock and the other settings apply to the whole swarm");
+const UNLOCK_KEY: CallRule = CallRule::Admin("the unlock key decrypts the managers' disks");
+const OTHER_CLUSTER: CallRule =
+    CallRule::Root("joining lets the other cluster's root user run anything on this machine");
 
 /// Generates `Call` and `CALLS` from one table. A duplicate number or path is a compile error.
 macro_rules! calls {
@@ -75,7 +77,7 @@ macro_rules! calls {
         pub enum Call { $($name,)* }
 
         /// Every call, with its number, gRPC path and access rule.
-        pub const CALLS: &[(Call, u16, &str, Who)] = &[$((Call::$name, $number, $path, $who),)*];
+        pub const CALLS: &[(Call, u16, &str, CallRule)] = &[$((Call::$name, $number, $path, $who),)*];
 
         #[deny(unreachable_patterns)]
         impl Call {
@@ -100,7 +102,7 @@ macro_rules! calls {
             }
 
             /// Returns the call's access rule.
-            pub fn who(self) -> Who {
+            pub fn who(self) -> CallRule {
                 match self { $(Self::$name => $who,)* }
             }
         }
@@ -108,135 +110,135 @@ macro_rules! calls {
 }
 
 calls! {
-    SwarmInit = 1, "/coffer.v1.Swarm/Init", Who::Socket;
-    SwarmInspect = 2, "/coffer.v1.Swarm/Inspect", Who::Right(See, Cluster);
-    SwarmJoinTokens = 3, "/coffer.v1.Swarm/JoinTokens", Who::Right(Write, Node);
-    SwarmRotateKeys = 4, "/coffer.v1.Swarm/RotateKeys", Who::Right(Write, Node);
-    SwarmKeyStatus = 5, "/coffer.v1.Swarm/KeyStatus", Who::Right(See, Cluster);
-    SwarmWatchKeys = 270, "/coffer.v1.Swarm/WatchKeys", Who::Right(See, Cluster);
+    SwarmInit = 1, "/coffer.v1.Swarm/Init", CallRule::Socket;
+    SwarmInspect = 2, "/coffer.v1.Swarm/Inspect", CallRule::Right(See, Cluster);
+    SwarmJoinTokens = 3, "/coffer.v1.Swarm/JoinTokens", CallRule::Right(Write, Node);
+    SwarmRotateKeys = 4, "/coffer.v1.Swarm/RotateKeys", CallRule::Right(Write, Node);
+    SwarmKeyStatus = 5, "/coffer.v1.Swarm/KeyStatus", CallRule::Right(See, Cluster);
+    SwarmWatchKeys = 270, "/coffer.v1.Swarm/WatchKeys", CallRule::Right(See, Cluster);
     SwarmJoin = 6, "/coffer.v1.Swarm/Join", OTHER_CLUSTER;
-    SwarmLeave = 7, "/coffer.v1.Swarm/Leave", Who::Socket;
-    SwarmRotateToken = 8, "/coffer.v1.Swarm/RotateToken", Who::Right(Write, Node);
-    SwarmStatus = 9, "/coffer.v1.Swarm/Status", Who::Right(See, Cluster);
+    SwarmLeave = 7, "/coffer.v1.Swarm/Leave", CallRule::Socket;
+    SwarmRotateToken = 8, "/coffer.v1.Swarm/RotateToken", CallRule::Right(Write, Node);
+    SwarmStatus = 9, "/coffer.v1.Swarm/Status", CallRule::Right(See, Cluster);
     SwarmUpdate = 16, "/coffer.v1.Swarm/Update", SETTINGS;
     SwarmUnlockKey = 17, "/coffer.v1.Swarm/UnlockKey", UNLOCK_KEY;
     SwarmActivateUnlockKey = 400, "/coffer.v1.Swarm/ActivateUnlockKey", UNLOCK_KEY;
-    SwarmUnlock = 18, "/coffer.v1.Swarm/Unlock", Who::Socket;
-    SwarmAwaitLock = 19, "/coffer.v1.Swarm/AwaitLock", Who::Right(Write, Node);
-    NodesList = 10, "/coffer.v1.Nodes/List", Who::Right(See, Node);
-    NodesInspect = 11, "/coffer.v1.Nodes/Inspect", Who::Right(See, Node);
-    NodesUpdate = 12, "/coffer.v1.Nodes/Update", Who::Right(Write, Node);
-    NodesRemove = 13, "/coffer.v1.Nodes/Remove", Who::Right(Remove, Node);
-    NodesReenroll = 14, "/coffer.v1.Nodes/Reenroll", Who::Right(Write, Node);
-    NodesRenew = 410, "/coffer.v1.Nodes/Renew", Who::Right(Write, Node);
-    NodesConfirm = 52, "/coffer.v1.Nodes/Confirm", Who::Right(Write, Node);
-    SecretsCreate = 20, "/coffer.v1.Secrets/Create", Who::Right(Write, Secret);
-    SecretsList = 21, "/coffer.v1.Secrets/List", Who::Right(See, Secret);
-    SecretsInspect = 22, "/coffer.v1.Secrets/Inspect", Who::Right(See, Secret);
-    SecretsRemove = 23, "/coffer.v1.Secrets/Remove", Who::Right(Remove, Secret);
-    SecretsRotate = 24, "/coffer.v1.Secrets/Rotate", Who::Right(Write, Secret);
-    SecretsActivate = 25, "/coffer.v1.Secrets/Activate", Who::Right(Write, Secret);
-    SecretsRollback = 26, "/coffer.v1.Secrets/Rollback", Who::Right(Write, Secret);
-    SecretsDestroy = 27, "/coffer.v1.Secrets/Destroy", Who::Right(Remove, Secret);
-    SecretsUpdate = 28, "/coffer.v1.Secrets/Update", Who::Right(Write, Secret);
-    SecretsRead = 29, "/coffer.v1.Secrets/Read", Who::Right(Read, Secret);
-    TokensCreate = 30, "/coffer.v1.Tokens/Create", Who::Right(Write, Node);
-    TokensList = 31, "/coffer.v1.Tokens/List", Who::Right(See, Cluster);
-    TokensRevoke = 32, "/coffer.v1.Tokens/Revoke", Who::Right(Write, Node);
-    CertificatesLog = 33, "/coffer.v1.Certificates/Log", Who::Right(See, Cluster);
-    CertificatesVerifyLog = 34, "/coffer.v1.Certificates/VerifyLog", Who::Right(See, Cluster);
-    CertificatesCrl = 35, "/coffer.v1.Certificates/Crl", Who::Right(See, Cluster);
+    SwarmUnlock = 18, "/coffer.v1.Swarm/Unlock", CallRule::Socket;
+    SwarmAwaitLock = 19, "/coffer.v1.Swarm/AwaitLock", CallRule::Right(Write, Node);
+    NodesList = 10, "/coffer.v1.Nodes/List", CallRule::Right(See, Node);
+    NodesInspect = 11, "/coffer.v1.Nodes/Inspect", CallRule::Right(See, Node);
+    NodesUpdate = 12, "/coffer.v1.Nodes/Update", CallRule::Right(Write, Node);
+    NodesRemove = 13, "/coffer.v1.Nodes/Remove", CallRule::Right(Remove, Node);
+    NodesReenroll = 14, "/coffer.v1.Nodes/Reenroll", CallRule::Right(Write, Node);
+    NodesRenew = 410, "/coffer.v1.Nodes/Renew", CallRule::Right(Write, Node);
+    NodesConfirm = 52, "/coffer.v1.Nodes/Confirm", CallRule::Right(Write, Node);
+    SecretsCreate = 20, "/coffer.v1.Secrets/Create", CallRule::Right(Write, Secret);
+    SecretsList = 21, "/coffer.v1.Secrets/List", CallRule::Right(See, Secret);
+    SecretsInspect = 22, "/coffer.v1.Secrets/Inspect", CallRule::Right(See, Secret);
+    SecretsRemove = 23, "/coffer.v1.Secrets/Remove", CallRule::Right(Remove, Secret);
+    SecretsRotate = 24, "/coffer.v1.Secrets/Rotate", CallRule::Right(Write, Secret);
+    SecretsActivate = 25, "/coffer.v1.Secrets/Activate", CallRule::Right(Write, Secret);
+    SecretsRollback = 26, "/coffer.v1.Secrets/Rollback", CallRule::Right(Write, Secret);
+    SecretsDestroy = 27, "/coffer.v1.Secrets/Destroy", CallRule::Right(Remove, Secret);
+    SecretsUpdate = 28, "/coffer.v1.Secrets/Update", CallRule::Right(Write, Secret);
+    SecretsRead = 29, "/coffer.v1.Secrets/Read", CallRule::Right(Read, Secret);
+    TokensCreate = 30, "/coffer.v1.Tokens/Create", CallRule::Right(Write, Node);
+    TokensList = 31, "/coffer.v1.Tokens/List", CallRule::Right(See, Cluster);
+    TokensRevoke = 32, "/coffer.v1.Tokens/Revoke", CallRule::Right(Write, Node);
+    CertificatesLog = 33, "/coffer.v1.Certificates/Log", CallRule::Right(See, Cluster);
+    CertificatesVerifyLog = 34, "/coffer.v1.Certificates/VerifyLog", CallRule::Right(See, Cluster);
+    CertificatesCrl = 35, "/coffer.v1.Certificates/Crl", CallRule::Right(See, Cluster);
     RootsRotate = 36, "/coffer.v1.Roots/Rotate", ROOT_CERTIFICATE;
-    RootsStatus = 37, "/coffer.v1.Roots/Status", Who::Right(See, Cluster);
-    RootsWatch = 271, "/coffer.v1.Roots/Watch", Who::Right(See, Cluster);
+    RootsStatus = 37, "/coffer.v1.Roots/Status", CallRule::Right(See, Cluster);
+    RootsWatch = 271, "/coffer.v1.Roots/Watch", CallRule::Right(See, Cluster);
     RootsAbort = 38, "/coffer.v1.Roots/Abort", ROOT_CERTIFICATE;
     RootsSignBy = 39, "/coffer.v1.Roots/SignBy", ROOT_CERTIFICATE;
-    ConfigsCreate = 40, "/coffer.v1.Configs/Create", Who::Right(Write, Config);
-    ConfigsList = 41, "/coffer.v1.Configs/List", Who::Right(See, Config);
-    ConfigsInspect = 42, "/coffer.v1.Configs/Inspect", Who::Right(See, Config);
-    ConfigsRemove = 43, "/coffer.v1.Configs/Remove", Who::Right(Remove, Config);
-    ConfigsRotate = 44, "/coffer.v1.Configs/Rotate", Who::Right(Write, Config);
-    ConfigsActivate = 45, "/coffer.v1.Configs/Activate", Who::Right(Write, Config);
-    ConfigsRollback = 46, "/coffer.v1.Configs/Rollback", Who::Right(Write, Config);
-    ConfigsDestroy = 47, "/coffer.v1.Configs/Destroy", Who::Right(Remove, Config);
-    ConfigsUpdate = 48, "/coffer.v1.Configs/Update", Who::Right(Write, Config);
-    ServicesCreate = 60, "/coffer.v1.Services/CreateService", Who::Right(Write, Service);
-    ServicesList = 61, "/coffer.v1.Services/ListServices", Who::Right(See, Service);
-    ServicesInspect = 62, "/coffer.v1.Services/InspectService", Who::Right(See, Service);
-    ServicesTasks = 63, "/coffer.v1.Services/Tasks", Who::Right(See, Service);
-    ServicesWatch = 272, "/coffer.v1.Services/Watch", Who::Right(See, Service);
-    ServicesRemove = 64, "/coffer.v1.Services/Remove", Who::Right(Remove, Service);
-    ServicesLogs = 65, "/coffer.v1.Services/Logs", Who::Right(Read, Service);
-    ServicesUpdate = 66, "/coffer.v1.Services/UpdateService", Who::Right(Write, Service);
-    ServicesRollback = 67, "/coffer.v1.Services/Rollback", Who::Right(Write, Service);
-    ServicesKill = 68, "/coffer.v1.Services/Kill", Who::Admin("it overrides the service's stop grace period");
-    EventsWatch = 80, "/coffer.v1.Events/Watch", Who::Right(See, Secret);
-    AuditQuery = 90, "/coffer.v1.Audit/Query", Who::Right(Read, Audit);
-    AuditVerify = 91, "/coffer.v1.Audit/Verify", Who::Right(Read, Audit);
-    AuditCheckpoint = 320, "/coffer.v1.Audit/Checkpoint", Who::Right(Read, Audit);
+    ConfigsCreate = 40, "/coffer.v1.Configs/Create", CallRule::Right(Write, Config);
+    ConfigsList = 41, "/coffer.v1.Configs/List", CallRule::Right(See, Config);
+    ConfigsInspect = 42, "/coffer.v1.Configs/Inspect", CallRule::Right(See, Config);
+    ConfigsRemove = 43, "/coffer.v1.Configs/Remove", CallRule::Right(Remove, Config);
+    ConfigsRotate = 44, "/coffer.v1.Configs/Rotate", CallRule::Right(Write, Config);
+    ConfigsActivate = 45, "/coffer.v1.Configs/Activate", CallRule::Right(Write, Config);
+    ConfigsRollback = 46, "/coffer.v1.Configs/Rollback", CallRule::Right(Write, Config);
+    ConfigsDestroy = 47, "/coffer.v1.Configs/Destroy", CallRule::Right(Remove, Config);
+    ConfigsUpdate = 48, "/coffer.v1.Configs/Update", CallRule::Right(Write, Config);
+    ServicesCreate = 60, "/coffer.v1.Services/CreateService", CallRule::Right(Write, Service);
+    ServicesList = 61, "/coffer.v1.Services/ListServices", CallRule::Right(See, Service);
+    ServicesInspect = 62, "/coffer.v1.Services/InspectService", CallRule::Right(See, Service);
+    ServicesTasks = 63, "/coffer.v1.Services/Tasks", CallRule::Right(See, Service);
+    ServicesWatch = 272, "/coffer.v1.Services/Watch", CallRule::Right(See, Service);
+    ServicesRemove = 64, "/coffer.v1.Services/Remove", CallRule::Right(Remove, Service);
+    ServicesLogs = 65, "/coffer.v1.Services/Logs", CallRule::Right(Read, Service);
+    ServicesUpdate = 66, "/coffer.v1.Services/UpdateService", CallRule::Right(Write, Service);
+    ServicesRollback = 67, "/coffer.v1.Services/Rollback", CallRule::Right(Write, Service);
+    ServicesKill = 68, "/coffer.v1.Services/Kill", CallRule::Admin("it overrides the service's stop grace period");
+    EventsWatch = 80, "/coffer.v1.Events/Watch", CallRule::Right(See, Secret);
+    AuditQuery = 90, "/coffer.v1.Audit/Query", CallRule::Right(Read, Audit);
+    AuditVerify = 91, "/coffer.v1.Audit/Verify", CallRule::Right(Read, Audit);
+    AuditCheckpoint = 320, "/coffer.v1.Audit/Checkpoint", CallRule::Right(Read, Audit);
     BackupSave = 100, "/coffer.v1.Backup/Save", ALL_SECRETS;
     BackupInspect = 101, "/coffer.v1.Backup/Inspect", ALL_SECRETS;
     BackupVerify = 102, "/coffer.v1.Backup/Verify", ALL_SECRETS;
     BackupRestore = 103, "/coffer.v1.Backup/Restore", ALL_SECRETS;
     BackupSchedule = 104, "/coffer.v1.Backup/Schedule", ALL_SECRETS;
-    AccessChallenge = 110, "/coffer.v1.Access/Challenge", Who::Login;
-    AccessLogin = 111, "/coffer.v1.Access/Login", Who::Login;
-    AccessLogout = 112, "/coffer.v1.Access/Logout", Who::Known;
-    AccessWhoAmI = 113, "/coffer.v1.Access/WhoAmI", Who::Known;
-    AccessCanI = 114, "/coffer.v1.Access/CanI", Who::Known;
-    AccessWho = 115, "/coffer.v1.Access/Who", Who::Right(See, Access);
-    AccessList = 116, "/coffer.v1.Access/List", Who::Right(See, Access);
-    AccessGrant = 117, "/coffer.v1.Access/Grant", Who::Right(Write, Access);
-    AccessRevoke = 118, "/coffer.v1.Access/Revoke", Who::Right(Write, Access);
-    AccessInvite = 119, "/coffer.v1.Access/Invite", Who::Right(Write, Access);
-    AccessUpdateIdentity = 120, "/coffer.v1.Access/UpdateIdentity", Who::Right(Write, Access);
-    AccessUpdateGroup = 121, "/coffer.v1.Access/UpdateGroup", Who::Right(Write, Access);
-    AccessRemove = 122, "/coffer.v1.Access/Remove", Who::Right(Write, Access);
-    AccessLoginLine = 123, "/coffer.v1.Access/LoginLine", Who::Known;
-    AccessAddLogin = 300, "/coffer.v1.Access/AddLogin", Who::Right(Write, Access);
-    AccessSetIssuer = 301, "/coffer.v1.Access/SetIssuer", Who::Right(Write, Cluster);
-    AccessListIssuers = 302, "/coffer.v1.Access/ListIssuers", Who::Right(See, Access);
-    AccessRemoveIssuer = 303, "/coffer.v1.Access/RemoveIssuer", Who::Right(Write, Cluster);
-    RaftVote = 200, "/coffer.v1.Raft/Vote", Who::Managers;
-    RaftHeartbeat = 201, "/coffer.v1.Raft/Heartbeat", Who::Managers;
-    RaftAppend = 202, "/coffer.v1.Raft/Append", Who::Managers;
-    RaftSnapshot = 203, "/coffer.v1.Raft/Snapshot", Who::Managers;
-    RaftHandOver = 204, "/coffer.v1.Raft/HandOver", Who::Managers;
-    RaftReadIndex = 205, "/coffer.v1.Raft/ReadIndex", Who::Managers;
-    RaftPropose = 206, "/coffer.v1.Raft/Propose", Who::Managers;
-    ManagersAdmit = 210, "/coffer.v1.Managers/Admit", Who::Certified;
-    ManagersKeyring = 211, "/coffer.v1.Managers/Keyring", Who::Managers;
-    ManagersRenew = 216, "/coffer.v1.Managers/Renew", Who::Managers;
-    PeersProbe = 217, "/coffer.v1.Peers/Probe", Who::Anybody;
-    ManagersHello = 213, "/coffer.v1.Managers/Hello", Who::Managers;
-    ManagersList = 215, "/coffer.v1.Managers/List", Who::Certified;
-    ManagersLogs = 214, "/coffer.v1.Managers/Logs", Who::Managers;
-    ManagersReport = 260, "/coffer.v1.Managers/Report", Who::Managers;
-    ManagersReadAudit = 321, "/coffer.v1.Managers/ReadAudit", Who::Managers;
-    ManagersCheckAudit = 322, "/coffer.v1.Managers/CheckAudit", Who::Managers;
-    ManagersPublishAudit = 323, "/coffer.v1.Managers/PublishAudit", Who::Managers;
-    AuditRelay = 324, "/coffer.v1.AuditRelay/Serve", Who::Nodes;
-    CaRoot = 220, "/docker.swarmkit.v1.CA/GetRootCACertificate", Who::Anybody;
-    CaIssue = 222, "/docker.swarmkit.v1.NodeCA/IssueNodeCertificate", Who::Anybody;
-    CaStatus = 223, "/docker.swarmkit.v1.NodeCA/NodeCertificateStatus", Who::Anybody;
-    DispatcherSession = 230, "/docker.swarmkit.v1.Dispatcher/Session", Who::Nodes;
-    DispatcherHeartbeat = 231, "/docker.swarmkit.v1.Dispatcher/Heartbeat", Who::Nodes;
-    DispatcherTaskStatus = 232, "/docker.swarmkit.v1.Dispatcher/UpdateTaskStatus", Who::Nodes;
-    DispatcherAssignments = 233, "/docker.swarmkit.v1.Dispatcher/Assignments", Who::Nodes;
-    LogsListen = 240, "/docker.swarmkit.v1.LogBroker/ListenSubscriptions", Who::Nodes;
-    LogsPublish = 241, "/docker.swarmkit.v1.LogBroker/PublishLogs", Who::Nodes;
-    RequestsCreate = 340, "/coffer.v1.Requests/Create", Who::Known;
-    RequestsList = 341, "/coffer.v1.Requests/List", Who::Known;
-    RequestsApprove = 342, "/coffer.v1.Requests/Approve", Who::Right(Write, Access);
-    RequestsDeny = 343, "/coffer.v1.Requests/Deny", Who::Right(Write, Access);
-    RequestsWithdraw = 344, "/coffer.v1.Requests/Withdraw", Who::Known;
-    PolicyExport = 345, "/coffer.v1.Policy/Export", Who::Right(See, Access);
-    PolicyPlan = 346, "/coffer.v1.Policy/Plan", Who::Right(See, Access);
-    PolicyApply = 347, "/coffer.v1.Policy/Apply", Who::Right(Write, Access);
-    PolicyReach = 348, "/coffer.v1.Policy/Reach", Who::Right(See, Access);
+    AccessChallenge = 110, "/coffer.v1.Access/Challenge", CallRule::Login;
+    AccessLogin = 111, "/coffer.v1.Access/Login", CallRule::Login;
+    AccessLogout = 112, "/coffer.v1.Access/Logout", CallRule::Authenticated;
+    AccessWhoAmI = 113, "/coffer.v1.Access/WhoAmI", CallRule::Authenticated;
+    AccessCanI = 114, "/coffer.v1.Access/CanI", CallRule::Authenticated;
+    AccessWho = 115, "/coffer.v1.Access/Who", CallRule::Right(See, Access);
+    AccessList = 116, "/coffer.v1.Access/List", CallRule::Right(See, Access);
+    AccessGrant = 117, "/coffer.v1.Access/Grant", CallRule::Right(Write, Access);
+    AccessRevoke = 118, "/coffer.v1.Access/Revoke", CallRule::Right(Write, Access);
+    AccessInvite = 119, "/coffer.v1.Access/Invite", CallRule::Right(Write, Access);
+    AccessUpdateIdentity = 120, "/coffer.v1.Access/UpdateIdentity", CallRule::Right(Write, Access);
+    AccessUpdateGroup = 121, "/coffer.v1.Access/UpdateGroup", CallRule::Right(Write, Access);
+    AccessRemove = 122, "/coffer.v1.Access/Remove", CallRule::Right(Write, Access);
+    AccessLoginLine = 123, "/coffer.v1.Access/LoginLine", CallRule::Authenticated;
+    AccessAddLogin = 300, "/coffer.v1.Access/AddLogin", CallRule::Right(Write, Access);
+    AccessSetIssuer = 301, "/coffer.v1.Access/SetIssuer", CallRule::Right(Write, Cluster);
+    AccessListIssuers = 302, "/coffer.v1.Access/ListIssuers", CallRule::Right(See, Access);
+    AccessRemoveIssuer = 303, "/coffer.v1.Access/RemoveIssuer", CallRule::Right(Write, Cluster);
+    RaftVote = 200, "/coffer.v1.Raft/Vote", CallRule::Managers;
+    RaftHeartbeat = 201, "/coffer.v1.Raft/Heartbeat", CallRule::Managers;
+    RaftAppend = 202, "/coffer.v1.Raft/Append", CallRule::Managers;
+    RaftSnapshot = 203, "/coffer.v1.Raft/Snapshot", CallRule::Managers;
+    RaftHandOver = 204, "/coffer.v1.Raft/HandOver", CallRule::Managers;
+    RaftReadIndex = 205, "/coffer.v1.Raft/ReadIndex", CallRule::Managers;
+    RaftPropose = 206, "/coffer.v1.Raft/Propose", CallRule::Managers;
+    ManagersAdmit = 210, "/coffer.v1.Managers/Admit", CallRule::Certified;
+    ManagersKeyring = 211, "/coffer.v1.Managers/Keyring", CallRule::Managers;
+    ManagersRenew = 216, "/coffer.v1.Managers/Renew", CallRule::Managers;
+    PeersProbe = 217, "/coffer.v1.Peers/Probe", CallRule::Anybody;
+    ManagersHello = 213, "/coffer.v1.Managers/Hello", CallRule::Managers;
+    ManagersList = 215, "/coffer.v1.Managers/List", CallRule::Certified;
+    ManagersLogs = 214, "/coffer.v1.Managers/Logs", CallRule::Managers;
+    ManagersReport = 260, "/coffer.v1.Managers/Report", CallRule::Managers;
+    ManagersReadAudit = 321, "/coffer.v1.Managers/ReadAudit", CallRule::Managers;
+    ManagersCheckAudit = 322, "/coffer.v1.Managers/CheckAudit", CallRule::Managers;
+    ManagersPublishAudit = 323, "/coffer.v1.Managers/PublishAudit", CallRule::Managers;
+    AuditRelay = 324, "/coffer.v1.AuditRelay/Serve", CallRule::Nodes;
+    CaRoot = 220, "/docker.swarmkit.v1.CA/GetRootCACertificate", CallRule::Anybody;
+    CaIssue = 222, "/docker.swarmkit.v1.NodeCA/IssueNodeCertificate", CallRule::Anybody;
+    CaStatus = 223, "/docker.swarmkit.v1.NodeCA/NodeCertificateStatus", CallRule::Anybody;
+    DispatcherSession = 230, "/docker.swarmkit.v1.Dispatcher/Session", CallRule::Nodes;
+    DispatcherHeartbeat = 231, "/docker.swarmkit.v1.Dispatcher/Heartbeat", CallRule::Nodes;
+    DispatcherTaskStatus = 232, "/docker.swarmkit.v1.Dispatcher/UpdateTaskStatus", CallRule::Nodes;
+    DispatcherAssignments = 233, "/docker.swarmkit.v1.Dispatcher/Assignments", CallRule::Nodes;
+    LogsListen = 240, "/docker.swarmkit.v1.LogBroker/ListenSubscriptions", CallRule::Nodes;
+    LogsPublish = 241, "/docker.swarmkit.v1.LogBroker/PublishLogs", CallRule::Nodes;
+    RequestsCreate = 340, "/coffer.v1.Requests/Create", CallRule::Authenticated;
+    RequestsList = 341, "/coffer.v1.Requests/List", CallRule::Authenticated;
+    RequestsApprove = 342, "/coffer.v1.Requests/Approve", CallRule::Right(Write, Access);
+    RequestsDeny = 343, "/coffer.v1.Requests/Deny", CallRule::Right(Write, Access);
+    RequestsWithdraw = 344, "/coffer.v1.Requests/Withdraw", CallRule::Authenticated;
+    PolicyExport = 345, "/coffer.v1.Policy/Export", CallRule::Right(See, Access);
+    PolicyPlan = 346, "/coffer.v1.Policy/Plan", CallRule::Right(See, Access);
+    PolicyApply = 347, "/coffer.v1.Policy/Apply", CallRule::Right(Write, Access);
+    PolicyReach = 348, "/coffer.v1.Policy/Reach", CallRule::Right(See, Access);
 }
 
-impl Who {
+impl CallRule {
     /// Returns the right that users need under this rule, if any.
     pub fn right(self) -> Option<(Verb, Kind)> {
         if let Self::Right(verb, kind) = self {
@@ -259,14 +261,18 @@ impl Caller {
 pub fn may(caller: Caller, call: Call) -> bool {
     let is_operator = caller.owns_daemon() || caller == Caller::Operator;
     match call.who() {
-        Who::Root(_) => caller.owns_daemon(),
-        Who::Socket => is_operator,
-        Who::Admin(_) | Who::Right(..) | Who::Known => is_operator || caller == Caller::Remote,
-        Who::Login => caller == Caller::Remote,
-        Who::Managers => caller == Caller::Manager,
-        Who::Nodes => matches!(caller, Caller::Manager | Caller::Worker),
-        Who::Certified => matches!(caller, Caller::Manager | Caller::Worker | Caller::Certified),
-        Who::Anybody => !(is_operator || caller == Caller::Remote),
+        CallRule::Root(_) => caller.owns_daemon(),
+        CallRule::Socket => is_operator,
+        CallRule::Admin(_) | CallRule::Right(..) | CallRule::Authenticated => {
+            is_operator || caller == Caller::Remote
+        }
+        CallRule::Login => caller == Caller::Remote,
+        CallRule::Managers => caller == Caller::Manager,
+        CallRule::Nodes => matches!(caller, Caller::Manager | Caller::Worker),
+        CallRule::Certified => {
+            matches!(caller, Caller::Manager | Caller::Worker | Caller::Certified)
+        }
+        CallRule::Anybody => !(is_operator || caller == Caller::Remote),
     }
 }
 
@@ -289,14 +295,16 @@ mod tests {
         use Caller::{Certified, Manager, Operator, Owner, Remote, Root, Stranger, Worker};
         for (call, _, _, who) in CALLS {
             let expected: &[Caller] = match who {
-                Who::Root(_) => &[Root, Owner],
-                Who::Socket => &[Root, Owner, Operator],
-                Who::Admin(_) | Who::Right(..) | Who::Known => &[Root, Owner, Operator, Remote],
-                Who::Login => &[Remote],
-                Who::Managers => &[Manager],
-                Who::Nodes => &[Manager, Worker],
-                Who::Certified => &[Manager, Worker, Certified],
-                Who::Anybody => &[Manager, Worker, Certified, Stranger],
+                CallRule::Root(_) => &[Root, Owner],
+                CallRule::Socket => &[Root, Owner, Operator],
+                CallRule::Admin(_) | CallRule::Right(..) | CallRule::Authenticated => {
+                    &[Root, Owner, Operator, Remote]
+                }
+                CallRule::Login => &[Remote],
+                CallRule::Managers => &[Manager],
+                CallRule::Nodes => &[Manager, Worker],
+                CallRule::Certified => &[Manager, Worker, Certified],
+                CallRule::Anybody => &[Manager, Worker, Certified, Stranger],
             };
             for caller in [Root, Owner, Operator, Remote, Manager, Worker, Certified, Stranger] {
                 assert_eq!(may(caller, *call), expected.contains(&caller), "{caller:?} {call:?}");
@@ -307,7 +315,7 @@ mod tests {
     // Case 70.
     #[test]
     fn cluster_critical_calls_require_root_or_admin() {
-        let of = |is: fn(&Who) -> bool| {
+        let of = |is: fn(&CallRule) -> bool| {
             CALLS.iter().filter(|(.., who)| is(who)).map(|(call, ..)| *call).collect::<Vec<_>>()
         };
         let roots = [
@@ -318,7 +326,7 @@ mod tests {
             Call::BackupRestore,
             Call::BackupSchedule,
         ];
-        assert_eq!(of(|who| matches!(who, Who::Root(_))), roots);
+        assert_eq!(of(|who| matches!(who, CallRule::Root(_))), roots);
         // Root can delegate these by granting the admin role over all names.
         let admins = [
             Call::SwarmUpdate,
@@ -329,7 +337,7 @@ mod tests {
             Call::RootsSignBy,
             Call::ServicesKill,
         ];
-        assert_eq!(of(|who| matches!(who, Who::Admin(_))), admins);
+        assert_eq!(of(|who| matches!(who, CallRule::Admin(_))), admins);
     }
 
     // Case 8.

@@ -15,10 +15,10 @@ const FRESH_SECS_MAX: u64 = 86_400;
 const GRACE_SECS: u64 = 86_400;
 /// The minimum interval between fetches. It is needed because anyone can send a token that names an
 /// unknown key.
-const ASK_EVERY_SECS: u64 = 60;
+const FETCH_INTERVAL_SECS: u64 = 60;
 /// The shorter interval that applies when there are no usable keys, since no one can log in until
 /// there are.
-const ASK_EVERY_SECS_WITHOUT_KEYS: u64 = 5;
+const FETCH_INTERVAL_SECS_WITHOUT_KEYS: u64 = 5;
 
 /// Loopback, link-local (where clouds serve instance metadata) and other non-host addresses.
 const FORBIDDEN: [&str; 7] =
@@ -65,9 +65,9 @@ impl FetchedKeys {
     }
 
     /// Returns whether a fetch is allowed now, and records the attempt if so.
-    pub fn take_turn(&mut self, now_secs: u64) -> bool {
+    pub fn try_begin_fetch(&mut self, now_secs: u64) -> bool {
         let pause_secs =
-            self.usable(now_secs).map_or(ASK_EVERY_SECS_WITHOUT_KEYS, |_| ASK_EVERY_SECS);
+            self.usable(now_secs).map_or(FETCH_INTERVAL_SECS_WITHOUT_KEYS, |_| FETCH_INTERVAL_SECS);
         let may = now_secs.abs_diff(self.asked_at_secs) >= pause_secs;
         if may {
             self.asked_at_secs = now_secs;
@@ -79,7 +79,9 @@ impl FetchedKeys {
 /// An error for an address that keys must not be fetched from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AddressError {
-    #[error("{0} is a loopback, link-local or reserved address; keys are never fetched from such addresses")]
+    #[error(
+        "{0} is a loopback, link-local or reserved address; keys are never fetched from such addresses"
+    )]
     Forbidden(IpAddr),
     #[error("{0} is a private address: to allow it, add the issuer with --private")]
     Private(IpAddr),
@@ -88,7 +90,9 @@ pub enum AddressError {
 /// Returns the address if keys may be fetched from it.
 pub fn dialable(address: IpAddr, allows_private: bool) -> Result<IpAddr, AddressError> {
     let is_in = |address, all: &[&str]| {
-        all.iter().any(|one| Network::parse(one).expect("the built-in networks are valid").contains(address))
+        all.iter().any(|one| {
+            Network::parse(one).expect("the built-in networks are valid").contains(address)
+        })
     };
     let meant = match address.to_canonical() {
         // A NAT64 address routes to the IPv4 address in its last four bytes.
@@ -140,7 +144,7 @@ mod tests {
     #[test]
     fn fetches_are_rate_limited() {
         for (mut keys, expected) in [(fetched(""), 2), (FetchedKeys::default(), 24)] {
-            assert_eq!((NOW..NOW + 120).filter(|now| keys.take_turn(*now)).count(), expected);
+            assert_eq!((NOW..NOW + 120).filter(|now| keys.try_begin_fetch(*now)).count(), expected);
         }
     }
 

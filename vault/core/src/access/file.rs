@@ -12,7 +12,7 @@ use super::identity::{Binding, FOREVER, Identity, Login};
 use super::jwt_login::JwtLogin;
 use super::names::{IssuerName, Names, SubjectName};
 use super::policy::Policy;
-use super::rights::Need;
+use super::rights::RequiredRight;
 use super::role::{Kind, Role, Verb};
 use crate::id::ObjectId;
 use crate::limits::{POLICY_FILE_BYTES_MAX, SUBJECT_BINDINGS_MAX};
@@ -30,7 +30,7 @@ pub(crate) enum Fact {
 
 /// The line on which a fact is declared, and when it expires.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Said {
+pub(crate) struct Declaration {
     pub(crate) line: usize,
     pub(crate) until: Timestamp,
 }
@@ -62,7 +62,7 @@ pub struct PolicyFile {
     /// If not empty, the file manages only the bindings within these names. Otherwise it manages
     /// the whole policy.
     pub(crate) scope: Vec<Names>,
-    pub(crate) facts: BTreeMap<Fact, Said>,
+    pub(crate) facts: BTreeMap<Fact, Declaration>,
     pub(crate) users: Vec<UserLine>,
     claims: Vec<Claim>,
 }
@@ -101,44 +101,49 @@ impl PolicyFile {
 
     fn read_line(&mut self, line: usize, text: &str) -> Result<(), String> {
         let words: Vec<_> = text.split_ascii_whitespace().collect();
-        let lasting = Said { line, until: FOREVER };
+        let lasting = Declaration { line, until: FOREVER };
         match words.as_slice() {
             [] => Ok(()),
             [first, ..] if first.starts_with('#') => Ok(()),
             ["scope", names @ ..] if !names.is_empty() => {
-                names.iter().try_for_each(|names| self.widen(told(Names::parse(names))?))
+                names.iter().try_for_each(|names| self.widen(stringify_error(Names::parse(names))?))
             }
-            ["identity", name, end @ ..] => {
-                self.say(Fact::Identity(subject(name)?), Said { line, until: parse_end(end)? })
-            }
+            ["identity", name, end @ ..] => self.declare(
+                Fact::Identity(subject(name)?),
+                Declaration { line, until: parse_expiry(end)? },
+            ),
             ["group", group, members @ ..] => {
                 let group = subject(group)?;
                 for member in members {
-                    self.say(
+                    self.declare(
                         Fact::Member { group: group.clone(), member: subject(member)? },
                         lasting,
                     )?;
                 }
-                self.say(Fact::Group(group), lasting)
+                self.declare(Fact::Group(group), lasting)
             }
             ["grant", name, role, names, end @ ..] => {
-                let (role, names) = (told(Role::parse(role))?, told(Names::parse(names))?);
-                self.say(
+                let (role, names) =
+                    (stringify_error(Role::parse(role))?, stringify_error(Names::parse(names))?);
+                self.declare(
                     Fact::Grant(subject(name)?, role, names),
-                    Said { line, until: parse_end(end)? },
+                    Declaration { line, until: parse_expiry(end)? },
                 )
             }
             ["login", name, "ssh", key] => {
                 let key = Fingerprint::parse(key)
                     .ok_or("expected SHA256:..., as printed by 'ssh-keygen -lf KEY.pub'")?;
-                self.say(Fact::Login(subject(name)?, Login::SshKey(key)), lasting)
+                self.declare(Fact::Login(subject(name)?, Login::SshKey(key)), lasting)
             }
             ["login", name, "jwt", issuer, claims @ ..] => {
                 let login = JwtLogin::parse_claims(
-                    told(IssuerName::parse(issuer))?,
+                    stringify_error(IssuerName::parse(issuer))?,
                     claims.iter().copied(),
                 );
-                self.say(Fact::Login(subject(name)?, Login::Jwt(told(login)?)), lasting)
+                self.declare(
+                    Fact::Login(subject(name)?, Login::Jwt(stringify_error(login)?)),
+                    lasting,
+                )
             }
             ["login", name, "user", user] => {
                 let user =
@@ -154,7 +159,8 @@ impl PolicyFile {
                 Ok(())
             }
             [word @ ("can" | "cannot"), name, verb, object] => {
-                let (verb, (kind, names)) = (told(Verb::parse(verb))?, parse_object(object)?);
+                let (verb, (kind, names)) =
+                    (stringify_error(Verb::parse(verb))?, parse_object(object)?);
                 if !Role::Admin.has(verb, kind) {
                     return Err(format!("{kind} has no verb {verb}: see 'coffer access roles'"));
                 }
@@ -162,7 +168,7 @@ impl PolicyFile {
                 self.claims.push(Claim { line, can, subject, verb, kind, names });
                 Ok(())
             }
-            [first, ..] => Err(format!("expected {}", form_of(first))),
+            [first, ..] => Err(format!("expected {}", syntax_of(first))),
         }
     }
 
@@ -176,11 +182,12 @@ impl PolicyFile {
         }
     }
 
-    fn say(&mut self, fact: Fact, said: Said) -> Result<(), String> {
+    fn declare(&mut self, fact: Fact, said: Declaration) -> Result<(), String> {
         match self.facts.entry(fact) {
-            Entry::Occupied(earlier) if earlier.get().until != said.until => {
-                Err(format!("this repeats line {} with a different expiry: remove one of them", earlier.get().line))
-            }
+            Entry::Occupied(earlier) if earlier.get().until != said.until => Err(format!(
+                "this repeats line {} with a different expiry: remove one of them",
+                earlier.get().line
+            )),
             entry @ (Entry::Occupied(_) | Entry::Vacant(_)) => {
                 entry.or_insert(said);
                 Ok(())
@@ -197,7 +204,7 @@ impl PolicyFile {
         });
         let users = self.users.iter().map(|user| (user.name.clone(), user.line));
         for (name, line) in named.chain(users).collect::<Vec<_>>() {
-            self.facts.entry(Fact::Identity(name)).or_insert(Said { line, until: FOREVER });
+            self.facts.entry(Fact::Identity(name)).or_insert(Declaration { line, until: FOREVER });
         }
     }
 
@@ -264,7 +271,7 @@ impl PolicyFile {
     /// Builds the policy that the file describes. Logins are omitted, since only rights are tested.
     fn policy(&self) -> Policy {
         let mut policy = Policy::empty();
-        for (fact, Said { until, .. }) in &self.facts {
+        for (fact, Declaration { until, .. }) in &self.facts {
             match fact.clone() {
                 Fact::Identity(name) => {
                     let id = ObjectId::from_entropy(Default::default());
@@ -292,7 +299,7 @@ impl Claim {
     fn failure(&self, policy: &Policy, now: Timestamp) -> Option<String> {
         let Self { can, subject, verb, kind, names, .. } = self;
         let rights = policy.rights_of_subject(subject, now);
-        let need = |names: &Names| Need::new(*verb, *kind, names.as_str());
+        let need = |names: &Names| RequiredRight::new(*verb, *kind, names.as_str());
         if *can {
             let is_missing = rights.binding_for(&need(names)).is_none();
             return is_missing
@@ -306,15 +313,15 @@ impl Claim {
     }
 }
 
-fn told<T>(parsed: Result<T, impl Display>) -> Result<T, String> {
+fn stringify_error<T>(parsed: Result<T, impl Display>) -> Result<T, String> {
     parsed.map_err(|error| error.to_string())
 }
 
 fn subject(text: &str) -> Result<SubjectName, String> {
-    told(SubjectName::parse(text))
+    stringify_error(SubjectName::parse(text))
 }
 
-fn parse_end(words: &[&str]) -> Result<Timestamp, String> {
+fn parse_expiry(words: &[&str]) -> Result<Timestamp, String> {
     let until = match words {
         [] => Some(FOREVER),
         ["until", moment] => Timestamp::parse(moment),
@@ -326,15 +333,15 @@ fn parse_end(words: &[&str]) -> Result<Timestamp, String> {
 
 fn parse_object(text: &str) -> Result<(Kind, Names), String> {
     let Some((kind, names)) = text.split_once('/') else {
-        return Ok((told(Kind::parse(text))?, Names::all()));
+        return Ok((stringify_error(Kind::parse(text))?, Names::all()));
     };
-    match told(Kind::parse(kind))? {
-        kind if kind.has_names() => Ok((kind, told(Names::parse(names))?)),
+    match stringify_error(Kind::parse(kind))? {
+        kind if kind.has_names() => Ok((kind, stringify_error(Names::parse(names))?)),
         kind => Err(format!("{kind} rights do not take names: write just '{kind}'")),
     }
 }
 
-fn form_of(first: &str) -> &'static str {
+fn syntax_of(first: &str) -> &'static str {
     match first {
         "scope" => "'scope NAMES'",
         "identity" => "'identity NAME [until TIME]'",

@@ -98,7 +98,7 @@ impl Issuer {
     }
 
     /// Checks that the issuer's fields are valid and consistent.
-    pub(super) fn require_whole(&self) -> Result<(), AccessRefusal> {
+    pub(super) fn validate(&self) -> Result<(), AccessRefusal> {
         let is_plain = |text: &str| {
             text.len() <= ISSUER_FIELD_BYTES_MAX
                 && text.bytes().all(|byte| byte == b' ' || byte.is_ascii_graphic())

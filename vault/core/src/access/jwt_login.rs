@@ -20,7 +20,7 @@ use crate::limits::{CLAIM_BYTES_MAX, LOGIN_CLAIMS_MAX};
 /// and is indexed by it.
 const ID_CLAIMS: [&str; 3] = ["repository_id", "project_id", "sub"];
 /// Claims that a login cannot specify, because they are always checked or differ in every token.
-const OWN_CLAIMS: [&str; 7] = ["iss", "aud", "exp", "iat", "nbf", "jti", "nonce"];
+const RESERVED_CLAIMS: [&str; 7] = ["iss", "aud", "exp", "iat", "nbf", "jti", "nonce"];
 const ACCOUNT_UID: &str = "/kubernetes.io/serviceaccount/uid";
 
 /// A rule for which JWTs can log in as an identity.
@@ -47,7 +47,7 @@ pub enum JwtLoginError {
     #[error("claims are compared exactly, so '*' is not a wildcard: add one login for each value")]
     Pattern,
     #[error("leave out the claim '{0}': it is either always checked or different in every JWT")]
-    Own(&'static str),
+    Reserved(&'static str),
     #[error(
         "names can be reused, so a login needs an ID: repository_id=NUMBER for GitHub (gh api repos/OWNER/REPO --jq .id), project_id=NUMBER for GitLab, sub for all others"
     )]
@@ -93,8 +93,8 @@ impl JwtLogin {
             Err(JwtLoginError::Claim)
         } else if claims.iter().any(|(_, value)| value.contains('*')) {
             Err(JwtLoginError::Pattern)
-        } else if let Some(own) = OWN_CLAIMS.into_iter().find(has) {
-            Err(JwtLoginError::Own(own))
+        } else if let Some(own) = RESERVED_CLAIMS.into_iter().find(has) {
+            Err(JwtLoginError::Reserved(own))
         } else if !ID_CLAIMS.iter().any(has) {
             Err(JwtLoginError::NoId)
         } else {
@@ -121,7 +121,7 @@ impl JwtLogin {
 
     /// Returns a range-scan lower bound for each of a token's ID claims. All logins with that ID
     /// claim sort directly after the bound.
-    pub(super) fn least_for(issuer: &IssuerName, claims: &Claims<'_>) -> Vec<Self> {
+    pub(super) fn lower_bounds(issuer: &IssuerName, claims: &Claims<'_>) -> Vec<Self> {
         let least = |name: &str| {
             let claim = (name.to_owned(), claims.text(name)?.into_owned());
             Some(Self { issuer: issuer.clone(), claims: [claim].into() })
@@ -209,7 +209,7 @@ impl JwtLogin {
 
 impl IssuerKind {
     /// Returns the claims that logins typically use, to display when a token matches no login.
-    pub(super) fn telling_claims(self) -> &'static [&'static str] {
+    pub(super) fn identifying_claims(self) -> &'static [&'static str] {
         match self {
             Self::GitHub => {
                 &["repository_id", "environment", "ref", "event_name", "job_workflow_ref"]
@@ -267,7 +267,7 @@ mod tests {
             ("jwt a sub=1 sub=2", JwtLoginError::Count),
             ("jwt a sub=1 a=1 b=1 c=1 d=1 e=1 f=1 g=1 h=1", JwtLoginError::Count),
             ("jwt a sub=1 ref=refs/tags/*", JwtLoginError::Pattern),
-            ("jwt a aud=coffer:1", JwtLoginError::Own("aud")),
+            ("jwt a aud=coffer:1", JwtLoginError::Reserved("aud")),
             ("jwt a", JwtLoginError::NoId),
             ("jwt a repository=shop/web", JwtLoginError::NoId),
             ("jwt a job_project_id=1 ref_protected=true", JwtLoginError::NoId),

@@ -55,7 +55,8 @@ impl Default for Policy {
     fn default() -> Self {
         let mut policy = Self::empty();
         for role in [Role::Developer, Role::Operator] {
-            let subject = SubjectName::parse(super::SOCKET_GROUP).expect("the built-in group name is valid");
+            let subject =
+                SubjectName::parse(super::SOCKET_GROUP).expect("the built-in group name is valid");
             policy.put_binding(Binding { subject, role, names: Names::all(), until: FOREVER });
         }
         policy
@@ -149,7 +150,7 @@ impl Policy {
 
     /// Returns the OIDC provider groups that have bindings, ordered by name. Their members are not
     /// stored in the policy.
-    pub fn told_groups(&self) -> impl Iterator<Item = &SubjectName> {
+    pub fn provider_groups(&self) -> impl Iterator<Item = &SubjectName> {
         self.bindings.keys().filter(|name| name.issuer().is_some())
     }
 
@@ -188,7 +189,7 @@ impl Policy {
         let mut names: Vec<_> =
             identities.chain(self.groups.range::<_, str>(range)).cloned().collect();
         names.extend(SubjectName::built_in().into_iter().filter(|name| name.as_str() > after));
-        names.extend(self.told_groups().filter(|name| name.as_str() > after).cloned());
+        names.extend(self.provider_groups().filter(|name| name.as_str() > after).cloned());
         names.sort();
         names
     }

@@ -15,14 +15,14 @@ use crate::time::Timestamp;
 /// sessions.
 const DROPPED_WITH_EACH_LOGIN: usize = 4;
 
-type Ends = OrdSet<(Timestamp, KeyDigest)>;
+type Expiries = OrdSet<(Timestamp, KeyDigest)>;
 
 /// Invariant: all four indexes describe the same sessions, and no identity has an empty entry.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(super) struct ProgramSessions {
     by_key: OrdMap<KeyDigest, Arc<(SubjectName, Session)>>,
-    by_end: Ends,
-    by_identity: OrdMap<SubjectName, Ends>,
+    by_end: Expiries,
+    by_identity: OrdMap<SubjectName, Expiries>,
     counts: OrdSet<(usize, SubjectName)>,
 }
 
@@ -78,7 +78,7 @@ impl ProgramSessions {
         }
     }
 
-    fn change_own<T>(&mut self, name: &SubjectName, change: impl FnOnce(&mut Ends) -> T) {
+    fn change_own<T>(&mut self, name: &SubjectName, change: impl FnOnce(&mut Expiries) -> T) {
         let mut own = self.by_identity.remove(name).unwrap_or_default();
         self.counts.remove(&(own.len(), name.clone()));
         change(&mut own);

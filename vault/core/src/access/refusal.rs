@@ -52,7 +52,10 @@ impl AccessRefusal {
     }
 
     pub(super) fn require_room(count: usize, max: usize, what: &str) -> Result<(), Self> {
-        let full = || RefusalKind::Full.because(format!("at most {max} {what} are allowed: remove some first"));
+        let full = || {
+            RefusalKind::Full
+                .because(format!("at most {max} {what} are allowed: remove some first"))
+        };
         if count < max { Ok(()) } else { Err(full()) }
     }
 }

@@ -11,7 +11,7 @@ const SECOND_NS: u64 = 1_000_000_000;
 
 /// A grant that an identity requests for itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Wanted {
+pub struct RequestedGrant {
     pub subject: SubjectName,
     pub role: Role,
     pub names: Names,
@@ -27,7 +27,7 @@ pub struct AccessRequest {
     /// The requester's ID, so that a later identity with the same name does not inherit the
     /// request.
     pub requester: ObjectId,
-    pub wanted: Wanted,
+    pub wanted: RequestedGrant,
     pub until: Timestamp,
     pub decision: Option<Decision>,
 }
@@ -50,12 +50,12 @@ pub enum Verdict {
 
 /// A change to a request. Requests can be opened and closed, but never edited.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum RequestStep {
-    Open(ObjectId, Wanted),
+pub enum RequestChange {
+    Open(ObjectId, RequestedGrant),
     Close(ObjectId, Decision),
 }
 
-impl Wanted {
+impl RequestedGrant {
     /// Returns the binding that approving the request now would create.
     pub fn binding(&self, now: Timestamp) -> Binding {
         let until = now.plus(self.lasts_secs.saturating_mul(SECOND_NS));
@@ -80,7 +80,7 @@ impl Verdict {
     }
 }
 
-impl std::fmt::Display for RequestStep {
+impl std::fmt::Display for RequestChange {
     fn fmt(&self, out: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match self {
             Self::Open(id, _) => write!(out, "request {id}"),

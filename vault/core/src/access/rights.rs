@@ -19,7 +19,7 @@ use crate::time::Timestamp;
 
 /// A right that an operation requires.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Need {
+pub struct RequiredRight {
     pub verb: Verb,
     pub kind: Kind,
     /// A name or a name pattern. For a pattern, the right is required on every matching name.
@@ -34,7 +34,7 @@ pub struct Need {
     pub why: Option<&'static str>,
 }
 
-impl Need {
+impl RequiredRight {
     /// Creates a requirement that only has to hold now.
     pub fn new(verb: Verb, kind: impl Into<Kind>, name: impl Into<Arc<str>>) -> Self {
         Self {
@@ -73,7 +73,7 @@ impl Need {
 }
 
 /// Formats the right as the arguments of `coffer can-i`.
-impl fmt::Display for Need {
+impl fmt::Display for RequiredRight {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { verb, kind, name, .. } = self;
         match (kind.has_names(), name.ends_with('*')) {
@@ -116,7 +116,7 @@ impl Policy {
     /// socket group's rights.
     pub fn rights_of_user(&self, user: Option<Login>, now: Timestamp) -> Rights {
         let identity = user.and_then(|user| self.owner(&Credential::Login(user)));
-        self.gathered(Rights {
+        self.with_bindings(Rights {
             built_in: Some(SOCKET_GROUP),
             identity: identity.cloned(),
             ..Rights::at(now)
@@ -125,14 +125,14 @@ impl Policy {
 
     /// Returns the rights of a client with a certificate signed by `--tls-ca`.
     pub fn rights_of_tls_ca(&self, now: Timestamp) -> Rights {
-        self.gathered(Rights { built_in: Some(TLS_CA_GROUP), ..Rights::at(now) })
+        self.with_bindings(Rights { built_in: Some(TLS_CA_GROUP), ..Rights::at(now) })
     }
 
     /// Returns the rights of a remote caller that authenticated with this key.
     pub fn rights_of_key(&self, key: &KeyDigest, now: Timestamp) -> Rights {
         let found = self.session(key).map(|(identity, one)| (Arc::clone(identity), one.clone()));
         let (identity, session) = found.unzip();
-        self.gathered(Rights { identity, session, ..Rights::at(now) })
+        self.with_bindings(Rights { identity, session, ..Rights::at(now) })
     }
 
     /// Returns the rights that an identity has regardless of login method, or that a group gives
@@ -144,10 +144,10 @@ impl Policy {
                 ..Rights::at(now)
             };
         };
-        self.gathered(Rights { identity: Some(Arc::clone(identity)), ..Rights::at(now) })
+        self.with_bindings(Rights { identity: Some(Arc::clone(identity)), ..Rights::at(now) })
     }
 
-    fn gathered(&self, rights: Rights) -> Rights {
+    fn with_bindings(&self, rights: Rights) -> Rights {
         if rights.require_login().is_err() {
             return rights;
         }
@@ -185,8 +185,8 @@ impl Rights {
     /// Returns the caller's own name, followed by the names of its groups.
     pub fn subjects(&self) -> impl Iterator<Item = &str> {
         let own = self.identity.iter().flat_map(|one| [&one.name].into_iter().chain(&one.groups));
-        let told = self.session.iter().flat_map(|session| &session.groups);
-        own.chain(told).map(SubjectName::as_str).chain(self.built_in)
+        let from_provider = self.session.iter().flat_map(|session| &session.groups);
+        own.chain(from_provider).map(SubjectName::as_str).chain(self.built_in)
     }
 
     /// Returns the unexpired bindings.
@@ -195,7 +195,7 @@ impl Rights {
     }
 
     /// Returns a binding that satisfies a requirement. Root does not need one.
-    pub fn binding_for(&self, need: &Need) -> Option<&Binding> {
+    pub fn binding_for(&self, need: &RequiredRight) -> Option<&Binding> {
         let own_end = self.identity.as_ref().map_or(FOREVER, |identity| identity.until);
         let mut lasting = self.bindings().filter(|one| one.until.min(own_end) >= need.until);
         lasting.find(|one| one.allows(need.verb, need.kind, &need.name))
@@ -251,12 +251,12 @@ impl Rights {
 
     /// Checks that the caller has a right. The error names the missing right without revealing
     /// which objects exist.
-    pub fn require(&self, need: &Need) -> Result<(), AccessRefusal> {
+    pub fn require(&self, need: &RequiredRight) -> Result<(), AccessRefusal> {
         if self.is_root || self.binding_for(need).is_some() {
             return Ok(());
         }
         self.require_login()?;
-        let (Need { verb, kind, name, id, why, .. }, caller) = (need, self.caller());
+        let (RequiredRight { verb, kind, name, id, why, .. }, caller) = (need, self.caller());
         if let Some(why) = why {
             return Err(RefusalKind::Denied.because(format!("{caller} may not {why}")));
         }
@@ -264,7 +264,7 @@ impl Rights {
             return Err(self.not_found(*kind, id.as_str()));
         }
         Err(RefusalKind::Denied.because(if self.may(*verb, *kind, name) {
-            let end = self.end_of(need).to_second();
+            let end = self.expiry_of(need).to_second();
             format!(
                 "{caller} may {need} only until {end}, and cannot grant anything that lasts longer"
             )
@@ -285,7 +285,7 @@ impl Rights {
             return Ok(());
         }
         if !kind.has_names() {
-            return self.require(&Need::of_all(verb, kind));
+            return self.require(&RequiredRight::of_all(verb, kind));
         }
         self.require_login()?;
         let caller = self.caller();
@@ -303,7 +303,8 @@ impl Rights {
     /// indistinguishable.
     pub fn not_found(&self, kind: Kind, reference: &str) -> AccessRefusal {
         let caller = self.caller();
-        RefusalKind::NotFound.because(format!("{kind} {reference} not found, or not visible to {caller}"))
+        RefusalKind::NotFound
+            .because(format!("{kind} {reference} not found, or not visible to {caller}"))
     }
 
     /// Returns a hint on how to request access. It is empty for callers without an identity, who
@@ -317,7 +318,7 @@ impl Rights {
         })
     }
 
-    fn end_of(&self, need: &Need) -> Timestamp {
+    fn expiry_of(&self, need: &RequiredRight) -> Timestamp {
         let allowing = self.bindings().filter(|one| one.allows(need.verb, need.kind, &need.name));
         let end = allowing.map(|one| one.until).max().unwrap_or(self.now);
         self.identity.as_ref().map_or(end, |identity| identity.until.min(end))

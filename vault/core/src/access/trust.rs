@@ -53,7 +53,7 @@ pub struct JwtRequest<'a> {
 
 impl Policy {
     pub(super) fn set_issuer(&mut self, issuer: &Arc<Issuer>) -> Result<(), AccessRefusal> {
-        issuer.require_whole()?;
+        issuer.validate()?;
         let name = &issuer.name;
         match self.issuer(name) {
             None => AccessRefusal::require_room(self.issuers().len(), ISSUERS_MAX, "issuers")?,
@@ -108,7 +108,7 @@ impl Policy {
         let has_login =
             |one: &&Arc<Identity>| one.logins.iter().any(|it| it.issuer() == Some(name));
         let identities = self.identities().filter(has_login).map(|one| &one.name);
-        let groups = self.told_groups().filter(|group| group.issuer() == Some(name.as_str()));
+        let groups = self.provider_groups().filter(|group| group.issuer() == Some(name.as_str()));
         identities.chain(groups).cloned().collect()
     }
 
@@ -165,7 +165,7 @@ impl Policy {
         if !is_known && request.code.is_none() && groups.is_empty() {
             return Err(RefusalKind::Denied.because(format!(
                 "you are not registered, and none of your groups has a role. Ask for an invitation, or for one of your groups to be granted a role. The provider reported {}, groups: {}",
-                told(claims, &["sub"]),
+                claims_text(claims, &["sub"]),
                 listed(groups_of(issuer, client, claims))
             )));
         }
@@ -185,7 +185,7 @@ impl Policy {
         claims: &Claims<'_>,
         wanted: Option<&SubjectName>,
     ) -> Result<JwtLogin, AccessRefusal> {
-        let least = JwtLogin::least_for(&issuer.name, claims);
+        let least = JwtLogin::lower_bounds(&issuer.name, claims);
         let met = least.iter().flat_map(|least| self.logins_with_id_of(least));
         let met = met
             .filter(|(login, name)| wanted.is_none_or(|it| it == *name) && login.is_met_by(claims));
@@ -201,7 +201,7 @@ impl Policy {
                 "this JWT from {} matches no login{}: it has {}. Compare that with: coffer access inspect {}",
                 issuer.name,
                 wanted.map(|name| format!(" of {name}")).unwrap_or_default(),
-                told(claims, issuer.kind.telling_claims()),
+                claims_text(claims, issuer.kind.identifying_claims()),
                 wanted.map_or("NAME", SubjectName::as_str),
             ))),
         }
@@ -209,7 +209,7 @@ impl Policy {
 
     /// Returns the identity that a JWT logs in as. It tries the invitation code first, then the
     /// matching login, and finally creates a new identity.
-    pub fn who_enters(
+    pub fn identity_for_jwt(
         &self,
         entry: &JwtEntry,
         now: Timestamp,
@@ -232,27 +232,31 @@ impl Policy {
         }
     }
 
-    pub(super) fn enter(&mut self, entry: &JwtEntry, now: Timestamp) -> Result<(), AccessRefusal> {
+    pub(super) fn log_in_with_jwt(
+        &mut self,
+        entry: &JwtEntry,
+        now: Timestamp,
+    ) -> Result<(), AccessRefusal> {
         let JwtEntry { session: key, login, groups, code, .. } = entry;
         self.issuer(login.issuer()).ok_or_else(|| no_issuer(login.issuer()))?;
         let (key, by) = (*key, Voucher::Jwt(login.clone()));
         if !self.is_for_people(login.issuer()) {
-            let identity = self.who_enters(entry, now)?;
+            let identity = self.identity_for_jwt(entry, now)?;
             return self.open_program_session(
                 &identity,
                 Session::new(key, by, identity.until),
                 now,
             );
         }
-        self.drop_ended_sessions(now);
-        let mut identity = Arc::unwrap_or_clone(self.who_enters(entry, now)?);
+        self.drop_expired_sessions(now);
+        let mut identity = Arc::unwrap_or_clone(self.identity_for_jwt(entry, now)?);
         self.add_login(&mut identity, &Login::Jwt(login.clone()))?;
         let session = Session { groups: groups.clone(), ..Session::new(key, by, identity.until) };
         self.open_session(identity, session, *code, now)
     }
 
     /// Returns a token and its owner, if the token may currently be used from this address.
-    pub fn who_has_token(
+    pub fn token_owner(
         &self,
         digest: TokenDigest,
         from: IpAddr,
@@ -262,7 +266,9 @@ impl Policy {
         let denied =
             |why: String| Err(RefusalKind::Denied.because(format!("the token {digest} {why}")));
         match owner.and_then(|one| Some((one, one.token(digest)?))) {
-            None => denied("is not registered: it was removed, or belongs to another cluster".into()),
+            None => {
+                denied("is not registered: it was removed, or belongs to another cluster".into())
+            }
             Some((_, token)) if !token.allows(from) => {
                 denied(format!("may not be used from {from}"))
             }
@@ -276,14 +282,14 @@ impl Policy {
         }
     }
 
-    pub(super) fn enter_by_token(
+    pub(super) fn log_in_with_token(
         &mut self,
         key: KeyDigest,
         digest: TokenDigest,
         from: IpAddr,
         now: Timestamp,
     ) -> Result<(), AccessRefusal> {
-        let (identity, token) = self.who_has_token(digest, from, now)?;
+        let (identity, token) = self.token_owner(digest, from, now)?;
         let session = Session::new(key, Voucher::Token(digest), token.until.min(identity.until));
         let is_noted =
             token.used_at.is_some_and(|at| at.secs() / DAY_SECS == now.secs() / DAY_SECS);
@@ -325,7 +331,9 @@ impl Policy {
             return invalid("a token's expiry must be in the future and within a year");
         }
         if token.from.len() > TOKEN_NETWORKS_MAX {
-            return invalid(&format!("a token can be restricted to at most {TOKEN_NETWORKS_MAX} networks"));
+            return invalid(&format!(
+                "a token can be restricted to at most {TOKEN_NETWORKS_MAX} networks"
+            ));
         }
         if self.owner(&Credential::Token(token.digest)).is_some() {
             return invalid("this token already exists");
@@ -349,18 +357,18 @@ fn groups_of<'a>(
     client: &OidcClient,
     claims: &Claims<'a>,
 ) -> impl Iterator<Item = SubjectName> + use<'a> {
-    let told = claims.texts(&client.groups_claim);
-    told.filter_map(|group| SubjectName::parse(&format!("{}:{group}", issuer.name)).ok())
+    let claims_text = claims.texts(&client.groups_claim);
+    claims_text.filter_map(|group| SubjectName::parse(&format!("{}:{group}", issuer.name)).ok())
 }
 
 /// Returns the JWT claims to record in the audit log. Notes are truncated, so `sub`, the longest,
 /// comes last.
 pub fn audit_note(claims: &Claims<'_>) -> String {
-    told(claims, &["iss", "jti", "sub"])
+    claims_text(claims, &["iss", "jti", "sub"])
 }
 
 /// Formats the named claims, skipping any that the token lacks.
-fn told(claims: &Claims<'_>, names: &[&str]) -> String {
+fn claims_text(claims: &Claims<'_>, names: &[&str]) -> String {
     let said = |name: &&str| Some(format!("{name}={}", quoted(&claims.text(name)?)));
     names.iter().filter_map(said).collect::<Vec<_>>().join(" ")
 }

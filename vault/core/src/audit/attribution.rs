@@ -5,7 +5,7 @@ mod note;
 
 pub use note::Note;
 
-use crate::access::{Binding, Policy, Rights, Session, Step, Voucher};
+use crate::access::{Binding, Policy, PolicyChange, Rights, Session, Voucher};
 use crate::time::Timestamp;
 
 /// A caller's details. They are stored as text because the record may outlive the identity and the
@@ -23,15 +23,15 @@ pub struct Attribution {
 
 impl Attribution {
     /// Returns the attribution for a login: the session, and the identity if there is a match.
-    pub(crate) fn of_login(policy: &Policy, step: &Step, now: Timestamp) -> Option<Self> {
-        let (name, key, by) = if let Step::Login { session, by, code } = step {
-            let name = policy.who_logs_in(*by, *code, now).map(|one| one.name.clone());
+    pub(crate) fn of_login(policy: &Policy, step: &PolicyChange, now: Timestamp) -> Option<Self> {
+        let (name, key, by) = if let PolicyChange::Login { session, by, code } = step {
+            let name = policy.identity_for_ssh_key(*by, *code, now).map(|one| one.name.clone());
             (name, *session, Voucher::SshKey(*by))
-        } else if let Step::TokenLogin { session, token, from } = step {
-            let name = policy.who_has_token(*token, *from, now).map(|(one, _)| one.name.clone());
+        } else if let PolicyChange::TokenLogin { session, token, from } = step {
+            let name = policy.token_owner(*token, *from, now).map(|(one, _)| one.name.clone());
             (name, *session, Voucher::Token(*token))
-        } else if let Step::JwtLogin(entry) = step {
-            let name = policy.who_enters(entry, now).map(|one| one.name.clone());
+        } else if let PolicyChange::JwtLogin(entry) = step {
+            let name = policy.identity_for_jwt(entry, now).map(|one| one.name.clone());
             (name, entry.session, Voucher::Jwt(entry.login.clone()))
         } else {
             return None;

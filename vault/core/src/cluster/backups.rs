@@ -5,7 +5,7 @@ use crate::id::NodeId;
 use crate::limits::{
     BACKUP_DIR_BYTES_MAX, BACKUP_EVERY_SECS_MAX, BACKUP_EVERY_SECS_MIN, BACKUP_FAILURE_BYTES_MAX,
     BACKUP_KEEP_DEFAULT, BACKUP_KEEP_MAX, BACKUP_LATE_SECS, BACKUP_RECIPIENTS_MAX,
-    BACKUP_RETRY_SECS, BACKUP_TAKES_SECS_MAX,
+    BACKUP_RETRY_SECS, BACKUP_TIMEOUT_SECS,
 };
 use crate::time::Timestamp;
 
@@ -102,14 +102,14 @@ impl ScheduleChange {
 
 /// A backup that was requested and has not finished.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Asked {
+pub struct PendingBackup {
     pub node: NodeId,
     pub at: Timestamp,
 }
 
 /// A backup that was written, and verified as far as possible without the private key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Made {
+pub struct CompletedBackup {
     pub node: NodeId,
     pub at: Timestamp,
     /// The Raft log index at which the backup was taken.
@@ -119,7 +119,7 @@ pub struct Made {
 
 /// A backup that failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Failed {
+pub struct FailedBackup {
     pub node: NodeId,
     pub at: Timestamp,
     pub reason: String,
@@ -133,43 +133,43 @@ pub struct Backups {
     pub schedule: Option<Schedule>,
     /// When the schedule was set.
     pub set_at: Timestamp,
-    pub asked: Option<Asked>,
-    pub made: Option<Made>,
+    pub asked: Option<PendingBackup>,
+    pub made: Option<CompletedBackup>,
     /// The last failure, unless a backup has succeeded since.
-    pub failed: Option<Failed>,
+    pub failed: Option<FailedBackup>,
 }
 
 /// A change to the backup state.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum BackupChange {
     /// Sets the schedule. `None` disables backups.
     Set(Option<Schedule>),
     /// The leader requests a backup from this manager.
-    Ask(NodeId),
+    Request(NodeId),
     /// The result of a requested backup: its log index and size, or an error message.
-    Report(Asked, Result<(u64, u64), String>),
+    Report(PendingBackup, Result<(u64, u64), String>),
 }
 
 impl Backups {
     /// Applies a change, and returns whether it had any effect. A report about a backup that is no
     /// longer pending is ignored.
-    pub(crate) fn step(&mut self, at: Timestamp, step: Step) -> bool {
+    pub(crate) fn step(&mut self, at: Timestamp, step: BackupChange) -> bool {
         match step {
-            Step::Set(schedule) => {
+            BackupChange::Set(schedule) => {
                 *self = Self { schedule, set_at: at, made: self.made, ..Self::default() };
             }
-            Step::Ask(node) => {
+            BackupChange::Request(node) => {
                 if self.schedule.is_none() {
                     return false;
                 }
-                self.asked = Some(Asked { node, at });
+                self.asked = Some(PendingBackup { node, at });
             }
-            Step::Report(asked, _) if self.asked != Some(asked) => return false,
-            Step::Report(Asked { node, .. }, Ok((index, bytes))) => {
+            BackupChange::Report(asked, _) if self.asked != Some(asked) => return false,
+            BackupChange::Report(PendingBackup { node, .. }, Ok((index, bytes))) => {
                 (self.asked, self.failed) = (None, None);
-                self.made = Some(Made { node, at, index, bytes });
+                self.made = Some(CompletedBackup { node, at, index, bytes });
             }
-            Step::Report(asked, Err(reason)) => self.fail(asked.node, at, reason),
+            BackupChange::Report(asked, Err(reason)) => self.fail(asked.node, at, reason),
         }
         true
     }
@@ -180,7 +180,7 @@ impl Backups {
         }
         let before = self.failed.as_ref().map_or(0, |failed| failed.in_a_row);
         self.asked = None;
-        self.failed = Some(Failed { node, at, reason, in_a_row: before.saturating_add(1) });
+        self.failed = Some(FailedBackup { node, at, reason, in_a_row: before.saturating_add(1) });
     }
 
     /// Returns when the next backup is due, or `None` if there is no schedule.
@@ -212,7 +212,7 @@ impl Backups {
             return None;
         }
         if let Some(asked) = self.asked
-            && now < asked.at.plus(BACKUP_TAKES_SECS_MAX.saturating_mul(NS))
+            && now < asked.at.plus(BACKUP_TIMEOUT_SECS.saturating_mul(NS))
             && ready.iter().any(|one| one.node == asked.node)
         {
             return None;
@@ -304,8 +304,8 @@ mod tests {
             (none(), before.clone(), Ok(before.clone())),
             (more, before, Ok(Some(Schedule { keep: 9, ..schedule(3_600) }))),
         ] {
-            let told = format!("{change:?} of {before:?}");
-            assert_eq!(change.of(before), expected, "{told}");
+            let description = format!("{change:?} of {before:?}");
+            assert_eq!(change.of(before), expected, "{description}");
         }
     }
 
@@ -313,22 +313,25 @@ mod tests {
     fn first_backup_is_immediate_then_follows_the_interval() {
         let mut backups = Backups::default();
         assert_eq!((backups.due_at(), backups.next(at(9), &ready())), (None, None));
-        assert!(!backups.step(at(9), Step::Ask(node(2))), "there is no schedule");
-        assert!(backups.step(at(10), Step::Set(Some(schedule(100)))));
+        assert!(!backups.step(at(9), BackupChange::Request(node(2))), "there is no schedule");
+        assert!(backups.step(at(10), BackupChange::Set(Some(schedule(100)))));
         let maker = backups.next(at(10), &ready()).unwrap();
         assert_eq!(maker, node(2), "a follower is preferred");
-        backups.step(at(11), Step::Ask(maker));
-        let asked = Asked { node: maker, at: at(11) };
+        backups.step(at(11), BackupChange::Request(maker));
+        let asked = PendingBackup { node: maker, at: at(11) };
         assert_eq!((backups.asked, backups.next(at(12), &ready())), (Some(asked), None));
-        let other = Asked { node: maker, at: at(5) };
-        assert!(!backups.step(at(12), Step::Report(other, Ok((1, 1)))), "a stale report is ignored");
-        assert!(backups.step(at(13), Step::Report(asked, Ok((40, 900)))));
-        let made = Made { node: maker, at: at(13), index: 40, bytes: 900 };
+        let other = PendingBackup { node: maker, at: at(5) };
+        assert!(
+            !backups.step(at(12), BackupChange::Report(other, Ok((1, 1)))),
+            "a stale report is ignored"
+        );
+        assert!(backups.step(at(13), BackupChange::Report(asked, Ok((40, 900)))));
+        let made = CompletedBackup { node: maker, at: at(13), index: 40, bytes: 900 };
         assert_eq!((backups.made, backups.asked), (Some(made), None));
-        assert!(!backups.step(at(14), Step::Report(asked, Ok((40, 900)))), "once");
+        assert!(!backups.step(at(14), BackupChange::Report(asked, Ok((40, 900)))), "once");
         assert_eq!(backups.next(at(112), &ready()), None);
         assert_eq!(backups.next(at(113), &ready()), Some(node(2)));
-        backups.step(at(114), Step::Set(None));
+        backups.step(at(114), BackupChange::Set(None));
         assert_eq!(
             (backups.made, backups.due_at()),
             (Some(made), None),
@@ -339,8 +342,8 @@ mod tests {
     #[test]
     fn failed_or_lost_backup_moves_to_another_manager() {
         let mut backups = Backups::default();
-        backups.step(at(0), Step::Set(Some(schedule(3_600))));
-        backups.step(at(0), Step::Ask(node(2)));
+        backups.step(at(0), BackupChange::Set(Some(schedule(3_600))));
+        backups.step(at(0), BackupChange::Request(node(2)));
         let alive = [ready()[0], ready()[2]];
         assert_eq!(backups.next(at(1), &alive), Some(node(3)), "the chosen manager is unreachable");
         assert_eq!(
@@ -348,20 +351,20 @@ mod tests {
             Some(node(1)),
             "the leader is chosen if no follower is available"
         );
-        let late = at(BACKUP_TAKES_SECS_MAX);
+        let late = at(BACKUP_TIMEOUT_SECS);
         assert_eq!(backups.next(late, &ready()), Some(node(3)), "the backup timed out");
         let mut waits = Vec::new();
         let mut now = 0;
         for _ in 0..9 {
             let asked = backups.asked.unwrap();
-            backups.step(at(now), Step::Report(asked, Err("no room".into())));
+            backups.step(at(now), BackupChange::Report(asked, Err("no room".into())));
             let due = backups.due_at().unwrap().secs();
             waits.push(due - now);
             assert_eq!(backups.next(at(due - 1), &ready()), None);
             now = due;
             let next = backups.next(at(now), &ready()).unwrap();
             assert_ne!(next, asked.node);
-            backups.step(at(now), Step::Ask(next));
+            backups.step(at(now), BackupChange::Request(next));
         }
         assert_eq!(waits, [30, 60, 120, 240, 480, 960, 1_920, 3_600, 3_600]);
         assert_eq!(backups.failed.as_ref().unwrap().in_a_row, 9);
@@ -370,24 +373,24 @@ mod tests {
     #[test]
     fn long_overdue_backup_is_reported_late() {
         let mut backups = Backups::default();
-        backups.step(at(0), Step::Set(Some(schedule(1_000))));
+        backups.step(at(0), BackupChange::Set(Some(schedule(1_000))));
         assert_eq!(backups.late_secs(at(2_000)), None);
         assert_eq!(backups.late_secs(at(2_100)), Some(1_100));
-        backups.step(at(2_100), Step::Ask(node(1)));
+        backups.step(at(2_100), BackupChange::Request(node(1)));
         let asked = backups.asked.unwrap();
-        backups.step(at(2_101), Step::Report(asked, Ok((1, 1))));
+        backups.step(at(2_101), BackupChange::Report(asked, Ok((1, 1))));
         assert_eq!(backups.late_secs(at(2_102)), None);
         let long = "\u{e9}".repeat(BACKUP_FAILURE_BYTES_MAX);
-        backups.step(at(3_200), Step::Ask(node(1)));
+        backups.step(at(3_200), BackupChange::Request(node(1)));
         let asked = backups.asked.unwrap();
-        backups.step(at(3_200), Step::Report(asked, Err(long)));
+        backups.step(at(3_200), BackupChange::Report(asked, Err(long)));
         assert_eq!(backups.failed.unwrap().reason.len(), BACKUP_FAILURE_BYTES_MAX);
     }
 
     #[test]
     fn lateness_counts_from_when_the_schedule_was_set() {
         let mut backups = Backups::default();
-        backups.step(at(50_000), Step::Set(Some(schedule(1_000))));
+        backups.step(at(50_000), BackupChange::Set(Some(schedule(1_000))));
         assert_eq!(backups.due_at(), Some(at(50_000)));
         assert_eq!(backups.late_secs(at(52_000)), None);
         assert_eq!(backups.late_secs(at(52_001)), Some(1_001));
@@ -396,7 +399,7 @@ mod tests {
     #[test]
     fn short_interval_has_a_minimum_grace_period() {
         let mut backups = Backups::default();
-        backups.step(at(0), Step::Set(Some(schedule(2))));
+        backups.step(at(0), BackupChange::Set(Some(schedule(2))));
         assert_eq!(backups.late_secs(at(602)), None);
         assert_eq!(backups.late_secs(at(603)), Some(601));
     }

@@ -84,14 +84,14 @@ fn unbroken(known: &Records, count: u64) -> impl Iterator<Item = &Record> {
 
 #[cfg(test)]
 mod tests {
-    use coffer_pki::issued::{CHAIN_START, Facts};
+    use coffer_pki::issued::{CHAIN_START, CertificateSummary};
 
     use super::*;
 
     #[test]
     fn verification_starts_after_the_last_gap() {
         let record = |number| {
-            let facts = Facts::of("no certificate");
+            let facts = CertificateSummary::of("no certificate");
             (number, Arc::new(Record::after(number - 1, CHAIN_START, 1, facts)))
         };
         for (numbers, count, expected) in [

@@ -7,7 +7,7 @@ use crate::time::Timestamp;
 
 /// The offset of another clock from this one. It is positive if the other clock is ahead.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Difference {
+pub struct ClockOffset {
     pub ahead_ns: i64,
     /// The uncertainty, which is half the round-trip time.
     pub within_ns: u64,
@@ -17,7 +17,7 @@ fn signed(ns: u64) -> i64 {
     i64::try_from(ns).unwrap_or(i64::MAX)
 }
 
-impl Difference {
+impl ClockOffset {
     /// Estimates the offset from a request sent at `sent`, whose response arrived `took_ns` later
     /// and reported the time `theirs`.
     pub fn measured(sent: Timestamp, took_ns: u64, theirs: Timestamp) -> Self {
@@ -40,7 +40,9 @@ impl Difference {
 
 /// Converts offsets from the local clock into offsets from the median clock. With only two clocks,
 /// neither is more trustworthy, so the offsets are left unchanged.
-pub fn against_most<K: Ord + Clone>(measured: &BTreeMap<K, Difference>) -> BTreeMap<K, Difference> {
+pub fn relative_to_median<K: Ord + Clone>(
+    measured: &BTreeMap<K, ClockOffset>,
+) -> BTreeMap<K, ClockOffset> {
     let mut sorted: Vec<i64> = measured.values().map(|one| one.ahead_ns).collect();
     sorted.sort_unstable();
     let middle = sorted.len().div_euclid(2);
@@ -48,7 +50,7 @@ pub fn against_most<K: Ord + Clone>(measured: &BTreeMap<K, Difference>) -> BTree
         if sorted.len() < 3 { 0 } else { sorted.get(middle).copied().unwrap_or_default() };
     let shifted = measured.iter().map(|(key, one)| {
         let ahead_ns = one.ahead_ns.saturating_sub(reference);
-        (key.clone(), Difference { ahead_ns, ..*one })
+        (key.clone(), ClockOffset { ahead_ns, ..*one })
     });
     shifted.collect()
 }
@@ -70,18 +72,18 @@ mod tests {
             // An offset that is smaller than the uncertainty proves nothing.
             (10 * SECOND, 107 * SECOND, 2_000_000_000, 0),
         ] {
-            let found = Difference::measured(sent, took_ns, Timestamp::from_nanos(theirs));
+            let found = ClockOffset::measured(sent, took_ns, Timestamp::from_nanos(theirs));
             assert_eq!(found.ahead_ns, ahead_ns, "{took_ns} {theirs}");
             assert_eq!(found.at_least_ns(), at_least, "{took_ns} {theirs}");
         }
-        let far = Difference::measured(sent, 0, Timestamp::from_nanos(u64::MAX));
+        let far = ClockOffset::measured(sent, 0, Timestamp::from_nanos(u64::MAX));
         assert!(far.ahead_ns > 0, "an extreme offset must not wrap around");
     }
 
     #[test]
     fn offset_is_truncated_to_milliseconds() {
         for (ahead_ns, ahead_ms) in [(0, 0), (2_999_999, 2), (-2_999_999, -2), (3_000_000, 3)] {
-            assert_eq!(Difference { ahead_ns, within_ns: 0 }.ahead_ms(), ahead_ms, "{ahead_ns}");
+            assert_eq!(ClockOffset { ahead_ns, within_ns: 0 }.ahead_ms(), ahead_ms, "{ahead_ns}");
         }
     }
 
@@ -89,10 +91,10 @@ mod tests {
     fn outlier_clock_is_blamed_even_if_local() {
         let against = |rows: &[(u8, i64)]| {
             let one = |(key, secs): &(u8, i64)| {
-                (*key, Difference { ahead_ns: *secs * 1_000_000_000, within_ns: 7 })
+                (*key, ClockOffset { ahead_ns: *secs * 1_000_000_000, within_ns: 7 })
             };
-            let shifted = against_most(&rows.iter().map(one).collect());
-            let secs = |(key, one): (u8, Difference)| (key, one.ahead_ns / 1_000_000_000);
+            let shifted = relative_to_median(&rows.iter().map(one).collect());
+            let secs = |(key, one): (u8, ClockOffset)| (key, one.ahead_ns / 1_000_000_000);
             shifted.into_iter().map(secs).collect::<Vec<_>>()
         };
         assert_eq!(against(&[(0, 0), (1, 20), (2, 20)]), [(0, -20), (1, 0), (2, 0)]);

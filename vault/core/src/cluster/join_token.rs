@@ -48,20 +48,20 @@ pub struct Token {
 
 /// The status of a join token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Standing {
+pub enum JoinTokenStatus {
     Good,
     Expired,
     UsedUp,
     Revoked,
 }
 
-impl Standing {
+impl JoinTokenStatus {
     /// Every status, with its on-disk number.
     pub const NUMBERS: [(Self, u32); 4] =
         [(Self::Good, 0), (Self::Expired, 1), (Self::UsedUp, 2), (Self::Revoked, 3)];
 }
 
-impl fmt::Display for Standing {
+impl fmt::Display for JoinTokenStatus {
     fn fmt(&self, to: &mut fmt::Formatter<'_>) -> fmt::Result {
         to.write_str(match self {
             Self::Good => "good",
@@ -74,25 +74,25 @@ impl fmt::Display for Standing {
 
 impl Token {
     /// Returns the token's status at cluster time `now`. The expiry time itself counts as expired.
-    pub fn standing(&self, now: Timestamp) -> Standing {
+    pub fn status(&self, now: Timestamp) -> JoinTokenStatus {
         if self.revoked_at.is_some() {
-            Standing::Revoked
+            JoinTokenStatus::Revoked
         } else if self.uses_max.is_some_and(|max| self.uses >= max) {
-            Standing::UsedUp
+            JoinTokenStatus::UsedUp
         } else if self.ends_at.is_some_and(|end| end <= now) {
-            Standing::Expired
+            JoinTokenStatus::Expired
         } else {
-            Standing::Good
+            JoinTokenStatus::Good
         }
     }
 
     /// Returns when the token became invalid, or `None` if it is still valid.
     pub(crate) fn ended_at(&self, now: Timestamp) -> Option<Timestamp> {
-        match self.standing(now) {
-            Standing::Good => None,
-            Standing::Expired => self.ends_at,
-            Standing::UsedUp => self.used_at,
-            Standing::Revoked => self.revoked_at,
+        match self.status(now) {
+            JoinTokenStatus::Good => None,
+            JoinTokenStatus::Expired => self.ends_at,
+            JoinTokenStatus::UsedUp => self.used_at,
+            JoinTokenStatus::Revoked => self.revoked_at,
         }
     }
 }
@@ -119,17 +119,17 @@ mod tests {
         let endless = Token { ends_at: None, uses_max: None, uses: u32::MAX, ..good };
         let used = Token { uses: 2, ..good };
         let revoked = Token { revoked_at: Some(at(70)), ..used };
-        for (token, now, standing, ended) in [
-            (&good, 99, Standing::Good, None),
-            (&good, 100, Standing::Expired, Some(100)),
-            (&endless, u64::MAX, Standing::Good, None),
-            (&used, 60, Standing::UsedUp, Some(50)),
-            (&revoked, 60, Standing::Revoked, Some(70)),
+        for (token, now, status, ended) in [
+            (&good, 99, JoinTokenStatus::Good, None),
+            (&good, 100, JoinTokenStatus::Expired, Some(100)),
+            (&endless, u64::MAX, JoinTokenStatus::Good, None),
+            (&used, 60, JoinTokenStatus::UsedUp, Some(50)),
+            (&revoked, 60, JoinTokenStatus::Revoked, Some(70)),
         ] {
-            assert_eq!(token.standing(at(now)), standing, "{now}");
+            assert_eq!(token.status(at(now)), status, "{now}");
             assert_eq!(token.ended_at(at(now)), ended.map(at), "{now}");
         }
-        let words = Standing::NUMBERS.map(|(standing, _)| standing.to_string());
+        let words = JoinTokenStatus::NUMBERS.map(|(status, _)| status.to_string());
         assert_eq!(words, ["good", "expired", "used up", "revoked"]);
     }
 }

@@ -70,7 +70,11 @@ mod tests {
         actions.after_loss(5, 1);
         assert!(!actions.is_token_due(), "the former manager still has the data key");
         actions.token_changed();
-        assert_eq!(actions.manager_token, Some(5), "the former manager could decrypt the new token");
+        assert_eq!(
+            actions.manager_token,
+            Some(5),
+            "the former manager could decrypt the new token"
+        );
         // Another manager leaves while the key is being generated.
         let made_for = actions.due_keys(false);
         actions.after_loss(7, 2);
@@ -80,7 +84,11 @@ mod tests {
         assert!(actions.is_token_due());
         actions.token_changed();
         actions.root_changed(1);
-        assert_eq!(actions.root_rotation, Some(2), "the former manager also has that root CA's key");
+        assert_eq!(
+            actions.root_rotation,
+            Some(2),
+            "the former manager also has that root CA's key"
+        );
         actions.root_changed(2);
         assert_eq!(actions, PendingActions::default());
     }

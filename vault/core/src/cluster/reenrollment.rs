@@ -11,14 +11,14 @@ use crate::node::{Node, Role};
     "the certificate of node {node} expired {} days ago. To let it rejoin, run this on a manager: coffer node reenroll {node}",
     .late_secs / 86_400
 )]
-pub struct TooLate {
+pub struct ReenrollmentExpired {
     pub node: NodeId,
     pub late_secs: u64,
 }
 
 /// Checks whether a node may get a new certificate by proving its previous key. `woke_secs` is when
 /// the cluster last came back online, since no node could renew while it was down.
-pub fn may_return(node: &Node, woke_secs: u64, now_secs: u64) -> Result<(), TooLate> {
+pub fn may_reenroll(node: &Node, woke_secs: u64, now_secs: u64) -> Result<(), ReenrollmentExpired> {
     let end_secs = node.certificate_end_secs;
     let is_within = |from_secs: u64| now_secs <= from_secs.saturating_add(RETURN_SECS);
     let may = match node.role {
@@ -29,7 +29,7 @@ pub fn may_return(node: &Node, woke_secs: u64, now_secs: u64) -> Result<(), TooL
         Role::Manager => woke_secs > end_secs && is_within(woke_secs),
     };
     let late_secs = now_secs.saturating_sub(end_secs);
-    if may { Ok(()) } else { Err(TooLate { node: node.id, late_secs }) }
+    if may { Ok(()) } else { Err(ReenrollmentExpired { node: node.id, late_secs }) }
 }
 
 #[cfg(test)]
@@ -68,9 +68,10 @@ mod tests {
         ] {
             let mut node = Node { role, certificate_end_secs: end, ..first.node.clone() };
             node.trust.returns_until_secs = allowed;
-            let said = may_return(&node, woke, now);
+            let said = may_reenroll(&node, woke, now);
             let late_secs = now.saturating_sub(end);
-            let expected = if may { Ok(()) } else { Err(TooLate { node: node.id, late_secs }) };
+            let expected =
+                if may { Ok(()) } else { Err(ReenrollmentExpired { node: node.id, late_secs }) };
             assert_eq!(said, expected, "{role:?} {woke} {allowed} {now}");
         }
     }

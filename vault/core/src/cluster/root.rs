@@ -4,7 +4,7 @@
 //! The rotation rules are in `coffer_pki::rotation`. This module holds the state that the managers
 //! replicate.
 
-use coffer_pki::rotation::{Ack, Generation, Manner, Options, Phase, Rotation};
+use coffer_pki::rotation::{Ack, Generation, Options, Phase, Rotation, RotationMode};
 use coffer_pki::url::HttpsUrl;
 
 use crate::id::NodeId;
@@ -89,7 +89,7 @@ pub struct Begin {
     pub id: u64,
     /// The last used generation plus one. The key is sealed for this generation.
     pub to: Generation,
-    pub manner: Manner,
+    pub manner: RotationMode,
     pub options: Options,
     pub certificate: String,
     pub key: Option<Sealed>,
@@ -102,11 +102,11 @@ pub struct Begin {
 
 /// A step in a root CA rotation. Each step identifies its rotation and has no effect on any other.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Step {
+pub enum RotationStep {
     Begin(Box<Begin>),
     Enter(u64, Phase),
     /// Asks these nodes to renew their certificates.
-    Ask(u64, Vec<NodeId>),
+    RequestRenewal(u64, Vec<NodeId>),
     /// Records that the node has saved the trust bundle to disk.
     Acknowledge(NodeId, Ack),
     Abort(u64),
@@ -119,7 +119,7 @@ pub enum Step {
 
 /// The current trust and renewal instructions for a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Told {
+pub struct TrustInstructions {
     /// The root CAs to trust, in PEM.
     pub bundle: String,
     /// The acknowledgment to send once the bundle is on disk, or `None` if it was already sent.
@@ -138,7 +138,7 @@ pub enum RootRefusal {
     #[error("all root CA generation numbers have been used")]
     Exhausted,
     #[error("no root CA rotation is in progress")]
-    Nothing,
+    NoRotation,
     #[error("the root CA rotation has advanced in the meantime; see: coffer swarm ca --status")]
     OutOfStep,
     #[error(
@@ -146,7 +146,7 @@ pub enum RootRefusal {
     )]
     TooLate,
     #[error("the root CA rotation is already being aborted")]
-    TakenBack,
+    AlreadyAborted,
     #[error(
         "cannot go back to the old root CA because its key is compromised; rotate again once this rotation has finished"
     )]

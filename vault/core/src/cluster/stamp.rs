@@ -22,7 +22,7 @@ pub struct Readings<'a> {
 
 /// The status of this node's wall clock, compared with the time elapsed since earlier timestamps.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Verdict {
+pub enum ClockStatus {
     Fine,
     Ahead { by_ns: u64 },
     Behind { by_ns: u64 },
@@ -32,7 +32,7 @@ pub enum Verdict {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stamped {
     pub at: Timestamp,
-    pub clock: Verdict,
+    pub clock: ClockStatus,
     /// Whether timestamps follow this node's wall clock rather than monotonic elapsed time.
     pub is_followed: bool,
 }
@@ -83,7 +83,7 @@ impl Stamper {
         let expected = anchor.later(now.steady_ns);
         let passed = now.steady_ns.saturating_sub(self.last_steady_ns);
         let off = apart(now.wall, expected) > STAMP_AHEAD_NS;
-        let is_followed = !off || self.is_believed(now);
+        let is_followed = !off || self.trusts_jump(now);
         if !off {
             self.jump = None;
         }
@@ -98,7 +98,7 @@ impl Stamper {
         let target = if off && is_followed { target } else { target.min(most) };
         // If the clock is behind the last timestamp, advance at half speed until it catches up.
         let at = if target < self.last { self.last.plus(passed / 2) } else { target };
-        self.given(now, at);
+        self.record_stamp(now, at);
         Stamped { at, clock, is_followed }
     }
 
@@ -109,19 +109,19 @@ impl Stamper {
         let (last, at) = (self.last, self.last.max(now.wall));
         let away = if last == Timestamp::default() { 0 } else { apart(now.wall, last) };
         let clock = match now.wall >= last {
-            true if away > CLOCK_AWAY_NS => Verdict::Ahead { by_ns: away },
-            false if away > STAMP_AHEAD_NS => Verdict::Behind { by_ns: away },
-            _ => Verdict::Fine,
+            true if away > CLOCK_AWAY_NS => ClockStatus::Ahead { by_ns: away },
+            false if away > STAMP_AHEAD_NS => ClockStatus::Behind { by_ns: away },
+            _ => ClockStatus::Fine,
         };
         let at = if is_followed { at } else { last };
         let course = if is_followed { now.wall } else { last };
         self.anchor = Some(Anchor { at: course, steady_ns: now.steady_ns });
-        self.given(now, at);
+        self.record_stamp(now, at);
         Stamped { at, clock, is_followed }
     }
 
     /// Returns whether to trust a jump in the wall clock.
-    fn is_believed(&mut self, now: Readings<'_>) -> bool {
+    fn trusts_jump(&mut self, now: Readings<'_>) -> bool {
         let here = Anchor { at: now.wall, steady_ns: now.steady_ns };
         let same = self
             .jump
@@ -132,19 +132,19 @@ impl Stamper {
         is_majority(now) && (now.managers > 1 || held >= CLOCK_JUMP_HOLDS_NS)
     }
 
-    fn verdict(&self, wall: Timestamp, expected: Timestamp) -> Verdict {
+    fn verdict(&self, wall: Timestamp, expected: Timestamp) -> ClockStatus {
         let ahead = wall.nanos().saturating_sub(expected.nanos());
         let behind = expected.max(self.last).nanos().saturating_sub(wall.nanos());
         if ahead > STAMP_AHEAD_NS {
-            Verdict::Ahead { by_ns: ahead }
+            ClockStatus::Ahead { by_ns: ahead }
         } else if behind > STAMP_AHEAD_NS {
-            Verdict::Behind { by_ns: behind }
+            ClockStatus::Behind { by_ns: behind }
         } else {
-            Verdict::Fine
+            ClockStatus::Fine
         }
     }
 
-    fn given(&mut self, now: Readings<'_>, at: Timestamp) {
+    fn record_stamp(&mut self, now: Readings<'_>, at: Timestamp) {
         self.last = at;
         self.last_steady_ns = now.steady_ns;
     }

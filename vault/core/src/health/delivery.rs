@@ -36,8 +36,12 @@ pub(super) fn warn(troubles: &DeliveryTroubles, all: &mut Vec<Warning>) {
         let named = first_of(&troubles.slow_to_stop, NAMES_SHOWN);
         all.push(warning(
             false,
-            format!("these services have tasks that are still running after being told to stop: {named}"),
-            format!("wait for their stop grace period, or kill them now: coffer service kill {first}"),
+            format!(
+                "these services have tasks that are still running after being told to stop: {named}"
+            ),
+            format!(
+                "wait for their stop grace period, or kill them now: coffer service kill {first}"
+            ),
         ));
     }
     if let Some(first) = troubles.failed_restarts.first() {

@@ -1,7 +1,7 @@
 //! Tests for each warning and its threshold.
 
 use super::*;
-use crate::cluster::backups::{Failed, Schedule};
+use crate::cluster::backups::{FailedBackup, Schedule};
 use crate::limits::CAUGHT_UP_ENTRIES;
 
 fn healthy() -> Facts {
@@ -13,7 +13,7 @@ fn healthy() -> Facts {
         has_missed_call: false,
         certificate_end_secs: 100 * 86_400,
         certificate_lifetime_secs: 100 * 86_400,
-        clock: Some(Difference::default()),
+        clock: Some(ClockOffset::default()),
         node: None,
     };
     Facts {
@@ -48,12 +48,12 @@ fn healthy() -> Facts {
         audit_sinks: Vec::new(),
         stored_certificates: Vec::new(),
         services: ServiceTroubles::default(),
-        told: Vec::new(),
+        peer_warnings: Vec::new(),
     }
 }
 
-fn away(ms: i64) -> Difference {
-    Difference { ahead_ns: ms * 1_000_000, within_ns: 500 }
+fn away(ms: i64) -> ClockOffset {
+    ClockOffset { ahead_ns: ms * 1_000_000, within_ns: 500 }
 }
 
 fn all_but_first_ahead(facts: &mut Facts) {
@@ -67,7 +67,7 @@ fn never_made() -> Backups {
 
 fn just_failed() -> Backups {
     let (node, at) = (NodeId::from_entropy([1; 17]), Timestamp::default());
-    let failed = Failed { node, at, reason: "no room".into(), in_a_row: 1 };
+    let failed = FailedBackup { node, at, reason: "no room".into(), in_a_row: 1 };
     Backups { failed: Some(failed), ..Backups::default() }
 }
 
@@ -89,7 +89,7 @@ fn unknown_or_uncertain_clock_gives_no_warning() {
     let mut facts = healthy();
     facts.managers[1].clock = None;
     facts.managers[2].clock =
-        Some(Difference { ahead_ns: 3_000_000_000, within_ns: 2_500_000_000 });
+        Some(ClockOffset { ahead_ns: 3_000_000_000, within_ns: 2_500_000_000 });
     assert_eq!(warnings(&facts), []);
 }
 
@@ -120,9 +120,9 @@ fn each_problem_has_a_warning_and_a_hint() {
         (|facts| facts.disk_free = 1, true, "nearly full"),
         (|facts| facts.memory_used = 100, true, "fill the memory budget"),
         (|facts| facts.memory_used = 95, false, "95% of"),
-        (|facts| facts.managers[0].certificate_end_secs = 90_000, false, "a expires in 1 days"),
+        (|facts| facts.managers[0].certificate_end_secs = 90_000, false, "a expires in 25 hours"),
         (|facts| facts.managers[0].certificate_end_secs = 0, true, "a has expired"),
-        (|facts| facts.root_end_secs = 90_000, false, "root certificate expires in 1 days"),
+        (|facts| facts.root_end_secs = 90_000, false, "root certificate expires in 25 hours"),
         (|facts| facts.root_end_secs = 3_600, true, "root certificate has expired"),
         (|facts| facts.is_root_known_to_former = true, false, "still holds the CA's key"),
         (|facts| facts.is_rotating = true, false, "re-encrypted"),
@@ -154,7 +154,7 @@ fn each_problem_has_a_warning_and_a_hint() {
         let found = warnings(&facts);
         let first = found.first().unwrap_or_else(|| panic!("{text}: no warning"));
         assert!(first.text.contains(text), "{text}: {}", first.text);
-        assert!(!first.cure.is_empty(), "{text}");
+        assert!(!first.hint.is_empty(), "{text}");
         assert_eq!(first.is_urgent, is_urgent, "{text}");
     }
 }
@@ -165,7 +165,7 @@ fn warnings_start_exactly_at_their_thresholds() {
     let behind_at = |facts: &mut Facts, entries| facts.last_index = 100 + entries;
     let clock = |facts: &mut Facts, ns| {
         let ahead_ns = i64::try_from(ns).unwrap();
-        facts.managers[1].clock = Some(Difference { ahead_ns, within_ns: 0 });
+        facts.managers[1].clock = Some(ClockOffset { ahead_ns, within_ns: 0 });
     };
     let ends = |facts: &mut Facts, secs| facts.managers[0].certificate_end_secs = secs;
     // Each row has the last healthy value and the first unhealthy one.
@@ -179,7 +179,12 @@ fn warnings_start_exactly_at_their_thresholds() {
         (behind_at, CAUGHT_UP_ENTRIES, CAUGHT_UP_ENTRIES + 1, "a is 1001 entries behind"),
         (|facts, free| facts.disk_free = free, 5, 4, "only 0 MiB is free"),
         (|facts, used| facts.memory_used = used, 88, 89, "use 89% of"),
-        (ends, 3_600 + CERTIFICATE_WARN_SECS, 3_599 + CERTIFICATE_WARN_SECS, "a expires in 13 days"),
+        (
+            ends,
+            3_600 + CERTIFICATE_WARN_SECS,
+            3_599 + CERTIFICATE_WARN_SECS,
+            "a expires in 13 days",
+        ),
         (
             |facts, secs| facts.root_end_secs = secs,
             3_600 + ROOT_WARN_SECS,
@@ -254,9 +259,9 @@ fn local_warnings_appear_once_on_every_manager() {
     let mut full = Facts { disk_free: 1, memory_used: 100, ..healthy() };
     let own = own_warnings(&full);
     assert_eq!(own.len(), 2, "{own:?}");
-    let other = Facts { hostname: "b".into(), memory_used: 100, told: own, ..healthy() };
+    let other = Facts { hostname: "b".into(), memory_used: 100, peer_warnings: own, ..healthy() };
     assert_eq!(warnings(&full), warnings(&other));
-    full.told = own_warnings(&other);
+    full.peer_warnings = own_warnings(&other);
     assert_eq!(warnings(&full), warnings(&other));
 }
 
@@ -275,7 +280,10 @@ fn failed_backup_warning_names_the_host() {
     let mut facts = healthy();
     facts.backups = just_failed();
     let failed = facts.backups.failed.as_ref().unwrap().node;
-    assert!(warnings(&facts)[0].text.contains(failed.as_str()), "a removed host is shown by its ID");
+    assert!(
+        warnings(&facts)[0].text.contains(failed.as_str()),
+        "a removed host is shown by its ID"
+    );
     facts.managers[0].node = Some(NodeId::from_entropy([2; 17]));
     facts.managers[1].node = Some(failed);
     assert!(warnings(&facts)[0].text.contains("failed on b (1 in a row)"));
@@ -298,7 +306,7 @@ fn missing_backup_schedule_warns_after_a_day() {
         let warnings = warnings(&facts);
         let about = warnings.iter().find(|one| one.text.contains("no backups are scheduled"));
         assert_eq!(about.is_some(), expected, "{age_secs}, {is_scheduled}");
-        assert!(about.is_none_or(|one| !one.is_urgent && one.cure.contains("--backup-every")));
+        assert!(about.is_none_or(|one| !one.is_urgent && one.hint.contains("--backup-every")));
     }
 }
 
@@ -321,9 +329,9 @@ fn with_autolock_unlocking_is_suggested_first() {
     silent.managers[1].silent_ms = Some(MANAGER_SILENT_MS);
     let leaderless = Facts { has_leader: false, ..healthy() };
     for (facts, who) in [(silent, "b"), (leaderless, "each manager that restarted")] {
-        let usual = warnings(&facts).remove(0).cure;
+        let usual = warnings(&facts).remove(0).hint;
         assert!(!usual.contains("unlock"), "{usual}");
-        let hint = warnings(&Facts { has_autolock: true, ..facts }).remove(0).cure;
+        let hint = warnings(&Facts { has_autolock: true, ..facts }).remove(0).hint;
         let first = format!("{who} may be locked: run coffer swarm unlock there");
         assert_eq!(hint, format!("{first}. Otherwise {usual}"));
     }
@@ -354,5 +362,5 @@ fn responsive_new_manager_is_not_reported_down() {
     facts.managers.push(ManagerFacts { silent_ms: Some(60_000), node: Some(id), ..new });
     assert_eq!(warnings(&facts), []);
     facts.managers[3].has_missed_call = true;
-    assert!(warnings(&facts)[0].cure.contains(&format!("coffer node demote {id}")));
+    assert!(warnings(&facts)[0].hint.contains(&format!("coffer node demote {id}")));
 }

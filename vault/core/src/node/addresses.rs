@@ -5,7 +5,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use crate::limits::{NODES_MAX, STRANGER_STAYS_MAX};
+use crate::limits::{NODES_MAX, STRANGER_CONNECTION_TTL};
 
 /// A connection's priority class, from lowest to highest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -27,7 +27,7 @@ pub struct Origin {
 pub enum Route {
     Direct,
     /// Another manager forwarded it from this address.
-    HandedOn(IpAddr),
+    Forwarded(IpAddr),
 }
 
 /// The addresses that are known to belong to nodes.
@@ -68,11 +68,11 @@ impl KnownAddresses {
         let peer = peer.to_canonical();
         match route {
             Route::Direct => Origin { address: peer, rank: self.rank(peer) },
-            Route::HandedOn(told) if self.managers.contains(&peer) => {
-                let address = told.to_canonical();
+            Route::Forwarded(forwarded) if self.managers.contains(&peer) => {
+                let address = forwarded.to_canonical();
                 Origin { address, rank: self.rank(address) }
             }
-            Route::HandedOn(_) => Origin { address: peer, rank: Rank::Stranger },
+            Route::Forwarded(_) => Origin { address: peer, rank: Rank::Stranger },
         }
     }
 
@@ -90,8 +90,8 @@ impl KnownAddresses {
 /// Returns whether a forwarded connection lasted so long that it must be a node's. The leader
 /// closes unauthenticated connections a fixed time after the handshake. The margin is needed
 /// because the forwarding manager starts timing earlier.
-pub fn is_a_nodes(stayed: Duration) -> bool {
-    stayed > STRANGER_STAYS_MAX.saturating_mul(2)
+pub fn is_node_connection(stayed: Duration) -> bool {
+    stayed > STRANGER_CONNECTION_TTL.saturating_mul(2)
 }
 
 #[cfg(test)]
@@ -102,8 +102,8 @@ mod tests {
     #[test]
     fn longest_unauthenticated_connection_is_not_mistaken_for_a_node() {
         let handshake = Duration::from_millis(HANDSHAKE_MS_MAX);
-        assert!(!is_a_nodes(handshake + STRANGER_STAYS_MAX + SPLICE_STALLS_MAX));
-        assert!(is_a_nodes(3 * STRANGER_STAYS_MAX));
+        assert!(!is_node_connection(handshake + STRANGER_CONNECTION_TTL + SPLICE_STALLS_MAX));
+        assert!(is_node_connection(3 * STRANGER_CONNECTION_TTL));
     }
 
     fn address(n: u32) -> IpAddr {
@@ -122,20 +122,20 @@ mod tests {
     #[test]
     fn only_managers_can_report_a_forwarded_address() {
         use Rank::{Manager, Node, Stranger};
-        use Route::{Direct, HandedOn};
+        use Route::{Direct, Forwarded};
         let known = known();
-        let told = |n| HandedOn(address(n));
+        let forwarded = |n| Forwarded(address(n));
         for (peer, route, expected) in [
             (1, Direct, (1, Manager)),
             (2, Direct, (2, Manager)),
             (3, Direct, (3, Node)),
             (9, Direct, (9, Stranger)),
-            (1, told(3), (3, Node)),
-            (1, told(2), (2, Manager)),
-            (1, told(9), (9, Stranger)),
+            (1, forwarded(3), (3, Node)),
+            (1, forwarded(2), (2, Manager)),
+            (1, forwarded(9), (9, Stranger)),
             // A forwarded address from a non-manager is ignored.
-            (9, told(1), (9, Stranger)),
-            (3, told(1), (3, Stranger)),
+            (9, forwarded(1), (9, Stranger)),
+            (3, forwarded(1), (3, Stranger)),
         ] {
             let origin = known.origin(address(peer), route);
             assert_eq!(origin, Origin { address: address(expected.0), rank: expected.1 }, "{peer}");

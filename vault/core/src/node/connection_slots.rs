@@ -187,7 +187,11 @@ mod tests {
         let (second, _) = places.take(address(1), 'b');
         places.leave(address(1), second);
         assert_eq!(places.take(address(2), 'c').1, None);
-        assert_eq!(places.take(address(2), 'd').1, Some('c'), "the first address has fewer connections");
+        assert_eq!(
+            places.take(address(2), 'd').1,
+            Some('c'),
+            "the first address has fewer connections"
+        );
         assert_eq!(places.take(address(2), 'e').1, Some('d'));
         places.leave(address(1), first);
         places.leave(address(1), first);

@@ -4,20 +4,20 @@
 use std::net::{IpAddr, SocketAddr};
 
 /// The state code of a listening socket (see proc_pid_net(5)).
-const LISTENS: &str = "0A";
+const LISTEN_STATE: &str = "0A";
 /// The number of hex digits in one 32-bit word of an address.
 const WORD_DIGITS: usize = 8;
 
 /// Returns the inodes of the listening sockets that conflict with an address. `table` has the
 /// format of `/proc/net/tcp`.
-pub fn in_the_way(table: &str, wanted: SocketAddr) -> Vec<&str> {
+pub fn conflicting_inodes(table: &str, wanted: SocketAddr) -> Vec<&str> {
     let inode_of = |line| {
         let mut fields = str::split_whitespace(line);
         // The columns are the entry number, local address, remote address and state, followed by
         // queues, timers and the owner.
         let (own, state) = (fields.nth(1)?, fields.nth(1)?);
         let inode = fields.nth(5)?;
-        let own = address(own).filter(|_| state == LISTENS)?;
+        let own = address(own).filter(|_| state == LISTEN_STATE)?;
         let is_everywhere = own.ip().is_unspecified() || wanted.ip().is_unspecified();
         let is_there = own.port() == wanted.port() && (is_everywhere || own.ip() == wanted.ip());
         is_there.then_some(inode)
@@ -79,7 +79,7 @@ mod tests {
             ("127.0.0.1:2379", &["15"]),
             ("127.0.0.1:2380", &[]),
         ] {
-            assert_eq!(in_the_way(&table, wanted.parse().unwrap()), expected, "{wanted}");
+            assert_eq!(conflicting_inodes(&table, wanted.parse().unwrap()), expected, "{wanted}");
         }
     }
 }

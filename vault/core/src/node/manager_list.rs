@@ -77,7 +77,7 @@ pub fn confirmed(known: &BTreeSet<NodeId>, said: &[Statement]) -> Vec<ListedMana
 
 /// A worker's stored knowledge of the managers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Remembered {
+pub struct TrustedManagers {
     /// The managers that the worker accepts instructions from.
     pub managers: Vec<ListedManager>,
     /// The managers whose votes count when the worker refreshes its list. This set changes only
@@ -85,7 +85,7 @@ pub struct Remembered {
     pub electors: Vec<ListedManager>,
 }
 
-impl Remembered {
+impl TrustedManagers {
     /// Returns all managers that may be queried. The electors' entries take precedence, since their
     /// votes count.
     pub fn known(&self) -> Vec<ListedManager> {

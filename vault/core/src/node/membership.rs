@@ -15,7 +15,7 @@ use crate::planted::{self, Bug};
 
 /// A manager according to its node record.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Recorded {
+pub struct RecordedManager {
     pub raft_id: u64,
     pub id: NodeId,
     /// The name shown to operators.
@@ -47,7 +47,7 @@ pub struct MembershipView {
     /// During joint consensus, the voter set that will remain.
     pub next_voters: Option<BTreeSet<u64>>,
     pub members: Vec<Member>,
-    pub records: Vec<Recorded>,
+    pub records: Vec<RecordedManager>,
 }
 
 /// A step that brings the membership closer to the node records.
@@ -58,9 +58,9 @@ pub enum MembershipStep {
     /// Transfers leadership, because the leader is being demoted.
     HandOver,
     /// Adds a manager as a non-voting learner.
-    AddLearner(Recorded),
+    AddLearner(RecordedManager),
     /// Copies the address and peer keys of a record into the membership.
-    UpdateMember(Recorded),
+    UpdateMember(RecordedManager),
     RemoveLearner(u64),
     ChangeSeat(NodeId, u64, SeatChange),
 }
@@ -104,7 +104,7 @@ impl MembershipView {
     }
 
     /// Returns why a manager does not have its desired role yet, or `None` if it does.
-    pub fn role_obstacle(&self, record: &Recorded) -> Option<Obstacle> {
+    pub fn role_obstacle(&self, record: &RecordedManager) -> Option<Obstacle> {
         let is_settled = self.next_voters.is_none() && record.seat.demotion.is_none();
         let obstacle = match (self.member(record.raft_id), record.seat.demotion) {
             (Some(member), _) if member.is_voter && is_settled => return None,
@@ -118,19 +118,19 @@ impl MembershipView {
     }
 
     /// Returns the unresponsive voters that keep a manager from using its next peer key.
-    pub fn key_obstacle(&self, record: &Recorded) -> Option<Obstacle> {
+    pub fn key_obstacle(&self, record: &RecordedManager) -> Option<Obstacle> {
         let is_waiting = record.seat.next_key.is_some() && !record.seat.is_next_key_known;
         let blocking = self.voters().filter(|one| !one.is_responsive && !self.is_current(one));
         self.named(blocking).filter(|_| is_waiting)
     }
 
     /// Returns whether a manager is down and would still accept a peer that has since been removed.
-    pub fn has_missed_removal(&self, record: &Recorded) -> bool {
+    pub fn has_missed_removal(&self, record: &RecordedManager) -> bool {
         let is_down = self.member(record.raft_id).is_some_and(|member| !member.is_responsive);
         is_down && record.seat.unseen_removal.is_some()
     }
 
-    fn promotion_step(&self, record: &Recorded) -> Option<MembershipStep> {
+    fn promotion_step(&self, record: &RecordedManager) -> Option<MembershipStep> {
         let Some(member) = self.member(record.raft_id) else {
             return record.seat.peer_key.map(|_| MembershipStep::AddLearner(record.clone()));
         };
@@ -139,7 +139,7 @@ impl MembershipView {
         is_ready.then(|| MembershipStep::SetVoters(voters.collect()))
     }
 
-    fn demotion_step(&self, record: &Recorded) -> Option<MembershipStep> {
+    fn demotion_step(&self, record: &RecordedManager) -> Option<MembershipStep> {
         let change = |change| MembershipStep::ChangeSeat(record.id, record.raft_id, change);
         let member = self.member(record.raft_id);
         if member.is_some_and(|one| one.is_voter && self.removal_obstacle(one).is_some()) {
@@ -158,7 +158,7 @@ impl MembershipView {
         })
     }
 
-    fn upkeep_step(&self, record: &Recorded) -> Option<MembershipStep> {
+    fn upkeep_step(&self, record: &RecordedManager) -> Option<MembershipStep> {
         let change = |change| MembershipStep::ChangeSeat(record.id, record.raft_id, change);
         let (member, seat) = (self.member(record.raft_id)?, &record.seat);
         if member.addr != record.addr || member.keys != seat.keys() {
@@ -234,7 +234,7 @@ impl MembershipView {
         self.members.iter().find(|member| member.raft_id == raft_id)
     }
 
-    fn record(&self, raft_id: u64) -> Option<&Recorded> {
+    fn record(&self, raft_id: u64) -> Option<&RecordedManager> {
         self.records.iter().find(|record| record.raft_id == raft_id)
     }
 

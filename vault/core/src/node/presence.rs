@@ -20,7 +20,7 @@ pub struct SessionsTooMany {
 
 /// A node's current session and last heartbeat.
 #[derive(Debug)]
-struct Heard {
+struct SessionActivity {
     session: ObjectId,
     at: Duration,
     /// The number of sessions opened in the window that starts at `since`.
@@ -32,7 +32,7 @@ struct Heard {
 #[derive(Debug)]
 pub struct Presence {
     leads_since: Duration,
-    heard: BTreeMap<NodeId, Heard>,
+    heard: BTreeMap<NodeId, SessionActivity>,
     /// When each manager was last seen in Raft's membership.
     members: BTreeMap<NodeId, Duration>,
 }
@@ -56,7 +56,10 @@ impl Presence {
         if begun >= SESSIONS_BEGUN_MAX {
             return Err(SessionsTooMany { id });
         }
-        self.heard.insert(id, Heard { session, at: now, begun: begun.saturating_add(1), since });
+        self.heard.insert(
+            id,
+            SessionActivity { session, at: now, begun: begun.saturating_add(1), since },
+        );
         Ok(())
     }
 

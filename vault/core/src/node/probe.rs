@@ -3,17 +3,17 @@
 
 /// A node's state, as far as the probes are concerned.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub enum Standing {
+pub enum ProbeState {
     /// The node is not in a cluster.
     #[default]
-    Outside,
+    NoCluster,
     Locked,
-    Manager(Serving),
+    Manager(ServingStatus),
 }
 
 /// The status of a serving manager.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Serving {
+pub struct ServingStatus {
     /// How long the disk has been unresponsive, or `None` if it is responding.
     pub disk_hangs_ms: Option<u64>,
     pub has_leader: bool,
@@ -23,10 +23,10 @@ pub struct Serving {
 
 /// Returns the problems that the node cannot recover from without a restart. Empty if it is
 /// healthy.
-pub fn unhealthy(standing: Standing) -> Vec<String> {
+pub fn unhealthy(standing: ProbeState) -> Vec<String> {
     match standing {
-        Standing::Outside | Standing::Locked => Vec::new(),
-        Standing::Manager(serving) => {
+        ProbeState::NoCluster | ProbeState::Locked => Vec::new(),
+        ProbeState::Manager(serving) => {
             let hangs = |ms| format!("the disk has not responded for {ms} ms");
             serving.disk_hangs_ms.map(hangs).into_iter().collect()
         }
@@ -34,23 +34,28 @@ pub fn unhealthy(standing: Standing) -> Vec<String> {
 }
 
 /// Returns the reasons that the node should not receive requests. Empty if it is ready.
-pub fn unready(standing: Standing) -> Vec<String> {
+pub fn unready(standing: ProbeState) -> Vec<String> {
     let mut reasons = unhealthy(standing);
     match standing {
-        Standing::Outside => {
-            reasons.push("this node is not in a cluster: run coffer swarm init or coffer swarm join".to_owned());
+        ProbeState::NoCluster => {
+            reasons.push(
+                "this node is not in a cluster: run coffer swarm init or coffer swarm join"
+                    .to_owned(),
+            );
         }
-        Standing::Locked => reasons.push("this manager is locked: coffer swarm unlock".to_owned()),
-        Standing::Manager(Serving { has_leader: false, .. }) => {
+        ProbeState::Locked => {
+            reasons.push("this manager is locked: coffer swarm unlock".to_owned())
+        }
+        ProbeState::Manager(ServingStatus { has_leader: false, .. }) => {
             reasons.push("no leader is known".to_owned());
         }
-        Standing::Manager(Serving { is_caught_up: false, .. }) => {
+        ProbeState::Manager(ServingStatus { is_caught_up: false, .. }) => {
             reasons.push(
                 "a read timed out: this manager has not caught up, or the leader lost its majority"
                     .to_owned(),
             );
         }
-        Standing::Manager(_) => {}
+        ProbeState::Manager(_) => {}
     }
     reasons
 }
@@ -61,16 +66,20 @@ mod tests {
 
     #[test]
     fn probes_reflect_the_nodes_state() {
-        let fine = Serving { disk_hangs_ms: None, has_leader: true, is_caught_up: true };
-        let nobody = Serving { has_leader: false, is_caught_up: false, ..fine };
+        let fine = ServingStatus { disk_hangs_ms: None, has_leader: true, is_caught_up: true };
+        let leaderless = ServingStatus { has_leader: false, is_caught_up: false, ..fine };
         for (standing, is_healthy, unready_by) in [
-            (Standing::Manager(fine), true, None),
-            (Standing::Locked, true, Some("locked")),
-            (Standing::Outside, true, Some("not in a cluster")),
-            (Standing::Manager(nobody), true, Some("no leader")),
-            (Standing::Manager(Serving { is_caught_up: false, ..fine }), true, Some("caught up")),
+            (ProbeState::Manager(fine), true, None),
+            (ProbeState::Locked, true, Some("locked")),
+            (ProbeState::NoCluster, true, Some("not in a cluster")),
+            (ProbeState::Manager(leaderless), true, Some("no leader")),
             (
-                Standing::Manager(Serving { disk_hangs_ms: Some(1_200), ..fine }),
+                ProbeState::Manager(ServingStatus { is_caught_up: false, ..fine }),
+                true,
+                Some("caught up"),
+            ),
+            (
+                ProbeState::Manager(ServingStatus { disk_hangs_ms: Some(1_200), ..fine }),
                 false,
                 Some("1200 ms"),
             ),

@@ -25,7 +25,7 @@ pub(super) fn kept(
     if limit >= TASK_HISTORY {
         return (limit, None);
     }
-    if service.update.as_ref().is_some_and(Update::goes_on) {
+    if service.update.as_ref().is_some_and(Update::is_in_progress) {
         return (TASK_HISTORY, None);
     }
     let ended = tasks.iter().rev().map(|task| task.status.state).find(|state| state.has_ended());

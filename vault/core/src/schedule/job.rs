@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::place::{Load, Standing, standing, wanted_tasks};
+use super::placement::{Load, NodeEligibility, eligibility, wanted_tasks};
 use super::{Planner, Slot, restart};
 use crate::id::NodeId;
 use crate::service::task::{Task, TaskState};
@@ -56,8 +56,10 @@ impl JobProgress {
             slots.entry((task.slot, node)).or_default().push(task);
         }
         let now = state.clock();
-        let takes =
-            |id| standing(state.node(id).map(Arc::as_ref), Some(&job.spec), now) == Standing::Takes;
+        let takes = |id| {
+            eligibility(state.node(id).map(Arc::as_ref), Some(&job.spec), now)
+                == NodeEligibility::Accepts
+        };
         let mut progress = Self { wanted: wanted_tasks(state, job), ..Self::default() };
         for ((_, node), mut tasks) in slots {
             tasks.sort_by_key(|task| (task.created_index, task.id));
@@ -92,14 +94,16 @@ impl<'a> Planner<'a> {
     pub(super) fn job(&mut self, job: &Service, slots: &[Slot<'a>], own: &mut Load) {
         let is_busy = |slot: &&Slot<'_>| {
             stage(job, &slot.tasks) == Stage::Active
-                || slot.live().any(|task| self.standing(job, task.node) != Standing::Lost)
+                || slot
+                    .live()
+                    .any(|task| self.eligibility_for(job, task.node) != NodeEligibility::Lost)
         };
         let busy = u64::try_from(slots.iter().filter(is_busy).count()).unwrap_or(u64::MAX);
         let most = if job.spec.is_global() { u64::MAX } else { job.spec.concurrency() };
         let mut room = most.saturating_sub(busy);
         for slot in slots {
             self.trim(job, &slot.tasks);
-            let (staying, is_ending) = self.sort_out(job, slot);
+            let (staying, is_ending) = self.classify_tasks(job, slot);
             for task in &staying {
                 self.stop_if_old(job, task);
             }
@@ -117,7 +121,9 @@ impl<'a> Planner<'a> {
     }
 
     fn stop_if_old(&mut self, job: &Service, task: &Task) {
-        if task.spec_index != job.spec_index || self.standing(job, task.node) == Standing::Misfits {
+        if task.spec_index != job.spec_index
+            || self.eligibility_for(job, task.node) == NodeEligibility::Unsuitable
+        {
             self.desire(task, TaskState::Shutdown);
         }
     }

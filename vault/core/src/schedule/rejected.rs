@@ -16,9 +16,9 @@ fn is_rejected(task: &Task) -> bool {
 }
 
 /// The nodes that recently rejected several containers in a row.
-pub(super) struct Rejecting(BTreeSet<NodeId>);
+pub(super) struct RejectingNodes(BTreeSet<NodeId>);
 
-impl Rejecting {
+impl RejectingNodes {
     pub(super) fn of(state: &State, now: Timestamp) -> Self {
         let is_recent = |task: &&Arc<Task>| task.status.at.plus(NODE_AVOIDED_NS) > now;
         let rejected = state.tasks().iter().filter(|task| is_rejected(task)).filter(is_recent);
@@ -40,9 +40,9 @@ fn rejected_last(state: &State, node: NodeId) -> usize {
 }
 
 /// The nodes that rejected a slot's most recent consecutive tasks, all of which had the same spec.
-pub(super) struct Row(Vec<NodeId>);
+pub(super) struct RejectionStreak(Vec<NodeId>);
 
-impl Row {
+impl RejectionStreak {
     /// Finds the streak in a slot's tasks, given from oldest to newest.
     pub(super) fn of(tasks: &[&Arc<Task>]) -> Self {
         let newest = tasks.last().map(|task| task.spec_index);
@@ -56,7 +56,7 @@ impl Row {
     }
 
     /// Narrows `nodes` to the best candidates for the next attempt.
-    pub(super) fn narrow(&self, rejecting: &Rejecting, nodes: &mut Vec<&&Arc<Node>>) {
+    pub(super) fn narrow(&self, rejecting: &RejectingNodes, nodes: &mut Vec<&&Arc<Node>>) {
         let rank = |node: &Node| {
             let times = self.0.iter().filter(|by| **by == node.id).count();
             (times, rejecting.0.contains(&node.id))

@@ -8,7 +8,7 @@ use crate::time::Timestamp;
 
 /// A scheduled restart.
 #[derive(Debug, PartialEq, Eq)]
-pub(super) struct Next {
+pub(super) struct NextAttempt {
     pub(super) due: Timestamp,
     /// Attempts are counted only if there is a limit.
     pub(super) attempt: u32,
@@ -27,13 +27,13 @@ fn delay_ns(policy: &RestartPolicy, rejected: usize) -> u64 {
 
 /// Returns the restart that follows an exited task, or `None` if there is none. `rejected` is the
 /// number of consecutive rejections, including this task.
-pub(super) fn after(task: &Task, policy: &RestartPolicy, rejected: usize) -> Option<Next> {
+pub(super) fn after(task: &Task, policy: &RestartPolicy, rejected: usize) -> Option<NextAttempt> {
     let ended = task.status.at;
     let is_wanted = match (task.status.state, policy.condition) {
         // The task was stopped along with its node or daemon rather than exiting on its own, so the
         // restart policy does not apply.
         (TaskState::Shutdown | TaskState::Orphaned, _) => {
-            return Some(Next { due: ended, attempt: task.attempt });
+            return Some(NextAttempt { due: ended, attempt: task.attempt });
         }
         (_, RestartCondition::Always) => true,
         (state, RestartCondition::OnFailure) => state != TaskState::Complete,
@@ -47,7 +47,7 @@ pub(super) fn after(task: &Task, policy: &RestartPolicy, rejected: usize) -> Opt
         _ => task.attempt.saturating_add(1),
     };
     (is_wanted && attempt <= policy.attempts_max)
-        .then(|| Next { due: ended.plus(delay_ns(policy, rejected)), attempt })
+        .then(|| NextAttempt { due: ended.plus(delay_ns(policy, rejected)), attempt })
 }
 
 #[cfg(test)]
@@ -90,8 +90,9 @@ mod tests {
     fn restarts_follow_the_restart_policy() {
         use RestartCondition::{Always, Never, OnFailure};
         use TaskState::{Complete, Failed, Rejected, Shutdown};
-        let next =
-            |secs, attempt| Some(Next { due: Timestamp::from_nanos(secs * SECOND), attempt });
+        let next = |secs, attempt| {
+            Some(NextAttempt { due: Timestamp::from_nanos(secs * SECOND), attempt })
+        };
         for (condition, attempts_max, window, state, attempt, expected) in [
             (Always, 0, 0, Complete, 0, next(22, 0)),
             (Always, 0, 0, Failed, 0, next(22, 0)),

@@ -4,18 +4,18 @@ use std::collections::BTreeSet;
 
 use super::Slot;
 use crate::id::TaskId;
-use crate::service::task::{Held, Task, TaskState};
+use crate::service::task::{HeldVersion, Task, TaskState};
 use crate::service::{
     Cause, FailureAction, PERMILLE, Progress, RestartCondition, Service, Update, UpdateRules,
 };
-use crate::state::command::Turn;
+use crate::state::command::UpdateTransition;
 use crate::time::Timestamp;
 
 /// Reasons to replace tasks other than a spec change.
-pub(super) struct Grounds {
+pub(super) struct ReplacementReasons {
     /// The versions that tasks should hold and when those last changed. Set only if new versions
     /// require replacing tasks.
-    pub(super) held: Option<(Vec<Held>, Timestamp)>,
+    pub(super) held: Option<(Vec<HeldVersion>, Timestamp)>,
     /// Tasks that get new values without being replaced.
     pub(super) live: BTreeSet<TaskId>,
     /// Tasks on nodes that no longer meet the service's requirements.
@@ -25,19 +25,19 @@ pub(super) struct Grounds {
 /// The state of a rolling update, and what it may do next.
 pub(super) struct Rollout<'a> {
     service: &'a Service,
-    grounds: Grounds,
+    grounds: ReplacementReasons,
     pub(super) rules: UpdateRules,
     /// How many more slots may start updating.
     pub(super) room: u64,
     /// The state transition to record, if any.
-    pub(super) turn: Option<Turn>,
+    pub(super) turn: Option<UpdateTransition>,
     /// When to evaluate the update again.
     pub(super) wake_at: Option<Timestamp>,
 }
 
 /// A summary of all the service's slots.
 #[derive(Default)]
-struct Found {
+struct SlotSummary {
     /// The number of slots that still run an outdated task.
     old: u64,
     /// The number of slots being updated.
@@ -52,7 +52,7 @@ struct Found {
 impl<'a> Rollout<'a> {
     pub(super) fn of(
         service: &'a Service,
-        grounds: Grounds,
+        grounds: ReplacementReasons,
         slots: &[Slot<'_>],
         now: Timestamp,
     ) -> Self {
@@ -60,11 +60,12 @@ impl<'a> Rollout<'a> {
         let is_back = update.is_some_and(|update| update.cause == Cause::Rollback);
         let rules = if is_back { service.spec.rollback } else { service.spec.update };
         let mut rollout = Self { service, grounds, rules, room: 0, turn: None, wake_at: None };
-        let found = rollout.look(slots, update.map_or(0, |update| update.since), now);
+        let found = rollout.summarize(slots, update.map_or(0, |update| update.since), now);
         match update {
-            Some(update) if update.goes_on() => rollout.go_on(update, &found, now),
-            Some(update) if update.progress == Progress::Paused && !rollout.has_news(update) => {}
-            _ => rollout.turn = (found.old > 0).then_some(Turn::Begin),
+            Some(update) if update.is_in_progress() => rollout.advance(update, &found, now),
+            Some(update)
+                if update.progress == Progress::Paused && !rollout.has_new_values(update) => {}
+            _ => rollout.turn = (found.old > 0).then_some(UpdateTransition::Begin),
         }
         rollout
     }
@@ -79,12 +80,12 @@ impl<'a> Rollout<'a> {
 
     /// Returns whether the tasks' values have changed since the update was paused. The new values
     /// may fix the failure.
-    fn has_news(&self, update: &Update) -> bool {
+    fn has_new_values(&self, update: &Update) -> bool {
         let paused_at = update.ended_at.unwrap_or_default();
         self.grounds.held.as_ref().is_some_and(|(_, changed_at)| *changed_at > paused_at)
     }
 
-    fn go_on(&mut self, update: &Update, found: &Found, now: Timestamp) {
+    fn advance(&mut self, update: &Update, found: &SlotSummary, now: Timestamp) {
         let permille = found.failures.saturating_mul(PERMILLE.into());
         let allowed = found.slots.saturating_mul(self.rules.failures_permille.into());
         let failed = found.last_failure.filter(|_| permille > allowed);
@@ -94,13 +95,17 @@ impl<'a> Rollout<'a> {
             let goes_back = self.rules.on_failure == FailureAction::Rollback
                 && update.cause == Cause::Spec
                 && self.service.previous.is_some();
-            self.turn = Some(if goes_back { Turn::GoBack(task) } else { Turn::Pause(task) });
+            self.turn = Some(if goes_back {
+                UpdateTransition::RollBack(task)
+            } else {
+                UpdateTransition::Pause(task)
+            });
             return;
         }
         if found.old == 0 && found.changing == 0 {
             let watched = update.started_at.plus(self.rules.monitor_ns).max(found.watched_until);
             if watched <= now {
-                self.turn = Some(Turn::Finish);
+                self.turn = Some(UpdateTransition::Finish);
             } else {
                 self.wake(watched);
             }
@@ -115,8 +120,8 @@ impl<'a> Rollout<'a> {
         self.wake_at = Some(self.wake_at.map_or(at, |before| before.min(at)));
     }
 
-    fn look(&mut self, slots: &[Slot<'_>], since: u64, now: Timestamp) -> Found {
-        let mut found = Found::default();
+    fn summarize(&mut self, slots: &[Slot<'_>], since: u64, now: Timestamp) -> SlotSummary {
+        let mut found = SlotSummary::default();
         for slot in slots {
             found.slots = found.slots.saturating_add(1);
             let own = slot.tasks.iter().filter(|task| task.created_index > since);

@@ -13,7 +13,7 @@ use crate::service::tests::{grant, granting, image, spec, with};
 use crate::service::{Attachment, Mode, Placement, Platform, Port, Protocol, ServiceSpec};
 use crate::state::State;
 use crate::state::command::{
-    Action, ClusterAction, ManagerPlace, NodeAction, NodeUpdate, Outcome, ServiceAction,
+    Action, ClusterAction, ManagerDescription, NodeAction, NodeUpdate, Outcome, ServiceAction,
     TaskReport, UpdateService,
 };
 
@@ -144,7 +144,7 @@ fn drained_or_down_node_gets_no_task() {
 
 #[test]
 fn unschedulable_service_reports_the_reason() {
-    let told = |constraint: Option<&str>, is_drained| {
+    let reason = |constraint: Option<&str>, is_drained| {
         let constraints: Vec<_> = constraint.into_iter().map(str::to_owned).collect();
         let placement = Placement::parse(&constraints, &[]).unwrap();
         let mut bench = Bench::with(3, ServiceSpec { placement, ..spec("web") });
@@ -155,7 +155,7 @@ fn unschedulable_service_reports_the_reason() {
         bench.apply(0, Action::Node(NodeAction::Update(update)));
         obstacle(&bench.state, bench.state.services().iter().next().unwrap())
     };
-    assert_eq!((told(None, false), told(None, true)), (None, None), "other nodes can run it");
+    assert_eq!((reason(None, false), reason(None, true)), (None, None), "other nodes can run it");
     let nowhere = Some("node.labels.disk==ssd");
     for (is_drained, expected) in [
         (false, "no suitable node (scheduling constraints not satisfied on 3 nodes)"),
@@ -164,7 +164,7 @@ fn unschedulable_service_reports_the_reason() {
             "no suitable node (1 node not available for new tasks; scheduling constraints not satisfied on 2 nodes)",
         ),
     ] {
-        assert_eq!(told(nowhere, is_drained).as_deref(), Some(expected));
+        assert_eq!(reason(nowhere, is_drained).as_deref(), Some(expected));
     }
 }
 
@@ -187,7 +187,7 @@ fn placing_tasks_with_secrets_needs_confirmed_attributes() {
         let (id, hostname, pins) = (node_id(1), "db-1".to_owned(), vec![KeyPin([2; 32])]);
         let level = Level::known();
         let worker = Node { id, hostname, pins, role: Role::Worker, level, ..first.clone() };
-        let known = worker.said();
+        let known = worker.reported();
         bench.apply(0, Action::Node(NodeAction::Admit(Box::new(worker))));
         let drain = Some(Availability::Drain);
         let (expected, role, labels) = (None, None, None);
@@ -198,32 +198,32 @@ fn placing_tasks_with_secrets_needs_confirmed_attributes() {
         let service = ServiceSpec { placement, ..granting("web", grants) };
         let web = ServiceId::from_entropy([7; 17]);
         bench.apply(0, Action::Service(ServiceAction::Create(web, Box::new(service))));
-        let told = |bench: &Bench| {
+        let reason = |bench: &Bench| {
             obstacle(&bench.state, bench.state.services().get(web.object()).unwrap())
         };
-        let cure = format!("run: coffer node confirm {id}");
-        let why = told(&bench);
+        let hint = format!("run: coffer node confirm {id}");
+        let why = reason(&bench);
         assert_eq!(why.is_none(), is_placed, "{constraint}: {why:?}");
-        assert!(why.is_none_or(|why| why.ends_with(&cure)), "{constraint}");
+        assert!(why.is_none_or(|why| why.ends_with(&hint)), "{constraint}");
         bench.apply(0, Action::Node(NodeAction::Confirm(id, known)));
-        assert_eq!(told(&bench), None, "{constraint}, confirmed");
+        assert_eq!(reason(&bench), None, "{constraint}, confirmed");
     }
 }
 
 #[test]
 fn images_run_only_on_nodes_with_an_engine() {
     let mut bench = Bench::with(2, image());
-    let told =
+    let reason =
         |bench: &Bench| obstacle(&bench.state, bench.state.services().iter().next().unwrap());
     let without =
         "no suitable node (no engine for images on 2 nodes: set COFFERD_RUNNER=docker for cofferd)";
-    assert_eq!(told(&bench).as_deref(), Some(without));
+    assert_eq!(reason(&bench).as_deref(), Some(without));
     let Node { id, addr, hostname, engine_version, .. } =
         Node::clone(bench.state.nodes().next().unwrap());
     let machine = Some(Machine { runs_images: true, ..Machine::default() });
-    let place = ManagerPlace { addr, hostname, engine_version, level: Level::FIRST, machine };
-    bench.apply(0, Action::Node(NodeAction::PlaceManager(id, place)));
-    assert_eq!(told(&bench), None);
+    let place = ManagerDescription { addr, hostname, engine_version, level: Level::FIRST, machine };
+    bench.apply(0, Action::Node(NodeAction::DescribeManager(id, place)));
+    assert_eq!(reason(&bench), None);
     bench.settle(0);
     let [task] = bench.live()[..] else { panic!("expected exactly one task") };
     assert_eq!(bench.state.tasks().get(task).unwrap().node, id);
@@ -239,8 +239,9 @@ fn host_port_is_exclusive_to_one_task() {
     let nodes: Vec<_> = bench.state.nodes().map(|node| Node::clone(node)).collect();
     for Node { id, addr, hostname, engine_version, .. } in nodes {
         let machine = Some(Machine { runs_images: true, ..Machine::default() });
-        let place = ManagerPlace { addr, hostname, engine_version, level: Level::FIRST, machine };
-        bench.apply(0, Action::Node(NodeAction::PlaceManager(id, place)));
+        let place =
+            ManagerDescription { addr, hostname, engine_version, level: Level::FIRST, machine };
+        bench.apply(0, Action::Node(NodeAction::DescribeManager(id, place)));
     }
     bench.settle(0);
     assert_eq!(bench.live().len(), 2, "one on each node");
@@ -426,8 +427,8 @@ fn tasks_run_only_on_matching_platforms() {
         let machine = Machine { architecture: "x86_64".to_owned(), ..Machine::default() };
         bench.state = bench.state.clone().alone(Node { machine, ..node });
         assert_eq!(bench.plan(0).changes.is_empty(), expected.is_some(), "{os}/{architecture}");
-        let told = obstacle(&bench.state, bench.state.services().iter().next().unwrap());
-        assert_eq!(told.as_deref(), expected, "{os}/{architecture}");
+        let reason = obstacle(&bench.state, bench.state.services().iter().next().unwrap());
+        assert_eq!(reason.as_deref(), expected, "{os}/{architecture}");
     }
 }
 

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 
 use super::obstacle;
-use super::place::{Standing, standing};
+use super::placement::{NodeEligibility, eligibility};
 use crate::id::NodeId;
 use crate::limits::{
     CRASH_WITHIN_NS, CRASHES_IN_A_ROW, TASK_MISSING_NS, TASK_STABLE_NS, TASK_STARTING_NS,
@@ -50,7 +50,7 @@ fn is_taking_turns(state: &State, service: &Service) -> bool {
 }
 
 /// A slot in which a task should be running.
-struct WantedSlot<'a> {
+struct DesiredSlot<'a> {
     service: &'a Service,
     /// The time since which the slot is known to have been required.
     since: Timestamp,
@@ -58,12 +58,13 @@ struct WantedSlot<'a> {
     tasks: Vec<&'a Task>,
 }
 
-fn slots<'a>(state: &'a State, service: &'a Service, now: Timestamp) -> Vec<WantedSlot<'a>> {
+fn slots<'a>(state: &'a State, service: &'a Service, now: Timestamp) -> Vec<DesiredSlot<'a>> {
     let (spec, changed) = (&service.spec, service.meta.updated_at);
-    let slot = |since| WantedSlot { service, since, tasks: Vec::new() };
-    let mut slots: BTreeMap<(u64, Option<NodeId>), WantedSlot<'a>> = if spec.is_global() {
+    let slot = |since| DesiredSlot { service, since, tasks: Vec::new() };
+    let mut slots: BTreeMap<(u64, Option<NodeId>), DesiredSlot<'a>> = if spec.is_global() {
         let nodes = state.nodes();
-        let nodes = nodes.filter(|node| standing(Some(node), Some(spec), now) == Standing::Takes);
+        let nodes = nodes
+            .filter(|node| eligibility(Some(node), Some(spec), now) == NodeEligibility::Accepts);
         nodes.map(|node| ((0, Some(node.id)), slot(changed.max(changed_at(node))))).collect()
     } else {
         (1..=spec.replicas).map(|number| ((number, None), slot(changed))).collect()
@@ -84,7 +85,7 @@ fn changed_at(node: &Node) -> Timestamp {
     came_or_went.max(node.meta.updated_at)
 }
 
-impl WantedSlot<'_> {
+impl DesiredSlot<'_> {
     /// Returns whether the slot's last task has exited and is not supposed to be replaced.
     fn is_finished(&self) -> bool {
         let condition = self.service.spec.restart_rules().condition;
@@ -108,7 +109,7 @@ impl WantedSlot<'_> {
     }
 
     fn is_empty_for_long(&self, state: &State, now: Timestamp) -> bool {
-        let (mut since, mut patience_ns) = (self.since, TASK_MISSING_NS);
+        let (mut since, mut timeout_ns) = (self.since, TASK_MISSING_NS);
         for task in &self.tasks {
             let node = state.node(task.node);
             let is_heard = node.is_some_and(|node| node.status == NodeStatus::Ready);
@@ -121,13 +122,12 @@ impl WantedSlot<'_> {
             } else if task.status.state == TaskState::Running {
                 return false;
             } else {
-                patience_ns = self.start_ns();
+                timeout_ns = self.start_ns();
                 task.created_at
             };
             since = since.max(changed);
         }
-        !self.is_finished()
-            && since.plus(self.service.spec.restart.delay_ns).plus(patience_ns) < now
+        !self.is_finished() && since.plus(self.service.spec.restart.delay_ns).plus(timeout_ns) < now
     }
 
     /// Returns how long a task may take to start. A task with a health check counts as started when

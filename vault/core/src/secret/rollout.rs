@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::id::{NodeId, ObjectId, ServiceId};
 use crate::secret::canary::{CanaryResult, Decision, Failure};
 use crate::secret::{Class, Version, VersionLabel, VersionRef, Versioned};
-use crate::service::task::{Held, Task, TaskState};
+use crate::service::task::{HeldVersion, Task, TaskState};
 use crate::service::volume::{Consumer, OnRotation, Restart};
 use crate::service::{Follow, RestartCondition, Service, TaskSpec};
 use crate::state::State;
@@ -16,7 +16,7 @@ use crate::time::Timestamp;
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Verdict {
     /// The canary tasks have the version and have been healthy for long enough.
-    Well,
+    Healthy,
     Wait,
     /// A canary task failed.
     Failed(Failure),
@@ -24,15 +24,15 @@ enum Verdict {
 
 /// The time at which this manager first saw all canary tasks holding each version.
 #[derive(Debug, Default)]
-pub struct Watched(BTreeMap<(ObjectId, u32), Timestamp>);
+pub struct CanaryTimers(BTreeMap<(ObjectId, u32), Timestamp>);
 
 /// Verdicts grouped by class and rotation time.
-type Together = BTreeMap<(Class, Timestamp), Vec<((ObjectId, u32), Verdict)>>;
+type RotationGroups = BTreeMap<(Class, Timestamp), Vec<((ObjectId, u32), Verdict)>>;
 
 /// Returns a decision for every canary that has passed or failed by `now`.
-pub fn decide(state: &State, now: Timestamp, watched: &mut Watched) -> Vec<Decision> {
-    let (mut together, mut known) = (Together::new(), std::mem::take(watched));
-    let (followers, mut firsts) = (followers(state), Firsts::new());
+pub fn decide(state: &State, now: Timestamp, watched: &mut CanaryTimers) -> Vec<Decision> {
+    let (mut together, mut known) = (RotationGroups::new(), std::mem::take(watched));
+    let (followers, mut firsts) = (followers(state), CanaryTargets::new());
     for class in [Class::Secret, Class::Config] {
         for object in state.canaries(class) {
             let Some(version) = object.pending() else { continue };
@@ -46,10 +46,10 @@ pub fn decide(state: &State, now: Timestamp, watched: &mut Watched) -> Vec<Decis
             }
             let since = known.0.remove(&key).unwrap_or(now);
             let is_early = now < since.plus(monitor_ns);
-            if verdict == Verdict::Well {
+            if verdict == Verdict::Healthy {
                 watched.0.insert(key, since);
             }
-            if verdict == Verdict::Well && is_early {
+            if verdict == Verdict::Healthy && is_early {
                 verdict = Verdict::Wait;
             }
             together.entry((class, version.created_at)).or_default().push((key, verdict));
@@ -67,7 +67,7 @@ pub fn decide(state: &State, now: Timestamp, watched: &mut Watched) -> Vec<Decis
             .max()?
         {
             Verdict::Wait => return None,
-            Verdict::Well => None,
+            Verdict::Healthy => None,
             Verdict::Failed(failure) => Some(failure),
         };
         Some(Decision { class, targets, failure })
@@ -116,7 +116,7 @@ struct Follower<'a> {
 }
 
 /// The nodes and slots that try a version first, keyed by service and canary count.
-type Firsts = BTreeMap<(ServiceId, u8), (BTreeSet<NodeId>, BTreeSet<u64>)>;
+type CanaryTargets = BTreeMap<(ServiceId, u8), (BTreeSet<NodeId>, BTreeSet<u64>)>;
 
 /// A version that is being tried by canary tasks.
 struct Trial<'a> {
@@ -127,16 +127,16 @@ struct Trial<'a> {
 
 impl Trial<'_> {
     /// Returns the worst verdict among the services, and how long their tasks must stay healthy.
-    fn verdict(&self, followers: &[Follower<'_>], firsts: &mut Firsts) -> (Verdict, u64) {
+    fn verdict(&self, followers: &[Follower<'_>], firsts: &mut CanaryTargets) -> (Verdict, u64) {
         let verdicts = followers.iter().map(|follower| {
-            (self.of_service(follower, firsts), follower.service.spec.update.monitor_ns)
+            (self.judge_service(follower, firsts), follower.service.spec.update.monitor_ns)
         });
-        verdicts.fold((Verdict::Well, 0), |(worst, most), (verdict, monitor_ns)| {
+        verdicts.fold((Verdict::Healthy, 0), |(worst, most), (verdict, monitor_ns)| {
             (worst.max(verdict), most.max(monitor_ns))
         })
     }
 
-    fn of_service(&self, follower: &Follower<'_>, firsts: &mut Firsts) -> Verdict {
+    fn judge_service(&self, follower: &Follower<'_>, firsts: &mut CanaryTargets) -> Verdict {
         let (Follower { service, specs }, count) = (follower, self.object.canary);
         let is_wanted = specs.contains(&service.spec_index);
         let (first, slots) = firsts.entry((service.id, count)).or_insert_with(|| {
@@ -149,13 +149,13 @@ impl Trial<'_> {
             let is_leaving = task.desired > TaskState::Running && !task.status.state.has_ended();
             is_first && !is_leaving && specs.contains(&task.spec_index)
         });
-        let (mut worst, mut trying) = (Verdict::Well, BTreeSet::new());
+        let (mut worst, mut trying) = (Verdict::Healthy, BTreeSet::new());
         for task in tasks {
-            let verdict = self.of_task(service, task);
-            if verdict == Some(Verdict::Well) {
+            let verdict = self.judge_task(service, task);
+            if verdict == Some(Verdict::Healthy) {
                 trying.insert((task.slot, task.node));
             }
-            worst = worst.max(verdict.unwrap_or(Verdict::Well));
+            worst = worst.max(verdict.unwrap_or(Verdict::Healthy));
         }
         let spec = &service.spec;
         let slots = slots.iter().filter(|slot| **slot <= spec.replicas);
@@ -165,21 +165,21 @@ impl Trial<'_> {
     }
 
     /// Judges one task. Returns `None` if the task gives no evidence about the version.
-    fn of_task(&self, service: &Service, task: &Task) -> Option<Verdict> {
+    fn judge_task(&self, service: &Service, task: &Task) -> Option<Verdict> {
         let (state, at) = (task.status.state, task.status.at);
         let goes_on = service.spec.restart.condition == RestartCondition::Always;
         let has_failed = [TaskState::Failed, TaskState::Rejected].contains(&state)
             || state == TaskState::Complete && goes_on;
-        let held = Held { object: self.object.id, version: self.version.number };
+        let held = HeldVersion { object: self.object.id, version: self.version.number };
         if has_failed {
             let error = if task.status.error.is_empty() { "it exited" } else { &task.status.error };
             (at >= self.version.created_at).then(|| self.task_failed(service, task, error))
         } else if state.has_ended() {
-            (state == TaskState::Complete).then_some(Verdict::Well)
+            (state == TaskState::Complete).then_some(Verdict::Healthy)
         } else if state < TaskState::Running {
             Some(Verdict::Wait)
         } else if task.held.binary_search(&held).is_ok() {
-            Some(self.of_consumers(service, task, held))
+            Some(self.judge_consumers(service, task, held))
         } else if task.seen >= self.object.meta.version_index {
             Some(self.task_failed(service, task, "it could not load the new version"))
         } else {
@@ -188,9 +188,11 @@ impl Trial<'_> {
     }
 
     /// Judges the containers and units that use the task's volume and have opted in to restarts.
-    fn of_consumers(&self, service: &Service, task: &Task, held: Held) -> Verdict {
+    fn judge_consumers(&self, service: &Service, task: &Task, held: HeldVersion) -> Verdict {
         let (name, report) = (service.spec.name.as_str(), self.state.volume_report(task.node));
-        let Some(one) = report.and_then(|report| report.volume(name)) else { return Verdict::Well };
+        let Some(one) = report.and_then(|report| report.volume(name)) else {
+            return Verdict::Healthy;
+        };
         let is_behind = |consumer: &Consumer| {
             consumer.on_rotation == OnRotation::Restart
                 && consumer.held.iter().any(|its| its.object == held.object)
@@ -202,7 +204,7 @@ impl Trial<'_> {
                 Verdict::Failed(Failure { service: name.to_owned(), reason })
             }
             Restart::Idle if !one.predates(held) && !one.consumers.iter().any(is_behind) => {
-                Verdict::Well
+                Verdict::Healthy
             }
             Restart::Idle | Restart::Wanted | Restart::Granted | Restart::Failed(_) => {
                 Verdict::Wait

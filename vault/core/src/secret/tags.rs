@@ -18,13 +18,15 @@ enum Text {
     Previous,
     Pending,
     /// A user-defined label.
-    Own(Box<str>),
+    Custom(Box<str>),
 }
 
 /// An error from parsing a version label.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum VersionLabelError {
-    #[error("a version label must have 1 to 64 characters from [a-zA-Z0-9-_.] and must not be a number")]
+    #[error(
+        "a version label must have 1 to 64 characters from [a-zA-Z0-9-_.] and must not be a number"
+    )]
     Form,
     #[error("the label {0} is reserved: it is set by create, rotate, activate and rollback")]
     Reserved(VersionLabel),
@@ -55,14 +57,14 @@ impl VersionLabel {
         }
         let reserved = [Self::current(), Self::previous(), Self::pending()];
         let known = reserved.into_iter().find(|label| label.as_str() == text);
-        Ok(known.unwrap_or_else(|| Self(Text::Own(text.into()))))
+        Ok(known.unwrap_or_else(|| Self(Text::Custom(text.into()))))
     }
 
     /// Parses a user-defined label, rejecting the reserved ones.
-    pub fn parse_own(text: &str) -> Result<Self, VersionLabelError> {
+    pub fn parse_custom(text: &str) -> Result<Self, VersionLabelError> {
         let label = Self::parse(text)?;
         match label.0 {
-            Text::Own(_) => Ok(label),
+            Text::Custom(_) => Ok(label),
             Text::Current | Text::Previous | Text::Pending => {
                 Err(VersionLabelError::Reserved(label))
             }
@@ -74,7 +76,7 @@ impl VersionLabel {
             Text::Current => "current",
             Text::Previous => "previous",
             Text::Pending => "pending",
-            Text::Own(text) => text,
+            Text::Custom(text) => text,
         }
     }
 }
@@ -196,7 +198,7 @@ mod tests {
             ("a/b", false, false),
         ] {
             assert_eq!(VersionLabel::parse(text).is_ok(), is_label, "{text}");
-            assert_eq!(VersionLabel::parse_own(text).is_ok(), is_own, "{text}");
+            assert_eq!(VersionLabel::parse_custom(text).is_ok(), is_own, "{text}");
         }
         assert_eq!(VersionRef::parse("12"), Ok(VersionRef::Number(12)));
         assert_eq!(VersionRef::parse("current"), Ok(VersionRef::Label(VersionLabel::current())));

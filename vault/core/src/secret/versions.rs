@@ -7,10 +7,10 @@ use super::Version;
 
 /// A list of versions in insertion order. Dereferences to a slice.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Versions(Kept);
+pub struct Versions(Repr);
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Kept {
+enum Repr {
     One(Version),
     /// Zero versions, or more than one.
     Several(Box<[Version]>),
@@ -35,8 +35,8 @@ impl Deref for Versions {
 
     fn deref(&self) -> &[Version] {
         match &self.0 {
-            Kept::One(version) => slice::from_ref(version),
-            Kept::Several(versions) => versions,
+            Repr::One(version) => slice::from_ref(version),
+            Repr::Several(versions) => versions,
         }
     }
 }
@@ -44,8 +44,8 @@ impl Deref for Versions {
 impl DerefMut for Versions {
     fn deref_mut(&mut self) -> &mut [Version] {
         match &mut self.0 {
-            Kept::One(version) => slice::from_mut(version),
-            Kept::Several(versions) => versions,
+            Repr::One(version) => slice::from_mut(version),
+            Repr::Several(versions) => versions,
         }
     }
 }
@@ -61,7 +61,7 @@ impl<'a> IntoIterator for &'a Versions {
 
 impl From<Version> for Versions {
     fn from(only: Version) -> Self {
-        Self(Kept::One(only))
+        Self(Repr::One(only))
     }
 }
 
@@ -72,7 +72,7 @@ impl FromIterator<Version> for Versions {
             (Some(only), None) => Self::from(only),
             (first, second) => {
                 let start = first.into_iter().chain(second);
-                Self(Kept::Several(start.chain(versions).collect()))
+                Self(Repr::Several(start.chain(versions).collect()))
             }
         }
     }

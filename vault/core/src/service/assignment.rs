@@ -64,7 +64,7 @@ impl Assignment {
 
     /// Returns whether this assignment tells the node nothing new compared with `before`. Ignores
     /// `reached`, which the node itself reports.
-    pub fn is_told_by(&self, before: &Self) -> bool {
+    pub fn is_unchanged_from(&self, before: &Self) -> bool {
         (&self.spec, &self.facts, self.desired, &self.versions, self.seen)
             == (&before.spec, &before.facts, before.desired, &before.versions, before.seen)
     }

@@ -50,7 +50,7 @@ pub fn needs_root(known: Option<&Service>, wanted: Option<&ServiceSpec>) -> Opti
 /// Describes the root-equivalent access that a service's tasks have, if any.
 fn rights_of(spec: &ServiceSpec) -> Option<&'static str> {
     let user = spec.task.user.map(|_| "run as a host user");
-    user.or_else(|| spec.task.image.as_ref().and_then(|image| image.options.of_root()))
+    user.or_else(|| spec.task.image.as_ref().and_then(|image| image.options.root_only_option()))
 }
 
 /// Rejects unpinning a service while its grants still refer to the pinned version numbers.
@@ -93,7 +93,7 @@ mod tests {
         for name in ["rtprio", "nice", "memlock", "nofile"] {
             let ulimits = vec![Ulimit { name: name.to_owned(), soft: 1, hard: 1 }];
             let options = ContainerOptions { ulimits, ..ContainerOptions::default() };
-            assert_eq!(options.of_root().is_some(), name != "nofile", "{name}");
+            assert_eq!(options.root_only_option().is_some(), name != "nofile", "{name}");
         }
     }
 
@@ -102,8 +102,7 @@ mod tests {
         let plain = spec("web");
         let disk = with(spec("web"), |task| task.user = Some(RunAs { uid: 1000, gid: 6 }));
         let user = Some("let tasks run as a host user: ");
-        let of_host =
-            Some("change service web: its tasks run as a host user, or did before");
+        let of_host = Some("change service web: its tasks run as a host user, or did before");
         let network = with(image(), |task| {
             task.image.as_mut().unwrap().options.network = Network::Host;
         });

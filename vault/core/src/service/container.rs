@@ -13,10 +13,7 @@ use crate::limits::{
 
 /// A container's options. Unset options use the engine's defaults.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[expect(
-    clippy::struct_excessive_bools,
-    reason = "each bool is an independent Docker option"
-)]
+#[expect(clippy::struct_excessive_bools, reason = "each bool is an independent Docker option")]
 pub struct ContainerOptions {
     /// Labels on the container, as opposed to its service.
     pub labels: Labels,
@@ -181,7 +178,7 @@ pub enum ContainerError {
     #[error("a port must be a number from 1 to 65535")]
     Port,
     #[error("cannot publish ports when the network is 'host' or 'none'")]
-    PortNowhere,
+    PortWithoutNetwork,
     /// Matches Swarm's message.
     #[error("invalid cpu value {}: Must be at least 0.001", cpus(*.0))]
     Cpus(u64),
@@ -206,15 +203,15 @@ fn cpus(nanos: u64) -> String {
 }
 
 /// The directories that hold a task's secrets and configs.
-const OWN: [&str; 2] = ["/run/secrets", "/run/configs"];
+const RESERVED_DIRS: [&str; 2] = ["/run/secrets", "/run/configs"];
 
 /// Returns whether a path is, or is inside, the secrets or configs directory.
-pub(super) fn is_taken(path: &str) -> bool {
-    OWN.iter().any(|own| is_in(&real(path), own))
+pub(super) fn is_reserved(path: &str) -> bool {
+    RESERVED_DIRS.iter().any(|own| is_in(&resolve_var_run(path), own))
 }
 
 /// Resolves the `/var/run` symlink that most images have.
-fn real(path: &str) -> String {
+fn resolve_var_run(path: &str) -> String {
     let path = path.trim_end_matches('/');
     match path.strip_prefix("/var/run") {
         Some(rest) if rest.is_empty() || rest.starts_with('/') => format!("/run{rest}"),
@@ -268,10 +265,7 @@ impl ContainerOptions {
         [
             ("labels", self.labels.as_map().len()),
             ("mounts", mounts.len()),
-            (
-                "volume options and labels",
-                mounts.iter().map(said).fold(0, usize::saturating_add),
-            ),
+            ("volume options and labels", mounts.iter().map(said).fold(0, usize::saturating_add)),
             ("ports", ports.len()),
             ("networks and aliases", self.network_names().count()),
             ("log options", self.log.options.len()),
@@ -312,7 +306,7 @@ impl ContainerOptions {
 
     /// Describes the first option that gives a task root-equivalent access to its node. Only root
     /// may request such an option.
-    pub(super) fn of_root(&self) -> Option<&'static str> {
+    pub(super) fn root_only_option(&self) -> Option<&'static str> {
         let is_bind = |mount: &Mount| matches!(mount.source, Source::Bind { .. });
         // A named volume, or one mounted by a driver, may contain anyone's data.
         let is_named = |mount: &Mount| {
@@ -335,19 +329,19 @@ impl ContainerOptions {
         } else if self.ulimits.iter().any(|one| HOST_ULIMITS.contains(&one.name.as_str())) {
             Some("set the ulimits rtprio, nice or memlock")
         } else {
-            self.log.of_root()
+            self.log.root_only_option()
         }
     }
 
     /// Checks that the options are valid and do not interfere with the task's secrets and configs.
-    pub fn refuse_unfit(&self) -> Result<(), ContainerError> {
+    pub fn validate(&self) -> Result<(), ContainerError> {
         let most = self.counts().into_iter().find(|(_, count)| *count > CONTAINER_ENTRIES_MAX);
         if let Some((what, count)) = most {
             return Err(ContainerError::TooMany { what, count });
         }
-        self.refuse_mounts()?;
-        self.refuse_ports()?;
-        self.refuse_networks()?;
+        self.validate_mounts()?;
+        self.validate_ports()?;
+        self.validate_networks()?;
         let Self { limits, reserved, dns, .. } = self;
         for nano_cpus in [limits.nano_cpus, reserved.nano_cpus] {
             if nano_cpus > 0 && nano_cpus < NANO_CPUS_MIN {
@@ -380,16 +374,20 @@ impl ContainerOptions {
 
     /// Returns whether a path is a mount point or is inside one.
     pub(super) fn is_mounted_over(&self, path: &str) -> bool {
-        self.mounts.iter().any(|mount| is_in(&real(path), &real(&mount.target)))
+        self.mounts
+            .iter()
+            .any(|mount| is_in(&resolve_var_run(path), &resolve_var_run(&mount.target)))
     }
 
     /// Returns whether there is a mount below a path. If the engine replaced that path, it would
     /// empty the mount.
     pub(super) fn is_mounted_below(&self, path: &str) -> bool {
-        self.mounts.iter().any(|mount| is_in(&real(&mount.target), &real(path)))
+        self.mounts
+            .iter()
+            .any(|mount| is_in(&resolve_var_run(&mount.target), &resolve_var_run(path)))
     }
 
-    fn refuse_mounts(&self) -> Result<(), ContainerError> {
+    fn validate_mounts(&self) -> Result<(), ContainerError> {
         let bytes = self.mounts.iter().map(|mount| match &mount.source {
             Source::Bind { path, .. } => mount.target.len().saturating_add(path.len()),
             Source::Volume(volume) => mount.target.len().saturating_add(volume.name.len()),
@@ -408,12 +406,12 @@ impl ContainerOptions {
             if !target.strip_prefix('/').is_some_and(|rest| rest.split('/').all(is_plain)) {
                 return Err(ContainerError::Target(mount.target.clone()));
             }
-            let place = real(target);
-            let is_over = OWN.iter().any(|own| is_in(own, &place));
+            let place = resolve_var_run(target);
+            let is_over = RESERVED_DIRS.iter().any(|own| is_in(own, &place));
             // Engines mount paths with fewer components first, so a new /run only ends up
             // underneath the task's own files if it is spelled exactly this way.
             let is_beneath = target == "/run" && matches!(mount.source, Source::Tmpfs { .. });
-            if !is_beneath && (is_over || is_taken(target)) {
+            if !is_beneath && (is_over || is_reserved(target)) {
                 return Err(ContainerError::Taken(mount.target.clone()));
             }
             if !targets.insert(target) {
@@ -429,9 +427,9 @@ impl ContainerOptions {
         Ok(())
     }
 
-    fn refuse_networks(&self) -> Result<(), NetworkError> {
+    fn validate_networks(&self) -> Result<(), NetworkError> {
         if !self.networks.is_empty() && self.network != Network::Runner {
-            return Err(NetworkError::Beside);
+            return Err(NetworkError::ExclusiveMode);
         }
         let mut names = BTreeSet::new();
         match self.networks.iter().find(|one| !names.insert(&one.network)) {
@@ -440,9 +438,9 @@ impl ContainerOptions {
         }
     }
 
-    fn refuse_ports(&self) -> Result<(), ContainerError> {
+    fn validate_ports(&self) -> Result<(), ContainerError> {
         if !self.ports.is_empty() && self.network != Network::Runner {
-            return Err(ContainerError::PortNowhere);
+            return Err(ContainerError::PortWithoutNetwork);
         }
         let mut published = BTreeSet::new();
         for port in &self.ports {
@@ -523,7 +521,7 @@ mod tests {
             (ports(vec![port(0, 80)]), Err(ContainerError::Port)),
             (
                 ContainerOptions { network: Network::Host, ..ports(vec![port(80, 80)]) },
-                Err(ContainerError::PortNowhere),
+                Err(ContainerError::PortWithoutNetwork),
             ),
             (host("db:10.0.0.1"), Ok(())),
             (host("db"), Err(ContainerError::Host("db".into()))),
@@ -536,7 +534,7 @@ mod tests {
                 Err(ContainerError::TooMany { what: "ports", count: CONTAINER_ENTRIES_MAX + 1 }),
             ),
         ] {
-            assert_eq!(options.refuse_unfit(), expected, "{options:?}");
+            assert_eq!(options.validate(), expected, "{options:?}");
         }
         let text = ContainerError::Cpus(500_000).to_string();
         assert_eq!(text, "invalid cpu value 0.0005: Must be at least 0.001");
@@ -551,7 +549,7 @@ mod tests {
             (-1_001, Err(ContainerError::OomScore(-1_001))),
         ] {
             let options = ContainerOptions { oom_score_adj, ..ContainerOptions::default() };
-            assert_eq!(options.refuse_unfit(), expected);
+            assert_eq!(options.validate(), expected);
         }
     }
 
@@ -590,7 +588,7 @@ mod tests {
             (ContainerOptions { oom_score_adj: 5, ..ContainerOptions::default() }, false),
             (ContainerOptions { oom_score_adj: -5, ..ContainerOptions::default() }, true),
         ] {
-            assert_eq!(options.of_root().is_some(), is_roots, "{options:?}");
+            assert_eq!(options.root_only_option().is_some(), is_roots, "{options:?}");
         }
     }
 }

@@ -36,7 +36,7 @@ impl Health {
         }
     }
 
-    pub(super) fn refuse_unfit(&self) -> Result<(), SpecError> {
+    pub(super) fn validate(&self) -> Result<(), SpecError> {
         if self.test.first().is_none_or(String::is_empty) {
             return Err(SpecError::HealthTest);
         }
@@ -66,7 +66,7 @@ pub enum Verdict {
 
 impl Checks {
     /// Returns the state for a task that is known to be healthy.
-    pub fn of_healthy() -> Self {
+    pub fn healthy() -> Self {
         Self { is_healthy: true, failures: 0 }
     }
 
@@ -86,7 +86,7 @@ impl Checks {
     /// Records the result of a check that finished `since_start_ns` after the task started.
     pub fn take(&mut self, health: &Health, is_good: bool, since_start_ns: u64) -> Verdict {
         if is_good {
-            *self = Self::of_healthy();
+            *self = Self::healthy();
             return Verdict::Healthy;
         }
         if self.is_starting(health, since_start_ns) {
@@ -127,21 +127,21 @@ mod tests {
         }
         assert_eq!(Checks::default().pause_ns(&health, SECOND), health.start_interval_ns);
         assert_eq!(Checks::default().pause_ns(&health, 10 * SECOND), health.interval_ns);
-        assert_eq!(Checks::of_healthy().pause_ns(&health, SECOND), health.interval_ns);
+        assert_eq!(Checks::healthy().pause_ns(&health, SECOND), health.interval_ns);
     }
 
     #[test]
     fn empty_command_or_zero_duration_is_rejected() {
         let good = || Health::of(vec!["true".to_owned()]);
-        assert_eq!(good().refuse_unfit(), Ok(()));
-        assert_eq!(Health::of(vec![]).refuse_unfit(), Err(SpecError::HealthTest));
+        assert_eq!(good().validate(), Ok(()));
+        assert_eq!(Health::of(vec![]).validate(), Err(SpecError::HealthTest));
         for broken in [
             Health { interval_ns: 0, ..good() },
             Health { timeout_ns: HEALTH_TIME_NS_MIN - 1, ..good() },
             Health { start_interval_ns: 0, ..good() },
             Health { retries: 0, ..good() },
         ] {
-            assert_eq!(broken.refuse_unfit(), Err(SpecError::HealthTimes), "{broken:?}");
+            assert_eq!(broken.validate(), Err(SpecError::HealthTimes), "{broken:?}");
         }
     }
 }

@@ -223,10 +223,10 @@ mod tests {
         ] {
             assert!(ImageRef::parse(text).is_err(), "{text:?}");
         }
-        let told = ImageRef::parse("/srv/web").unwrap_err().to_string();
+        let message = ImageRef::parse("/srv/web").unwrap_err().to_string();
         assert!(
-            told.starts_with("ContainerSpec: \"/srv/web\" is not a valid repository/tag"),
-            "{told}"
+            message.starts_with("ContainerSpec: \"/srv/web\" is not a valid repository/tag"),
+            "{message}"
         );
     }
 

@@ -18,7 +18,7 @@ pub struct LogDriver {
 
 impl LogDriver {
     /// Describes the setting that only root may use, if there is one.
-    pub(super) fn of_root(&self) -> Option<&'static str> {
+    pub(super) fn root_only_option(&self) -> Option<&'static str> {
         // The other drivers connect to whatever address their options specify.
         if !["", "json-file", "local", "journald", "none"].contains(&self.name.as_str()) {
             return Some("use a log driver other than json-file, local, journald or none");
@@ -71,7 +71,7 @@ mod tests {
         ] {
             let options = [(option.to_owned(), value.to_owned())].into();
             let log = LogDriver { name: name.to_owned(), options };
-            assert_eq!(log.of_root().is_some(), is_roots, "{log:?}");
+            assert_eq!(log.root_only_option().is_some(), is_roots, "{log:?}");
         }
     }
 }

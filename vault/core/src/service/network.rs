@@ -38,7 +38,7 @@ pub enum NetworkError {
     #[error("network {0} is specified twice")]
     Twice(String),
     #[error("the 'host' and 'none' networks cannot be combined with other networks")]
-    Beside,
+    ExclusiveMode,
 }
 
 fn is_name(text: &str) -> bool {

@@ -91,7 +91,7 @@ impl Attribute {
 impl Attribute {
     /// Returns whether the cluster has confirmed this attribute for a node, as opposed to the node
     /// merely reporting it. The platform is always trusted as reported.
-    fn is_confirmed_of(&self, node: &Node) -> bool {
+    fn is_confirmed_for(&self, node: &Node) -> bool {
         match self {
             Self::Hostname => node.has_confirmed_hostname(),
             Self::EngineLabel(key) => node.has_confirmed_label(key),
@@ -191,8 +191,8 @@ impl Preference {
 
     /// Returns whether the cluster has confirmed the node's group, as opposed to the node merely
     /// reporting it.
-    pub fn is_confirmed_of(&self, node: &Node) -> bool {
-        self.0.is_confirmed_of(node)
+    pub fn is_confirmed_for(&self, node: &Node) -> bool {
+        self.0.is_confirmed_for(node)
     }
 
     /// Returns the group that a node belongs to.
@@ -215,7 +215,7 @@ pub struct Platform {
 }
 
 impl Platform {
-    fn is_of(&self, node: &Node) -> bool {
+    fn matches_node(&self, node: &Node) -> bool {
         let (os, architecture) = (Attribute::Os.of(node), Attribute::Architecture.of(node));
         (self.os.is_empty() || self.os.eq_ignore_ascii_case(os))
             && (self.architecture.is_empty()
@@ -293,13 +293,14 @@ impl Placement {
     }
 
     pub(crate) fn admits_platform(&self, node: &Node) -> bool {
-        self.platforms.is_empty() || self.platforms.iter().any(|platform| platform.is_of(node))
+        self.platforms.is_empty()
+            || self.platforms.iter().any(|platform| platform.matches_node(node))
     }
 
     /// Returns whether every attribute used by the constraints, including negative ones, is
     /// confirmed for a node.
-    pub fn is_confirmed_of(&self, node: &Node) -> bool {
-        self.constraints.iter().all(|constraint| constraint.attribute.is_confirmed_of(node))
+    pub fn is_confirmed_for(&self, node: &Node) -> bool {
+        self.constraints.iter().all(|constraint| constraint.attribute.is_confirmed_for(node))
     }
 }
 

@@ -9,7 +9,7 @@ use crate::secret::Class;
 
 /// An error for an invalid or conflicting target.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum PlaceError {
+pub enum TargetPathError {
     #[error(transparent)]
     Target(#[from] TargetError),
     /// Matches Swarm's message.
@@ -43,7 +43,7 @@ impl Grant {
 
 impl TaskSpec {
     /// Checks that every file has a unique path that this kind of task supports.
-    pub(super) fn refuse_targets(&self) -> Result<(), PlaceError> {
+    pub(super) fn validate_targets(&self) -> Result<(), TargetPathError> {
         let mut places: BTreeMap<String, &Grant> = BTreeMap::new();
         for grant in self.grants.iter().filter(|grant| grant.is_file()) {
             let name = grant.name_in_directory();
@@ -58,14 +58,14 @@ impl TaskSpec {
             if let Some(first) = paths.find_map(|path| places.insert(path, grant)) {
                 let (first, second) = (first.name.clone(), grant.name.clone());
                 let (class, target) = (grant.class, grant.target.clone());
-                return Err(PlaceError::Twice { class, first, second, target });
+                return Err(TargetPathError::Twice { class, first, second, target });
             }
         }
         for (path, inside) in &places {
             let mut directories = path.match_indices('/').filter_map(|(at, _)| path.get(..at));
             if let Some((path, file)) = directories.find_map(|one| places.get_key_value(one)) {
                 let (file, inside) = (file.name.clone(), inside.name.clone());
-                return Err(PlaceError::FileAndDirectory { path: path.clone(), file, inside });
+                return Err(TargetPathError::FileAndDirectory { path: path.clone(), file, inside });
             }
         }
         Ok(())

@@ -129,7 +129,7 @@ pub struct ContainerStatus {
 impl ContainerStatus {
     /// Reduces a node's report to what is plausible for a container with these ports. This matters
     /// because the result is stored and printed to terminals.
-    pub(crate) fn within(&self, asked: &[Port]) -> Option<Self> {
+    pub(crate) fn sanitized(&self, asked: &[Port]) -> Option<Self> {
         let is_id = self.id.len() == CONTAINER_ID_BYTES
             && self.id.bytes().all(|byte| byte.is_ascii_hexdigit());
         let is_asked = |port: &&Port| {
@@ -155,7 +155,7 @@ pub struct Claim {
 
 /// A version that a task has in its files or is about to receive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Held {
+pub struct HeldVersion {
     pub object: ObjectId,
     pub version: u32,
 }
@@ -187,7 +187,7 @@ pub struct Task {
     pub claim: Option<Arc<Claim>>,
     /// The versions that the node last reported, or the assigned versions until it reports. Sorted
     /// and unique, and empty once the task has exited.
-    pub held: Vec<Held>,
+    pub held: Vec<HeldVersion>,
     /// The latest value change that the node had seen when it reported `held`. Later changes may be
     /// in transit or already delivered.
     pub seen: u64,
@@ -213,9 +213,9 @@ mod tests {
         let said =
             |id: &str, ports: &[Port]| ContainerStatus { id: id.repeat(64), ports: ports.to_vec() };
         let many = said("a", &[port(81, 1), port(80, 2), port(80, 2), port(80, 3)]);
-        assert_eq!(many.within(&asked), Some(said("a", &[port(80, 2)])));
+        assert_eq!(many.sanitized(&asked), Some(said("a", &[port(80, 2)])));
         for id in ["", "aa", "\x1b"] {
-            assert_eq!(said(id, &[]).within(&asked), None, "{id:?}");
+            assert_eq!(said(id, &[]).sanitized(&asked), None, "{id:?}");
         }
     }
 

@@ -63,7 +63,7 @@ const MODE_MAX: u32 = 0o777;
 
 /// The unparsed file options of a grant. An empty string means unset.
 #[derive(Clone, Copy, Debug)]
-pub struct GivenFile<'a> {
+pub struct RawFileOptions<'a> {
     pub target: &'a str,
     /// A numeric ID, because a name could map to a different user on each node.
     pub uid: &'a str,
@@ -102,7 +102,7 @@ impl Grant {
     pub fn parse(
         class: Class,
         (id, name): (&str, &str),
-        file: GivenFile<'_>,
+        file: RawFileOptions<'_>,
     ) -> Result<Self, GrantError> {
         Ok(Self {
             class,
@@ -122,7 +122,7 @@ impl Grant {
     }
 
     /// Validates a grant regardless of where it came from, such as a decoded message.
-    pub(super) fn refuse_unfit(&self) -> Result<(), GrantError> {
+    pub(super) fn validate(&self) -> Result<(), GrantError> {
         // System calls interpret `u32::MAX` as "leave the owner unchanged".
         for (field, id) in [("uid", self.uid), ("gid", self.gid)] {
             if id == Some(u32::MAX) {
@@ -134,8 +134,8 @@ impl Grant {
 
     /// Creates a grant for registry credentials. They are not delivered as a file, so the file
     /// options are unused.
-    pub fn of_registry(id: &str, name: &str) -> Result<Self, GrantError> {
-        let file = GivenFile { target: "registry", uid: "", gid: "", mode: 0, version: "" };
+    pub fn for_registry(id: &str, name: &str) -> Result<Self, GrantError> {
+        let file = RawFileOptions { target: "registry", uid: "", gid: "", mode: 0, version: "" };
         Ok(Self { purpose: Purpose::Registry, ..Self::parse(Class::Secret, (id, name), file)? })
     }
 
@@ -200,7 +200,7 @@ impl Follow {
             (SecretUpdate::Restart, None) => Ok(Self::Restart),
             (SecretUpdate::Pinned, None) => Ok(Self::Pinned),
             (SecretUpdate::Restart | SecretUpdate::Pinned, Some(_)) => {
-                Err(TaskSpecError::SignalToNobody)
+                Err(TaskSpecError::SignalWithoutLive)
             }
         }
     }
@@ -266,7 +266,7 @@ pub enum TaskSpecError {
     #[error("the working directory must be an absolute path of at most {WORKDIR_BYTES_MAX} bytes")]
     Workdir,
     #[error("a secret update signal requires --secret-update live")]
-    SignalToNobody,
+    SignalWithoutLive,
 }
 
 /// The host user and group IDs that a task runs as. Never root.

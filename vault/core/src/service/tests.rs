@@ -113,7 +113,7 @@ fn link_into_mount_or_read_only_container_is_rejected() {
         (secret, "/run/secrets/a/b", "/etc", false, Ok(())),
         (config, "/run/secrets/a", "/etc", false, among(config, "/run/secrets/a")),
     ] {
-        let unfit = spec(class, target, mount, is_read_only).task.refuse_unfit();
+        let unfit = spec(class, target, mount, is_read_only).task.validate();
         assert_eq!(unfit, expected, "{class} {target}, {mount}");
     }
 }
@@ -134,7 +134,7 @@ fn specs_over_the_limits_are_rejected() {
         (command(&[""]), SpecError::CommandMissing),
         (
             granting("web", vec![grant(id, "a", "/etc/a")]),
-            PlaceError::from(TargetError::Absolute).into(),
+            TargetPathError::from(TargetError::Absolute).into(),
         ),
         (with(image(), |task| task.delivery = Delivery::Strict), SpecError::StrictImage),
         (command(&["a\0"]), SpecError::Nul),
@@ -168,11 +168,11 @@ fn specs_over_the_limits_are_rejected() {
                 rollback: UpdateRules { failures_permille: 1_001, ..UpdateRules::default() },
                 ..good()
             },
-            SpecError::Share,
+            SpecError::FailureRatio,
         ),
         (
             granting("web", twice),
-            SpecError::Place(PlaceError::Twice {
+            SpecError::Place(TargetPathError::Twice {
                 class: Class::Secret,
                 first: SecretName::parse("a").unwrap(),
                 second: SecretName::parse("b").unwrap(),
@@ -185,7 +185,11 @@ fn specs_over_the_limits_are_rejected() {
     assert_eq!(good().checked(), Ok(good()));
     let config = Grant { class: Class::Config, ..grant(id, "b", "x") };
     let both = granting("web", vec![grant(id, "a", "x"), config]);
-    assert_eq!(both.clone().checked(), Ok(both), "secrets and configs are in different directories");
+    assert_eq!(
+        both.clone().checked(),
+        Ok(both),
+        "secrets and configs are in different directories"
+    );
 }
 
 #[test]
@@ -205,7 +209,11 @@ fn specs_at_the_limits_are_accepted() {
     let more = |change: fn(&mut TaskSpec)| with(most.clone(), change).checked().unwrap_err();
     let bytes = COMMAND_BYTES_MAX + 1;
     let longer = more(|task| task.env = vec!["A=b=c".into(), "AB=c".into()]);
-    assert_eq!(longer, SpecError::CommandTooLong { bytes }, "command and environment share one limit");
+    assert_eq!(
+        longer,
+        SpecError::CommandTooLong { bytes },
+        "command and environment share one limit"
+    );
     let granted = more(|task| task.grants.extend(task.grants.first().cloned()));
     assert_eq!(granted, SpecError::GrantsTooMany { count: GRANTS_MAX + 1 });
     let second = more(|task| task.env = vec!["A=b".into(), "=".into()]);

@@ -65,7 +65,7 @@ pub enum Cause {
 /// The progress of an update.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Progress {
-    Going,
+    InProgress,
     /// Paused until the service is updated again.
     Paused,
     Done,
@@ -87,23 +87,23 @@ pub struct Update {
 
 impl Update {
     /// Creates an update that has just started.
-    pub fn begun(since: u64, at: Timestamp, cause: Cause, message: String) -> Self {
-        let progress = Progress::Going;
+    pub fn started(since: u64, at: Timestamp, cause: Cause, message: String) -> Self {
+        let progress = Progress::InProgress;
         Self { since, cause, progress, started_at: at, ended_at: None, message }
     }
 
     /// Returns whether tasks are still being replaced.
-    pub fn goes_on(&self) -> bool {
-        self.progress == Progress::Going
+    pub fn is_in_progress(&self) -> bool {
+        self.progress == Progress::InProgress
     }
 
     /// Returns Swarm's name for the update's state.
     pub fn state_word(&self) -> &'static str {
         match (self.cause, self.progress) {
-            (Cause::Rollback, Progress::Going) => "rollback_started",
+            (Cause::Rollback, Progress::InProgress) => "rollback_started",
             (Cause::Rollback, Progress::Paused) => "rollback_paused",
             (Cause::Rollback, Progress::Done) => "rollback_completed",
-            (Cause::Spec | Cause::Values, Progress::Going) => "updating",
+            (Cause::Spec | Cause::Values, Progress::InProgress) => "updating",
             (Cause::Spec | Cause::Values, Progress::Paused) => "paused",
             (Cause::Spec | Cause::Values, Progress::Done) => "completed",
         }

@@ -50,7 +50,7 @@ impl TaskSpec {
         }
     }
 
-    pub(super) fn refuse_variables(&self) -> Result<(), VariableError> {
+    pub(super) fn validate_variables(&self) -> Result<(), VariableError> {
         let typed = self.env.iter().filter_map(|entry| Some(entry.split_once('=')?.0));
         let mut taken: BTreeSet<&str> = typed.collect();
         for grant in &self.grants {

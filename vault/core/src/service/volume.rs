@@ -8,7 +8,7 @@ use std::fmt;
 
 use crate::id::ObjectId;
 use crate::limits::{CONSUMER_TEXT_BYTES_MAX, CONSUMERS_MAX, HELD_REPORTED_MAX};
-use crate::service::task::Held;
+use crate::service::task::HeldVersion;
 use crate::service::{ChangeError, ServiceSpec, TaskSpec};
 
 /// Marks a service that exists only to be a volume.
@@ -40,7 +40,7 @@ pub struct VolumeUse {
     /// The name of the volume's service.
     pub volume: String,
     /// The versions that a consumer would get if it started now.
-    pub shown: Vec<Held>,
+    pub shown: Vec<HeldVersion>,
     pub consumers: Vec<Consumer>,
     pub restart: Restart,
 }
@@ -50,7 +50,7 @@ pub struct VolumeUse {
 pub struct Consumer {
     pub kind: HolderKind,
     pub name: String,
-    pub held: Vec<Held>,
+    pub held: Vec<HeldVersion>,
     pub on_rotation: OnRotation,
 }
 
@@ -132,7 +132,7 @@ impl VolumeUse {
 
     /// Returns whether the files had a different version of this object when the node last
     /// reported.
-    pub(crate) fn predates(&self, held: Held) -> bool {
+    pub(crate) fn predates(&self, held: HeldVersion) -> bool {
         self.shown.iter().any(|shown| shown.object == held.object) && !self.shown.contains(&held)
     }
 }
@@ -151,7 +151,7 @@ impl VolumeReport {
     }
 
     /// Returns the versions held by all consumers, including duplicates.
-    pub fn held(&self) -> impl Iterator<Item = &Held> {
+    pub fn held(&self) -> impl Iterator<Item = &HeldVersion> {
         self.volumes.iter().flat_map(|one| &one.consumers).flat_map(|consumer| &consumer.held)
     }
 
@@ -159,7 +159,7 @@ impl VolumeReport {
     #[must_use]
     pub fn bounded(mut self) -> Self {
         let (mut entries, mut versions, mut is_cut) = (0_usize, 0_usize, false);
-        let mut fits = |held: &[Held]| {
+        let mut fits = |held: &[HeldVersion]| {
             (entries, versions) = (entries.saturating_add(1), versions.saturating_add(held.len()));
             is_cut |= entries > CONSUMERS_MAX || versions > HELD_REPORTED_MAX;
             !is_cut

@@ -27,7 +27,7 @@ pub trait Word: Copy + PartialEq + 'static {
     }
 
     /// Decodes a variant. This is the inverse of `number`.
-    fn of_number(number: u32) -> Option<Self> {
+    fn from_number(number: u32) -> Option<Self> {
         let known = usize::try_from(number).ok().and_then(|at| Self::ALL.get(at));
         known.map(|(known, _)| *known)
     }
@@ -61,24 +61,24 @@ impl Network {
 mod tests {
     use super::*;
 
-    fn assert_whole<T: Word + std::fmt::Debug>() {
+    fn assert_round_trips<T: Word + std::fmt::Debug>() {
         for (known, word) in T::ALL {
             assert_eq!(T::parse_word(word), Some(*known));
-            assert_eq!(T::of_number(known.number()), Some(*known));
+            assert_eq!(T::from_number(known.number()), Some(*known));
         }
-        assert_eq!((T::parse_word("?"), T::of_number(99)), (None, None));
+        assert_eq!((T::parse_word("?"), T::from_number(99)), (None, None));
     }
 
     #[test]
     fn keywords_and_numbers_round_trip() {
-        assert_whole::<RestartCondition>();
-        assert_whole::<FailureAction>();
-        assert_whole::<Mode>();
-        assert_whole::<Order>();
-        assert_whole::<Delivery>();
-        assert_whole::<SecretUpdate>();
-        assert_whole::<Network>();
-        assert_whole::<Protocol>();
+        assert_round_trips::<RestartCondition>();
+        assert_round_trips::<FailureAction>();
+        assert_round_trips::<Mode>();
+        assert_round_trips::<Order>();
+        assert_round_trips::<Delivery>();
+        assert_round_trips::<SecretUpdate>();
+        assert_round_trips::<Network>();
+        assert_round_trips::<Protocol>();
         assert_eq!((RestartCondition::OnFailure.word(), Protocol::Udp.number()), ("on-failure", 1));
     }
 }

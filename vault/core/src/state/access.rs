@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{State, no_version, not_found};
-use crate::access::{Policy, Step};
+use crate::access::{Policy, PolicyChange};
 use crate::cluster::ApiRoot;
 use crate::id::ObjectId;
 use crate::secret::{Class, VersionRef};
@@ -15,9 +15,9 @@ impl State {
         &self.policy
     }
 
-    pub(super) fn change_access(&mut self, step: &Step) -> Result<Outcome, Refusal> {
+    pub(super) fn change_access(&mut self, step: &PolicyChange) -> Result<Outcome, Refusal> {
         let mut next = self.policy.after(step, self.clock)?;
-        if step.outdates_plans() {
+        if step.invalidates_plans() {
             next.set_index(self.index);
         }
         self.policy = Arc::new(next);

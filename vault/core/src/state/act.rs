@@ -5,10 +5,10 @@ use super::command::{
 };
 use super::{Stamp, State};
 
-type Acted = Result<Outcome, Refusal>;
+type ActionResult = Result<Outcome, Refusal>;
 
 impl State {
-    pub(super) fn act(&mut self, stamp: &mut Stamp, action: Action) -> Acted {
+    pub(super) fn act(&mut self, stamp: &mut Stamp, action: Action) -> ActionResult {
         if self.cluster.is_none() && !matches!(action, Action::Cluster(ClusterAction::Create(_))) {
             return Err(Refusal::NoCluster);
         }
@@ -23,7 +23,7 @@ impl State {
         }
     }
 
-    fn act_on_secret(&mut self, stamp: &mut Stamp, action: SecretAction) -> Acted {
+    fn act_on_secret(&mut self, stamp: &mut Stamp, action: SecretAction) -> ActionResult {
         match action {
             SecretAction::Create(class, objects) => self.create_secrets(stamp, class, objects),
             SecretAction::Remove(class, id) => self.remove_secret(stamp, class, id),
@@ -37,7 +37,7 @@ impl State {
         }
     }
 
-    fn act_on_service(&mut self, stamp: &mut Stamp, action: ServiceAction) -> Acted {
+    fn act_on_service(&mut self, stamp: &mut Stamp, action: ServiceAction) -> ActionResult {
         match action {
             ServiceAction::Create(id, spec) => self.create_service(stamp, id, *spec),
             ServiceAction::Update(update) => self.update_service(stamp, update),
@@ -51,12 +51,12 @@ impl State {
         }
     }
 
-    fn act_on_node(&mut self, stamp: &mut Stamp, action: NodeAction) -> Acted {
+    fn act_on_node(&mut self, stamp: &mut Stamp, action: NodeAction) -> ActionResult {
         match action {
             NodeAction::Admit(node) => self.admit_node(stamp, *node),
             NodeAction::Renew(id, issued, proven) => self.renew_node(stamp, id, issued, proven),
             NodeAction::EndFormerKeys(id, pin) => self.end_former_keys(stamp, id, pin),
-            NodeAction::PlaceManager(id, place) => self.place_manager(stamp, id, place),
+            NodeAction::DescribeManager(id, place) => self.describe_manager(stamp, id, place),
             NodeAction::Describe(id, said) => self.describe_node(stamp, id, *said),
             NodeAction::RequestRenewal(id) => self.request_renewal(stamp, id),
             NodeAction::Reenroll(id, until_secs) => self.reenroll(stamp, id, until_secs),
@@ -70,7 +70,7 @@ impl State {
         }
     }
 
-    fn act_on_keys(&mut self, stamp: &mut Stamp, action: KeysAction) -> Acted {
+    fn act_on_keys(&mut self, stamp: &mut Stamp, action: KeysAction) -> ActionResult {
         match action {
             KeysAction::WantEpochAfter(epoch) => Ok(self.want_epoch_after(epoch)),
             KeysAction::UseEpoch(next) => {
@@ -88,7 +88,7 @@ impl State {
         }
     }
 
-    fn act_on_cluster(&mut self, stamp: &mut Stamp, action: ClusterAction) -> Acted {
+    fn act_on_cluster(&mut self, stamp: &mut Stamp, action: ClusterAction) -> ActionResult {
         match action {
             ClusterAction::Create(first) => self.create_cluster(stamp, *first),
             ClusterAction::RaiseLevel(raise) => {

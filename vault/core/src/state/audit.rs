@@ -3,18 +3,18 @@
 use std::sync::Arc;
 
 use super::State;
-use crate::audit::Step;
+use crate::audit::AuditChange;
 use crate::state::command::{Outcome, Refusal};
 
 impl State {
-    pub(super) fn audit_step(&mut self, step: Step) -> Result<Outcome, Refusal> {
-        if let Step::SetKey(key) = &step {
+    pub(super) fn audit_step(&mut self, step: AuditChange) -> Result<Outcome, Refusal> {
+        if let AuditChange::SetKey(key) = &step {
             self.refuse_old_keys([key].into_iter())?;
         }
         let heads = &mut Arc::make_mut(self.cluster.as_mut().ok_or(Refusal::NoCluster)?).audit;
         match step {
-            Step::SetKey(key) => heads.key = heads.key.take().or(Some(key)),
-            Step::Publish { node, keep_secs, reports } => {
+            AuditChange::SetKey(key) => heads.key = heads.key.take().or(Some(key)),
+            AuditChange::Publish { node, keep_secs, reports } => {
                 let nodes = &self.nodes;
                 heads
                     .managers

@@ -3,17 +3,21 @@
 use std::sync::Arc;
 
 use super::{Stamp, State};
-use crate::cluster::backups::Step;
+use crate::cluster::backups::BackupChange;
 use crate::state::command::{ObjectKind, Outcome, Refusal};
 use crate::state::event::EventAction;
 
 impl State {
-    pub(super) fn backup(&mut self, stamp: &mut Stamp, step: Step) -> Result<Outcome, Refusal> {
+    pub(super) fn backup(
+        &mut self,
+        stamp: &mut Stamp,
+        step: BackupChange,
+    ) -> Result<Outcome, Refusal> {
         let event = match &step {
-            Step::Set(_) => Some("default"),
-            Step::Ask(_) => None,
-            Step::Report(_, Ok(_)) => Some("backup made"),
-            Step::Report(_, Err(_)) => Some("backup failed"),
+            BackupChange::Set(_) => Some("default"),
+            BackupChange::Request(_) => None,
+            BackupChange::Report(_, Ok(_)) => Some("backup made"),
+            BackupChange::Report(_, Err(_)) => Some("backup failed"),
         };
         let cluster = Arc::make_mut(self.cluster.as_mut().ok_or(Refusal::NoCluster)?);
         if cluster.backups.step(stamp.at, step)

@@ -84,7 +84,8 @@ impl State {
     pub(super) fn end_canary(&mut self, stamp: &mut Stamp, decision: Decision) -> Outcome {
         let Decision { class, targets, failure } = decision;
         let end = |(id, version): (ObjectId, u32)| {
-            let object = self.of_class(class).get(id).filter(|one| one.tried() == Some(version))?;
+            let object =
+                self.of_class(class).get(id).filter(|one| one.canary_version() == Some(version))?;
             let mut object = Versioned::clone(object);
             object.activate(if failure.is_some() { object.current() } else { version });
             Some(object)
@@ -105,7 +106,8 @@ impl State {
         after: &Versioned,
         otherwise: &CanaryResult,
     ) -> Option<Arc<[Change]>> {
-        let version = before.tried().filter(|version| after.tried() != Some(*version))?;
+        let version =
+            before.canary_version().filter(|version| after.canary_version() != Some(*version))?;
         let result = if after.current() == version { &CanaryResult::Passed } else { otherwise };
         let (started_at, result) = (before.version(version)?.created_at, result.clone());
         let (old, new) = (format!("v{version} running"), format!("v{version} {}", result.word()));
@@ -124,7 +126,7 @@ impl State {
         object: &Versioned,
     ) -> Result<RolledBack, Refusal> {
         let (id, current, name) = (object.id, object.current(), object.name.clone());
-        if let Some(from) = object.tried() {
+        if let Some(from) = object.canary_version() {
             return Ok(RolledBack { id, from, to: current, was_canary: true });
         }
         let Some(to) = object.tags.get(&VersionLabel::previous()) else {

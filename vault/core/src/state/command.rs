@@ -24,7 +24,7 @@ use crate::node::{Availability, KeyPin, Machine, Node, Role};
 use crate::secret::driver::Driver;
 use crate::secret::{VersionLabel, VersionLimit};
 use crate::service::ServiceSpec;
-use crate::service::task::{Held, TaskState, TaskStatus};
+use crate::service::task::{HeldVersion, TaskState, TaskStatus};
 pub use crate::state::object_kind::ObjectKind;
 use crate::time::Timestamp;
 pub use action::{Action, ClusterAction, KeysAction, NodeAction, SecretAction, ServiceAction};
@@ -69,7 +69,7 @@ pub struct Actor {
 
 impl Actor {
     /// The actor that represents the cluster itself.
-    pub const NOBODY: Self = Self {
+    pub const CLUSTER: Self = Self {
         uid: 0,
         pid: 0,
         call: 0,
@@ -192,7 +192,7 @@ pub struct Issued {
 
 /// A manager's address, hostname and software version.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ManagerPlace {
+pub struct ManagerDescription {
     pub addr: String,
     pub hostname: String,
     pub engine_version: String,
@@ -202,9 +202,9 @@ pub struct ManagerPlace {
     pub machine: Option<Machine>,
 }
 
-impl ManagerPlace {
+impl ManagerDescription {
     /// Returns whether a node's record already has all of this information.
-    pub fn is_known_of(&self, node: &Node) -> bool {
+    pub fn is_recorded_in(&self, node: &Node) -> bool {
         (&node.addr, &node.hostname, &node.engine_version, node.level)
             == (&self.addr, &self.hostname, &self.engine_version, self.level)
             && self.machine.as_ref().is_none_or(|machine| *machine == node.machine)
@@ -234,19 +234,19 @@ pub enum TaskChange {
     /// Gives up on a task whose node is permanently gone and will never report its exit.
     Orphan(TaskId),
     /// Advances the service's rolling update that started at this log index, or 0 if there is none.
-    Turn(ServiceId, u64, Turn),
+    UpdateTransition(ServiceId, u64, UpdateTransition),
 }
 
 /// A state transition of a rolling update.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Turn {
+pub enum UpdateTransition {
     /// Starts an update because a value that the tasks read has a new version.
     Begin,
     Finish,
     /// Pauses the update because too many tasks failed. Holds the last task that failed.
     Pause(TaskId),
     /// Like `Pause`, but rolls the service back to its previous spec.
-    GoBack(TaskId),
+    RollBack(TaskId),
 }
 
 /// A new spec for an existing service.
@@ -278,7 +278,7 @@ pub struct TaskReport {
     pub task: TaskId,
     pub status: TaskStatus,
     /// All versions that the task holds. Only set if they, or one of the granted objects, changed.
-    pub held: Option<Vec<Held>>,
+    pub held: Option<Vec<HeldVersion>>,
     /// The latest value change that the node had seen at the time of the report.
     pub seen: u64,
 }

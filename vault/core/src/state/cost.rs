@@ -5,7 +5,7 @@
 //! applied on another thread. It never changes an outcome.
 
 use super::State;
-use crate::access::Step;
+use crate::access::PolicyChange;
 use crate::id::ObjectId;
 use crate::state::command::{Action, NodeAction, SecretAction, ServiceAction};
 
@@ -19,10 +19,7 @@ const UNITS_PER_SERVICE: usize = 4;
 
 impl State {
     /// Returns the cost of an action, which is at least 1 and is capped at [`COST_MAX`].
-    #[expect(
-        clippy::wildcard_enum_match_arm,
-        reason = "the other actions are cheap or root-only"
-    )]
+    #[expect(clippy::wildcard_enum_match_arm, reason = "the other actions are cheap or root-only")]
     pub fn cost(&self, action: &Action) -> u16 {
         let bytes = || {
             usize::try_from(self.growth(action).memory_bytes / BYTES_PER_UNIT).unwrap_or(usize::MAX)
@@ -56,7 +53,7 @@ impl State {
                 | ServiceAction::Rollback(..)
                 | ServiceAction::Remove(_),
             )
-            | Action::Access(Step::Apply(_)) => usize::MAX,
+            | Action::Access(PolicyChange::Apply(_)) => usize::MAX,
             _ => 1,
         };
         u16::try_from(units).unwrap_or(COST_MAX).clamp(1, COST_MAX)

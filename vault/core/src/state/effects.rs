@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::State;
 use crate::access::{
-    AccessRefusal, Binding, FOREVER, Kind, Names, Need, Policy, Rights, SubjectName, Verb,
+    AccessRefusal, Binding, FOREVER, Kind, Names, Policy, RequiredRight, Rights, SubjectName, Verb,
 };
 use crate::name::{Folded, Named};
 use crate::state::table::Table;
@@ -86,7 +86,9 @@ impl State {
             if before == after {
                 continue;
             }
-            for change in beyond(&after, &before, true).chain(beyond(&before, &after, false)) {
+            for change in rights_difference(&after, &before, true)
+                .chain(rights_difference(&before, &after, false))
+            {
                 found.entry(change).or_default().insert(subject);
             }
         }
@@ -106,7 +108,7 @@ impl State {
         reader: &Rights,
         now: Timestamp,
     ) -> Result<Vec<Effect>, AccessRefusal> {
-        reader.require(&Need::of_all(Verb::See, Kind::Access))?;
+        reader.require(&RequiredRight::of_all(Verb::See, Kind::Access))?;
         let mut bindings = held(&self.policy, subject, now);
         bindings.retain(|one| {
             [Verb::Read, Verb::Use].iter().any(|verb| one.role.has(*verb, Kind::Secret))
@@ -166,7 +168,7 @@ fn held(policy: &Policy, subject: &SubjectName, now: Timestamp) -> Vec<Binding> 
 }
 
 /// Returns the rights that `these` grant and `others` do not.
-fn beyond<'a>(
+fn rights_difference<'a>(
     these: &'a [Binding],
     others: &'a [Binding],
     is_gain: bool,

@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use crate::access::{Names, Need, Rights, Verb};
+use crate::access::{Names, RequiredRight, Rights, Verb};
 use crate::id::ServiceId;
 use crate::labels::Labels;
 use crate::limits::{SHARE_FOR_ROOT, TASK_UNIT_BYTES, TASKS_MAX};
@@ -53,7 +53,7 @@ impl Growth {
 
 /// An error for a change that exceeds a memory or task limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum NoRoom {
+pub enum CapacityError {
     #[error(
         "secrets, configs and services would use {used} bytes of memory, but only {budget} are allowed: remove some, or raise --memory-budget"
     )]
@@ -137,12 +137,12 @@ impl State {
     /// Rejects a change that would exceed the memory budget or the task limit. `all` is the growth
     /// of all in-flight changes, including this one. The last tenth is reserved for root, so that
     /// no other caller can keep root from rotating a secret or running a service.
-    pub fn refuse_without_room(
+    pub fn check_capacity(
         &self,
         actor: Option<&Actor>,
         (own, all): (Growth, Growth),
         memory_budget: u64,
-    ) -> Result<(), NoRoom> {
+    ) -> Result<(), CapacityError> {
         let is_root = actor.is_some_and(|actor| self.is_root(actor.caller));
         let open =
             |most: u64| if is_root { most } else { most.saturating_sub(most / SHARE_FOR_ROOT) };
@@ -150,7 +150,7 @@ impl State {
             let used = self.whole_memory_bytes().saturating_add(all.memory_bytes);
             let budget = open(memory_budget);
             if used > budget {
-                return Err(NoRoom::Memory { used, budget });
+                return Err(CapacityError::Memory { used, budget });
             }
         }
         if own.tasks > 0 {
@@ -158,7 +158,7 @@ impl State {
             let wanted = self.services().iter().map(|service| tasks_of_service(service, nodes));
             let (asked, most) = (wanted.fold(all.tasks, u64::saturating_add), open(TASKS_MAX));
             if asked > most {
-                return Err(NoRoom::Tasks { asked, most });
+                return Err(CapacityError::Tasks { asked, most });
             }
         }
         Ok(())
@@ -172,7 +172,7 @@ impl State {
         if rights.bindings().all(|binding| binding.names.is_all()) {
             return Vec::new();
         }
-        let prefix = |need: Need| {
+        let prefix = |need: RequiredRight| {
             let is_limited = need.verb == Verb::Write && !rights.may(need.verb, need.kind, "*");
             rights.binding_for(&need).filter(|_| is_limited).map(|binding| binding.names.clone())
         };
@@ -183,13 +183,13 @@ impl State {
     ///
     /// The share belongs to the broadest prefix of any binding. Otherwise a team lead could
     /// multiply it by granting narrower prefixes.
-    pub fn refuse_past_share(
+    pub fn check_prefix_share(
         &self,
         prefix: &Names,
         own: Growth,
         under_way: &[(Names, Growth)],
         share: Growth,
-    ) -> Result<(), NoRoom> {
+    ) -> Result<(), CapacityError> {
         let sum = |names: &Names| {
             let within = under_way.iter().filter(|(other, _)| names.covers(other.as_str()));
             within.fold(Growth::default(), |sum, (_, growth)| sum.with(*growth))
@@ -201,10 +201,10 @@ impl State {
         let team = self.team_of(prefix.as_str()).unwrap_or(prefix);
         let Growth { memory_bytes: used, tasks: asked } = self.usage_of(team).with(sum(team));
         if own.memory_bytes > 0 && used > share.memory_bytes {
-            return Err(NoRoom::MemoryShare { used, share: share.memory_bytes });
+            return Err(CapacityError::MemoryShare { used, share: share.memory_bytes });
         }
         if own.tasks > 0 && asked > share.tasks {
-            return Err(NoRoom::TaskShare { asked, share: share.tasks });
+            return Err(CapacityError::TaskShare { asked, share: share.tasks });
         }
         Ok(())
     }
@@ -241,7 +241,7 @@ fn rolls_back(spec: &ServiceSpec) -> bool {
 /// its capacity stays reserved until the update finishes.
 fn tasks_of_service(service: &Service, nodes: usize) -> u64 {
     let may_go_back =
-        rolls_back(&service.spec) && service.update.as_ref().is_some_and(Update::goes_on);
+        rolls_back(&service.spec) && service.update.as_ref().is_some_and(Update::is_in_progress);
     let back = service.previous.as_deref().filter(|_| may_go_back);
     tasks_of(&service.spec, nodes).max(back.map_or(0, |back| tasks_of(back, nodes)))
 }
@@ -329,18 +329,18 @@ mod tests {
     fn last_tenth_of_memory_is_reserved_for_root() {
         let state = cluster();
         let used = state.whole_memory_bytes();
-        let actor = |caller| Some(Actor { caller: Some(caller), ..Actor::NOBODY });
+        let actor = |caller| Some(Actor { caller: Some(caller), ..Actor::CLUSTER });
         let grown = |memory_bytes| [Growth { memory_bytes, tasks: 0 }; 2].into();
         for (actor, most) in
             [(actor(Caller::Root), 1_000), (actor(Caller::Operator), 900), (None, 900)]
         {
-            let room = |more| state.refuse_without_room(actor.as_ref(), grown(more), 1_000);
+            let room = |more| state.check_capacity(actor.as_ref(), grown(more), 1_000);
             assert_eq!(room(most - used), Ok(()), "{actor:?}");
-            let refused = NoRoom::Memory { used: most + 1, budget: most };
+            let refused = CapacityError::Memory { used: most + 1, budget: most };
             assert_eq!(room(most - used + 1), Err(refused), "{actor:?}");
         }
         let (none, much) = (Growth::default(), Growth { memory_bytes: 9_999, tasks: 9 });
-        assert_eq!(state.refuse_without_room(None, (none, much), 1_000), Ok(()));
+        assert_eq!(state.check_capacity(None, (none, much), 1_000), Ok(()));
         assert_eq!(much.with(much).without(much), much);
     }
     #[test]
@@ -359,15 +359,15 @@ mod tests {
                 spec: of(replicas),
             }))
         };
-        let root = Actor { caller: Some(Caller::Root), ..Actor::NOBODY };
+        let root = Actor { caller: Some(Caller::Root), ..Actor::CLUSTER };
         let judge = |state: &State, actor: Option<&Actor>, action: &Action| {
             let growth = state.growth(action);
-            state.refuse_without_room(actor, (growth, growth), u64::MAX)
+            state.check_capacity(actor, (growth, growth), u64::MAX)
         };
         let most = TASKS_MAX - TASKS_MAX / SHARE_FOR_ROOT;
         state.run(2, at(11, create(8, "web", 10)));
         state.run(3, at(11, create(9, "api", most - 20)));
-        let refused = Err(NoRoom::Tasks { asked: most + 1, most });
+        let refused = Err(CapacityError::Tasks { asked: most + 1, most });
         for (action, expected) in [
             (create(10, "db", 10), Ok(())),
             (create(10, "db", 11), refused),

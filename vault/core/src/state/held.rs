@@ -12,7 +12,7 @@ use crate::labels::Labels;
 use crate::limits::HOLDERS_NAMED_MAX;
 use crate::secret::{Class, Move, VersionLabel, VersionLimit, VersionRef, Versioned};
 use crate::service::assignment::{Assignment, Assignments, Facts};
-use crate::service::task::{ContainerStatus, Held, Task, TaskState, TaskStatus};
+use crate::service::task::{ContainerStatus, HeldVersion, Task, TaskState, TaskStatus};
 use crate::service::volume::OnRotation;
 use crate::service::{Follow, Grant, TaskSpec};
 use crate::state::command::{HolderName, Refusal, TaskReport};
@@ -47,10 +47,10 @@ impl State {
     }
 
     /// Returns the versions that a new task is currently expected to receive.
-    pub(crate) fn to_be_held(&self, spec: &TaskSpec) -> Vec<Held> {
+    pub(crate) fn initial_versions(&self, spec: &TaskSpec) -> Vec<HeldVersion> {
         let files = spec.grants.iter().filter(|grant| grant.is_file());
         let held = files.filter_map(|grant| {
-            Some(Held { object: grant.object, version: self.version_of(grant)? })
+            Some(HeldVersion { object: grant.object, version: self.version_of(grant)? })
         });
         ordered(held)
     }
@@ -205,8 +205,9 @@ impl State {
     /// preferred, especially those whose containers and units would reveal a bad version.
     fn canary_nodes(&self, service: ServiceId) -> impl Iterator<Item = NodeId> {
         let name = self.holder_name(service);
-        let is_tried = |held: &Held| {
-            self.any_value(held.object).is_some_and(|one| one.tried() == Some(held.version))
+        let is_tried = |held: &HeldVersion| {
+            self.any_value(held.object)
+                .is_some_and(|one| one.canary_version() == Some(held.version))
         };
         let rank = |task: &Arc<Task>| {
             let used = self.volume_report(task.node).and_then(|report| report.volume(&name));
@@ -224,10 +225,10 @@ impl State {
 
     /// Strips a task report of anything that the task was not granted. Returns `None` if the rest
     /// would not change the task. A claim to have seen changes that never happened is also ignored.
-    pub fn news_of(&self, task: &Task, report: TaskReport) -> Option<TaskReport> {
+    pub fn filter_report(&self, task: &Task, report: TaskReport) -> Option<TaskReport> {
         // Engines do not report held versions, which are fixed when a task is created.
         let held = report.held.filter(|_| !self.is_on_engine(task));
-        let held = held.and_then(|held| self.of_granted(task, held));
+        let held = held.and_then(|held| self.only_granted(task, held));
         let last = self.task_spec(task).map_or(0, |spec| self.changed_last(&spec.grants));
         let holds_others = held
             .as_ref()
@@ -250,13 +251,17 @@ impl State {
         said: &TaskStatus,
     ) -> Option<Arc<ContainerStatus>> {
         let said = said.container.as_ref()?;
-        said.within(&self.task_spec(task)?.image.as_ref()?.options.ports).map(Arc::new)
+        said.sanitized(&self.task_spec(task)?.image.as_ref()?.options.ports).map(Arc::new)
     }
 
     /// Filters the versions that a node reported down to those the task was granted, so that a node
     /// cannot block the destruction of unrelated versions. Returns `None` if the task's spec is no
     /// longer known.
-    pub(super) fn of_granted(&self, task: &Task, held: Vec<Held>) -> Option<Vec<Held>> {
+    pub(super) fn only_granted(
+        &self,
+        task: &Task,
+        held: Vec<HeldVersion>,
+    ) -> Option<Vec<HeldVersion>> {
         let spec = self.task_spec(task)?;
         let granted: BTreeSet<_> = spec.grants.iter().map(|grant| grant.object).collect();
         let mut held = ordered(held.into_iter().filter(|one| granted.contains(&one.object)));
@@ -274,18 +279,20 @@ impl State {
         let mut needed = self.pins(object);
         needed.extend(self.holders(object.id).map(|holder| holder.version));
         needed.extend(self.consumed_versions(object.id));
-        let on_their_way = self.on_their_way(object);
+        let versions_in_transit = self.versions_in_transit(object);
         let limit = object.limit;
-        object.drop_old(limit, |number| needed.contains(&number) || on_their_way.contains(&number));
-        object.drop_old(VersionLimit::MOST, |number| needed.contains(&number));
+        object.drop_old(limit, |number| {
+            needed.contains(&number) || versions_in_transit.contains(&number)
+        });
+        object.drop_old(VersionLimit::MAX, |number| needed.contains(&number));
     }
 
     /// Returns the versions that tasks may have received but not yet reported.
-    fn on_their_way(&self, object: &Versioned) -> BTreeSet<u32> {
+    fn versions_in_transit(&self, object: &Versioned) -> BTreeSet<u32> {
         let mut numbers = BTreeSet::new();
         for service in self.services_holding(object.id) {
             let tasks = self.tasks.of_service(service);
-            let running = tasks.filter(|task| self.may_hold_unsaid(task));
+            let running = tasks.filter(|task| self.may_hold_unreported(task));
             let Some(seen) = running.map(|task| task.seen).min() else { continue };
             let moves = self.moves_followed(object, service).filter(|one| one.index > seen);
             numbers.extend(moves.map(|one| one.number));
@@ -295,7 +302,7 @@ impl State {
 
     /// Returns whether a task may have received another version since its node last reported. Tasks
     /// on an engine never do.
-    fn may_hold_unsaid(&self, task: &Task) -> bool {
+    fn may_hold_unreported(&self, task: &Task) -> bool {
         !task.status.state.has_ended() && !self.is_on_engine(task)
     }
 
@@ -328,10 +335,10 @@ impl State {
     fn may_hold(&self, object: &Versioned, number: u32, service: ServiceId) -> u64 {
         let moves = self.moves_followed(object, service).filter(|one| one.number == number);
         let until = moves.map(|one| one.index).max().unwrap_or(0);
-        let held = Held { object: object.id, version: number };
+        let held = HeldVersion { object: object.id, version: number };
         let tasks = self.tasks.of_service(service).filter(|task| {
             let is_over = task.status.state.has_ended();
-            let is_unsaid = self.may_hold_unsaid(task) && task.seen < until;
+            let is_unsaid = self.may_hold_unreported(task) && task.seen < until;
             !is_over && (is_unsaid || task.held.contains(&held))
         });
         u64::try_from(tasks.count()).unwrap_or(u64::MAX)
@@ -370,6 +377,6 @@ impl State {
 }
 
 /// Sorts and deduplicates the versions.
-fn ordered(held: impl Iterator<Item = Held>) -> Vec<Held> {
+fn ordered(held: impl Iterator<Item = HeldVersion>) -> Vec<HeldVersion> {
     held.collect::<BTreeSet<_>>().into_iter().collect()
 }

@@ -9,7 +9,7 @@ use crate::limits::LAG_WARN_SECS;
 use crate::node::{NodeStatus, Role};
 use crate::secret::canary::CanaryResult;
 use crate::secret::{Class, VersionLabel, VersionRef, Versioned};
-use crate::service::task::{Held, Task};
+use crate::service::task::{HeldVersion, Task};
 use crate::service::volume::{Consumer, HolderKind, OnRotation, Restart, VolumeUse};
 use crate::service::{Delivery, Follow, Grant, Service};
 use crate::time::Timestamp;
@@ -77,7 +77,7 @@ impl Service {
         let mut grants = self.spec.task.grants.iter().filter(|grant| grant.object == object.id);
         grants.any(|grant| {
             object.resolve(&grant.version).is_some_and(|one| one.number == version)
-                || grant.version == current && object.tried() == Some(version)
+                || grant.version == current && object.canary_version() == Some(version)
         })
     }
 }
@@ -87,7 +87,7 @@ fn is_outdated(service: Option<&Service>, object: &Versioned, version: u32) -> b
     version != object.current() && !service.is_some_and(|one| one.expects(object, version))
 }
 
-fn versions_of(held: &[Held], object: ObjectId) -> impl Iterator<Item = u32> {
+fn versions_of(held: &[HeldVersion], object: ObjectId) -> impl Iterator<Item = u32> {
     held.iter().filter(move |held| held.object == object).map(|held| held.version)
 }
 
@@ -121,7 +121,7 @@ impl State {
         let service = self.holder_name(task.service);
         let reported = self.volume_report(task.node).and_then(|report| report.volume(&service));
         let is_stale =
-            reported.is_some_and(|one| one.predates(Held { object: object.id, version }));
+            reported.is_some_and(|one| one.predates(HeldVersion { object: object.id, version }));
         let lag = lag.or_else(|| is_stale.then_some(Lag::Unconfirmed));
         Holding { version, kind, name: task.name(&service), service, node: task.node, lag }
     }
@@ -226,7 +226,9 @@ impl State {
         let copy = |grant: &Grant| {
             if grant.object == object {
                 grant.variable.as_ref()?;
-                return Some(format!("{name} has it in an environment variable, whose use is not recorded"));
+                return Some(format!(
+                    "{name} has it in an environment variable, whose use is not recorded"
+                ));
             }
             self.any_value(grant.object).filter(|other| other.is_template)?;
             Some(format!("{name} may read it through the template {}", grant.name))

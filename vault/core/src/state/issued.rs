@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use coffer_pki::issued::{CHAIN_START, Digest, Facts, Record, Subject};
+use coffer_pki::issued::{CHAIN_START, CertificateSummary, Digest, Record, Subject};
 use coffer_pki::leaf;
 use imbl::OrdMap;
 
@@ -97,7 +97,7 @@ impl Issued {
 
     /// Records a certificate, unless it is already among the retained records.
     fn push(&mut self, at: Timestamp, pem: &str) {
-        let facts = Facts::of(pem);
+        let facts = CertificateSummary::of(pem);
         if !self.knows(facts.certificate) {
             self.insert(Record::after(self.count, self.head, at.secs(), facts));
         }
@@ -126,14 +126,14 @@ impl Issued {
             Role::Worker => leaf::Role::Worker,
             Role::Manager => leaf::Role::Manager,
         });
-        let concerns = |facts: &Facts| match &facts.subject {
+        let concerns = |facts: &CertificateSummary| match &facts.subject {
             Subject::Node { id, role: of } => {
                 id == node.id.as_str() && role.is_none_or(|role| role == *of)
             }
             Subject::Authority | Subject::Unread => false,
         };
         // The node's latest certificate may be older than all retained records.
-        let last = Facts::of(&node.certificate);
+        let last = CertificateSummary::of(&node.certificate);
         let all = self.kept.values().map(|record| &record.facts).chain([&last]);
         let concerned = all.filter(|facts| concerns(facts) && facts.not_after_secs > now_secs);
         let taken: Vec<_> =

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use super::State;
-use crate::access::{Kind, Need, Verb};
+use crate::access::{Kind, RequiredRight, Verb};
 use crate::id::{ObjectId, ServiceId};
 #[cfg(debug_assertions)]
 use crate::planted::{self, Bug};
@@ -23,20 +23,22 @@ impl State {
     /// Returns the rights that an action requires, starting with the right on its own object. A
     /// missing object requires none, since the action fails anyway. Root-equivalent actions also
     /// require `write` on the cluster; see `root_only`.
-    pub fn needs(&self, action: &Action, now: Timestamp) -> Vec<Need> {
+    pub fn needs(&self, action: &Action, now: Timestamp) -> Vec<RequiredRight> {
         match action {
             Action::Secret(action) => self.needs_of_secret(action),
             Action::Service(action) => self.needs_of_service(action),
             Action::Node(NodeAction::Update(_) | NodeAction::Confirm(..))
             | Action::Keys(KeysAction::WantEpochAfter(_)) => {
-                vec![Need::of_all(Verb::Write, Kind::Node)]
+                vec![RequiredRight::of_all(Verb::Write, Kind::Node)]
             }
-            Action::Node(NodeAction::Remove(..)) => vec![Need::of_all(Verb::Remove, Kind::Node)],
+            Action::Node(NodeAction::Remove(..)) => {
+                vec![RequiredRight::of_all(Verb::Remove, Kind::Node)]
+            }
             Action::Cluster(
                 ClusterAction::RotateToken(..)
                 | ClusterAction::CreateToken(_)
                 | ClusterAction::RevokeToken(_),
-            ) => Need::to_add_workers().into(),
+            ) => RequiredRight::to_add_workers().into(),
             Action::Access(step) => self.policy.needs(step, now),
             Action::Node(_) | Action::Keys(_) | Action::Cluster(_) | Action::Audit(_) => {
                 on_cluster()
@@ -44,18 +46,19 @@ impl State {
         }
     }
 
-    fn needs_of_secret(&self, action: &SecretAction) -> Vec<Need> {
+    fn needs_of_secret(&self, action: &SecretAction) -> Vec<RequiredRight> {
         match action {
             SecretAction::Create(class, objects) => {
-                let named =
-                    objects.iter().map(|one| Need::new(Verb::Write, *class, one.name.shared()));
+                let named = objects
+                    .iter()
+                    .map(|one| RequiredRight::new(Verb::Write, *class, one.name.shared()));
                 let has_driver = objects.iter().any(|one| one.driver.is_some());
-                named.chain(has_driver.then(Need::to_ask_drivers)).collect()
+                named.chain(has_driver.then(RequiredRight::to_ask_drivers)).collect()
             }
             SecretAction::Update(class, update) => {
                 let asks_otherwise = update.labels.is_some() && self.driver(update.id).is_some();
                 let own = self.need_on_value(Verb::Write, *class, update.id);
-                own.into_iter().chain(asks_otherwise.then(Need::to_ask_drivers)).collect()
+                own.into_iter().chain(asks_otherwise.then(RequiredRight::to_ask_drivers)).collect()
             }
             SecretAction::Rotate(class, all) => {
                 self.needs_to_switch(*class, all.iter().map(|one| one.id))
@@ -78,10 +81,10 @@ impl State {
         }
     }
 
-    fn needs_of_service(&self, action: &ServiceAction) -> Vec<Need> {
+    fn needs_of_service(&self, action: &ServiceAction) -> Vec<RequiredRight> {
         match action {
             ServiceAction::Create(_, spec) => {
-                let own = Need::new(Verb::Write, Kind::Service, spec.name.as_str());
+                let own = RequiredRight::new(Verb::Write, Kind::Service, spec.name.as_str());
                 let grants = on_grants(Verb::Use, &spec.task.grants);
                 [own].into_iter().chain(grants).chain(on_networks(&[], &spec.task)).collect()
             }
@@ -100,16 +103,20 @@ impl State {
         }
     }
 
-    fn need_on_value(&self, verb: Verb, class: Class, id: ObjectId) -> Option<Need> {
+    fn need_on_value(&self, verb: Verb, class: Class, id: ObjectId) -> Option<RequiredRight> {
         let name = self.of_class(class).get(id)?.name.shared();
-        Some(Need { id: Some(id), ..Need::new(verb, class, name) })
+        Some(RequiredRight { id: Some(id), ..RequiredRight::new(verb, class, name) })
     }
 
     /// Returns the rights required to change these objects' values. A template is a program that
     /// sees a task's environment and secrets, and can leak them through whether it fails. Writing
     /// one therefore requires the same rights as choosing the command of every service that uses
     /// it.
-    fn needs_to_switch(&self, class: Class, ids: impl Iterator<Item = ObjectId>) -> Vec<Need> {
+    fn needs_to_switch(
+        &self,
+        class: Class,
+        ids: impl Iterator<Item = ObjectId>,
+    ) -> Vec<RequiredRight> {
         let objects: Vec<_> = ids.filter_map(|id| self.of_class(class).get(id)).collect();
         let mut needs: Vec<_> = objects
             .iter()
@@ -141,7 +148,7 @@ impl State {
         &'a self,
         id: ServiceId,
         next: impl Fn(&'a Service) -> Option<&'a ServiceSpec>,
-    ) -> Vec<Need> {
+    ) -> Vec<RequiredRight> {
         let Some(known) = self.services.get(id.object()) else { return Vec::new() };
         let mut needs = vec![on_service(Verb::Write, known)];
         if let Some(next) = next(known).filter(|next| !is_scaled_or_restarted(&known.spec, next)) {
@@ -163,7 +170,7 @@ impl State {
     }
 }
 
-impl Need {
+impl RequiredRight {
     /// Returns the rights required to add workers. A worker receives the secrets of any task
     /// scheduled on it, so its join token is equivalent to all secrets.
     pub fn to_add_workers() -> [Self; 2] {
@@ -180,30 +187,30 @@ impl Need {
 
 /// Returns the strongest right. The cluster's internal actions also require it, although no caller
 /// requests them.
-fn on_cluster() -> Vec<Need> {
-    vec![Need::of_all(Verb::Write, Kind::Cluster)]
+fn on_cluster() -> Vec<RequiredRight> {
+    vec![RequiredRight::of_all(Verb::Write, Kind::Cluster)]
 }
 
-fn on_service(verb: Verb, service: &Service) -> Need {
-    Need {
+fn on_service(verb: Verb, service: &Service) -> RequiredRight {
+    RequiredRight {
         id: Some(service.id.object()),
-        ..Need::new(verb, Kind::Service, service.spec.name.as_str())
+        ..RequiredRight::new(verb, Kind::Service, service.spec.name.as_str())
     }
 }
 
 /// Returns a requirement for each grant, using the name in the grant. This is safe because a grant
 /// whose object has a different name is invalid.
-fn on_grants(verb: Verb, grants: &[Grant]) -> impl Iterator<Item = Need> {
-    grants.iter().map(move |grant| Need::new(verb, grant.class, grant.name.shared()))
+fn on_grants(verb: Verb, grants: &[Grant]) -> impl Iterator<Item = RequiredRight> {
+    grants.iter().map(move |grant| RequiredRight::new(verb, grant.class, grant.name.shared()))
 }
 
 /// Returns the rights required to join networks. A member of a network can claim any name on it and
 /// receive the passwords meant for that name, so network names are treated as service names.
 /// Existing attachments may be kept.
-fn on_networks(known: &[Attachment], task: &TaskSpec) -> impl Iterator<Item = Need> {
+fn on_networks(known: &[Attachment], task: &TaskSpec) -> impl Iterator<Item = RequiredRight> {
     let why = "join this network, or change aliases or the hostname on it: that needs 'write' on services with the network's name";
     let new = task.networks().iter().filter(|one| !known.contains(one));
-    new.map(move |one| Need::new(Verb::Write, Kind::Service, one.network.as_str()).to(why))
+    new.map(move |one| RequiredRight::new(Verb::Write, Kind::Service, one.network.as_str()).to(why))
 }
 
 /// Returns whether an update only scales the service or forces a restart.

@@ -3,17 +3,18 @@
 use std::sync::Arc;
 
 use super::{Stamp, State, not_found};
-use crate::cluster::reenrollment::may_return;
+use crate::cluster::reenrollment::may_reenroll;
 use crate::cluster::root::NodeTrust;
 use crate::id::NodeId;
 use crate::keys::seal::Sealed;
 use crate::limits::{NODES_FOR_MANAGERS, NODES_MAX, NODES_NAMED_MAX, REMOVED_KEPT_SECS};
 use crate::node::seat::Seat;
 use crate::node::{
-    Confirmed, Described, Engine, KeyPin, Machine, Node, NodeStatus, PINS_MAX, Role,
+    ConfirmedAttributes, Engine, KeyPin, Machine, Node, NodeStatus, PINS_MAX, Role,
+    WorkerDescription,
 };
 use crate::service::volume::VolumeReport;
-use crate::state::command::{Issued, ManagerPlace, NodeUpdate, ObjectKind, Outcome, Refusal};
+use crate::state::command::{Issued, ManagerDescription, NodeUpdate, ObjectKind, Outcome, Refusal};
 use crate::state::event::{EventAction, changes_of_node};
 use crate::time::Timestamp;
 
@@ -53,7 +54,7 @@ impl State {
             self.tokens.spend(token, node.role, stamp.at)?;
         }
         // A manager has every secret anyway, so its first description of itself is trusted.
-        let confirmed = (node.role == Role::Worker).then(Confirmed::default);
+        let confirmed = (node.role == Role::Worker).then(ConfirmedAttributes::default);
         // No other entry has this index, so no Raft ID is ever used twice.
         let raft_id = (node.role == Role::Manager).then_some(stamp.index);
         // This makes a root CA rotation wait for a node that is still joining.
@@ -69,7 +70,7 @@ impl State {
     /// Rejects a new node if the cluster is full, or if the remaining slots are reserved for
     /// managers. This runs before a certificate is issued. Applying the entry only checks the
     /// overall limit.
-    pub fn refuse_without_place(&self, role: Role) -> Result<(), Refusal> {
+    pub fn check_node_limit(&self, role: Role) -> Result<(), Refusal> {
         let max = match role {
             Role::Worker => NODES_MAX.saturating_sub(NODES_FOR_MANAGERS),
             Role::Manager => NODES_MAX,
@@ -131,7 +132,7 @@ impl State {
 
     /// Detects that the whole cluster was powered off: a manager is renewing an expired
     /// certificate, although no leader has seen it go down since before the expiry.
-    fn notice_sleep(&mut self, at: Timestamp, node: &Node) {
+    fn detect_cluster_downtime(&mut self, at: Timestamp, node: &Node) {
         let now_secs = at.secs();
         let last_secs = node.certificate_end_secs.max(node.trust.returns_until_secs);
         let Some(cluster) = self.cluster.as_mut() else { return };
@@ -140,7 +141,7 @@ impl State {
             let woke_secs = cluster.roots.woke_secs;
             // The grace period starts with the first manager that returns. Later ones do not extend
             // it.
-            if may_return(node, woke_secs, now_secs).is_err() {
+            if may_reenroll(node, woke_secs, now_secs).is_err() {
                 Arc::make_mut(cluster).roots.woke_secs = now_secs;
             }
         }
@@ -168,7 +169,7 @@ impl State {
             // Older log entries do not record which key was used.
             None => node.pins.clone(),
         };
-        self.notice_sleep(stamp.at, &node);
+        self.detect_cluster_downtime(stamp.at, &node);
         pins.retain(|pin| *pin != issued.pin);
         pins.push(issued.pin);
         let surplus = pins.len().saturating_sub(PINS_MAX);
@@ -207,14 +208,14 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    pub(super) fn place_manager(
+    pub(super) fn describe_manager(
         &mut self,
         stamp: &mut Stamp,
         id: NodeId,
-        place: ManagerPlace,
+        place: ManagerDescription,
     ) -> Result<Outcome, Refusal> {
         let node = self.node_or_refuse(id)?;
-        let ManagerPlace { addr, hostname, engine_version, level, machine } = place;
+        let ManagerDescription { addr, hostname, engine_version, level, machine } = place;
         let is_whole = machine.is_some();
         let machine = machine.unwrap_or_else(|| node.machine.clone());
         let confirmed = confirmed_before(&node, &hostname, &machine);
@@ -236,14 +237,14 @@ impl State {
         &mut self,
         stamp: &mut Stamp,
         id: NodeId,
-        said: Described,
+        said: WorkerDescription,
     ) -> Result<Outcome, Refusal> {
         let node = self.node_or_refuse(id)?;
-        let is_known = node.status == NodeStatus::Ready && said.is_known_of(&node);
+        let is_known = node.status == NodeStatus::Ready && said.matches_record(&node);
         if node.role == Role::Manager || is_known {
             return Ok(Outcome::Done);
         }
-        let Described { hostname, engine_version, level, machine } = said;
+        let WorkerDescription { hostname, engine_version, level, machine } = said;
         let confirmed = confirmed_before(&node, &hostname, &machine);
         let status = NodeStatus::Ready;
         // Keep the version index, so that a node connecting does not make an operator's update
@@ -260,7 +261,7 @@ impl State {
         &mut self,
         stamp: &mut Stamp,
         id: NodeId,
-        known: Confirmed,
+        known: ConfirmedAttributes,
     ) -> Result<Outcome, Refusal> {
         let node = self.node_or_refuse(id)?;
         self.change_node(stamp, Node { confirmed: Some(known), ..node });
@@ -440,15 +441,15 @@ impl State {
         let before = self.nodes.get(&node.id);
         let changes = before.and_then(|before| changes_of_node(before, &node));
         let named = (node.id.object(), node.hostname.as_str());
-        stamp.event_of(ObjectKind::Node, EventAction::Update, named, changes);
+        stamp.event_with_changes(ObjectKind::Node, EventAction::Update, named, changes);
         self.nodes.insert(node);
     }
 }
 
 /// Returns the confirmed attributes of a node that now reports this hostname and machine. A node
 /// that needed no confirmation, such as a manager, is only trusted while its report stays the same.
-fn confirmed_before(node: &Node, hostname: &str, machine: &Machine) -> Option<Confirmed> {
+fn confirmed_before(node: &Node, hostname: &str, machine: &Machine) -> Option<ConfirmedAttributes> {
     let is_same = node.hostname == hostname && node.machine.labels == machine.labels;
     let stays = is_same || node.hostname.is_empty();
-    node.confirmed.clone().or_else(|| (!stays).then(|| node.said()))
+    node.confirmed.clone().or_else(|| (!stays).then(|| node.reported()))
 }

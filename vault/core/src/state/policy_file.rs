@@ -7,8 +7,9 @@ use std::sync::Arc;
 
 use super::{Effects, State};
 use crate::access::{
-    AccessRefusal, Batch, Binding, FOREVER, Fact, Identity, IdentityChange, Kind, Login, Names,
-    Need, Policy, PolicyFile, RefusalKind, Rights, Said, Step, SubjectName, UserLine, Verb,
+    AccessRefusal, Batch, Binding, Declaration, FOREVER, Fact, Identity, IdentityChange, Kind,
+    Login, Names, Policy, PolicyChange, PolicyFile, RefusalKind, RequiredRight, Rights,
+    SubjectName, UserLine, Verb,
 };
 use crate::id::{NodeId, ObjectId};
 use crate::limits::{PLAN_BYTES_MAX, PLAN_CHANGES_MAX, TASK_USERS_FIRST};
@@ -47,7 +48,7 @@ pub struct FactChange {
 }
 
 /// A fact, its current expiry in the cluster, and its entry in the file.
-type Difference = (Fact, Option<Timestamp>, Option<Said>);
+type Difference = (Fact, Option<Timestamp>, Option<Declaration>);
 
 impl State {
     /// Returns the scope and the sorted lines of a file that describes the policy. An empty scope
@@ -62,7 +63,7 @@ impl State {
             scope = rights.visible(Kind::Access);
         }
         let mut facts = self.facts(rights, &scope, now)?;
-        self.leave_out_providers_people(&mut facts, |one| {
+        self.omit_oidc_identities(&mut facts, |one| {
             let mut bindings = self.policy.bindings_of(one.name.as_str()).iter();
             one.until != FOREVER || !one.groups.is_empty() || bindings.any(|own| now < own.until)
         });
@@ -93,8 +94,8 @@ impl State {
             let (change, step) = (self.change_of_fact(difference), step_of(difference, new_id()));
             let needs = next.needs_in_batch(&step, now);
             let missing = || needs.iter().find_map(|need| rights.require(need).err());
-            refusal = refusal.or_else(|| missing().map(|refusal| change.placed(refusal)));
-            next.take_in_batch(&step, now).map_err(|refusal| change.placed(refusal))?;
+            refusal = refusal.or_else(|| missing().map(|refusal| change.with_location(refusal)));
+            next.apply_in_batch(&step, now).map_err(|refusal| change.with_location(refusal))?;
             changes.push(change);
             steps.push(step);
         }
@@ -106,8 +107,8 @@ impl State {
         let identities = self.policy.identities().chain(next.identities()).map(|one| &one.name);
         let subjects: BTreeSet<_> = identities
             .chain(&built_in)
-            .chain(self.policy.told_groups())
-            .chain(next.told_groups())
+            .chain(self.policy.provider_groups())
+            .chain(next.provider_groups())
             .collect();
         let effects = self.effects(&next, subjects, &rights, now);
         notes.extend(differences.iter().filter_map(|one| self.note_on_login(one, &next, now)));
@@ -150,13 +151,13 @@ impl State {
                 "the file has no facts, so it would remove every identity, group and binding. Start from the output of: coffer access export",
             ));
         }
-        self.leave_out_providers_people(&mut present, |one| {
+        self.omit_oidc_identities(&mut present, |one| {
             wanted.contains_key(&Fact::Identity(one.name.clone()))
         });
         for user in &file.users {
             wanted.insert(
                 self.fact_of_user(user, &present)?,
-                Said { line: user.line, until: FOREVER },
+                Declaration { line: user.line, until: FOREVER },
             );
         }
         let (mut coming, mut notes) = (Vec::new(), Vec::new());
@@ -184,7 +185,7 @@ impl State {
     /// Omits people who only log in through an OIDC provider. Their identities are created
     /// automatically, so no file can list them all. Removing one would also lift its suspension,
     /// since the person could return under a new name.
-    fn leave_out_providers_people(
+    fn omit_oidc_identities(
         &self,
         facts: &mut BTreeMap<Fact, Timestamp>,
         is_named: impl Fn(&Identity) -> bool,
@@ -260,7 +261,7 @@ impl State {
         now: Timestamp,
     ) -> Result<BTreeMap<Fact, Timestamp>, AccessRefusal> {
         for names in scope {
-            rights.require(&Need::new(Verb::See, Kind::Access, names.as_str()))?;
+            rights.require(&RequiredRight::new(Verb::See, Kind::Access, names.as_str()))?;
         }
         let is_within = |one: &&Binding| {
             scope.is_empty() || scope.iter().any(|names| names.covers(one.names.as_str()))
@@ -273,7 +274,7 @@ impl State {
         if !scope.is_empty() {
             return Ok(facts);
         }
-        rights.require(&Need::of_all(Verb::See, Kind::Access).to(
+        rights.require(&RequiredRight::of_all(Verb::See, Kind::Access).to(
             "use a file without a scope, which covers the whole cluster. Add a line such as: scope shop-*",
         ))?;
         facts.extend(self.policy.groups().map(|name| (Fact::Group(name.clone()), FOREVER)));
@@ -330,7 +331,7 @@ impl State {
 }
 
 impl FactChange {
-    fn placed(&self, refusal: AccessRefusal) -> AccessRefusal {
+    fn with_location(&self, refusal: AccessRefusal) -> AccessRefusal {
         let (text, before) = (refusal.text, self.before.as_deref().unwrap_or_default());
         let place =
             self.line.map_or_else(|| format!("removing '{before}'"), |line| format!("line {line}"));
@@ -338,17 +339,17 @@ impl FactChange {
     }
 }
 
-fn step_of((fact, _, said): &Difference, id: ObjectId) -> Step {
+fn step_of((fact, _, said): &Difference, id: ObjectId) -> PolicyChange {
     let (until, comes) = (said.map_or(FOREVER, |said| said.until), said.is_some());
     let identity = |name| IdentityChange::of(name, id);
-    let step = |change| Step::Identity(Box::new(change));
-    let group = |name, add, remove| Step::Group { name, add, remove };
+    let step = |change| PolicyChange::Identity(Box::new(change));
+    let group = |name, add, remove| PolicyChange::Group { name, add, remove };
     match (fact.clone(), comes) {
         (Fact::Identity(name), true) => {
             step(IdentityChange { until: Some(until), ..identity(name) })
         }
         (Fact::Group(name), true) => group(name, Vec::new(), Vec::new()),
-        (Fact::Identity(name) | Fact::Group(name), false) => Step::Remove(name),
+        (Fact::Identity(name) | Fact::Group(name), false) => PolicyChange::Remove(name),
         (Fact::Member { group: name, member }, true) => group(name, vec![member], Vec::new()),
         (Fact::Member { group: name, member }, false) => group(name, Vec::new(), vec![member]),
         (Fact::Login(name, login), true) => {
@@ -358,10 +359,10 @@ fn step_of((fact, _, said): &Difference, id: ObjectId) -> Step {
             step(IdentityChange { remove_login: Some(login), ..identity(name) })
         }
         (Fact::Grant(subject, role, names), true) => {
-            Step::Grant(Binding { subject, role, names, until })
+            PolicyChange::Grant(Binding { subject, role, names, until })
         }
         (Fact::Grant(subject, role, names), false) => {
-            Step::Revoke(Binding { subject, role, names, until })
+            PolicyChange::Revoke(Binding { subject, role, names, until })
         }
     }
 }

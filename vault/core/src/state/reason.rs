@@ -48,7 +48,7 @@ pub fn of(refusal: &Refusal) -> &'static str {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::cluster::join_token::Standing;
+    use crate::cluster::join_token::JoinTokenStatus;
     use crate::cluster::root::RootRefusal;
     use crate::id::{NodeId, TokenId};
     use crate::name::SecretName;
@@ -92,7 +92,7 @@ mod tests {
             Refusal::RoleChanged { id },
             Refusal::KeyEnded { id },
             Refusal::KeyTaken,
-            Refusal::TokenWorthless { id: token, standing: Standing::UsedUp },
+            Refusal::TokenWorthless { id: token, standing: JoinTokenStatus::UsedUp },
             Refusal::TokensTooMany { max: 1 },
             Refusal::TokenChanges,
         ]

@@ -23,10 +23,10 @@ use crate::state::request::RequestId;
 use crate::time::Timestamp;
 
 /// A builder that receives a snapshot's records one at a time.
-pub struct Restoring(State);
+pub struct StateBuilder(State);
 
 /// Starts with an empty policy, because a snapshot lists all rights.
-impl Default for Restoring {
+impl Default for StateBuilder {
     fn default() -> Self {
         let mut parts = Self(State::default());
         *parts.policy() = Policy::empty();
@@ -34,7 +34,7 @@ impl Default for Restoring {
     }
 }
 
-impl Restoring {
+impl StateBuilder {
     /// Restores the log index, clock and epoch.
     pub fn clock(&mut self, index: u64, clock: Timestamp, epoch: Epoch) {
         self.0.index = index;

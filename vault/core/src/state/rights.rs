@@ -2,7 +2,7 @@
 //! applied.
 
 use super::State;
-use crate::access::{Caller, Kind, Login, Need, RefusalKind, Rights, Step, Verb};
+use crate::access::{Caller, Kind, Login, PolicyChange, RefusalKind, RequiredRight, Rights, Verb};
 use crate::audit::attribution::Attribution;
 use crate::id::ServiceId;
 use crate::limits::{TOKENS_FOR_ROOT, TOKENS_MAX};
@@ -21,7 +21,7 @@ const HIDDEN: &str = "(hidden from you)";
 
 impl Rights {
     /// Redacts the names of services that the caller may not see from a rejection.
-    pub(super) fn as_seen(&self, mut refusal: Refusal) -> Refusal {
+    pub(super) fn redact(&self, mut refusal: Refusal) -> Refusal {
         let is_seen = |name: &str| self.may(Verb::See, Kind::Service, name);
         if let Refusal::InUse { services, .. } = &mut refusal {
             self.hide_services(services);
@@ -36,7 +36,7 @@ impl Rights {
 
     /// If `need` is to write a secret or config, returns the services that read it, since the
     /// writer can change their behavior.
-    pub fn services_changed_by(&self, state: &State, need: &Need) -> Vec<String> {
+    pub fn services_changed_by(&self, state: &State, need: &RequiredRight) -> Vec<String> {
         let class =
             [Class::Secret, Class::Config].into_iter().find(|class| need.kind == (*class).into());
         let class = class.filter(|_| need.verb == Verb::Write);
@@ -96,7 +96,7 @@ impl State {
 
     /// Rejects a command if the caller lacks a required right.
     pub fn judge(&self, rights: &Rights, action: &Action, now: Timestamp) -> Result<(), Refusal> {
-        if let Action::Access(Step::Request(step)) = action {
+        if let Action::Access(PolicyChange::Request(step)) = action {
             self.policy.require_author(step, rights, now)?;
         }
         if rights.is_root() {
@@ -133,7 +133,7 @@ impl State {
         }
         let needs = if rights.is_root() { Vec::new() } else { self.needs(action, now) };
         let binding = needs.first().and_then(|need| rights.binding_for(need));
-        if let Action::Access(Step::Request(step)) = action {
+        if let Action::Access(PolicyChange::Request(step)) = action {
             let (detail, note) = self.policy.describe_request(step);
             return Attribution::of(rights, binding, detail).map(|one| Attribution { note, ..one });
         }

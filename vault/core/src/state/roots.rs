@@ -6,13 +6,15 @@ use std::sync::Arc;
 
 use coffer_pki::root::key_digest;
 use coffer_pki::rotation::{
-    self, AbortError, Ack, BeginError, Finish, Generation, Outlook, Phase, Rank, Rotation, Standing,
+    self, AbortError, Ack, BeginError, Finish, Generation, NodeProgress, Phase, RenewalRank,
+    Rotation, RotationOutlook,
 };
 
 use super::{Stamp, State};
 use crate::cluster::Cluster;
 use crate::cluster::root::{
-    Begin, Change, DENIED_MAX, LINKS_MAX, NodeTrust, RootRefusal, Roots, Step, Told,
+    Begin, Change, DENIED_MAX, LINKS_MAX, NodeTrust, RootRefusal, Roots, RotationStep,
+    TrustInstructions,
 };
 use crate::id::NodeId;
 use crate::keys::seal::{Epoch, Sealed};
@@ -25,35 +27,39 @@ impl From<AbortError> for RootRefusal {
         match error {
             AbortError::Other => Self::OutOfStep,
             AbortError::TooLate => Self::TooLate,
-            AbortError::TakenBack => Self::TakenBack,
+            AbortError::AlreadyAborted => Self::AlreadyAborted,
             AbortError::Compromised => Self::Compromised,
         }
     }
 }
 
 impl State {
-    pub(super) fn root_step(&mut self, stamp: &mut Stamp, step: Step) -> Result<Outcome, Refusal> {
+    pub(super) fn root_step(
+        &mut self,
+        stamp: &mut Stamp,
+        step: RotationStep,
+    ) -> Result<Outcome, Refusal> {
         // The leader and the nodes that follow the rotation watch this index.
         self.workload_index = stamp.index;
         // A rotation advancing on its own must not make an operator's update fail.
-        let keeps_version = matches!(step, Step::Enter(..));
+        let keeps_version = matches!(step, RotationStep::Enter(..));
         match step {
-            Step::Begin(begin) => self.begin_root(stamp, *begin)?,
-            Step::Enter(id, phase) => {
+            RotationStep::Begin(begin) => self.begin_root(stamp, *begin)?,
+            RotationStep::Enter(id, phase) => {
                 let change = self.change_of(id)?;
                 let entered = change.rotation.enter(id, phase, stamp.at.secs());
                 change.rotation = entered.map_err(|_| RootRefusal::OutOfStep)?;
             }
-            Step::Ask(id, nodes) => {
+            RotationStep::RequestRenewal(id, nodes) => {
                 self.change_of(id)?;
                 return Ok(self.ask(stamp, &nodes));
             }
-            Step::Acknowledge(node, ack) => return self.acknowledge(node, ack),
-            Step::Abort(id) => self.abort_root(stamp, id)?,
-            Step::Finish(id, phase, tokens) => {
+            RotationStep::Acknowledge(node, ack) => return self.acknowledge(node, ack),
+            RotationStep::Abort(id) => self.abort_root(stamp, id)?,
+            RotationStep::Finish(id, phase, tokens) => {
                 self.finish_root(id, phase, tokens.map(|tokens| *tokens))?;
             }
-            Step::SignBy(external) => {
+            RotationStep::SignBy(external) => {
                 let cluster = self.cluster_mut()?;
                 if cluster.roots.change.is_some() {
                     return Err(RootRefusal::Running.into());
@@ -80,7 +86,7 @@ impl State {
     /// Returns the rotation in progress, provided that it has this ID.
     fn change_of(&mut self, id: u64) -> Result<&mut Change, Refusal> {
         let change = self.cluster_mut()?.roots.change.as_deref_mut();
-        let change = change.ok_or(RootRefusal::Nothing)?;
+        let change = change.ok_or(RootRefusal::NoRotation)?;
         if change.rotation.id == id { Ok(change) } else { Err(RootRefusal::OutOfStep.into()) }
     }
 
@@ -196,7 +202,7 @@ impl State {
         let tokens = tokens.ok_or(RootRefusal::OutOfStep)?;
         self.refuse_old_keys(tokens.iter())?;
         let cluster = self.cluster_mut()?;
-        let change = cluster.roots.change.take().ok_or(RootRefusal::Nothing)?;
+        let change = cluster.roots.change.take().ok_or(RootRefusal::NoRotation)?;
         let old = std::mem::replace(&mut cluster.root_certificate, change.certificate);
         cluster.root_key = change.key;
         cluster.roots.external = change.external;
@@ -243,11 +249,11 @@ impl State {
 
     /// Returns the roots that a node should trust and what it should do next, or `None` if the node
     /// does not exist.
-    pub fn told(&self, id: NodeId) -> Option<Told> {
+    pub fn trust_update_for(&self, id: NodeId) -> Option<TrustInstructions> {
         let (cluster, node) = (self.cluster.as_ref()?, self.nodes.get(&id)?);
         let turn = cluster.roots.change.as_ref().and_then(|change| change.rotation.turn());
         let ack = node.trust.ack;
-        Some(Told {
+        Some(TrustInstructions {
             bundle: cluster.bundle(),
             ack: turn.filter(|turn| ack < Some(*turn)),
             is_to_renew: self.is_to_renew(node),
@@ -263,24 +269,28 @@ impl State {
     }
 
     /// Returns the progress and next step of the current root CA rotation.
-    pub fn root_outlook(&self, leader: Option<NodeId>, now_secs: u64) -> Option<Outlook<NodeId>> {
+    pub fn root_outlook(
+        &self,
+        leader: Option<NodeId>,
+        now_secs: u64,
+    ) -> Option<RotationOutlook<NodeId>> {
         let change = self.cluster.as_ref()?.roots.change.as_ref()?;
         let standing = |node: &Arc<Node>| {
             let rank = match node.role {
-                Role::Manager if Some(node.id) == leader => Rank::Leader,
-                Role::Manager => Rank::Manager,
-                Role::Worker => Rank::Worker,
+                Role::Manager if Some(node.id) == leader => RenewalRank::Leader,
+                Role::Manager => RenewalRank::Manager,
+                Role::Worker => RenewalRank::Worker,
             };
             let is_here = node.status == NodeStatus::Ready || Some(node.id) == leader;
             let NodeTrust { issuer, asked_secs, ack, heard_secs, .. } = node.trust;
             let seen_secs = if is_here { now_secs } else { heard_secs };
-            (node.id, Standing { rank, seen_secs, issuer, asked_secs, ack })
+            (node.id, NodeProgress { rank, seen_secs, issuer, asked_secs, ack })
         };
         let nodes: BTreeMap<_, _> = self.nodes.values().map(standing).collect();
-        let outlook = change.rotation.look(&nodes, &change.options, now_secs);
-        let patience_ends = change.rotation.since_secs.saturating_add(change.options.grace_secs);
-        let is_over = matches!(outlook.step, rotation::Step::Finish(_));
-        if is_over && now_secs < patience_ends {
+        let outlook = change.rotation.evaluate(&nodes, &change.options, now_secs);
+        let deadline_secs = change.rotation.since_secs.saturating_add(change.options.grace_secs);
+        let is_over = matches!(outlook.step, rotation::RotationAction::Finish(_));
+        if is_over && now_secs < deadline_secs {
             // A copy of a node's disk remains usable until its old keys are dropped. Peer keys
             // cannot change while a manager is down, so in that case there is no point in waiting
             // for them.
@@ -292,7 +302,11 @@ impl State {
             let missing: Vec<_> =
                 self.nodes.values().filter(has_old_key).map(|one| one.id).collect();
             if !missing.is_empty() {
-                return Some(Outlook { step: rotation::Step::Wait, missing, ..outlook });
+                return Some(RotationOutlook {
+                    step: rotation::RotationAction::Wait,
+                    missing,
+                    ..outlook
+                });
             }
         }
         Some(outlook)

@@ -3,7 +3,7 @@
 use super::{Stamp, State};
 use crate::cluster::root::NodeTrust;
 use crate::id::NodeId;
-use crate::node::membership::Recorded;
+use crate::node::membership::RecordedManager;
 use crate::node::seat::{Demotion, Seat, SeatChange};
 use crate::node::{Node, Role};
 use crate::state::command::{Outcome, Refusal};
@@ -76,10 +76,16 @@ impl State {
     }
 
     /// Returns the managers in the form that the membership view needs.
-    pub fn recorded_managers(&self) -> Vec<Recorded> {
+    pub fn recorded_managers(&self) -> Vec<RecordedManager> {
         let recorded = self.managers().filter_map(|node| {
             let (name, addr) = (node.name().to_owned(), node.addr.clone());
-            Some(Recorded { raft_id: node.raft_id?, id: node.id, name, addr, seat: node.seat })
+            Some(RecordedManager {
+                raft_id: node.raft_id?,
+                id: node.id,
+                name,
+                addr,
+                seat: node.seat,
+            })
         });
         recorded.collect()
     }

@@ -240,7 +240,7 @@ impl State {
             let (kind, name) = (class.into(), object.name);
             return Err(Refusal::LabelsTooMany { kind, name });
         }
-        object.note_moves(before, stamp.index);
+        object.record_moves(before, stamp.index);
         self.drop_old(&mut object);
         Ok(object)
     }
@@ -367,13 +367,13 @@ impl State {
         for mut object in changed {
             let before = self.values(class).table.get(object.id).cloned();
             let changes = before.and_then(|before| {
-                object.note_moves(&before, stamp.index);
+                object.record_moves(&before, stamp.index);
                 self.note_canary_end(stamp, &before, &object, canary)
             });
             object.meta.version_index = stamp.index;
             object.meta.updated_at = stamp.at;
             let named = (object.id, object.name.shared());
-            stamp.event_of(class.into(), EventAction::Update, named, changes);
+            stamp.event_with_changes(class.into(), EventAction::Update, named, changes);
             self.values_mut(class).insert(object);
         }
     }

@@ -13,7 +13,7 @@ use crate::service::task::Task;
 use crate::service::{
     Cause, Follow, Grant, Progress, REGISTRY_AUTH_OF, Service, ServiceSpec, TaskSpec, Update,
 };
-use crate::state::command::{ObjectKind, Outcome, Refusal, Turn, UpdateService};
+use crate::state::command::{ObjectKind, Outcome, Refusal, UpdateService, UpdateTransition};
 use crate::state::event::{EventAction, changes_of_service};
 use crate::time::Timestamp;
 
@@ -32,7 +32,7 @@ impl State {
             let name = service.spec.name.to_string();
             return Err(Refusal::NameTaken { kind: ObjectKind::Service, name });
         }
-        let spec = self.with_what_is_there(service.spec)?;
+        let spec = self.resolve_grants(service.spec)?;
         self.put_service(stamp, EventAction::Create, Service { spec, ..service });
         Ok(Outcome::Created(vec![id.object()]))
     }
@@ -43,7 +43,7 @@ impl State {
         update: UpdateService,
     ) -> Result<Outcome, Refusal> {
         let UpdateService { id, expected, spec } = update;
-        let service = self.service_as_seen(id, expected)?;
+        let service = self.service_at_version(id, expected)?;
         if spec.name != service.spec.name {
             return Err(Refusal::NoRename { name: service.spec.name.to_string() });
         }
@@ -72,7 +72,7 @@ impl State {
         id: ServiceId,
         expected: Option<u64>,
     ) -> Result<Outcome, Refusal> {
-        let service = self.service_as_seen(id, expected)?;
+        let service = self.service_at_version(id, expected)?;
         let name = service.spec.name.to_string();
         let back = service.previous.clone().ok_or(Refusal::NoPreviousSpec { name })?;
         let previous = Some(Arc::new(service.spec.clone()));
@@ -88,7 +88,7 @@ impl State {
         Ok(Outcome::Done)
     }
 
-    fn service_as_seen(&self, id: ServiceId, expected: Option<u64>) -> Result<Service, Refusal> {
+    fn service_at_version(&self, id: ServiceId, expected: Option<u64>) -> Result<Service, Refusal> {
         let service = self.services.get(id.object());
         let service = service.ok_or_else(|| not_found(ObjectKind::Service, id.object()))?;
         if expected.is_some_and(|expected| expected != service.meta.version_index) {
@@ -106,7 +106,7 @@ impl State {
         spec: ServiceSpec,
         (cause, message): (Cause, String),
     ) -> Result<Service, Refusal> {
-        let spec = self.with_what_is_there(spec)?;
+        let spec = self.resolve_grants(spec)?;
         let mut known = service.former.clone();
         known.insert(service.spec_index, Arc::clone(&service.spec.task));
         let same = known.iter().rfind(|(_, task)| **task == spec.task).map(|(index, _)| *index);
@@ -126,8 +126,8 @@ impl State {
         let update = match service.update {
             _ if spec.is_job() => None,
             // An update is still in progress, and the task spec has not changed.
-            Some(update) if !is_new && update.goes_on() => Some(update),
-            _ if is_new || is_old => Some(Update::begun(stamp.index, stamp.at, cause, message)),
+            Some(update) if !is_new && update.is_in_progress() => Some(update),
+            _ if is_new || is_old => Some(Update::started(stamp.index, stamp.at, cause, message)),
             // No task needs replacing, so the status of the last finished update still applies.
             update => update.filter(|update| update.progress == Progress::Done),
         };
@@ -136,7 +136,7 @@ impl State {
 
     /// Checks that a spec's secrets and configs exist, and resolves pinned grants to version
     /// numbers.
-    fn with_what_is_there(&self, spec: ServiceSpec) -> Result<ServiceSpec, Refusal> {
+    fn resolve_grants(&self, spec: ServiceSpec) -> Result<ServiceSpec, Refusal> {
         let missing = |class| {
             let grants = spec.task.grants.iter().filter(move |grant| grant.class == class);
             let missing = grants.filter(|grant| self.granted_object(grant).is_none());
@@ -189,7 +189,7 @@ impl State {
             self.granted.insert((grant.object, id));
         }
         let named = (id.object(), service.spec.name.as_str());
-        stamp.event_of(ObjectKind::Service, action, named, changes);
+        stamp.event_with_changes(ObjectKind::Service, action, named, changes);
         self.services.insert(id.object(), Arc::new(service));
         self.workload_index = stamp.index;
     }
@@ -239,7 +239,13 @@ impl State {
     }
 
     /// Starts or ends a rolling update. A decision about a different update is ignored.
-    pub(super) fn turn_update(&mut self, stamp: &mut Stamp, id: ServiceId, since: u64, turn: Turn) {
+    pub(super) fn advance_update(
+        &mut self,
+        stamp: &mut Stamp,
+        id: ServiceId,
+        since: u64,
+        turn: UpdateTransition,
+    ) {
         let Some(service) = self.services.get(id.object()).map(|one| Service::clone(one)) else {
             return;
         };
@@ -249,19 +255,28 @@ impl State {
         // Keep the version index except on a rollback, so that replacing tasks does not make an
         // operator's update fail.
         let turned = match (turn, service.update.clone()) {
-            (Turn::Begin, _) => {
+            (UpdateTransition::Begin, _) => {
                 let message = "secrets, configs or eligible nodes changed".to_owned();
-                let update = Some(Update::begun(stamp.index, stamp.at, Cause::Values, message));
+                let update = Some(Update::started(stamp.index, stamp.at, Cause::Values, message));
                 Service { update, ..service }
             }
-            (Turn::Finish, Some(update)) => {
+            (UpdateTransition::Finish, Some(update)) => {
                 let message = format!("{} completed", update.word());
                 let update = Some(ended(update, stamp, Progress::Done, message));
                 Service { update, ..service }
             }
-            (Turn::Pause(task), Some(update)) => paused(stamp, service, update, task, ""),
-            (Turn::GoBack(task), Some(update)) => self.gone_back(stamp, service, update, task),
-            (Turn::Finish | Turn::Pause(_) | Turn::GoBack(_), None) => return,
+            (UpdateTransition::Pause(task), Some(update)) => {
+                paused(stamp, service, update, task, "")
+            }
+            (UpdateTransition::RollBack(task), Some(update)) => {
+                self.auto_rollback(stamp, service, update, task)
+            }
+            (
+                UpdateTransition::Finish
+                | UpdateTransition::Pause(_)
+                | UpdateTransition::RollBack(_),
+                None,
+            ) => return,
         };
         self.put_service(stamp, EventAction::Update, turned);
     }
@@ -285,13 +300,18 @@ impl State {
 
     /// Rolls back to the previous spec, at most once. Pauses the update instead if that spec can no
     /// longer be used.
-    fn gone_back(&self, stamp: &Stamp, service: Service, update: Update, task: TaskId) -> Service {
+    fn auto_rollback(
+        &self,
+        stamp: &Stamp,
+        service: Service,
+        update: Update,
+        task: TaskId,
+    ) -> Service {
         let Some(back) = service.previous.clone() else {
             return paused(stamp, service, update, task, "");
         };
-        if only_takes_away(&back.task, &service.spec.task) {
-            let why =
-                "; it is not rolled back, since that would restore access to a secret that was removed from the service";
+        if only_removes_secrets(&back.task, &service.spec.task) {
+            let why = "; it is not rolled back, since that would restore access to a secret that was removed from the service";
             return paused(stamp, service, update, task, why);
         }
         if let Some(author) = self.author_without_right(&service, &back.task, stamp.at) {
@@ -300,7 +320,7 @@ impl State {
             );
             return paused(stamp, service, update, task, &why);
         }
-        let cause = (Cause::Rollback, failure_words(update.word(), "rolled back", task));
+        let cause = (Cause::Rollback, failure_message(update.word(), "rolled back", task));
         match self.changed(stamp, service.clone(), ServiceSpec::clone(&back), cause) {
             // Bump the version index, so that a caller holding the failed spec cannot unknowingly
             // restore it.
@@ -318,7 +338,7 @@ impl State {
 
 /// Returns whether a secret was removed and none was added. A task must not be able to regain it
 /// simply by failing.
-fn only_takes_away(before: &TaskSpec, after: &TaskSpec) -> bool {
+fn only_removes_secrets(before: &TaskSpec, after: &TaskSpec) -> bool {
     let secrets = |spec: &TaskSpec| -> BTreeSet<ObjectId> {
         spec.grants.iter().filter(|one| one.class.is_secret()).map(|one| one.object).collect()
     };
@@ -327,13 +347,13 @@ fn only_takes_away(before: &TaskSpec, after: &TaskSpec) -> bool {
 }
 
 fn paused(stamp: &Stamp, service: Service, update: Update, task: TaskId, why: &str) -> Service {
-    let message = failure_words(update.word(), "paused", task) + why;
+    let message = failure_message(update.word(), "paused", task) + why;
     let update = Some(ended(update, stamp, Progress::Paused, message));
     Service { update, ..service }
 }
 
 /// Formats a failure message in Swarm's wording.
-fn failure_words(what: &str, became: &str, task: TaskId) -> String {
+fn failure_message(what: &str, became: &str, task: TaskId) -> String {
     format!("{what} {became} due to failure or early termination of task {task}")
 }
 

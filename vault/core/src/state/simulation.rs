@@ -11,7 +11,7 @@ use crate::labels::Labels;
 use crate::name::{Folded, SecretName};
 use crate::secret::{VersionLabel, VersionLimit};
 use crate::service::Grant;
-use crate::service::task::Held;
+use crate::service::task::HeldVersion;
 use crate::service::tests::{grant, granting};
 use crate::state::command::{
     Action, DestroyVersion, KeysAction, NewObject, NewTask, NewVersion, Resealed, SealedAt,
@@ -21,7 +21,7 @@ use crate::state::command::{
 /// A compact command. Small integers select from a handful of objects, services and names, some of
 /// which collide.
 #[derive(Clone, Debug)]
-enum Step {
+enum SimCommand {
     Create(u8, u8),
     Remove(u8),
     Rotate(Vec<u8>, u8, bool),
@@ -39,26 +39,26 @@ enum Step {
     RemoveService(u8),
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn step() -> impl Strategy<Value = SimCommand> {
     let object = 0..6_u8;
     prop_oneof![
-        (object.clone(), 0..8_u8).prop_map(|(n, name)| Step::Create(n, name)),
-        object.clone().prop_map(Step::Remove),
+        (object.clone(), 0..8_u8).prop_map(|(n, name)| SimCommand::Create(n, name)),
+        object.clone().prop_map(SimCommand::Remove),
         (prop::collection::vec(object.clone(), 1..3), 0..3_u8, any::<bool>())
-            .prop_map(|(ids, off, activate)| Step::Rotate(ids, off, activate)),
-        (object.clone(), 1..9_u8).prop_map(|(n, version)| Step::Activate(n, version)),
-        object.clone().prop_map(Step::Rollback),
+            .prop_map(|(ids, off, activate)| SimCommand::Rotate(ids, off, activate)),
+        (object.clone(), 1..9_u8).prop_map(|(n, version)| SimCommand::Activate(n, version)),
+        object.clone().prop_map(SimCommand::Rollback),
         (object.clone(), 1..9_u8, any::<bool>())
-            .prop_map(|(n, version, forced)| Step::Destroy(n, version, forced)),
-        (0..4_u8).prop_map(Step::Run),
+            .prop_map(|(n, version, forced)| SimCommand::Destroy(n, version, forced)),
+        (0..4_u8).prop_map(SimCommand::Run),
         (0..4_u8, object.clone(), any::<bool>())
-            .prop_map(|(n, secret, newest)| Step::Hold(n, secret, newest)),
-        (0..4_u8).prop_map(Step::End),
-        (object.clone(), 1..4_u8).prop_map(|(n, limit)| Step::Limit(n, limit)),
-        (object.clone(), 2..5_u8).prop_map(|(n, epoch)| Step::Reseal(n, epoch)),
+            .prop_map(|(n, secret, newest)| SimCommand::Hold(n, secret, newest)),
+        (0..4_u8).prop_map(SimCommand::End),
+        (object.clone(), 1..4_u8).prop_map(|(n, limit)| SimCommand::Limit(n, limit)),
+        (object.clone(), 2..5_u8).prop_map(|(n, epoch)| SimCommand::Reseal(n, epoch)),
         (0..4_u8, object, prop::option::of(1..5_u8))
-            .prop_map(|(n, secret, pin)| Step::CreateService(n, secret, pin)),
-        (0..4_u8).prop_map(Step::RemoveService),
+            .prop_map(|(n, secret, pin)| SimCommand::CreateService(n, secret, pin)),
+        (0..4_u8).prop_map(SimCommand::RemoveService),
     ]
 }
 
@@ -80,7 +80,7 @@ fn task(n: u8) -> TaskId {
     TaskId::from_entropy(entropy(150 + n))
 }
 
-fn report(n: u8, state: TaskState, held: Option<Vec<Held>>, seen: u64) -> Action {
+fn report(n: u8, state: TaskState, held: Option<Vec<HeldVersion>>, seen: u64) -> Action {
     let at = Timestamp::default();
     let status = TaskStatus { state, at, error: String::new(), exit_code: None, container: None };
     let report = TaskReport { task: task(n), status, held, seen };
@@ -88,19 +88,19 @@ fn report(n: u8, state: TaskState, held: Option<Vec<Held>>, seen: u64) -> Action
 }
 
 #[expect(clippy::too_many_lines, reason = "one arm for each step")]
-fn action(state: &State, step: &Step) -> Action {
+fn action(state: &State, step: &SimCommand) -> Action {
     let class = Class::Secret;
     let next = |n: u8| state.secrets().get(id(n)).map_or(1, |secret| secret.next);
     match step {
-        Step::Create(n, called) => {
+        SimCommand::Create(n, called) => {
             let (labels, limit) = (Labels::default(), VersionLimit::parse(2).unwrap());
             let (id, name, sealed) = (id(*n), name(*called), sealed(*n, 1));
             let secret =
                 NewObject { id, name, labels, limit, is_template: false, driver: None, sealed };
             Action::Secret(SecretAction::Create(class, vec![secret]))
         }
-        Step::Remove(n) => Action::Secret(SecretAction::Remove(class, id(*n))),
-        Step::Rotate(ids, off, activate) => {
+        SimCommand::Remove(n) => Action::Secret(SecretAction::Remove(class, id(*n))),
+        SimCommand::Rotate(ids, off, activate) => {
             let version = |n: &u8| {
                 // Sometimes use the wrong version number.
                 let number = next(*n).saturating_add(u32::from(*off / 2));
@@ -109,19 +109,19 @@ fn action(state: &State, step: &Step) -> Action {
             };
             Action::Secret(SecretAction::Rotate(class, ids.iter().map(version).collect()))
         }
-        Step::Activate(n, version) => Action::Secret(SecretAction::Activate(
+        SimCommand::Activate(n, version) => Action::Secret(SecretAction::Activate(
             class,
             vec![(id(*n), VersionRef::Number((*version).into()))],
         )),
-        Step::Rollback(n) => Action::Secret(SecretAction::Rollback(class, vec![id(*n)])),
-        Step::Destroy(n, version, is_forced) => {
+        SimCommand::Rollback(n) => Action::Secret(SecretAction::Rollback(class, vec![id(*n)])),
+        SimCommand::Destroy(n, version, is_forced) => {
             let (id, number, is_forced) = (id(*n), (*version).into(), *is_forced);
             Action::Secret(SecretAction::DestroyVersion(
                 class,
                 DestroyVersion { id, number, is_forced },
             ))
         }
-        Step::Run(n) => {
+        SimCommand::Run(n) => {
             let (id, service) = (task(*n), ServiceId::from_entropy(entropy(100 + n)));
             let (slot, node) = (1, NodeId::from_entropy(entropy(2)));
             Action::Service(ServiceAction::ChangeTasks(vec![TaskChange::Create(NewTask {
@@ -133,27 +133,27 @@ fn action(state: &State, step: &Step) -> Action {
                 beside: vec![],
             })]))
         }
-        Step::Hold(n, secret, newest) => {
+        SimCommand::Hold(n, secret, newest) => {
             let versions = state.secrets().get(id(*secret)).map_or(&[][..], |one| &one.versions);
             let mut numbers = versions.iter().map(|version| version.number);
             let version = if *newest { numbers.next_back() } else { numbers.next() };
-            let held = version.map(|version| Held { object: id(*secret), version });
+            let held = version.map(|version| HeldVersion { object: id(*secret), version });
             report(*n, TaskState::Running, Some(held.into_iter().collect()), state.index())
         }
-        Step::End(n) => report(*n, TaskState::Failed, None, 0),
-        Step::Limit(n, limit) => {
+        SimCommand::End(n) => report(*n, TaskState::Failed, None, 0),
+        SimCommand::Limit(n, limit) => {
             let limit = VersionLimit::parse((*limit).into()).ok();
             Action::Secret(SecretAction::Update(
                 class,
                 UpdateObject { id: id(*n), expected: None, labels: None, limit },
             ))
         }
-        Step::Reseal(n, epoch) => {
+        SimCommand::Reseal(n, epoch) => {
             let current = state.secrets().get(id(*n)).map_or(1, |secret| secret.current());
             let what = SealedAt::Version(class, id(*n), current);
             Action::Keys(KeysAction::Reseal(vec![Resealed { what, sealed: sealed(*n, *epoch) }]))
         }
-        Step::CreateService(n, secret, pin) => {
+        SimCommand::CreateService(n, secret, pin) => {
             let called =
                 state.secrets().get(id(*secret)).map_or_else(|| name(0), |s| s.name.clone());
             let version = pin.map_or(VersionRef::Label(VersionLabel::current()), |number| {
@@ -166,7 +166,7 @@ fn action(state: &State, step: &Step) -> Action {
                 Box::new(spec),
             ))
         }
-        Step::RemoveService(n) => {
+        SimCommand::RemoveService(n) => {
             Action::Service(ServiceAction::Remove(ServiceId::from_entropy(entropy(100 + n))))
         }
     }
@@ -206,7 +206,7 @@ fn invariant_names_are_found_whatever_their_case(state: &State) {
     }
 }
 
-fn invariant_sums_are_what_they_sum(state: &State) {
+fn invariant_cached_totals_are_correct(state: &State) {
     let memory: u64 = state.secrets().iter().map(|secret| secret.memory_bytes()).sum();
     assert_eq!(state.memory_bytes(), memory);
     let versions = state.secrets().iter().flat_map(|secret| &secret.versions);
@@ -215,11 +215,11 @@ fn invariant_sums_are_what_they_sum(state: &State) {
     assert_eq!(state.sealed_before(Epoch(3)), u64::try_from(old).unwrap() + 3);
 }
 
-fn invariant_holders_are_the_tasks_that_hold(state: &State) {
+fn invariant_holder_counts_match_tasks(state: &State) {
     for secret in state.secrets().iter() {
         let holders: Vec<_> = state.holders(secret.id).collect();
         for Holder { version, service, tasks } in &holders {
-            let held = Held { object: secret.id, version: *version };
+            let held = HeldVersion { object: secret.id, version: *version };
             let found = state.tasks().of_service(*service).filter(|task| task.held.contains(&held));
             assert_eq!(u64::try_from(found.count()).unwrap(), *tasks, "{held:?}");
         }
@@ -233,9 +233,9 @@ fn invariant_holders_are_the_tasks_that_hold(state: &State) {
 }
 
 /// Returns the existing versions that any task holds.
-fn held_versions(state: &State) -> Vec<Held> {
+fn held_versions(state: &State) -> Vec<HeldVersion> {
     let held = state.tasks().iter().flat_map(|task| task.held.iter().copied());
-    let is_there = |held: &Held| {
+    let is_there = |held: &HeldVersion| {
         state.secrets().get(held.object).is_some_and(|one| one.version(held.version).is_some())
     };
     held.filter(is_there).collect()
@@ -243,7 +243,7 @@ fn held_versions(state: &State) -> Vec<Held> {
 
 /// Returns the state as it would be restored from a snapshot.
 fn restored(state: &State) -> State {
-    let mut restoring = Restoring::default();
+    let mut restoring = StateBuilder::default();
     restoring.clock(state.index(), state.clock(), state.epoch());
     state.cluster().into_iter().for_each(|cluster| restoring.cluster(Cluster::clone(cluster)));
     state.nodes().for_each(|node| restoring.node(Node::clone(node)));
@@ -285,20 +285,20 @@ proptest! {
             }
             for (id, next) in before {
                 let now = state.secrets().get(id).map_or(next, |secret| secret.next);
-                prop_assert!(now >= next || matches!(step, Step::Create(..)), "version numbers must only increase");
+                prop_assert!(now >= next || matches!(step, SimCommand::Create(..)), "version numbers must only increase");
             }
             for held in held {
                 let secret = state.secrets().get(held.object);
                 let is_there = secret.is_none_or(|one| one.version(held.version).is_some());
-                let is_forced = matches!(step, Step::Destroy(_, _, true));
+                let is_forced = matches!(step, SimCommand::Destroy(_, _, true));
                 prop_assert!(is_there || is_forced, "{:?} was destroyed by {:?}", held, step);
             }
-            invariant_holders_are_the_tasks_that_hold(&state);
+            invariant_holder_counts_match_tasks(&state);
             invariant_every_secret_has_a_current_version(&state);
             invariant_version_numbers_rise_and_are_below_the_next(&state);
             invariant_every_grant_names_a_secret_and_a_version(&state);
             invariant_names_are_found_whatever_their_case(&state);
-            invariant_sums_are_what_they_sum(&state);
+            invariant_cached_totals_are_correct(&state);
             if usize::try_from(index).unwrap() == snapshot_after {
                 third = Some(restored(&state));
             }

@@ -77,12 +77,12 @@ impl Tasks {
             *count = count.saturating_add(1);
         }
         if let Some(before) = before {
-            self.let_go(&before);
+            self.release_held(&before);
         }
     }
 
     /// Subtracts the versions held by a removed or replaced task record from the counts.
-    fn let_go(&mut self, task: &Task) {
+    fn release_held(&mut self, task: &Task) {
         for key in task.held.iter().map(|held| (held.object, held.version, task.service)) {
             match self.held.get(&key).map_or(0, |count| count.saturating_sub(1)) {
                 0 => self.held.remove(&key),
@@ -104,7 +104,7 @@ impl Tasks {
 
     pub(super) fn remove(&mut self, id: TaskId) {
         if let Some(task) = self.all.remove(&id) {
-            self.let_go(&task);
+            self.release_held(&task);
             self.by_service.remove(&(task.service, task.slot, id));
             self.by_node.remove(&(task.node, id));
         }

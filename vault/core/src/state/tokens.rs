@@ -6,7 +6,7 @@ use std::sync::Arc;
 use imbl::OrdMap;
 
 use super::{Stamp, State, not_found};
-use crate::cluster::join_token::{NewToken, Standing, Token, TokenDigest};
+use crate::cluster::join_token::{JoinTokenStatus, NewToken, Token, TokenDigest};
 use crate::id::TokenId;
 use crate::limits::{TOKENS_KEPT_SECS, TOKENS_MAX};
 use crate::node::Role;
@@ -92,8 +92,8 @@ impl Tokens {
     pub(super) fn spend(&mut self, id: TokenId, role: Role, now: Timestamp) -> Result<(), Refusal> {
         let token = self.0.get(&id).filter(|token| token.role == role);
         let token = token.ok_or_else(|| not_found(ObjectKind::Token, id.object()))?;
-        let standing = token.standing(now);
-        if standing != Standing::Good {
+        let standing = token.status(now);
+        if standing != JoinTokenStatus::Good {
             return Err(Refusal::TokenWorthless { id, standing });
         }
         let uses = token.uses.saturating_add(1);

@@ -10,7 +10,7 @@ use crate::id::{NodeId, ObjectId};
 use crate::name::Folded;
 use crate::node::NodeStatus;
 use crate::service::Service;
-use crate::service::task::Held;
+use crate::service::task::HeldVersion;
 use crate::service::volume::{Restart, VolumeInUse, VolumeReport, VolumeUse};
 use crate::state::command::Outcome;
 
@@ -70,7 +70,7 @@ impl State {
     ///
     /// A node may only report the volumes and objects of its own tasks, and those that it has
     /// reported before. Otherwise it could block other users' restarts and `destroy` commands.
-    pub fn volume_news(&self, node: NodeId, report: VolumeReport) -> Option<VolumeReport> {
+    pub fn filter_volume_report(&self, node: NodeId, report: VolumeReport) -> Option<VolumeReport> {
         self.node(node)?;
         let none = VolumeReport::default();
         let before = self.volume_report(node).unwrap_or(&none);
@@ -96,7 +96,7 @@ impl State {
     }
 
     pub(super) fn report_volumes(&mut self, node: NodeId, report: VolumeReport) -> Outcome {
-        if let Some(report) = self.volume_news(node, report) {
+        if let Some(report) = self.filter_volume_report(node, report) {
             self.volume_reports.set(node, report);
         }
         Outcome::Done
@@ -116,7 +116,7 @@ impl State {
     /// Returns whether a node's volume shows only versions that its service should have now.
     pub(super) fn shows_newest(&self, one: &VolumeUse) -> bool {
         let Some(service) = self.service_named(&one.volume) else { return false };
-        let is_expected = |held: &Held| {
+        let is_expected = |held: &HeldVersion| {
             let object = self.any_value(held.object);
             object.is_some_and(|object| service.expects(object, held.version))
         };

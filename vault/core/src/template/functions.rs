@@ -4,7 +4,7 @@ use std::cmp::Ordering;
 use std::fmt::Write as _;
 
 use super::value::Value;
-use super::{Asked, Fault};
+use super::{Fault, TemplateLookup};
 use crate::limits::TEMPLATE_WORK_MAX;
 use crate::secret::Class;
 
@@ -66,13 +66,13 @@ impl Function {
 
 impl Function {
     /// Returns the external lookup that the function performs, if any.
-    pub(super) fn asked(self) -> Option<Asked> {
+    pub(super) fn lookup(self) -> Option<TemplateLookup> {
         let asking = [
-            (Self::Secret, Asked::Value(Class::Secret)),
-            (Self::Config, Asked::Value(Class::Config)),
-            (Self::Env, Asked::Variable),
+            (Self::Secret, TemplateLookup::Value(Class::Secret)),
+            (Self::Config, TemplateLookup::Value(Class::Config)),
+            (Self::Env, TemplateLookup::Variable),
         ];
-        asking.into_iter().find(|(function, _)| *function == self).map(|(_, asked)| asked)
+        asking.into_iter().find(|(function, _)| *function == self).map(|(_, lookup)| lookup)
     }
 }
 
@@ -210,7 +210,7 @@ fn ordered(values: &[Value], is_it: fn(Ordering) -> bool) -> Result<Value, Fault
 
 /// The flags, width and precision between `%` and the verb.
 #[derive(Default)]
-struct Form {
+struct FormatSpec {
     is_left: bool,
     is_zeroed: bool,
     width: usize,
@@ -242,8 +242,8 @@ fn printf(format: &[u8], values: &[Value]) -> Result<Vec<u8>, Fault> {
     if values.next().is_some() { Err(Fault::Format) } else { Ok(out) }
 }
 
-fn form(mut text: &[u8]) -> Result<(Form, u8, &[u8]), Fault> {
-    let mut form = Form::default();
+fn form(mut text: &[u8]) -> Result<(FormatSpec, u8, &[u8]), Fault> {
+    let mut form = FormatSpec::default();
     let mut is_behind_point = false;
     loop {
         let (letter, rest) = text.split_first().ok_or(Fault::Format)?;
@@ -268,7 +268,7 @@ fn form(mut text: &[u8]) -> Result<(Form, u8, &[u8]), Fault> {
     }
 }
 
-fn written(value: &Value, letter: u8, form: &Form) -> Result<Vec<u8>, Fault> {
+fn written(value: &Value, letter: u8, form: &FormatSpec) -> Result<Vec<u8>, Fault> {
     if form.precision.is_some() && !matches!((letter, value), (b's' | b'v', Value::Text(_))) {
         return Err(Fault::Format);
     }
@@ -308,7 +308,7 @@ fn cut(text: &[u8], letters: Option<usize>) -> &[u8] {
     end.and_then(|end| text.get(..end)).unwrap_or(text)
 }
 
-fn pad(out: &mut Vec<u8>, form: &Form, text: Vec<u8>, is_number: bool) {
+fn pad(out: &mut Vec<u8>, form: &FormatSpec, text: Vec<u8>, is_number: bool) {
     let length = String::from_utf8_lossy(&text).chars().count();
     let missing = form.width.saturating_sub(length);
     let (sign, digits) = match text.split_first() {

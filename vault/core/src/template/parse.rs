@@ -26,14 +26,14 @@ pub(super) enum Node {
 
 /// An `if`, `with` or `range` block.
 pub(super) struct Choice {
-    pub by: By,
+    pub by: BlockKind,
     pub pipe: Pipe,
     pub then: Vec<Node>,
     pub otherwise: Vec<Node>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum By {
+pub(super) enum BlockKind {
     If,
     With,
     Range,
@@ -124,9 +124,9 @@ impl Parser<'_> {
     /// Parses one action, including its body if it has one.
     fn action(&mut self, tokens: &[Token]) -> Result<Option<Node>, TemplateError> {
         Ok(Some(match word(tokens) {
-            Some(("if", rest)) => self.choice(By::If, rest)?,
-            Some(("with", rest)) => self.choice(By::With, rest)?,
-            Some(("range", rest)) => self.choice(By::Range, rest)?,
+            Some(("if", rest)) => self.choice(BlockKind::If, rest)?,
+            Some(("with", rest)) => self.choice(BlockKind::With, rest)?,
+            Some(("range", rest)) => self.choice(BlockKind::Range, rest)?,
             Some(("define", [Token { kind: Kind::Text(name), .. }])) => {
                 self.define(name)?;
                 return Ok(None);
@@ -165,10 +165,10 @@ impl Parser<'_> {
         }
     }
 
-    fn choice(&mut self, by: By, tokens: &[Token]) -> Result<Node, TemplateError> {
+    fn choice(&mut self, by: BlockKind, tokens: &[Token]) -> Result<Node, TemplateError> {
         let pipe = self.pipe(tokens)?;
         let loops = self.loops;
-        self.loops = loops.saturating_add((by == By::Range).into());
+        self.loops = loops.saturating_add((by == BlockKind::Range).into());
         let (then, ending) = self.list()?;
         self.loops = loops;
         let otherwise = match ending {
@@ -183,11 +183,11 @@ impl Parser<'_> {
     }
 
     /// Parses an `else` branch, which may be an `else if` or `else with`.
-    fn otherwise(&mut self, by: By, tokens: &[Token]) -> Result<Vec<Node>, TemplateError> {
+    fn otherwise(&mut self, by: BlockKind, tokens: &[Token]) -> Result<Vec<Node>, TemplateError> {
         let next = match word(tokens) {
             _ if tokens.is_empty() => return self.until_end(),
-            Some(("if", rest)) if by != By::Range => (By::If, rest),
-            Some(("with", rest)) if by != By::Range => (By::With, rest),
+            Some(("if", rest)) if by != BlockKind::Range => (BlockKind::If, rest),
+            Some(("with", rest)) if by != BlockKind::Range => (BlockKind::With, rest),
             _ => return Err(self.error(Fault::Expression)),
         };
         // Each chained branch nests one level deeper.

@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::functions::{self, Function};
-use super::parse::{Base, By, Choice, Node, Operand, Pipe};
+use super::parse::{Base, BlockKind, Choice, Node, Operand, Pipe};
 use super::value::Value;
-use super::{Answers, Asked, Effort, Fault, TemplateError};
+use super::{Fault, TemplateError, TemplateLookup, TemplateResolver, WorkBudget};
 use crate::limits::{GRANTS_MAX, TEMPLATE_DEPTH_MAX};
 
 /// The fixed cost of a step, in addition to the bytes that it copies.
@@ -25,12 +25,12 @@ enum Flow {
 
 pub(super) struct Run<'a, 'b> {
     named: &'a BTreeMap<Vec<u8>, Vec<Node>>,
-    answers: Option<&'a mut Answers<'b>>,
+    answers: Option<&'a mut TemplateResolver<'b>>,
     /// The variables in scope, newest last. The first is the unnamed `$`, which holds the
     /// template's input.
     variables: Vec<(&'a str, Value)>,
     out: Vec<u8>,
-    work: &'a Effort,
+    work: &'a WorkBudget,
     depth: usize,
     /// The current line number.
     line: u32,
@@ -39,8 +39,8 @@ pub(super) struct Run<'a, 'b> {
 impl<'a, 'b> Run<'a, 'b> {
     pub(super) fn of(
         named: &'a BTreeMap<Vec<u8>, Vec<Node>>,
-        answers: Option<&'a mut Answers<'b>>,
-        work: &'a Effort,
+        answers: Option<&'a mut TemplateResolver<'b>>,
+        work: &'a WorkBudget,
     ) -> Self {
         Self { named, answers, variables: Vec::new(), out: Vec::new(), work, depth: 0, line: 1 }
     }
@@ -131,7 +131,7 @@ impl<'a, 'b> Run<'a, 'b> {
         let (pipe, line) = (&choice.pipe, choice.pipe.line);
         let known = self.variables.len();
         let value = self.commands(&pipe.commands, dot).map_err(|fault| pipe.error(fault))?;
-        if choice.by == By::Range {
+        if choice.by == BlockKind::Range {
             return self.range(choice, &value, dot);
         }
         if let Some(name) = pipe.names.first() {
@@ -139,8 +139,8 @@ impl<'a, 'b> Run<'a, 'b> {
             kept.map_err(|fault| pipe.error(fault))?;
         }
         let flow = match (value.is_true(), choice.by) {
-            (true, By::With) => self.within(&choice.then, &value, line)?,
-            (true, By::If | By::Range) => self.within(&choice.then, dot, line)?,
+            (true, BlockKind::With) => self.within(&choice.then, &value, line)?,
+            (true, BlockKind::If | BlockKind::Range) => self.within(&choice.then, dot, line)?,
             (false, _) => self.within(&choice.otherwise, dot, line)?,
         };
         self.variables.truncate(known);
@@ -280,7 +280,7 @@ impl<'a, 'b> Run<'a, 'b> {
         let escapes = [Function::Html, Function::Js, Function::UrlQuery, Function::Printf];
         let cost = if escapes.contains(&function) { ESCAPE_COST } else { 1 };
         self.spend(weight.saturating_mul(cost))?;
-        let Some(asked) = function.asked() else {
+        let Some(asked) = function.lookup() else {
             if let (Function::Join, [separator, words @ ..]) = (function, values) {
                 self.spend(separator.weight().saturating_mul(words.len()))?;
             }
@@ -290,12 +290,12 @@ impl<'a, 'b> Run<'a, 'b> {
         };
         let [Value::Text(name)] = values else { return Err(Fault::Arguments) };
         self.spend_on_name(name, GRANTS_MAX / LOOKUP_STEPS)?;
-        let answers = self.answers.as_mut().ok_or(Fault::Elsewhere)?;
+        let answers = self.answers.as_mut().ok_or(Fault::LookupNotAllowed)?;
         let name = std::str::from_utf8(name).unwrap_or_default();
         let answer = answers(asked, name);
         let answer = match asked {
-            Asked::Value(class) => answer.ok_or(Fault::Target(class))?,
-            Asked::Variable => answer.unwrap_or_default(),
+            TemplateLookup::Value(class) => answer.ok_or(Fault::Target(class))?,
+            TemplateLookup::Variable => answer.unwrap_or_default(),
         };
         self.spend(answer.len())?;
         Ok(Value::text(answer))

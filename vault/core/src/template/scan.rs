@@ -123,7 +123,7 @@ impl<'a> Scanner<'a> {
 
     fn action(&mut self) -> Result<Action, Fault> {
         if self.take_if(b"/*") {
-            let end = find(self.rest, b"*/").ok_or(Fault::Endless)?;
+            let end = find(self.rest, b"*/").ok_or(Fault::Unterminated)?;
             self.take(end);
             self.take(2);
             let trims = self.take_if(b" -}}");
@@ -174,7 +174,7 @@ impl<'a> Scanner<'a> {
             }
             b'`' => {
                 let raw = self.take_while(|byte| byte != b'`').to_vec();
-                self.next().ok_or(Fault::Endless)?;
+                self.next().ok_or(Fault::Unterminated)?;
                 Kind::Text(raw)
             }
             _ => return Err(Fault::Character),
@@ -205,7 +205,7 @@ impl<'a> Scanner<'a> {
         let mut text = Vec::new();
         loop {
             match self.next() {
-                None | Some(b'\n') => return Err(Fault::Endless),
+                None | Some(b'\n') => return Err(Fault::Unterminated),
                 Some(byte) if byte == quote => return Ok(text),
                 Some(b'\\') => self.escape(&mut text)?,
                 Some(byte) => text.push(byte),
@@ -214,7 +214,7 @@ impl<'a> Scanner<'a> {
     }
 
     fn escape(&mut self, text: &mut Vec<u8>) -> Result<(), Fault> {
-        let letter = self.next().ok_or(Fault::Endless)?;
+        let letter = self.next().ok_or(Fault::Unterminated)?;
         let plain = match letter {
             b'a' => 7,
             b'b' => 8,

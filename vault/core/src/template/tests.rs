@@ -24,15 +24,17 @@ fn filled_on(slot: u64, text: &str) -> Result<String, Fault> {
         os: "linux",
         architecture: "x86_64",
     };
-    let mut answers = |asked: Asked, name: &str| match (asked, name) {
-        (Asked::Value(Class::Secret), "password") => Some(b"pass\"word {{.Task.ID}}".to_vec()),
-        (Asked::Value(Class::Config), "raw") => Some(vec![0xff, 0]),
-        (Asked::Variable, "PATH") => Some(b"/bin".to_vec()),
+    let mut answers = |asked: TemplateLookup, name: &str| match (asked, name) {
+        (TemplateLookup::Value(Class::Secret), "password") => {
+            Some(b"pass\"word {{.Task.ID}}".to_vec())
+        }
+        (TemplateLookup::Value(Class::Config), "raw") => Some(vec![0xff, 0]),
+        (TemplateLookup::Variable, "PATH") => Some(b"/bin".to_vec()),
         _ => None,
     };
     let template = Template::parse(text.as_bytes()).map_err(|error| error.fault)?;
     let filled = template
-        .fill(&subject, Some(&mut answers), &Effort::default())
+        .render(&subject, Some(&mut answers), &WorkBudget::default())
         .map_err(|error| error.fault)?;
     Ok(filled.into_iter().map(char::from).collect())
 }
@@ -119,8 +121,8 @@ fn errors_do_not_quote_the_template() {
     for (text, expected) in [
         ("{{", Fault::Unclosed),
         ("{{1", Fault::Unclosed),
-        ("{{\"a", Fault::Endless),
-        ("{{/* a", Fault::Endless),
+        ("{{\"a", Fault::Unterminated),
+        ("{{/* a", Fault::Unterminated),
         ("{{/* a */ 1}}", Fault::Unclosed),
         ("{{#}}", Fault::Character),
         ("{{\"\\z\"}}", Fault::Character),
@@ -214,13 +216,16 @@ fn non_secret_templates_cannot_use_lookups() {
     let task = TaskId::from_entropy([2; 17]);
     let subject = Subject { task, facts: &facts, node_id, hostname, os, architecture };
     assert_eq!(
-        fill_text("{{.Node.Hostname}}-{{.Task.Slot}}", &subject, &Effort::default()).unwrap(),
+        render_text("{{.Node.Hostname}}-{{.Task.Slot}}", &subject, &WorkBudget::default()).unwrap(),
         "h-1"
     );
-    assert_eq!(fill_text("as } it { is", &subject, &Effort::default()).unwrap(), "as } it { is");
+    assert_eq!(
+        render_text("as } it { is", &subject, &WorkBudget::default()).unwrap(),
+        "as } it { is"
+    );
     let fault =
-        fill_text("{{secret \"password\"}}", &subject, &Effort::default()).unwrap_err().fault;
-    assert_eq!(fault, Fault::Elsewhere);
-    assert_eq!([is_wanted(""), is_wanted("golang")], [Ok(false), Ok(true)]);
-    assert_eq!(is_wanted("bogus"), Err(DriverError));
+        render_text("{{secret \"password\"}}", &subject, &WorkBudget::default()).unwrap_err().fault;
+    assert_eq!(fault, Fault::LookupNotAllowed);
+    assert_eq!([is_template_driver(""), is_template_driver("golang")], [Ok(false), Ok(true)]);
+    assert_eq!(is_template_driver("bogus"), Err(DriverError));
 }

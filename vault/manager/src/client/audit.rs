@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 
-use coffer_audit::secret_access::{self, Opened};
+use coffer_audit::secret_access::{self, OpenLogEntry};
 use coffer_audit::{Audit, Filter, Page, Record, Span};
 use coffer_core::audit::Log;
 use coffer_core::id::{NodeId, ObjectId};
@@ -27,7 +27,7 @@ pub const OPENS: &str = "opens";
 /// The maximum number of records per page.
 pub const PAGE_RECORDS_MAX: u32 = 256;
 /// The maximum number of requests queued for one worker.
-const QUESTIONS_MAX: usize = 16;
+const QUEUED_REQUESTS_MAX: usize = 16;
 
 /// Pages are read one at a time, so that audit queries use at most one CPU. Root on this node
 /// bypasses the limit.
@@ -147,7 +147,7 @@ fn record_to(record: Record) -> v1::AuditRecord {
     }
 }
 
-fn open_to(Opened { number, at, what, times }: Opened) -> v1::AuditRecord {
+fn open_to(OpenLogEntry { number, at, what, times }: OpenLogEntry) -> v1::AuditRecord {
     let service = what.service.map(|service| object(service.to_string()));
     as_open(v1::AuditRecord {
         number,
@@ -212,16 +212,16 @@ pub async fn serve(channel: Channel, opens: PathBuf) -> Result<(), Status> {
 }
 
 /// A page request for a worker, and the channel for its response.
-pub type Question = (v1::AuditPageRequest, oneshot::Sender<v1::AuditPage>);
+pub type RelayedRequest = (v1::AuditPageRequest, oneshot::Sender<v1::AuditPage>);
 
 /// The workers that accept audit requests from this manager.
 #[derive(Default)]
-pub struct Relay(Mutex<BTreeMap<NodeId, mpsc::Sender<Question>>>);
+pub struct Relay(Mutex<BTreeMap<NodeId, mpsc::Sender<RelayedRequest>>>);
 
 impl Relay {
     /// Registers a worker to receive requests, replacing its previous channel.
-    pub fn listen(&self, node: NodeId) -> mpsc::Receiver<Question> {
-        let (sender, questions) = mpsc::channel(QUESTIONS_MAX);
+    pub fn listen(&self, node: NodeId) -> mpsc::Receiver<RelayedRequest> {
+        let (sender, questions) = mpsc::channel(QUEUED_REQUESTS_MAX);
         let mut all = self.0.lock();
         all.retain(|_, sender| !sender.is_closed());
         all.insert(node, sender);

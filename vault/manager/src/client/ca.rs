@@ -17,7 +17,7 @@ pub struct IssuedCertificate {
 }
 
 /// The public information that a manager returns to any caller.
-pub struct Shown {
+pub struct RootCaInfo {
     /// The root bundle in PEM.
     pub roots: String,
     /// The manager's clock in Unix seconds, if it reports one.
@@ -25,13 +25,13 @@ pub struct Shown {
 }
 
 /// Asks a manager for the root bundle.
-pub async fn root(channel: Channel) -> Result<Shown, Status> {
+pub async fn root(channel: Channel) -> Result<RootCaInfo, Status> {
     let asked = swarmkit::GetRootCaCertificateRequest {};
     let answer = CaClient::new(channel).get_root_ca_certificate(asked).await?.into_inner();
     let roots = String::from_utf8(answer.certificate);
     let roots = roots.map_err(|_| Status::internal("the root certificate is not valid PEM"))?;
     let now_secs = Some(answer.coffer_now_secs).filter(|secs| *secs > 0);
-    Ok(Shown { roots, now_secs })
+    Ok(RootCaInfo { roots, now_secs })
 }
 
 /// Asks a manager to sign a certificate request.
@@ -59,6 +59,7 @@ pub async fn issue(
     let answer = client.node_certificate_status(asked).await?.into_inner();
     let certificate = answer.certificate.unwrap_or_default().certificate;
     let certificate = String::from_utf8(certificate);
-    let certificate = certificate.map_err(|_| Status::internal("the certificate is not valid PEM"))?;
+    let certificate =
+        certificate.map_err(|_| Status::internal("the certificate is not valid PEM"))?;
     Ok(IssuedCertificate { node_id, certificate })
 }

@@ -6,10 +6,10 @@ use coffer_core::limits::WORKER_CALL_MAX;
 use coffer_core::node::Availability;
 use coffer_os::clock;
 use coffer_pki::Credentials;
-use coffer_pki::csr::Fresh;
+use coffer_pki::csr::KeyAndCsr;
 use coffer_pki::identity::{Claim, IdentityError, verify_chain};
 use coffer_pki::pem::{PemError, pem_to_der};
-use coffer_tls::{Tls, dial_once, is_believed};
+use coffer_tls::{Tls, dial_once, is_trusted_by_server};
 use tokio::time::timeout;
 use zeroize::Zeroizing;
 
@@ -22,7 +22,7 @@ pub const ANY_MANAGER: &str = "swarm-ca";
 #[derive(Debug, thiserror::Error)]
 pub enum CertifyError {
     #[error("the request timed out")]
-    Late,
+    Timeout,
     #[error("{0}")]
     Refused(String),
     #[error("the issued certificate is not valid PEM")]
@@ -30,7 +30,7 @@ pub enum CertifyError {
     #[error("the issued certificate is not trusted")]
     Identity(#[from] IdentityError),
     #[error("the issued certificate belongs to another node")]
-    AnotherNodes,
+    WrongNode,
 }
 
 /// Requests a certificate from the manager at `addr`, and verifies it against this node's trusted
@@ -39,13 +39,15 @@ pub async fn certify(
     addr: &str,
     tls: &Tls,
     node: NodeId,
-    own: &Fresh,
+    own: &KeyAndCsr,
 ) -> Result<(Credentials, Claim), CertifyError> {
-    let known = ask(addr, tls.client(), own).await;
+    let known = request_certificate(addr, tls.client(), own).await;
     let chain = match known {
         // Probe on any error, because an untrusted client only finds out at the end of a handshake.
-        Err(_) if matches!(is_believed(tls.client(), addr, ANY_MANAGER).await, Ok(false)) => {
-            ask(addr, tls.returning_client(), own).await?
+        Err(_)
+            if matches!(is_trusted_by_server(tls.client(), addr, ANY_MANAGER).await, Ok(false)) =>
+        {
+            request_certificate(addr, tls.returning_client(), own).await?
         }
         known => known?,
     };
@@ -54,16 +56,16 @@ pub async fn certify(
     let der: Vec<&[u8]> = der.iter().map(Vec::as_slice).collect();
     let claim = verify_chain(&der, &roots, clock::now().secs())?;
     if claim.node != node.as_str() || claim.key != own.public.digest() {
-        return Err(CertifyError::AnotherNodes);
+        return Err(CertifyError::WrongNode);
     }
     let key = Zeroizing::new(own.key.expose().to_vec());
     Ok((Credentials { chain, key, roots: roots.to_string() }, claim))
 }
 
-async fn ask(
+async fn request_certificate(
     addr: &str,
     config: std::sync::Arc<rustls::ClientConfig>,
-    own: &Fresh,
+    own: &KeyAndCsr,
 ) -> Result<String, CertifyError> {
     let asking = async {
         let channel = dial_once(config, addr, ANY_MANAGER).await;
@@ -72,6 +74,7 @@ async fn ask(
         let issued = ca::issue(channel, own.request.clone(), "", Availability::Active).await;
         issued.map_err(|status| CertifyError::Refused(status.message().to_owned()))
     };
-    let issued = timeout(2 * WORKER_CALL_MAX, asking).await.map_err(|_| CertifyError::Late)??;
+    let issued =
+        timeout(2 * WORKER_CALL_MAX, asking).await.map_err(|_| CertifyError::Timeout)??;
     Ok(issued.certificate)
 }

@@ -8,19 +8,19 @@ use coffer_core::health::Warning;
 use coffer_core::id::{ClusterId, NodeId};
 use coffer_core::keys::unlock::UnlockKey;
 use coffer_core::limits::{
-    MANAGER_LIST_BYTES_MAX, MANAGERS_TOLD_MAX, REPORT_TEXT_CHARS_MAX, REPORT_WARNINGS_MAX,
+    MANAGER_LIST_BYTES_MAX, MANAGERS_LISTED_MAX, REPORT_TEXT_CHARS_MAX, REPORT_WARNINGS_MAX,
 };
 use coffer_core::node::manager_list::ListedManager;
 use coffer_core::node::peer_set::MemberList;
 use coffer_core::node::{KeyPin, PINS_MAX};
-use coffer_core::state::command::ManagerPlace;
+use coffer_core::state::command::ManagerDescription;
 use coffer_pki::rollover::{ROLLOVERS_MAX, Rollover};
 use coffer_proto::v1;
 use coffer_proto::v1::managers_client::ManagersClient;
 use coffer_proto::v1::peers_client::PeersClient;
 use coffer_raft::carried_from;
 use coffer_storage::diskkey::Locked;
-use coffer_storage::keyring::Carried;
+use coffer_storage::keyring::ExportedKeys;
 use coffer_storage::node::Membership;
 use coffer_tls::{Dialer, Lane};
 use tonic::transport::Channel;
@@ -33,7 +33,7 @@ pub struct Admitted {
     pub raft_id: u64,
     pub recovery_epoch: u32,
     pub membership: MemberList,
-    pub keys: Carried,
+    pub keys: ExportedKeys,
     /// Present while autolock is on.
     pub locked: Option<Locked>,
 }
@@ -56,7 +56,7 @@ fn client(dialer: &Dialer, node_id: &str) -> ManagersClient<Channel> {
 }
 
 /// Asks another manager for the data keys.
-pub async fn keyring(dialer: &Dialer, node_id: &str) -> Result<Carried, Status> {
+pub async fn keyring(dialer: &Dialer, node_id: &str) -> Result<ExportedKeys, Status> {
     carried_from(client(dialer, node_id).keyring(v1::KeyringRequest {}).await?.into_inner().keys)
 }
 
@@ -74,10 +74,10 @@ pub async fn renew(
 /// Asks to be admitted as a manager with this address and peer key.
 pub async fn admit(
     channel: Channel,
-    place: &ManagerPlace,
+    place: &ManagerDescription,
     peer_key: KeyPin,
 ) -> Result<Admitted, Status> {
-    let ManagerPlace { addr, hostname, engine_version, level, machine: _ } = place.clone();
+    let ManagerDescription { addr, hostname, engine_version, level, machine: _ } = place.clone();
     let (level, peer_key) = (level.0, peer_key.0.to_vec());
     let request = v1::AdmitRequest { addr, hostname, engine_version, level, peer_key };
     let answer = ManagersClient::new(channel).admit(request).await?.into_inner();
@@ -124,8 +124,8 @@ pub async fn probe(
         addr: answer.addr.parse::<SocketAddr>().map(|addr| addr.to_string()).unwrap_or_default(),
         recovery_epoch: answer.recovery_epoch,
         has_leader: answer.has_leader,
-        removed: answer.removed.into_iter().take(MANAGERS_TOLD_MAX).collect(),
-        deleted: answer.deleted.into_iter().take(MANAGERS_TOLD_MAX).collect(),
+        removed: answer.removed.into_iter().take(MANAGERS_LISTED_MAX).collect(),
+        deleted: answer.deleted.into_iter().take(MANAGERS_LISTED_MAX).collect(),
         rollovers: rollovers_from(&answer.rollovers),
         membership: members_from(answer.membership)?,
     })
@@ -141,7 +141,7 @@ pub fn members_to(list: &MemberList) -> v1::MemberList {
 
 fn members_from(list: Option<v1::MemberList>) -> Result<MemberList, Status> {
     let v1::MemberList { index, members } = list.unwrap_or_default();
-    let members = members.into_iter().take(MANAGERS_TOLD_MAX).map(listed_from);
+    let members = members.into_iter().take(MANAGERS_LISTED_MAX).map(listed_from);
     let members = members.collect::<Option<_>>().ok_or_else(|| invalid("list of members"))?;
     Ok(MemberList { index, members })
 }
@@ -150,7 +150,7 @@ fn members_from(list: Option<v1::MemberList>) -> Result<MemberList, Status> {
 pub async fn list(channel: Channel) -> Result<(Vec<Rollover>, Vec<ListedManager>), Status> {
     let client = ManagersClient::new(channel).max_decoding_message_size(MANAGER_LIST_BYTES_MAX);
     let answer = { client }.list(v1::ListManagersRequest {}).await?.into_inner();
-    let managers = answer.managers.into_iter().take(MANAGERS_TOLD_MAX).map(listed_from);
+    let managers = answer.managers.into_iter().take(MANAGERS_LISTED_MAX).map(listed_from);
     let managers = managers.collect::<Option<Vec<_>>>();
     let managers = managers.ok_or_else(|| Status::internal("cannot parse the list of managers"))?;
     Ok((rollovers_from(&answer.rollovers), managers))
@@ -231,7 +231,7 @@ pub async fn report(dialer: &Dialer, node_id: &str) -> Result<Report, Status> {
     });
     let warnings = answer.warnings.into_iter().take(REPORT_WARNINGS_MAX).map(|one| Warning {
         text: line(&one.text),
-        cure: line(&one.cure),
+        hint: line(&one.cure),
         is_urgent: one.urgent,
     });
     Ok(Report {

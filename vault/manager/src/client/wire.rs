@@ -41,7 +41,7 @@ pub fn port_to(port: Port) -> swarmkit::PortConfig {
 /// Decodes a port, or returns `None` if it is invalid.
 pub fn port_from(port: &swarmkit::PortConfig) -> Option<Port> {
     Some(Port {
-        protocol: Protocol::of_number(port.protocol.try_into().ok()?)?,
+        protocol: Protocol::from_number(port.protocol.try_into().ok()?)?,
         target: port.target_port.try_into().ok()?,
         published: port.published_port.try_into().ok()?,
         is_mesh: false,

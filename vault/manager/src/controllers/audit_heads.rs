@@ -14,7 +14,7 @@ use crate::manager::Manager;
 use crate::manager::audit::{PublishError, published};
 
 /// The publishing interval. Records newer than this could be truncated without detection.
-const EVERY: Duration = Duration::from_mins(1);
+const PUBLISH_INTERVAL: Duration = Duration::from_mins(1);
 
 #[derive(Default)]
 pub struct AuditHeads {
@@ -36,7 +36,7 @@ impl Controller for AuditHeads {
         _leads: bool,
     ) -> Result<Next, PublishError> {
         let is_due = if self.has_started {
-            manager.consensus().standing().leader.is_some()
+            manager.consensus().raft_status().leader.is_some()
         } else {
             // Waiting for the first leader is not a failure.
             let Ok(view) = manager.consensus().read().await else {
@@ -48,7 +48,7 @@ impl Controller for AuditHeads {
             manager.publish_audit().await?;
         }
         self.has_started = true;
-        Ok(Next::After(EVERY))
+        Ok(Next::After(PUBLISH_INTERVAL))
     }
 }
 

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use coffer_core::cluster::backups::{Asked, Candidate, Schedule, Step};
+use coffer_core::cluster::backups::{BackupChange, Candidate, PendingBackup, Schedule};
 use coffer_core::id::ClusterId;
 use coffer_core::node::NodeStatus;
 use coffer_core::state::State;
@@ -29,7 +29,7 @@ use crate::manager::Manager;
 use crate::recovery::backup::{Header, Lock, LockError, SaveError, save, write};
 
 /// The interval between checks for a due backup.
-const LOOK_EVERY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The first line of every age file.
 const AGE: &[u8] = b"age-encryption.org/v1\n";
 /// The start of a stanza. There is one for each recipient.
@@ -40,7 +40,7 @@ const NAME_END: &str = ".age";
 
 /// An error from a scheduled backup.
 #[derive(Debug, thiserror::Error)]
-pub enum MakeError {
+pub enum ScheduledBackupError {
     #[error(transparent)]
     Save(#[from] SaveError),
     #[error(transparent)]
@@ -54,20 +54,20 @@ pub enum MakeError {
     #[error("the data read back from {path} differs from what was written: check the disk")]
     Differs { path: String },
     #[error("the backup was aborted")]
-    GivenUp,
+    Aborted,
 }
 
 /// The controller that assigns and writes scheduled backups.
 #[derive(Default)]
 pub struct BackupSchedule {
-    done: Option<Asked>,
+    done: Option<PendingBackup>,
 }
 
 impl Controller for BackupSchedule {
     const NAME: &'static str = "backup-schedule";
-    const RETRY: Duration = LOOK_EVERY;
+    const RETRY: Duration = POLL_INTERVAL;
     type Watched = ();
-    type Error = MakeError;
+    type Error = ScheduledBackupError;
 
     fn watched(&self, _state: &State) {}
 
@@ -76,10 +76,10 @@ impl Controller for BackupSchedule {
         manager: &Arc<Manager>,
         _view: &View,
         leads: bool,
-    ) -> Result<Next, MakeError> {
+    ) -> Result<Next, ScheduledBackupError> {
         let view = manager.consensus().view();
         if leads {
-            name_next(manager, &view).await;
+            assign_next(manager, &view).await;
         }
         let own = manager.node_id();
         if let Some(cluster) = view.state.cluster()
@@ -88,18 +88,18 @@ impl Controller for BackupSchedule {
             && self.done != Some(asked)
         {
             self.done = Some(asked);
-            answer(manager, asked, schedule).await?;
+            back_up_and_report(manager, asked, schedule).await?;
         }
-        Ok(Next::Within(LOOK_EVERY))
+        Ok(Next::Within(POLL_INTERVAL))
     }
 
-    fn tell(error: &str) {
+    fn log_failure(error: &str) {
         tracing::warn!(error, "a scheduled backup failed");
     }
 }
 
 /// Assigns the next backup to a manager if one is due. Runs on the leader.
-async fn name_next(manager: &Manager, view: &View) {
+async fn assign_next(manager: &Manager, view: &View) {
     let Some(cluster) = view.state.cluster() else { return };
     let own = manager.node_id();
     let heard = |status| matches!(status, NodeStatus::Ready);
@@ -108,7 +108,8 @@ async fn name_next(manager: &Manager, view: &View) {
         ready.map(|node| Candidate { node: node.id, is_leader: node.id == own }).collect();
     let now = clock::now().max(view.state.clock());
     let Some(maker) = cluster.backups.next(now, &ready) else { return };
-    if let Err(error) = manager.act(Action::Cluster(ClusterAction::Backup(Step::Ask(maker)))).await
+    if let Err(error) =
+        manager.act(Action::Cluster(ClusterAction::Backup(BackupChange::Request(maker)))).await
     {
         tracing::debug!(%error, "cannot assign the next backup yet");
     }
@@ -116,32 +117,37 @@ async fn name_next(manager: &Manager, view: &View) {
 
 /// Writes a backup and reports the result, retrying the report as long as the assignment is
 /// current.
-async fn answer(manager: &Manager, asked: Asked, schedule: &Schedule) -> Result<(), MakeError> {
+async fn back_up_and_report(
+    manager: &Manager,
+    asked: PendingBackup,
+    schedule: &Schedule,
+) -> Result<(), ScheduledBackupError> {
     let outcome = make(manager, schedule).await;
     if let Ok(made) = &outcome {
         tracing::info!(file = %made.path.display(), bytes = made.bytes, "backup made");
     }
-    let told = outcome.as_ref().map(|made| (made.index, made.bytes));
-    let told = told.map_err(ToString::to_string);
+    let summary = outcome.as_ref().map(|made| (made.index, made.bytes));
+    let summary = summary.map_err(ToString::to_string);
     loop {
         let waits = manager.consensus().view();
         let waits = waits.state.cluster().and_then(|cluster| cluster.backups.asked);
-        let report = Action::Cluster(ClusterAction::Backup(Step::Report(asked, told.clone())));
+        let report =
+            Action::Cluster(ClusterAction::Backup(BackupChange::Report(asked, summary.clone())));
         if waits != Some(asked) || manager.act(report).await.is_ok() {
             return outcome.map(drop);
         }
-        sleep(LOOK_EVERY).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
 /// A finished backup file.
-struct Written {
+struct BackupFile {
     path: PathBuf,
     index: u64,
     bytes: u64,
 }
 
-async fn make(manager: &Manager, schedule: &Schedule) -> Result<Written, MakeError> {
+async fn make(manager: &Manager, schedule: &Schedule) -> Result<BackupFile, ScheduledBackupError> {
     let lock = Lock::new(&schedule.recipients, &Zeroizing::new(Vec::new()))?;
     let (header, view, ring) = save(manager, false).await?;
     let needed = view.state.memory_bytes().saturating_add(RESERVE_BYTES);
@@ -149,12 +155,12 @@ async fn make(manager: &Manager, schedule: &Schedule) -> Result<Written, MakeErr
     let making = tokio::task::spawn_blocking(move || {
         make_file(&schedule, lock, header, &view, &ring, needed)
     });
-    making.await.map_err(|_| MakeError::GivenUp)?
+    making.await.map_err(|_| ScheduledBackupError::Aborted)?
 }
 
-fn failed(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> MakeError {
+fn failed(what: &'static str, path: &Path) -> impl FnOnce(io::Error) -> ScheduledBackupError {
     let path = path.display().to_string();
-    move |source| MakeError::Io { what, path, source }
+    move |source| ScheduledBackupError::Io { what, path, source }
 }
 
 fn make_file(
@@ -164,7 +170,7 @@ fn make_file(
     view: &View,
     ring: &Keyring,
     needed: u64,
-) -> Result<Written, MakeError> {
+) -> Result<BackupFile, ScheduledBackupError> {
     let dir = Path::new(&schedule.dir);
     prepare(dir, needed)?;
     let path = dir.join(name_of(header.cluster, header.taken_at, header.index));
@@ -183,30 +189,30 @@ fn make_file(
     })?;
     // Prune only after the new backup is complete.
     prune(dir, header.cluster, schedule.keep);
-    Ok(Written { path, index: header.index, bytes })
+    Ok(BackupFile { path, index: header.index, bytes })
 }
 
-fn prepare(dir: &Path, needed: u64) -> Result<(), MakeError> {
+fn prepare(dir: &Path, needed: u64) -> Result<(), ScheduledBackupError> {
     fs::create_dir_all(dir).map_err(failed("creating", dir))?;
     let found = fs::metadata(dir).map_err(failed("inspecting", dir))?;
     let path = dir.display().to_string();
     if found.permissions().mode() & 0o022 != 0 {
-        return Err(MakeError::Open { path });
+        return Err(ScheduledBackupError::Open { path });
     }
     let disk = rustix::fs::statvfs(dir).map_err(io::Error::from);
     let disk = disk.map_err(failed("inspecting", dir))?;
     let free = disk.f_bavail.saturating_mul(disk.f_frsize);
-    if free < needed { Err(MakeError::Space { path, free, needed }) } else { Ok(()) }
+    if free < needed { Err(ScheduledBackupError::Space { path, free, needed }) } else { Ok(()) }
 }
 
 /// A writer that counts and hashes the bytes that pass through it.
-struct Counted<W> {
+struct HashingWriter<W> {
     out: W,
     bytes: u64,
     digest: Context,
 }
 
-impl<W: Write> Write for Counted<W> {
+impl<W: Write> Write for HashingWriter<W> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let written = self.out.write(bytes)?;
         self.digest.update(&bytes[..written]);
@@ -226,7 +232,7 @@ fn write_draft(
     header: Header,
     view: &View,
     ring: &Keyring,
-) -> Result<(u64, Digest), MakeError> {
+) -> Result<(u64, Digest), ScheduledBackupError> {
     match fs::remove_file(draft) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
             return Err(failed("removing", draft)(error));
@@ -238,7 +244,7 @@ fn write_draft(
     let file = File::options().write(true).create_new(true).open(draft);
     let file = file.map_err(failed("creating", draft))?;
     let out = BufWriter::new(&file);
-    let mut counted = Counted { out, bytes: 0, digest: Context::new(&SHA256) };
+    let mut counted = HashingWriter { out, bytes: 0, digest: Context::new(&SHA256) };
     let written = write(&mut counted, lock, header, view, ring).and_then(|()| counted.flush());
     written.map_err(failed("writing", draft))?;
     let (bytes, digest) = (counted.bytes, counted.digest.clone().finish());
@@ -250,7 +256,12 @@ fn write_draft(
 /// Reads the file back from disk, and checks that it matches what was written and is an age file
 /// with the expected number of recipients. Decryption cannot be tested, because the cluster does
 /// not have the recipients' keys.
-fn verify(draft: &Path, bytes: u64, digest: &Digest, recipients: usize) -> Result<(), MakeError> {
+fn verify(
+    draft: &Path,
+    bytes: u64,
+    digest: &Digest,
+    recipients: usize,
+) -> Result<(), ScheduledBackupError> {
     let file = File::open(draft).map_err(failed("opening", draft))?;
     // Drop the page cache so that the read really comes from the disk.
     rustix::fs::fadvise(&file, 0, None, Advice::DontNeed)
@@ -260,14 +271,14 @@ fn verify(draft: &Path, bytes: u64, digest: &Digest, recipients: usize) -> Resul
     let read = reader.by_ref().take(HEAD_BYTES_MAX).read_to_end(&mut head);
     read.map_err(failed("reading", draft))?;
     let stanzas = head.windows(STANZA.len()).filter(|window| *window == STANZA).count();
-    let mut counted = Counted { out: io::sink(), bytes: 0, digest: Context::new(&SHA256) };
+    let mut counted = HashingWriter { out: io::sink(), bytes: 0, digest: Context::new(&SHA256) };
     let copied = counted.write_all(&head).and_then(|()| io::copy(&mut reader, &mut counted));
     copied.map_err(failed("reading", draft))?;
     let is_whole = counted.bytes == bytes && counted.digest.finish().as_ref() == digest.as_ref();
     if is_whole && head.starts_with(AGE) && stanzas >= recipients {
         return Ok(());
     }
-    Err(MakeError::Differs { path: draft.display().to_string() })
+    Err(ScheduledBackupError::Differs { path: draft.display().to_string() })
 }
 
 fn name_start(cluster: ClusterId) -> String {

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use coffer_core::cluster::renewal::{Verdict, judge};
-use coffer_core::limits::{RENEW_LOOK_EVERY, RENEW_RETRY};
+use coffer_core::cluster::renewal::{RenewalDecision, judge};
+use coffer_core::limits::{RENEW_CHECK_INTERVAL, RENEW_RETRY};
 use coffer_core::state::State;
 use coffer_os::{clock, entropy};
 use coffer_raft::View;
@@ -40,32 +40,34 @@ impl Controller for CertificateRenewal {
         _view: &View,
         _leads: bool,
     ) -> Result<Next, RenewError> {
-        look(manager, self.draw).await.map(Next::After)
+        renew_if_due(manager, self.draw).await.map(Next::After)
     }
 
-    fn tell(error: &str) {
+    fn log_failure(error: &str) {
         tracing::warn!(error, "this manager's certificate could not be renewed; retrying");
     }
 }
 
 /// Renews the certificate if it is due, and returns the delay until the next check. The delay is
 /// always short, because clocks can be changed and machines can be suspended.
-async fn look(manager: &Arc<Manager>, draw: u32) -> Result<Duration, RenewError> {
+async fn renew_if_due(manager: &Arc<Manager>, draw: u32) -> Result<Duration, RenewError> {
     // Use the active certificate rather than the node's record, since a crash may have left them
     // different.
     let due_secs = coffer_pki::renewal::due(&in_use(manager)?, draw);
     let own = manager.node_id().to_string();
-    let members = manager.consensus().standing().members;
+    let members = manager.consensus().raft_status().members;
     let clocks = &manager.meters().clocks;
     let others = members.iter().filter(|member| member.node_id != own);
     let known =
         others.filter_map(|member| Some((member.node_id.clone(), clocks.of(&member.node_id)?)));
     let known: BTreeMap<_, _> = known.collect();
     match judge(clock::now().secs(), due_secs, members.len() <= 1, &known) {
-        Verdict::Later(secs) => Ok(Duration::from_secs(secs).min(RENEW_LOOK_EVERY)),
-        Verdict::ClocksUnknown => Err(RenewError::ClocksUnknown),
-        Verdict::ClockAhead(ns) => Err(RenewError::ClockAhead(Duration::from_nanos(ns).as_secs())),
-        Verdict::Now => {
+        RenewalDecision::Later(secs) => Ok(Duration::from_secs(secs).min(RENEW_CHECK_INTERVAL)),
+        RenewalDecision::ClocksUnknown => Err(RenewError::ClocksUnknown),
+        RenewalDecision::ClockAhead(ns) => {
+            Err(RenewError::ClockAhead(Duration::from_nanos(ns).as_secs()))
+        }
+        RenewalDecision::Now => {
             renew(manager).await?;
             tracing::info!("this manager has a new certificate");
             Ok(RENEW_RETRY)

@@ -5,8 +5,8 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use coffer_core::cluster::clocks::Difference;
-use coffer_core::limits::{CLOCK_ASK_EVERY, DIAL_MS_MAX};
+use coffer_core::cluster::clocks::ClockOffset;
+use coffer_core::limits::{CLOCK_POLL_INTERVAL, DIAL_MS_MAX};
 use coffer_core::state::State;
 use coffer_core::time::Timestamp;
 use coffer_os::clock;
@@ -22,7 +22,7 @@ pub struct ClockSkew;
 
 impl Controller for ClockSkew {
     const NAME: &'static str = "clock-skew";
-    const RETRY: Duration = CLOCK_ASK_EVERY;
+    const RETRY: Duration = CLOCK_POLL_INTERVAL;
     type Watched = ();
     type Error = Infallible;
 
@@ -38,18 +38,18 @@ impl Controller for ClockSkew {
         tokio::select! {
             // Do not delay shutdown by waiting for responses.
             () = async { while leads.changed().await.is_ok() {} } => {}
-            () = ask_all(manager) => {}
+            () = measure_all(manager) => {}
         }
-        Ok(Next::After(CLOCK_ASK_EVERY))
+        Ok(Next::After(CLOCK_POLL_INTERVAL))
     }
 }
 
-async fn ask_all(manager: &Manager) {
+async fn measure_all(manager: &Manager) {
     let own = manager.node_id().to_string();
-    let members = manager.consensus().standing().members;
+    let members = manager.consensus().raft_status().members;
     let others = members.iter().filter(|member| member.node_id != own);
     let asked = others.map(|member| async {
-        match ask(manager, member).await {
+        match measure(manager, member).await {
             Some(difference) => manager.meters().clocks.keep(&member.node_id, difference),
             None => tracing::debug!(node = member.node_id, "cannot measure a peer's clock"),
         }
@@ -57,17 +57,17 @@ async fn ask_all(manager: &Manager) {
     futures_util::future::join_all(asked).await;
 }
 
-async fn ask(manager: &Manager, member: &MemberStatus) -> Option<Difference> {
+async fn measure(manager: &Manager, member: &MemberStatus) -> Option<ClockOffset> {
     // Discard the first sample, whose round trip may include connection setup.
-    question(manager, member).await?;
-    question(manager, member).await
+    sample(manager, member).await?;
+    sample(manager, member).await
 }
 
-async fn question(manager: &Manager, member: &MemberStatus) -> Option<Difference> {
+async fn sample(manager: &Manager, member: &MemberStatus) -> Option<ClockOffset> {
     let (sent, start) = (clock::now(), Instant::now());
     let call = client::peers::hello(manager.dialer(), &member.node_id);
     let answer = timeout(Duration::from_millis(DIAL_MS_MAX), call).await.ok()?.ok()?;
     let took_ns = u64::try_from(start.elapsed().as_nanos()).ok()?;
-    manager.meters().clients.heard(&answer.served_keys);
-    Some(Difference::measured(sent, took_ns, Timestamp::from_nanos(answer.clock)))
+    manager.meters().clients.record_peer_keys(&answer.served_keys);
+    Some(ClockOffset::measured(sent, took_ns, Timestamp::from_nanos(answer.clock)))
 }

@@ -56,7 +56,7 @@ pub async fn keep_keys(manager: Arc<Manager>) {
 }
 
 #[derive(Default)]
-struct DataKeyRotation(Leading);
+struct DataKeyRotation(LeaderProgress);
 
 impl Controller for DataKeyRotation {
     const NAME: &'static str = "data-key-rotation";
@@ -79,27 +79,27 @@ impl Controller for DataKeyRotation {
         Ok(if waits { Next::Within(RETRY) } else { Next::Change })
     }
 
-    fn tell(error: &str) {
+    fn log_failure(error: &str) {
         tracing::warn!(error, "data key rotation is stalled; retrying");
     }
 }
 
 /// A leader's in-memory progress in a rotation. A new leader starts over.
 #[derive(Default)]
-struct Leading {
+struct LeaderProgress {
     /// The key that this leader generated, and the reason for it.
-    made: Option<(Wish, (Epoch, KeyDigest))>,
+    made: Option<(KeyReason, (Epoch, KeyDigest))>,
     /// The pending action that requested a key, and the time since which this disk has been locked.
     locked: Option<(u64, Instant)>,
 }
 
 /// The reason for generating a key: the requested epoch and the pending actions.
-type Wish = (Epoch, Vec<u64>);
+type KeyReason = (Epoch, Vec<u64>);
 
 async fn follow(
     manager: &Manager,
     view: &View,
-    leading: &mut Leading,
+    leading: &mut LeaderProgress,
 ) -> Result<(), RotationError> {
     let state = &view.state;
     if state.cluster().is_none() {
@@ -116,8 +116,8 @@ async fn follow(
         manager.keys().drop_before(state.oldest_epoch())?;
         tracing::info!("every value is sealed under the newest data key; older ones are destroyed");
     }
-    if !manager.consensus().standing().is_leader {
-        *leading = Leading::default();
+    if !manager.consensus().raft_status().is_leader {
+        *leading = LeaderProgress::default();
         return Ok(());
     }
     let due = state.pending_actions().due_keys(leading.has_locked(manager, state));
@@ -129,7 +129,7 @@ async fn follow(
     Ok(())
 }
 
-impl Leading {
+impl LeaderProgress {
     /// Returns whether this disk is locked and the other managers have had time to lock theirs.
     fn has_locked(&mut self, manager: &Manager, state: &State) -> bool {
         let asked = state.pending_actions().key_after_lock;
@@ -145,8 +145,8 @@ impl Leading {
 async fn begin(
     manager: &Manager,
     in_use: Epoch,
-    wish: Wish,
-    leading: &mut Leading,
+    wish: KeyReason,
+    leading: &mut LeaderProgress,
 ) -> Result<(), RotationError> {
     let is_usable = |(epoch, digest): (Epoch, KeyDigest)| {
         epoch > in_use && manager.keys().ring().has((epoch, Some(digest)))

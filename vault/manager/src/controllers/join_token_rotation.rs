@@ -39,7 +39,7 @@ impl Controller for JoinTokenRotation {
         Ok(Next::Change)
     }
 
-    fn tell(error: &str) {
+    fn log_failure(error: &str) {
         tracing::warn!(error, "the join tokens could not be rotated yet");
     }
 }

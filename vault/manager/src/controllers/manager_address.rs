@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coffer_core::node::Machine;
-use coffer_core::state::command::{Action, ManagerPlace, NodeAction};
+use coffer_core::state::command::{Action, ManagerDescription, NodeAction};
 use coffer_core::time::Timestamp;
 use coffer_os::address;
 use coffer_raft::ProposeError;
@@ -16,7 +16,7 @@ use tokio::time::sleep;
 use crate::manager::{CallError, Manager};
 
 /// The delay between announcement attempts.
-const AGAIN: Duration = Duration::from_millis(500);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// How many probes may fail to confirm a new address before the log reports it.
 const PROBES: usize = 3;
 
@@ -24,7 +24,7 @@ const PROBES: usize = 3;
 /// version or hostname. After that, it keeps reporting whether the Docker Engine is responding.
 pub async fn announce(
     manager: Arc<Manager>,
-    mut place: ManagerPlace,
+    mut place: ManagerDescription,
     mut silence: watch::Receiver<Option<Timestamp>>,
 ) {
     let mut warned = false;
@@ -34,7 +34,7 @@ pub async fn announce(
             Ok(view) => view.state.node(id).cloned(),
             Err(CallError::Propose(ProposeError::Stopped)) => return,
             Err(_) => {
-                sleep(AGAIN).await;
+                sleep(RETRY_DELAY).await;
                 continue;
             }
         };
@@ -43,24 +43,27 @@ pub async fn announce(
             if !std::mem::replace(&mut warned, true) {
                 warn_of_wrong_address(&manager, &given);
             }
-            sleep(AGAIN).await;
+            sleep(RETRY_DELAY).await;
             continue;
         }
         let engine_silent_since = *silence.borrow_and_update();
         place.machine = machine.clone().map(|machine| Machine { engine_silent_since, ..machine });
         place.addr.clone_from(if given.is_empty() { &node.addr } else { &given });
-        let is_known = place.is_known_of(&node)
-            || manager.act(Action::Node(NodeAction::PlaceManager(id, place.clone()))).await.is_ok();
+        let is_known = place.is_recorded_in(&node)
+            || manager
+                .act(Action::Node(NodeAction::DescribeManager(id, place.clone())))
+                .await
+                .is_ok();
         if !is_known {
-            sleep(AGAIN).await;
-        } else if !has_more_to_say(&manager, &mut silence).await {
+            sleep(RETRY_DELAY).await;
+        } else if !wait_for_engine_change(&manager, &mut silence).await {
             return;
         }
     }
 }
 
 /// Waits for the engine's status to change. Returns `false` if it never will.
-async fn has_more_to_say(
+async fn wait_for_engine_change(
     manager: &Manager,
     silence: &mut watch::Receiver<Option<Timestamp>>,
 ) -> bool {
@@ -82,7 +85,7 @@ async fn is_reachable(manager: &Manager, addr: &str) -> bool {
         if manager.peers().is_empty() || manager.probes().is_dialed_at(manager.node_id(), addr) {
             return true;
         }
-        sleep(AGAIN).await;
+        sleep(RETRY_DELAY).await;
     }
     false
 }
@@ -100,10 +103,10 @@ fn warn_of_wrong_address(manager: &Manager, addr: &str) {
 }
 
 /// Warns if this manager's recorded address does not belong to any local interface.
-pub fn warn_of_a_place_elsewhere(manager: &Manager) {
+pub fn warn_if_address_not_local(manager: &Manager) {
     let view = manager.consensus().view();
     let addr = view.state.node(manager.node_id()).and_then(|own| own.addr.parse().ok());
-    if let Some(addr) = addr.filter(|addr: &SocketAddr| !address::is_here(addr.ip())) {
+    if let Some(addr) = addr.filter(|addr: &SocketAddr| !address::is_local(addr.ip())) {
         tracing::warn!(
             %addr,
             "the other managers know this one by an address that this machine does not have. If it moved, start it with --advertise-addr"

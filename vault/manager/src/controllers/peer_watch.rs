@@ -32,7 +32,7 @@ pub async fn until_removed(manager: &Manager) -> bool {
 async fn call_silent_learners(manager: &Manager) -> Infallible {
     loop {
         sleep(PROBE_EVERY).await;
-        let standing = manager.consensus().standing();
+        let standing = manager.consensus().raft_status();
         let learners = standing.members.iter().filter(|one| standing.is_leader && !one.is_voter);
         let silent = learners.filter(|one| one.silent_millis.is_none_or(|ms| ms >= RESPONSIVE_MS));
         let addresses = silent.filter_map(|one| manager.dialer().address_of(&one.node_id));
@@ -49,7 +49,7 @@ async fn watch(manager: &Manager) {
     }
     let (mut probe_at, mut logged) = (Instant::now(), None);
     loop {
-        let has_leader = manager.consensus().standing().leader.is_some();
+        let has_leader = manager.consensus().raft_status().leader.is_some();
         if has_leader {
             logged = None;
         }
@@ -93,7 +93,7 @@ fn demotion(manager: &Manager) -> Option<Demotion> {
 }
 
 fn is_removed(manager: &Manager, replies: &[ProbeReply]) -> bool {
-    let (own, members) = (manager.membership().raft_id, manager.consensus().standing().members);
+    let (own, members) = (manager.membership().raft_id, manager.consensus().raft_status().members);
     let keeps_vote = members.iter().any(|one| one.raft_id == own && one.is_voter && !one.is_going);
     let other_voters = members.iter().filter(|one| one.raft_id != own && one.is_voter).count();
     is_removal_certain(
@@ -112,9 +112,9 @@ fn problem(manager: &Manager, replies: &[ProbeReply]) -> Option<String> {
         Some(Exclusion::Removed(addr)) => Some(format!(
             "this manager was removed from the cluster, according to {addr}: see coffer status"
         )),
-        None if replies.is_empty() && !manager.peers().is_empty() => {
-            Some(no_answer(manager.consensus().standing().is_voter(manager.membership().raft_id)))
-        }
+        None if replies.is_empty() && !manager.peers().is_empty() => Some(no_answer(
+            manager.consensus().raft_status().is_voter(manager.membership().raft_id),
+        )),
         None => None,
     }
 }

@@ -7,12 +7,12 @@ use std::time::Duration;
 
 use coffer_core::limits::MANAGER_SILENT_MS;
 use coffer_core::node::manager_list::ListedManager;
-use coffer_core::node::membership::{MembershipStep, MembershipView, Recorded};
+use coffer_core::node::membership::{MembershipStep, MembershipView, RecordedManager};
 use coffer_core::node::seat::SeatChange;
 use coffer_core::node::{Node, NodeStatus};
 use coffer_core::state::State;
 use coffer_core::state::command::{Action, NodeAction};
-use coffer_raft::{MemberChange, MemberChangeError, Standing, View};
+use coffer_raft::{MemberChange, MemberChangeError, RaftStatus, View};
 use tokio::time::Instant;
 
 use super::{Controller, Next};
@@ -24,7 +24,7 @@ const CHECK_EVERY: Duration = Duration::from_millis(500);
 /// The pause while a change is pending, or after a failure.
 const CHECK_SOON: Duration = Duration::from_millis(50);
 /// How long a new learner may take to respond for the first time before it counts as down.
-const FIRST_ANSWER_MAX: Duration = Duration::from_secs(10);
+const FIRST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Debug, thiserror::Error)]
 pub enum StepError {
@@ -59,7 +59,7 @@ impl Controller for RaftMembership {
         view: &View,
         _leads: bool,
     ) -> Result<Next, StepError> {
-        let standing = manager.consensus().standing();
+        let standing = manager.consensus().raft_status();
         if !standing.is_leader || view.state.cluster().is_none() {
             return Ok(Next::Within(CHECK_EVERY));
         }
@@ -68,8 +68,9 @@ impl Controller for RaftMembership {
         if !known.steps().is_empty() && take_a_step(manager).await? {
             return Ok(Next::Now);
         }
-        let is_pending =
-            |one: &Recorded| known.role_obstacle(one).is_some() || one.seat.next_key.is_some();
+        let is_pending = |one: &RecordedManager| {
+            known.role_obstacle(one).is_some() || one.seat.next_key.is_some()
+        };
         let is_busy = known.records.iter().any(is_pending);
         Ok(Next::Within(if is_busy { CHECK_SOON } else { CHECK_EVERY }))
     }
@@ -80,7 +81,7 @@ async fn take_a_step(manager: &Manager) -> Result<bool, StepError> {
     let consensus = manager.consensus();
     // The order matters: the membership must be at least as new as the records.
     let view = manager.read().await?;
-    let standing = consensus.standing();
+    let standing = consensus.raft_status();
     if !standing.is_leader || !standing.is_membership_committed {
         return Ok(false);
     }
@@ -135,7 +136,7 @@ async fn take(
     membership_view: &MembershipView,
     step: MembershipStep,
 ) -> Result<(), StepError> {
-    let listed = |one: Recorded| ListedManager {
+    let listed = |one: RecordedManager| ListedManager {
         id: one.id,
         raft_id: one.raft_id,
         addr: one.addr,
@@ -179,7 +180,7 @@ async fn take(
 
 impl RaftMembership {
     /// Records which members are reachable. Sessions provide this for all other nodes.
-    async fn report(&mut self, manager: &Manager, state: &State, standing: &Standing) {
+    async fn report(&mut self, manager: &Manager, state: &State, standing: &RaftStatus) {
         let learners = standing.members.iter().filter(|member| !member.is_voter);
         let since = |id| self.learners.get(&id).copied().unwrap_or_else(Instant::now);
         self.learners = learners.map(|member| (member.raft_id, since(member.raft_id))).collect();
@@ -195,10 +196,11 @@ impl RaftMembership {
         }
     }
 
-    fn status(&self, node: &Node, manager: &Manager, standing: &Standing) -> Option<NodeStatus> {
+    fn status(&self, node: &Node, manager: &Manager, standing: &RaftStatus) -> Option<NodeStatus> {
         let member = standing.of_node(node.id.as_str())?;
         let since = self.learners.get(&member.raft_id);
-        if member.matched.is_none() && since.is_some_and(|at| at.elapsed() < FIRST_ANSWER_MAX) {
+        if member.matched.is_none() && since.is_some_and(|at| at.elapsed() < FIRST_RESPONSE_TIMEOUT)
+        {
             return None;
         }
         let silent = member.silent_millis.unwrap_or_default();
@@ -224,7 +226,7 @@ mod tests {
 
     /// Returns a view of responsive voters, numbered from 1. The first is the leader.
     fn voters(count: u8, demoted: &[u8]) -> MembershipView {
-        let record = |n: u8| Recorded {
+        let record = |n: u8| RecordedManager {
             raft_id: n.into(),
             id: NodeId::from_entropy([n; 17]),
             name: format!("m{n}"),
@@ -235,7 +237,7 @@ mod tests {
             },
         };
         let records: Vec<_> = (1..=count).map(record).collect();
-        let member = |record: &Recorded| Member {
+        let member = |record: &RecordedManager| Member {
             raft_id: record.raft_id,
             addr: record.addr.clone(),
             keys: record.seat.keys(),

@@ -8,7 +8,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use coffer_core::cluster::root::{Step, Told};
+use coffer_core::cluster::root::{RotationStep, TrustInstructions};
 use coffer_core::state::State;
 use coffer_core::state::command::{Action, ClusterAction, Refusal};
 use coffer_os::clock;
@@ -16,7 +16,7 @@ use coffer_os::throttle::Throttle;
 use coffer_pki::identity::verify_chain;
 use coffer_pki::pem::pem_to_der;
 use coffer_pki::public::KeyDigest;
-use coffer_pki::rotation::Step as RotationStep;
+use coffer_pki::rotation::RotationAction;
 use coffer_raft::View;
 
 use super::{Controller, Next};
@@ -24,7 +24,7 @@ use crate::manager::own_certificate::{self, RenewError};
 use crate::manager::{CallError, Manager};
 
 /// The retry delay, which is also the polling interval during a rotation.
-const LOOK_EVERY: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// An error from following or driving a root rotation.
 #[derive(Debug, thiserror::Error)]
@@ -40,7 +40,7 @@ pub struct RootRotation;
 
 impl Controller for RootRotation {
     const NAME: &'static str = "root-rotation";
-    const RETRY: Duration = LOOK_EVERY;
+    const RETRY: Duration = POLL_INTERVAL;
     type Watched = u64;
     type Error = FollowError;
 
@@ -67,10 +67,10 @@ impl Controller for RootRotation {
         let followed = follow(manager, &manager.read().await?.state).await;
         let driven = if leads { drive(manager).await } else { Ok(()) };
         followed.and(driven)?;
-        Ok(Next::After(LOOK_EVERY))
+        Ok(Next::After(POLL_INTERVAL))
     }
 
-    fn tell(error: &str) {
+    fn log_failure(error: &str) {
         tracing::warn!(error, "root rotation is stalled; retrying");
     }
 }
@@ -84,12 +84,13 @@ fn deny_old_roots(manager: &Manager, state: &State) {
 /// Returns whether this manager has nothing to do.
 fn is_quiet(manager: &Manager, state: &State) -> bool {
     let rotates = state.cluster().is_some_and(|cluster| cluster.roots.change.is_some());
-    let told = state.told(manager.node_id());
-    let is_done = |told: Told| {
-        let is_trusted = told.ack.is_none() && told.bundle == *manager.tls().roots();
-        is_trusted && !told.is_to_renew && !has_lost_certificate(manager, state)
+    let instructions = state.trust_update_for(manager.node_id());
+    let is_done = |instructions: TrustInstructions| {
+        let is_trusted =
+            instructions.ack.is_none() && instructions.bundle == *manager.tls().roots();
+        is_trusted && !instructions.is_to_renew && !has_lost_certificate(manager, state)
     };
-    !rotates && told.is_none_or(is_done)
+    !rotates && instructions.is_none_or(is_done)
 }
 
 /// Returns whether this manager's certificate is no longer valid and its record has a different
@@ -108,15 +109,15 @@ fn has_lost_certificate(manager: &Manager, state: &State) -> bool {
 /// if requested.
 async fn follow(manager: &Arc<Manager>, state: &State) -> Result<(), FollowError> {
     let id = manager.node_id();
-    let Some(told) = state.told(id) else { return Ok(()) };
-    if told.bundle != *manager.tls().roots() {
-        own_certificate::retrust(manager, told.bundle).await?;
+    let Some(instructions) = state.trust_update_for(id) else { return Ok(()) };
+    if instructions.bundle != *manager.tls().roots() {
+        own_certificate::retrust(manager, instructions.bundle).await?;
         tracing::info!("this manager's trusted roots changed");
     }
-    if let Some(ack) = told.ack {
-        step(manager, Step::Acknowledge(id, ack)).await?;
+    if let Some(ack) = instructions.ack {
+        step(manager, RotationStep::Acknowledge(id, ack)).await?;
     }
-    if told.is_to_renew || has_lost_certificate(manager, state) {
+    if instructions.is_to_renew || has_lost_certificate(manager, state) {
         own_certificate::renew(manager).await?;
         tracing::info!("this manager has a new certificate, as requested");
     }
@@ -124,11 +125,11 @@ async fn follow(manager: &Arc<Manager>, state: &State) -> Result<(), FollowError
 }
 
 /// Proposes a step. It is not an error if another step was applied first.
-async fn step(manager: &Manager, step: Step) -> Result<(), CallError> {
-    passed(manager.act(Action::Cluster(ClusterAction::Root(step))).await.map(drop))
+async fn step(manager: &Manager, step: RotationStep) -> Result<(), CallError> {
+    ignore_stale_step(manager.act(Action::Cluster(ClusterAction::Root(step))).await.map(drop))
 }
 
-fn passed(done: Result<(), CallError>) -> Result<(), CallError> {
+fn ignore_stale_step(done: Result<(), CallError>) -> Result<(), CallError> {
     match done {
         Err(CallError::Refused(Refusal::Root(refusal))) => {
             tracing::debug!("skipped a root rotation step: {refusal}");
@@ -146,14 +147,16 @@ async fn drive(manager: &Manager) -> Result<(), FollowError> {
     let outlook = view.state.root_outlook(Some(manager.node_id()), manager.now().secs());
     let Some(outlook) = outlook else { return Ok(()) };
     match outlook.step {
-        RotationStep::Wait => {}
-        RotationStep::Enter(phase) => {
+        RotationAction::Wait => {}
+        RotationAction::Enter(phase) => {
             tracing::info!(?phase, stale = outlook.stale.len(), "the root rotation continues");
-            step(manager, Step::Enter(rotation.id, phase)).await?;
+            step(manager, RotationStep::Enter(rotation.id, phase)).await?;
         }
-        RotationStep::Renew(nodes) => step(manager, Step::Ask(rotation.id, nodes)).await?,
-        RotationStep::Finish(finish) => {
-            passed(manager.finish_root(rotation.id, rotation.phase, finish).await)?;
+        RotationAction::Renew(nodes) => {
+            step(manager, RotationStep::RequestRenewal(rotation.id, nodes)).await?
+        }
+        RotationAction::Finish(finish) => {
+            ignore_stale_step(manager.finish_root(rotation.id, rotation.phase, finish).await)?;
             tracing::info!(root = finish.signer.0, "the root rotation is complete");
         }
     }

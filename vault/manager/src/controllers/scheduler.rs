@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coffer_core::id::TaskId;
-use coffer_core::schedule::{is_about_values, plan};
+use coffer_core::schedule::{depends_on_values, plan};
 use coffer_core::state::State;
 use coffer_core::state::command::{Action, ServiceAction};
 use coffer_os::throttle::Throttle;
@@ -47,7 +47,7 @@ impl Controller for Scheduler {
             .on_other_thread(move |state| {
                 let look = Throttle::begin();
                 let plan = plan(state, now, &mut || TaskId::from_entropy(entropy::random()));
-                (plan, is_about_values(state), look.end())
+                (plan, depends_on_values(state), look.end())
             })
             .await;
         if !plan.changes.is_empty() {

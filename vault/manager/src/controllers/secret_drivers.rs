@@ -31,9 +31,9 @@ use crate::manager::{CallError, Manager, NextVersion, Readers, RequestContext};
 /// The interface that a secret plugin must implement.
 const KIND: &str = "secretprovider";
 /// The interval between checks for secrets that are due for a refresh.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// The check interval while no secret has a refresh configured.
-const LOOK_FOR_NEW_EVERY: Duration = Duration::from_secs(10);
+const IDLE_POLL_INTERVAL: Duration = Duration::from_secs(10);
 
 /// An error from fetching a value from a plugin.
 #[derive(Debug, thiserror::Error)]
@@ -85,7 +85,7 @@ pub async fn fetch(
     let plugin = Local::at(socket);
     let failed = |error| PluginError::Call(driver.clone(), error);
     let known: Activation =
-        plugin.ask_for(Method::POST, "/Plugin.Activate", None).await.map_err(failed)?;
+        plugin.call_as(Method::POST, "/Plugin.Activate", None).await.map_err(failed)?;
     if !known.implements.iter().flatten().any(|kind| kind == KIND) {
         return Err(PluginError::Kind(driver.clone()));
     }
@@ -93,7 +93,7 @@ pub async fn fetch(
     if !labels.as_map().is_empty() {
         asked["SecretLabels"] = json!(labels.as_map());
     }
-    let answer = plugin.ask_for(Method::POST, "/SecretProvider.GetSecret", Some(asked)).await;
+    let answer = plugin.call_as(Method::POST, "/SecretProvider.GetSecret", Some(asked)).await;
     let answer: SecretResponse = answer.map_err(failed)?;
     // The intermediate buffers are wiped when they are freed.
     if let Some(error) = answer.err.filter(|error| !error.is_empty()) {
@@ -123,7 +123,7 @@ impl SecretDrivers {
 
 impl Controller for SecretDrivers {
     const NAME: &'static str = "secret-drivers";
-    const RETRY: Duration = LOOK_EVERY;
+    const RETRY: Duration = POLL_INTERVAL;
     type Watched = (u64, u64);
     type Error = RefreshError;
 
@@ -160,8 +160,8 @@ impl Controller for SecretDrivers {
         match failed {
             Some(error) => Err(error),
             // Keep polling, because creating a secret does not change the watched indexes.
-            None if due.is_empty() => Ok(Next::Within(LOOK_FOR_NEW_EVERY)),
-            None => Ok(Next::Within(LOOK_EVERY)),
+            None if due.is_empty() => Ok(Next::Within(IDLE_POLL_INTERVAL)),
+            None => Ok(Next::Within(POLL_INTERVAL)),
         }
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use coffer_core::secret::Class;
 use coffer_core::secret::canary::Decision;
-use coffer_core::secret::rollout::{Watched, decide};
+use coffer_core::secret::rollout::{CanaryTimers, decide};
 use coffer_core::state::State;
 use coffer_core::state::command::{Action, SecretAction};
 use coffer_os::clock;
@@ -16,18 +16,18 @@ use super::{Controller, Next};
 use crate::manager::{CallError, Manager};
 
 /// The interval between checks while a canary is in progress.
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The controller that monitors canary tasks.
 #[derive(Default)]
 pub struct SecretRollout {
     steady: clock::Steady,
-    watched: Watched,
+    watched: CanaryTimers,
 }
 
 impl Controller for SecretRollout {
     const NAME: &'static str = "secret-rollout";
-    const RETRY: Duration = LOOK_EVERY;
+    const RETRY: Duration = POLL_INTERVAL;
     type Watched = u64;
     type Error = CallError;
 
@@ -58,7 +58,7 @@ impl Controller for SecretRollout {
             }
             rest.take().await;
         }
-        Ok(if is_out { Next::Within(LOOK_EVERY) } else { Next::Change })
+        Ok(if is_out { Next::Within(POLL_INTERVAL) } else { Next::Change })
     }
 }
 

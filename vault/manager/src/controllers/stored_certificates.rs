@@ -16,7 +16,7 @@ use super::{Controller, Next};
 use crate::manager::Manager;
 
 /// The interval between scans for new versions.
-const LOOK_EVERY: Duration = Duration::from_secs(10);
+const SCAN_INTERVAL: Duration = Duration::from_secs(10);
 /// The delay between batches, which keeps a manager's first scan from affecting requests.
 const PAUSE: Duration = Duration::from_millis(50);
 /// The number of bytes decrypted per batch, which is about a millisecond of work.
@@ -41,7 +41,7 @@ pub struct StoredCertificates {
 
 impl Controller for StoredCertificates {
     const NAME: &'static str = "stored-certificates";
-    const RETRY: Duration = LOOK_EVERY;
+    const RETRY: Duration = SCAN_INTERVAL;
     type Watched = ();
     type Error = Infallible;
 
@@ -55,16 +55,16 @@ impl Controller for StoredCertificates {
     ) -> Result<Next, Infallible> {
         if self.due.is_empty() {
             self.find_changed(&view.state);
-            manager.meters().stored_certificates.keep_those_in(&view.state);
+            manager.meters().stored_certificates.retain_existing(&view.state);
         }
         let mut bytes = 0;
         while let Some((class, id)) = self.due.pop() {
-            bytes += self.look_into(manager, &view.state, class, id);
+            bytes += self.inspect(manager, &view.state, class, id);
             if bytes >= BATCH_BYTES {
                 return Ok(Next::After(PAUSE));
             }
         }
-        Ok(Next::After(LOOK_EVERY))
+        Ok(Next::After(SCAN_INTERVAL))
     }
 }
 
@@ -80,7 +80,7 @@ impl StoredCertificates {
     }
 
     /// Inspects an object's current version and returns the cost of doing so.
-    fn look_into(&mut self, manager: &Manager, state: &State, class: Class, id: ObjectId) -> usize {
+    fn inspect(&mut self, manager: &Manager, state: &State, class: Class, id: ObjectId) -> usize {
         let object = state.of_class(class).get(id);
         let version = object.and_then(|object| object.current_version());
         let version = version.filter(|version| version.sealed.value_len() >= VALUE_BYTES_MIN);

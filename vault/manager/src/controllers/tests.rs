@@ -4,7 +4,7 @@ use coffer_os::disk_space::Space;
 use coffer_storage::log;
 
 use super::*;
-use crate::manager::{Founding, Limits, init_cluster};
+use crate::manager::{ClusterInitOptions, Limits, init_cluster};
 
 /// A controller that fails a given number of times and then succeeds.
 struct Failing(u32);
@@ -50,8 +50,11 @@ async fn controller_retries_until_success_and_stops_with_consensus() {
         meters: Arc::default(),
         audit: coffer_audit::Settings::default(),
     };
-    let founding =
-        Founding { hostname: "h".into(), addr: "192.0.2.1:2377".into(), ..Founding::default() };
+    let founding = ClusterInitOptions {
+        hostname: "h".into(),
+        addr: "192.0.2.1:2377".into(),
+        ..ClusterInitOptions::default()
+    };
     let manager = Arc::new(init_cluster(folder.path(), founding, limits).await.unwrap());
     let running = tokio::spawn(run(Failing(3), Arc::clone(&manager)));
     let status = || manager.controllers().all().remove("failing").unwrap_or_default();

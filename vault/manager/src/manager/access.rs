@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use coffer_core::access::{CodeDigest, Rights, Step};
+use coffer_core::access::{CodeDigest, PolicyChange, Rights};
 use coffer_core::cluster::{ApiRoot, Cluster};
 use coffer_core::keys::seal::{Kind, Plaintext, seal};
 use coffer_core::limits::PAGE_BYTES_MAX;
@@ -13,7 +13,7 @@ use coffer_core::state::command::{Action, ClusterAction, Refusal, SecretAction};
 use coffer_memory::Guarded;
 use coffer_os::{clock, counted_as, entropy};
 use coffer_pki::key::{KeyDocument, KeyError, SigningKey};
-use coffer_pki::login::{IssueError, Issuing};
+use coffer_pki::login::{IssueError, IssueParams};
 use coffer_pki::public::KeyDigest;
 use coffer_pki::ssh::Fingerprint;
 use coffer_pki::token::TokenSecret;
@@ -124,10 +124,10 @@ impl Manager {
         code: Option<&TokenSecret>,
     ) -> Result<u64, CallError> {
         let (code, view) = (code.map(|code| self.code_digest(code)), self.read().await?);
-        let (step, policy) = (Step::Login { session, by, code }, view.state.policy());
-        let identity = policy.who_logs_in(by, code, self.now()).map_err(Refusal::from)?;
+        let (step, policy) = (PolicyChange::Login { session, by, code }, view.state.policy());
+        let identity = policy.identity_for_ssh_key(by, code, self.now()).map_err(Refusal::from)?;
         self.count(Limited::Logins, LimitKey::Identity(identity.id))?;
-        self.take_login(context, policy, step).await
+        self.propose_login(context, policy, step).await
     }
 
     /// Charges a call that is about to compare values with the current ones. It is charged in
@@ -208,6 +208,6 @@ impl Manager {
     }
 }
 
-fn issuing() -> Issuing {
-    Issuing { now_secs: clock::now().secs(), serial: entropy::random() }
+fn issuing() -> IssueParams {
+    IssueParams { now_secs: clock::now().secs(), serial: entropy::random() }
 }

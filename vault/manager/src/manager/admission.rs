@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coffer_core::cluster::Cluster;
-use coffer_core::cluster::join_token::{Standing, TokenDigest};
-use coffer_core::cluster::reenrollment::{TooLate, may_return};
+use coffer_core::cluster::join_token::{JoinTokenStatus, TokenDigest};
+use coffer_core::cluster::reenrollment::{ReenrollmentExpired, may_reenroll};
 use coffer_core::cluster::root::NodeTrust;
 use coffer_core::feature::Level;
 use coffer_core::id::{NodeId, TokenId};
@@ -19,7 +19,7 @@ use coffer_core::state::command::{Action, ClusterAction, Issued, NodeAction, Obj
 use coffer_core::time::Timestamp;
 use coffer_os::{clock, entropy};
 use coffer_pki::csr::{self, CsrError};
-use coffer_pki::external::Wanted;
+use coffer_pki::external::RequestedIdentity;
 use coffer_pki::identity::{Claim, IdentityError};
 use coffer_pki::key::{KeyError, SigningKey};
 use coffer_pki::leaf::{LIFETIME_DEFAULT_SECS, LeafError, LeafPlan, issue_leaf};
@@ -34,7 +34,7 @@ use super::external::{self, ExternalError};
 use super::{CallError, Manager, RequestContext, SEAL_TRIES, ValueError};
 
 /// How long to wait for the manager join token to be rotated after a manager leaves.
-const SETTLE_PATIENCE: Duration = Duration::from_secs(10);
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// An error from admitting a node or renewing its certificate.
 #[derive(Debug, thiserror::Error)]
@@ -55,7 +55,7 @@ pub enum AdmitError {
     )]
     Engine,
     #[error(transparent)]
-    TooLate(#[from] TooLate),
+    TooLate(#[from] ReenrollmentExpired),
     #[error(
         "node {0} was a manager when it last connected, and someone else may have its old disk. To let it return, run this on a manager: coffer node reenroll {0}"
     )]
@@ -82,7 +82,7 @@ pub enum IssueError {
     #[error("cannot parse the new certificate")]
     Identity(#[from] IdentityError),
     #[error("cannot create a certificate request")]
-    Request(#[from] csr::MakeError),
+    Request(#[from] csr::CreateCsrError),
 }
 
 /// Converts a node role to a certificate role.
@@ -162,14 +162,14 @@ fn issued(
 }
 
 /// Returns whether a PEM chain belongs to a manager.
-fn is_managers(chain: &str) -> Result<bool, IssueError> {
+fn is_manager_chain(chain: &str) -> Result<bool, IssueError> {
     let der = pem_to_der(chain)?;
     let claim = Claim::of(der.first().map_or(&[], Vec::as_slice))?;
     Ok(claim.role == coffer_pki::leaf::Role::Manager)
 }
 
 /// Like `issue`, but uses an external CA. `own` is `None` if this node has no certificate yet.
-pub(super) async fn issue_outside(
+pub(super) async fn issue_externally(
     cluster: &Cluster,
     own: Option<&Tls>,
     node: NodeId,
@@ -178,7 +178,7 @@ pub(super) async fn issue_outside(
     public: &PublicKey,
 ) -> Result<Issued, AdmitError> {
     let (cluster_id, node) = (cluster.id.as_str(), node.as_str());
-    let wanted = Wanted { cluster: cluster_id, node, role: certified(role) };
+    let wanted = RequestedIdentity { cluster: cluster_id, node, role: certified(role) };
     let certificate = external::sign(&cluster.signer(), own, &wanted, (request, public)).await?;
     Ok(issued(cluster, certificate, role, public)?)
 }
@@ -205,13 +205,13 @@ impl Manager {
         if let Some(token) = further.and_then(|id| view.state.tokens().get(id)) {
             // The authoritative check uses the entry's time. This one keeps obvious failures out of
             // the log.
-            let standing = token.standing(view.state.clock());
-            if standing != Standing::Good {
+            let standing = token.status(view.state.clock());
+            if standing != JoinTokenStatus::Good {
                 return Err(refuse_token(&Refusal::TokenWorthless { id: token.id, standing }));
             }
         }
         if returning.is_none() {
-            view.state.refuse_without_place(role).map_err(CallError::from)?;
+            view.state.check_node_limit(role).map_err(CallError::from)?;
         }
         let id = returning.unwrap_or_else(|| NodeId::from_entropy(entropy::random()));
         let issued = self.issue(cluster, id, role, request, &public).await?;
@@ -270,9 +270,9 @@ impl Manager {
         let view = self.read().await?;
         let cluster = view.state.cluster().ok_or(AdmitError::NoCluster)?;
         let node = view.state.node(id).ok_or_else(|| not_found(id))?;
-        may_return(node, cluster.roots.woke_secs, self.now().secs())?;
+        may_reenroll(node, cluster.roots.woke_secs, self.now().secs())?;
         let is_let_in = self.now().secs() <= node.trust.returns_until_secs;
-        if node.role == Role::Worker && !is_let_in && is_managers(&node.certificate)? {
+        if node.role == Role::Worker && !is_let_in && is_manager_chain(&node.certificate)? {
             return Err(AdmitError::WasManager(id));
         }
         let id = self.renew(id, proven, request).await?;
@@ -358,7 +358,7 @@ impl Manager {
             let is_settled = |view: &View| view.state.pending_actions().manager_token.is_none();
             views.wait_for(is_settled).await.is_ok()
         };
-        match timeout(SETTLE_PATIENCE, settled).await {
+        match timeout(SETTLE_TIMEOUT, settled).await {
             Ok(true) => self.read().await,
             Ok(false) => Err(ProposeError::Stopped.into()),
             Err(_) => Err(Refusal::TokenChanges.into()),
@@ -390,7 +390,7 @@ impl Manager {
             (false, true, _) => standing(Role::Worker),
             (false, false, None) => Err(AdmitError::Token),
             (false, false, Some(token)) if token.revoked_at.is_some() => {
-                let (id, standing) = (token.id, Standing::Revoked);
+                let (id, standing) = (token.id, JoinTokenStatus::Revoked);
                 Err(refuse_token(&Refusal::TokenWorthless { id, standing }))
             }
             (false, false, Some(token)) => Ok(JoinGrant {
@@ -412,7 +412,7 @@ impl Manager {
     ) -> Result<Issued, AdmitError> {
         if !cluster.signer().external.is_empty() {
             let own = Some(self.tls.as_ref());
-            return issue_outside(cluster, own, node, role, request, public).await;
+            return issue_externally(cluster, own, node, role, request, public).await;
         }
         let root_key = self.open_root(cluster, cluster.signer().generation)?;
         Ok(issue(cluster, root_key.expose(), node, role, public)?)

@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 
 use coffer_audit::{Audit, Settings};
-use coffer_core::audit::{Checkpoint, Log, Published, Report, Step};
+use coffer_core::audit::{AuditChange, Checkpoint, Log, PublishedHeads, Report};
 use coffer_core::cluster::Cluster;
 use coffer_core::id::NodeId;
 use coffer_core::keys::seal::{Kind, Plaintext, seal};
@@ -12,7 +12,7 @@ use coffer_core::state::State;
 use coffer_core::state::command::{Action, Refusal};
 use coffer_os::{entropy, fail_stop, simulation};
 use coffer_storage::folder::Folder;
-use coffer_storage::log::{LogKey, MarkFile, Place};
+use coffer_storage::log::{LogKey, LogLocation, MarkFile};
 
 use super::{AUDIT, AUDIT_MARK, AccessError, CallError, Manager, ManagerError, SEAL_TRIES};
 
@@ -36,7 +36,7 @@ pub fn open(
 ) -> Result<Audit, ManagerError> {
     let folder =
         cluster.folder(AUDIT).map_err(|source| ManagerError::Io { file: AUDIT, source })?;
-    let place = Place {
+    let place = LogLocation {
         folder,
         mark: MarkFile { folder: Arc::clone(cluster), name: AUDIT_MARK.to_owned() },
     };
@@ -46,13 +46,13 @@ pub fn open(
 }
 
 /// Returns the heads that a manager last published.
-pub fn published(state: &State, node: NodeId) -> Option<Published> {
+pub fn published(state: &State, node: NodeId) -> Option<PublishedHeads> {
     state.cluster()?.audit.of(state.node(node)?).copied()
 }
 
 /// Returns a signed checkpoint line for the heads that a manager last published.
 pub fn checkpoint(state: &State, node: NodeId, key: &Plaintext) -> Option<String> {
-    let Published { at, chains, .. } = published(state, node)?;
+    let PublishedHeads { at, chains, .. } = published(state, node)?;
     Checkpoint { cluster: state.cluster()?.id, node, at, heads: chains.map(|chain| chain.head) }
         .sign(key)
 }
@@ -85,7 +85,7 @@ impl Manager {
     /// is no audit log.
     pub(crate) async fn audit_reports(
         &self,
-        known: Option<&Published>,
+        known: Option<&PublishedHeads>,
     ) -> io::Result<Option<[Report; 3]>> {
         let numbers = known.map_or([0; 3], |known| known.chains.map(|chain| chain.head.number));
         let audit = self.audit.clone();
@@ -104,12 +104,16 @@ impl Manager {
         if known.is_some_and(|known| (known.chains, known.keep_secs) == (chains, keep_secs)) {
             return Ok(());
         }
-        self.act(Action::Audit(Step::Publish { node, keep_secs, reports: Box::new(reports) }))
-            .await?;
+        self.act(Action::Audit(AuditChange::Publish {
+            node,
+            keep_secs,
+            reports: Box::new(reports),
+        }))
+        .await?;
         if !self.audit.sinks().is_empty() {
             let key = Box::pin(self.audit_key()).await?;
             let line = checkpoint(&self.read().await?.state, node, &key);
-            line.inspect(|line| self.audit.tell_sinks(line));
+            line.inspect(|line| self.audit.send_checkpoint(line));
         }
         Ok(())
     }
@@ -128,7 +132,7 @@ impl Manager {
             entropy::fill(&mut seed);
             let (seed, in_use) = (Plaintext::new(seed), view.state.key_in_use());
             let sealed = seal(self.keys.ring().in_use(in_use), &place, entropy::random(), &seed);
-            match self.act(Action::Audit(Step::SetKey(sealed))).await {
+            match self.act(Action::Audit(AuditChange::SetKey(sealed))).await {
                 Ok(_) | Err(CallError::Refused(Refusal::OldKey)) => {}
                 Err(error) => return Err(error.into()),
             }
@@ -139,13 +143,13 @@ impl Manager {
 
 #[cfg(test)]
 mod tests {
-    use coffer_audit::{Called, Record};
+    use coffer_audit::{Record, RecordedCall};
     use coffer_core::state::command::Actor;
     use coffer_os::disk_space::Space;
     use coffer_storage::log;
 
     use super::*;
-    use crate::manager::{Founding, Limits, init_cluster};
+    use crate::manager::{ClusterInitOptions, Limits, init_cluster};
 
     #[tokio::test(flavor = "multi_thread")]
     async fn heads_are_published_only_when_they_change() {
@@ -160,8 +164,11 @@ mod tests {
             meters: Arc::default(),
             audit,
         };
-        let founding =
-            Founding { hostname: "one".into(), addr: "127.0.0.1:1".into(), ..Founding::default() };
+        let founding = ClusterInitOptions {
+            hostname: "one".into(),
+            addr: "127.0.0.1:1".into(),
+            ..ClusterInitOptions::default()
+        };
         let manager = init_cluster(folder.path(), founding, limits).await.unwrap();
         let publish = async || {
             manager.publish_audit().await.unwrap();
@@ -169,8 +176,8 @@ mod tests {
         };
         let first = publish().await;
         assert_eq!(publish().await, first);
-        let record = Record::new(manager.now(), Actor { call: 21, ..Actor::NOBODY }, None);
-        manager.audit().called(Called { record, key: None });
+        let record = Record::new(manager.now(), Actor { call: 21, ..Actor::CLUSTER }, None);
+        manager.audit().called(RecordedCall { record, key: None });
         assert_eq!([publish().await, publish().await], [first + 1; 2]);
         manager.consensus().stop().await;
     }

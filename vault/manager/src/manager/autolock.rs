@@ -10,7 +10,7 @@ use coffer_core::cluster::{Cluster, VersionedUnlockKey};
 use coffer_core::id::NodeId;
 use coffer_core::keys::seal::{Kind, OpenError, Plaintext, Sealed, seal};
 use coffer_core::keys::unlock::UnlockKey;
-use coffer_core::limits::{LOCK_PATIENCE, LOCK_SILENCE_TIMEOUT};
+use coffer_core::limits::{DISK_LOCK_TIMEOUT, LOCK_SILENCE_TIMEOUT};
 use coffer_core::state::command::{Action, KeysAction, Refusal};
 use coffer_os::entropy;
 use coffer_raft::Freshness;
@@ -18,7 +18,7 @@ use coffer_storage::diskkey::Locked;
 use tokio::time::{Instant, sleep};
 
 use super::disk_lock::Locking;
-use super::reports::{self, Heard};
+use super::reports::{self, PeerReport};
 use super::{CallError, Manager, RequestContext, SEAL_TRIES, ValueError};
 
 /// The interval for polling the other managers about their disks.
@@ -133,7 +133,7 @@ impl Manager {
     /// Returns the host names of the other managers that have not confirmed this in time.
     pub async fn wait_for_disks(&self) -> Result<Vec<String>, LockingError> {
         let state = self.read().await?.state;
-        let (version, deadline) = (state.lock_version(), Instant::now() + LOCK_PATIENCE);
+        let (version, deadline) = (state.lock_version(), Instant::now() + DISK_LOCK_TIMEOUT);
         if !self.locking.wait_for_version(version).await {
             return Err(LockingError::DiskTimeout);
         }
@@ -149,9 +149,10 @@ impl Manager {
         let mut last_response = Instant::now();
         loop {
             let mut behind = reports::ask_all(self).await;
-            behind
-                .retain(|_, heard| !matches!(heard, Heard::Report(r) if r.lock_version >= version));
-            if behind.values().any(|heard| matches!(heard, Heard::Report(_))) {
+            behind.retain(
+                |_, heard| !matches!(heard, PeerReport::Report(r) if r.lock_version >= version),
+            );
+            if behind.values().any(|heard| matches!(heard, PeerReport::Report(_))) {
                 last_response = Instant::now();
             }
             let deadline = deadline.min(last_response + LOCK_SILENCE_TIMEOUT);

@@ -16,20 +16,20 @@ const SERVER_KEYS_MAX: usize = 64;
 /// The number of clients kept for `coffer status`.
 const WITHOUT_PURPOSE_MAX: usize = 16;
 /// How long a client stays in the warning after it was last seen.
-const WARNED_OF_FOR: Duration = Duration::from_hours(24);
+const WARNING_DURATION: Duration = Duration::from_hours(24);
 
 /// The API certificate information collected since startup.
 #[derive(Default)]
-pub struct Clients(Mutex<Known>);
+pub struct Clients(Mutex<ClientsState>);
 
 #[derive(Default)]
-struct Known {
+struct ClientsState {
     own: VecDeque<KeyDigest>,
     others: VecDeque<KeyDigest>,
     without_purpose: VecDeque<(Holder, Instant)>,
     trouble: Option<String>,
     port: Option<ApiPort>,
-    brought_issuer: Option<String>,
+    custom_issuer: Option<String>,
 }
 
 /// The address and names of the `--api-addr` listener.
@@ -52,7 +52,7 @@ impl ApiPort {
     }
 
     /// Returns the `HOST:PORT` to put in an invitation.
-    pub fn addr_for_people(&self, node_addr: &str) -> String {
+    pub fn invitation_addr(&self, node_addr: &str) -> String {
         let (host, port) =
             (self.names(node_addr).into_iter().next().unwrap_or_default(), self.addr.port());
         if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
@@ -81,13 +81,13 @@ impl Clients {
 
     /// Records the last PEM certificate in `--tls-cert`. A Docker client that trusts it will trust
     /// this manager.
-    pub fn set_brought_issuer(&self, pem: Option<String>) {
-        self.0.lock().brought_issuer = pem;
+    pub fn set_custom_issuer(&self, pem: Option<String>) {
+        self.0.lock().custom_issuer = pem;
     }
 
     /// Returns the last certificate in `--tls-cert`, if any.
-    pub fn brought_issuer(&self) -> Option<String> {
-        self.0.lock().brought_issuer.clone()
+    pub fn custom_issuer(&self) -> Option<String> {
+        self.0.lock().custom_issuer.clone()
     }
 
     /// Records this manager's new server key.
@@ -101,7 +101,7 @@ impl Clients {
     }
 
     /// Records the server keys reported by another manager.
-    pub fn heard(&self, served: &[Vec<u8>]) {
+    pub fn record_peer_keys(&self, served: &[Vec<u8>]) {
         let mut known = self.0.lock();
         for key in served.iter().take(SERVER_KEYS_MAX) {
             if let Ok(key) = <[u8; KEY_DIGEST_BYTES]>::try_from(key.as_slice()) {
@@ -112,13 +112,13 @@ impl Clients {
     }
 
     /// Returns whether this is any manager's server key.
-    pub fn is_servers(&self, key: &KeyDigest) -> bool {
+    pub fn is_server_key(&self, key: &KeyDigest) -> bool {
         let known = self.0.lock();
         known.own.contains(key) || known.others.contains(key)
     }
 
     /// Records a client whose certificate does not state its purpose.
-    pub fn came_without_purpose(&self, holder: &Holder) {
+    pub fn record_without_purpose(&self, holder: &Holder) {
         let one = (holder.clone(), Instant::now());
         let is_same = |known: &(Holder, Instant)| known.0 == *holder;
         keep(&mut self.0.lock().without_purpose, one, WITHOUT_PURPOSE_MAX, is_same);
@@ -136,7 +136,7 @@ impl Clients {
     pub fn facts(&self) -> ApiFacts {
         let known = self.0.lock();
         let lately =
-            known.without_purpose.iter().rev().filter(|(_, at)| at.elapsed() < WARNED_OF_FOR);
+            known.without_purpose.iter().rev().filter(|(_, at)| at.elapsed() < WARNING_DURATION);
         let shown = |(holder, _): &(Holder, Instant)| {
             format!("{} (serial number {})", holder.name(), holder.serial_text()).trim().to_owned()
         };
@@ -158,15 +158,15 @@ mod tests {
         one.serves_with(key(1));
         one.serves_with(key(2));
         other.serves_with(key(3));
-        other.heard(&one.served_keys());
-        other.heard(&[vec![4; 7]]);
-        assert!([1, 2, 3].into_iter().all(|n| other.is_servers(&key(n))));
+        other.record_peer_keys(&one.served_keys());
+        other.record_peer_keys(&[vec![4; 7]]);
+        assert!([1, 2, 3].into_iter().all(|n| other.is_server_key(&key(n))));
         // Peers' keys are not forwarded, so a key that is no longer in use is eventually evicted.
         assert_eq!(other.served_keys(), [key(3).bytes().to_vec()]);
         for n in 10..=u8::MAX {
-            other.heard(&[key(1).bytes().to_vec(), key(n).bytes().to_vec()]);
+            other.record_peer_keys(&[key(1).bytes().to_vec(), key(n).bytes().to_vec()]);
         }
-        assert!(other.is_servers(&key(1)) && !other.is_servers(&key(2)));
+        assert!(other.is_server_key(&key(1)) && !other.is_server_key(&key(2)));
         assert_eq!(other.0.lock().others.len(), SERVER_KEYS_MAX);
     }
 
@@ -174,11 +174,11 @@ mod tests {
     fn repeat_client_is_listed_once() {
         let clients = Clients::default();
         for _ in 0..3 {
-            clients.came_without_purpose(&Holder::new("laptop", &[0x4a]));
+            clients.record_without_purpose(&Holder::new("laptop", &[0x4a]));
         }
         assert_eq!(clients.facts().without_purpose, ["laptop (serial number 4A)"]);
         for n in 0..u8::MAX {
-            clients.came_without_purpose(&Holder::new("", &[n]));
+            clients.record_without_purpose(&Holder::new("", &[n]));
         }
         assert_eq!(clients.facts().without_purpose.len(), WITHOUT_PURPOSE_MAX);
     }

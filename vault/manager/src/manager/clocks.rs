@@ -3,22 +3,22 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use coffer_core::cluster::clocks::Difference;
-use coffer_core::limits::CLOCK_KNOWN_FOR;
+use coffer_core::cluster::clocks::ClockOffset;
+use coffer_core::limits::CLOCK_OFFSET_TTL;
 use parking_lot::Mutex;
 
 /// The latest clock offsets, by node ID.
 #[derive(Default)]
-pub struct Clocks(Mutex<BTreeMap<String, (Difference, Instant)>>);
+pub struct Clocks(Mutex<BTreeMap<String, (ClockOffset, Instant)>>);
 
 impl Clocks {
-    pub fn keep(&self, node_id: &str, difference: Difference) {
+    pub fn keep(&self, node_id: &str, difference: ClockOffset) {
         self.0.lock().insert(node_id.to_owned(), (difference, Instant::now()));
     }
 
     /// Returns how far a node's clock is ahead of the local one, if it was measured recently.
-    pub fn of(&self, node_id: &str) -> Option<Difference> {
+    pub fn of(&self, node_id: &str) -> Option<ClockOffset> {
         let (difference, at) = self.0.lock().get(node_id).copied()?;
-        (at.elapsed() < CLOCK_KNOWN_FOR).then_some(difference)
+        (at.elapsed() < CLOCK_OFFSET_TTL).then_some(difference)
     }
 }

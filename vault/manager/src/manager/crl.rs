@@ -1,7 +1,7 @@
 //! Signs the certificate revocation list, for third parties that trust the cluster's root CA.
 
 use coffer_os::{clock, entropy};
-use coffer_pki::crl::{CrlError, CrlPlan, Taken, issue_crl};
+use coffer_pki::crl::{CrlEntry, CrlError, CrlPlan, issue_crl};
 use coffer_pki::key::{KeyError, SigningKey};
 use coffer_raft::View;
 
@@ -33,10 +33,11 @@ impl Manager {
         let random = entropy::source();
         let key = SigningKey::parse(root_key.expose(), &random)?;
         let revoked = view.state.issued().revoked();
-        let taken: Vec<_> =
-            revoked.map(|(serial, revoked)| Taken { serial, at_secs: revoked.at_secs }).collect();
+        let taken: Vec<_> = revoked
+            .map(|(serial, revoked)| CrlEntry { serial, at_secs: revoked.at_secs })
+            .collect();
         let (now_secs, number) = (clock::now().secs(), view.state.index());
-        let plan = CrlPlan { now_secs, number, taken: &taken };
+        let plan = CrlPlan { now_secs, number, revoked: &taken };
         Ok(issue_crl(&plan, &cluster.root_certificate, &key)?)
     }
 }

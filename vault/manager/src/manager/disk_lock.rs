@@ -15,7 +15,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use coffer_core::limits::LOCK_PATIENCE;
+use coffer_core::limits::DISK_LOCK_TIMEOUT;
 use coffer_core::node::manager_list::ListedManager;
 use coffer_core::state::command::{Action, NodeAction};
 use coffer_memory::GuardError;
@@ -23,7 +23,7 @@ use coffer_os::error_chain::chain;
 use coffer_os::{entropy, simulation};
 use coffer_pki::Credentials;
 use coffer_raft::ProposeError;
-use coffer_storage::diskkey::{self, Change, DiskKey, with_any};
+use coffer_storage::diskkey::{self, DiskKey, DiskKeyChange, with_any};
 use coffer_storage::folder::{Folder, replace, replace_and_wipe};
 use coffer_storage::keys::KeyChangeError;
 use coffer_storage::node::{self, Membership};
@@ -40,7 +40,7 @@ use super::{CallError, Locked, Manager, ValueError};
 /// The delay before retrying after a failure.
 const RETRY: Duration = Duration::from_millis(200);
 /// How long to wait for the log to be purged before trying again.
-const PURGE_PATIENCE: Duration = Duration::from_secs(5);
+const PURGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// An error from applying the unlock key to the disk.
 #[derive(Debug, thiserror::Error)]
@@ -62,7 +62,7 @@ pub enum FollowError {
     #[error("the node's key cannot be renewed")]
     Renew(#[from] RenewError),
     #[error("the log still has entries under the old disk key")]
-    LogIsLong,
+    LogNotPurged,
     #[error("stopped")]
     Stopped,
 }
@@ -100,7 +100,7 @@ impl Locking {
     pub(crate) async fn wait_for_version(&self, version: u32) -> bool {
         let mut followed = self.followed.subscribe();
         let followed = followed.wait_for(|followed| *followed >= version);
-        timeout(LOCK_PATIENCE, followed).await.is_ok_and(|followed| followed.is_ok())
+        timeout(DISK_LOCK_TIMEOUT, followed).await.is_ok_and(|followed| followed.is_ok())
     }
 
     /// Returns whether any data is still encrypted under a disk key that was once stored
@@ -110,7 +110,7 @@ impl Locking {
     }
 
     /// Writes the disk key file and then switches to the new keys.
-    fn change(&self, change: Change) -> io::Result<()> {
+    fn change(&self, change: DiskKeyChange) -> io::Result<()> {
         replace_and_wipe(self.folder.as_ref(), diskkey::NAME, &change.file)?;
         self.disk_key.take(change);
         Ok(())
@@ -223,7 +223,7 @@ fn lock(manager: &Manager, wanted: &Locked) -> Result<(), FollowError> {
     let change = locking.disk_key.change(under, Some(&fill), &mut entropy::random::<24>)?;
     locking.change(change)?;
     locking.has_renewed.store(false, Ordering::Relaxed);
-    manager.consensus().log_renewal().order();
+    manager.consensus().log_renewal().request();
     manager.audit().renew();
     write_small_files(manager)
 }
@@ -231,7 +231,7 @@ fn lock(manager: &Manager, wanted: &Locked) -> Result<(), FollowError> {
 /// Rewrites the small files under the newest disk key.
 fn write_small_files(manager: &Manager) -> Result<(), FollowError> {
     let locking = manager.locking();
-    manager.keys().write_again()?;
+    manager.keys().rewrite()?;
     manager.reseal_peer_keys()?;
     let key = locking.disk_key.expose();
     let membership = locking.read(node::NAME, Membership::parse)?;
@@ -299,10 +299,10 @@ async fn leave_old_log(manager: &Manager) -> Result<(), FollowError> {
     manager.read().await?;
     consensus.snapshot_now().await.map_err(CallError::from)?;
     consensus.purge_behind_snapshot().await.map_err(CallError::from)?;
-    let deadline = Instant::now() + PURGE_PATIENCE;
+    let deadline = Instant::now() + PURGE_TIMEOUT;
     while !has_left_old_log(manager) {
         if Instant::now() > deadline {
-            return Err(FollowError::LogIsLong);
+            return Err(FollowError::LogNotPurged);
         }
         sleep(Duration::from_millis(10)).await;
     }

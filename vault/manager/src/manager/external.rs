@@ -7,9 +7,9 @@ use std::error::Error;
 use std::fmt;
 
 use coffer_core::cluster::Signer;
-use coffer_core::limits::EXTERNAL_CA_PATIENCE;
+use coffer_core::limits::EXTERNAL_CA_TIMEOUT;
 use coffer_os::clock;
-use coffer_pki::external::{self, ANSWER_BYTES_MAX, AnswerError, Wanted};
+use coffer_pki::external::{self, CaResponseError, RESPONSE_BYTES_MAX, RequestedIdentity};
 use coffer_pki::public::PublicKey;
 use coffer_pki::url::HttpsUrl;
 use coffer_tls::{Tls, TlsError, to_authority};
@@ -24,14 +24,14 @@ pub struct ExternalError(Vec<(HttpsUrl, TryError)>);
 /// An error from one external CA URL.
 #[derive(Debug, thiserror::Error)]
 enum TryError {
-    #[error("no response within {} s", EXTERNAL_CA_PATIENCE.as_secs())]
-    Late,
+    #[error("no response within {} s", EXTERNAL_CA_TIMEOUT.as_secs())]
+    Timeout,
     #[error("cannot parse the root certificate needed to verify it")]
     Root(#[from] TlsError),
     #[error(transparent)]
     Https(#[from] HttpsError),
     #[error(transparent)]
-    Answer(#[from] AnswerError),
+    Answer(#[from] CaResponseError),
 }
 
 impl fmt::Display for ExternalError {
@@ -56,44 +56,44 @@ impl Error for ExternalError {}
 pub(super) async fn sign(
     signer: &Signer<'_>,
     own: Option<&Tls>,
-    wanted: &Wanted<'_>,
+    wanted: &RequestedIdentity<'_>,
     (request, public): (&[u8], &PublicKey),
 ) -> Result<String, ExternalError> {
     let take = |answer: &[u8], now_secs| {
-        external::take(answer, wanted, public, signer.certificate, now_secs)
+        external::parse_response(answer, wanted, public, signer.certificate, now_secs)
     };
-    ask(signer, own, &external::ask(wanted, request), take).await
+    try_urls(signer, own, &external::sign_request(wanted, request), take).await
 }
 
 /// Asks the external CA to cross-sign another root. `body` is the request body.
-pub(super) async fn vouch(
+pub(super) async fn cross_sign(
     signer: &Signer<'_>,
     own: &Tls,
     body: &str,
     subject: &str,
 ) -> Result<String, ExternalError> {
     let take = |answer: &[u8], now_secs| {
-        external::take_cross(answer, subject, signer.certificate, now_secs)
+        external::parse_cross_response(answer, subject, signer.certificate, now_secs)
     };
-    ask(signer, Some(own), body, take).await
+    try_urls(signer, Some(own), body, take).await
 }
 
 /// Tries each URL in order until one returns an acceptable response.
-async fn ask(
+async fn try_urls(
     signer: &Signer<'_>,
     own: Option<&Tls>,
     body: &str,
-    take: impl Fn(&[u8], u64) -> Result<String, AnswerError>,
+    take: impl Fn(&[u8], u64) -> Result<String, CaResponseError>,
 ) -> Result<String, ExternalError> {
     let mut failed = Vec::new();
     for url in signer.external {
         let asking = async {
             let tls = to_authority(signer.certificate, own)?;
             let (addrs, body) = (https::addrs_of(url).await?, Some(body.to_owned()));
-            let answer = https::ask((url, &addrs), tls, body, ANSWER_BYTES_MAX).await?;
+            let answer = https::send_request((url, &addrs), tls, body, RESPONSE_BYTES_MAX).await?;
             Ok(take(answer.body(), clock::now().secs())?)
         };
-        match timeout(EXTERNAL_CA_PATIENCE, asking).await.unwrap_or(Err(TryError::Late)) {
+        match timeout(EXTERNAL_CA_TIMEOUT, asking).await.unwrap_or(Err(TryError::Timeout)) {
             Ok(certificate) => return Ok(certificate),
             Err(error) => failed.push((url.clone(), error)),
         }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use coffer_core::access::Names;
 use coffer_core::state::command::{Action, Actor};
-use coffer_core::state::growth::{Growth, NoRoom};
+use coffer_core::state::growth::{CapacityError, Growth};
 use parking_lot::Mutex;
 
 use super::Manager;
@@ -13,33 +13,33 @@ use super::Manager;
 /// The growth from changes that this manager has proposed but that have not finished. The total is
 /// under `None`, and each charged prefix has its own subtotal.
 #[derive(Default)]
-pub(super) struct UnderWay(Mutex<BTreeMap<Option<Names>, Growth>>);
+pub(super) struct InFlightGrowth(Mutex<BTreeMap<Option<Names>, Growth>>);
 
 /// A guard that counts one change as in flight until it is dropped.
-pub(super) struct Counted<'a> {
-    all: &'a UnderWay,
+pub(super) struct GrowthReservation<'a> {
+    all: &'a InFlightGrowth,
     own: Growth,
     keys: Vec<Option<Names>>,
 }
 
-impl UnderWay {
+impl InFlightGrowth {
     /// Adds a change, and returns its guard and the new totals.
     fn count(
         &self,
         own: Growth,
         prefixes: &[Names],
-    ) -> (Counted<'_>, BTreeMap<Option<Names>, Growth>) {
+    ) -> (GrowthReservation<'_>, BTreeMap<Option<Names>, Growth>) {
         let keys: Vec<_> = prefixes.iter().cloned().map(Some).chain([None]).collect();
         let mut all = self.0.lock();
         for key in &keys {
             let sum = all.entry(key.clone()).or_default();
             *sum = sum.with(own);
         }
-        (Counted { all: self, own, keys }, all.clone())
+        (GrowthReservation { all: self, own, keys }, all.clone())
     }
 }
 
-impl Drop for Counted<'_> {
+impl Drop for GrowthReservation<'_> {
     fn drop(&mut self) {
         let mut all = self.all.0.lock();
         for key in self.keys.drain(..) {
@@ -57,7 +57,7 @@ impl Manager {
         &self,
         actor: Option<&Actor>,
         action: &Action,
-    ) -> Result<Option<Counted<'_>>, NoRoom> {
+    ) -> Result<Option<GrowthReservation<'_>>, CapacityError> {
         // Use a view, because adding up a large team's usage can be slow.
         let (state, now) = (self.consensus.view().state, self.now());
         let own = state.growth(action);
@@ -67,12 +67,12 @@ impl Manager {
         let prefixes = state.charged_prefixes(&state.rights(actor, now), action, now);
         let (counted, under_way) = self.under_way.count(own, &prefixes);
         let all = under_way.get(&None).copied().unwrap_or_default();
-        state.refuse_without_room(actor, (own, all), self.memory_budget)?;
+        state.check_capacity(actor, (own, all), self.memory_budget)?;
         let share = Growth::share(self.memory_budget, self.prefix_share);
         let under_way: Vec<_> =
             under_way.into_iter().filter_map(|(names, growth)| Some((names?, growth))).collect();
         for prefix in &prefixes {
-            state.refuse_past_share(prefix, own, &under_way, share)?;
+            state.check_prefix_share(prefix, own, &under_way, share)?;
         }
         Ok(Some(counted))
     }

@@ -37,7 +37,7 @@ use coffer_storage::node::Membership;
 use coffer_storage::peer::PeerKeys;
 use zeroize::Zeroizing;
 
-use super::admission::{AdmitError, IssueError, issue, issue_outside};
+use super::admission::{AdmitError, IssueError, issue, issue_externally};
 use super::autolock::unlock_key;
 use super::{CLUSTER, CallError, Files, Limits, Manager, ManagerError};
 
@@ -49,7 +49,7 @@ const FIRST_LOCK: u32 = 1;
 
 /// The options for a new cluster and its first node.
 #[derive(Default)]
-pub struct Founding {
+pub struct ClusterInitOptions {
     pub hostname: String,
     /// The address at which other nodes reach this one, as `IP:PORT`.
     pub addr: String,
@@ -60,7 +60,7 @@ pub struct Founding {
 
 /// An error from creating a cluster. No files are left behind.
 #[derive(Debug, thiserror::Error)]
-pub enum FoundError {
+pub enum ClusterInitError {
     #[error("cannot write the cluster's files")]
     Io(#[from] io::Error),
     #[error("cannot allocate memory for keys")]
@@ -88,9 +88,9 @@ pub fn remove_draft(state_dir: &Path) -> io::Result<()> {
 /// Creates a cluster with this node as its only manager.
 pub async fn init_cluster(
     state_dir: &Path,
-    founding: Founding,
+    founding: ClusterInitOptions,
     limits: Limits,
-) -> Result<Manager, FoundError> {
+) -> Result<Manager, ClusterInitError> {
     remove_draft(state_dir)?;
     let made = Box::pin(make(state_dir, founding, limits)).await;
     if made.is_err() {
@@ -99,7 +99,11 @@ pub async fn init_cluster(
     made
 }
 
-async fn make(state_dir: &Path, founding: Founding, limits: Limits) -> Result<Manager, FoundError> {
+async fn make(
+    state_dir: &Path,
+    founding: ClusterInitOptions,
+    limits: Limits,
+) -> Result<Manager, ClusterInitError> {
     let home = home::at(state_dir).root()?;
     let manager = Box::pin(init_cluster_in(home.folder(DRAFT)?, founding, limits)).await?;
     home.rename(DRAFT, CLUSTER)?;
@@ -110,9 +114,9 @@ async fn make(state_dir: &Path, founding: Founding, limits: Limits) -> Result<Ma
 /// Like `init_cluster`, but writes directly into an empty directory.
 async fn init_cluster_in(
     folder: Arc<dyn Folder>,
-    founding: Founding,
+    founding: ClusterInitOptions,
     limits: Limits,
-) -> Result<Manager, FoundError> {
+) -> Result<Manager, ClusterInitError> {
     let membership = Membership {
         cluster: ClusterId::from_entropy(entropy::random()),
         node: NodeId::from_entropy(entropy::random()),
@@ -134,7 +138,7 @@ async fn init_cluster_in(
     files.write()?;
     let manager = Manager::start(files, limits).await?;
     let consensus = manager.consensus();
-    let founded = consensus.found(own_member(membership, &node)).await;
+    let founded = consensus.bootstrap(own_member(membership, &node)).await;
     let first = CreateCluster { cluster: root.cluster, node };
     founded.map_err(ManagerError::from)?;
     consensus.lead().await.map_err(CallError::from)?;
@@ -153,7 +157,7 @@ impl Root {
         keyring: &Keyring,
         membership: Membership,
         unlock_key: Option<&UnlockKey>,
-    ) -> Result<Self, FoundError> {
+    ) -> Result<Self, ClusterInitError> {
         let id = membership.cluster;
         let random = entropy::source();
         let document = KeyDocument::generate(&random)?;
@@ -216,14 +220,14 @@ pub(crate) fn own_identity(
 }
 
 /// Like `own_identity`, but for a root whose key is held only by an external CA.
-pub(crate) async fn identity_from_outside(
+pub(crate) async fn identity_from_external_ca(
     cluster: &Cluster,
     node: NodeId,
 ) -> Result<(Issued, Credentials), AdmitError> {
     let own = KeyDocument::generate(&entropy::source()).map_err(IssueError::Key)?;
     let (request, public) = request(&own)?;
     let issued =
-        issue_outside(cluster, None, node, Role::Manager, request.as_bytes(), &public).await?;
+        issue_externally(cluster, None, node, Role::Manager, request.as_bytes(), &public).await?;
     let credentials = Credentials {
         chain: issued.certificate.clone(),
         key: Zeroizing::new(own.expose().to_vec()),
@@ -253,7 +257,7 @@ pub(crate) fn own_member(membership: Membership, node: &Node) -> ListedManager {
 /// Builds this node's record as the cluster's only manager.
 pub(crate) fn own_node(
     membership: Membership,
-    founding: &Founding,
+    founding: &ClusterInitOptions,
     issued: Issued,
     peer_key: KeyPin,
 ) -> Node {

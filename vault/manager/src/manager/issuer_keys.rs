@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use coffer_core::access::{AddressError, FetchedKeys, Issuer, IssuerName, Policy, dialable};
-use coffer_core::limits::ISSUER_ANSWER_BYTES_MAX;
+use coffer_core::limits::ISSUER_RESPONSE_BYTES_MAX;
 use coffer_os::clock;
 use coffer_os::error_chain::chain;
 use coffer_pki::jwt::{self, DiscoveryError, KeySet, KeySetError};
@@ -22,16 +22,16 @@ use tokio::time::timeout;
 use super::https::{self, HttpsError};
 
 /// The combined timeout for fetching an issuer's discovery document and keys.
-const FETCH_PATIENCE: Duration = Duration::from_secs(5);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a login waits for a fetch, which then continues in the background. An unauthenticated
 /// connection only lasts five seconds.
-const LOGIN_PATIENCE: Duration = Duration::from_secs(2);
+const LOGIN_WAIT_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// An error from fetching an issuer's keys.
 #[derive(Debug, thiserror::Error)]
 pub enum FetchError {
-    #[error("no response within {} s", FETCH_PATIENCE.as_secs())]
-    Late,
+    #[error("no response within {} s", FETCH_TIMEOUT.as_secs())]
+    Timeout,
     #[error(
         "there is no CA to verify the issuer with: install ca-certificates on the managers, or pass --ca"
     )]
@@ -49,7 +49,7 @@ pub enum FetchError {
 }
 
 /// An issuer's key set and its caching directives.
-pub(super) struct Answer {
+pub(super) struct KeySetResponse {
     keys: KeySet,
     cache_control: String,
 }
@@ -57,12 +57,12 @@ pub(super) struct Answer {
 /// The cached keys of each issuer that has been used. An issuer that is re-added starts with an
 /// empty cache.
 #[derive(Default)]
-pub(super) struct IssuerKeys(Mutex<BTreeMap<IssuerName, KnownOf>>);
+pub(super) struct IssuerKeys(Mutex<BTreeMap<IssuerName, CacheEntry>>);
 
-type KnownOf = (Arc<Issuer>, watch::Sender<Known>);
+type CacheEntry = (Arc<Issuer>, watch::Sender<CachedKeys>);
 
 #[derive(Default)]
-struct Known {
+struct CachedKeys {
     keys: FetchedKeys,
     is_fetching: bool,
     /// The error from the last fetch, if it failed.
@@ -83,14 +83,14 @@ impl IssuerKeys {
         let (known, now_secs) = (self.known(policy, issuer), clock::now().secs());
         if are_doubted || !known.borrow().keys.is_fresh(now_secs) {
             let begins = known.send_if_modified(|known| {
-                let begins = !known.is_fetching && known.keys.take_turn(now_secs);
+                let begins = !known.is_fetching && known.keys.try_begin_fetch(now_secs);
                 known.is_fetching |= begins;
                 begins
             });
             if begins {
                 tokio::spawn(refresh(Arc::clone(issuer), known.clone()));
             }
-            timeout(LOGIN_PATIENCE, known.subscribe().wait_for(|known| !known.is_fetching))
+            timeout(LOGIN_WAIT_TIMEOUT, known.subscribe().wait_for(|known| !known.is_fetching))
                 .await
                 .ok();
         }
@@ -98,7 +98,7 @@ impl IssuerKeys {
     }
 
     /// Caches the keys that were fetched before the issuer was added.
-    pub(super) fn keep(&self, policy: &Policy, issuer: &Arc<Issuer>, answer: Answer) {
+    pub(super) fn keep(&self, policy: &Policy, issuer: &Arc<Issuer>, answer: KeySetResponse) {
         self.known(policy, issuer).send_modify(|known| known.take(Ok(answer)));
     }
 
@@ -110,7 +110,7 @@ impl IssuerKeys {
         (keys.map_or(0, |keys| keys.count()), known.error.clone())
     }
 
-    fn known(&self, policy: &Policy, issuer: &Arc<Issuer>) -> watch::Sender<Known> {
+    fn known(&self, policy: &Policy, issuer: &Arc<Issuer>) -> watch::Sender<CachedKeys> {
         let mut all = self.0.lock();
         if let Some((_, known)) = all.get(&issuer.name).filter(|(of, _)| Arc::ptr_eq(of, issuer)) {
             return known.clone();
@@ -122,8 +122,8 @@ impl IssuerKeys {
     }
 }
 
-impl Known {
-    fn take(&mut self, fetched: Result<Answer, String>) {
+impl CachedKeys {
+    fn take(&mut self, fetched: Result<KeySetResponse, String>) {
         let now_secs = clock::now().secs();
         self.error =
             fetched.map(|new| self.keys.replace(new.keys, &new.cache_control, now_secs)).err();
@@ -131,7 +131,7 @@ impl Known {
     }
 }
 
-async fn refresh(issuer: Arc<Issuer>, known: watch::Sender<Known>) {
+async fn refresh(issuer: Arc<Issuer>, known: watch::Sender<CachedKeys>) {
     let fetched = fetch(&issuer).await.map_err(|error| chain(&error));
     let is_news = |error: &&String| known.borrow().error.as_ref() != Some(error);
     if let Some(error) = fetched.as_ref().err().filter(is_news) {
@@ -141,7 +141,7 @@ async fn refresh(issuer: Arc<Issuer>, known: watch::Sender<Known>) {
 }
 
 /// Fetches an issuer's discovery document and then its keys.
-pub(super) async fn fetch(issuer: &Issuer) -> Result<Answer, FetchError> {
+pub(super) async fn fetch(issuer: &Issuer) -> Result<KeySetResponse, FetchError> {
     let fetching = async {
         let described = get(issuer, &jwt::discovery_url(issuer.url.as_str())).await?;
         let answer =
@@ -149,9 +149,9 @@ pub(super) async fn fetch(issuer: &Issuer) -> Result<Answer, FetchError> {
                 .await?;
         let said = answer.headers().get(CACHE_CONTROL).and_then(|said| said.to_str().ok());
         let cache_control = said.unwrap_or_default().to_owned();
-        Ok(Answer { keys: KeySet::parse(answer.body())?, cache_control })
+        Ok(KeySetResponse { keys: KeySet::parse(answer.body())?, cache_control })
     };
-    timeout(FETCH_PATIENCE, Box::pin(fetching)).await.unwrap_or(Err(FetchError::Late))
+    timeout(FETCH_TIMEOUT, Box::pin(fetching)).await.unwrap_or(Err(FetchError::Timeout))
 }
 
 /// Fetches a URL. The name is resolved only once, so the addresses that were checked are the ones
@@ -161,5 +161,5 @@ async fn get(issuer: &Issuer, url: &str) -> Result<Response<coffer_http::Body>, 
     let addrs = https::addrs_of(&url).await?;
     addrs.iter().try_for_each(|addr| dialable(addr.ip(), issuer.is_private).map(drop))?;
     let tls = to_issuer(issuer.ca.as_deref())?;
-    Ok(https::ask((&url, &addrs), tls, None, ISSUER_ANSWER_BYTES_MAX).await?)
+    Ok(https::send_request((&url, &addrs), tls, None, ISSUER_RESPONSE_BYTES_MAX).await?)
 }

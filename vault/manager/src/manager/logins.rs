@@ -5,13 +5,14 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use coffer_core::access::{
-    AccessRefusal, Issuer, IssuerName, JwtEntry, JwtRequest, Policy, Step, TokenDigest, audit_note,
+    AccessRefusal, Issuer, IssuerName, JwtEntry, JwtRequest, Policy, PolicyChange, TokenDigest,
+    audit_note,
 };
 use coffer_core::node::connection_slots::LimitKey;
 use coffer_core::state::command::{Action, Refusal};
 use coffer_os::clock;
 use coffer_pki::access_token::AccessToken;
-use coffer_pki::jwt::{self, Expected, Jwt, JwtError};
+use coffer_pki::jwt::{self, ExpectedClaims, Jwt, JwtError};
 use coffer_pki::public::KeyDigest;
 use coffer_pki::token::RootDigest;
 use coffer_raft::Freshness;
@@ -27,7 +28,9 @@ pub enum JwtLoginError {
     Call(#[from] CallError),
     #[error(transparent)]
     Jwt(#[from] JwtError),
-    #[error("no login is configured for JWTs from {0}. An admin can add one: coffer access trust --help")]
+    #[error(
+        "no login is configured for JWTs from {0}. An admin can add one: coffer access trust --help"
+    )]
     UnknownIssuer(String),
     #[error(
         "this manager cannot fetch the keys of issuer {0} right now. Try again; an admin can see the cause with 'coffer access issuer ls'"
@@ -65,7 +68,7 @@ impl Manager {
         issuer: Issuer,
     ) -> Result<u64, SetIssuerError> {
         let issuer = Arc::new(issuer);
-        let step = Step::SetIssuer(Arc::clone(&issuer));
+        let step = PolicyChange::SetIssuer(Arc::clone(&issuer));
         let action = Action::Access(step.clone());
         self.judge(&context, &action).await?;
         self.read().await?.state.policy().after(&step, self.now()).map_err(CallError::from)?;
@@ -109,7 +112,7 @@ impl Manager {
                 break;
             }
         }
-        Ok(self.enter(context, policy, found?, jwt.digest()).await?)
+        Ok(self.complete_jwt_login(context, policy, found?, jwt.digest()).await?)
     }
 
     async fn entry_by(
@@ -126,7 +129,7 @@ impl Manager {
         });
         let pinned = root.as_ref().map(coffer_pki::login::audience);
         let own = pinned.filter(|audience| jwt.claims_audience(audience)).unwrap_or(own);
-        let expected = Expected {
+        let expected = ExpectedClaims {
             issuer: issuer.url.as_str(),
             audience: issuer.client.as_ref().map_or(&own, |client| &client.id),
             nonce: issuer.client.as_ref().map(|_| &request.session),
@@ -144,20 +147,20 @@ impl Manager {
         Ok(policy.entry_for(issuer, &claims, request, self.now()).map_err(CallError::from)?)
     }
 
-    async fn enter(
+    async fn complete_jwt_login(
         &self,
         context: RequestContext,
         policy: &Policy,
         entry: JwtEntry,
         jwt_digest: [u8; 32],
     ) -> Result<u64, CallError> {
-        let identity = policy.who_enters(&entry, self.now())?;
+        let identity = policy.identity_for_jwt(&entry, self.now())?;
         // Apply the per-JWT limit first, so that a looping job or a stolen JWT cannot use up the
         // allowance of the identity's other jobs.
         self.count(Limited::Logins, LimitKey::Client(jwt_digest))?;
         let what = Limited::logins(!policy.is_for_people(entry.login.issuer()));
         self.count(what, LimitKey::Identity(identity.id))?;
-        self.take_login(context, policy, Step::JwtLogin(Box::new(entry))).await
+        self.propose_login(context, policy, PolicyChange::JwtLogin(Box::new(entry))).await
     }
 
     /// Creates a session from a program's access token. Returns the entry's index.
@@ -170,17 +173,17 @@ impl Manager {
     ) -> Result<u64, CallError> {
         let (token, view) = (TokenDigest(token.digest()), self.read().await?);
         let policy = view.state.policy();
-        let (identity, _) = policy.who_has_token(token, from, self.now())?;
+        let (identity, _) = policy.token_owner(token, from, self.now())?;
         self.count(Limited::ProgramLogins, LimitKey::Identity(identity.id))?;
-        self.take_login(context, policy, Step::TokenLogin { session, token, from }).await
+        self.propose_login(context, policy, PolicyChange::TokenLogin { session, token, from }).await
     }
 
     /// Proposes a login, unless it would be rejected.
-    pub(super) async fn take_login(
+    pub(super) async fn propose_login(
         &self,
         context: RequestContext,
         policy: &Policy,
-        step: Step,
+        step: PolicyChange,
     ) -> Result<u64, CallError> {
         policy.after(&step, self.now())?;
         Ok(self.act_for(context, Action::Access(step)).await?.index)

@@ -12,7 +12,7 @@ use coffer_pki::identity::Claim;
 use coffer_pki::leaf;
 use coffer_pki::public::KeyDigest;
 use coffer_pki::rollover::{self, Rollover};
-use coffer_tls::{Shown, Tls, dial_shown};
+use coffer_tls::{PresentedChain, Tls, dial_with_chain};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use tonic::Status;
@@ -24,31 +24,36 @@ use crate::client::certificate::ANY_MANAGER;
 const TIMEOUT: Duration = Duration::from_millis(MANAGER_POLL_MS_MAX);
 
 /// A client that polls managers for the manager list.
-pub struct Asker<'a> {
+pub struct ManagerPoller<'a> {
     pub tls: &'a Tls,
     pub cluster: ClusterId,
 }
 
 /// A manager's response to a poll.
-pub struct Answer {
-    pub shown: Shown,
+pub struct PollResponse {
+    pub shown: PresentedChain,
     pub rollovers: Vec<Rollover>,
     pub managers: Vec<ListedManager>,
 }
 
-impl Asker<'_> {
+impl ManagerPoller<'_> {
     /// Polls an address with a short timeout. The caller must authenticate the responder.
-    pub fn ask(&self, addr: String) -> impl Future<Output = Result<Answer, Status>> + Send + use<> {
-        let client = self.tls.client_of_anybody();
+    pub fn ask(
+        &self,
+        addr: String,
+    ) -> impl Future<Output = Result<PollResponse, Status>> + Send + use<> {
+        let client = self.tls.unverified_client();
         let asking = async move {
-            let dialled = dial_shown(client, &addr, ANY_MANAGER).await;
+            let dialled = dial_with_chain(client, &addr, ANY_MANAGER).await;
             let (channel, shown) =
                 dialled.map_err(|error| Status::unavailable(error.to_string()))?;
             let (rollovers, managers) = client::peers::list(channel).await?;
-            Ok(Answer { shown, rollovers, managers })
+            Ok(PollResponse { shown, rollovers, managers })
         };
         let asking = timeout(TIMEOUT, asking);
-        async { asking.await.unwrap_or_else(|_| Err(Status::deadline_exceeded("the request timed out"))) }
+        async {
+            asking.await.unwrap_or_else(|_| Err(Status::deadline_exceeded("the request timed out")))
+        }
     }
 
     /// Polls all addresses concurrently, and returns the statements from known managers.
@@ -86,8 +91,12 @@ fn is_manager(claim: &Claim, cluster: ClusterId) -> bool {
 }
 
 /// Returns a manager's statement if it authenticated with a known key or a signed successor of one.
-fn statement(answer: Answer, cluster: ClusterId, known: &[ListedManager]) -> Option<Statement> {
-    let Answer { shown, rollovers, managers } = answer;
+fn statement(
+    answer: PollResponse,
+    cluster: ClusterId,
+    known: &[ListedManager],
+) -> Option<Statement> {
+    let PollResponse { shown, rollovers, managers } = answer;
     let claim = shown.claim;
     let known_as = known.iter().find(|one| one.id.as_str() == claim.node)?;
     let keys: Vec<_> = known_as.keys.iter().map(|key| KeyDigest::from_bytes(key.0)).collect();

@@ -9,7 +9,7 @@ use coffer_core::node::KeyPin;
 use coffer_core::node::membership::{Member, MembershipView, Obstacle, has_majority};
 use coffer_core::state::State;
 use coffer_core::state::command::Refusal;
-use coffer_raft::Standing;
+use coffer_raft::RaftStatus;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use tokio::time::{sleep, timeout};
@@ -22,7 +22,7 @@ use crate::client;
 const RETRY: Duration = Duration::from_millis(100);
 
 /// Combines Raft's membership with the records.
-pub fn membership_view(standing: &Standing, state: &State) -> MembershipView {
+pub fn membership_view(standing: &RaftStatus, state: &State) -> MembershipView {
     let members = standing.members.iter().map(|member| Member {
         raft_id: member.raft_id,
         addr: member.addr.clone(),
@@ -52,15 +52,15 @@ impl Manager {
 
     /// Returns why a node does not have its desired role yet, or `None` if it has.
     pub async fn role_obstacle(&self, id: NodeId) -> Option<Obstacle> {
-        let obstacle = |standing: &Standing| {
+        let obstacle = |standing: &RaftStatus| {
             let membership_view = membership_view(standing, &self.consensus.view().state);
             membership_view
                 .role_obstacle(membership_view.records.iter().find(|record| record.id == id)?)
         };
         // Any manager can tell whether there is an obstacle, but only the leader knows what it is.
-        obstacle(&self.consensus.standing())?;
+        obstacle(&self.consensus.raft_status())?;
         let answers = self.reports.ask(self).await;
-        obstacle(&with_leaders_report(self.consensus.standing(), &answers))
+        obstacle(&with_leaders_report(self.consensus.raft_status(), &answers))
     }
 
     /// Tries a linearizable read, which needs a leader that a majority confirms right now.
@@ -88,7 +88,7 @@ impl Manager {
 
     /// Returns the voters of the newest membership.
     pub fn voters(&self) -> Vec<NodeId> {
-        let members = self.consensus.standing().members;
+        let members = self.consensus.raft_status().members;
         let voters = members.iter().filter(|member| member.is_voter);
         voters.filter_map(|member| NodeId::parse(&member.node_id).ok()).collect()
     }

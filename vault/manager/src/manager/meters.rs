@@ -1,6 +1,6 @@
 //! The counters behind the daemon's metrics. They hold only numbers, never names or values.
 
-use coffer_core::state::growth::NoRoom;
+use coffer_core::state::growth::CapacityError;
 use coffer_core::state::reason;
 use coffer_os::counters::{Counter, CounterOf};
 use coffer_raft::ProposeError;
@@ -75,9 +75,11 @@ fn reason_of(error: &CallError) -> &'static str {
         CallError::Propose(ProposeError::Stopped) => "stopping",
         CallError::Propose(ProposeError::DiskHangs { .. }) => "disk_hangs",
         CallError::Propose(ProposeError::Behind { .. }) => "behind",
-        CallError::NoRoom(NoRoom::Memory { .. }) => "memory_budget",
-        CallError::NoRoom(NoRoom::MemoryShare { .. } | NoRoom::TaskShare { .. }) => "prefix_share",
-        CallError::NoRoom(NoRoom::Tasks { .. }) => "tasks_too_many",
+        CallError::NoRoom(CapacityError::Memory { .. }) => "memory_budget",
+        CallError::NoRoom(CapacityError::MemoryShare { .. } | CapacityError::TaskShare { .. }) => {
+            "prefix_share"
+        }
+        CallError::NoRoom(CapacityError::Tasks { .. }) => "tasks_too_many",
         CallError::DiskFull { .. } => "disk_full",
         CallError::Level(_) => "feature_level",
         CallError::Keys(_) => "data_keys",

@@ -8,18 +8,18 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use coffer_core::cluster::root::Step;
+use coffer_core::cluster::root::RotationStep;
 use coffer_core::id::{NodeId, ObjectId};
 use coffer_core::labels::Labels;
-use coffer_core::limits::MANAGERS_TOLD_MAX;
+use coffer_core::limits::MANAGERS_LISTED_MAX;
 use coffer_core::node::presence::{Presence, SessionsTooMany};
-use coffer_core::node::{Availability, Described, Node, NodeStatus, Role};
+use coffer_core::node::{Availability, Node, NodeStatus, Role, WorkerDescription};
 use coffer_core::service::assignment::Assignments;
 use coffer_core::state::command::{Action, ClusterAction, NodeAction, ObjectKind, Refusal};
 use coffer_core::state::{CanaryOrders, State};
 use coffer_os::entropy;
 use coffer_os::throttle::Throttle;
-use coffer_raft::{ProposeError, Standing, View};
+use coffer_raft::{ProposeError, RaftStatus, View};
 use coffer_storage::worker::Peer;
 use parking_lot::Mutex;
 use tokio::runtime::Handle;
@@ -30,11 +30,11 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::{CallError, Manager};
 
 /// How long a node has to receive its final assignments.
-const LAST_WORD: Duration = Duration::from_secs(1);
+const FINAL_SEND_TIMEOUT: Duration = Duration::from_secs(1);
 /// The number of log writes that one node may cause per second before it is throttled.
 const WRITTEN_PER_SEC: u32 = 32;
 /// The interval at which the leader checks for silent nodes.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// An error from starting or using a session.
 #[derive(Debug, thiserror::Error)]
@@ -52,7 +52,7 @@ pub enum SessionError {
 
 /// The information that a node is sent about itself and the managers.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Told {
+pub struct NodeSessionInfo {
     pub role: Role,
     pub availability: Availability,
     pub labels: Labels,
@@ -64,30 +64,30 @@ pub struct Told {
 }
 
 /// A newly started session.
-pub struct Begun {
+pub struct NewSession {
     pub session: ObjectId,
     /// The updates for the node. The channel closes when the session ends.
-    pub told: watch::Receiver<Told>,
+    pub session_info: watch::Receiver<NodeSessionInfo>,
 }
 
 /// All sessions with this manager.
 pub struct Sessions {
     /// `None` while this manager is not the leader.
-    leading: Mutex<Option<Leading>>,
+    leading: Mutex<Option<LeaderSessions>>,
     start: Instant,
 }
 
-struct Leading {
+struct LeaderSessions {
     presence: Presence,
-    live: BTreeMap<NodeId, Live>,
+    live: BTreeMap<NodeId, LiveSession>,
 }
 
-struct Live {
+struct LiveSession {
     session: ObjectId,
-    told: watch::Sender<Told>,
+    session_info: watch::Sender<NodeSessionInfo>,
     assigned: Arc<watch::Sender<Assigned>>,
     /// The task that streams assignments to the node.
-    telling: Option<Telling>,
+    telling: Option<StreamGuard>,
     /// The start of the current rate limit window, and the number of writes in it.
     written: Arc<tokio::sync::Mutex<(Instant, u32)>>,
 }
@@ -105,7 +105,7 @@ impl Assigned {
     }
 
     /// Publishes the assignments, unless newer ones have already been published.
-    fn tell(self, to: &watch::Sender<Self>) {
+    fn notify(self, to: &watch::Sender<Self>) {
         to.send_if_modified(|before| {
             let is_news = before.index <= self.index && before.assignments != self.assignments;
             if before.index <= self.index {
@@ -118,31 +118,31 @@ impl Assigned {
 
 /// A guard that aborts the assignment stream shortly after the session ends, leaving time for the
 /// final message.
-struct Telling(AbortHandle);
+struct StreamGuard(AbortHandle);
 
-impl Drop for Telling {
+impl Drop for StreamGuard {
     fn drop(&mut self) {
         let handle = self.0.clone();
         // If there is no runtime, the task has already been stopped.
         if let Ok(runtime) = Handle::try_current() {
             runtime.spawn(async move {
-                sleep(LAST_WORD).await;
+                sleep(FINAL_SEND_TIMEOUT).await;
                 handle.abort();
             });
         }
     }
 }
 
-impl Live {
+impl LiveSession {
     /// Sends an update to the node if anything changed. Returns whether the node is still
     /// listening.
-    fn tell(&self, told: Told) -> bool {
-        self.told.send_if_modified(|before| {
-            let is_news = *before != told;
-            *before = told;
+    fn notify(&self, session_info: NodeSessionInfo) -> bool {
+        self.session_info.send_if_modified(|before| {
+            let is_news = *before != session_info;
+            *before = session_info;
             is_news
         });
-        self.told.receiver_count() > 0
+        self.session_info.receiver_count() > 0
     }
 }
 
@@ -171,7 +171,7 @@ impl Sessions {
         &self,
         id: NodeId,
         session: ObjectId,
-        look: impl FnOnce(&Live) -> T,
+        look: impl FnOnce(&LiveSession) -> T,
     ) -> Result<T, SessionError> {
         let leading = self.leading.lock();
         let live = leading.as_ref().ok_or(SessionError::NotLeader)?.live.get(&id);
@@ -180,8 +180,12 @@ impl Sessions {
     }
 
     /// Subscribes to a session's updates. The channel closes when the session ends.
-    pub fn of(&self, id: NodeId, session: ObjectId) -> Result<watch::Receiver<Told>, SessionError> {
-        self.with_live(id, session, |live| live.told.subscribe())
+    pub fn of(
+        &self,
+        id: NodeId,
+        session: ObjectId,
+    ) -> Result<watch::Receiver<NodeSessionInfo>, SessionError> {
+        self.with_live(id, session, |live| live.session_info.subscribe())
     }
 
     /// Returns the channel for a node's assignments.
@@ -215,7 +219,7 @@ impl Sessions {
         match live.filter(|live| live.session == session) {
             None => handle.abort(),
             Some(live) => {
-                if let Some(before) = live.telling.replace(Telling(handle)) {
+                if let Some(before) = live.telling.replace(StreamGuard(handle)) {
                     before.0.abort();
                 }
             }
@@ -233,7 +237,7 @@ impl Sessions {
         let mut orders = CanaryOrders::default();
         for (id, assigned) in listening {
             let assignments = Arc::new(state.assignments_with(id, &mut orders));
-            Assigned { index: state.index(), assignments }.tell(&assigned);
+            Assigned { index: state.index(), assignments }.notify(&assigned);
         }
     }
 
@@ -249,21 +253,22 @@ impl Sessions {
 
     /// Sends updates to nodes whose information changed, and closes the sessions of removed nodes.
     /// Returns the status changes to record.
-    fn look(&self, state: &State, standing: &Standing) -> Vec<(NodeId, NodeStatus)> {
+    fn look(&self, state: &State, standing: &RaftStatus) -> Vec<(NodeId, NodeStatus)> {
         let now = self.now();
         let (managers, roots) = (peers(state), trust_bundle(state));
         let mut leading = self.leading.lock();
-        let leading = leading.get_or_insert_with(|| Leading {
+        let leading = leading.get_or_insert_with(|| LeaderSessions {
             presence: Presence::from(now),
             live: BTreeMap::new(),
         });
         leading.live.retain(|id, live| {
-            let told = state.node(*id).map(|node| told(state, node, &managers, &roots));
-            if told.is_none() {
+            let session_info =
+                state.node(*id).map(|node| session_info(state, node, &managers, &roots));
+            if session_info.is_none() {
                 // Send the removed node an empty assignment list as its final message.
-                Assigned::of(state, *id).tell(&live.assigned);
+                Assigned::of(state, *id).notify(&live.assigned);
             }
-            told.is_some_and(|told| live.tell(told))
+            session_info.is_some_and(|session_info| live.notify(session_info))
         });
         leading.presence.keep(|id| state.node(id).is_some());
         // Raft's heartbeats show whether members are up. A newly promoted node is not a member yet.
@@ -283,11 +288,16 @@ pub fn peers(state: &State) -> Arc<[Peer]> {
     let managers =
         state.managers().filter(|node| !node.addr.is_empty() && node.seat.peer_key.is_some());
     let peer = |node: &Arc<Node>| Peer { node_id: node.id.to_string(), addr: node.addr.clone() };
-    managers.take(MANAGERS_TOLD_MAX).map(peer).collect()
+    managers.take(MANAGERS_LISTED_MAX).map(peer).collect()
 }
 
-fn told(state: &State, node: &Node, managers: &Arc<[Peer]>, roots: &Arc<str>) -> Told {
-    Told {
+fn session_info(
+    state: &State,
+    node: &Node,
+    managers: &Arc<[Peer]>,
+    roots: &Arc<str>,
+) -> NodeSessionInfo {
+    NodeSessionInfo {
         role: node.role,
         availability: node.availability,
         labels: node.labels.clone(),
@@ -308,9 +318,9 @@ impl Manager {
     pub async fn begin_session(
         &self,
         id: NodeId,
-        said: Described,
+        said: WorkerDescription,
         trusted: &[u8],
-    ) -> Result<Begun, SessionError> {
+    ) -> Result<NewSession, SessionError> {
         if self.sessions().leading.lock().is_none() {
             return Err(SessionError::NotLeader);
         }
@@ -319,8 +329,8 @@ impl Manager {
         let node = view.state.node(id).ok_or_else(|| unknown(id))?;
         let session = ObjectId::from_entropy(entropy::random());
         let state = &view.state;
-        let telling = told(state, node, &peers(state), &trust_bundle(state));
-        let (told, receiver) = watch::channel(telling);
+        let telling = session_info(state, node, &peers(state), &trust_bundle(state));
+        let (session_info, receiver) = watch::channel(telling);
         let sessions = self.sessions();
         {
             let now = sessions.now();
@@ -329,17 +339,17 @@ impl Manager {
             leading.presence.begin(id, session, now)?;
             let assigned = Arc::default();
             let written = Arc::new(tokio::sync::Mutex::new((Instant::now(), 0)));
-            let live = Live { session, told, assigned, telling: None, written };
+            let live = LiveSession { session, session_info, assigned, telling: None, written };
             leading.live.insert(id, live);
         }
         self.describe(node, said).await?;
         self.acknowledge(&view, id, trusted).await?;
-        Ok(Begun { session, told: receiver })
+        Ok(NewSession { session, session_info: receiver })
     }
 
     /// Records a worker's description if it has changed.
-    async fn describe(&self, node: &Node, said: Described) -> Result<(), CallError> {
-        let is_known = node.status == NodeStatus::Ready && said.is_known_of(node);
+    async fn describe(&self, node: &Node, said: WorkerDescription) -> Result<(), CallError> {
+        let is_known = node.status == NodeStatus::Ready && said.matches_record(node);
         if node.role == Role::Manager || is_known {
             return Ok(());
         }
@@ -348,11 +358,11 @@ impl Manager {
     }
 
     /// Handles a heartbeat that carries the node's current description.
-    pub async fn hear_description(
+    pub async fn update_description(
         &self,
         id: NodeId,
         session: ObjectId,
-        said: Described,
+        said: WorkerDescription,
     ) -> Result<(), SessionError> {
         self.sessions().beat(id, session)?;
         self.sessions().may_write(id, session).await?;
@@ -374,12 +384,12 @@ impl Manager {
         let assigned = self.sessions().assigned(id, session)?;
         let listening = assigned.subscribe();
         // The subscription covers all later changes, so send the current assignments now.
-        Assigned::of(&self.consensus().view().state, id).tell(&assigned);
+        Assigned::of(&self.consensus().view().state, id).notify(&assigned);
         Ok(listening)
     }
 
     /// Handles a node's report of the roots that it trusts.
-    pub async fn hear_trust(
+    pub async fn update_trust(
         &self,
         id: NodeId,
         session: ObjectId,
@@ -391,9 +401,15 @@ impl Manager {
 
     /// Records an acknowledgment if the node trusts the expected bundle.
     async fn acknowledge(&self, view: &View, id: NodeId, trusted: &[u8]) -> Result<(), CallError> {
-        let trust = view.state.told(id).filter(|told| told.bundle.as_bytes() == trusted);
-        let Some(ack) = trust.and_then(|told| told.ack) else { return Ok(()) };
-        match self.act(Action::Cluster(ClusterAction::Root(Step::Acknowledge(id, ack)))).await {
+        let trust = view
+            .state
+            .trust_update_for(id)
+            .filter(|session_info| session_info.bundle.as_bytes() == trusted);
+        let Some(ack) = trust.and_then(|session_info| session_info.ack) else { return Ok(()) };
+        match self
+            .act(Action::Cluster(ClusterAction::Root(RotationStep::Acknowledge(id, ack))))
+            .await
+        {
             // The rotation has moved on, and the node will be sent a new bundle.
             Ok(_) | Err(CallError::Refused(Refusal::Root(_))) => Ok(()),
             Err(error) => Err(error),
@@ -462,9 +478,9 @@ pub async fn keep_sessions(manager: Arc<Manager>) {
         let view = views.borrow_and_update().clone();
         // A leader that has lost its quorum drops its sessions, so that nodes can find the new
         // leader.
-        let standing = manager.consensus().standing();
-        let has_office = !standing.has_lost_quorum();
-        let is_leader = *leads.borrow_and_update() && has_office;
+        let standing = manager.consensus().raft_status();
+        let has_quorum = !standing.has_lost_quorum();
+        let is_leader = *leads.borrow_and_update() && has_quorum;
         if is_leader && view.state.cluster().is_some() {
             let look = Throttle::begin();
             let changed = manager.sessions().look(&view.state, &standing);
@@ -482,7 +498,7 @@ pub async fn keep_sessions(manager: Arc<Manager>) {
         tokio::select! {
             changed = changed => if changed.is_err() { break },
             changed = leads.changed() => if changed.is_err() { break },
-            () = sleep(LOOK_EVERY) => {}
+            () = sleep(POLL_INTERVAL) => {}
         }
     }
     manager.sessions().end_all();

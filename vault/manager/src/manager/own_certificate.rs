@@ -7,7 +7,7 @@ use coffer_core::limits::WORKER_CALL_MAX;
 use coffer_core::node::KeyPin;
 use coffer_os::{entropy, simulation};
 use coffer_pki::Credentials;
-use coffer_pki::csr::{Fresh, MakeError};
+use coffer_pki::csr::{CreateCsrError, KeyAndCsr};
 use coffer_pki::identity::{Claim, IdentityError};
 use coffer_pki::key::KeyError;
 use coffer_pki::pem::{PemError, pem_to_der};
@@ -31,7 +31,7 @@ pub enum RenewError {
     #[error("no certificate was issued")]
     Admit(#[from] AdmitError),
     #[error(transparent)]
-    Request(#[from] MakeError),
+    Request(#[from] CreateCsrError),
     #[error("this manager's key cannot be used")]
     Key(#[source] KeyError),
     #[error(transparent)]
@@ -74,7 +74,7 @@ pub async fn renew(manager: &Arc<Manager>) -> Result<(), RenewError> {
 
 /// Generates a key and has a certificate for it issued and recorded.
 async fn issue(manager: &Manager) -> Result<Credentials, RenewError> {
-    let own = Fresh::draw(&entropy::source())?;
+    let own = KeyAndCsr::generate(&entropy::source())?;
     let id = manager.node_id();
     let proven = KeyPin(*in_use(manager)?.key.bytes());
     match manager.renew(id, proven, own.request.as_bytes()).await {
@@ -91,7 +91,7 @@ async fn issue(manager: &Manager) -> Result<Credentials, RenewError> {
 
 /// Has a peer ask the external CA, which may reject this manager's own certificate if that has
 /// expired or is under an earlier root. Returns whether a certificate was issued.
-async fn renew_through_peer(manager: &Manager, own: &Fresh, proven: KeyPin) -> bool {
+async fn renew_through_peer(manager: &Manager, own: &KeyAndCsr, proven: KeyPin) -> bool {
     for peer in manager.peers() {
         let call = peers::renew(manager.dialer(), peer.id.as_str(), &own.request, proven);
         if matches!(timeout(2 * WORKER_CALL_MAX, call).await, Ok(Ok(()))) {

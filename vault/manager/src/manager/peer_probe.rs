@@ -148,7 +148,7 @@ impl Manager {
 
     async fn probe_and_remember(&self, addr: String, limit: Duration) -> Option<ProbeReply> {
         let reply = timeout(limit, self.probe(&addr)).await.ok().flatten();
-        let has_leader = self.consensus.standing().leader.is_some();
+        let has_leader = self.consensus.raft_status().leader.is_some();
         let replies = &mut self.probes.0.lock().replies;
         match &reply {
             Some(reply) if reply.peer.is_some() => drop(replies.insert(addr, reply.clone())),
@@ -205,7 +205,7 @@ impl Manager {
         }
         let hints = membership.members.iter().map(|one| (one.id, one.addr.clone()));
         self.probes.0.lock().hints.insert(peer, hints.chain([(node, announced)]).collect());
-        let is_voter = self.consensus.standing().is_voter(self.membership.raft_id);
+        let is_voter = self.consensus.raft_status().is_voter(self.membership.raft_id);
         self.dialer.update(|peers| {
             peers.report_removals(peer, removed);
             if !is_voter {

@@ -8,8 +8,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use coffer_core::limits::{LEADER_SILENT_MS, REPORT_KNOWN_FOR, REPORT_PATIENCE};
-use coffer_raft::Standing;
+use coffer_core::limits::{LEADER_SILENT_MS, PEER_REPORT_TIMEOUT, REPORT_CACHE_TTL};
+use coffer_raft::RaftStatus;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -17,11 +17,11 @@ use super::Manager;
 use crate::client::peers::{self, Report};
 
 /// The polling interval while waiting for a leader.
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The result of requesting a manager's report.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Heard {
+pub enum PeerReport {
     Report(Report),
     /// The peer responds to a probe but does not accept this manager as a member.
     Refusal,
@@ -29,25 +29,25 @@ pub enum Heard {
 }
 
 /// The results from all peers, by node ID.
-pub type Answers = BTreeMap<String, Heard>;
+pub type PeerReports = BTreeMap<String, PeerReport>;
 
 /// A short-lived cache of the other managers' reports.
 #[derive(Default)]
 pub struct Reports {
     /// The latest responses, with their time and the Raft term in which they were requested.
-    newest: tokio::sync::Mutex<Option<(Instant, u64, Arc<Answers>)>>,
+    newest: tokio::sync::Mutex<Option<(Instant, u64, Arc<PeerReports>)>>,
     /// Whether the last wait for a leader timed out.
     is_leaderless: AtomicBool,
 }
 
 impl Reports {
     /// Returns the other managers' reports, which are at most a second old.
-    pub async fn ask(&self, manager: &Manager) -> Arc<Answers> {
+    pub async fn ask(&self, manager: &Manager) -> Arc<PeerReports> {
         // Concurrent callers wait here and share the same responses.
         let mut newest = self.newest.lock().await;
-        let term = manager.consensus().standing().term;
+        let term = manager.consensus().raft_status().term;
         if let Some((at, asked_in, answers)) = &*newest
-            && at.elapsed() < REPORT_KNOWN_FOR
+            && at.elapsed() < REPORT_CACHE_TTL
             && *asked_in == term
         {
             return Arc::clone(answers);
@@ -59,10 +59,10 @@ impl Reports {
 
     /// Waits until there is a leader, or for longer than an election should take. A new manager
     /// gets the same time to receive its first state, since it has nothing to report before that.
-    pub async fn leader_or_none(&self, manager: &Manager) {
+    pub async fn wait_for_leader(&self, manager: &Manager) {
         let has_leader = || {
             let consensus = manager.consensus();
-            consensus.standing().leader.is_some() && consensus.view().state.cluster().is_some()
+            consensus.raft_status().leader.is_some() && consensus.view().state.cluster().is_some()
         };
         if has_leader() {
             self.is_leaderless.store(false, Ordering::Relaxed);
@@ -73,7 +73,7 @@ impl Reports {
         }
         let elected = async {
             while !has_leader() {
-                sleep(LOOK_EVERY).await;
+                sleep(POLL_INTERVAL).await;
             }
         };
         let elected = timeout(Duration::from_millis(LEADER_SILENT_MS), elected).await.is_ok();
@@ -82,17 +82,17 @@ impl Reports {
 }
 
 /// Returns the leader's report, if the leader is another manager and has answered.
-pub fn leaders_report<'a>(standing: &Standing, answers: &'a Answers) -> Option<&'a Report> {
+pub fn leaders_report<'a>(standing: &RaftStatus, answers: &'a PeerReports) -> Option<&'a Report> {
     let leader = &standing.leader_member()?.node_id;
     match answers.get(leader)? {
         // A leader that lost its majority names no leader, but still lists its followers.
-        Heard::Report(report) if !report.followers.is_empty() => Some(report),
-        Heard::Report(_) | Heard::Refusal | Heard::Silence => None,
+        PeerReport::Report(report) if !report.followers.is_empty() => Some(report),
+        PeerReport::Report(_) | PeerReport::Refusal | PeerReport::Silence => None,
     }
 }
 
 /// Adds what only the leader knows: each member's replication progress and when it last responded.
-pub fn with_leaders_report(mut standing: Standing, answers: &Answers) -> Standing {
+pub fn with_leaders_report(mut standing: RaftStatus, answers: &PeerReports) -> RaftStatus {
     let Some(leader) = leaders_report(&standing, answers) else { return standing };
     standing.last_index = standing.last_index.max(leader.last_index);
     for member in &mut standing.members {
@@ -104,19 +104,20 @@ pub fn with_leaders_report(mut standing: Standing, answers: &Answers) -> Standin
 }
 
 /// Asks all peers concurrently.
-pub(super) async fn ask_all(manager: &Manager) -> Answers {
+pub(super) async fn ask_all(manager: &Manager) -> PeerReports {
     let asked = manager.peers().into_iter().map(|peer| async move {
-        let heard = timeout(REPORT_PATIENCE, ask(manager, peer.id.as_str())).await;
-        (peer.id.to_string(), heard.unwrap_or(Heard::Silence))
+        let heard = timeout(PEER_REPORT_TIMEOUT, ask(manager, peer.id.as_str())).await;
+        (peer.id.to_string(), heard.unwrap_or(PeerReport::Silence))
     });
     join_all(asked).await.into_iter().collect()
 }
 
-async fn ask(manager: &Manager, node_id: &str) -> Heard {
+async fn ask(manager: &Manager, node_id: &str) -> PeerReport {
     if let Ok(report) = peers::report(manager.dialer(), node_id).await {
-        return Heard::Report(report);
+        return PeerReport::Report(report);
     }
     // The peer may have removed this manager, or may have forced a new cluster.
-    let replies = manager.probe_all(manager.dialer().address_of(node_id), REPORT_PATIENCE).await;
-    if replies.is_empty() { Heard::Silence } else { Heard::Refusal }
+    let replies =
+        manager.probe_all(manager.dialer().address_of(node_id), PEER_REPORT_TIMEOUT).await;
+    if replies.is_empty() { PeerReport::Silence } else { PeerReport::Refusal }
 }

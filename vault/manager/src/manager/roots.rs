@@ -1,18 +1,18 @@
 //! Handles operator requests for root CA rotation, and performs a rotation's final step.
 
-use coffer_core::cluster::root::{Begin, EXTERNAL_MAX, RootRefusal, Step};
+use coffer_core::cluster::root::{Begin, EXTERNAL_MAX, RootRefusal, RotationStep};
 use coffer_core::cluster::{Cluster, Signer};
 use coffer_core::keys::seal::{Kind, Plaintext, Sealed, seal};
 use coffer_core::limits::{CERTIFICATE_LIFETIME_SECS_MAX, ROOT_GRACE_SECS};
 use coffer_core::state::command::{Action, ClusterAction, NodeAction, Refusal};
 use coffer_os::{clock, entropy};
 use coffer_pki::cross::{CrossError, CrossPlan, cross_sign};
-use coffer_pki::external::{Wanted, ask_cross};
+use coffer_pki::external::{RequestedIdentity, cross_sign_request};
 use coffer_pki::import::{Import, ImportError, import};
 use coffer_pki::key::{KeyDocument, KeyError, SigningKey};
 use coffer_pki::leaf::{LIFETIME_MIN_SECS, Role};
 use coffer_pki::root::{RootPlan, issue_printable_root, issue_root};
-use coffer_pki::rotation::{Finish, Generation, Manner, Options, Phase};
+use coffer_pki::rotation::{Finish, Generation, Options, Phase, RotationMode};
 use coffer_pki::token::TokenSecret;
 use coffer_pki::url::{HttpsUrl, UrlError};
 use coffer_raft::View;
@@ -25,9 +25,9 @@ use super::{CallError, Changed, Manager, RequestContext, SEAL_TRIES, ValueError}
 
 /// The options for a root CA rotation.
 #[derive(Default)]
-pub struct RootWanted {
+pub struct RootRotationOptions {
     /// An operator-supplied root. If `None`, a new one is generated.
-    pub brought: Option<Brought>,
+    pub brought: Option<SuppliedRoot>,
     /// The external CAs that sign with the supplied root. Empty if the managers sign.
     pub external: Vec<HttpsUrl>,
     /// The new certificate lifetime, if it changes.
@@ -39,7 +39,7 @@ pub struct RootWanted {
 }
 
 /// An operator-supplied root CA, in PEM.
-pub struct Brought {
+pub struct SuppliedRoot {
     pub certificate: String,
     /// `None` if only an external CA has the key.
     pub key: Option<Zeroizing<String>>,
@@ -48,7 +48,7 @@ pub struct Brought {
 /// An error for an inconsistent set of root CA options. Messages match Swarm's where Swarm has an
 /// equivalent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum BroughtError {
+pub enum SuppliedRootError {
     #[error("too many external CAs: {0}, the limit is {EXTERNAL_MAX}")]
     TooManyCas(usize),
     #[error(transparent)]
@@ -56,36 +56,36 @@ pub enum BroughtError {
     #[error("rotating to an external CA requires the external CA's certificate")]
     NoCertificate,
     #[error("if a signing CA key is provided, the signing CA cert must also be provided")]
-    KeyAlone,
+    KeyWithoutCertificate,
     #[error(
         "a CA certificate without its key needs an external CA: provide either the key or an external CA"
     )]
-    CertificateAlone,
+    CertificateWithoutKey,
 }
 
-impl Brought {
+impl SuppliedRoot {
     /// Checks that a root comes with its key or an external CA. Returns `None` if no root was
     /// supplied.
     pub fn parse(
         certificate: String,
         key: Zeroizing<String>,
         is_external: bool,
-    ) -> Result<Option<Self>, BroughtError> {
+    ) -> Result<Option<Self>, SuppliedRootError> {
         match (certificate.is_empty(), key.is_empty()) {
-            (true, true) if is_external => Err(BroughtError::NoCertificate),
+            (true, true) if is_external => Err(SuppliedRootError::NoCertificate),
             (true, true) => Ok(None),
-            (true, false) => Err(BroughtError::KeyAlone),
+            (true, false) => Err(SuppliedRootError::KeyWithoutCertificate),
             (false, false) => Ok(Some(Self { certificate, key: Some(key) })),
             (false, true) if is_external => Ok(Some(Self { certificate, key: None })),
-            (false, true) => Err(BroughtError::CertificateAlone),
+            (false, true) => Err(SuppliedRootError::CertificateWithoutKey),
         }
     }
 }
 
 /// Parses the URLs of external CAs, which are tried in this order.
-pub fn parse_external_cas(urls: &[String]) -> Result<Vec<HttpsUrl>, BroughtError> {
+pub fn parse_external_cas(urls: &[String]) -> Result<Vec<HttpsUrl>, SuppliedRootError> {
     if urls.len() > EXTERNAL_MAX {
-        return Err(BroughtError::TooManyCas(urls.len()));
+        return Err(SuppliedRootError::TooManyCas(urls.len()));
     }
     Ok(urls.iter().map(|url| HttpsUrl::parse(url)).collect::<Result<_, _>>()?)
 }
@@ -144,7 +144,7 @@ impl Manager {
     pub async fn rotate_root(
         &self,
         context: RequestContext,
-        wanted: &RootWanted,
+        wanted: &RootRotationOptions,
     ) -> Result<u64, RootError> {
         self.check_settings(wanted).await?;
         let mut tries_left = SEAL_TRIES;
@@ -154,7 +154,7 @@ impl Manager {
             let acted = self
                 .act_for(
                     context.clone(),
-                    Action::Cluster(ClusterAction::Root(Step::Begin(Box::new(begin)))),
+                    Action::Cluster(ClusterAction::Root(RotationStep::Begin(Box::new(begin)))),
                 )
                 .await;
             tries_left -= 1;
@@ -169,12 +169,12 @@ impl Manager {
     }
 
     /// Fails if `rotate_root` would refuse this request now. Changes nothing.
-    pub async fn check_rotation(&self, wanted: &RootWanted) -> Result<(), RootError> {
+    pub async fn check_rotation(&self, wanted: &RootRotationOptions) -> Result<(), RootError> {
         self.check_settings(wanted).await?;
         self.plan_root(&self.read().await?, wanted).await.map(drop)
     }
 
-    async fn check_settings(&self, wanted: &RootWanted) -> Result<(), RootError> {
+    async fn check_settings(&self, wanted: &RootRotationOptions) -> Result<(), RootError> {
         let lifetimes = LIFETIME_MIN_SECS..=CERTIFICATE_LIFETIME_SECS_MAX;
         if let Some(asked_secs) = wanted.lifetime_secs.filter(|secs| !lifetimes.contains(secs)) {
             return Err(RootError::Lifetime { asked_secs });
@@ -185,7 +185,11 @@ impl Manager {
         Ok(())
     }
 
-    async fn plan_root(&self, view: &View, wanted: &RootWanted) -> Result<Begin, RootError> {
+    async fn plan_root(
+        &self,
+        view: &View,
+        wanted: &RootRotationOptions,
+    ) -> Result<Begin, RootError> {
         let cluster = view.state.cluster().ok_or(Refusal::NoCluster)?;
         let roots = &cluster.roots;
         if roots.change.is_some() {
@@ -198,12 +202,17 @@ impl Manager {
             Default::default()
         } else {
             let (link, back_link) = self.cross(cluster, &new)?;
-            let link = if link.is_empty() { self.vouched(cluster, &new).await? } else { link };
+            let link = if link.is_empty() {
+                self.cross_sign_externally(cluster, &new).await?
+            } else {
+                link
+            };
             (link, back_link)
         };
         let seal_context = Cluster::root_seal_context(cluster.id, to);
         let key = new.key.map(|key| self.seal_new(view, &seal_context, key.expose()));
-        let manner = if wanted.is_compromised { Manner::Compromised } else { Manner::Careful };
+        let manner =
+            if wanted.is_compromised { RotationMode::Compromised } else { RotationMode::Careful };
         Ok(Begin {
             id: roots.last_rotation.saturating_add(1),
             to,
@@ -240,20 +249,25 @@ impl Manager {
 
     /// Asks the outgoing root's external CA to cross-sign the new root. Returns an empty string if
     /// it will not, in which case nodes must learn of the new root before the old one is retired.
-    async fn vouched(&self, cluster: &Cluster, new: &NewRoot) -> Result<String, RootError> {
+    async fn cross_sign_externally(
+        &self,
+        cluster: &Cluster,
+        new: &NewRoot,
+    ) -> Result<String, RootError> {
         let own = Signer { external: &cluster.roots.external, ..cluster.signer() };
         let body = match &new.key {
             Some(key) => {
                 let random = entropy::source();
-                ask_cross(&new.certificate, &SigningKey::parse(key.expose(), &random)?)
+                cross_sign_request(&new.certificate, &SigningKey::parse(key.expose(), &random)?)
             }
             None => None,
         };
         let Some(body) = body.filter(|_| !own.external.is_empty()) else {
             return Ok(String::new());
         };
-        let vouched = external::vouch(&own, self.tls.as_ref(), &body, &new.certificate).await;
-        Ok(vouched.unwrap_or_default())
+        let cross_sign_externally =
+            external::cross_sign(&own, self.tls.as_ref(), &body, &new.certificate).await;
+        Ok(cross_sign_externally.unwrap_or_default())
     }
 
     /// Sets the external CAs that sign with the current root. An empty list makes the managers sign
@@ -269,7 +283,7 @@ impl Manager {
             self.try_external(&cluster.root_certificate, &external).await?;
         }
         Ok(self
-            .act_for(context, Action::Cluster(ClusterAction::Root(Step::SignBy(external))))
+            .act_for(context, Action::Cluster(ClusterAction::Root(RotationStep::SignBy(external))))
             .await?)
     }
 
@@ -286,7 +300,7 @@ impl Manager {
         let own = KeyDocument::generate(&entropy::source())?;
         let (request, public) = request(&own)?;
         let (cluster, node, role) = (cluster.id.as_str(), self.node_id(), Role::Worker);
-        let wanted = Wanted { cluster, node: node.as_str(), role };
+        let wanted = RequestedIdentity { cluster, node: node.as_str(), role };
         let request = (request.as_bytes(), &public);
         external::sign(&signer, Some(self.tls.as_ref()), &wanted, request).await?;
         Ok(())
@@ -297,8 +311,9 @@ impl Manager {
         let view = self.read().await?;
         let cluster = view.state.cluster().ok_or(Refusal::NoCluster)?;
         let change = cluster.roots.change.as_ref();
-        let id = change.ok_or_else(|| Refusal::from(RootRefusal::Nothing))?.rotation.id;
-        self.act_for(context, Action::Cluster(ClusterAction::Root(Step::Abort(id)))).await?;
+        let id = change.ok_or_else(|| Refusal::from(RootRefusal::NoRotation))?.rotation.id;
+        self.act_for(context, Action::Cluster(ClusterAction::Root(RotationStep::Abort(id))))
+            .await?;
         Ok(id)
     }
 
@@ -318,7 +333,7 @@ impl Manager {
             let tokens = is_changed.then(|| Box::new(self.new_tokens(&view, cluster)));
             tries_left -= 1;
             match self
-                .act(Action::Cluster(ClusterAction::Root(Step::Finish(id, phase, tokens))))
+                .act(Action::Cluster(ClusterAction::Root(RotationStep::Finish(id, phase, tokens))))
                 .await
             {
                 Err(CallError::Refused(Refusal::OldKey)) if tries_left > 0 => {}
@@ -350,11 +365,11 @@ impl Manager {
 fn new_root(
     cluster: &Cluster,
     generation: Generation,
-    wanted: &RootWanted,
+    wanted: &RootRotationOptions,
 ) -> Result<NewRoot, RootError> {
     let random = entropy::source();
     let now_secs = clock::now().secs();
-    if let Some(Brought { certificate, key }) = &wanted.brought {
+    if let Some(SuppliedRoot { certificate, key }) = &wanted.brought {
         let current_pem = cluster.root_certificate.as_str();
         let key_pem = key.as_ref().map(|key| key.as_str());
         let brought = Import { certificate_pem: certificate, key_pem, current_pem, now_secs };
@@ -383,16 +398,16 @@ mod tests {
     fn supplied_root_needs_its_key_or_an_external_ca() {
         for (certificate, key, is_external, expected) in [
             ("", "", false, Ok(None)),
-            ("", "", true, Err(BroughtError::NoCertificate)),
-            ("", "key", false, Err(BroughtError::KeyAlone)),
-            ("", "key", true, Err(BroughtError::KeyAlone)),
-            ("root", "", false, Err(BroughtError::CertificateAlone)),
+            ("", "", true, Err(SuppliedRootError::NoCertificate)),
+            ("", "key", false, Err(SuppliedRootError::KeyWithoutCertificate)),
+            ("", "key", true, Err(SuppliedRootError::KeyWithoutCertificate)),
+            ("root", "", false, Err(SuppliedRootError::CertificateWithoutKey)),
             ("root", "", true, Ok(Some(false))),
             ("root", "key", false, Ok(Some(true))),
             ("root", "key", true, Ok(Some(true))),
         ] {
             let key = Zeroizing::new(key.to_owned());
-            let brought = Brought::parse(certificate.to_owned(), key, is_external);
+            let brought = SuppliedRoot::parse(certificate.to_owned(), key, is_external);
             let has_key = brought.map(|brought| brought.map(|root| root.key.is_some()));
             assert_eq!(has_key, expected, "{certificate:?}, external: {is_external}");
         }
@@ -404,7 +419,7 @@ mod tests {
         for (urls, expected) in [
             (vec![], Ok(0)),
             (vec![url("https://ca/"); EXTERNAL_MAX], Ok(EXTERNAL_MAX)),
-            (vec![url("https://ca/"); 5], Err(BroughtError::TooManyCas(5))),
+            (vec![url("https://ca/"); 5], Err(SuppliedRootError::TooManyCas(5))),
             (vec![url("http://ca/")], Err(UrlError::Scheme.into())),
         ] {
             assert_eq!(parse_external_cas(&urls).map(|cas| cas.len()), expected, "{urls:?}");

@@ -81,7 +81,8 @@ impl Manager {
         let mut drawn = vec![[0; ENTROPY_BYTES + NONCE_BYTES]; drafts.len()];
         entropy::fill(drawn.as_flattened_mut());
         let seal_one = |(draft, drawn): (&NewSecret, &[u8; ENTROPY_BYTES + NONCE_BYTES])| {
-            let (entropy, nonce) = drawn.split_first_chunk().expect("the buffer holds an ID and a nonce");
+            let (entropy, nonce) =
+                drawn.split_first_chunk().expect("the buffer holds an ID and a nonce");
             let id = ObjectId::from_entropy(*entropy);
             let seal_context = self.seal_context(class, id, 1);
             let nonce = nonce.try_into().expect("the rest is a nonce");
@@ -161,7 +162,7 @@ impl Manager {
     ) -> Result<bool, ValueError> {
         let Some(current) = object.current_version() else { return Ok(false) };
         let opened = self.open_version(class, object.id, current)?;
-        let is_same = have_one_digest(opened.expose(), value.expose());
+        let is_same = digests_match(opened.expose(), value.expose());
         wipe_stack();
         Ok(is_same)
     }
@@ -184,7 +185,11 @@ impl Manager {
         class: Class,
         reference: &str,
     ) -> Result<ObjectId, CallError> {
-        Ok(self.find_values(context, class, &[reference]).await?.pop().expect("one reference resolves to one ID"))
+        Ok(self
+            .find_values(context, class, &[reference])
+            .await?
+            .pop()
+            .expect("one reference resolves to one ID"))
     }
 
     /// Atomically makes the given versions current.
@@ -255,7 +260,7 @@ impl Manager {
 /// inlined: hashing copies the end of each value to the stack, and `wipe_stack` cannot reach the
 /// caller's own frame.
 #[inline(never)]
-fn have_one_digest(one: &[u8], other: &[u8]) -> bool {
+fn digests_match(one: &[u8], other: &[u8]) -> bool {
     let digest = |bytes| digest::digest(&digest::SHA256, bytes);
     digest(one).as_ref() == digest(other).as_ref()
 }

@@ -118,7 +118,7 @@ impl Manager {
         node: NodeId,
         report: VolumeReport,
     ) -> Result<Option<Action>, CallError> {
-        let news = self.read().await?.state.volume_news(node, report);
+        let news = self.read().await?.state.filter_volume_report(node, report);
         Ok(news.map(|report| Action::Service(ServiceAction::ReportVolumes(node, Box::new(report)))))
     }
 

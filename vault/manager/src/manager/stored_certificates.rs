@@ -25,7 +25,7 @@ impl StoredCertificates {
     }
 
     /// Drops the entries for removed objects.
-    pub(crate) fn keep_those_in(&self, state: &State) {
+    pub(crate) fn retain_existing(&self, state: &State) {
         self.0.lock().retain(|(class, id), _| state.of_class(*class).get(*id).is_some());
     }
 

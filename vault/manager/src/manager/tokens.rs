@@ -13,7 +13,7 @@ use super::{CallError, Changed, Manager, RequestContext};
 
 /// The options for a new join token.
 #[derive(Clone, Debug)]
-pub struct TokenWanted {
+pub struct JoinTokenOptions {
     pub role: Role,
     pub ttl_secs: Option<u64>,
     pub uses_max: Option<u32>,
@@ -51,9 +51,9 @@ impl Manager {
     pub async fn create_token(
         &self,
         asked: RequestContext,
-        wanted: TokenWanted,
+        wanted: JoinTokenOptions,
     ) -> Result<(TokenId, Zeroizing<String>), TokenRefused> {
-        let TokenWanted { role, ttl_secs, uses_max, returning } = wanted;
+        let JoinTokenOptions { role, ttl_secs, uses_max, returning } = wanted;
         if let Some(asked_secs) = ttl_secs.filter(|ttl| !(1..=TOKEN_TTL_SECS_MAX).contains(ttl)) {
             return Err(TokenRefused::Ttl { asked_secs });
         }
@@ -92,7 +92,8 @@ impl Manager {
             Role::Manager => None,
             Role::Worker => {
                 let (role, ttl_secs, uses_max) = (node.role, Some(ttl_secs), Some(1));
-                let wanted = TokenWanted { role, ttl_secs, uses_max, returning: Some(node.id) };
+                let wanted =
+                    JoinTokenOptions { role, ttl_secs, uses_max, returning: Some(node.id) };
                 Some(self.create_token(RequestContext::default(), wanted).await?.1)
             }
         };

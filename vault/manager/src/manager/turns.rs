@@ -11,7 +11,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 /// How long a command keeps its slot after its caller disconnects, since it may still be in the
 /// queue.
-const ABANDONED_COUNTS: Duration = Duration::from_secs(1);
+const ABANDONED_HOLD_TIME: Duration = Duration::from_secs(1);
 
 #[derive(Default)]
 pub(super) struct Turns(PerKey<LimitKey, Semaphore>);
@@ -40,7 +40,7 @@ impl Drop for Turn {
             && let Ok(runtime) = Handle::try_current()
         {
             runtime.spawn(async move {
-                tokio::time::sleep(ABANDONED_COUNTS).await;
+                tokio::time::sleep(ABANDONED_HOLD_TIME).await;
                 drop(permit);
             });
         }
@@ -64,7 +64,7 @@ mod tests {
     async fn queued_commands_count_against_the_memory_budget() {
         let folder = coffer_testkit::folder();
         let manager = testing::manager(&folder).await;
-        let actor = Actor { uid: 1_000, caller: Some(Caller::Operator), ..Actor::NOBODY };
+        let actor = Actor { uid: 1_000, caller: Some(Caller::Operator), ..Actor::CLUSTER };
         let context = RequestContext { actor: Some(actor), ..RequestContext::default() };
         let key = access::limit_key(&context, &manager.rights_now(context.actor.as_ref()));
         let _busy = manager.turns.take(key.unwrap(), COST_MAX).await;

@@ -97,7 +97,7 @@ async fn make(
     let before = files.membership;
     let remains = {
         let store = store(&files, Files::read(&path, unlock)?, &limits)?;
-        store.remains().await?
+        store.salvage().await?
     };
     let found = RecoveredState {
         term: remains.term,
@@ -152,9 +152,9 @@ fn store(files: &Files, own: Files, limits: &Limits) -> Result<Store, ForceNewCl
     let folder = &files.folder;
     let context = files.membership.context();
     let disk_key = Arc::new(own.disk_key);
-    let place = |name, mark: &str| -> io::Result<log::Place> {
+    let place = |name, mark: &str| -> io::Result<log::LogLocation> {
         let mark = MarkFile { folder: Arc::clone(folder), name: mark.to_owned() };
-        Ok(log::Place { folder: folder.folder(name)?, mark })
+        Ok(log::LogLocation { folder: folder.folder(name)?, mark })
     };
     let log_key = LogKey { context: context.clone(), disk_key: Arc::clone(&disk_key) };
     let audit = crate::manager::audit::open(folder, &log_key, limits.audit.clone())?;

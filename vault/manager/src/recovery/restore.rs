@@ -23,10 +23,10 @@ use coffer_storage::peer::PeerKeys;
 use super::backup::Contents;
 use crate::manager::admission::{AdmitError, IssueError};
 use crate::manager::init::{
-    identity_from_outside, own_identity, own_member, own_node, remove_draft,
+    identity_from_external_ca, own_identity, own_member, own_node, remove_draft,
 };
 use crate::manager::{
-    CLUSTER, CallError, DRAFT, Files, Founding, Limits, Locked, LockingError, Manager,
+    CLUSTER, CallError, ClusterInitOptions, DRAFT, Files, Limits, Locked, LockingError, Manager,
     ManagerError, RequestContext, SNAPSHOTS,
 };
 
@@ -61,7 +61,7 @@ pub enum RestoreError {
 pub async fn restore(
     state_dir: &Path,
     contents: Contents,
-    founding: Founding,
+    founding: ClusterInitOptions,
     limits: Limits,
 ) -> Result<(Manager, Option<Locked>), RestoreError> {
     remove_draft(state_dir)?;
@@ -75,7 +75,7 @@ pub async fn restore(
 async fn make(
     state_dir: &Path,
     contents: Contents,
-    founding: Founding,
+    founding: ClusterInitOptions,
     limits: Limits,
 ) -> Result<(Manager, Option<Locked>), RestoreError> {
     let Contents { header, keyring, mut view, .. } = contents;
@@ -97,7 +97,7 @@ async fn make(
         let root_key = seal::open(key, &context, sealed)?;
         own_identity(&cluster, root_key.expose(), membership.node)?
     } else {
-        let made = identity_from_outside(&cluster, membership.node).await;
+        let made = identity_from_external_ca(&cluster, membership.node).await;
         made.map_err(RestoreError::Certificate)?
     };
     let peer = PeerKeys::generate().map_err(IssueError::Key)?;

@@ -5,7 +5,8 @@ mod trust;
 
 use coffer_core::access::{
     AccessRefusal, Batch, Binding, CodeDigest, FOREVER, Identity, IdentityChange, Invitation,
-    Login, Names, Policy, RefusalKind, Role, Session, Step, SubjectName, TokenDigest, Voucher,
+    Login, Names, Policy, PolicyChange, RefusalKind, Role, Session, SubjectName, TokenDigest,
+    Voucher,
 };
 use coffer_core::cluster::ApiRoot;
 use coffer_core::id::{NodeId, ObjectId};
@@ -33,12 +34,12 @@ pub(super) fn records_of(policy: &Policy) -> impl Iterator<Item = Record> {
     all.chain(bindings).chain(trust::records_of(policy)).chain(requests).chain(index)
 }
 
-pub(super) fn step_to(step: &Step) -> stored::AccessStep {
+pub(super) fn step_to(step: &PolicyChange) -> stored::AccessStep {
     let texts = |names: &[SubjectName]| names.iter().map(ToString::to_string).collect();
     let step = match step {
-        Step::Grant(binding) => Stored::Grant(binding_to(binding)),
-        Step::Revoke(binding) => Stored::Revoke(binding_to(binding)),
-        Step::Identity(change) => Stored::Identity(stored::IdentityChange {
+        PolicyChange::Grant(binding) => Stored::Grant(binding_to(binding)),
+        PolicyChange::Revoke(binding) => Stored::Revoke(binding_to(binding)),
+        PolicyChange::Identity(change) => Stored::Identity(stored::IdentityChange {
             name: change.name.to_string(),
             id: change.id.to_string(),
             invite: change.invite.map(|code| code.0.to_vec()),
@@ -50,43 +51,45 @@ pub(super) fn step_to(step: &Step) -> stored::AccessStep {
             add_token: change.add_token.as_ref().map(trust::token_to),
             remove_token: change.remove_token.map(|token| token.0.to_vec()),
         }),
-        Step::Group { name, add, remove } => Stored::Group(stored::GroupChange {
+        PolicyChange::Group { name, add, remove } => Stored::Group(stored::GroupChange {
             name: name.to_string(),
             add: texts(add),
             remove: texts(remove),
         }),
-        Step::Remove(name) => Stored::Remove(name.to_string()),
-        Step::Request(step) => Stored::Request(requests::step_to(step)),
-        Step::Apply(Batch { index, steps }) => Stored::Apply(stored::AccessBatch {
+        PolicyChange::Remove(name) => Stored::Remove(name.to_string()),
+        PolicyChange::Request(step) => Stored::Request(requests::step_to(step)),
+        PolicyChange::Apply(Batch { index, steps }) => Stored::Apply(stored::AccessBatch {
             index: *index,
             steps: steps.iter().map(batch_step_to).collect(),
         }),
-        Step::Login { session, by, code } => Stored::Login(stored::LogIn {
+        PolicyChange::Login { session, by, code } => Stored::Login(stored::LogIn {
             session: session.bytes().to_vec(),
             by: by.0.to_vec(),
             code: code.map(|code| code.0.to_vec()),
         }),
-        Step::Logout(key) => Stored::Logout(key.bytes().to_vec()),
-        Step::SetIssuer(issuer) => Stored::SetIssuer(trust::issuer_to(issuer)),
-        Step::RemoveIssuer { name, force } => {
+        PolicyChange::Logout(key) => Stored::Logout(key.bytes().to_vec()),
+        PolicyChange::SetIssuer(issuer) => Stored::SetIssuer(trust::issuer_to(issuer)),
+        PolicyChange::RemoveIssuer { name, force } => {
             Stored::RemoveIssuer(stored::RemoveIssuer { name: name.to_string(), force: *force })
         }
-        Step::JwtLogin(entry) => Stored::JwtLogin(trust::entry_to(entry)),
-        Step::TokenLogin { session, token, from } => Stored::TokenLogin(stored::TokenLogIn {
-            session: session.bytes().to_vec(),
-            token: token.0.to_vec(),
-            from: from.to_string(),
-        }),
+        PolicyChange::JwtLogin(entry) => Stored::JwtLogin(trust::entry_to(entry)),
+        PolicyChange::TokenLogin { session, token, from } => {
+            Stored::TokenLogin(stored::TokenLogIn {
+                session: session.bytes().to_vec(),
+                token: token.0.to_vec(),
+                from: from.to_string(),
+            })
+        }
     };
     stored::AccessStep { step: Some(step) }
 }
 
-pub(super) fn step_from(step: stored::AccessStep) -> Result<Step, CodecError> {
+pub(super) fn step_from(step: stored::AccessStep) -> Result<PolicyChange, CodecError> {
     let code = |code: Option<Vec<u8>>| code.map(|code| digest(&code).map(CodeDigest)).transpose();
     Ok(match step.step.ok_or(CodecError::UnknownAction)? {
-        Stored::Grant(binding) => Step::Grant(binding_from(binding)?),
-        Stored::Revoke(binding) => Step::Revoke(binding_from(binding)?),
-        Stored::Identity(change) => Step::Identity(Box::new(IdentityChange {
+        Stored::Grant(binding) => PolicyChange::Grant(binding_from(binding)?),
+        Stored::Revoke(binding) => PolicyChange::Revoke(binding_from(binding)?),
+        Stored::Identity(change) => PolicyChange::Identity(Box::new(IdentityChange {
             name: subject_from(&change.name)?,
             id: ObjectId::parse(&change.id)?,
             invite: code(change.invite)?,
@@ -98,29 +101,29 @@ pub(super) fn step_from(step: stored::AccessStep) -> Result<Step, CodecError> {
             add_token: change.add_token.map(trust::token_from).transpose()?,
             remove_token: change.remove_token.map(|it| digest(&it).map(TokenDigest)).transpose()?,
         })),
-        Stored::Group(change) => Step::Group {
+        Stored::Group(change) => PolicyChange::Group {
             name: subject_from(&change.name)?,
             add: subjects_from(&change.add)?,
             remove: subjects_from(&change.remove)?,
         },
-        Stored::Remove(name) => Step::Remove(subject_from(&name)?),
-        Stored::Request(step) => Step::Request(requests::step_from(step)?),
-        Stored::Apply(stored::AccessBatch { index, steps }) => Step::Apply(Batch {
+        Stored::Remove(name) => PolicyChange::Remove(subject_from(&name)?),
+        Stored::Request(step) => PolicyChange::Request(requests::step_from(step)?),
+        Stored::Apply(stored::AccessBatch { index, steps }) => PolicyChange::Apply(Batch {
             index,
             steps: steps.into_iter().map(batch_step_from).collect::<Result<_, _>>()?,
         }),
-        Stored::Login(one) => Step::Login {
+        Stored::Login(one) => PolicyChange::Login {
             session: key_from(&one.session)?,
             by: Fingerprint(digest(&one.by)?),
             code: code(one.code)?,
         },
-        Stored::Logout(key) => Step::Logout(key_from(&key)?),
-        Stored::SetIssuer(issuer) => Step::SetIssuer(issuer_from(issuer)?),
+        Stored::Logout(key) => PolicyChange::Logout(key_from(&key)?),
+        Stored::SetIssuer(issuer) => PolicyChange::SetIssuer(issuer_from(issuer)?),
         Stored::RemoveIssuer(one) => {
-            Step::RemoveIssuer { name: trust::name_from(&one.name)?, force: one.force }
+            PolicyChange::RemoveIssuer { name: trust::name_from(&one.name)?, force: one.force }
         }
-        Stored::JwtLogin(entry) => Step::JwtLogin(Box::new(trust::entry_from(entry)?)),
-        Stored::TokenLogin(one) => Step::TokenLogin {
+        Stored::JwtLogin(entry) => PolicyChange::JwtLogin(Box::new(trust::entry_from(entry)?)),
+        Stored::TokenLogin(one) => PolicyChange::TokenLogin {
             session: key_from(&one.session)?,
             token: TokenDigest(digest(&one.token)?),
             from: one.from.parse().map_err(|_| CodecError::Range { field: "address" })?,
@@ -128,7 +131,7 @@ pub(super) fn step_from(step: stored::AccessStep) -> Result<Step, CodecError> {
     })
 }
 
-fn batch_step_to(step: &Step) -> stored::BatchStep {
+fn batch_step_to(step: &PolicyChange) -> stored::BatchStep {
     let step = match step_to(step).step {
         Some(Stored::Grant(one)) => batch_step::Step::Grant(one),
         Some(Stored::Revoke(one)) => batch_step::Step::Revoke(one),
@@ -140,7 +143,7 @@ fn batch_step_to(step: &Step) -> stored::BatchStep {
     stored::BatchStep { step: Some(step) }
 }
 
-fn batch_step_from(step: stored::BatchStep) -> Result<Step, CodecError> {
+fn batch_step_from(step: stored::BatchStep) -> Result<PolicyChange, CodecError> {
     let step = step.step.map(|step| match step {
         batch_step::Step::Grant(one) => Stored::Grant(one),
         batch_step::Step::Revoke(one) => Stored::Revoke(one),

@@ -1,6 +1,8 @@
 //! Encoding of the audit heads, in commands and in the cluster record.
 
-use coffer_core::audit::{Chain, Finding, Head, Heads, Log, Loss, Published, Report, Step};
+use coffer_core::audit::{
+    AuditChange, Chain, Finding, Head, Heads, Log, Loss, PublishedHeads, Report,
+};
 use coffer_core::id::NodeId;
 use coffer_core::time::Timestamp;
 use coffer_proto::stored;
@@ -9,21 +11,23 @@ use coffer_proto::stored::command::Action as Stored;
 use super::CodecError;
 use super::common::{sealed_from, sealed_to};
 
-pub(super) fn step_to(step: &Step) -> Stored {
+pub(super) fn step_to(step: &AuditChange) -> Stored {
     match step {
-        Step::SetKey(key) => Stored::SetAuditKey(sealed_to(key)),
-        Step::Publish { node, keep_secs, reports } => Stored::PublishAudit(stored::AuditManager {
-            node: node.to_string(),
-            keep_secs: *keep_secs,
-            chains: reports.iter().map(report_to).collect(),
-            ..stored::AuditManager::default()
-        }),
+        AuditChange::SetKey(key) => Stored::SetAuditKey(sealed_to(key)),
+        AuditChange::Publish { node, keep_secs, reports } => {
+            Stored::PublishAudit(stored::AuditManager {
+                node: node.to_string(),
+                keep_secs: *keep_secs,
+                chains: reports.iter().map(report_to).collect(),
+                ..stored::AuditManager::default()
+            })
+        }
     }
 }
 
-pub(super) fn publish_from(one: stored::AuditManager) -> Result<Step, CodecError> {
+pub(super) fn publish_from(one: stored::AuditManager) -> Result<AuditChange, CodecError> {
     let (node, reports) = (NodeId::parse(&one.node)?, Box::new(reports_from(&one.chains)?));
-    Ok(Step::Publish { node, keep_secs: one.keep_secs, reports })
+    Ok(AuditChange::Publish { node, keep_secs: one.keep_secs, reports })
 }
 
 /// Returns `None` until the cluster has an audit key or a head.
@@ -48,7 +52,7 @@ pub(super) fn heads_from(heads: stored::AuditHeads) -> Result<Heads, CodecError>
         let stored::AuditManager { node, keep_secs, chains, raft_id, at } = one;
         let chains = reports_from(&chains)?.map(|report| report.chain);
         let at = Timestamp::from_nanos(at);
-        Ok((NodeId::parse(&node)?, Published { raft_id, at, keep_secs, chains }))
+        Ok((NodeId::parse(&node)?, PublishedHeads { raft_id, at, keep_secs, chains }))
     });
     Ok(Heads {
         key: heads.key.map(|key| sealed_from(Some(key))).transpose()?,
@@ -122,7 +126,7 @@ mod tests {
         let finding = |loss| Finding { node, hostname: "one".into(), log: Log::Reads, loss, at };
         let heads = Heads {
             key: None,
-            managers: [(node, Published { raft_id: 6, at, keep_secs: 7, chains: [chain; 3] })]
+            managers: [(node, PublishedHeads { raft_id: 6, at, keep_secs: 7, chains: [chain; 3] })]
                 .into(),
             findings: [Loss::Cut(1), Loss::Rewritten(2), Loss::Dropped(3)].map(finding).into(),
         };
@@ -130,8 +134,10 @@ mod tests {
         coffer_testkit::assert_golden("audit-heads", &stored.encode_to_vec());
         assert_eq!(heads_from(stored).unwrap(), heads);
         let reports = Box::new([Report { chain, earlier: Head { number: 4, digest: [8; 32] } }; 3]);
-        let step = Step::Publish { node, keep_secs: 7, reports };
-        let Stored::PublishAudit(stored) = step_to(&step) else { panic!("expected a PublishAudit command") };
+        let step = AuditChange::Publish { node, keep_secs: 7, reports };
+        let Stored::PublishAudit(stored) = step_to(&step) else {
+            panic!("expected a PublishAudit command")
+        };
         coffer_testkit::assert_golden("audit-publish", &stored.encode_to_vec());
         assert_eq!(publish_from(stored).unwrap(), step);
     }

@@ -1,6 +1,8 @@
 //! Encoding of scheduled backups.
 
-use coffer_core::cluster::backups::{Asked, Backups, Failed, Made, Schedule, Step};
+use coffer_core::cluster::backups::{
+    BackupChange, Backups, CompletedBackup, FailedBackup, PendingBackup, Schedule,
+};
 use coffer_core::id::NodeId;
 use coffer_core::time::Timestamp;
 use coffer_proto::stored;
@@ -19,33 +21,33 @@ fn schedule_from(schedule: stored::BackupSchedule) -> Result<Schedule, CodecErro
     schedule.parse().map_err(|_| CodecError::Range { field: "backup schedule" })
 }
 
-fn asked_to(asked: Asked) -> stored::BackupAsked {
+fn asked_to(asked: PendingBackup) -> stored::BackupAsked {
     stored::BackupAsked { node: asked.node.to_string(), at: asked.at.nanos() }
 }
 
-fn asked_from(asked: stored::BackupAsked) -> Result<Asked, CodecError> {
-    Ok(Asked { node: NodeId::parse(&asked.node)?, at: Timestamp::from_nanos(asked.at) })
+fn asked_from(asked: stored::BackupAsked) -> Result<PendingBackup, CodecError> {
+    Ok(PendingBackup { node: NodeId::parse(&asked.node)?, at: Timestamp::from_nanos(asked.at) })
 }
 
-fn made_to(made: Made) -> stored::BackupMade {
-    let Made { node, at, index, bytes } = made;
+fn made_to(made: CompletedBackup) -> stored::BackupMade {
+    let CompletedBackup { node, at, index, bytes } = made;
     stored::BackupMade { node: node.to_string(), at: at.nanos(), index, bytes }
 }
 
-fn made_from(made: stored::BackupMade) -> Result<Made, CodecError> {
+fn made_from(made: stored::BackupMade) -> Result<CompletedBackup, CodecError> {
     let (node, at) = (NodeId::parse(&made.node)?, Timestamp::from_nanos(made.at));
-    Ok(Made { node, at, index: made.index, bytes: made.bytes })
+    Ok(CompletedBackup { node, at, index: made.index, bytes: made.bytes })
 }
 
-fn failed_to(failed: &Failed) -> stored::BackupFailed {
-    let Failed { node, at, reason, in_a_row } = failed.clone();
+fn failed_to(failed: &FailedBackup) -> stored::BackupFailed {
+    let FailedBackup { node, at, reason, in_a_row } = failed.clone();
     stored::BackupFailed { node: node.to_string(), at: at.nanos(), reason, in_a_row }
 }
 
-fn failed_from(failed: stored::BackupFailed) -> Result<Failed, CodecError> {
+fn failed_from(failed: stored::BackupFailed) -> Result<FailedBackup, CodecError> {
     let stored::BackupFailed { node, at, reason, in_a_row } = failed;
     let (node, at) = (NodeId::parse(&node)?, Timestamp::from_nanos(at));
-    Ok(Failed { node, at, reason, in_a_row })
+    Ok(FailedBackup { node, at, reason, in_a_row })
 }
 
 /// Returns `None` if backups were never configured or requested, so that the encoding of such a
@@ -70,13 +72,13 @@ pub(super) fn backups_from(backups: stored::Backups) -> Result<Backups, CodecErr
     })
 }
 
-pub(super) fn step_to(step: &Step) -> Stored {
+pub(super) fn step_to(step: &BackupChange) -> Stored {
     match step {
-        Step::Set(schedule) => {
+        BackupChange::Set(schedule) => {
             Stored::SetBackups(stored::SetBackups { schedule: schedule.as_ref().map(schedule_to) })
         }
-        Step::Ask(node) => Stored::AskBackup(node.to_string()),
-        Step::Report(asked, outcome) => {
+        BackupChange::Request(node) => Stored::AskBackup(node.to_string()),
+        BackupChange::Report(asked, outcome) => {
             use stored::report_backup::Outcome;
             let outcome = match outcome {
                 Ok((index, bytes)) => {
@@ -91,15 +93,15 @@ pub(super) fn step_to(step: &Step) -> Stored {
     }
 }
 
-pub(super) fn set_from(set: stored::SetBackups) -> Result<Step, CodecError> {
-    Ok(Step::Set(set.schedule.map(schedule_from).transpose()?))
+pub(super) fn set_from(set: stored::SetBackups) -> Result<BackupChange, CodecError> {
+    Ok(BackupChange::Set(set.schedule.map(schedule_from).transpose()?))
 }
 
-pub(super) fn ask_from(node: &str) -> Result<Step, CodecError> {
-    Ok(Step::Ask(NodeId::parse(node)?))
+pub(super) fn ask_from(node: &str) -> Result<BackupChange, CodecError> {
+    Ok(BackupChange::Request(NodeId::parse(node)?))
 }
 
-pub(crate) fn report_from(report: stored::ReportBackup) -> Result<Step, CodecError> {
+pub(crate) fn report_from(report: stored::ReportBackup) -> Result<BackupChange, CodecError> {
     use stored::report_backup::Outcome;
     let asked = report.asked.ok_or(CodecError::Missing { field: "backup request" })?;
     let outcome = match report.outcome {
@@ -107,5 +109,5 @@ pub(crate) fn report_from(report: stored::ReportBackup) -> Result<Step, CodecErr
         Some(Outcome::Failed(reason)) => Err(reason),
         None => return Err(CodecError::Missing { field: "backup outcome" }),
     };
-    Ok(Step::Report(asked_from(asked)?, outcome))
+    Ok(BackupChange::Report(asked_from(asked)?, outcome))
 }

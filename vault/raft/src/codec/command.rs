@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use coffer_core::access::Caller;
-use coffer_core::audit::Step as AuditStep;
+use coffer_core::audit::AuditChange as AuditStep;
 use coffer_core::audit::attribution::Note;
 use coffer_core::feature::{Level, needed_to_apply};
 use coffer_core::id::{NodeId, ObjectId, ServiceId, TaskId, TokenId};
@@ -169,8 +169,8 @@ fn node_action_to(action: &NodeAction) -> Stored {
         NodeAction::Admit(node) => Stored::AdmitNode(node_to(node)),
         NodeAction::Renew(id, issued, proven) => node::renewal_to(*id, issued, *proven),
         NodeAction::EndFormerKeys(id, pin) => Stored::EndFormerKeys(node::proven_to(*id, *pin)),
-        NodeAction::PlaceManager(id, place) => Stored::PlaceManager(node::place_to(*id, place)),
-        NodeAction::Describe(id, said) => Stored::DescribeNode(node::said_to(*id, said)),
+        NodeAction::DescribeManager(id, place) => Stored::PlaceManager(node::place_to(*id, place)),
+        NodeAction::Describe(id, said) => Stored::DescribeNode(node::description_to(*id, said)),
         NodeAction::RequestRenewal(id) => Stored::RequestRenewal(id.to_string()),
         NodeAction::Reenroll(id, until_secs) => {
             Stored::LetReturn(node::return_to(*id, *until_secs))
@@ -351,7 +351,7 @@ fn action_from(action: Stored, known: Level) -> Result<Action, CodecError> {
         Stored::RenewNode(renewal) => node::renewal_from(renewal)?,
         Stored::EndFormerKeys(proven) => node::proven_from(&proven)?,
         Stored::PlaceManager(place) => node::place_from(place)?,
-        Stored::DescribeNode(said) => node::said_from(said)?,
+        Stored::DescribeNode(said) => node::description_from(said)?,
         Stored::RequestRenewal(id) => Action::Node(NodeAction::RequestRenewal(NodeId::parse(&id)?)),
         Stored::LetReturn(one) => {
             Action::Node(NodeAction::Reenroll(NodeId::parse(&one.id)?, one.until_secs))
@@ -537,7 +537,9 @@ fn change_to(change: &TaskChange) -> stored::TaskChange {
         }
         TaskChange::Forget(id) => Change::Forget(id.to_string()),
         TaskChange::Orphan(id) => Change::Orphan(id.to_string()),
-        TaskChange::Turn(id, since, turn) => Change::Turn(service::turn_to(*id, *since, *turn)),
+        TaskChange::UpdateTransition(id, since, turn) => {
+            Change::Turn(service::turn_to(*id, *since, *turn))
+        }
     };
     stored::TaskChange { change: Some(change) }
 }
@@ -578,7 +580,7 @@ mod tests {
     #[test]
     fn actor_round_trip_preserves_client_certificate() {
         for client in [Some(Holder::new("laptop", &[0x4a])), Some(Holder::new("", &[0])), None] {
-            let actor = Actor { client: client.map(Arc::new), ..Actor::NOBODY };
+            let actor = Actor { client: client.map(Arc::new), ..Actor::CLUSTER };
             assert_eq!(actor_from(actor_to(&actor)).ok(), Some(actor));
         }
     }

@@ -7,7 +7,7 @@ use coffer_core::keys::seal::{Epoch, Sealed};
 use coffer_core::node::{KEY_DIGEST_BYTES, KeyPin, Role};
 use coffer_core::secret::driver::{Driver, DriverName};
 use coffer_core::secret::{Class, Meta};
-use coffer_core::service::task::{Held, TaskState, TaskStatus};
+use coffer_core::service::task::{HeldVersion, TaskState, TaskStatus};
 use coffer_core::time::Timestamp;
 use coffer_proto::stored;
 use prost::bytes::Bytes;
@@ -83,14 +83,17 @@ pub(super) fn status_from(status: stored::TaskStatus) -> Result<TaskStatus, Code
     })
 }
 
-pub(super) fn held_to(held: &[Held]) -> Vec<stored::Held> {
-    let one = |held: &Held| stored::Held { object: held.object.to_string(), version: held.version };
+pub(super) fn held_to(held: &[HeldVersion]) -> Vec<stored::Held> {
+    let one = |held: &HeldVersion| stored::Held {
+        object: held.object.to_string(),
+        version: held.version,
+    };
     held.iter().map(one).collect()
 }
 
-pub(super) fn held_from(held: Vec<stored::Held>) -> Result<Vec<Held>, CodecError> {
+pub(super) fn held_from(held: Vec<stored::Held>) -> Result<Vec<HeldVersion>, CodecError> {
     let one = |held: stored::Held| {
-        Ok(Held { object: ObjectId::parse(&held.object)?, version: held.version })
+        Ok(HeldVersion { object: ObjectId::parse(&held.object)?, version: held.version })
     };
     held.into_iter().map(one).collect()
 }

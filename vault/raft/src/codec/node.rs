@@ -5,9 +5,10 @@ use coffer_core::id::{NodeId, TokenId};
 use coffer_core::keys::seal::Sealed;
 use coffer_core::labels::Labels;
 use coffer_core::node::{
-    Availability, Confirmed, Described, Engine, KeyPin, Machine, Node, NodeStatus, Role,
+    Availability, ConfirmedAttributes, Engine, KeyPin, Machine, Node, NodeStatus, Role,
+    WorkerDescription,
 };
-use coffer_core::state::command::{Action, Issued, ManagerPlace, NodeAction, NodeUpdate};
+use coffer_core::state::command::{Action, Issued, ManagerDescription, NodeAction, NodeUpdate};
 use coffer_core::time::Timestamp;
 use coffer_proto::stored;
 use coffer_proto::stored::command::Action as Stored;
@@ -83,15 +84,15 @@ fn machine_from(machine: Option<stored::Machine>) -> Result<Machine, CodecError>
     })
 }
 
-fn confirmed_to(known: &Confirmed) -> stored::Confirmed {
+fn confirmed_to(known: &ConfirmedAttributes) -> stored::Confirmed {
     stored::Confirmed { hostname: known.hostname.clone(), labels: known.labels.as_map().clone() }
 }
 
-fn confirmed_from(known: stored::Confirmed) -> Result<Confirmed, CodecError> {
-    Ok(Confirmed { hostname: known.hostname, labels: Labels::parse(known.labels)? })
+fn confirmed_from(known: stored::Confirmed) -> Result<ConfirmedAttributes, CodecError> {
+    Ok(ConfirmedAttributes { hostname: known.hostname, labels: Labels::parse(known.labels)? })
 }
 
-pub(super) fn confirmation_to(id: NodeId, known: &Confirmed) -> stored::ConfirmNode {
+pub(super) fn confirmation_to(id: NodeId, known: &ConfirmedAttributes) -> stored::ConfirmNode {
     stored::ConfirmNode { id: id.to_string(), known: Some(confirmed_to(known)) }
 }
 
@@ -100,7 +101,7 @@ pub(super) fn confirmation_from(one: stored::ConfirmNode) -> Result<Action, Code
     Ok(Action::Node(NodeAction::Confirm(NodeId::parse(&one.id)?, known)))
 }
 
-pub(super) fn said_to(id: NodeId, said: &Described) -> stored::DescribeNode {
+pub(super) fn description_to(id: NodeId, said: &WorkerDescription) -> stored::DescribeNode {
     stored::DescribeNode {
         id: id.to_string(),
         hostname: said.hostname.clone(),
@@ -110,10 +111,10 @@ pub(super) fn said_to(id: NodeId, said: &Described) -> stored::DescribeNode {
     }
 }
 
-pub(super) fn said_from(said: stored::DescribeNode) -> Result<Action, CodecError> {
+pub(super) fn description_from(said: stored::DescribeNode) -> Result<Action, CodecError> {
     let stored::DescribeNode { id, hostname, engine_version, level, machine } = said;
     let (level, machine) = (advertised(level), machine_from(machine)?);
-    let said = Described { hostname, engine_version, level, machine };
+    let said = WorkerDescription { hostname, engine_version, level, machine };
     Ok(Action::Node(NodeAction::Describe(NodeId::parse(&id)?, Box::new(said))))
 }
 
@@ -206,8 +207,8 @@ pub(super) fn proven_from(proven: &stored::EndFormerKeys) -> Result<Action, Code
     Ok(Action::Node(NodeAction::EndFormerKeys(NodeId::parse(&proven.id)?, pin_from(&proven.pin)?)))
 }
 
-pub(super) fn place_to(id: NodeId, place: &ManagerPlace) -> stored::PlaceManager {
-    let ManagerPlace { addr, hostname, engine_version, level, machine } = place.clone();
+pub(super) fn place_to(id: NodeId, place: &ManagerDescription) -> stored::PlaceManager {
+    let ManagerDescription { addr, hostname, engine_version, level, machine } = place.clone();
     let (level, machine) = (level_to(level), machine.as_ref().and_then(machine_to));
     stored::PlaceManager { id: id.to_string(), addr, hostname, engine_version, level, machine }
 }
@@ -220,8 +221,8 @@ pub(super) fn place_from(place: stored::PlaceManager) -> Result<Action, CodecErr
     let stored::PlaceManager { id, addr, hostname, engine_version, level, machine } = place;
     let machine = machine.map(|machine| machine_from(Some(machine))).transpose()?;
     let level = advertised(level);
-    let place = ManagerPlace { addr, hostname, engine_version, level, machine };
-    Ok(Action::Node(NodeAction::PlaceManager(NodeId::parse(&id)?, place)))
+    let place = ManagerDescription { addr, hostname, engine_version, level, machine };
+    Ok(Action::Node(NodeAction::DescribeManager(NodeId::parse(&id)?, place)))
 }
 
 pub(super) fn update_to(update: &NodeUpdate) -> stored::UpdateNode {

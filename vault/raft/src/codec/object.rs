@@ -14,7 +14,7 @@ use coffer_core::secret::{Class, Move, Version, VersionLabel, VersionLimit, Vers
 use coffer_core::service::Reserved;
 use coffer_core::service::task::{Claim, Task};
 use coffer_core::state::request::RequestId;
-use coffer_core::state::{Restoring, Revoked, State};
+use coffer_core::state::{Revoked, State, StateBuilder};
 use coffer_core::time::Timestamp;
 use coffer_pki::issued::Record as IssuedRecord;
 use coffer_proto::stored::snapshot_record::Record;
@@ -103,7 +103,7 @@ pub(crate) fn start_of(state: &State) -> stored::SnapshotStart {
 }
 
 /// Restores one record into the state.
-pub(crate) fn restore(record: Record, state: &mut Restoring) -> Result<(), CodecError> {
+pub(crate) fn restore(record: Record, state: &mut StateBuilder) -> Result<(), CodecError> {
     match record {
         Record::Start(start) => restore_start(&start, state)?,
         Record::Cluster(cluster) => state.cluster(cluster_from(cluster)?),
@@ -159,7 +159,10 @@ pub(crate) fn restore(record: Record, state: &mut Restoring) -> Result<(), Codec
     Ok(())
 }
 
-fn restore_start(start: &stored::SnapshotStart, state: &mut Restoring) -> Result<(), CodecError> {
+fn restore_start(
+    start: &stored::SnapshotStart,
+    state: &mut StateBuilder,
+) -> Result<(), CodecError> {
     let clock = Timestamp::from_nanos(start.clock);
     state.clock(start.index, clock, Epoch(start.epoch));
     state.epochs(Epoch(start.wanted_epoch), Epoch(start.oldest_epoch));

@@ -251,7 +251,7 @@ fn refusal_from(refusal: stored::Refusal) -> Result<Refusal, CodecError> {
         StoredRefusal::KeyTaken(_) => Refusal::KeyTaken,
         StoredRefusal::TokenWorthless(one) => Refusal::TokenWorthless {
             id: TokenId::parse(&one.id)?,
-            standing: token::standing_from(one.standing)?,
+            standing: token::token_status_from(one.standing)?,
         },
         StoredRefusal::TokensTooMany(n) => Refusal::TokensTooMany { max: size_from("tokens", n)? },
         StoredRefusal::NodeIsEngine(id) => Refusal::NodeIsEngine { id: node(&id)? },

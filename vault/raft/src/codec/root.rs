@@ -1,10 +1,10 @@
 //! Encoding of the root CA and its rotation.
 
-use coffer_core::cluster::root::{Begin, Change, NodeTrust, RootRefusal, Roots, Step};
+use coffer_core::cluster::root::{Begin, Change, NodeTrust, RootRefusal, Roots, RotationStep};
 use coffer_core::id::NodeId;
 use coffer_core::keys::seal::Sealed;
 use coffer_core::state::command::Refusal;
-use coffer_pki::rotation::{Ack, Generation, Manner, Options, Phase, Rotation};
+use coffer_pki::rotation::{Ack, Generation, Options, Phase, Rotation, RotationMode};
 use coffer_pki::url::HttpsUrl;
 use coffer_proto::stored;
 use coffer_proto::stored::root_step::Step as Stored;
@@ -23,8 +23,8 @@ fn numbered<T: Copy>(field: &'static str, all: &[(T, u32)], number: u32) -> Resu
     found.map(|(one, _)| *one).ok_or(CodecError::Range { field })
 }
 
-const MANNERS: [(Manner, u32); 3] =
-    [(Manner::Careful, 0), (Manner::Compromised, 1), (Manner::Reversed, 2)];
+const MANNERS: [(RotationMode, u32); 3] =
+    [(RotationMode::Careful, 0), (RotationMode::Compromised, 1), (RotationMode::Reversed, 2)];
 const PHASES: [(Phase, u32); 5] = [
     (Phase::Prepared, 0),
     (Phase::Trusting, 1),
@@ -35,10 +35,10 @@ const PHASES: [(Phase, u32); 5] = [
 const REFUSALS: [(RootRefusal, u32); 9] = [
     (RootRefusal::Running, 1),
     (RootRefusal::Exhausted, 2),
-    (RootRefusal::Nothing, 3),
+    (RootRefusal::NoRotation, 3),
     (RootRefusal::OutOfStep, 4),
     (RootRefusal::TooLate, 5),
-    (RootRefusal::TakenBack, 6),
+    (RootRefusal::AlreadyAborted, 6),
     (RootRefusal::Compromised, 7),
     (RootRefusal::Signer, 8),
     (RootRefusal::NoKey, 9),
@@ -191,21 +191,23 @@ fn begin_to(begin: &Begin) -> stored::BeginRoot {
     }
 }
 
-pub(super) fn step_from(stored: stored::RootStep) -> Result<Step, CodecError> {
+pub(super) fn step_from(stored: stored::RootStep) -> Result<RotationStep, CodecError> {
     match stored.step.ok_or(CodecError::UnknownAction)? {
         Stored::Begin(begin) => begin_from(begin),
-        Stored::Enter(enter) => Ok(Step::Enter(enter.id, numbered("phase", &PHASES, enter.phase)?)),
+        Stored::Enter(enter) => {
+            Ok(RotationStep::Enter(enter.id, numbered("phase", &PHASES, enter.phase)?))
+        }
         Stored::Ask(ask) => ask_from(&ask),
         Stored::Acknowledge(said) => acknowledge_from(said),
-        Stored::Abort(id) => Ok(Step::Abort(id)),
+        Stored::Abort(id) => Ok(RotationStep::Abort(id)),
         Stored::Finish(finish) => finish_from(finish),
-        Stored::SignBy(external) => Ok(Step::SignBy(external_from(&external.urls)?)),
+        Stored::SignBy(external) => Ok(RotationStep::SignBy(external_from(&external.urls)?)),
     }
 }
 
-fn begin_from(begin: stored::BeginRoot) -> Result<Step, CodecError> {
+fn begin_from(begin: stored::BeginRoot) -> Result<RotationStep, CodecError> {
     let external = external_from(&begin.external)?;
-    Ok(Step::Begin(Box::new(Begin {
+    Ok(RotationStep::Begin(Box::new(Begin {
         id: begin.id,
         to: Generation(begin.to),
         manner: numbered("manner", &MANNERS, begin.manner)?,
@@ -219,52 +221,52 @@ fn begin_from(begin: stored::BeginRoot) -> Result<Step, CodecError> {
     })))
 }
 
-pub(super) fn step_to(step: &Step) -> stored::RootStep {
+pub(super) fn step_to(step: &RotationStep) -> stored::RootStep {
     let step = match step {
-        Step::Begin(begin) => Stored::Begin(begin_to(begin)),
-        Step::Enter(id, phase) => {
+        RotationStep::Begin(begin) => Stored::Begin(begin_to(begin)),
+        RotationStep::Enter(id, phase) => {
             let (id, phase) = (*id, number(&PHASES, *phase));
             Stored::Enter(stored::EnterRoot { id, phase })
         }
-        Step::Ask(id, nodes) => {
+        RotationStep::RequestRenewal(id, nodes) => {
             let nodes = nodes.iter().map(NodeId::to_string).collect();
             Stored::Ask(stored::AskRoot { id: *id, nodes })
         }
-        Step::Acknowledge(node, ack) => {
+        RotationStep::Acknowledge(node, ack) => {
             let (node, ack) = (node.to_string(), Some(ack_to(*ack)));
             Stored::Acknowledge(stored::AcknowledgeRoot { node, ack })
         }
-        Step::Abort(id) => Stored::Abort(*id),
-        Step::Finish(id, phase, tokens) => {
+        RotationStep::Abort(id) => Stored::Abort(*id),
+        RotationStep::Finish(id, phase, tokens) => {
             let (id, phase) = (*id, number(&PHASES, *phase));
             let token = |at: usize| tokens.as_ref().map(|tokens| sealed_to(&tokens[at]));
             let (worker_token, manager_token) = (token(0), token(1));
             Stored::Finish(stored::FinishRoot { id, phase, worker_token, manager_token })
         }
-        Step::SignBy(external) => {
+        RotationStep::SignBy(external) => {
             Stored::SignBy(stored::ExternalRoot { urls: external_to(external) })
         }
     };
     stored::RootStep { step: Some(step) }
 }
 
-fn ask_from(ask: &stored::AskRoot) -> Result<Step, CodecError> {
+fn ask_from(ask: &stored::AskRoot) -> Result<RotationStep, CodecError> {
     let nodes: Result<_, _> = ask.nodes.iter().map(|id| NodeId::parse(id)).collect();
-    Ok(Step::Ask(ask.id, nodes?))
+    Ok(RotationStep::RequestRenewal(ask.id, nodes?))
 }
 
-fn acknowledge_from(said: stored::AcknowledgeRoot) -> Result<Step, CodecError> {
+fn acknowledge_from(said: stored::AcknowledgeRoot) -> Result<RotationStep, CodecError> {
     let ack = ack_from(needed("acknowledgement", said.ack)?);
-    Ok(Step::Acknowledge(NodeId::parse(&said.node)?, ack))
+    Ok(RotationStep::Acknowledge(NodeId::parse(&said.node)?, ack))
 }
 
-fn finish_from(finish: stored::FinishRoot) -> Result<Step, CodecError> {
+fn finish_from(finish: stored::FinishRoot) -> Result<RotationStep, CodecError> {
     let tokens = match (finish.worker_token, finish.manager_token) {
         (None, None) => None,
         (worker, manager) => Some(Box::new([sealed_from(worker)?, sealed_from(manager)?])),
     };
     let phase = numbered("phase", &PHASES, finish.phase)?;
-    Ok(Step::Finish(finish.id, phase, tokens))
+    Ok(RotationStep::Finish(finish.id, phase, tokens))
 }
 
 pub(super) fn refusal_to(refusal: RootRefusal) -> u32 {

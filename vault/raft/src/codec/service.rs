@@ -6,7 +6,7 @@ use coffer_core::access::{Names, SubjectName};
 use coffer_core::id::{NodeId, ServiceId, TaskId};
 use coffer_core::service::{Service, ServiceSpec};
 use coffer_core::state::command::{
-    Action, NewTask, ServiceAction, TaskChange, Turn, UpdateService,
+    Action, NewTask, ServiceAction, TaskChange, UpdateService, UpdateTransition,
 };
 use coffer_proto::stored;
 use coffer_proto::stored::command::Action as Stored;
@@ -114,12 +114,16 @@ pub(super) fn new_task_from(task: stored::CreateTask) -> Result<NewTask, CodecEr
     })
 }
 
-pub(super) fn turn_to(service: ServiceId, since: u64, turn: Turn) -> stored::TurnUpdate {
+pub(super) fn turn_to(
+    service: ServiceId,
+    since: u64,
+    turn: UpdateTransition,
+) -> stored::TurnUpdate {
     let (turn, task) = match turn {
-        Turn::Begin => (0, None),
-        Turn::Finish => (1, None),
-        Turn::Pause(task) => (2, Some(task)),
-        Turn::GoBack(task) => (3, Some(task)),
+        UpdateTransition::Begin => (0, None),
+        UpdateTransition::Finish => (1, None),
+        UpdateTransition::Pause(task) => (2, Some(task)),
+        UpdateTransition::RollBack(task) => (3, Some(task)),
     };
     let task = task.map_or_else(String::new, |task| task.to_string());
     stored::TurnUpdate { service: service.to_string(), since, turn, task }
@@ -128,11 +132,11 @@ pub(super) fn turn_to(service: ServiceId, since: u64, turn: Turn) -> stored::Tur
 pub(super) fn turn_from(turn: stored::TurnUpdate) -> Result<TaskChange, CodecError> {
     let service = ServiceId::parse(&turn.service)?;
     let taken = match turn.turn {
-        0 => Turn::Begin,
-        1 => Turn::Finish,
-        2 => Turn::Pause(TaskId::parse(&turn.task)?),
-        3 => Turn::GoBack(TaskId::parse(&turn.task)?),
+        0 => UpdateTransition::Begin,
+        1 => UpdateTransition::Finish,
+        2 => UpdateTransition::Pause(TaskId::parse(&turn.task)?),
+        3 => UpdateTransition::RollBack(TaskId::parse(&turn.task)?),
         _ => return Err(CodecError::Range { field: "turn" }),
     };
-    Ok(TaskChange::Turn(service, turn.since, taken))
+    Ok(TaskChange::UpdateTransition(service, turn.since, taken))
 }

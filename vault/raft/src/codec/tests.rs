@@ -15,8 +15,10 @@ mod workers;
 use std::collections::BTreeMap;
 
 use coffer_core::access::Caller;
-use coffer_core::cluster::backups::{Asked, Backups, Failed, Made, Schedule, Step};
-use coffer_core::cluster::join_token::{NewToken, Standing, TokenDigest};
+use coffer_core::cluster::backups::{
+    BackupChange, Backups, CompletedBackup, FailedBackup, PendingBackup, Schedule,
+};
+use coffer_core::cluster::join_token::{JoinTokenStatus, NewToken, TokenDigest};
 use coffer_core::cluster::pending_actions::PendingActions;
 use coffer_core::cluster::root::{NodeTrust, Roots};
 use coffer_core::cluster::{Cluster, VersionedUnlockKey};
@@ -28,9 +30,9 @@ use coffer_core::name::{SecretName, ServiceName};
 use coffer_core::node::seat::Seat;
 use coffer_core::node::{Availability, KeyPin, Machine, Node, NodeStatus, Role};
 use coffer_core::secret::{Class, Meta, VersionLabel, VersionLimit, VersionRef};
-use coffer_core::service::task::{Held, Task, TaskState, TaskStatus};
+use coffer_core::service::task::{HeldVersion, Task, TaskState, TaskStatus};
 use coffer_core::service::{
-    GivenFile, Grant, Mode, Placement, RestartPolicy, ServiceSpec, TaskSpec, UpdateRules,
+    Grant, Mode, Placement, RawFileOptions, RestartPolicy, ServiceSpec, TaskSpec, UpdateRules,
 };
 use coffer_core::state::command::{
     Action, Actor, ClusterAction, Command, CreateCluster, DestroyVersion, HolderName, Issued,
@@ -39,7 +41,7 @@ use coffer_core::state::command::{
     UpdateObject, UseEpoch,
 };
 use coffer_core::state::request::RequestId;
-use coffer_core::state::{Restoring, State};
+use coffer_core::state::{State, StateBuilder};
 use coffer_core::time::Timestamp;
 use coffer_pki::rotation::Generation;
 use coffer_testkit::assert_golden;
@@ -113,7 +115,7 @@ pub(crate) fn create_cluster() -> CreateCluster {
 
 pub(super) fn spec() -> ServiceSpec {
     let id = ObjectId::from_entropy([4; 17]);
-    let file = GivenFile { target: "password", uid: "1", gid: "", mode: 0o440, version: "" };
+    let file = RawFileOptions { target: "password", uid: "1", gid: "", mode: 0o440, version: "" };
     let grant = Grant::parse(Class::Secret, (id.as_str(), "db"), file).unwrap();
     let task = TaskSpec {
         command: vec!["sh".into(), "-c".into(), "true".into()],
@@ -261,8 +263,8 @@ fn schedule() -> Schedule {
     Schedule { every_secs: 3_600, keep: 7, recipients, dir: "/var/backups/coffer".into() }
 }
 
-fn asked() -> Asked {
-    Asked { node: NodeId::from_entropy([2; 17]), at: Timestamp::from_nanos(1_800_000_000) }
+fn asked() -> PendingBackup {
+    PendingBackup { node: NodeId::from_entropy([2; 17]), at: Timestamp::from_nanos(1_800_000_000) }
 }
 
 fn whole_node() -> Node {
@@ -300,7 +302,7 @@ fn node_update() -> NodeUpdate {
 
 fn payload(action: Action) -> Payload {
     let at = Timestamp::from_nanos(1_800_000_000_000_000_001);
-    let actor = Some(Actor { uid: 1000, pid: 77, call: 20, ..Actor::NOBODY });
+    let actor = Some(Actor { uid: 1000, pid: 77, call: 20, ..Actor::CLUSTER });
     let command = Command { at, request: Some(RequestId([8; 16])), actor, action };
     Payload::Normal(Proposal(Arc::new(command)))
 }
@@ -426,7 +428,7 @@ fn state() -> State {
 #[test]
 fn state_is_restored_from_snapshot_records() {
     let state = state();
-    let mut restoring = Restoring::default();
+    let mut restoring = StateBuilder::default();
     let start = start_of(&state);
     let records: Vec<_> = records_of(&state).collect();
     let all = [stored::snapshot_record::Record::Start(start)].into_iter().chain(records);
@@ -463,7 +465,7 @@ fn task_is_restored_with_or_without_held_versions() {
     let tasks = |record: &stored::snapshot_record::Record| {
         matches!(record, stored::snapshot_record::Record::Task(_))
     };
-    let mut restoring = Restoring::default();
+    let mut restoring = StateBuilder::default();
     let mut bytes = Vec::new();
     for record in records_of(&state).filter(tasks) {
         let record = stored::SnapshotRecord { record: Some(record) }.encode_to_vec();
@@ -476,7 +478,7 @@ fn task_is_restored_with_or_without_held_versions() {
         let stored::snapshot_record::Record::Task(mut task) = record else { unreachable!() };
         assert_eq!(task.seen, 0, "the node has not reported since the task was created");
         task.held.clear();
-        let mut restoring = Restoring::default();
+        let mut restoring = StateBuilder::default();
         restore(stored::snapshot_record::Record::Task(task), &mut restoring).unwrap();
         assert_eq!(restoring.finish().holders(object).count(), 0);
     }
@@ -522,7 +524,7 @@ fn outcomes_round_trip() {
         Refusal::RoleChanged { id: NodeId::from_entropy([2; 17]) },
         Refusal::KeyEnded { id: NodeId::from_entropy([2; 17]) },
         Refusal::KeyTaken,
-        Refusal::TokenWorthless { id: token_id(), standing: Standing::UsedUp },
+        Refusal::TokenWorthless { id: token_id(), standing: JoinTokenStatus::UsedUp },
         Refusal::TokensTooMany { max: 3 },
         Refusal::NotFound { kind: ObjectKind::Token, reference: "r".into() },
         Refusal::GrantedSecretsMissing { names: vec!["n".into()] },

@@ -1,6 +1,6 @@
 //! Encoding of join tokens other than the default ones.
 
-use coffer_core::cluster::join_token::{NewToken, Standing, Token, TokenDigest};
+use coffer_core::cluster::join_token::{JoinTokenStatus, NewToken, Token, TokenDigest};
 use coffer_core::id::{NodeId, TokenId};
 use coffer_core::time::Timestamp;
 use coffer_proto::stored;
@@ -68,17 +68,17 @@ pub(super) fn token_from(token: stored::Token) -> Result<Token, CodecError> {
     })
 }
 
-pub(super) fn refusal_to(id: TokenId, standing: Standing) -> stored::TokenRefusal {
-    stored::TokenRefusal { id: id.to_string(), standing: standing_to(standing) }
+pub(super) fn refusal_to(id: TokenId, standing: JoinTokenStatus) -> stored::TokenRefusal {
+    stored::TokenRefusal { id: id.to_string(), standing: token_status_to(standing) }
 }
 
-pub(super) fn standing_to(standing: Standing) -> u32 {
-    let found = Standing::NUMBERS.into_iter().find(|(known, _)| *known == standing);
+pub(super) fn token_status_to(standing: JoinTokenStatus) -> u32 {
+    let found = JoinTokenStatus::NUMBERS.into_iter().find(|(known, _)| *known == standing);
     found.expect("every token status has a number").1
 }
 
-pub(super) fn standing_from(number: u32) -> Result<Standing, CodecError> {
-    let found = Standing::NUMBERS.into_iter().find(|(_, known)| *known == number);
+pub(super) fn token_status_from(number: u32) -> Result<JoinTokenStatus, CodecError> {
+    let found = JoinTokenStatus::NUMBERS.into_iter().find(|(_, known)| *known == number);
     found.map(|(standing, _)| standing).ok_or(CodecError::Range { field: "standing" })
 }
 
@@ -90,7 +90,7 @@ fn digest_from(bytes: &[u8]) -> Result<TokenDigest, CodecError> {
 #[cfg(test)]
 mod tests {
     use coffer_core::node::Role;
-    use coffer_core::state::Restoring;
+    use coffer_core::state::StateBuilder;
     use coffer_proto::stored::snapshot_record::Record;
     use coffer_testkit::assert_golden;
     use prost::Message;
@@ -129,7 +129,7 @@ mod tests {
             ("snapshot-token-bound", bound),
         ] {
             let stored = stored::SnapshotRecord { record: Some(Record::Token(token_to(&token))) };
-            let mut restoring = Restoring::default();
+            let mut restoring = StateBuilder::default();
             restore(record_of(&stored.encode_to_vec()).unwrap(), &mut restoring).unwrap();
             let state = restoring.finish();
             assert_eq!(state.tokens().iter().next().unwrap().as_ref(), &token);

@@ -28,14 +28,14 @@ use tonic::transport::Channel;
 use tonic::{Code, Status};
 
 use super::envelope::Envelope;
-use super::late::Late;
+use super::late::LateResponses;
 use super::wire;
 use crate::codec::{self, CodecError};
 use crate::machine::{Snapshot, SnapshotFile};
 use crate::types::{Member, Types, Vote};
 
 /// The delay before retrying replication to an unreachable manager.
-const AGAIN_AFTER: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The shared state needed to call other managers.
 #[derive(Clone)]
@@ -45,10 +45,10 @@ pub(crate) struct Peers {
     /// Sent ahead of entries and snapshots, so that a majority has the key for every committed
     /// entry.
     pub keys: Arc<Keys>,
-    pub late: Late,
+    pub late: LateResponses,
 }
 
-type Appended = Result<StreamAppendResult<Types>, RPCError<Types>>;
+type AppendResult = Result<StreamAppendResult<Types>, RPCError<Types>>;
 
 /// The factory for Raft's connections.
 pub(crate) struct Network(pub Peers);
@@ -65,7 +65,7 @@ pub(crate) struct Peer {
 #[derive(Debug)]
 pub(crate) enum ForwardError {
     /// The request had no effect, so it is safe to retry on any manager.
-    NotTaken,
+    NotAccepted,
     /// The request may have been applied.
     Unknown,
 }
@@ -87,11 +87,11 @@ impl Peers {
         leader: &Member,
         command: &Command,
     ) -> Result<(u64, Outcome), ForwardError> {
-        let mut client = self.client(leader, Lane::Calls).map_err(|_| ForwardError::NotTaken)?;
+        let mut client = self.client(leader, Lane::Calls).map_err(|_| ForwardError::NotAccepted)?;
         let message = v1::ProposeRequest { command: Some(codec::command_to(command)) };
         let call = client.propose(self.own.request(target, message));
-        let patience = Duration::from_millis(FORWARD_MS_MAX);
-        let answer = timeout(patience, call).await.map_err(|_| ForwardError::Unknown)?;
+        let time_limit = Duration::from_millis(FORWARD_MS_MAX);
+        let answer = timeout(time_limit, call).await.map_err(|_| ForwardError::Unknown)?;
         let answer = answer.map_err(|status| forward_error(&status))?.into_inner();
         let outcome = codec::outcome_from(answer.outcome).map_err(|_| ForwardError::Unknown)?;
         Ok((answer.index, outcome))
@@ -103,11 +103,11 @@ impl Peers {
         target: u64,
         leader: &Member,
     ) -> Result<u64, ForwardError> {
-        let mut client = self.client(leader, Lane::Calls).map_err(|_| ForwardError::NotTaken)?;
+        let mut client = self.client(leader, Lane::Calls).map_err(|_| ForwardError::NotAccepted)?;
         let call = client.read_index(self.own.request(target, v1::ReadIndexRequest {}));
-        let patience = Duration::from_millis(FORWARD_MS_MAX);
-        let answer = timeout(patience, call).await.map_err(|_| ForwardError::NotTaken)?;
-        Ok(answer.map_err(|_| ForwardError::NotTaken)?.into_inner().index)
+        let time_limit = Duration::from_millis(FORWARD_MS_MAX);
+        let answer = timeout(time_limit, call).await.map_err(|_| ForwardError::NotAccepted)?;
+        Ok(answer.map_err(|_| ForwardError::NotAccepted)?.into_inner().index)
     }
 }
 
@@ -115,9 +115,9 @@ impl Peers {
 fn forward_error(status: &Status) -> ForwardError {
     match status.code() {
         Code::FailedPrecondition | Code::PermissionDenied | Code::Unimplemented => {
-            ForwardError::NotTaken
+            ForwardError::NotAccepted
         }
-        _ if is_not_connected(status) => ForwardError::NotTaken,
+        _ if is_not_connected(status) => ForwardError::NotAccepted,
         _ => ForwardError::Unknown,
     }
 }
@@ -160,7 +160,7 @@ fn failed(status: &Status) -> RPCError<Types> {
     RPCError::Unreachable(unreachable(status))
 }
 
-fn garbled(error: &CodecError) -> RPCError<Types> {
+fn decode_error(error: &CodecError) -> RPCError<Types> {
     RPCError::Network(NetworkError::new(error))
 }
 
@@ -186,30 +186,30 @@ impl Peer {
         &self,
         request: AppendEntriesRequest<Types>,
         option: RPCOption,
-    ) -> Appended {
+    ) -> AppendResult {
         let mut client = self.client(self.lane)?;
         let message = wire::append_to(&request);
         let call = client.heartbeat(self.peers.own.request(self.target, message));
-        let answer = in_time(option, call).await?;
-        wire::appended_from(answer).map_err(|error| garbled(&error))
+        let answer = with_rpc_timeout(option, call).await?;
+        wire::appended_from(answer).map_err(|error| decode_error(&error))
     }
 
-    async fn ask(
+    async fn request_vote(
         &self,
         request: VoteRequest<Types>,
         is_rehearsal: bool,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
         let mut client = self.client(Lane::Pulse)?;
-        let message = wire::ask_to(&request, is_rehearsal);
+        let message = wire::vote_request_to(&request, is_rehearsal);
         let call = client.vote(self.peers.own.request(self.target, message));
-        let answer = in_time(option, call).await?;
-        wire::granted_from(answer).map_err(|error| garbled(&error))
+        let answer = with_rpc_timeout(option, call).await?;
+        wire::vote_response_from(answer).map_err(|error| decode_error(&error))
     }
 }
 
 /// Waits for a response, up to Raft's RPC timeout.
-async fn in_time<T>(
+async fn with_rpc_timeout<T>(
     option: RPCOption,
     call: impl Future<Output = Result<tonic::Response<T>, Status>>,
 ) -> Result<T, RPCError<Types>> {
@@ -232,14 +232,14 @@ impl RaftNetworkV2<Types> for Peer {
 
     /// Uses a constant delay, so that a manager that comes back is contacted promptly.
     fn backoff(&self) -> Option<Backoff> {
-        Some(Backoff::new(std::iter::repeat(AGAIN_AFTER)))
+        Some(Backoff::new(std::iter::repeat(RETRY_DELAY)))
     }
 
     fn stream_append<S>(
         &mut self,
         input: S,
         option: RPCOption,
-    ) -> BoxFuture<'_, Result<BoxStream<'_, Appended>, RPCError<Types>>>
+    ) -> BoxFuture<'_, Result<BoxStream<'_, AppendResult>, RPCError<Types>>>
     where
         S: Stream<Item = AppendEntriesRequest<Types>> + OptionalSend + Unpin + 'static,
     {
@@ -269,9 +269,9 @@ impl RaftNetworkV2<Types> for Peer {
             let call = client.append(peer.peers.own.request(peer.target, messages));
             let answers = call.await.map_err(|status| failed(&status))?.into_inner();
             let answers = answers.map(move |answer| {
-                answered.answered();
+                answered.record_response();
                 let answer = answer.map_err(|status| failed(&status))?;
-                wire::appended_from(answer).map_err(|error| garbled(&error))
+                wire::appended_from(answer).map_err(|error| decode_error(&error))
             });
             Ok(answers.boxed())
         })
@@ -282,7 +282,7 @@ impl RaftNetworkV2<Types> for Peer {
         request: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        self.ask(request, false, option).await
+        self.request_vote(request, false, option).await
     }
 
     async fn pre_vote(
@@ -290,7 +290,7 @@ impl RaftNetworkV2<Types> for Peer {
         request: VoteRequest<Types>,
         option: RPCOption,
     ) -> Result<VoteResponse<Types>, RPCError<Types>> {
-        self.ask(request, true, option).await
+        self.request_vote(request, true, option).await
     }
 
     async fn full_snapshot(
@@ -325,7 +325,7 @@ impl RaftNetworkV2<Types> for Peer {
         let mut client = self.client(Lane::Pulse)?;
         let message = wire::hand_over_to(&request);
         let call = client.hand_over(self.peers.own.request(self.target, message));
-        if in_time(option, call).await?.taken {
+        if with_rpc_timeout(option, call).await?.taken {
             return Ok(Ok(()));
         }
         let from = *request.from_leader();

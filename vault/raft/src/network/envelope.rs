@@ -25,7 +25,8 @@ impl Envelope {
         let mut request = Request::new(message);
         let metadata = request.metadata_mut();
         let id = self.cluster.to_string();
-        let id = AsciiMetadataValue::try_from(id).expect("IDs contain only digits and lowercase letters");
+        let id = AsciiMetadataValue::try_from(id)
+            .expect("IDs contain only digits and lowercase letters");
         metadata.insert(CLUSTER, id);
         metadata.insert(EPOCH, self.recovery_epoch.into());
         metadata.insert(FROM, self.raft_id.into());
@@ -41,11 +42,14 @@ impl Envelope {
             return Err(Status::failed_precondition("this manager belongs to another cluster"));
         }
         if number(EPOCH) != Some(u64::from(self.recovery_epoch)) {
-            let text = "recovery epoch mismatch: one of the two managers predates a cluster recovery";
+            let text =
+                "recovery epoch mismatch: one of the two managers predates a cluster recovery";
             return Err(Status::failed_precondition(text));
         }
         if number(TO) != Some(self.raft_id) {
-            return Err(Status::failed_precondition("the request is addressed to a different manager"));
+            return Err(Status::failed_precondition(
+                "the request is addressed to a different manager",
+            ));
         }
         number(FROM)
             .filter(|from| *from != self.raft_id)

@@ -12,38 +12,38 @@ use tokio::time::Instant;
 
 /// A follower does not vote for another leader for 350 ms after responding. The remaining margin
 /// allows for clock drift.
-const IN_TIME: Duration = Duration::from_millis(300);
+const LATE_THRESHOLD: Duration = Duration::from_millis(300);
 
 /// A shared counter of late responses.
 #[derive(Clone, Default)]
-pub(crate) struct Late(Arc<AtomicU64>);
+pub(crate) struct LateResponses(Arc<AtomicU64>);
 
-impl Late {
+impl LateResponses {
     pub(crate) fn count(&self) -> u64 {
         self.0.load(Ordering::SeqCst)
     }
 
-    pub(super) fn stream(&self) -> Sent {
-        Sent { late: self.clone(), times: Arc::default() }
+    pub(super) fn stream(&self) -> SendTimes {
+        SendTimes { late: self.clone(), times: Arc::default() }
     }
 }
 
 /// The send times of one stream's outstanding requests. Responses arrive in the same order.
 #[derive(Clone)]
-pub(super) struct Sent {
-    late: Late,
+pub(super) struct SendTimes {
+    late: LateResponses,
     times: Arc<Mutex<VecDeque<Instant>>>,
 }
 
-impl Sent {
+impl SendTimes {
     pub(super) fn sent(&self) {
         self.times.lock().push_back(Instant::now());
     }
 
     /// Records a response. Must be called before the response is passed to Raft.
-    pub(super) fn answered(&self) {
+    pub(super) fn record_response(&self) {
         let sent = self.times.lock().pop_front();
-        if sent.is_none_or(|sent| sent.elapsed() > IN_TIME) {
+        if sent.is_none_or(|sent| sent.elapsed() > LATE_THRESHOLD) {
             self.late.0.fetch_add(1, Ordering::SeqCst);
         }
     }
@@ -55,17 +55,17 @@ mod tests {
 
     #[test]
     fn late_response_is_counted() {
-        let late = Late::default();
+        let late = LateResponses::default();
         let stream = late.stream();
         stream.sent();
-        stream.answered();
+        stream.record_response();
         assert_eq!(late.count(), 0);
-        let long_ago = Instant::now().checked_sub(2 * IN_TIME).unwrap();
+        let long_ago = Instant::now().checked_sub(2 * LATE_THRESHOLD).unwrap();
         stream.times.lock().push_back(long_ago);
         stream.sent();
-        stream.answered();
+        stream.record_response();
         assert_eq!(late.count(), 1);
-        stream.answered();
+        stream.record_response();
         assert_eq!(late.count(), 1, "the next response was on time");
     }
 }

@@ -20,7 +20,7 @@ use coffer_storage::folder::Folder;
 use coffer_storage::keys::Keys;
 use coffer_storage::log::Position;
 use coffer_tls::Dialer;
-use coffer_tls::peer::Proven;
+use coffer_tls::peer::ProvenIdentity;
 use futures_util::{Stream, StreamExt};
 use openraft::error::{ClientWriteError, RaftError};
 use openraft::raft::AppendEntriesRequest;
@@ -30,10 +30,10 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::envelope::Envelope;
-use super::late::Late;
+use super::late::LateResponses;
 use super::wire;
 use crate::codec::{self, CodecError};
-use crate::machine::{DRAFT_SUFFIX, Draft, Machine, Snapshot, SnapshotFile, View, read_view};
+use crate::machine::{DRAFT_SUFFIX, DraftFile, Machine, Snapshot, SnapshotFile, View, read_view};
 use crate::types::{Proposal, Types, log_id};
 
 /// The number of appends per stream that can be queued for Raft before the sender has to wait.
@@ -42,9 +42,9 @@ const APPENDS_WAITING: usize = 16;
 /// The time of a recurring event, such as contact with the leader, stored as milliseconds since
 /// this value was created.
 #[derive(Clone)]
-pub(crate) struct Heard(Arc<(Instant, AtomicU64)>);
+pub(crate) struct LastEventTime(Arc<(Instant, AtomicU64)>);
 
-impl Heard {
+impl LastEventTime {
     pub(crate) fn new() -> Self {
         Self(Arc::new((Instant::now(), AtomicU64::new(0))))
     }
@@ -58,14 +58,14 @@ impl Heard {
     }
 
     /// Returns the milliseconds since the event was last recorded.
-    pub(crate) fn silence(&self) -> u64 {
+    pub(crate) fn elapsed_millis(&self) -> u64 {
         self.millis().saturating_sub(self.0.1.load(Ordering::Relaxed))
     }
 }
 
 /// The handler for incoming Raft RPCs.
 #[derive(Clone)]
-pub struct Door {
+pub struct RpcHandler {
     pub(crate) raft: Raft<Types, Machine>,
     pub(crate) own: Envelope,
     /// The directory that incoming snapshots are written to.
@@ -75,8 +75,8 @@ pub struct Door {
     pub(crate) stamps: Arc<Stamps>,
     pub(crate) views: watch::Receiver<View>,
     /// The time of the last contact with a leader.
-    pub(crate) heard: Heard,
-    pub(crate) late: Late,
+    pub(crate) leader_contact: LastEventTime,
+    pub(crate) late: LateResponses,
     /// Tracks the peers whose calls are accepted.
     pub(crate) dialer: Arc<Dialer>,
 }
@@ -88,20 +88,20 @@ struct Sender {
     key: KeyPin,
 }
 
-fn garbled(error: CodecError) -> Status {
+fn decode_error(error: CodecError) -> Status {
     Status::invalid_argument(error.to_string())
 }
 
 /// Returns the status to report when the local Raft instance has stopped.
-fn ended(error: impl std::fmt::Display) -> Status {
+fn raft_stopped(error: impl std::fmt::Display) -> Status {
     Status::unavailable(error.to_string())
 }
 
-impl Door {
+impl RpcHandler {
     /// Returns the caller, provided that it is the member that it claims to be.
-    fn enter<T>(&self, request: &Request<T>) -> Result<Sender, Status> {
+    fn authenticate<T>(&self, request: &Request<T>) -> Result<Sender, Status> {
         let raft_id = self.own.open(request.metadata())?;
-        let key = request.extensions().get::<Proven>().and_then(Proven::peer_key);
+        let key = request.extensions().get::<ProvenIdentity>().and_then(ProvenIdentity::peer_key);
         let key = key.ok_or_else(|| Status::permission_denied("this call needs a peer key"))?;
         if !self.dialer.is_raft_started() {
             return Err(Status::unavailable("this manager is starting"));
@@ -147,7 +147,7 @@ impl Door {
         let (sent, keys) = (wire::carried_from(sent)?, Arc::clone(&self.keys));
         let in_use = self.views.borrow().state.epoch();
         let taken = simulation::blocking(move || keys.take(&sent, in_use)).await;
-        taken.map_err(ended)?.map_err(|error| Status::internal(chain(&error)))
+        taken.map_err(raft_stopped)?.map_err(|error| Status::internal(chain(&error)))
     }
 
     /// Validates one request from an append stream, and stores its keys.
@@ -157,23 +157,27 @@ impl Door {
         mut request: v1::RaftAppendRequest,
     ) -> Result<AppendEntriesRequest<Types>, Status> {
         self.member(from)?;
-        speaks_for(from, request.vote.as_ref())?;
-        self.heard.now();
+        check_vote_owner(from, request.vote.as_ref())?;
+        self.leader_contact.now();
         let keys = std::mem::take(&mut request.keys);
-        let append = wire::append_from(request).map_err(garbled)?;
+        let append = wire::append_from(request).map_err(decode_error)?;
         self.take_keys(keys).await?;
         Ok(append)
     }
 
     /// Authenticates a request that carries a vote, so that no manager can vote or lead on behalf
     /// of another.
-    fn enter_as<T>(&self, request: &Request<T>, vote: Option<&v1::RaftVote>) -> Result<(), Status> {
-        speaks_for(self.enter(request)?, vote)
+    fn authenticate_vote<T>(
+        &self,
+        request: &Request<T>,
+        vote: Option<&v1::RaftVote>,
+    ) -> Result<(), Status> {
+        check_vote_owner(self.authenticate(request)?, vote)
     }
 }
 
 /// Checks that a vote belongs to the manager that sent it.
-fn speaks_for(from: Sender, vote: Option<&v1::RaftVote>) -> Result<(), Status> {
+fn check_vote_owner(from: Sender, vote: Option<&v1::RaftVote>) -> Result<(), Status> {
     if vote.is_none_or(|vote| vote.node == from.raft_id) {
         Ok(())
     } else {
@@ -181,7 +185,7 @@ fn speaks_for(from: Sender, vote: Option<&v1::RaftVote>) -> Result<(), Status> {
     }
 }
 
-impl Door {
+impl RpcHandler {
     /// Reads a received snapshot in full.
     async fn read_whole(&self, name: &str) -> Result<View, Status> {
         let (folder, name) = (Arc::clone(&self.snapshots), name.to_owned());
@@ -193,38 +197,38 @@ impl Door {
     }
 }
 
-type Appended = Pin<Box<dyn Stream<Item = Result<v1::RaftAppendResponse, Status>> + Send>>;
+type AppendResponses = Pin<Box<dyn Stream<Item = Result<v1::RaftAppendResponse, Status>> + Send>>;
 
 #[tonic::async_trait]
-impl RaftCalls for Door {
-    type AppendStream = Appended;
+impl RaftCalls for RpcHandler {
+    type AppendStream = AppendResponses;
 
     async fn vote(
         &self,
         request: Request<v1::RaftVoteRequest>,
     ) -> Result<Response<v1::RaftVoteResponse>, Status> {
-        self.enter_as(&request, request.get_ref().vote.as_ref())?;
+        self.authenticate_vote(&request, request.get_ref().vote.as_ref())?;
         let message = request.into_inner();
         let is_rehearsal = message.is_rehearsal;
-        let asked = wire::ask_from(message).map_err(garbled)?;
+        let asked = wire::vote_request_from(message).map_err(decode_error)?;
         let answer = if is_rehearsal {
             self.raft.pre_vote(asked).await
         } else {
             self.raft.vote(asked).await
         };
-        Ok(Response::new(wire::granted_to(&answer.map_err(ended)?)))
+        Ok(Response::new(wire::vote_response_to(&answer.map_err(raft_stopped)?)))
     }
 
     async fn heartbeat(
         &self,
         request: Request<v1::RaftAppendRequest>,
     ) -> Result<Response<v1::RaftAppendResponse>, Status> {
-        self.enter_as(&request, request.get_ref().vote.as_ref())?;
-        self.heard.now();
-        let append = wire::append_from(request.into_inner()).map_err(garbled)?;
+        self.authenticate_vote(&request, request.get_ref().vote.as_ref())?;
+        self.leader_contact.now();
+        let append = wire::append_from(request.into_inner()).map_err(decode_error)?;
         let previous = append.prev_log_id;
         let last = append.entries.last().map(|entry| entry.log_id).or(previous);
-        let answer = self.raft.append_entries(append).await.map_err(ended)?;
+        let answer = self.raft.append_entries(append).await.map_err(raft_stopped)?;
         // Without a previous entry, there can be no conflict.
         let before = previous.unwrap_or_else(|| log_id(Position { term: 0, node: 0, index: 0 }));
         let result = answer.into_stream_result(Some(before), last);
@@ -234,14 +238,14 @@ impl RaftCalls for Door {
     async fn append(
         &self,
         request: Request<Streaming<v1::RaftAppendRequest>>,
-    ) -> Result<Response<Appended>, Status> {
-        let from = self.enter(&request)?;
+    ) -> Result<Response<AppendResponses>, Status> {
+        let from = self.authenticate(&request)?;
         let (sender, appends) = mpsc::channel::<AppendEntriesRequest<Types>>(APPENDS_WAITING);
         tokio::spawn(read_appends(self.clone(), from, request.into_inner(), sender));
         let answers = self.raft.stream_append(ReceiverStream::new(appends));
         let answers = answers.map(|answer| match answer {
             Ok(result) => Ok(wire::appended_to(&result)),
-            Err(fatal) => Err(ended(fatal)),
+            Err(fatal) => Err(raft_stopped(fatal)),
         });
         Ok(Response::new(answers.boxed()))
     }
@@ -250,17 +254,17 @@ impl RaftCalls for Door {
         &self,
         request: Request<Streaming<v1::RaftSnapshotPiece>>,
     ) -> Result<Response<v1::RaftSnapshotResponse>, Status> {
-        let from = self.enter(&request)?;
+        let from = self.authenticate(&request)?;
         let mut pieces = request.into_inner();
         let first = pieces.message().await?.and_then(|piece| piece.piece);
         let Some(v1::raft_snapshot_piece::Piece::Head(mut head)) = first else {
             return Err(Status::invalid_argument("a snapshot must start with a header"));
         };
-        speaks_for(from, head.vote.as_ref())?;
+        check_vote_owner(from, head.vote.as_ref())?;
         let keys = std::mem::take(&mut head.keys);
-        let (vote, meta) = wire::meta_from(head).map_err(garbled)?;
+        let (vote, meta) = wire::meta_from(head).map_err(decode_error)?;
         self.take_keys(keys).await?;
-        let incoming = Incoming::new(&self.snapshots);
+        let incoming = IncomingSnapshot::new(&self.snapshots);
         incoming.fill(&mut pieces).await?;
         // Validate the whole snapshot first. If Raft failed to install it, this manager would exit.
         let view = self.read_whole(incoming.0.name()).await?;
@@ -272,7 +276,7 @@ impl RaftCalls for Door {
             SnapshotFile { folder, name, draft: Some(incoming.0), read: Some(Box::new(view)) };
         let snapshot = Snapshot { meta, snapshot: file };
         self.member(from)?;
-        let answer = self.raft.install_full_snapshot(vote, snapshot).await.map_err(ended)?;
+        let answer = self.raft.install_full_snapshot(vote, snapshot).await.map_err(raft_stopped)?;
         Ok(Response::new(v1::RaftSnapshotResponse { vote: Some(wire::vote_to(&answer.vote)) }))
     }
 
@@ -280,9 +284,9 @@ impl RaftCalls for Door {
         &self,
         request: Request<v1::RaftHandOverRequest>,
     ) -> Result<Response<v1::RaftHandOverResponse>, Status> {
-        self.enter_as(&request, request.get_ref().from.as_ref())?;
-        let asked = wire::hand_over_from(request.into_inner()).map_err(garbled)?;
-        let answer = self.raft.handle_transfer_leader(asked).await.map_err(ended)?;
+        self.authenticate_vote(&request, request.get_ref().from.as_ref())?;
+        let asked = wire::hand_over_from(request.into_inner()).map_err(decode_error)?;
+        let answer = self.raft.handle_transfer_leader(asked).await.map_err(raft_stopped)?;
         Ok(Response::new(v1::RaftHandOverResponse { taken: answer.is_ok() }))
     }
 
@@ -290,13 +294,13 @@ impl RaftCalls for Door {
         &self,
         request: Request<v1::ReadIndexRequest>,
     ) -> Result<Response<v1::ReadIndexResponse>, Status> {
-        self.enter(&request)?;
+        self.authenticate(&request)?;
         let late = self.late.count();
         match self.raft.get_read_log_id(ReadPolicy::ReadIndex).await {
             Ok(_) if self.late.count() != late => Err(not_the_leader()),
             Ok((read, _)) => Ok(Response::new(v1::ReadIndexResponse { index: read.index() })),
             Err(RaftError::APIError(_)) => Err(not_the_leader()),
-            Err(RaftError::Fatal(fatal)) => Err(ended(fatal)),
+            Err(RaftError::Fatal(fatal)) => Err(raft_stopped(fatal)),
         }
     }
 
@@ -304,10 +308,10 @@ impl RaftCalls for Door {
         &self,
         request: Request<v1::ProposeRequest>,
     ) -> Result<Response<v1::ProposeResponse>, Status> {
-        let from = self.member(self.enter(&request)?)?;
+        let from = self.member(self.authenticate(&request)?)?;
         let command = request.into_inner().command;
         let command = command.ok_or_else(|| Status::invalid_argument("no command"))?;
-        let mut command = codec::command_from(command, Level::known()).map_err(garbled)?;
+        let mut command = codec::command_from(command, Level::known()).map_err(decode_error)?;
         let is_member = |id| self.dialer.members().iter().any(|member| member.raft_id == id);
         if from.is_some_and(|from| !command.action.may_come_from(from, is_member)) {
             return Err(Status::permission_denied("this manager may not propose that change"));
@@ -335,7 +339,7 @@ impl RaftCalls for Door {
                 Err(Status::aborted("this manager is not the leader"))
             }
             Err(RaftError::APIError(other)) => Err(Status::internal(other.to_string())),
-            Err(RaftError::Fatal(fatal)) => Err(ended(fatal)),
+            Err(RaftError::Fatal(fatal)) => Err(raft_stopped(fatal)),
         }
     }
 }
@@ -346,13 +350,13 @@ fn not_the_leader() -> Status {
 
 /// Passes appends to Raft until the stream ends or a request is invalid.
 async fn read_appends(
-    door: Door,
+    handler: RpcHandler,
     from: Sender,
     mut requests: Streaming<v1::RaftAppendRequest>,
     appends: mpsc::Sender<AppendEntriesRequest<Types>>,
 ) {
     while let Ok(Some(request)) = requests.message().await {
-        match door.accept(from, request).await {
+        match handler.accept(from, request).await {
             Ok(append) => {
                 if appends.send(append).await.is_err() {
                     return;
@@ -378,13 +382,13 @@ async fn read_appends(
 }
 
 /// An incoming snapshot, held in a temporary file that is removed unless it is installed.
-struct Incoming(Arc<Draft>, Arc<dyn Folder>);
+struct IncomingSnapshot(Arc<DraftFile>, Arc<dyn Folder>);
 
-impl Incoming {
+impl IncomingSnapshot {
     fn new(folder: &Arc<dyn Folder>) -> Self {
         let number = u64::from_le_bytes(entropy::random());
         let name = format!("incoming-{number:016x}{DRAFT_SUFFIX}");
-        Self(Draft::new(folder, name), Arc::clone(folder))
+        Self(DraftFile::new(folder, name), Arc::clone(folder))
     }
 
     async fn fill(&self, pieces: &mut Streaming<v1::RaftSnapshotPiece>) -> Result<(), Status> {

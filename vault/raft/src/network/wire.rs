@@ -2,7 +2,7 @@
 
 use coffer_core::keys::seal::{Epoch, KEY_BYTES};
 use coffer_proto::{stored, v1};
-use coffer_storage::keyring::Carried;
+use coffer_storage::keyring::ExportedKeys;
 use coffer_storage::log::Position;
 use openraft::entry::RaftEntry;
 use openraft::raft::{
@@ -15,17 +15,18 @@ use zeroize::Zeroizing;
 use crate::codec::{self, CodecError, decode_payload, encode_payload};
 use crate::types::{Entry, LogId, SnapshotMeta, StoredMembership, Types, Vote, log_id, position};
 
-pub fn carried_to(keys: &Carried) -> Vec<v1::DataKey> {
+pub fn carried_to(keys: &ExportedKeys) -> Vec<v1::DataKey> {
     keys.iter().map(|(epoch, key)| v1::DataKey { epoch: epoch.0, key: key.to_vec() }).collect()
 }
 
-pub fn carried_from(keys: Vec<v1::DataKey>) -> Result<Carried, Status> {
+pub fn carried_from(keys: Vec<v1::DataKey>) -> Result<ExportedKeys, Status> {
     let read = keys.into_iter().map(|one| {
         let bytes = Zeroizing::new(one.key);
         let key: [u8; KEY_BYTES] = bytes.as_slice().try_into().ok()?;
         Some((Epoch(one.epoch), Zeroizing::new(key))).filter(|(epoch, _)| epoch.0 > 0)
     });
-    read.collect::<Option<Carried>>().ok_or_else(|| Status::invalid_argument("invalid data keys"))
+    read.collect::<Option<ExportedKeys>>()
+        .ok_or_else(|| Status::invalid_argument("invalid data keys"))
 }
 
 pub(super) fn id_to(id: &LogId) -> stored::LogId {
@@ -52,7 +53,10 @@ fn needed<T>(field: &'static str, value: Option<T>) -> Result<T, CodecError> {
     value.ok_or(CodecError::Missing { field })
 }
 
-pub(super) fn ask_to(request: &VoteRequest<Types>, is_rehearsal: bool) -> v1::RaftVoteRequest {
+pub(super) fn vote_request_to(
+    request: &VoteRequest<Types>,
+    is_rehearsal: bool,
+) -> v1::RaftVoteRequest {
     v1::RaftVoteRequest {
         vote: Some(vote_to(&request.vote)),
         last: request.last_log_id.as_ref().map(id_to),
@@ -61,13 +65,15 @@ pub(super) fn ask_to(request: &VoteRequest<Types>, is_rehearsal: bool) -> v1::Ra
     }
 }
 
-pub(super) fn ask_from(request: v1::RaftVoteRequest) -> Result<VoteRequest<Types>, CodecError> {
+pub(super) fn vote_request_from(
+    request: v1::RaftVoteRequest,
+) -> Result<VoteRequest<Types>, CodecError> {
     let mut asked = VoteRequest::new(vote_from(request.vote)?, request.last.map(id_from));
     asked.leadership_transfer = request.is_hand_over;
     Ok(asked)
 }
 
-pub(super) fn granted_to(response: &VoteResponse<Types>) -> v1::RaftVoteResponse {
+pub(super) fn vote_response_to(response: &VoteResponse<Types>) -> v1::RaftVoteResponse {
     v1::RaftVoteResponse {
         vote: Some(vote_to(&response.vote)),
         granted: response.vote_granted,
@@ -75,7 +81,7 @@ pub(super) fn granted_to(response: &VoteResponse<Types>) -> v1::RaftVoteResponse
     }
 }
 
-pub(super) fn granted_from(
+pub(super) fn vote_response_from(
     response: v1::RaftVoteResponse,
 ) -> Result<VoteResponse<Types>, CodecError> {
     let last = response.last.map(id_from);

@@ -72,7 +72,7 @@ impl Group {
     }
 
     /// Creates and configures the group without adding any process.
-    pub(crate) fn make(&self) -> Result<(), GroupError> {
+    pub(crate) fn create(&self) -> Result<(), GroupError> {
         let mut tries = (0..TRIES).map(|_| DirBuilder::new().recursive(true).create(&self.path));
         let made = tries
             .find(|made| !made.as_ref().is_err_and(|error| error.kind() == ErrorKind::NotFound));

@@ -31,7 +31,7 @@ impl Controller {
         }
     }
 
-    fn among(words: &str) -> Vec<Self> {
+    fn parse_list(words: &str) -> Vec<Self> {
         let is_there = |one: &Self| words.split([',', ' ', '\n']).any(|word| word == one.word());
         Self::ALL.into_iter().filter(is_there).collect()
     }
@@ -51,21 +51,21 @@ pub(super) struct Hierarchy {
 pub(super) fn find(name: &str) -> Vec<Hierarchy> {
     let read = |path| fs::read_to_string(path).unwrap_or_default();
     let all = parse(&read("/proc/self/cgroup"), &read("/proc/self/mountinfo"));
-    all.into_iter().filter_map(|hierarchy| hierarchy.tried(name)).collect()
+    all.into_iter().filter_map(|hierarchy| hierarchy.detect_features(name)).collect()
 }
 
 /// Parses `/proc/self/cgroup` and `/proc/self/mountinfo`. Neither lists the v2 controllers.
 fn parse(groups: &str, mounts: &str) -> Vec<Hierarchy> {
     let hierarchy = |line: &str| {
         let (words, own) = line.split_once(':')?.1.split_once(':')?;
-        let (is_v2, controllers) = (words.is_empty(), Controller::among(words));
+        let (is_v2, controllers) = (words.is_empty(), Controller::parse_list(words));
         // Later mounts hide earlier ones.
         let (mount, own) = mounts.lines().rev().find_map(|line| {
             let (place, kind) = line.split_once(" - ")?;
             let is_it = match kind.split(' ').collect::<Vec<_>>()[..] {
                 ["cgroup2", ..] => is_v2,
                 ["cgroup", _, options] => {
-                    !controllers.is_empty() && Controller::among(options) == controllers
+                    !controllers.is_empty() && Controller::parse_list(options) == controllers
                 }
                 _ => false,
             };
@@ -82,7 +82,7 @@ fn parse(groups: &str, mounts: &str) -> Vec<Hierarchy> {
 
 impl Hierarchy {
     /// Detects which features work in this hierarchy. Returns `None` if none do.
-    fn tried(mut self, name: &str) -> Option<Self> {
+    fn detect_features(mut self, name: &str) -> Option<Self> {
         // Check for a file that only cgroups have, because another mount may hide this one.
         fs::metadata(self.base.join("cgroup.procs")).ok()?;
         let (all, probe) = (self.base.join(name), self.base.join(name).join("probe"));
@@ -96,7 +96,7 @@ impl Hierarchy {
         fs::remove_dir(probe).and_then(|()| fs::remove_dir(all)).ok();
         if self.is_v2 {
             let offered = fs::read_to_string(self.base.join("cgroup.controllers"));
-            self.controllers = Controller::among(&offered.unwrap_or_default());
+            self.controllers = Controller::parse_list(&offered.unwrap_or_default());
             if self.delegate().is_none() {
                 self.controllers.clear();
             }

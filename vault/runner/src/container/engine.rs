@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use coffer_core::limits::ENGINE_ANSWER_MAX;
+use coffer_core::limits::ENGINE_RESPONSE_TIMEOUT;
 use coffer_core::service::volume::OnRotation;
 use coffer_core::service::{Port, Protocol, Signal, Word};
 use coffer_http::next;
@@ -12,7 +12,7 @@ use coffer_http::unix::{JSON, Local, LocalError, quoted};
 use hyper::Method;
 use serde_json::{Value, json};
 
-use super::replies::{Inspected, Listed, ListedPort, VolumeList};
+use super::replies::{InspectedContainer, ListedContainer, ListedPort, VolumeList};
 use crate::limits::UNPACK_MAX;
 
 const TAR: &str = "application/x-tar";
@@ -20,7 +20,7 @@ const TAR: &str = "application/x-tar";
 pub const NODE_LABEL: &str = "com.docker.swarm.node.id";
 pub const TASK_LABEL: &str = "com.docker.swarm.task.id";
 /// The delay before retrying a request.
-pub(super) const AGAIN: Duration = Duration::from_millis(200);
+pub(super) const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// How long a container may take to stop and start, its own grace period included.
 const ORDER_TIMEOUT: Duration = Duration::from_mins(5);
@@ -98,14 +98,14 @@ impl Engine {
     /// Checks that the engine responds promptly.
     pub async fn ping(&self) -> Result<(), LocalError> {
         let nothing = (JSON, String::new());
-        self.local.answer(Method::GET, "/_ping", nothing, ENGINE_ANSWER_MAX).await.map(drop)
+        self.local.answer(Method::GET, "/_ping", nothing, ENGINE_RESPONSE_TIMEOUT).await.map(drop)
     }
 
     /// Sends a signal to a container's init process. A container that has exited cannot be
     /// signaled.
     pub async fn signal(&self, container: &str, signal: i32) -> Result<(), LocalError> {
         let path = format!("/containers/{container}/kill?signal={signal}");
-        self.local.ask(Method::POST, &path, None).await.map(drop)
+        self.local.call(Method::POST, &path, None).await.map(drop)
     }
 
     /// Pulls an image. The engine reports progress as JSON lines, and stops after a line with an
@@ -139,7 +139,7 @@ impl Engine {
         tag: &str,
     ) -> Result<Option<String>, LocalError> {
         let path = format!("/images/{}/json", image_name(repository, tag));
-        let image = match self.local.ask(Method::GET, &path, None).await {
+        let image = match self.local.call(Method::GET, &path, None).await {
             Err(error) if error.is_not_found() => return Ok(None),
             image => image?,
         };
@@ -162,15 +162,19 @@ impl Engine {
         Ok(listed.and_then(|one| one.ports).into_iter().flatten().filter_map(port).collect())
     }
 
-    async fn list(&self, options: &str, filters: Value) -> Result<Vec<Listed>, LocalError> {
+    async fn list(
+        &self,
+        options: &str,
+        filters: Value,
+    ) -> Result<Vec<ListedContainer>, LocalError> {
         let path = format!("/containers/json?{options}filters={}", quoted(&filters.to_string()));
-        Ok(self.local.ask_for::<Option<_>>(Method::GET, &path, None).await?.unwrap_or_default())
+        Ok(self.local.call_as::<Option<_>>(Method::GET, &path, None).await?.unwrap_or_default())
     }
 
     /// Kills a container, and removes it with its anonymous volumes.
     pub async fn remove(&self, container: &str) -> Result<(), LocalError> {
         let path = format!("/containers/{container}?force=1&v=1");
-        match self.local.ask(Method::DELETE, &path, None).await {
+        match self.local.call(Method::DELETE, &path, None).await {
             // Another client may already be removing it.
             Err(error) if error.is_not_found() || error.is_conflict() => Ok(()),
             removed => removed.map(drop),
@@ -178,8 +182,8 @@ impl Engine {
     }
 
     /// Returns the engine's description of a container.
-    pub async fn inspect(&self, container: &str) -> Result<Inspected, LocalError> {
-        self.local.ask_for(Method::GET, &format!("/containers/{container}/json"), None).await
+    pub async fn inspect(&self, container: &str) -> Result<InspectedContainer, LocalError> {
+        self.local.call_as(Method::GET, &format!("/containers/{container}/json"), None).await
     }
 
     /// Sends `start`, `stop` or `restart`, and waits until the engine has done it.
@@ -199,7 +203,7 @@ impl Engine {
     ) -> Result<Vec<VolumeUser>, LocalError> {
         let filters = json!({"driver": [driver]}).to_string();
         let path = format!("/volumes?filters={}", quoted(&filters));
-        let known: VolumeList = self.local.ask_for(Method::GET, &path, None).await?;
+        let known: VolumeList = self.local.call_as(Method::GET, &path, None).await?;
         let known = known.volumes.iter().flatten().map(|volume| volume.name.as_str());
         let names: BTreeSet<&str> = known.chain(expected.iter().map(String::as_str)).collect();
         if names.is_empty() {
@@ -216,7 +220,7 @@ impl Engine {
     ) -> Result<(), LocalError> {
         let filters = json!({"label": [format!("{NODE_LABEL}={node_id}")]});
         let mut last = Ok(());
-        for Listed { id, labels, .. } in self.list("all=1&", filters).await? {
+        for ListedContainer { id, labels, .. } in self.list("all=1&", filters).await? {
             let task =
                 labels.as_ref().and_then(|all| all.get(TASK_LABEL)).map_or("", String::as_str);
             if !is_held(task) {
@@ -230,8 +234,8 @@ impl Engine {
 }
 
 /// Selects the containers that use a driver's volumes.
-fn users(containers: Vec<Listed>, driver: &str) -> Vec<VolumeUser> {
-    let user = |Listed { id, state, names, labels, mounts, .. }| {
+fn users(containers: Vec<ListedContainer>, driver: &str) -> Vec<VolumeUser> {
+    let user = |ListedContainer { id, state, names, labels, mounts, .. }| {
         // A link from another container appears as a second name, prefixed with that container's
         // name.
         let mut names = names.iter().flatten().filter_map(|name| name.strip_prefix('/'));

@@ -36,7 +36,10 @@ impl Frames {
                 self.left = usize::try_from(u32::from_be_bytes(length)).unwrap_or(usize::MAX);
                 self.head.clear();
             }
-            debug_assert!(self.head.len() < HEAD_BYTES, "a complete header is consumed immediately");
+            debug_assert!(
+                self.head.len() < HEAD_BYTES,
+                "a complete header is consumed immediately"
+            );
         }
         let (part, rest) = bytes.split_at(self.left.min(bytes.len()));
         (self.left, *bytes) = (self.left - part.len(), rest);

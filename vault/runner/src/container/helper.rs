@@ -15,14 +15,14 @@ use hyper::Method;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep, sleep_until, timeout};
 
-use super::engine::{AGAIN, Engine};
-use super::place::Placed;
+use super::engine::{Engine, RETRY_DELAY};
 use super::plan::Plan;
+use super::staging::StagedMounts;
 use super::{links, output, test_of};
+use crate::async_channel::AsyncChannel;
 use crate::channel::Message;
 use crate::control::{Report, Request, TaskEnd};
 use crate::limits::{CHECK_BYTES_MAX, ENGINE_AWAY_MAX, OUTPUT_END_MAX};
-use crate::line::Line;
 use crate::task::TaskMounts;
 
 const KILL: i32 = 9;
@@ -39,7 +39,7 @@ enum HelperError {
         source: LocalError,
     },
     #[error("cannot mount the container's files")]
-    Place(#[source] io::Error),
+    Mount(#[source] io::Error),
     #[error("the container helper received an invalid message")]
     Message,
 }
@@ -49,9 +49,10 @@ pub(crate) fn run() -> ExitCode {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
     let Ok(runtime) = runtime else { return ExitCode::FAILURE };
     runtime.block_on(async {
-        let line = io::stdin().as_fd().try_clone_to_owned().ok().and_then(|fd| Line::of(fd).ok());
+        let line =
+            io::stdin().as_fd().try_clone_to_owned().ok().and_then(|fd| AsyncChannel::of(fd).ok());
         let Some(line) = line.map(Arc::new) else { return ExitCode::FAILURE };
-        let report = match live(&line).await {
+        let report = match serve(&line).await {
             Ok(Some(end)) => Report::Ended(end),
             // The daemon is gone, so there is nothing to report to.
             Ok(None) => return ExitCode::SUCCESS,
@@ -63,17 +64,17 @@ pub(crate) fn run() -> ExitCode {
 }
 
 /// Runs the container until it exits. Returns `None` if the daemon abandons it first.
-async fn live(line: &Arc<Line>) -> Result<Option<TaskEnd>, HelperError> {
+async fn serve(line: &Arc<AsyncChannel>) -> Result<Option<TaskEnd>, HelperError> {
     let Ok(Some(begin)) = line.receive().await else { return Ok(None) };
-    let (plan, registry, mounts) = begun(begin)?;
+    let (plan, registry, mounts) = decode_begin(begin)?;
     let engine = Engine::at(plan.engine.clone());
-    let ended = contain(line, &engine, &plan, registry, mounts).await;
+    let ended = run_container(line, &engine, &plan, registry, mounts).await;
     // A failed removal does not change the outcome. The daemon cleans up leftover containers.
     engine.remove(&plan.name).await.ok();
     ended
 }
 
-fn begun(begin: Message) -> Result<(Plan, String, TaskMounts), HelperError> {
+fn decode_begin(begin: Message) -> Result<(Plan, String, TaskMounts), HelperError> {
     let mut descriptors = begin.descriptors.into_iter();
     let (Some(plan), Some(secrets)) = (descriptors.next(), descriptors.next()) else {
         return Err(HelperError::Message);
@@ -84,15 +85,15 @@ fn begun(begin: Message) -> Result<(Plan, String, TaskMounts), HelperError> {
     Ok((plan, registry, TaskMounts { secrets, configs: descriptors.next() }))
 }
 
-async fn contain(
-    line: &Arc<Line>,
+async fn run_container(
+    line: &Arc<AsyncChannel>,
     engine: &Engine,
     plan: &Plan,
     registry: String,
     mounts: TaskMounts,
 ) -> Result<Option<TaskEnd>, HelperError> {
-    let Made { container, warnings, check, placed } = tokio::select! {
-        made = make(engine, plan, registry, mounts) => made?,
+    let CreatedContainer { container, warnings, check, placed } = tokio::select! {
+        made = create(engine, plan, registry, mounts) => made?,
         // No message is expected yet, so this means that the socket has closed.
         _ = line.receive() => return Ok(None),
     };
@@ -101,7 +102,7 @@ async fn contain(
         plan.test = test_of(&check);
     }
     let check = if check.is_null() { String::new() } else { check.to_string() };
-    let made = Report::Made { container: container.clone(), warnings, check };
+    let made = Report::Created { container: container.clone(), warnings, check };
     line.send(&made.encode()).await.ok();
     let go = line.receive().await.ok().flatten();
     if go.is_none_or(|go| Request::decode(&go.bytes) != Ok(Request::Go)) {
@@ -117,27 +118,27 @@ async fn contain(
 }
 
 /// A container that has been created but not started.
-struct Made {
+struct CreatedContainer {
     container: String,
     /// The engine's warnings about options that it ignored.
     warnings: String,
     /// The image's health check, or null if it is not used.
     check: Value,
-    placed: Placed,
+    placed: StagedMounts,
 }
 
-async fn make(
+async fn create(
     engine: &Engine,
     plan: &Plan,
     registry: String,
     mounts: TaskMounts,
-) -> Result<Made, HelperError> {
+) -> Result<CreatedContainer, HelperError> {
     let path = format!("/images/{}/json", plan.image());
-    let image = match engine.local.ask(Method::GET, &path, None).await {
+    let image = match engine.local.call(Method::GET, &path, None).await {
         Err(error) if error.is_not_found() => {
             let failed = |source| HelperError::Pull { image: plan.image(), source };
             engine.pull(&plan.repository, &plan.tag, &registry).await.map_err(failed)?;
-            engine.local.ask(Method::GET, &path, None).await?
+            engine.local.call(Method::GET, &path, None).await?
         }
         known => known?,
     };
@@ -147,13 +148,14 @@ async fn make(
     // A container with the same name is an orphan from the same task.
     engine.remove(&plan.name).await?;
     let serving = engine.local.process().await?.ok_or(LocalError::Missing("a process"))?;
-    let placed = Placed::new(serving, &plan.way, mounts).map_err(HelperError::Place)?;
+    let placed =
+        StagedMounts::new(serving, &plan.staging_dir, mounts).map_err(HelperError::Mount)?;
     let body: Value = serde_json::from_str(&plan.body).map_err(LocalError::Json)?;
     let path = format!("/containers/create?name={}", quoted(&plan.name));
-    let made = engine.local.ask(Method::POST, &path, Some(body)).await?;
+    let made = engine.local.call(Method::POST, &path, Some(body)).await?;
     let container = made["Id"].as_str().ok_or(LocalError::Missing("a container ID"))?.to_owned();
     if !plan.links.is_empty() {
-        let links = links::archive(&plan.links).map_err(HelperError::Place)?;
+        let links = links::archive(&plan.links).map_err(HelperError::Mount)?;
         engine.unpack(&container, links).await?;
     }
     let warnings = made["Warnings"].as_array().into_iter().flatten().filter_map(Value::as_str);
@@ -163,31 +165,31 @@ async fn make(
         warnings.push("the image's health check is too long to be used");
     }
     let check = if is_short { check } else { Value::Null };
-    Ok(Made { container, warnings: warnings.join("; "), check, placed })
+    Ok(CreatedContainer { container, warnings: warnings.join("; "), check, placed })
 }
 
 /// Starts the container. Returns its init PID, or 0 if it has already exited.
-async fn start(engine: &Engine, container: &str, placed: Placed) -> Result<u32, HelperError> {
+async fn start(engine: &Engine, container: &str, placed: StagedMounts) -> Result<u32, HelperError> {
     let path = format!("/containers/{container}/start");
-    let started = engine.local.ask(Method::POST, &path, None).await;
+    let started = engine.local.call(Method::POST, &path, None).await;
     // By now the container either has the mounts or has failed to start.
     drop(placed);
     started?;
     let known =
-        engine.local.ask(Method::GET, &format!("/containers/{container}/json"), None).await?;
+        engine.local.call(Method::GET, &format!("/containers/{container}/json"), None).await?;
     let pid = known["State"]["Pid"].as_u64().and_then(|pid| u32::try_from(pid).ok());
     Ok(pid.ok_or(LocalError::Missing("a container PID"))?)
 }
 
 /// Handles requests until the container exits or the daemon abandons it.
 async fn watch(
-    line: &Arc<Line>,
+    line: &Arc<AsyncChannel>,
     engine: &Engine,
     plan: &Plan,
     container: String,
 ) -> Result<Option<TaskEnd>, HelperError> {
     let output = tokio::spawn(output::copy(engine.clone(), container.clone(), plan.has_tty()));
-    let mut ending = pin!(end_of(engine, &container));
+    let mut ending = pin!(wait_for_exit(engine, &container));
     let (mut deadline, mut probe) = (None::<Instant>, None::<String>);
     let code = loop {
         let kill_at = deadline.unwrap_or_else(Instant::now);
@@ -196,7 +198,7 @@ async fn watch(
             () = sleep_until(kill_at), if deadline.is_some() => {
                 // Retry if the engine is temporarily unavailable.
                 let killed = engine.signal(&container, KILL).await;
-                deadline = killed.is_err().then(|| Instant::now() + AGAIN);
+                deadline = killed.is_err().then(|| Instant::now() + RETRY_DELAY);
             }
             message = line.receive() => {
                 let Ok(Some(message)) = message else { return Ok(None) };
@@ -211,11 +213,11 @@ async fn watch(
                         deadline = deadline.into_iter().chain(asked).min();
                     }
                     Request::Probe { number } => {
-                        probe = begin_test(line, engine, plan, &container, number).await.ok();
+                        probe = start_health_check(line, engine, plan, &container, number).await.ok();
                     }
                     Request::EndProbe => {
                         if let Some(test) = probe.take() {
-                            end_test(engine, &container, &test).await.ok();
+                            kill_health_check(engine, &container, &test).await.ok();
                         }
                     }
                     Request::Unknown => {}
@@ -232,11 +234,11 @@ async fn watch(
 }
 
 /// Waits for the container to exit, even across engine restarts.
-async fn end_of(engine: &Engine, container: &str) -> Result<i32, LocalError> {
+async fn wait_for_exit(engine: &Engine, container: &str) -> Result<i32, LocalError> {
     let path = format!("/containers/{container}/wait");
     let mut heard_at = Instant::now();
     loop {
-        let begun = Instant::now();
+        let decode_begin = Instant::now();
         let waiting = async {
             let mut answer = engine.local.open(Method::POST, &path, (JSON, String::new())).await?;
             let mut text = Vec::new();
@@ -253,13 +255,13 @@ async fn end_of(engine: &Engine, container: &str) -> Result<i32, LocalError> {
             }
             Err(error) => {
                 // The engine was reachable until this request failed.
-                if begun.elapsed() > AGAIN {
+                if decode_begin.elapsed() > RETRY_DELAY {
                     heard_at = Instant::now();
                 }
                 if heard_at.elapsed() > ENGINE_AWAY_MAX {
                     return Err(error);
                 }
-                sleep(AGAIN).await;
+                sleep(RETRY_DELAY).await;
             }
             ended => return ended,
         }
@@ -267,8 +269,8 @@ async fn end_of(engine: &Engine, container: &str) -> Result<i32, LocalError> {
 }
 
 /// Starts the health check inside the container, and reports the result when it exits.
-async fn begin_test(
-    line: &Arc<Line>,
+async fn start_health_check(
+    line: &Arc<AsyncChannel>,
     engine: &Engine,
     plan: &Plan,
     container: &str,
@@ -276,7 +278,7 @@ async fn begin_test(
 ) -> Result<String, LocalError> {
     let body = json!({"Cmd": plan.test, "AttachStdout": true, "AttachStderr": true});
     let made =
-        engine.local.ask(Method::POST, &format!("/containers/{container}/exec"), Some(body)).await;
+        engine.local.call(Method::POST, &format!("/containers/{container}/exec"), Some(body)).await;
     let test = match made.map(|made| made["Id"].as_str().map(str::to_owned)) {
         Ok(Some(test)) => test,
         failed => {
@@ -288,33 +290,33 @@ async fn begin_test(
     };
     let (line, engine, running) = (Arc::clone(line), engine.clone(), test.clone());
     tokio::spawn(async move {
-        let code = end_of_test(&engine, &running).await.unwrap_or(125);
+        let code = wait_for_health_check(&engine, &running).await.unwrap_or(125);
         let report = Report::Probed { number, end: TaskEnd::Exited(code) };
         line.send(&report.encode()).await.ok();
     });
     Ok(test)
 }
 
-async fn end_of_test(engine: &Engine, test: &str) -> Result<i32, LocalError> {
+async fn wait_for_health_check(engine: &Engine, test: &str) -> Result<i32, LocalError> {
     let body = json!({"Detach": false, "Tty": false}).to_string();
     let path = format!("/exec/{test}/start");
     let mut output = engine.local.open(Method::POST, &path, (JSON, body)).await?;
     // Discard the output. The stream ends when the check exits.
     while next(&mut output).await?.is_some() {}
     loop {
-        let known = engine.local.ask(Method::GET, &format!("/exec/{test}/json"), None).await?;
+        let known = engine.local.call(Method::GET, &format!("/exec/{test}/json"), None).await?;
         if known["Running"].as_bool() != Some(true) {
             let code = known["ExitCode"].as_i64().and_then(|code| i32::try_from(code).ok());
             return code.ok_or(LocalError::Missing("an exit code"));
         }
-        sleep(AGAIN).await;
+        sleep(RETRY_DELAY).await;
     }
 }
 
 /// Kills a health check that has timed out. The engine cannot do this, so the process is killed
 /// directly, provided that it still belongs to the container.
-async fn end_test(engine: &Engine, container: &str, test: &str) -> Result<(), LocalError> {
-    let known = engine.local.ask(Method::GET, &format!("/exec/{test}/json"), None).await?;
+async fn kill_health_check(engine: &Engine, container: &str, test: &str) -> Result<(), LocalError> {
+    let known = engine.local.call(Method::GET, &format!("/exec/{test}/json"), None).await?;
     let pid = known["Pid"].as_i64().and_then(|pid| i32::try_from(pid).ok());
     let Some(pid) = pid.and_then(rustix::process::Pid::from_raw) else { return Ok(()) };
     let Ok(process) = rustix::process::pidfd_open(pid, rustix::process::PidfdFlags::empty()) else {

@@ -69,7 +69,7 @@ pub enum BridgeError {
 impl Engine {
     /// Creates a bridge unless it already exists. Concurrent calls could create two with the same
     /// name.
-    pub async fn make_bridge(
+    pub async fn create_bridge(
         &self,
         name: &str,
         node_id: &str,
@@ -94,7 +94,11 @@ impl Engine {
             "IPAM": {"Driver": "default", "Config": [{"Subnet": subnet}]},
             "Labels": {NETWORK_LABEL: node_id},
         });
-        self.local.ask(Method::POST, "/networks/create", Some(body)).await.map(drop).map_err(failed)
+        self.local
+            .call(Method::POST, "/networks/create", Some(body))
+            .await
+            .map(drop)
+            .map_err(failed)
     }
 
     /// Attaches a container to an additional network before it starts.
@@ -106,7 +110,7 @@ impl Engine {
     ) -> Result<(), BridgeError> {
         let body = json!({"Container": container, "EndpointConfig": {"Aliases": aliases}});
         let path = format!("/networks/{}/connect", quoted(name));
-        let connected = self.local.ask(Method::POST, &path, Some(body)).await;
+        let connected = self.local.call(Method::POST, &path, Some(body)).await;
         connected.map(drop).map_err(|source| BridgeError::Engine { name: name.to_owned(), source })
     }
 
@@ -120,7 +124,7 @@ impl Engine {
         let known = self.networks(json!({"label": [format!("{NETWORK_LABEL}={node_id}")]})).await?;
         let unwanted: Vec<_> = known.into_iter().filter(|one| !is_wanted(&one.name)).collect();
         for EngineNetwork { id, .. } in unwanted {
-            match self.local.ask(Method::DELETE, &format!("/networks/{id}"), None).await {
+            match self.local.call(Method::DELETE, &format!("/networks/{id}"), None).await {
                 Ok(_) | Err(LocalError::Refused { .. }) => {}
                 Err(error) => return Err(error),
             }
@@ -130,7 +134,7 @@ impl Engine {
 
     async fn networks(&self, filters: Value) -> Result<Vec<EngineNetwork>, LocalError> {
         let path = format!("/networks?filters={}", quoted(&filters.to_string()));
-        let known: Option<_> = self.local.ask_for(Method::GET, &path, None).await?;
+        let known: Option<_> = self.local.call_as(Method::GET, &path, None).await?;
         Ok(known.unwrap_or_default())
     }
 }

@@ -11,7 +11,7 @@ use tokio::io::AsyncWriteExt as _;
 use tokio::net::unix::pipe;
 use tokio::time::sleep;
 
-use super::engine::{AGAIN, Engine};
+use super::engine::{Engine, RETRY_DELAY};
 use super::frames::Frames;
 
 /// This process's standard output and error, which the daemon or a supervisor reads.
@@ -35,7 +35,7 @@ pub(super) async fn copy(engine: Engine, container: String, has_tty: bool) {
             }
             // The container is gone, or its log driver does not support reading.
             Err(LocalError::Refused { .. }) => return,
-            Err(_) => sleep(AGAIN).await,
+            Err(_) => sleep(RETRY_DELAY).await,
         }
     }
 }

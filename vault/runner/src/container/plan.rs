@@ -25,7 +25,7 @@ pub(super) struct Plan {
     pub tag: String,
     /// The JSON body of the request that creates the container.
     pub body: String,
-    pub way: PathBuf,
+    pub staging_dir: PathBuf,
     pub links: Vec<(String, String)>,
     pub test: Vec<String>,
     pub uses_own_test: bool,
@@ -43,7 +43,7 @@ impl Plan {
             repository: spec.image.0.clone(),
             tag: spec.image.1.clone(),
             body: body(spec, has_configs).to_string(),
-            way: spec.way.clone(),
+            staging_dir: spec.staging_dir.clone(),
             links: spec.links.clone(),
             test: spec.test.clone(),
             uses_own_test: spec.uses_own_test,
@@ -64,8 +64,17 @@ impl Plan {
     /// Encodes the plan with the registry credentials. They are not a field, so that a plan is safe
     /// to print.
     pub(super) fn encode(&self, registry: &str) -> Vec<u8> {
-        let Self { engine, name, repository, tag, body, way, links, test, uses_own_test } =
-            self.clone();
+        let Self {
+            engine,
+            name,
+            repository,
+            tag,
+            body,
+            staging_dir: way,
+            links,
+            test,
+            uses_own_test,
+        } = self.clone();
         let link = |(from, to)| wire::Link { from, to };
         message::encode(&wire::ContainerPlan {
             engine: engine.into_os_string().into_vec(),
@@ -90,7 +99,7 @@ impl Plan {
             repository: message.repository,
             tag: message.tag,
             body: message.body,
-            way: path(message.way),
+            staging_dir: path(message.way),
             links: message.links.into_iter().map(|link| (link.from, link.to)).collect(),
             test: message.test,
             uses_own_test: message.uses_own_test,
@@ -99,15 +108,15 @@ impl Plan {
     }
 
     /// Returns the paths at which the secrets and configs are staged for the engine.
-    pub(super) fn places(way: &Path) -> [PathBuf; 2] {
-        [way.join("secrets"), way.join("configs")]
+    pub(super) fn staged_paths(staging_dir: &Path) -> [PathBuf; 2] {
+        [staging_dir.join("secrets"), staging_dir.join("configs")]
     }
 }
 
 /// Builds the request that creates the container. The engine's restart policy is disabled, because
 /// the cluster decides whether to replace a task.
 fn body(spec: &ContainerSpec, has_configs: bool) -> Value {
-    let [secrets, configs] = Plan::places(&spec.way);
+    let [secrets, configs] = Plan::staged_paths(&spec.staging_dir);
     let bind = |source: &Path, target: &str| {
         json!({
             "Type": "bind",
@@ -168,7 +177,7 @@ mod tests {
             labels: BTreeMap::from([("k".to_owned(), "v".to_owned())]),
             settings: json!({"HostConfig": {"Mounts": [1], "Memory": 5}}),
             links: vec![("/etc/nginx.conf".to_owned(), "/run/configs/1-nginx.conf".to_owned())],
-            way: "/run/coffer/ways/x".into(),
+            staging_dir: "/run/coffer/ways/x".into(),
             test: vec!["true".to_owned()],
             uses_own_test: true,
         }

@@ -8,7 +8,7 @@ use serde::Deserialize;
 /// An entry of `/containers/json`.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
-pub(super) struct Listed {
+pub(super) struct ListedContainer {
     pub id: String,
     pub state: String,
     pub names: Option<Vec<String>>,
@@ -42,7 +42,7 @@ pub(super) struct VolumeList {
 /// The engine's description of one container.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
-pub struct Inspected {
+pub struct InspectedContainer {
     pub id: String,
     pub state: ContainerState,
     host_config: HostConfig,
@@ -73,7 +73,7 @@ struct HostConfig {
     restart_policy: Named,
 }
 
-impl Inspected {
+impl InspectedContainer {
     pub fn pid(&self) -> Option<u64> {
         Some(self.state.pid).filter(|pid| *pid != 0)
     }

@@ -17,7 +17,7 @@ use super::{mounts, next, privilege, report, request, upstream, variables};
 use crate::channel::Wait;
 use crate::confinement::Group;
 use crate::control::{Report, Request, TaskEnd};
-use crate::error::{At, Failure, Step};
+use crate::error::{AtStep, Failure, LaunchStep};
 use crate::limits::NAMESPACED_IDS;
 use crate::seccomp;
 use crate::spec::{CheckedSpec, TaskUser};
@@ -30,7 +30,7 @@ const FILES_OPEN: u64 = 1_024;
 /// Runs the init process. Exits with the command's exit code, or 128 plus the signal number.
 pub(super) fn run() -> ExitCode {
     match set_up_and_start() {
-        Ok(Some((spec, command))) => match Nurse::begin(&spec, command) {
+        Ok(Some((spec, command))) => match Reaper::begin(&spec, command) {
             Ok(mut nurse) => nurse.serve(),
             Err(_) => ExitCode::FAILURE,
         },
@@ -44,51 +44,52 @@ pub(super) fn run() -> ExitCode {
 }
 
 fn set_up_and_start() -> Result<Option<(CheckedSpec, Pid)>, Failure> {
-    forget_the_daemon()?;
-    let Some((spec, secrets, configs)) = described()? else { return Ok(None) };
+    reset_inherited_state()?;
+    let Some((spec, secrets, configs)) = receive_spec()? else { return Ok(None) };
     spec.confinement().groups.iter().try_for_each(Group::join)?;
     if let Some(name) = spec.hostname() {
-        sys::unshare_host_name().at(Step::HostName, "unshare")?;
-        rustix::system::sethostname(name.as_bytes()).at(Step::HostName, name)?;
+        sys::unshare_host_name().at(LaunchStep::HostName, "unshare")?;
+        rustix::system::sethostname(name.as_bytes()).at(LaunchStep::HostName, name)?;
     }
     mounts::set_up(spec.hide(), secrets, configs)?;
     if !enter_user_namespace(spec.user())? {
         return Ok(None);
     }
-    privilege::give_up(spec.user())?;
+    privilege::drop_privileges(spec.user())?;
     if spec.confinement().has_seccomp {
-        filters::install_seccomp(&seccomp::program()).at(Step::Seccomp, "seccomp")?;
+        filters::install_seccomp(&seccomp::program()).at(LaunchStep::Seccomp, "seccomp")?;
     }
     tie_to_helper()?;
     let workdir = spec.workdir();
-    std::env::set_current_dir(workdir).at(Step::WorkingDirectory, &workdir.to_string_lossy())?;
+    std::env::set_current_dir(workdir)
+        .at(LaunchStep::WorkingDirectory, &workdir.to_string_lossy())?;
     // Inside the namespace, the PID is always 1. The helper substitutes the real one.
     report(&Report::Ready { init_pid: 1 }, &[])?;
     match next(upstream(), Wait::Yes)?.as_ref().map(request).transpose()? {
         Some(Request::Go) => start(&spec).map(|command| Some((spec, command))),
-        Some(_) => Err(Failure::new(Step::Message, "request out of order", Errno::PROTO)),
+        Some(_) => Err(Failure::new(LaunchStep::Message, "request out of order", Errno::PROTO)),
         None => Ok(None),
     }
 }
 
 /// Resets the state inherited from the daemon: signals, session, keyring, umask and resource
 /// limits.
-fn forget_the_daemon() -> Result<(), Failure> {
-    sys::default_signals().at(Step::Signals, "sigprocmask")?;
-    rustix::process::setsid().at(Step::Session, "setsid")?;
-    sys::new_session_keyring().at(Step::Session, "keyctl")?;
+fn reset_inherited_state() -> Result<(), Failure> {
+    sys::default_signals().at(LaunchStep::Signals, "sigprocmask")?;
+    rustix::process::setsid().at(LaunchStep::Session, "setsid")?;
+    sys::new_session_keyring().at(LaunchStep::Session, "keyctl")?;
     rustix::process::umask(rustix::fs::Mode::from_raw_mode(0o022));
     let Rlimit { maximum, .. } = rustix::process::getrlimit(Resource::Nofile);
     let current = Some(maximum.map_or(FILES_OPEN, |most| most.min(FILES_OPEN)));
     rustix::process::setrlimit(Resource::Nofile, Rlimit { current, maximum })
-        .at(Step::Session, "setrlimit")?;
+        .at(LaunchStep::Session, "setrlimit")?;
     let none = Rlimit { current: Some(0), maximum: Some(0) };
-    rustix::process::setrlimit(Resource::Core, none).at(Step::Session, "setrlimit")
+    rustix::process::setrlimit(Resource::Core, none).at(LaunchStep::Session, "setrlimit")
 }
 
 /// Receives the task spec, the secrets mount, and the configs mount if there is one.
-fn described() -> Result<Option<(CheckedSpec, OwnedFd, Option<OwnedFd>)>, Failure> {
-    let refused = |what, errno| Failure::new(Step::Message, what, errno);
+fn receive_spec() -> Result<Option<(CheckedSpec, OwnedFd, Option<OwnedFd>)>, Failure> {
+    let refused = |what, errno| Failure::new(LaunchStep::Message, what, errno);
     let Some(message) = next(upstream(), Wait::Yes)? else { return Ok(None) };
     let is_begin = request(&message)? == Request::Begin;
     let mut descriptors = message.descriptors.into_iter();
@@ -111,11 +112,11 @@ fn enter_user_namespace(user: TaskUser) -> Result<bool, Failure> {
         TaskUser::NamespacedRoot { base } => (base, NAMESPACED_IDS),
         TaskUser::Rootless => (0, 1),
     };
-    sys::unshare_user().at(Step::UserNamespace, "unshare")?;
+    sys::unshare_user().at(LaunchStep::UserNamespace, "unshare")?;
     report(&Report::MapIds { first, count }, &[])?;
     match next(upstream(), Wait::Yes)?.as_ref().map(request).transpose()? {
         Some(Request::Mapped) => Ok(true),
-        Some(_) => Err(Failure::new(Step::Message, "request out of order", Errno::PROTO)),
+        Some(_) => Err(Failure::new(LaunchStep::Message, "request out of order", Errno::PROTO)),
         None => Ok(false),
     }
 }
@@ -125,21 +126,21 @@ fn enter_user_namespace(user: TaskUser) -> Result<bool, Failure> {
 /// command starts.
 fn tie_to_helper() -> Result<(), Failure> {
     rustix::process::set_parent_process_death_signal(Some(Signal::KILL))
-        .at(Step::Session, "parent death signal")?;
+        .at(LaunchStep::Session, "parent death signal")?;
     // The task runs as the same user, so it could otherwise trace its init process.
     rustix::process::set_dumpable_behavior(DumpableBehavior::NotDumpable)
-        .at(Step::Session, "dumpable")
+        .at(LaunchStep::Session, "dumpable")
 }
 
 fn start(spec: &CheckedSpec) -> Result<Pid, Failure> {
     let mut command = command(spec, spec.program());
     variables::add(&mut command, spec.secret_variables())?;
-    let child = command.args(spec.arguments()).spawn().at(Step::Command, spec.program())?;
+    let child = command.args(spec.arguments()).spawn().at(LaunchStep::Command, spec.program())?;
     // The command holds copies of the secrets, which are wiped when they are freed.
     drop(command);
     let command = Pid::from_child(&child);
     let process = rustix::process::pidfd_open(command, PidfdFlags::empty())
-        .at(Step::Command, spec.program())?;
+        .at(LaunchStep::Command, spec.program())?;
     report(&Report::Started, &[process.as_fd()])?;
     Ok(command)
 }
@@ -158,7 +159,7 @@ fn command(spec: &CheckedSpec, program: &str) -> Command {
 
 /// The init process's main loop, which reaps processes until the command exits and runs the health
 /// check on request.
-struct Nurse<'a> {
+struct Reaper<'a> {
     spec: &'a CheckedSpec,
     command: Pid,
     /// Becomes readable when a child exits.
@@ -168,17 +169,17 @@ struct Nurse<'a> {
     next_test: Option<u32>,
 }
 
-impl<'a> Nurse<'a> {
+impl<'a> Reaper<'a> {
     fn begin(spec: &'a CheckedSpec, command: Pid) -> std::io::Result<Self> {
-        sys::hold_child_ends(true)?;
-        Ok(Self { spec, command, ends: sys::child_ends()?, test: None, next_test: None })
+        sys::block_sigchld(true)?;
+        Ok(Self { spec, command, ends: sys::sigchld_fd()?, test: None, next_test: None })
     }
 
     fn serve(&mut self) -> ExitCode {
         let mut is_heard = true;
         let end = loop {
             // Reap before polling, because a child may have exited before SIGCHLD was blocked.
-            if let Some(end) = self.bury() {
+            if let Some(end) = self.reap() {
                 break end;
             }
             let upstream = upstream();
@@ -194,7 +195,7 @@ impl<'a> Nurse<'a> {
             // Discard one signal record. `wait` provides the same information.
             rustix::io::read(&self.ends, &mut [0; 128]).ok();
             if is_asked {
-                is_heard = self.hear();
+                is_heard = self.handle_request();
             }
         };
         report(&Report::Ended(end), &[]).ok();
@@ -207,49 +208,49 @@ impl<'a> Nurse<'a> {
     }
 
     /// Reaps exited children. Returns the command's exit status if it was among them.
-    fn bury(&mut self) -> Option<TaskEnd> {
+    fn reap(&mut self) -> Option<TaskEnd> {
         while let Ok(Some((pid, status))) = rustix::process::wait(WaitOptions::NOHANG) {
             if pid == self.command {
-                return Some(ended(status));
+                return Some(exit_status_of(status));
             }
             if let Some((number, _)) = self.test.take_if(|(_, test)| *test == pid) {
-                report(&Report::Probed { number, end: ended(status) }, &[]).ok();
-                self.next_test.take().into_iter().for_each(|next| self.run_test(next));
+                report(&Report::Probed { number, end: exit_status_of(status) }, &[]).ok();
+                self.next_test.take().into_iter().for_each(|next| self.start_health_check(next));
             }
         }
         None
     }
 
     /// Handles one request from the helper. Returns `false` once the socket is closed.
-    fn hear(&mut self) -> bool {
+    fn handle_request(&mut self) -> bool {
         let Ok(Some(message)) = next(upstream(), Wait::No) else { return false };
         match request(&message) {
-            Ok(Request::Probe { number }) => self.run_test(number),
-            Ok(Request::EndProbe) => self.end_test(),
+            Ok(Request::Probe { number }) => self.start_health_check(number),
+            Ok(Request::EndProbe) => self.kill_health_check(),
             Ok(_) | Err(_) => {}
         }
         true
     }
 
-    fn end_test(&self) {
+    fn kill_health_check(&self) {
         if let Some((_, test)) = self.test {
             rustix::process::kill_process_group(test, Signal::KILL).ok();
         }
     }
 
     /// Starts a health check. If one is already running, kills it and queues the new one.
-    fn run_test(&mut self, number: u32) {
+    fn start_health_check(&mut self, number: u32) {
         if self.test.is_some() {
             self.next_test = Some(number);
-            return self.end_test();
+            return self.kill_health_check();
         }
         let Some((program, arguments)) = self.spec.test() else { return };
         // Unblock SIGCHLD while spawning, because the child inherits the signal mask.
-        sys::hold_child_ends(false).ok();
+        sys::block_sigchld(false).ok();
         let mut test = command(self.spec, program);
         let test = test.args(arguments).stdout(Stdio::null()).stderr(Stdio::null());
         let spawned = test.process_group(0).spawn();
-        sys::hold_child_ends(true).ok();
+        sys::block_sigchld(true).ok();
         match spawned {
             Ok(child) => self.test = Some((number, Pid::from_child(&child))),
             // Use the same exit code as a shell.
@@ -258,7 +259,7 @@ impl<'a> Nurse<'a> {
     }
 }
 
-fn ended(status: WaitStatus) -> TaskEnd {
+fn exit_status_of(status: WaitStatus) -> TaskEnd {
     match (status.exit_status(), status.terminating_signal()) {
         (Some(code), _) => TaskEnd::Exited(code),
         (None, Some(signal)) => TaskEnd::Signalled(signal),

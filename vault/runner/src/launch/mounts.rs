@@ -13,7 +13,7 @@ use rustix::mount::{
     OpenTreeFlags,
 };
 
-use crate::error::{At, Failure, Step};
+use crate::error::{AtStep, Failure, LaunchStep};
 use crate::limits::{HIDDEN_OPTIONS, RUN_OPTIONS, SCRATCH_OPTIONS};
 
 const RUN: &str = "/run";
@@ -35,9 +35,9 @@ pub(super) fn set_up(
     secrets: OwnedFd,
     configs: Option<OwnedFd>,
 ) -> Result<(), Failure> {
-    sys::unshare_mounts().at(Step::MountNamespace, "unshare")?;
+    sys::unshare_mounts().at(LaunchStep::MountNamespace, "unshare")?;
     let private = MountPropagationFlags::PRIVATE | MountPropagationFlags::REC;
-    rustix::mount::mount_change("/", private).at(Step::MountNamespace, "private")?;
+    rustix::mount::mount_change("/", private).at(LaunchStep::MountNamespace, "private")?;
     // Do this before mounting anything else, because these are host paths.
     for path in hide {
         cover(path)?;
@@ -45,12 +45,12 @@ pub(super) fn set_up(
     if is_directory(OLD_RUN) {
         cover(Path::new(OLD_RUN))?;
     }
-    rustix::mount::mount("proc", "/proc", "proc", INERT, None).at(Step::Proc, "/proc")?;
+    rustix::mount::mount("proc", "/proc", "proc", INERT, None).at(LaunchStep::Proc, "/proc")?;
     refresh_devices()?;
     for path in SCRATCH.into_iter().filter(|path| is_directory(path)) {
         let flags = MountFlags::NOSUID | MountFlags::NODEV;
         rustix::mount::mount("tmpfs", path, "tmpfs", flags, SCRATCH_OPTIONS)
-            .at(Step::Scratch, path)?;
+            .at(LaunchStep::Scratch, path)?;
     }
     replace_run(secrets, configs)
 }
@@ -58,7 +58,7 @@ pub(super) fn set_up(
 /// Puts an empty directory over one that the task must not see.
 fn cover(path: &Path) -> Result<(), Failure> {
     rustix::mount::mount("tmpfs", path, "tmpfs", READ_ONLY, HIDDEN_OPTIONS)
-        .at(Step::Hide, &path.to_string_lossy())
+        .at(LaunchStep::Hide, &path.to_string_lossy())
 }
 
 /// Gives the task private terminals and message queues. The host's belong to other processes,
@@ -68,11 +68,11 @@ fn refresh_devices() -> Result<(), Failure> {
     if is_directory("/dev/pts") {
         let options = c"newinstance,ptmxmode=0666,mode=0620,max=256";
         rustix::mount::mount("devpts", "/dev/pts", "devpts", executes_nothing, options)
-            .at(Step::Devices, "/dev/pts")?;
+            .at(LaunchStep::Devices, "/dev/pts")?;
     }
     if is_directory("/dev/mqueue") {
         rustix::mount::mount("mqueue", "/dev/mqueue", "mqueue", INERT, None)
-            .at(Step::Devices, "/dev/mqueue")?;
+            .at(LaunchStep::Devices, "/dev/mqueue")?;
     }
     Ok(())
 }
@@ -81,25 +81,25 @@ fn refresh_devices() -> Result<(), Failure> {
 /// there, the resolver configuration.
 fn replace_run(secrets: OwnedFd, configs: Option<OwnedFd>) -> Result<(), Failure> {
     let resolver = kept_resolver()?;
-    let run = empty_run().at(Step::Run, RUN)?;
+    let run = empty_run().at(LaunchStep::Run, RUN)?;
     let mode = Mode::from_raw_mode(0o755);
-    rustix::fs::mkdirat(&run, "secrets", mode).at(Step::Run, SECRETS)?;
+    rustix::fs::mkdirat(&run, "secrets", mode).at(LaunchStep::Run, SECRETS)?;
     if configs.is_some() {
-        rustix::fs::mkdirat(&run, "configs", mode).at(Step::Run, CONFIGS)?;
+        rustix::fs::mkdirat(&run, "configs", mode).at(LaunchStep::Run, CONFIGS)?;
     }
-    attach(run, RUN).at(Step::Run, RUN)?;
+    attach(run, RUN).at(LaunchStep::Run, RUN)?;
     for (mount, path) in [(Some(secrets), SECRETS), (configs, CONFIGS)] {
         let Some(mount) = mount else { continue };
-        attach(mount, path).at(Step::Secrets, path)?;
-        seal(path, MountFlags::BIND).at(Step::Secrets, path)?;
+        attach(mount, path).at(LaunchStep::Secrets, path)?;
+        seal(path, MountFlags::BIND).at(LaunchStep::Secrets, path)?;
     }
     if let Some(Resolver { path, file }) = resolver {
         let subject = path.to_string_lossy().into_owned();
-        place_file(&path).at(Step::Resolver, &subject)?;
-        attach(file, &path).at(Step::Resolver, &subject)?;
-        seal(&path, MountFlags::BIND).at(Step::Resolver, &subject)?;
+        place_file(&path).at(LaunchStep::Resolver, &subject)?;
+        attach(file, &path).at(LaunchStep::Resolver, &subject)?;
+        seal(&path, MountFlags::BIND).at(LaunchStep::Resolver, &subject)?;
     }
-    seal(RUN, MountFlags::empty()).at(Step::Run, RUN)
+    seal(RUN, MountFlags::empty()).at(LaunchStep::Run, RUN)
 }
 
 /// The DNS resolver configuration under `/run`, opened before `/run` is replaced.
@@ -115,8 +115,8 @@ fn kept_resolver() -> Result<Option<Resolver>, Failure> {
         return Ok(None);
     }
     let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
-    let file =
-        rustix::mount::open_tree(CWD, &path, flags).at(Step::Resolver, &path.to_string_lossy())?;
+    let file = rustix::mount::open_tree(CWD, &path, flags)
+        .at(LaunchStep::Resolver, &path.to_string_lossy())?;
     Ok(Some(Resolver { path, file }))
 }
 

@@ -19,14 +19,14 @@ use super::{INIT, LAUNCH, NAME, SELF, next, report, request, upstream};
 use crate::channel::{self, Message, Wait};
 use crate::confinement::Group;
 use crate::control::{Report, Request, TaskEnd};
-use crate::error::{At, Failure, Step};
+use crate::error::{AtStep, Failure, LaunchStep};
 use crate::spec::CheckedSpec;
 
 /// Runs the helper. The daemon relies on its reports and ignores its exit code.
 pub(super) fn run() -> ExitCode {
-    let end = described().and_then(|(begin, groups)| {
-        let (relay, output) = Relay::start().at(Step::Init, "output")?;
-        let made = groups.iter().try_for_each(Group::make).map_err(Failure::from);
+    let end = receive_begin().and_then(|(begin, groups)| {
+        let (relay, output) = Relay::start().at(LaunchStep::Init, "output")?;
+        let made = groups.iter().try_for_each(Group::create).map_err(Failure::from);
         let end = made.and_then(|()| Helper::begin(begin, output)?.watch());
         let is_out_of_memory = groups.iter().any(Group::ran_out_of_memory);
         let is_at_own_limit = groups.iter().any(Group::reached_own_memory_limit);
@@ -50,15 +50,16 @@ pub(super) fn run() -> ExitCode {
 
 /// Resets the state inherited from the daemon, and waits for the `Begin` message. Returns the
 /// message and the control groups that it specifies.
-fn described() -> Result<(Message, Vec<Group>), Failure> {
-    sys::close_on_exec_from(3).at(Step::Descriptors, "close_range")?;
-    std::env::set_current_dir("/").at(Step::Session, "/")?;
-    oom::unprotect().at(Step::Session, "oom_score_adj")?;
+fn receive_begin() -> Result<(Message, Vec<Group>), Failure> {
+    sys::close_on_exec_from(3).at(LaunchStep::Descriptors, "close_range")?;
+    std::env::set_current_dir("/").at(LaunchStep::Session, "/")?;
+    oom::unprotect().at(LaunchStep::Session, "oom_score_adj")?;
     let begin = next(upstream(), Wait::Yes)?;
-    let begin = begin.ok_or_else(|| Failure::new(Step::Message, "begin", Errno::PIPE))?;
+    let begin = begin.ok_or_else(|| Failure::new(LaunchStep::Message, "begin", Errno::PIPE))?;
     let file = begin.descriptors.first().and_then(|file| file.try_clone().ok());
     let spec = file.and_then(|file| CheckedSpec::read(file.into()));
-    let spec = spec.ok_or_else(|| Failure::new(Step::Message, "description", Errno::BADMSG))?;
+    let spec =
+        spec.ok_or_else(|| Failure::new(LaunchStep::Message, "description", Errno::BADMSG))?;
     Ok((begin, spec.confinement().groups.clone()))
 }
 
@@ -79,8 +80,8 @@ struct Helper {
 
 impl Helper {
     fn begin(begin: Message, [stdout, stderr]: [PipeWriter; 2]) -> Result<Self, Failure> {
-        sys::unshare_pids_and_ipc().at(Step::Namespaces, "unshare")?;
-        let (socket, theirs) = channel::pair().at(Step::Init, "socketpair")?;
+        sys::unshare_pids_and_ipc().at(LaunchStep::Namespaces, "unshare")?;
+        let (socket, theirs) = channel::pair().at(LaunchStep::Init, "socketpair")?;
         let init = Command::new(SELF)
             .arg0(NAME)
             .args([LAUNCH, INIT])
@@ -89,19 +90,19 @@ impl Helper {
             .stdout(stdout)
             .stderr(stderr)
             .spawn()
-            .at(Step::Init, "exec")?;
-        let mut helper = Self::around(init, socket)?;
+            .at(LaunchStep::Init, "exec")?;
+        let mut helper = Self::from_child(init, socket)?;
         helper.pass_down(&begin)?;
         Ok(helper)
     }
 
-    fn around(mut init: Child, socket: OwnedFd) -> Result<Self, Failure> {
+    fn from_child(mut init: Child, socket: OwnedFd) -> Result<Self, Failure> {
         let opened = rustix::process::pidfd_open(Pid::from_child(&init), PidfdFlags::empty());
         if opened.is_err() {
             init.kill().ok();
         }
         Ok(Self {
-            init_process: opened.at(Step::Init, "pidfd_open")?,
+            init_process: opened.at(LaunchStep::Init, "pidfd_open")?,
             init,
             init_socket: Some(socket),
             command: None,
@@ -117,13 +118,13 @@ impl Helper {
         let mut daemon_lives = true;
         loop {
             let ready = self.wait(daemon_lives)?;
-            if ready.init_said && self.hear_init().is_err() {
+            if ready.init_readable && self.handle_init_message().is_err() {
                 self.kill();
             }
             if ready.init_ended {
                 return self.conclude();
             }
-            if ready.daemon_said && !self.hear_daemon().unwrap_or(false) {
+            if ready.daemon_readable && !self.handle_daemon_message().unwrap_or(false) {
                 daemon_lives = false;
                 self.kill();
             }
@@ -151,24 +152,24 @@ impl Helper {
         }
         match rustix::event::poll(&mut polled, left.as_ref()) {
             Ok(_) | Err(Errno::INTR) => {}
-            Err(errno) => return Err(Failure::new(Step::Message, "poll", errno)),
+            Err(errno) => return Err(Failure::new(LaunchStep::Message, "poll", errno)),
         }
         let is_ready = |at: usize| polled.get(at).is_some_and(|fd| !fd.revents().is_empty());
         Ok(Ready {
             init_ended: is_ready(0),
-            init_said: self.init_socket.is_some() && is_ready(1),
-            daemon_said: is_ready(2),
+            init_readable: self.init_socket.is_some() && is_ready(1),
+            daemon_readable: is_ready(2),
         })
     }
 
     /// Handles one message from the init process.
-    fn hear_init(&mut self) -> Result<(), Failure> {
+    fn handle_init_message(&mut self) -> Result<(), Failure> {
         let Some(socket) = &self.init_socket else { return Ok(()) };
         let Some(message) = next(socket, Wait::No)? else {
             self.init_socket = None;
             return Ok(());
         };
-        let unreadable = |_| Failure::new(Step::Message, "report", Errno::BADMSG);
+        let unreadable = |_| Failure::new(LaunchStep::Message, "report", Errno::BADMSG);
         match Report::decode(&message.bytes).map_err(unreadable)? {
             Report::MapIds { first, count } => self.map_ids(first, count),
             Report::Ready { .. } => report(&Report::Ready { init_pid: self.init.id() }, &[]),
@@ -184,14 +185,14 @@ impl Helper {
             // These need no handling here. `Created` and `Refused` only come from container
             // helpers.
             other @ (Report::Probed { .. }
-            | Report::Made { .. }
+            | Report::Created { .. }
             | Report::Refused(_)
             | Report::Unknown) => report(&other, &[]),
         }
     }
 
     /// Handles one message from the daemon. Returns `false` if the daemon is gone.
-    fn hear_daemon(&mut self) -> Result<bool, Failure> {
+    fn handle_daemon_message(&mut self) -> Result<bool, Failure> {
         let Some(message) = next(upstream(), Wait::No)? else { return Ok(false) };
         match request(&message)? {
             Request::Go | Request::Probe { .. } | Request::EndProbe => self.pass_down(&message)?,
@@ -203,7 +204,11 @@ impl Helper {
             }
             Request::Unknown => {}
             Request::Begin | Request::Mapped => {
-                return Err(Failure::new(Step::Message, "request out of order", Errno::PROTO));
+                return Err(Failure::new(
+                    LaunchStep::Message,
+                    "request out of order",
+                    Errno::PROTO,
+                ));
             }
         }
         Ok(true)
@@ -214,7 +219,7 @@ impl Helper {
         let descriptors: Vec<BorrowedFd<'_>> =
             message.descriptors.iter().map(AsFd::as_fd).collect();
         channel::send(socket, &message.bytes, &descriptors, Wait::Yes)
-            .at(Step::Message, "downwards")
+            .at(LaunchStep::Message, "downwards")
     }
 
     /// Writes the new user namespace's ID maps. Only a process in the parent namespace can set
@@ -223,7 +228,7 @@ impl Helper {
         let map = format!("0 {first} {count}\n");
         for file in ["uid_map", "gid_map"] {
             let path = format!("/proc/{}/{file}", self.init.id());
-            if let Err(failure) = fs::write(path, &map).at(Step::IdMap, file) {
+            if let Err(failure) = fs::write(path, &map).at(LaunchStep::IdMap, file) {
                 self.fail(failure)?;
                 self.kill();
                 return Ok(());
@@ -250,21 +255,21 @@ impl Helper {
     }
 
     fn conclude(mut self) -> Result<Option<TaskEnd>, Failure> {
-        while self.init_socket.is_some() && self.hear_init().is_ok() {}
-        let status = self.init.wait().at(Step::Init, "wait")?;
+        while self.init_socket.is_some() && self.handle_init_message().is_ok() {}
+        let status = self.init.wait().at(LaunchStep::Init, "wait")?;
         if self.has_failed {
             return Ok(None);
         }
         let killed = std::os::unix::process::ExitStatusExt::signal(&status);
         match self.end.or_else(|| killed.map(TaskEnd::Signalled)) {
             Some(end) => Ok(Some(end)),
-            None => Err(Failure::new(Step::Init, "exited without a report", Errno::CHILD)),
+            None => Err(Failure::new(LaunchStep::Init, "exited without a report", Errno::CHILD)),
         }
     }
 }
 
 struct Ready {
     init_ended: bool,
-    init_said: bool,
-    daemon_said: bool,
+    init_readable: bool,
+    daemon_readable: bool,
 }

@@ -5,7 +5,7 @@ use rustix::io::Errno;
 use rustix::process::{Gid, Uid};
 use rustix::thread::{CapabilitiesSecureBits, CapabilitySet, CapabilitySets};
 
-use crate::error::{At, Failure, Step};
+use crate::error::{AtStep, Failure, LaunchStep};
 use crate::spec::TaskUser;
 
 /// The capabilities that root keeps in a user namespace. They apply only to mapped users and their
@@ -19,24 +19,24 @@ const NAMESPACED_ROOT: CapabilitySet = CapabilitySet::CHOWN
     .union(CapabilitySet::SETUID);
 
 /// Switches to the task's user. This cannot be undone.
-pub(super) fn give_up(user: TaskUser) -> Result<(), Failure> {
+pub(super) fn drop_privileges(user: TaskUser) -> Result<(), Failure> {
     let (uid, gid, kept) = match user {
         TaskUser::Dynamic { uid, gid } => (uid, gid, CapabilitySet::empty()),
         TaskUser::NamespacedRoot { .. } => (0, 0, NAMESPACED_ROOT),
         TaskUser::Rootless => (0, 0, CapabilitySet::empty()),
     };
-    rustix::thread::set_no_new_privs(true).at(Step::Capabilities, "no_new_privs")?;
+    rustix::thread::set_no_new_privs(true).at(LaunchStep::Capabilities, "no_new_privs")?;
     drop_groups(user)?;
     let gid = Gid::from_raw(gid);
-    rustix::thread::set_thread_res_gid(gid, gid, gid).at(Step::User, "setresgid")?;
+    rustix::thread::set_thread_res_gid(gid, gid, gid).at(LaunchStep::User, "setresgid")?;
     // Both calls need a capability that changing the user may remove.
     bound_capabilities(kept)?;
     lock_secure_bits(kept)?;
     let uid = Uid::from_raw(uid);
-    rustix::thread::set_thread_res_uid(uid, uid, uid).at(Step::User, "setresuid")?;
+    rustix::thread::set_thread_res_uid(uid, uid, uid).at(LaunchStep::User, "setresuid")?;
     let none = CapabilitySet::empty();
     let sets = CapabilitySets { effective: kept, permitted: kept, inheritable: none };
-    rustix::thread::set_capabilities(None, sets).at(Step::Capabilities, "capset")
+    rustix::thread::set_capabilities(None, sets).at(LaunchStep::Capabilities, "capset")
 }
 
 fn drop_groups(user: TaskUser) -> Result<(), Failure> {
@@ -44,13 +44,13 @@ fn drop_groups(user: TaskUser) -> Result<(), Failure> {
         // An unprivileged user namespace cannot drop groups, because that could bypass a group's
         // deny rule.
         Err(Errno::PERM) if user == TaskUser::Rootless => Ok(()),
-        other => other.at(Step::User, "setgroups"),
+        other => other.at(LaunchStep::User, "setgroups"),
     }
 }
 
 /// Clears the ambient set, and removes everything except `kept` from the bounding set.
 fn bound_capabilities(kept: CapabilitySet) -> Result<(), Failure> {
-    rustix::thread::clear_ambient_capability_set().at(Step::Capabilities, "ambient set")?;
+    rustix::thread::clear_ambient_capability_set().at(LaunchStep::Capabilities, "ambient set")?;
     for number in 0..u64::BITS {
         let capability = CapabilitySet::from_bits_retain(1 << number);
         if kept.contains(capability) {
@@ -60,7 +60,9 @@ fn bound_capabilities(kept: CapabilitySet) -> Result<(), Failure> {
             Ok(()) => {}
             // This is past the last capability that the kernel supports.
             Err(Errno::INVAL) => break,
-            Err(errno) => return Err(Failure::new(Step::Capabilities, "bounding set", errno)),
+            Err(errno) => {
+                return Err(Failure::new(LaunchStep::Capabilities, "bounding set", errno));
+            }
         }
     }
     Ok(())
@@ -74,5 +76,5 @@ fn lock_secure_bits(kept: CapabilitySet) -> Result<(), Failure> {
         | CapabilitiesSecureBits::NO_ROOT_LOCKED
         | CapabilitiesSecureBits::KEEP_CAPS_LOCKED;
     let bits = if kept.is_empty() { always | powerless } else { always };
-    rustix::thread::set_capabilities_secure_bits(bits).at(Step::Capabilities, "securebits")
+    rustix::thread::set_capabilities_secure_bits(bits).at(LaunchStep::Capabilities, "securebits")
 }

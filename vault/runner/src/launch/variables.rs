@@ -12,7 +12,7 @@ use thiserror::Error;
 use zeroize::Zeroizing;
 
 use super::mounts::SECRETS;
-use crate::error::{Failure, IntoErrno, Step};
+use crate::error::{Failure, IntoErrno, LaunchStep};
 use crate::spec::SecretVariable;
 
 /// The kernel's limit for one variable (32 pages), including the name, the `=` and the trailing
@@ -21,13 +21,13 @@ const VARIABLE_BYTES_MAX: usize = 128 << 10;
 
 /// The reason that a secret cannot be used as an environment variable.
 #[derive(Debug, PartialEq, Eq, Error)]
-enum Unfit {
+enum VariableError {
     #[error("its file cannot be read: {0}")]
     Unreadable(Errno),
     #[error("it contains a NUL byte")]
     Nul,
     #[error("it is not valid UTF-8")]
-    NoText,
+    NotUtf8,
     #[error("its name and value together must be smaller than {} KiB", VARIABLE_BYTES_MAX >> 10)]
     TooLong,
 }
@@ -41,32 +41,32 @@ pub(super) fn add(command: &mut Command, variables: &[SecretVariable]) -> Result
         });
         added.map_err(|unfit| {
             let text = format!("secret {secret} cannot be an environment variable: {unfit}");
-            Failure::new(Step::Variable, &text, Errno::INVAL)
+            Failure::new(LaunchStep::Variable, &text, Errno::INVAL)
         })?;
     }
     Ok(())
 }
 
 /// Reads a secret file, up to the maximum size of a variable.
-fn read(file: &str) -> Result<Zeroizing<Vec<u8>>, Unfit> {
+fn read(file: &str) -> Result<Zeroizing<Vec<u8>>, VariableError> {
     let most = u64::try_from(VARIABLE_BYTES_MAX).unwrap_or(u64::MAX);
     let mut bytes = Zeroizing::new(Vec::with_capacity(VARIABLE_BYTES_MAX));
     let opened = File::open(Path::new(SECRETS).join(file));
     let read = opened.and_then(|opened| opened.take(most).read_to_end(&mut bytes));
-    read.map_err(|error| Unfit::Unreadable(error.into_errno()))?;
+    read.map_err(|error| VariableError::Unreadable(error.into_errno()))?;
     Ok(bytes)
 }
 
 /// Validates a value and strips trailing newlines, as `$(cat FILE)` does. Such newlines are usually
 /// accidental.
-fn value<'a>(name: &str, bytes: &'a [u8]) -> Result<&'a str, Unfit> {
+fn value<'a>(name: &str, bytes: &'a [u8]) -> Result<&'a str, VariableError> {
     if name.len() + bytes.len() + 2 > VARIABLE_BYTES_MAX {
-        return Err(Unfit::TooLong);
+        return Err(VariableError::TooLong);
     }
     if bytes.contains(&0) {
-        return Err(Unfit::Nul);
+        return Err(VariableError::Nul);
     }
-    let text = std::str::from_utf8(bytes).map_err(|_| Unfit::NoText)?;
+    let text = std::str::from_utf8(bytes).map_err(|_| VariableError::NotUtf8)?;
     Ok(text.trim_end_matches('\n'))
 }
 
@@ -85,11 +85,11 @@ mod tests {
             (b"word\r\n\n", Ok("word\r")),
             (b"\n two\nlines \n", Ok("\n two\nlines ")),
             ("\u{fc}".as_bytes(), Ok("\u{fc}")),
-            (b"\xfc", Err(Unfit::NoText)),
-            (b"a\0b", Err(Unfit::Nul)),
-            (b"\xfc\0", Err(Unfit::Nul)),
+            (b"\xfc", Err(VariableError::NotUtf8)),
+            (b"a\0b", Err(VariableError::Nul)),
+            (b"\xfc\0", Err(VariableError::Nul)),
             (longest.as_bytes(), Ok(longest.as_str())),
-            (too_long.as_bytes(), Err(Unfit::TooLong)),
+            (too_long.as_bytes(), Err(VariableError::TooLong)),
         ] {
             let start = &bytes[..bytes.len().min(20)];
             assert!(value("DB", bytes) == expected, "{start:?}");

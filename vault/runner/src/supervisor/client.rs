@@ -9,17 +9,17 @@ use std::time::{Duration, Instant};
 
 use rustix::io::Errno;
 
-use super::messages::{Heard, Word, hear, say};
+use super::messages::{ReceivedMessage, SupervisorMessage, receive_message, send_message};
 use crate::channel::Wait;
 
 /// How long to retry sending. A healthy supervisor reads messages almost immediately.
-const PATIENCE: Duration = Duration::from_millis(500);
+const SEND_TIMEOUT: Duration = Duration::from_millis(500);
 
 /// The connection to the supervisor, if there is one. Clones share the connection.
 #[derive(Clone, Default)]
-pub struct SupervisorClient(Option<Arc<Way>>);
+pub struct SupervisorClient(Option<Arc<Connection>>);
 
-struct Way {
+struct Connection {
     socket: OwnedFd,
     /// Set when the supervisor has died. The daemon continues without it.
     is_closed: AtomicBool,
@@ -39,59 +39,63 @@ impl SupervisorClient {
         let socket = io::stdin().as_fd().try_clone_to_owned()?;
         let mut kept = Vec::new();
         loop {
-            let heard = match hear(socket.as_fd(), Wait::Yes) {
+            let heard = match receive_message(socket.as_fd(), Wait::Yes) {
                 // Skip entries from another daemon version that cannot be decoded.
                 Err(Errno::BADMSG | Errno::MSGSIZE) => continue,
                 heard => heard?,
             };
-            let Some(Heard { word, files }) = heard else {
+            let Some(ReceivedMessage { word, files }) = heard else {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             };
             match word {
-                Word::All => {
-                    let way = Way { socket, is_closed: AtomicBool::new(false) };
-                    return Ok((Self(Some(Arc::new(way))), kept));
+                SupervisorMessage::All => {
+                    let connection = Connection { socket, is_closed: AtomicBool::new(false) };
+                    return Ok((Self(Some(Arc::new(connection))), kept));
                 }
-                Word::Keep { key, note } => kept.push(SavedDescriptors { key, note, files }),
-                Word::Forget { .. } | Word::Serving => {}
+                SupervisorMessage::Keep { key, note } => {
+                    kept.push(SavedDescriptors { key, note, files })
+                }
+                SupervisorMessage::Forget { .. } | SupervisorMessage::Serving => {}
             }
         }
     }
 
-    pub fn is_there(&self) -> bool {
-        self.0.as_ref().is_some_and(|way| !way.is_closed.load(Ordering::Relaxed))
+    pub fn is_connected(&self) -> bool {
+        self.0.as_ref().is_some_and(|connection| !connection.is_closed.load(Ordering::Relaxed))
     }
 
     /// Saves descriptors with the supervisor, replacing any with the same key.
     pub fn keep(&self, key: &str, note: &[u8], files: &[BorrowedFd<'_>]) -> io::Result<()> {
-        let word = Word::Keep { key: key.to_owned(), note: note.to_vec() };
-        Ok(self.say(&word, files)?)
+        let word = SupervisorMessage::Keep { key: key.to_owned(), note: note.to_vec() };
+        Ok(self.send(&word, files)?)
     }
 
     pub fn forget(&self, key: &str) {
-        self.tell(&Word::Forget { key: key.to_owned() });
+        self.notify(&SupervisorMessage::Forget { key: key.to_owned() });
     }
 
     /// Notifies the supervisor that this daemon is serving.
     pub fn serving(&self) {
-        self.tell(&Word::Serving);
+        self.notify(&SupervisorMessage::Serving);
     }
 
-    fn tell(&self, word: &Word) {
-        if let Err(error) = self.say(word, &[]) {
+    fn notify(&self, word: &SupervisorMessage) {
+        if let Err(error) = self.send(word, &[]) {
             tracing::warn!(%error, "the supervisor is not responding: tasks will stop with this daemon");
         }
     }
 
     /// Sends a message, retrying briefly if the socket is full. A stalled supervisor must not block
     /// this process.
-    fn say(&self, word: &Word, files: &[BorrowedFd<'_>]) -> Result<(), Errno> {
-        let Some(way) = self.0.as_ref().filter(|_| self.is_there()) else { return Ok(()) };
-        let until = Instant::now() + PATIENCE;
+    fn send(&self, word: &SupervisorMessage, files: &[BorrowedFd<'_>]) -> Result<(), Errno> {
+        let Some(connection) = self.0.as_ref().filter(|_| self.is_connected()) else {
+            return Ok(());
+        };
+        let until = Instant::now() + SEND_TIMEOUT;
         loop {
-            match say(way.socket.as_fd(), word, files, Wait::No) {
+            match send_message(connection.socket.as_fd(), word, files, Wait::No) {
                 Err(Errno::PIPE | Errno::CONNRESET) => {
-                    way.is_closed.store(true, Ordering::Relaxed);
+                    connection.is_closed.store(true, Ordering::Relaxed);
                     tracing::warn!("the supervisor has died: tasks will stop with this daemon");
                     return Ok(());
                 }

@@ -12,7 +12,7 @@ use crate::{DecodeError, message};
 
 /// A message in either direction.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Word {
+pub enum SupervisorMessage {
     /// Keep these descriptors when the daemon exits. The supervisor replays this to the next
     /// daemon.
     Keep { key: String, note: Vec<u8> },
@@ -24,7 +24,7 @@ pub enum Word {
     All,
 }
 
-impl Word {
+impl SupervisorMessage {
     pub fn encode(&self) -> Vec<u8> {
         let said = match self.clone() {
             Self::Keep { key, note } => Said::Keep(wire::Keep { key, note }),
@@ -49,9 +49,9 @@ impl Word {
 }
 
 /// Sends a message with its descriptors.
-pub(crate) fn say(
+pub(crate) fn send_message(
     socket: BorrowedFd<'_>,
-    word: &Word,
+    word: &SupervisorMessage,
     files: &[BorrowedFd<'_>],
     wait: Wait,
 ) -> Result<(), Errno> {
@@ -59,16 +59,19 @@ pub(crate) fn say(
 }
 
 /// A received message and its descriptors.
-pub struct Heard {
-    pub word: Word,
+pub struct ReceivedMessage {
+    pub word: SupervisorMessage,
     pub files: Vec<OwnedFd>,
 }
 
 /// Receives the next message, or `None` once the peer is gone.
-pub(crate) fn hear(socket: BorrowedFd<'_>, wait: Wait) -> Result<Option<Heard>, Errno> {
+pub(crate) fn receive_message(
+    socket: BorrowedFd<'_>,
+    wait: Wait,
+) -> Result<Option<ReceivedMessage>, Errno> {
     let Some(message) = channel::receive(socket, wait)? else { return Ok(None) };
-    let word = Word::decode(&message.bytes).map_err(|_| Errno::BADMSG)?;
-    Ok(Some(Heard { word, files: message.descriptors }))
+    let word = SupervisorMessage::decode(&message.bytes).map_err(|_| Errno::BADMSG)?;
+    Ok(Some(ReceivedMessage { word, files: message.descriptors }))
 }
 
 #[cfg(test)]
@@ -79,15 +82,17 @@ mod tests {
     fn messages_round_trip_and_truncated_ones_are_rejected() {
         let key = || "task-1".to_owned();
         for word in [
-            Word::Keep { key: key(), note: vec![1, 2] },
-            Word::Forget { key: key() },
-            Word::Serving,
-            Word::All,
+            SupervisorMessage::Keep { key: key(), note: vec![1, 2] },
+            SupervisorMessage::Forget { key: key() },
+            SupervisorMessage::Serving,
+            SupervisorMessage::All,
         ] {
             let bytes = word.encode();
-            assert_eq!(Word::decode(&bytes), Ok(word));
-            assert!((0..bytes.len()).all(|length| Word::decode(&bytes[..length]).is_err()));
+            assert_eq!(SupervisorMessage::decode(&bytes), Ok(word));
+            assert!(
+                (0..bytes.len()).all(|length| SupervisorMessage::decode(&bytes[..length]).is_err())
+            );
         }
-        assert_eq!(Word::decode(&[9]), Err(DecodeError));
+        assert_eq!(SupervisorMessage::decode(&[9]), Err(DecodeError));
     }
 }

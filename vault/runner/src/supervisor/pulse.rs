@@ -11,9 +11,9 @@ use rustix::io::Errno;
 use tokio::time::Instant;
 
 /// The interval between probes.
-const EVERY: Duration = Duration::from_secs(5);
+const PROBE_INTERVAL: Duration = Duration::from_secs(5);
 /// The daemon is considered hung after this long without a response.
-const SILENCE: Duration = Duration::from_secs(20);
+const HANG_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The time of the last response. Dropping this stops the thread once its current probe returns.
 pub(super) struct Pulse(Arc<Mutex<Instant>>);
@@ -28,7 +28,7 @@ impl Pulse {
             while heard.upgrade().is_some() {
                 let last = Some(&heard).filter(|_| is_answered(&root)).and_then(Weak::upgrade);
                 last.as_deref().map(set);
-                std::thread::sleep(EVERY);
+                std::thread::sleep(PROBE_INTERVAL);
             }
         };
         std::thread::Builder::new().name("pulse".to_owned()).spawn(ask).ok()?;
@@ -42,7 +42,7 @@ impl Pulse {
 
     /// Returns the time at which the daemon will be considered hung.
     pub(super) fn silent_at(&self) -> Instant {
-        *self.0.lock() + SILENCE
+        *self.0.lock() + HANG_TIMEOUT
     }
 
     pub(super) fn is_silent(&self) -> bool {

@@ -57,7 +57,7 @@ fn options() -> ContainerOptions {
 /// Returns a spec with every field set, including Coffer's extensions.
 fn whole() -> ServiceSpec {
     let id = ObjectId::from_entropy([1; 17]).to_string();
-    let file = |version| GivenFile { target: "t", uid: "", gid: "7", mode: 0o400, version };
+    let file = |version| RawFileOptions { target: "t", uid: "", gid: "7", mode: 0o400, version };
     let mut task = TaskSpec {
         command: texts("sleep"),
         env: texts("A=1"),
@@ -69,7 +69,7 @@ fn whole() -> ServiceSpec {
                 ..Grant::parse(Class::Secret, (&id, "n"), file("3")).unwrap()
             },
             Grant::parse(Class::Config, (&id, "c"), file("")).unwrap(),
-            Grant::of_registry(&id, "words").unwrap(),
+            Grant::for_registry(&id, "words").unwrap(),
         ],
         stop: Stop { signal: Signal::parse("HUP").unwrap(), grace_ns: 5 },
         follow: Follow::Live(Some(Signal::TERM)),
@@ -110,12 +110,12 @@ fn whole() -> ServiceSpec {
 }
 
 fn reread(shown: &Value, before: Option<&ServiceSpec>) -> Result<ServiceSpec, String> {
-    let read = read(Given::of(shown).unwrap(), before);
+    let read = read(JsonObject::of(shown).unwrap(), before);
     read.map(|read| read.spec).map_err(|refused| refused.to_string())
 }
 
 /// Strips Coffer's extensions, as a client that only knows Docker's fields would.
-fn without_own(mut shown: Value) -> Value {
+fn without_extensions(mut shown: Value) -> Value {
     let container = shown["TaskTemplate"]["ContainerSpec"].as_object_mut().unwrap();
     for name in ["SecretSignal", "RegistrySecret", "Isolation"] {
         container.remove(name).unwrap_or_else(|| panic!("{name} is missing from the JSON"));
@@ -131,8 +131,12 @@ fn spec_round_trips_through_docker_json() {
     let whole = whole();
     let shown = spec(&whole);
     assert_eq!(reread(&shown, Some(&whole)), Ok(whole.clone()), "{shown}");
-    let plain = without_own(shown);
-    assert_eq!(reread(&plain, Some(&whole)), Ok(whole.clone()), "omitted extensions keep their values: {plain}");
+    let plain = without_extensions(shown);
+    assert_eq!(
+        reread(&plain, Some(&whole)),
+        Ok(whole.clone()),
+        "omitted extensions keep their values: {plain}"
+    );
     let scaled = reread(&plain, None).unwrap();
     assert_eq!((scaled.task.delivery, scaled.task.registry()), (Delivery::Shared, None));
     let message = crate::message::spec_to(&whole);
@@ -223,7 +227,11 @@ fn command_ignores_tty_and_log_driver_with_warning() {
     let task =
         json!({ "ContainerSpec": { "Args": ["x"], "TTY": true }, "LogDriver": { "Name": "none" } });
     let read =
-        read(Given::of(&json!({ "Name": "x", "TaskTemplate": task })).unwrap(), None).unwrap();
+        read(JsonObject::of(&json!({ "Name": "x", "TaskTemplate": task })).unwrap(), None).unwrap();
     assert_eq!(read.spec.task.start(), Start::default());
-    assert!(read.warnings[0].starts_with("log driver, terminal and stdin options do not apply"), "{:?}", read.warnings);
+    assert!(
+        read.warnings[0].starts_with("log driver, terminal and stdin options do not apply"),
+        "{:?}",
+        read.warnings
+    );
 }

@@ -145,7 +145,7 @@ async fn disallowed_calls_are_rejected_and_audited() {
     seen.sort_unstable();
     records_wanted.sort_unstable();
     assert_eq!(seen, records_wanted);
-    daemon.end().await;
+    daemon.shutdown().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -190,7 +190,7 @@ async fn abandoned_change_finishes_and_is_audited() {
     for call in changes {
         assert!(records.iter().any(|one| one.actor.call == call.number()), "{call:?}");
     }
-    daemon.end().await;
+    daemon.shutdown().await;
 }
 
 /// A task that outlived the daemon would panic on a timer of the main runtime.
@@ -198,11 +198,11 @@ async fn abandoned_change_finishes_and_is_audited() {
 async fn shutdown_cancels_low_priority_tasks() {
     let (_folder, daemon) = daemon().await;
     let held = Arc::clone(&daemon);
-    let connection = daemon.aside.spawn(async move {
+    let connection = daemon.node_runtime.spawn(async move {
         let _held = held;
         std::future::pending::<()>().await;
     });
-    daemon.end().await;
+    daemon.shutdown().await;
     assert!(connection.is_finished());
 }
 

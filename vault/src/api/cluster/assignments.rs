@@ -11,7 +11,7 @@ use coffer_core::limits::{
 };
 use coffer_core::secret::Class;
 use coffer_core::service::assignment::{Assignment, Assignments, ValueKey, values};
-use coffer_core::service::task::{ContainerStatus, Held, TaskState, TaskStatus};
+use coffer_core::service::task::{ContainerStatus, HeldVersion, TaskState, TaskStatus};
 use coffer_core::state::State;
 use coffer_core::state::command::{Action, ServiceAction, TaskReport};
 use coffer_core::template;
@@ -33,7 +33,7 @@ use super::task_message::{task_to, wire_id};
 type Messages = mpsc::Sender<Result<AssignmentsMessage, Status>>;
 
 /// Streams assignments to a node until its session ends or it disconnects.
-pub(in crate::api) async fn tell(
+pub(in crate::api) async fn stream_assignments(
     manager: Arc<Manager>,
     node: NodeId,
     mut assigned: watch::Receiver<Assigned>,
@@ -43,12 +43,12 @@ pub(in crate::api) async fn tell(
     // Whether a node is a Docker Engine never changes.
     let engine = view.state.node(node).filter(|node| node.engine.is_some()).map(|node| node.id);
     drop(view);
-    let mut told = Told {
+    let mut outgoing = AssignmentStream {
         messages,
         engine,
         count: 0,
         is_begun: false,
-        goes_on: false,
+        has_more: false,
         part: Vec::new(),
         bytes: 0,
         filled: BTreeMap::new(),
@@ -56,23 +56,23 @@ pub(in crate::api) async fn tell(
     let mut before = Arc::new(Assignments::new());
     loop {
         let now = Arc::clone(&assigned.borrow_and_update().assignments);
-        if engine.is_some() && !told.is_begun {
+        if engine.is_some() && !outgoing.is_begun {
             // An engine stops any task missing from the first message, so that message cannot be
             // split, yet old engines have a low message size limit. Send the tasks that the engine
             // may already know first, and the rest in later messages.
             let known = known_to(&manager, &now);
-            if told.change(&manager, &before, &known).await.is_err() {
+            if outgoing.change(&manager, &before, &known).await.is_err() {
                 return;
             }
             before = Arc::new(known);
         }
-        if told.change(&manager, &before, &now).await.is_err() {
+        if outgoing.change(&manager, &before, &now).await.is_err() {
             return;
         }
         before = now;
         tokio::select! {
             changed = assigned.changed() => if changed.is_err() { return },
-            () = told.messages.closed() => return,
+            () = outgoing.messages.closed() => return,
         }
     }
 }
@@ -102,10 +102,10 @@ fn known_to(manager: &Manager, now: &Assignments) -> Assignments {
 }
 
 /// An error indicating that the node is no longer listening.
-struct Gone;
+struct Disconnected;
 
 /// The state of one assignment stream, including the changes not yet sent.
-struct Told {
+struct AssignmentStream {
     messages: Messages,
     /// Set for a stock Docker Engine, which needs tasks in SwarmKit's format.
     engine: Option<NodeId>,
@@ -113,7 +113,7 @@ struct Told {
     count: u64,
     is_begun: bool,
     /// Whether the last message indicated that more would follow.
-    goes_on: bool,
+    has_more: bool,
     part: Vec<AssignmentChange>,
     bytes: usize,
     /// The rendered templates sent to an engine for each task that is starting.
@@ -124,7 +124,7 @@ struct Told {
 /// engines accept at most 4 MiB.
 const ENGINE_BYTES: usize = 2 << 20;
 
-impl Told {
+impl AssignmentStream {
     /// Returns the values that the node needs for its tasks. An engine copies values into the
     /// container, so it needs none for a running task.
     fn values(&self, tasks: &Assignments) -> BTreeSet<ValueKey> {
@@ -141,7 +141,7 @@ impl Told {
         manager: &Arc<Manager>,
         before: &Assignments,
         now: &Assignments,
-    ) -> Result<(), Gone> {
+    ) -> Result<(), Disconnected> {
         let (had, needed) = (self.values(before), self.values(now));
         for key in needed.difference(&had) {
             if self.engine.is_some() && templates::is_template(manager, *key) {
@@ -154,7 +154,7 @@ impl Told {
         }
         for (id, task) in now {
             let task = match self.engine {
-                _ if before.get(id).is_some_and(|before| task.is_told_by(before)) => None,
+                _ if before.get(id).is_some_and(|before| task.is_unchanged_from(before)) => None,
                 Some(node) => self.for_engine(manager, *id, node, task).await?,
                 None => Some(task_to(*id, task)),
             };
@@ -176,7 +176,7 @@ impl Told {
             let value = AssignedValue { id, ..Default::default() };
             self.add(AssignmentAction::Remove, value_item(class, value), 0).await?;
         }
-        let is_said = self.part.is_empty() && !self.goes_on;
+        let is_said = self.part.is_empty() && !self.has_more;
         if is_said && self.is_begun { Ok(()) } else { self.send(false).await }
     }
 
@@ -188,15 +188,16 @@ impl Told {
         id: TaskId,
         node: NodeId,
         task: &Assignment,
-    ) -> Result<Option<swarmkit::Task>, Gone> {
-        let mut told = engines::task(id, node, task, registry(manager, task));
-        let Some(container) = told.spec.as_mut().and_then(|spec| spec.container.as_mut()) else {
-            return Ok(Some(told));
+    ) -> Result<Option<swarmkit::Task>, Disconnected> {
+        let mut outgoing = engines::task(id, node, task, registry(manager, task));
+        let Some(container) = outgoing.spec.as_mut().and_then(|spec| spec.container.as_mut())
+        else {
+            return Ok(Some(outgoing));
         };
         let filled = match templates::fill(manager, id, node, task, container).await {
             Ok(filled) => filled,
             // The engine has the container already, and needs only its desired state.
-            Err(_) if task.reached > TaskState::Assigned => return Ok(Some(told)),
+            Err(_) if task.reached > TaskState::Assigned => return Ok(Some(outgoing)),
             Err(error) => {
                 let (state, at) = (TaskState::Rejected, clock::now());
                 let status = TaskStatus { state, at, error, exit_code: None, container: None };
@@ -204,7 +205,7 @@ impl Told {
                 manager
                     .act(Action::Service(ServiceAction::ReportTasks(node, vec![report])))
                     .await
-                    .map_err(|_| Gone)?;
+                    .map_err(|_| Disconnected)?;
                 return Ok(None);
             }
         };
@@ -220,7 +221,7 @@ impl Told {
             )
             .await?;
         }
-        Ok(Some(told))
+        Ok(Some(outgoing))
     }
 
     async fn add(
@@ -228,7 +229,7 @@ impl Told {
         action: AssignmentAction,
         item: Item,
         bytes: usize,
-    ) -> Result<(), Gone> {
+    ) -> Result<(), Disconnected> {
         let assignment = Some(swarmkit::Assignment { item: Some(item) });
         self.part.push(AssignmentChange { assignment, action: action.into() });
         // Allow for the overhead of IDs and numbers.
@@ -240,11 +241,11 @@ impl Told {
         if is_full && may_be_cut { self.send(true).await } else { Ok(()) }
     }
 
-    async fn send(&mut self, coffer_goes_on: bool) -> Result<(), Gone> {
+    async fn send(&mut self, coffer_goes_on: bool) -> Result<(), Disconnected> {
         let kind = if self.is_begun { Type::Incremental } else { Type::Complete };
         let applies_to = if self.is_begun { self.count.to_string() } else { String::new() };
         self.count = self.count.saturating_add(1);
-        (self.is_begun, self.goes_on, self.bytes) = (true, coffer_goes_on, 0);
+        (self.is_begun, self.has_more, self.bytes) = (true, coffer_goes_on, 0);
         let message = AssignmentsMessage {
             r#type: kind.into(),
             applies_to,
@@ -252,7 +253,7 @@ impl Told {
             changes: std::mem::take(&mut self.part),
             coffer_goes_on,
         };
-        self.messages.send(Ok(message)).await.map_err(|_| Gone)
+        self.messages.send(Ok(message)).await.map_err(|_| Disconnected)
     }
 }
 
@@ -322,7 +323,7 @@ pub(in crate::api) fn reports(
         let own = state.tasks().get(id).filter(|task| task.node == node);
         let Some(own) = own.filter(|task| !task.status.state.has_ended()) else { continue };
         // Skip updates that change nothing, so that repeated reports cause no writes.
-        newest.extend(state.news_of(own, report(id, update)?).map(|report| (id, report)));
+        newest.extend(state.filter_report(own, report(id, update)?).map(|report| (id, report)));
     }
     Ok(newest.into_values().collect())
 }
@@ -334,7 +335,7 @@ fn report(task: TaskId, update: swarmkit::TaskStatusUpdate) -> Result<TaskReport
     let held = update.coffer_held.into_iter().map(|held| {
         let object = ObjectId::parse(&held.object);
         let object = object.map_err(|_| Status::invalid_argument("invalid secret or config ID"))?;
-        Ok(Held { object, version: held.version })
+        Ok(HeldVersion { object, version: held.version })
     });
     let held = held.collect::<Result<BTreeSet<_>, Status>>()?;
     let exit_code = said.container.as_ref().map(|container| container.exit_code);

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use coffer_core::id::NodeId;
 use coffer_manager::Manager;
-use coffer_manager::client::audit::{Files, Question};
+use coffer_manager::client::audit::{Files, RelayedRequest};
 use coffer_proto::v1;
 use coffer_proto::v1::audit_relay_server::AuditRelay;
 use coffer_raft::audit_report_to;
@@ -20,9 +20,9 @@ use crate::api::operator::audit_scan::scan;
 use crate::node::Daemon;
 
 /// The timeout for one page. A worker that exceeds it gets no more requests in its session.
-const ANSWER_MAX: Duration = Duration::from_mins(1);
+const PAGE_TIMEOUT: Duration = Duration::from_mins(1);
 
-type Questions = mpsc::Sender<Result<v1::AuditPageRequest, Status>>;
+type PageRequests = mpsc::Sender<Result<v1::AuditPageRequest, Status>>;
 
 #[tonic::async_trait]
 impl AuditRelay for Daemon {
@@ -39,8 +39,8 @@ impl AuditRelay for Daemon {
 }
 
 async fn relay(
-    mut questions: mpsc::Receiver<Question>,
-    worker: Questions,
+    mut questions: mpsc::Receiver<RelayedRequest>,
+    worker: PageRequests,
     mut pages: Streaming<v1::AuditPage>,
 ) -> Option<()> {
     loop {
@@ -53,7 +53,7 @@ async fn relay(
             }
         };
         worker.send(Ok(asked)).await.ok()?;
-        let page = timeout(ANSWER_MAX, pages.message()).await.ok()?.ok()??;
+        let page = timeout(PAGE_TIMEOUT, pages.message()).await.ok()?.ok()??;
         // The requester may have disconnected.
         answer.send(page).ok();
     }
@@ -65,8 +65,8 @@ impl Daemon {
         manager: &Manager,
         asked: v1::AuditPageRequest,
     ) -> Result<v1::AuditPage, Status> {
-        let node = NodeId::parse(&asked.node)
-            .map_err(|_| Status::invalid_argument("invalid node ID"))?;
+        let node =
+            NodeId::parse(&asked.node).map_err(|_| Status::invalid_argument("invalid node ID"))?;
         if node != manager.node_id() {
             return self.relay.ask(node, asked).await;
         }

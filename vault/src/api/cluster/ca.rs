@@ -11,7 +11,7 @@ use coffer_proto::swarmkit::ca_server::Ca;
 use coffer_proto::swarmkit::issuance_status::State;
 use coffer_proto::swarmkit::node_ca_server::NodeCa;
 use coffer_proto::swarmkit::{self, node_spec};
-use coffer_tls::peer::Proven;
+use coffer_tls::peer::ProvenIdentity;
 use tonic::{Request, Response, Status};
 
 use crate::api::errors;
@@ -43,7 +43,11 @@ impl NodeCa for Daemon {
         &self,
         request: Request<swarmkit::IssueNodeCertificateRequest>,
     ) -> Result<Response<swarmkit::IssueNodeCertificateResponse>, Status> {
-        let proven = request.extensions().get::<Proven>().cloned().unwrap_or(Proven::Nothing);
+        let proven = request
+            .extensions()
+            .get::<ProvenIdentity>()
+            .cloned()
+            .unwrap_or(ProvenIdentity::Nothing);
         let asked = request.into_inner();
         let manager = self.manager()?;
         let availability = match node_spec::Availability::try_from(asked.availability) {
@@ -92,19 +96,19 @@ impl NodeCa for Daemon {
 /// Issues a certificate to a caller authenticated by its certificate, its key, or a join token.
 async fn issue_to(
     manager: &Manager,
-    proven: Proven,
+    proven: ProvenIdentity,
     asked: &swarmkit::IssueNodeCertificateRequest,
     availability: Availability,
 ) -> Result<NodeId, Status> {
     let issued = match proven {
-        Proven::Node(claim) if asked.token.is_empty() => {
+        ProvenIdentity::Node(claim) if asked.token.is_empty() => {
             manager.renew(node_of(&claim)?, KeyPin(*claim.key.bytes()), &asked.csr).await
         }
-        Proven::Key(claim) => {
+        ProvenIdentity::Key(claim) => {
             let (id, key) = (node_of(&claim)?, KeyPin(*claim.key.bytes()));
             manager.renew_expired(id, key, &asked.csr).await
         }
-        Proven::Nothing | Proven::Node(_) | Proven::Peer(_) => {
+        ProvenIdentity::Nothing | ProvenIdentity::Node(_) | ProvenIdentity::Peer(_) => {
             let level = Some(Level(asked.coffer_level)).filter(|level| *level >= Level::FIRST);
             let (request, token) = (asked.csr.as_slice(), asked.token.as_str());
             manager.admit(Applicant { request, token, availability, level }).await

@@ -7,19 +7,19 @@ use coffer_core::node::{KeyPin, Node, Role};
 use coffer_core::state::State;
 use coffer_manager::Manager;
 use coffer_pki::identity::Claim;
-use coffer_tls::peer::Proven;
+use coffer_tls::peer::ProvenIdentity;
 use tonic::{Request, Status};
 
 /// Returns the ID of the authenticated calling node.
 pub(in crate::api) fn caller<T>(request: &Request<T>) -> Result<NodeId, Status> {
-    let claim = request.extensions().get::<Proven>().and_then(Proven::node);
+    let claim = request.extensions().get::<ProvenIdentity>().and_then(ProvenIdentity::node);
     let claim = claim.ok_or_else(|| Status::permission_denied("no certificate was presented"))?;
     NodeId::parse(&claim.node).map_err(|_| Status::permission_denied("not a node certificate"))
 }
 
 /// Returns the calling manager's record, which must list the key that it authenticated with. The
 /// gate admits callers whose records may not have arrived yet, so a certificate is not sufficient.
-pub(in crate::api) fn recorded<'a>(
+pub(in crate::api) fn manager_record<'a>(
     claim: Option<&Claim>,
     state: &'a State,
 ) -> Result<&'a Arc<Node>, Status> {
@@ -37,12 +37,12 @@ pub(in crate::api) fn member<T>(
     manager: &Manager,
     state: &State,
 ) -> Result<NodeId, Status> {
-    let key = request.extensions().get::<Proven>().and_then(Proven::peer_key);
+    let key = request.extensions().get::<ProvenIdentity>().and_then(ProvenIdentity::peer_key);
     let member = key.and_then(|key| manager.member_with(key, state));
     member.ok_or_else(|| Status::permission_denied("the caller is not a member of Raft"))
 }
 
 /// Returns the identity in the caller's verified certificate.
 pub(in crate::api) fn claim_of<T>(request: &Request<T>) -> Option<Claim> {
-    request.extensions().get::<Proven>().and_then(Proven::node).cloned()
+    request.extensions().get::<ProvenIdentity>().and_then(ProvenIdentity::node).cloned()
 }

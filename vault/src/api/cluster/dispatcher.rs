@@ -8,10 +8,10 @@ use coffer_core::feature::Level;
 use coffer_core::id::{NodeId, ObjectId};
 use coffer_core::labels::Labels;
 use coffer_core::limits::{WORKER_BEAT, WORKER_BEAT_SPREAD};
-use coffer_core::node::{Availability, Described, Machine, Role};
+use coffer_core::node::{Availability, Machine, Role, WorkerDescription};
 use coffer_core::state::command::{Action, ServiceAction};
 use coffer_core::time::Timestamp;
-use coffer_manager::node_sessions::{Begun, SessionError, Told};
+use coffer_manager::node_sessions::{NewSession, NodeSessionInfo, SessionError};
 use coffer_os::entropy;
 use coffer_proto::swarmkit::dispatcher_server::Dispatcher;
 use coffer_proto::swarmkit::{self, node_spec};
@@ -29,7 +29,7 @@ use crate::node::Daemon;
 /// The load-balancing weight given to every manager. Swarm uses the same value.
 const WEIGHT: i64 = 10;
 
-type Answers<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
+type ResponseStream<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 fn of_session(error: &SessionError) -> Status {
     match error {
@@ -45,7 +45,7 @@ fn session_id(text: &str) -> Result<ObjectId, Status> {
     ObjectId::parse(text).map_err(|_| of_session(&SessionError::NotRegistered))
 }
 
-fn described(said: Option<swarmkit::NodeDescription>) -> Result<Described, Status> {
+fn parse_description(said: Option<swarmkit::NodeDescription>) -> Result<WorkerDescription, Status> {
     let said = said.unwrap_or_default();
     let (platform, engine) = (said.platform.unwrap_or_default(), said.engine.unwrap_or_default());
     let resources = said.resources.unwrap_or_default();
@@ -62,22 +62,22 @@ fn described(said: Option<swarmkit::NodeDescription>) -> Result<Described, Statu
     };
     let level = Level(said.coffer_level.max(Level::FIRST.0));
     let (hostname, engine_version) = (said.hostname, engine.engine_version);
-    let described = Described { hostname, engine_version, level, machine };
-    let described = described.with_labels(engine.labels);
-    described.map_err(|error| Status::invalid_argument(error.to_string()))
+    let parse_description = WorkerDescription { hostname, engine_version, level, machine };
+    let parse_description = parse_description.with_labels(engine.labels);
+    parse_description.map_err(|error| Status::invalid_argument(error.to_string()))
 }
 
-fn message(id: NodeId, session: ObjectId, told: &Told) -> swarmkit::SessionMessage {
-    let role = match told.role {
+fn message(id: NodeId, session: ObjectId, update: &NodeSessionInfo) -> swarmkit::SessionMessage {
+    let role = match update.role {
         Role::Worker => swarmkit::NodeRole::Worker,
         Role::Manager => swarmkit::NodeRole::Manager,
     };
-    let availability = match told.availability {
+    let availability = match update.availability {
         Availability::Active => node_spec::Availability::Active,
         Availability::Pause => node_spec::Availability::Pause,
         Availability::Drain => node_spec::Availability::Drain,
     };
-    let labels = told.labels.as_map().clone();
+    let labels = update.labels.as_map().clone();
     let spec = swarmkit::NodeSpec {
         annotations: Some(swarmkit::Annotations { name: String::new(), labels }),
         desired_role: role.into(),
@@ -85,7 +85,7 @@ fn message(id: NodeId, session: ObjectId, told: &Told) -> swarmkit::SessionMessa
         availability: availability.into(),
     };
     // In Swarm, `Rotate` tells the node to renew its certificate now.
-    let state = if told.is_to_renew {
+    let state = if update.is_to_renew {
         swarmkit::issuance_status::State::Rotate
     } else {
         swarmkit::issuance_status::State::Issued
@@ -98,7 +98,7 @@ fn message(id: NodeId, session: ObjectId, told: &Told) -> swarmkit::SessionMessa
         ..swarmkit::Certificate::default()
     };
     let ready = swarmkit::node_status::State::Ready.into();
-    let managers = told.managers.iter().map(|peer| swarmkit::WeightedPeer {
+    let managers = update.managers.iter().map(|peer| swarmkit::WeightedPeer {
         peer: Some(swarmkit::Peer { node_id: peer.node_id.clone(), addr: peer.addr.clone() }),
         weight: WEIGHT,
     });
@@ -113,7 +113,7 @@ fn message(id: NodeId, session: ObjectId, told: &Told) -> swarmkit::SessionMessa
             role: role.into(),
         }),
         managers: managers.collect(),
-        root_ca: told.roots.as_bytes().to_vec(),
+        root_ca: update.roots.as_bytes().to_vec(),
     }
 }
 
@@ -128,8 +128,8 @@ fn next_beat() -> swarmkit::Period {
 
 #[tonic::async_trait]
 impl Dispatcher for Daemon {
-    type SessionStream = Answers<swarmkit::SessionMessage>;
-    type AssignmentsStream = Answers<swarmkit::AssignmentsMessage>;
+    type SessionStream = ResponseStream<swarmkit::SessionMessage>;
+    type AssignmentsStream = ResponseStream<swarmkit::AssignmentsMessage>;
 
     async fn session(
         &self,
@@ -139,12 +139,13 @@ impl Dispatcher for Daemon {
         let mut description = request.into_inner().description;
         let tls = description.as_mut().and_then(|said| said.tls_info.take());
         let trusted = tls.unwrap_or_default().trust_root;
-        let said = described(description)?;
+        let said = parse_description(description)?;
         let manager = self.manager()?;
         let begun = manager.begin_session(id, said, &trusted).await;
         let begun = begun.map_err(|error| of_session(&error))?;
-        let Begun { session, told } = begun;
-        let messages = WatchStream::new(told).map(move |told| Ok(message(id, session, &told)));
+        let NewSession { session, session_info } = begun;
+        let messages =
+            WatchStream::new(session_info).map(move |update| Ok(message(id, session, &update)));
         Ok(Response::new(Box::pin(messages)))
     }
 
@@ -159,9 +160,11 @@ impl Dispatcher for Daemon {
         let heard = if beat.coffer_leaves {
             manager.end_session(id, session).await
         } else if !beat.coffer_trusts.is_empty() {
-            manager.hear_trust(id, session, &beat.coffer_trusts).await
+            manager.update_trust(id, session, &beat.coffer_trusts).await
         } else if beat.coffer_description.is_some() {
-            manager.hear_description(id, session, described(beat.coffer_description)?).await
+            manager
+                .update_description(id, session, parse_description(beat.coffer_description)?)
+                .await
         } else {
             manager.sessions().beat(id, session)
         };
@@ -212,10 +215,10 @@ impl Dispatcher for Daemon {
         let session = session_id(&request.into_inner().session_id)?;
         let manager = self.manager()?;
         let assigned = manager.assigned(id, session).map_err(|error| of_session(&error))?;
-        let (messages, told) = mpsc::channel(1);
-        let telling = assignments::tell(Arc::clone(&manager), id, assigned, messages);
-        let telling = self.aside.spawn(telling);
+        let (messages, update) = mpsc::channel(1);
+        let telling = assignments::stream_assignments(Arc::clone(&manager), id, assigned, messages);
+        let telling = self.node_runtime.spawn(telling);
         manager.sessions().telling(id, session, telling.abort_handle());
-        Ok(Response::new(Box::pin(ReceiverStream::new(told))))
+        Ok(Response::new(Box::pin(ReceiverStream::new(update))))
     }
 }

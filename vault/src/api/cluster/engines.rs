@@ -52,7 +52,7 @@ fn describe(
         let grants = grants.filter(move |(grant, _)| grant.is_file() && grant.class == class);
         grants.map(|(grant, version)| reference(grant, version.unwrap_or(0))).collect()
     };
-    let told = swarmkit::ContainerSpec {
+    let base = swarmkit::ContainerSpec {
         image: image.map_or_else(String::new, |image| image.reference.as_str().to_owned()),
         command: image.map_or_else(Vec::new, |image| image.entrypoint.clone()),
         args: spec.command.clone(),
@@ -75,8 +75,8 @@ fn describe(
         ..swarmkit::ContainerSpec::default()
     };
     match image {
-        Some(image) => container::add_options(told, &image.options),
-        None => told,
+        Some(image) => container::add_options(base, &image.options),
+        None => base,
     }
 }
 

@@ -10,7 +10,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 /// The time allowed for a certificate issued by another manager to be replicated here.
-const KNOWN_WITHIN: Duration = Duration::from_secs(5);
+const REPLICATION_GRACE: Duration = Duration::from_secs(5);
 /// The maximum number of suspects tracked at once. This many is enough to detect an attacker who
 /// has more.
 const SUSPECTS_MAX: usize = 256;
@@ -28,8 +28,8 @@ struct Suspect {
 
 impl Suspects {
     /// Checks a DER certificate that a peer presented, and tracks it if it looks forged.
-    pub(in crate::api) fn shown(&self, certificate: &[u8], claim: &Claim, state: &State) {
-        let (certificate, made_secs) = (Digest::of(certificate), claim.made_secs());
+    pub(in crate::api) fn observe(&self, certificate: &[u8], claim: &Claim, state: &State) {
+        let (certificate, made_secs) = (Digest::of(certificate), claim.issued_secs());
         let is_ours = state.cluster().is_some_and(|own| own.id.as_str() == claim.cluster);
         if !is_ours || !state.is_forged(certificate, made_secs, &claim.node) {
             return;
@@ -43,7 +43,7 @@ impl Suspects {
 
     /// Returns whether any suspect's grace period has expired.
     pub(in crate::api) fn are_due(&self) -> bool {
-        self.0.lock().iter().any(|one| one.since.elapsed() >= KNOWN_WITHIN)
+        self.0.lock().iter().any(|one| one.since.elapsed() >= REPLICATION_GRACE)
     }
 
     /// Returns the nodes named in forged certificates. Each certificate is reported once.
@@ -51,7 +51,7 @@ impl Suspects {
         let mut all = self.0.lock();
         all.retain(|one| state.is_forged(one.certificate, one.made_secs, &one.node));
         let (found, rest) =
-            all.drain(..).partition::<Vec<_>, _>(|one| one.since.elapsed() >= KNOWN_WITHIN);
+            all.drain(..).partition::<Vec<_>, _>(|one| one.since.elapsed() >= REPLICATION_GRACE);
         *all = rest;
         found.into_iter().map(|one| one.node).collect()
     }

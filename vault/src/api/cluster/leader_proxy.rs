@@ -29,12 +29,12 @@ const LEADER_NAME: &str = "swarm-manager";
 /// The first byte of a forwarded connection, followed by the original source address. TLS never
 /// starts with this byte. A forwarded connection is not forwarded again, even if the leader has
 /// changed.
-const HANDED_ON: u8 = 0xc0;
+const FORWARDED: u8 = 0xc0;
 /// How often to check whether the leader has changed.
-const LOOK_EVERY: Duration = Duration::from_secs(1);
+const LEADER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A new connection that has been identified as direct or forwarded.
-pub(in crate::api) struct Begun {
+pub(in crate::api) struct NewConnection {
     wire: Wire,
     /// The first TLS byte, if it has already been read.
     ahead: Option<u8>,
@@ -42,10 +42,10 @@ pub(in crate::api) struct Begun {
 }
 
 /// A connection that records its first bytes until it is clear which manager will serve it.
-pub(in crate::api) struct Kept {
+pub(in crate::api) struct RecordingWire {
     wire: Wire,
     /// The bytes read so far, or `None` once they are no longer needed.
-    said: Option<Vec<u8>>,
+    buffered: Option<Vec<u8>>,
     /// A byte that was read ahead and must be replayed.
     ahead: Option<u8>,
     /// How many more bytes the peer may send. `None` after the handshake, when there is no limit.
@@ -53,20 +53,20 @@ pub(in crate::api) struct Kept {
 }
 
 /// A connection after routing by server name.
-pub(in crate::api) enum Asked {
+pub(in crate::api) enum RoutedConnection {
     /// This manager serves the connection.
-    Here(Box<TlsStream<Kept>>),
+    Here(Box<TlsStream<RecordingWire>>),
     /// The connection is forwarded to the leader.
-    Leader(Spliced),
+    Leader(ProxiedConnection),
 }
 
 /// A node's connection, paired with a connection to the leader.
-pub(in crate::api) struct Spliced {
+pub(in crate::api) struct ProxiedConnection {
     node: Wire,
     leader: Wire,
     /// The bytes to send to the leader first: the source address, and what the node has sent so
     /// far.
-    said: Vec<u8>,
+    buffered: Vec<u8>,
     leader_id: String,
 }
 
@@ -76,14 +76,14 @@ struct Leader {
     addr: SocketAddr,
 }
 
-impl Begun {
+impl NewConnection {
     /// Reads the start of a connection to determine whether it was forwarded.
     pub(in crate::api) async fn read(mut wire: Wire) -> io::Result<Self> {
         let first = wire.read_u8().await?;
         let route = match first {
-            HANDED_ON => {
+            FORWARDED => {
                 let address = Ipv6Addr::from(wire.read_u128().await?);
-                Route::HandedOn(address.into())
+                Route::Forwarded(address.into())
             }
             _ => Route::Direct,
         };
@@ -92,68 +92,73 @@ impl Begun {
 }
 
 /// Reads the client hello, and either forwards the connection or completes the handshake locally.
-pub(in crate::api) async fn answer(
-    begun: Begun,
+pub(in crate::api) async fn route_connection(
+    begun: NewConnection,
     from: IpAddr,
     tls: &Tls,
     daemon: &Weak<Daemon>,
-) -> io::Result<Asked> {
-    let Begun { wire, ahead, route } = begun;
-    let said = (route == Route::Direct).then(Vec::new);
-    let kept = Kept { wire, said, ahead, bytes_left: Some(HANDSHAKE_BYTES_MAX) };
+) -> io::Result<RoutedConnection> {
+    let NewConnection { wire, ahead, route } = begun;
+    let buffered = (route == Route::Direct).then(Vec::new);
+    let kept = RecordingWire { wire, buffered, ahead, bytes_left: Some(HANDSHAKE_BYTES_MAX) };
     let mut start = LazyConfigAcceptor::new(rustls::server::Acceptor::default(), kept).await?;
-    let said = start.io.said.take();
+    let buffered = start.io.buffered.take();
     let is_for_leader = start.client_hello().server_name() == Some(LEADER_NAME);
-    if let Some(said) = said.filter(|_| is_for_leader)
-        && let Some(to) = elsewhere(daemon)
+    if let Some(buffered) = buffered.filter(|_| is_for_leader)
+        && let Some(to) = remote_leader(daemon)
     {
         let dialing = timeout(Duration::from_millis(DIAL_MS_MAX), Wire::connect(to.addr)).await;
         // An unreachable leader may have been deposed. In that case, respond from this manager.
         if let Ok(Ok(leader)) = dialing {
             leader.set_nodelay()?;
-            let (node, said) = (start.io.wire, [told(from), said].concat());
-            return Ok(Asked::Leader(Spliced { node, leader, said, leader_id: to.id }));
+            let (node, buffered) = (start.io.wire, [forward_header(from), buffered].concat());
+            return Ok(RoutedConnection::Leader(ProxiedConnection {
+                node,
+                leader,
+                buffered,
+                leader_id: to.id,
+            }));
         }
     }
     let config = tls.server_for(&start.client_hello()).ok_or(io::ErrorKind::Unsupported)?;
     let mut stream = start.into_stream(config).await?;
     stream.get_mut().0.bytes_left = None;
-    Ok(Asked::Here(Box::new(stream)))
+    Ok(RoutedConnection::Here(Box::new(stream)))
 }
 
 /// Builds the header that precedes TLS on a forwarded connection.
-fn told(from: IpAddr) -> Vec<u8> {
+fn forward_header(from: IpAddr) -> Vec<u8> {
     let address = match from {
         IpAddr::V4(address) => address.to_ipv6_mapped(),
         IpAddr::V6(address) => address,
     };
-    [&[HANDED_ON][..], &address.octets()].concat()
+    [&[FORWARDED][..], &address.octets()].concat()
 }
 
 /// Returns the leader, if it is another manager.
-fn elsewhere(daemon: &Weak<Daemon>) -> Option<Leader> {
+fn remote_leader(daemon: &Weak<Daemon>) -> Option<Leader> {
     let manager = daemon.upgrade()?.manager().ok()?;
-    let standing = manager.consensus().standing();
+    let standing = manager.consensus().raft_status();
     let leader = standing.leader_member().filter(|_| !standing.is_leader)?;
     let addr = manager.dialer().address_of(&leader.node_id).unwrap_or_else(|| leader.addr.clone());
     Some(Leader { id: leader.node_id.clone(), addr: addr.parse().ok()? })
 }
 
-impl Spliced {
+impl ProxiedConnection {
     /// Copies bytes in both directions until either side closes or the leader changes.
-    pub(in crate::api) async fn carry(mut self, daemon: &Weak<Daemon>) -> io::Result<()> {
-        self.leader.write_all(&self.said).await?;
-        drop(self.said);
+    pub(in crate::api) async fn proxy(mut self, daemon: &Weak<Daemon>) -> io::Result<()> {
+        self.leader.write_all(&self.buffered).await?;
+        drop(self.buffered);
         let leads = async {
-            while elsewhere(daemon).is_some_and(|leader| leader.id == self.leader_id) {
-                sleep(LOOK_EVERY).await;
+            while remote_leader(daemon).is_some_and(|leader| leader.id == self.leader_id) {
+                sleep(LEADER_CHECK_INTERVAL).await;
             }
         };
         let (from_node, to_node) = split(self.node);
         let (from_leader, to_leader) = split(self.leader);
         tokio::select! {
-            ended = pass(from_node, to_leader) => ended,
-            ended = pass(from_leader, to_node) => ended,
+            ended = copy_one_way(from_node, to_leader) => ended,
+            ended = copy_one_way(from_leader, to_node) => ended,
             () = leads => Ok(()),
         }
     }
@@ -161,22 +166,25 @@ impl Spliced {
 
 /// Copies one direction until end of file. The first bytes must arrive within the handshake
 /// timeout.
-async fn pass(from: impl AsyncRead + Unpin, mut to: impl AsyncWrite + Unpin) -> io::Result<()> {
+async fn copy_one_way(
+    from: impl AsyncRead + Unpin,
+    mut to: impl AsyncWrite + Unpin,
+) -> io::Result<()> {
     let mut from = BufReader::with_capacity(SPLICE_BYTES, from);
     timeout(Duration::from_millis(HANDSHAKE_MS_MAX), from.fill_buf()).await??;
     // Writes time out because a peer that never reads would also never see the connection close.
     loop {
-        let said = from.fill_buf().await?;
-        if said.is_empty() {
+        let buffered = from.fill_buf().await?;
+        if buffered.is_empty() {
             return Ok(());
         }
-        let taken = timeout(SPLICE_STALLS_MAX, to.write(said)).await??;
+        let taken = timeout(SPLICE_STALLS_MAX, to.write(buffered)).await??;
         from.consume(taken);
         timeout(SPLICE_STALLS_MAX, to.flush()).await??;
     }
 }
 
-impl AsyncRead for Kept {
+impl AsyncRead for RecordingWire {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -189,8 +197,8 @@ impl AsyncRead for Kept {
             std::task::ready!(Pin::new(&mut self.wire).poll_read(context, buffer))?;
         }
         let read = buffer.filled().get(before..).unwrap_or_default();
-        if let Some(said) = &mut self.said {
-            said.extend_from_slice(read);
+        if let Some(buffered) = &mut self.buffered {
+            buffered.extend_from_slice(read);
         }
         if let Some(left) = self.bytes_left {
             let left = left.checked_sub(read.len()).ok_or(io::ErrorKind::QuotaExceeded)?;
@@ -200,7 +208,7 @@ impl AsyncRead for Kept {
     }
 }
 
-impl AsyncWrite for Kept {
+impl AsyncWrite for RecordingWire {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -240,9 +248,9 @@ mod tests {
     async fn forwarded_connection_carries_source_address() {
         let from = IpAddr::from([10, 0, 0, 7]);
         let (mut follower, leader) = tokio::io::duplex(64);
-        follower.write_all(&[&told(from)[..], b"TLS"].concat()).await.unwrap();
-        let mut begun = Begun::read(Wire::Simulated(Box::new(leader))).await.unwrap();
-        assert!(matches!(begun.route, Route::HandedOn(source) if source.to_canonical() == from));
+        follower.write_all(&[&forward_header(from)[..], b"TLS"].concat()).await.unwrap();
+        let mut begun = NewConnection::read(Wire::Simulated(Box::new(leader))).await.unwrap();
+        assert!(matches!(begun.route, Route::Forwarded(source) if source.to_canonical() == from));
         let mut rest = [0; 3];
         begun.wire.read_exact(&mut rest).await.unwrap();
         assert_eq!((&rest, begun.ahead), (b"TLS", None));
@@ -252,14 +260,14 @@ mod tests {
         let (silent, _there) = tokio::io::duplex(8);
         let (_unread, taker) = tokio::io::duplex(8);
         let begun = Instant::now();
-        let ended = pass(silent, taker).await.unwrap_err();
+        let ended = copy_one_way(silent, taker).await.unwrap_err();
         assert_eq!(ended.kind(), io::ErrorKind::TimedOut);
         assert_eq!(begun.elapsed(), Duration::from_millis(HANDSHAKE_MS_MAX));
 
         let (says, mut there) = tokio::io::duplex(64);
         let (mut reads, taker) = tokio::io::duplex(8);
         there.write_all(&[7; 20]).await.unwrap();
-        let passing = tokio::spawn(pass(says, taker));
+        let passing = tokio::spawn(copy_one_way(says, taker));
         sleep(SPLICE_STALLS_MAX / 2).await;
         reads.read_exact(&mut [0; 8]).await.unwrap();
         // The partial read resets the timeout.

@@ -3,7 +3,7 @@
 
 use std::pin::Pin;
 
-use coffer_agent::log_broker::{Listening, Wish, Word};
+use coffer_agent::log_broker::{LogListener, LogQuery, SubscriptionEvent};
 use coffer_agent::{LogLine, Range};
 use coffer_core::id::TaskId;
 use coffer_manager::client::wire::{nanos_of, tail_to, time_of};
@@ -20,14 +20,17 @@ use crate::node::Daemon;
 /// The maximum size of a log line, which matches the limit on Coffer's own nodes.
 const LINE_BYTES_MAX: usize = 16 << 10;
 
-fn message(word: Word) -> swarmkit::SubscriptionMessage {
+fn message(word: SubscriptionEvent) -> swarmkit::SubscriptionMessage {
     match word {
-        Word::Enough(number) => swarmkit::SubscriptionMessage {
+        SubscriptionEvent::Close(number) => swarmkit::SubscriptionMessage {
             id: number.to_string(),
             close: true,
             ..swarmkit::SubscriptionMessage::default()
         },
-        Word::Say(number, Wish { tasks, range: Range { tail, since, follow } }) => {
+        SubscriptionEvent::Open(
+            number,
+            LogQuery { tasks, range: Range { tail, since, follow } },
+        ) => {
             let task_ids = tasks.iter().map(ToString::to_string).collect();
             let (tail, since) = (tail_to(tail), (since > 0).then(|| time_of(since)));
             swarmkit::SubscriptionMessage {
@@ -64,7 +67,7 @@ impl LogBroker for Daemon {
         request: Request<swarmkit::ListenSubscriptionsRequest>,
     ) -> Result<Response<Self::ListenSubscriptionsStream>, Status> {
         let listening = self.broker.listen(caller(&request)?);
-        let words = stream::unfold(listening, async |mut listening: Listening| {
+        let words = stream::unfold(listening, async |mut listening: LogListener| {
             let word = listening.next().await?;
             Some((Ok(message(word)), listening))
         });
@@ -80,7 +83,7 @@ impl LogBroker for Daemon {
         let unknown = || Status::not_found("no such log subscription");
         let first = said.message().await?.ok_or_else(unknown)?;
         let number = first.subscription_id.parse().map_err(|_| unknown())?;
-        let answering = self.broker.answers(node, number).ok_or_else(unknown)?;
+        let answering = self.broker.publisher(node, number).ok_or_else(unknown)?;
         let mut next = Some(first);
         while let Some(message) = next {
             for line in message.messages.into_iter().filter_map(line_from) {

@@ -7,7 +7,7 @@ use coffer_core::node::connection_slots::LimitKey;
 use coffer_core::node::manager_list::ListedManager;
 use coffer_core::node::seat::SeatChange;
 use coffer_core::node::{KeyPin, Node, is_one_word};
-use coffer_core::state::command::{Action, ManagerPlace, NodeAction};
+use coffer_core::state::command::{Action, ManagerDescription, NodeAction};
 use coffer_manager::Manager;
 use coffer_manager::client::peers::{listed_to, members_to};
 use coffer_os::clock;
@@ -18,7 +18,7 @@ use coffer_raft::{View, carried_to};
 use coffer_storage::rollovers;
 use tonic::{Request, Response, Status};
 
-use super::callers::{claim_of, member, recorded};
+use super::callers::{claim_of, manager_record, member};
 use super::{audit, ca, reports};
 use crate::api::operator::logs;
 use crate::node::Daemon;
@@ -30,12 +30,12 @@ impl Managers for Daemon {
         request: Request<v1::AdmitRequest>,
     ) -> Result<Response<v1::AdmitResponse>, Status> {
         let (manager, view) = self.view().await?;
-        let node = recorded(claim_of(&request).as_ref(), &view.state)?;
+        let node = manager_record(claim_of(&request).as_ref(), &view.state)?;
         let place = parse_place(request.get_ref())?;
         let raft_id = require_admissible(&manager, &view, node, &place).await?;
         let key = parse_pin(&request.get_ref().peer_key)?;
-        if !place.is_known_of(node) {
-            manager.act(Action::Node(NodeAction::PlaceManager(node.id, place))).await?;
+        if !place.is_recorded_in(node) {
+            manager.act(Action::Node(NodeAction::DescribeManager(node.id, place))).await?;
         }
         let admit = SeatChange::Admit { replaces: node.seat.peer_key, key };
         manager.act(Action::Node(NodeAction::ChangeSeat(node.id, raft_id, admit))).await?;
@@ -144,7 +144,8 @@ impl Managers for Daemon {
         let asked = request.into_inner();
         let service = ServiceId::parse(&asked.reference);
         let service = service.map_err(|_| Status::invalid_argument("invalid service ID"))?;
-        let (lines, work) = logs::here(self.output(manager), service, logs::range_of(&asked));
+        let (lines, work) =
+            logs::from_this_manager(self.output(manager), service, logs::range_of(&asked));
         // The manager is acting for one of its own callers, which may be any tenant.
         self.spawn_for(Some(LimitKey::Node(peer)), work);
         Ok(Response::new(lines))
@@ -168,7 +169,7 @@ fn parse_pin(bytes: &[u8]) -> Result<KeyPin, Status> {
     bytes.try_into().map(KeyPin).map_err(|_| Status::invalid_argument("expected a key digest"))
 }
 
-fn parse_place(request: &v1::AdmitRequest) -> Result<ManagerPlace, Status> {
+fn parse_place(request: &v1::AdmitRequest) -> Result<ManagerDescription, Status> {
     let addr = coffer_os::address::parse(&request.addr, 0)
         .map_err(|error| Status::invalid_argument(error.to_string()))?;
     if [&request.hostname, &request.engine_version].into_iter().any(|text| !is_one_word(text)) {
@@ -176,7 +177,7 @@ fn parse_place(request: &v1::AdmitRequest) -> Result<ManagerPlace, Status> {
             "the hostname and version must be 1 to {HOST_BYTES_MAX} bytes of printable ASCII"
         )));
     }
-    Ok(ManagerPlace {
+    Ok(ManagerDescription {
         addr: addr.to_string(),
         hostname: request.hostname.clone(),
         engine_version: request.engine_version.clone(),
@@ -194,7 +195,7 @@ async fn require_admissible(
     manager: &Manager,
     view: &View,
     node: &Node,
-    place: &ManagerPlace,
+    place: &ManagerDescription,
 ) -> Result<u64, Status> {
     let raft_id =
         node.raft_id.filter(|_| node.seat.demotion.is_none()).ok_or_else(being_demoted)?;

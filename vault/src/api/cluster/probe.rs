@@ -5,13 +5,13 @@
 //! admitted nodes learn more.
 
 use coffer_core::id::NodeId;
-use coffer_core::limits::MANAGERS_TOLD_MAX;
+use coffer_core::limits::MANAGERS_LISTED_MAX;
 use coffer_manager::client::peers::{members_to, rollovers_from};
 use coffer_os::address;
 use coffer_pki::rollover::Rollover;
 use coffer_proto::v1;
 use coffer_proto::v1::peers_server::Peers;
-use coffer_tls::peer::Proven;
+use coffer_tls::peer::ProvenIdentity;
 use tonic::{Request, Response, Status};
 
 use crate::node::Daemon;
@@ -22,7 +22,7 @@ impl Peers for Daemon {
         &self,
         request: Request<v1::ProbeRequest>,
     ) -> Result<Response<v1::ProbeResponse>, Status> {
-        let key = request.extensions().get::<Proven>().and_then(Proven::peer_key);
+        let key = request.extensions().get::<ProvenIdentity>().and_then(ProvenIdentity::peer_key);
         let key = key.ok_or_else(|| Status::permission_denied("this call needs a peer key"))?;
         let (manager, request) = (self.manager()?, request.into_inner());
         let own = manager.membership();
@@ -30,7 +30,7 @@ impl Peers for Daemon {
             return Err(Status::failed_precondition("this manager belongs to another cluster"));
         }
         let view = manager.consensus().view();
-        let members = request.members.iter().take(MANAGERS_TOLD_MAX);
+        let members = request.members.iter().take(MANAGERS_LISTED_MAX);
         let members =
             members.filter_map(|one| Some((NodeId::parse(&one.node_id).ok()?, one.raft_id)));
         let (removed, present): (Vec<_>, Vec<_>) =
@@ -42,7 +42,7 @@ impl Peers for Daemon {
         let member = manager.dialer().peer_with(key);
         // A non-voting manager may have missed both the caller's new key and its new address.
         let successor = || {
-            let is_voter = manager.consensus().standing().is_voter(own.raft_id);
+            let is_voter = manager.consensus().raft_status().is_voter(own.raft_id);
             let id = NodeId::parse(&request.node_id).ok().filter(|_| !is_voter)?;
             let raft_id = manager.authenticate(id, &rollovers_from(&request.rollovers), key)?;
             (!manager.dialer().is_shunned(raft_id)).then_some((id, raft_id))
@@ -62,7 +62,7 @@ impl Peers for Daemon {
             node_id: own.node.to_string(),
             addr: manager.probed_address(),
             recovery_epoch: own.recovery_epoch,
-            has_leader: manager.consensus().standing().leader.is_some(),
+            has_leader: manager.consensus().raft_status().leader.is_some(),
             removed: removed.into_iter().map(|(_, raft_id)| raft_id).collect(),
             rollovers: manager.probes().rollovers().iter().map(Rollover::encode).collect(),
             membership: caller.map(|_| members_to(&membership)),

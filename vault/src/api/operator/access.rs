@@ -1,6 +1,8 @@
 //! The `Access` service: identities, permissions and logins.
 
-use coffer_core::access::{Binding, IdentityChange, Kind, Need, Rights, Role, Step, Verb};
+use coffer_core::access::{
+    Binding, IdentityChange, Kind, PolicyChange, RequiredRight, Rights, Role, Verb,
+};
 use coffer_core::limits::{IDENTITIES_MAX, INVITATION_NS};
 use coffer_core::name::{Folded, Named};
 use coffer_core::state::State;
@@ -30,7 +32,7 @@ const HOLDERS_MAX: usize = IDENTITIES_MAX / 2;
 type Changed = Result<Response<v1::AccessChanged>, Status>;
 
 impl Daemon {
-    async fn change_access(&self, context: RequestContext, step: Step) -> Changed {
+    async fn change_access(&self, context: RequestContext, step: PolicyChange) -> Changed {
         let index = self.manager()?.act_for(context, Action::Access(step)).await?.index;
         Ok(Response::new(v1::AccessChanged { index }))
     }
@@ -67,7 +69,7 @@ impl Access for Daemon {
     async fn logout(&self, request: Request<v1::LogoutRequest>) -> Changed {
         let context = request_context(&request, &[])?;
         let key = login::key_of(&context)?;
-        self.change_access(context, Step::Logout(key)).await
+        self.change_access(context, PolicyChange::Logout(key)).await
     }
 
     async fn who_am_i(
@@ -84,7 +86,7 @@ impl Access for Daemon {
         });
         Ok(Response::new(v1::WhoAmIResponse {
             identity: identity.map_or_else(String::new, |one| one.name.to_string()),
-            login: login_of(&view.state, &rights, &context.actor.unwrap_or(Actor::NOBODY)),
+            login: login_of(&view.state, &rights, &context.actor.unwrap_or(Actor::CLUSTER)),
             is_root: rights.is_root(),
             is_suspended: identity.is_some_and(|one| one.is_suspended),
             groups: rights.subjects().skip(identity.iter().len()).map(str::to_owned).collect(),
@@ -116,8 +118,9 @@ impl Access for Daemon {
         let mut answer = v1::CanIResponse { allowed, ..v1::CanIResponse::default() };
         if allowed {
             let binding = rights.binding_for(&need);
-            answer.binding = binding
-                .map(|one| if subject.is_empty() { binding_to(one) } else { as_seen(&own, one) });
+            answer.binding = binding.map(|one| {
+                if subject.is_empty() { binding_to(one) } else { visible_binding(&own, one) }
+            });
             answer.services = own.services_changed_by(&view.state, &need);
         } else {
             answer.roles = Role::with(need.verb, need.kind).map(|role| role.to_string()).collect();
@@ -138,7 +141,7 @@ impl Access for Daemon {
         let mut all =
             view.state.policy().holders(&need, manager.now()).map(|one| v1::RightHolder {
                 subject: one.subject.to_string(),
-                binding: Some(as_seen(&rights, &one.binding)),
+                binding: Some(visible_binding(&rights, &one.binding)),
                 by_use: one.is_by_use,
             });
         let holders = all.by_ref().take(HOLDERS_MAX).collect();
@@ -172,7 +175,7 @@ impl Access for Daemon {
         let (manager, view, rights) = self.view_for(&request).await?;
         let v1::GrantRequest { binding, dry_run } = request.into_inner();
         let (binding, state) = (binding_from(binding)?, &view.state);
-        let step = Step::Grant(binding.clone());
+        let step = PolicyChange::Grant(binding.clone());
         let index = if dry_run {
             state.judge(&rights, &Action::Access(step.clone()), manager.now()).or_status()?;
             state.policy().after(&step, manager.now()).map(|_| state.index()).or_status()?
@@ -186,9 +189,9 @@ impl Access for Daemon {
             index,
             replaced_until: replaced.map(|one| end_to(one.until)),
             identities: count(state.policy().members(&binding.subject)),
-            secrets: reached(&binding, Kind::Secret, state.secrets()),
-            configs: reached(&binding, Kind::Config, state.configs()),
-            services: reached(&binding, Kind::Service, state.services()),
+            secrets: count_covered(&binding, Kind::Secret, state.secrets()),
+            configs: count_covered(&binding, Kind::Config, state.configs()),
+            services: count_covered(&binding, Kind::Service, state.services()),
         });
         if dry_run {
             answer.extensions_mut().insert(convert::DryRun);
@@ -198,7 +201,11 @@ impl Access for Daemon {
 
     async fn revoke(&self, request: Request<v1::RevokeRequest>) -> Changed {
         let context = request_context(&request, &[])?;
-        self.change_access(context, Step::Revoke(binding_from(request.into_inner().binding)?)).await
+        self.change_access(
+            context,
+            PolicyChange::Revoke(binding_from(request.into_inner().binding)?),
+        )
+        .await
     }
 
     async fn invite(
@@ -214,7 +221,7 @@ impl Access for Daemon {
         let code = TokenSecret::new(entropy::random());
         let invite = Some(manager.code_digest(&code));
         let change = IdentityChange { invite, grant: grant.transpose()?, ..change_of(&name)? };
-        let action = Action::Access(Step::Identity(Box::new(change)));
+        let action = Action::Access(PolicyChange::Identity(Box::new(change)));
         view.state.judge(&rights, &action, manager.now()).or_status()?;
         let line =
             login::line(&manager, login::addr_of(&manager, &view.state, addr)?, Some(code)).await?;
@@ -249,19 +256,21 @@ impl Access for Daemon {
                 .map(|id| subjects::token_from(&view.state, &unchanged.name, &id)),
             ..unchanged
         };
-        self.change_access(context, Step::Identity(Box::new(change))).await
+        self.change_access(context, PolicyChange::Identity(Box::new(change))).await
     }
 
     async fn update_group(&self, request: Request<v1::UpdateGroupRequest>) -> Changed {
         let context = request_context(&request, &[])?;
         let v1::UpdateGroupRequest { name, add, remove } = request.into_inner();
         let (add, remove) = (subjects::members_from(&add)?, subjects::members_from(&remove)?);
-        self.change_access(context, Step::Group { name: name_from(&name)?, add, remove }).await
+        self.change_access(context, PolicyChange::Group { name: name_from(&name)?, add, remove })
+            .await
     }
 
     async fn remove(&self, request: Request<v1::RemoveSubjectRequest>) -> Changed {
         let context = request_context(&request, &[])?;
-        self.change_access(context, Step::Remove(name_from(&request.into_inner().name)?)).await
+        self.change_access(context, PolicyChange::Remove(name_from(&request.into_inner().name)?))
+            .await
     }
 
     async fn add_login(
@@ -284,7 +293,7 @@ impl Access for Daemon {
         request: Request<v1::ListIssuersRequest>,
     ) -> Result<Response<v1::ListIssuersResponse>, Status> {
         let (manager, view, rights) = self.view_for(&request).await?;
-        rights.require(&Need::of_all(Verb::See, Kind::Access)).or_status()?;
+        rights.require(&RequiredRight::of_all(Verb::See, Kind::Access)).or_status()?;
         Ok(Response::new(v1::ListIssuersResponse {
             issuers: trust::listed(&manager, view.state.policy()),
         }))
@@ -294,7 +303,7 @@ impl Access for Daemon {
         let context = request_context(&request, &[])?;
         let v1::RemoveIssuerRequest { name, force } = request.into_inner();
         let name = subjects::issuer_name_from(&name)?;
-        self.change_access(context, Step::RemoveIssuer { name, force }).await
+        self.change_access(context, PolicyChange::RemoveIssuer { name, force }).await
     }
 
     async fn login_line(
@@ -313,13 +322,13 @@ impl Access for Daemon {
 }
 
 /// Returns the permission required to ask who else has `need`.
-fn need_to_ask(need: &Need) -> Need {
-    Need { verb: Verb::See, kind: Kind::Access, ..need.clone() }
+fn need_to_ask(need: &RequiredRight) -> RequiredRight {
+    RequiredRight { verb: Verb::See, kind: Kind::Access, ..need.clone() }
 }
 
 /// Converts another subject's binding. If it covers more names than the caller may see, only the
 /// role is shown.
-fn as_seen(rights: &Rights, binding: &Binding) -> v1::Binding {
+fn visible_binding(rights: &Rights, binding: &Binding) -> v1::Binding {
     if rights.may(Verb::See, Kind::Access, binding.names.as_str()) {
         return binding_to(binding);
     }
@@ -340,7 +349,7 @@ fn login_of(state: &State, rights: &Rights, actor: &Actor) -> String {
     }
 }
 
-fn reached<T: Named>(binding: &Binding, kind: Kind, table: &Table<T>) -> u64 {
+fn count_covered<T: Named>(binding: &Binding, kind: Kind, table: &Table<T>) -> u64 {
     let named = table.named_from(&Folded::of(binding.names.prefix()), None);
     count(named.take_while(|(name, _)| binding.allows(Verb::See, kind, name.as_str())))
 }

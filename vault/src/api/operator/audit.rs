@@ -20,7 +20,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
 use super::audit_scan::scan;
-use crate::api::admission::{Answers, Reader};
+use crate::api::admission::{Reader, ResponseStream};
 use crate::api::convert;
 use crate::node::Daemon;
 use nodes::Nodes;
@@ -31,7 +31,7 @@ const WAITING_MAX: usize = 8;
 
 #[tonic::async_trait]
 impl AuditService for Daemon {
-    type QueryStream = Answers<v1::AuditAnswer>;
+    type QueryStream = ResponseStream<v1::AuditAnswer>;
 
     async fn query(
         &self,
@@ -69,7 +69,7 @@ impl AuditService for Daemon {
         let is_root = convert::is_owner(&request);
         let v1::VerifyAuditRequest { opens, checkpoints } = request.into_inner();
         if !opens {
-            let _place = super::audit_scan::place(is_root)?;
+            let _place = super::audit_scan::permit(is_root)?;
             return Ok(Response::new(verify::managers(&self.manager()?, &checkpoints).await?));
         }
         let directory = self.opens()?;
@@ -96,7 +96,7 @@ impl AuditService for Daemon {
         &self,
         request: Request<v1::CheckpointRequest>,
     ) -> Result<Response<v1::CheckpointResponse>, Status> {
-        let _place = super::audit_scan::place(convert::is_owner(&request))?;
+        let _place = super::audit_scan::permit(convert::is_owner(&request))?;
         Ok(Response::new(verify::checkpoints(&self.manager()?).await?))
     }
 }

@@ -8,7 +8,7 @@ use tokio::task::spawn_blocking;
 use tonic::Status;
 
 /// The permit shared by callers other than root. Root needs none, so others cannot block it.
-static OF_OTHERS: Semaphore = Semaphore::const_new(1);
+static NON_ROOT_SCANS: Semaphore = Semaphore::const_new(1);
 
 /// Runs `read` on a blocking thread, passing it a function that returns whether the caller is still
 /// waiting.
@@ -16,30 +16,30 @@ pub(in crate::api) async fn scan<T: Send + 'static>(
     is_owner: bool,
     read: impl FnOnce(&dyn Fn() -> bool) -> T + Send + 'static,
 ) -> Result<T, Status> {
-    scan_in(&OF_OTHERS, is_owner, read).await
+    scan_in(&NON_ROOT_SCANS, is_owner, read).await
 }
 
 /// Acquires the scan permit, for a call that makes other managers scan their logs.
-pub(super) fn place(is_owner: bool) -> Result<Option<SemaphorePermit<'static>>, Status> {
-    place_in(&OF_OTHERS, is_owner)
+pub(super) fn permit(is_owner: bool) -> Result<Option<SemaphorePermit<'static>>, Status> {
+    permit_from(&NON_ROOT_SCANS, is_owner)
 }
 
-fn place_in(places: &Semaphore, is_owner: bool) -> Result<Option<SemaphorePermit<'_>>, Status> {
+fn permit_from(permits: &Semaphore, is_owner: bool) -> Result<Option<SemaphorePermit<'_>>, Status> {
     let busy = |_| Status::resource_exhausted("another audit scan is in progress: try again later");
-    (!is_owner).then(|| places.try_acquire().map_err(busy)).transpose()
+    (!is_owner).then(|| permits.try_acquire().map_err(busy)).transpose()
 }
 
 async fn scan_in<T: Send + 'static>(
-    places: &'static Semaphore,
+    permits: &'static Semaphore,
     is_owner: bool,
     read: impl FnOnce(&dyn Fn() -> bool) -> T + Send + 'static,
 ) -> Result<T, Status> {
-    let place = place_in(places, is_owner)?;
+    let permit = permit_from(permits, is_owner)?;
     // Dropped with this future when the call ends or is canceled.
     let caller = Arc::new(());
     let waits = Arc::downgrade(&caller);
     let reading = spawn_blocking(move || {
-        let _place = place;
+        let _place = permit;
         read(&|| waits.strong_count() > 0)
     });
     let read = reading.await.map_err(|error| Status::internal(error.to_string()));
@@ -64,19 +64,19 @@ mod tests {
     // Case 50.
     #[tokio::test]
     async fn non_root_scans_are_exclusive_and_cancelable() {
-        static PLACES: Semaphore = Semaphore::const_new(1);
+        static PERMITS: Semaphore = Semaphore::const_new(1);
         let (started, begun) = tokio::sync::oneshot::channel();
-        let endless = tokio::spawn(scan_in(&PLACES, false, |is_wanted| {
+        let endless = tokio::spawn(scan_in(&PERMITS, false, |is_wanted| {
             started.send(()).unwrap();
             read_until_unwanted(is_wanted);
         }));
         begun.await.unwrap();
-        let refused = scan_in(&PLACES, false, |_| ()).await;
+        let refused = scan_in(&PERMITS, false, |_| ()).await;
         assert_eq!(refused.unwrap_err().code(), Code::ResourceExhausted);
-        assert!(scan_in(&PLACES, true, |is_wanted| is_wanted()).await.unwrap());
+        assert!(scan_in(&PERMITS, true, |is_wanted| is_wanted()).await.unwrap());
         endless.abort();
         // The permit is released once the scan stops.
-        drop(PLACES.acquire().await.unwrap());
-        scan_in(&PLACES, false, |_| ()).await.unwrap();
+        drop(PERMITS.acquire().await.unwrap());
+        scan_in(&PERMITS, false, |_| ()).await.unwrap();
     }
 }

@@ -5,7 +5,7 @@ use std::io::{self, BufWriter, Read, Write};
 use std::pin::Pin;
 use std::time::Duration;
 
-use coffer_core::cluster::backups::{ScheduleChange, Step};
+use coffer_core::cluster::backups::{BackupChange, ScheduleChange};
 use coffer_core::limits::{
     BACKUP_KEY_BYTES_MAX, BACKUP_PIECE_BYTES, BACKUP_PIECE_MS_MAX, BACKUPS_AT_ONCE,
 };
@@ -28,17 +28,17 @@ use crate::node::{Daemon, InitError};
 
 /// The number of chunks buffered between the socket and the thread that encrypts or decrypts.
 const PIECES_WAITING_MAX: usize = 4;
-const PIECE_PATIENCE: Duration = Duration::from_millis(BACKUP_PIECE_MS_MAX);
+const PIECE_TIMEOUT: Duration = Duration::from_millis(BACKUP_PIECE_MS_MAX);
 
 /// Root has its own permits, so that other callers cannot exhaust them.
-static OF_ROOT: Semaphore = Semaphore::const_new(BACKUPS_AT_ONCE);
-static OF_OTHERS: Semaphore = Semaphore::const_new(BACKUPS_AT_ONCE);
+static ROOT_PERMITS: Semaphore = Semaphore::const_new(BACKUPS_AT_ONCE);
+static NON_ROOT_PERMITS: Semaphore = Semaphore::const_new(BACKUPS_AT_ONCE);
 
 type Pieces = mpsc::Sender<Result<v1::SaveBackupResponse, Status>>;
 
-fn place(places: &'static Semaphore) -> Result<SemaphorePermit<'static>, Status> {
+fn permit(permits: &'static Semaphore) -> Result<SemaphorePermit<'static>, Status> {
     let busy = |_| Status::resource_exhausted("too many backups are in progress: try again later");
-    places.try_acquire().map_err(busy)
+    permits.try_acquire().map_err(busy)
 }
 
 #[tonic::async_trait]
@@ -53,15 +53,17 @@ impl Backup for Daemon {
         let passphrase = Zeroizing::new(passphrase);
         let lock = Lock::new(&recipients, &passphrase);
         let lock = lock.map_err(|error| Status::invalid_argument(error.to_string()))?;
-        let place = place(&OF_ROOT)?;
+        let permit = permit(&ROOT_PERMITS)?;
         let manager = self.manager()?;
         let saved = backup::save(&manager, stale).await;
         let (header, view, ring) = saved.map_err(|error| errors::of_save(&error))?;
         let (sender, waiting) = mpsc::channel(PIECES_WAITING_MAX);
         let first = v1::SaveBackupResponse { header: Some(to_message(&header)), data: Vec::new() };
-        sender.try_send(Ok(first)).map_err(|_| Status::internal("the response stream is closed"))?;
+        sender
+            .try_send(Ok(first))
+            .map_err(|_| Status::internal("the response stream is closed"))?;
         spawn_blocking(move || {
-            let _place = place;
+            let _place = permit;
             let out = BufWriter::with_capacity(BACKUP_PIECE_BYTES, ToPeer(sender.clone()));
             if let Err(error) = backup::write(out, lock, header, &view, &ring) {
                 tracing::warn!(%error, "cannot finish writing a backup");
@@ -136,7 +138,7 @@ impl Backup for Daemon {
             return would_change(&manager, &context, Some("schedule backups")).await;
         }
         let index = manager
-            .act_for(context, Action::Cluster(ClusterAction::Backup(Step::Set(schedule))))
+            .act_for(context, Action::Cluster(ClusterAction::Backup(BackupChange::Set(schedule))))
             .await?
             .index;
         Ok(Response::new(v1::ScheduleBackupsResponse { index }))
@@ -175,11 +177,11 @@ async fn read<T: Send + 'static>(
     let key = Key::new(&identity, &passphrase);
     let key = key.map_err(|error| Status::invalid_argument(error.to_string()))?;
     drop((identity, passphrase));
-    let place = place(if is_owner { &OF_ROOT } else { &OF_OTHERS })?;
+    let permit = permit(if is_owner { &ROOT_PERMITS } else { &NON_ROOT_PERMITS })?;
     let (sender, waiting) = mpsc::channel(PIECES_WAITING_MAX);
     let file = FromPeer { waiting, piece: data, at: 0 };
     let reading = spawn_blocking(move || {
-        let _place = place;
+        let _place = permit;
         reading(file, key)
     });
     let mut failed = None;
@@ -207,7 +209,7 @@ async fn read<T: Send + 'static>(
 
 async fn next(pieces: &mut Streaming<v1::BackupPiece>) -> Result<Option<v1::BackupPiece>, Status> {
     let late = |_| Status::deadline_exceeded("timed out waiting for the next chunk of the backup");
-    timeout(PIECE_PATIENCE, pieces.message()).await.map_err(late)?
+    timeout(PIECE_TIMEOUT, pieces.message()).await.map_err(late)?
 }
 
 /// A writer that streams bytes to the client.

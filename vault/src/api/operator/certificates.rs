@@ -5,7 +5,7 @@ use coffer_core::limits::{PAGE_DEFAULT, PAGE_MAX};
 use coffer_core::state::Issued;
 use coffer_manager::{CrlRefused, Manager};
 use coffer_pki::crl::CrlError;
-use coffer_pki::issued::{Facts, Record, Subject};
+use coffer_pki::issued::{CertificateSummary, Record, Subject};
 use coffer_pki::leaf::Role;
 use coffer_proto::v1;
 use coffer_proto::v1::certificates_server::Certificates;
@@ -67,7 +67,7 @@ impl Certificates for Daemon {
 }
 
 fn message(record: &Record, is_cross: bool) -> v1::Certificate {
-    let Facts { subject, certificate, key, not_before_secs, not_after_secs, serial } =
+    let CertificateSummary { subject, certificate, key, not_before_secs, not_after_secs, serial } =
         &record.facts;
     let nanos = |secs: u64| i64::try_from(secs.saturating_mul(1_000_000_000)).unwrap_or(i64::MAX);
     let (node, kind) = match subject {

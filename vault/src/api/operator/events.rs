@@ -6,13 +6,13 @@ use coffer_core::time::Timestamp;
 use coffer_os::clock;
 use coffer_proto::v1;
 use coffer_proto::v1::events_server::Events as EventsService;
-use coffer_raft::events::{Events, EventsGone, Place};
+use coffer_raft::events::{EventCursor, Events, EventsGone};
 use tokio::sync::mpsc;
 use tokio::time::timeout;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Request, Response, Status};
 
-use crate::api::admission::{Answers, Reader};
+use crate::api::admission::{Reader, ResponseStream};
 use crate::api::convert::payer;
 use crate::node::Daemon;
 
@@ -26,7 +26,7 @@ const FORGOTTEN_UNTIL: &str = "coffer-forgotten-until";
 
 #[tonic::async_trait]
 impl EventsService for Daemon {
-    type WatchStream = Answers<v1::Event>;
+    type WatchStream = ResponseStream<v1::Event>;
 
     async fn watch(
         &self,
@@ -44,7 +44,7 @@ impl EventsService for Daemon {
             Some(index) => index,
             None => view.state.index(),
         };
-        let first = events.since(Place::behind(after), WAITING_MAX).map_err(gone)?;
+        let first = events.since(EventCursor::after(after), WAITING_MAX).map_err(gone)?;
         let forgotten_until = events.forgotten_until();
         let (sender, waiting) = mpsc::channel(WAITING_MAX);
         let until = only_past.then(|| view.state.index());
@@ -75,7 +75,7 @@ fn gone(error: EventsGone) -> Status {
 async fn send(
     events: Events,
     reader: Reader,
-    (mut batch, mut place): (Vec<Event>, Place),
+    (mut batch, mut place): (Vec<Event>, EventCursor),
     until: Option<u64>,
     watcher: mpsc::Sender<Result<v1::Event, Status>>,
 ) {
@@ -106,7 +106,7 @@ async fn send(
             }
         };
         if batch.is_empty() {
-            place = Place::behind(index);
+            place = EventCursor::after(index);
         }
     }
 }

@@ -7,7 +7,7 @@ use coffer_core::limits::HOLDERS_SHOWN_MAX;
 use coffer_core::secret::canary::CanaryResult;
 use coffer_core::secret::{Class, Versioned};
 use coffer_core::service::Service;
-use coffer_core::service::task::Held;
+use coffer_core::service::task::HeldVersion;
 use coffer_core::service::volume::HolderKind;
 use coffer_core::state::{Holding, Lag, State};
 use coffer_proto::v1;
@@ -71,7 +71,7 @@ fn lagging(state: &State, holding: &Holding, is_seen: bool) -> Option<v1::Laggin
 }
 
 fn canary(state: &State, rights: &Rights, object: &Versioned) -> Option<v1::Canary> {
-    if let Some(version) = object.tried() {
+    if let Some(version) = object.canary_version() {
         return Some(v1::Canary { version, state: "running".to_owned(), ..v1::Canary::default() });
     }
     let last = state.canary_outcome(object.id)?;
@@ -91,8 +91,12 @@ fn canary(state: &State, rights: &Rights, object: &Versioned) -> Option<v1::Cana
 }
 
 /// Lists held versions, omitting the names of objects that the caller may not see.
-pub(super) fn held_versions(state: &State, rights: &Rights, held: &[Held]) -> Vec<v1::HeldVersion> {
-    let describe = |held: &Held| {
+pub(super) fn held_versions(
+    state: &State,
+    rights: &Rights,
+    held: &[HeldVersion],
+) -> Vec<v1::HeldVersion> {
+    let describe = |held: &HeldVersion| {
         let name = [Class::Secret, Class::Config].into_iter().find_map(|class| {
             let name = state.of_class(class).get(held.object)?.name.as_str();
             rights.may(Verb::See, class, name).then_some(name)

@@ -56,7 +56,7 @@ pub(super) async fn log_in(
     request: v1::LoginRequest,
 ) -> Result<v1::LoginResponse, Status> {
     let key = key_of(&context)?;
-    let index = Box::pin(make_session(manager, context, key, request)).await?;
+    let index = Box::pin(create_session(manager, context, key, request)).await?;
     let view = manager.read_as(Freshness::AtLeast(index)).await?;
     let rights = view.state.policy().rights_of_key(&key, manager.now());
     rights.require_login().or_status()?;
@@ -66,14 +66,14 @@ pub(super) async fn log_in(
     Ok(v1::LoginResponse {
         identity: rights.identity().map_or_else(String::new, |one| one.name.to_string()),
         session_until: rights.session().map_or(0, |session| nanos(session.until)),
-        docker_ca: manager.meters().clients.brought_issuer().or(root).unwrap_or_default(),
+        docker_ca: manager.meters().clients.custom_issuer().or(root).unwrap_or_default(),
         other_addrs: port
             .map_or_else(Vec::new, |port| others(&view.state, manager, port.addr.port())),
     })
 }
 
 /// Verifies the credentials and creates a session. Returns the index of its log entry.
-async fn make_session(
+async fn create_session(
     manager: &Manager,
     context: RequestContext,
     key: KeyDigest,
@@ -128,7 +128,7 @@ pub(super) fn addr_of(manager: &Manager, state: &State, asked: String) -> Result
         )
     })?;
     let own = state.node(manager.node_id()).map_or("", |node| node.addr.as_str());
-    Ok(port.addr_for_people(own))
+    Ok(port.invitation_addr(own))
 }
 
 /// Builds the login line to pass to `coffer login`.

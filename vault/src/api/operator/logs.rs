@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use coffer_agent::log_broker::{Answer, Broker, Wish};
-use coffer_agent::{LINE_KIB_MAX, LogLine, Range, Wanted};
+use coffer_agent::log_broker::{Broker, LogQuery, LogReceiver};
+use coffer_agent::{LINE_KIB_MAX, LogLine, Range, TaskSelection};
 use coffer_core::id::{NodeId, ServiceId, TaskId};
 use coffer_core::limits::WORKER_CALL_MAX;
 use coffer_core::node::{Node, Role};
@@ -22,16 +22,16 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-use crate::node::Output;
+use crate::node::OutputSources;
 
 /// The capacity of each of the two queues to a slow reader. Other lines stay in the ring buffers.
 const LINES_WAITING_MAX: usize = 32;
 /// The maximum memory used by those queues.
 pub(in crate::api) const WAITING_KIB: usize = 2 * LINES_WAITING_MAX * LINE_KIB_MAX;
 /// How long a worker may take to send its existing output.
-const ANSWER_MAX: Duration = Duration::from_mins(1);
+const WORKER_LOGS_TIMEOUT: Duration = Duration::from_mins(1);
 /// The delay before checking for nodes that have reconnected, or retrying a manager.
-const AGAIN: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The minimum interval between scans of a service's tasks, however often the state changes.
 const SCAN_PAUSE: Duration = Duration::from_millis(100);
 
@@ -44,47 +44,49 @@ pub(in crate::api) fn range_of(asked: &LogsRequest) -> Range {
 }
 
 /// Returns a stream of output from all nodes, and the future that feeds it.
-pub(in crate::api) fn everywhere(
-    output: Output,
+pub(in crate::api) fn from_all_nodes(
+    output: OutputSources,
     service: ServiceId,
     range: Range,
 ) -> (Chunks, impl Future<Output = ()>) {
     let (chunks, waiting) = mpsc::channel(LINES_WAITING_MAX);
     let work = async move {
         let view = output.manager.consensus().view();
-        let leader = output.manager.consensus().standing().leader;
+        let leader = output.manager.consensus().raft_status().leader;
         let mut sources = JoinSet::new();
-        for node in others(&view.state, output.manager.node_id(), leader, service, range.follow) {
+        for node in
+            managers_to_query(&view.state, output.manager.node_id(), leader, service, range.follow)
+        {
             let (manager, chunks) = (Arc::clone(&output.manager), chunks.clone());
-            sources.spawn(distant(manager, node, service, range, chunks));
+            sources.spawn(stream_remote(manager, node, service, range, chunks));
         }
         drop(view);
-        let near = near(output, service, range, chunks.clone());
-        tokio::pin!(near);
+        let local = stream_local(output, service, range, chunks.clone());
+        tokio::pin!(local);
         let mut missing = tokio::select! {
-            missing = &mut near => missing,
+            missing = &mut local => missing,
             () = chunks.closed() => return,
         };
         while let Some(more) = sources.join_next().await {
             missing.extend(more.unwrap_or_default());
         }
-        say_missing(missing, &chunks).await;
+        report_missing(missing, &chunks).await;
     };
     (ReceiverStream::new(waiting), work)
 }
 
 /// Returns a stream of output from this node and its connected workers, and the future that feeds
 /// it.
-pub(in crate::api) fn here(
-    output: Output,
+pub(in crate::api) fn from_this_manager(
+    output: OutputSources,
     service: ServiceId,
     range: Range,
 ) -> (Chunks, impl Future<Output = ()>) {
     let (chunks, waiting) = mpsc::channel(LINES_WAITING_MAX);
     let work = async move {
-        let near = near(output, service, range, chunks.clone());
+        let local = stream_local(output, service, range, chunks.clone());
         tokio::select! {
-            missing = near => say_missing(missing, &chunks).await,
+            missing = stream_local => report_missing(missing, &chunks).await,
             () = chunks.closed() => {}
         }
     };
@@ -93,19 +95,19 @@ pub(in crate::api) fn here(
 
 /// Ends the stream with an error if any nodes are missing, so that partial output does not look
 /// complete.
-async fn say_missing(missing: BTreeSet<String>, chunks: &Sender) {
+async fn report_missing(missing: BTreeSet<String>, chunks: &Sender) {
     if !missing.is_empty() {
         let nodes = missing.into_iter().collect::<Vec<_>>().join(", ");
-        let told =
+        let message =
             format!("logs from these nodes are missing because they are unreachable: {nodes}");
         // The client may have disconnected.
-        chunks.send(Err(Status::unavailable(told))).await.ok();
+        chunks.send(Err(Status::unavailable(message))).await.ok();
     }
 }
 
 /// Returns the other managers to query: those that run the service's tasks, and the leader if
 /// workers do. When following, all are queried, because that may change.
-fn others(
+fn managers_to_query(
     state: &State,
     own: NodeId,
     leader: Option<u64>,
@@ -122,7 +124,7 @@ fn others(
 }
 
 /// Streams the logs from another manager. Returns the nodes whose logs are missing.
-async fn distant(
+async fn stream_remote(
     manager: Arc<Manager>,
     node: Arc<Node>,
     service: ServiceId,
@@ -157,7 +159,7 @@ async fn distant(
                 .collect();
         }
         tokio::select! {
-            () = sleep(AGAIN) => {}
+            () = sleep(RETRY_DELAY) => {}
             () = chunks.closed() => return Vec::new(),
         }
     }
@@ -179,37 +181,37 @@ async fn relay(
     Ok(())
 }
 
-async fn near(
-    output: Output,
+async fn stream_local(
+    output: OutputSources,
     service: ServiceId,
     range: Range,
     chunks: Sender,
 ) -> BTreeSet<String> {
-    let Output { manager, own, broker } = &output;
+    let OutputSources { manager, own, broker } = &output;
     let (lines, waiting) = mpsc::channel(LINES_WAITING_MAX);
     let tasks = || {
         let view = manager.consensus().view();
         let tasks = view.state.tasks().of_service(service);
         let own = tasks.filter(|task| task.node == manager.node_id()).map(|task| task.id);
         let goes_on = view.state.services().get(service.object()).is_some();
-        Wanted { tasks: own.collect(), goes_on }
+        TaskSelection { tasks: own.collect(), has_more: goes_on }
     };
-    let telling = own.tell(range, tasks, lines);
-    let passing = pass(manager, waiting, &chunks);
+    let telling = own.stream_lines(range, tasks, lines);
+    let passing = forward_lines(manager, waiting, &chunks);
     let asking = workers(manager, broker, service, range, &chunks);
     tokio::join!(telling, passing, asking).2
 }
 
-async fn pass(manager: &Manager, mut lines: mpsc::Receiver<LogLine>, chunks: &Sender) {
+async fn forward_lines(manager: &Manager, mut lines: mpsc::Receiver<LogLine>, chunks: &Sender) {
     while let Some(line) = lines.recv().await {
-        if !say(manager, line, chunks).await {
+        if !send_line(manager, line, chunks).await {
             return;
         }
     }
 }
 
 /// Sends one line. Returns `false` if the client has disconnected.
-async fn say(manager: &Manager, line: LogLine, chunks: &Sender) -> bool {
+async fn send_line(manager: &Manager, line: LogLine, chunks: &Sender) -> bool {
     let view = manager.consensus().view();
     let Some(task) = view.state.tasks().get(line.task) else { return true };
     let node = view.state.node(task.node);
@@ -244,8 +246,8 @@ async fn workers(
     chunks: &Sender,
 ) -> BTreeSet<String> {
     let mut views = manager.consensus().views();
-    let mut gathering = Gathering::default();
-    let leads = manager.consensus().standing().is_leader;
+    let mut gathering = WorkerRequests::default();
+    let leads = manager.consensus().raft_status().is_leader;
     let begun = clock::now().nanos();
     loop {
         let view = views.borrow_and_update().clone();
@@ -257,8 +259,8 @@ async fn workers(
             let again = since.or_else(|| (!leads).then_some(begun));
             let asked_at = clock::now().nanos();
             let range = again.map_or(range, |since| Range { tail: None, since, ..range });
-            let wish = Wish { tasks: tasks.clone(), range };
-            if let Some(answer) = broker.ask(node, wish) {
+            let wish = LogQuery { tasks: tasks.clone(), range };
+            if let Some(answer) = broker.subscribe(node, wish) {
                 gathering.asked.extend(&tasks);
                 let listening = listen(Arc::clone(manager), answer, tasks, range, chunks.clone());
                 gathering.answers.spawn(listening);
@@ -288,7 +290,7 @@ async fn workers(
             Some(ended) = gathering.answers.join_next() => {
                 gathering.ended(ended.ok(), &manager.consensus().view().state);
             }
-            () = sleep(AGAIN) => {}
+            () = sleep(RETRY_DELAY) => {}
             () = chunks.closed() => return BTreeSet::new(),
         }
     }
@@ -296,21 +298,21 @@ async fn workers(
 
 /// The log requests that have been sent to workers.
 #[derive(Default)]
-struct Gathering {
+struct WorkerRequests {
     asked: BTreeSet<TaskId>,
     /// The time to resume from, for tasks whose node disconnected.
     since: BTreeMap<TaskId, u64>,
-    answers: JoinSet<Heard>,
+    answers: JoinSet<WorkerResult>,
 }
 
-struct Heard {
+struct WorkerResult {
     tasks: Vec<TaskId>,
     /// The timestamp of the last line.
     last: u64,
     is_whole: bool,
 }
 
-impl Gathering {
+impl WorkerRequests {
     /// Returns the worker tasks whose logs have not been requested, grouped by node and start time.
     fn unasked(
         &self,
@@ -330,7 +332,7 @@ impl Gathering {
 
     /// Handles a finished request. If the node disconnected or did not know a task yet, the task is
     /// requested again.
-    fn ended(&mut self, heard: Option<Heard>, state: &State) {
+    fn ended(&mut self, heard: Option<WorkerResult>, state: &State) {
         let is_over = |task: &&TaskId| {
             let task = state.tasks().get(**task);
             task.is_none_or(|task| task.status.state.has_ended())
@@ -347,27 +349,27 @@ impl Gathering {
 
 async fn listen(
     manager: Arc<Manager>,
-    mut answer: Answer,
+    mut answer: LogReceiver,
     tasks: Vec<TaskId>,
     range: Range,
     chunks: Sender,
-) -> Heard {
+) -> WorkerResult {
     let mut last = range.since;
-    let until = Instant::now() + ANSWER_MAX;
+    let until = Instant::now() + WORKER_LOGS_TIMEOUT;
     loop {
         let next = answer.next();
-        let patience = until.min(Instant::now() + WORKER_CALL_MAX);
-        let next = if range.follow { Ok(next.await) } else { timeout_at(patience, next).await };
+        let deadline = until.min(Instant::now() + WORKER_CALL_MAX);
+        let next = if range.follow { Ok(next.await) } else { timeout_at(deadline, next).await };
         let Ok(Some(line)) = next else {
             if range.follow {
                 // Avoid a tight retry loop when the worker has no output.
-                sleep(AGAIN).await;
+                sleep(RETRY_DELAY).await;
             }
-            return Heard { tasks, last, is_whole: answer.is_whole() };
+            return WorkerResult { tasks, last, is_whole: answer.is_complete() };
         };
         last = last.max(line.at_nanos);
-        if !say(&manager, line, &chunks).await {
-            return Heard { tasks, last, is_whole: true };
+        if !send_line(&manager, line, &chunks).await {
+            return WorkerResult { tasks, last, is_whole: true };
         }
     }
 }

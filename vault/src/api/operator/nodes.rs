@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use coffer_core::labels::Labels;
-use coffer_core::node::{Availability, Confirmed, Node, Role, is_one_word};
+use coffer_core::node::{Availability, ConfirmedAttributes, Node, Role, is_one_word};
 use coffer_core::state::command::{Action, NodeAction};
 use coffer_manager::Reenrolled;
 use coffer_proto::v1;
@@ -27,7 +27,7 @@ impl Nodes for Daemon {
         request: Request<v1::ListNodesRequest>,
     ) -> Result<Response<v1::ListNodesResponse>, Status> {
         let (manager, view, _) = self.view_for(&request).await?;
-        let standing = manager.consensus().standing();
+        let standing = manager.consensus().raft_status();
         Ok(Response::new(v1::ListNodesResponse {
             nodes: view.state.nodes().map(|node| convert::node(node, &standing)).collect(),
             self_id: manager.node_id().to_string(),
@@ -47,7 +47,7 @@ impl Nodes for Daemon {
         let node = find(&view, &reference)?;
         let obstacle = manager.role_obstacle(node.id).await;
         let role_obstacle = obstacle.map(|obstacle| obstacle.to_string()).unwrap_or_default();
-        let shown = convert::node(node, &manager.consensus().standing());
+        let shown = convert::node(node, &manager.consensus().raft_status());
         let answer = v1::InspectNodeResponse {
             node: Some(v1::Node { role_obstacle, ..shown }),
             index: view.state.index(),
@@ -88,7 +88,7 @@ impl Nodes for Daemon {
             let v1::ConfirmNodeRequest { reference, hostname, engine_labels } =
                 request.into_inner();
             let labels = Labels::parse(engine_labels)?;
-            Ok((context, reference, Confirmed { hostname, labels }))
+            Ok((context, reference, ConfirmedAttributes { hostname, labels }))
         });
         let (context, reference, known) = checked?;
         if !is_one_word(&known.hostname) {

@@ -1,7 +1,7 @@
 //! The `Policy` service, which manages access as a file. The core parses the file and computes the
 //! plan.
 
-use coffer_core::access::{Names, PolicyFile, Step};
+use coffer_core::access::{Names, PolicyChange, PolicyFile};
 use coffer_core::id::ObjectId;
 use coffer_core::limits::SUBJECT_BINDINGS_MAX;
 use coffer_core::state::command::Action;
@@ -26,7 +26,9 @@ impl Policy for Daemon {
         let (manager, view, rights) = self.view_for(&request).await?;
         let v1::ExportPolicyRequest { scope, after } = request.into_inner();
         if scope.len() > SUBJECT_BINDINGS_MAX {
-            return Err(invalid(format_args!("a scope may have at most {SUBJECT_BINDINGS_MAX} names")));
+            return Err(invalid(format_args!(
+                "a scope may have at most {SUBJECT_BINDINGS_MAX} names"
+            )));
         }
         let scope = scope.iter().map(|names| Names::parse(names)).collect::<Result<_, _>>();
         let exported = view.state.export_policy(&rights, scope.map_err(invalid)?, manager.now());
@@ -76,7 +78,8 @@ impl Policy for Daemon {
         }
         view.state.policy().require_index(index).or_status()?;
         refusal.map_or(Ok(()), Err).or_status()?;
-        let index = manager.act_for(context, Action::Access(Step::Apply(batch))).await?.index;
+        let index =
+            manager.act_for(context, Action::Access(PolicyChange::Apply(batch))).await?.index;
         Ok(Response::new(v1::AccessChanged { index }))
     }
 

@@ -1,7 +1,8 @@
 //! The `Requests` service, for requesting roles and approving or denying those requests.
 
 use coffer_core::access::{
-    AccessRequest, Decision, Names, RequestStep, Rights, Role, Step, Verdict, Wanted,
+    AccessRequest, Decision, Names, PolicyChange, RequestChange, RequestedGrant, Rights, Role,
+    Verdict,
 };
 use coffer_core::audit::attribution::Note;
 use coffer_core::id::ObjectId;
@@ -40,7 +41,7 @@ impl Requests for Daemon {
                 "only an identity can request a role, and this caller has none. See: coffer whoami",
             )
         })?;
-        let wanted = Wanted {
+        let wanted = RequestedGrant {
             subject: identity.name.clone(),
             role: Role::parse(&role).map_err(invalid)?,
             names: Names::parse(&names).map_err(invalid)?,
@@ -49,7 +50,7 @@ impl Requests for Daemon {
         };
         let approvers = view.state.policy().approvers(&wanted, manager.now(), APPROVERS_SHOWN);
         let id = ObjectId::from_entropy(entropy::random());
-        let made = propose(&manager, context, &view.state, RequestStep::Open(id, wanted)).await?;
+        let made = propose(&manager, context, &view.state, RequestChange::Open(id, wanted)).await?;
         let approvers = approvers.iter().map(ToString::to_string).collect();
         Ok(Response::new(v1::CreateAccessResponse { request: Some(made), approvers }))
     }
@@ -94,7 +95,7 @@ impl Daemon {
         let (manager, view, _) = self.view_for(&request).await?;
         let id = ObjectId::parse(&request.into_inner().id).map_err(invalid)?;
         let by = manager.rights(&view.state, &context).identity().map(|one| one.name.clone());
-        let step = RequestStep::Close(id, Decision { verdict, by });
+        let step = RequestChange::Close(id, Decision { verdict, by });
         propose(&manager, context, &view.state, step).await.map(Response::new)
     }
 }
@@ -105,15 +106,17 @@ async fn propose(
     manager: &Manager,
     context: RequestContext,
     state: &State,
-    step: RequestStep,
+    step: RequestChange,
 ) -> Result<v1::AccessRequest, Status> {
-    let (RequestStep::Open(id, _) | RequestStep::Close(id, _)) = step;
-    let (step, rights, now) = (Step::Request(step), manager.rights(state, &context), manager.now());
+    let (RequestChange::Open(id, _) | RequestChange::Close(id, _)) = step;
+    let (step, rights, now) =
+        (PolicyChange::Request(step), manager.rights(state, &context), manager.now());
     let action = Action::Access(step.clone());
     state.judge(&rights, &action, now).or_status()?;
     let next = state.policy().after(&step, now).or_status()?;
     Box::pin(manager.act_for(context, action)).await?;
-    let request = next.requests().find(|one| one.id == id).expect("the step created or closed this request");
+    let request =
+        next.requests().find(|one| one.id == id).expect("the step created or closed this request");
     Ok(request_to(state, &rights, request, now))
 }
 

@@ -6,8 +6,10 @@ use coffer_core::cluster::root::Change;
 use coffer_core::id::NodeId;
 use coffer_core::node::{Node, NodeStatus};
 use coffer_core::state::State;
-use coffer_manager::{Brought, BroughtError, Manager, RootError, RootWanted, parse_external_cas};
-use coffer_pki::rotation::{Manner, Outlook, Phase};
+use coffer_manager::{
+    Manager, RootError, RootRotationOptions, SuppliedRoot, SuppliedRootError, parse_external_cas,
+};
+use coffer_pki::rotation::{Phase, RotationMode, RotationOutlook};
 use coffer_pki::token::RootDigest;
 use coffer_pki::url::HttpsUrl;
 use coffer_proto::v1;
@@ -15,16 +17,16 @@ use coffer_proto::v1::roots_server::Roots;
 use tonic::{Request, Response, Status};
 use zeroize::Zeroizing;
 
-use crate::api::admission::{Answers, Reader};
+use crate::api::admission::{Reader, ResponseStream};
 use crate::api::{convert, errors};
 use crate::node::Daemon;
 
 /// The maximum number of nodes listed as holding up a rotation.
-const MISSING_TOLD_MAX: usize = 10;
+const MISSING_SHOWN_MAX: usize = 10;
 
 #[tonic::async_trait]
 impl Roots for Daemon {
-    type WatchStream = Answers<v1::RootStatusResponse>;
+    type WatchStream = ResponseStream<v1::RootStatusResponse>;
 
     async fn rotate(
         &self,
@@ -40,8 +42,8 @@ impl Roots for Daemon {
         let key = Zeroizing::new(key?);
         let context = context?;
         let external = parse_external_cas(&wire.external).map_err(|error| of_brought(&error))?;
-        let brought = Brought::parse(wire.certificate, key, !external.is_empty());
-        let wanted = RootWanted {
+        let brought = SuppliedRoot::parse(wire.certificate, key, !external.is_empty());
+        let wanted = RootRotationOptions {
             brought: brought.map_err(|error| of_brought(&error))?,
             external,
             lifetime_secs: wire.lifetime_secs,
@@ -105,7 +107,7 @@ impl Roots for Daemon {
 
 fn status(manager: &Manager, state: &State) -> Result<v1::RootStatusResponse, Status> {
     let cluster = state.cluster().ok_or_else(|| Status::failed_precondition("no cluster yet"))?;
-    let standing = manager.consensus().standing();
+    let standing = manager.consensus().raft_status();
     let leader = standing.leader_member().and_then(|one| NodeId::parse(&one.node_id).ok());
     let outlook = state.root_outlook(leader, manager.now().secs());
     let change = cluster.roots.change.as_deref().zip(outlook);
@@ -124,7 +126,7 @@ fn status(manager: &Manager, state: &State) -> Result<v1::RootStatusResponse, St
     })
 }
 
-fn of_brought(error: &BroughtError) -> Status {
+fn of_brought(error: &SuppliedRootError) -> Status {
     Status::invalid_argument(error.to_string())
 }
 
@@ -132,10 +134,11 @@ fn rotation(
     state: &State,
     cluster: &Cluster,
     change: &Change,
-    outlook: &Outlook<NodeId>,
+    outlook: &RotationOutlook<NodeId>,
 ) -> v1::RootRotation {
     let rotation = &change.rotation;
-    let is_taken_back = rotation.manner == Manner::Reversed || rotation.phase == Phase::Withdrawing;
+    let is_taken_back =
+        rotation.manner == RotationMode::Reversed || rotation.phase == Phase::Withdrawing;
     let target = if is_taken_back { &cluster.root_certificate } else { &change.certificate };
     let phase = match rotation.phase {
         Phase::Prepared => v1::RootPhase::Prepared,
@@ -153,9 +156,9 @@ fn rotation(
         certified: count(outlook.certified),
         trusting: count(outlook.trusting),
         stale: named(state, outlook.stale.iter()),
-        missing: named(state, outlook.missing.iter().take(MISSING_TOLD_MAX)),
+        missing: named(state, outlook.missing.iter().take(MISSING_SHOWN_MAX)),
         is_taken_back,
-        is_compromised: rotation.manner == Manner::Compromised,
+        is_compromised: rotation.manner == RotationMode::Compromised,
         is_unvouched: change.link.is_empty(),
     }
 }

@@ -1,7 +1,7 @@
 //! The `Secrets` and `Configs` services, which share an implementation. Functions named after
 //! secrets also handle configs, depending on `class`.
 
-use coffer_core::access::{Need, Rights, Verb};
+use coffer_core::access::{RequiredRight, Rights, Verb};
 use coffer_core::keys::seal::Plaintext;
 use coffer_core::labels::Labels;
 use coffer_core::limits::{BATCH_MAX, READ_VALUES_MAX};
@@ -27,7 +27,7 @@ use crate::node::Daemon;
 /// The result of a call that makes a change and returns no data.
 type ChangeResult = Result<Response<v1::ChangeResponse>, Status>;
 
-fn answer(changed: Changed) -> Response<v1::ChangeResponse> {
+fn change_response(changed: Changed) -> Response<v1::ChangeResponse> {
     let Changed { index, objects, .. } = changed;
     convert::touching(v1::ChangeResponse { index }, objects)
 }
@@ -50,7 +50,7 @@ pub(in crate::api) async fn create_secrets(
         |value: &v1::NewValue| value.spec.as_ref().is_some_and(|spec| !spec.driver.is_empty());
     if request.get_ref().values.iter().any(has_driver) {
         // Check the permission before calling any plugin.
-        daemon.view_for(&request).await?.2.require(&Need::to_ask_drivers()).or_status()?;
+        daemon.view_for(&request).await?.2.require(&RequiredRight::to_ask_drivers()).or_status()?;
     }
     let mut values = request.into_inner().values;
     for value in &mut values {
@@ -61,7 +61,7 @@ pub(in crate::api) async fn create_secrets(
         // Wrap the value first, so that it is wiped on every path.
         let value = Plaintext::new(value);
         let spec = needed("spec", spec)?;
-        let is_template = template::is_wanted(&spec.template_driver)?;
+        let is_template = template::is_template_driver(&spec.template_driver)?;
         let driver = driver_of(&spec)?;
         let (name, labels) = convert::value_spec(spec)?;
         let value = value.checked(class)?;
@@ -129,7 +129,7 @@ fn writable<'a>(
     reference: &str,
 ) -> Result<&'a Versioned, Status> {
     let object = rights.find_value(state, class, reference).or_status()?;
-    rights.require(&Need::new(Verb::Write, class, object.name.shared())).or_status()?;
+    rights.require(&RequiredRight::new(Verb::Write, class, object.name.shared())).or_status()?;
     Ok(object)
 }
 
@@ -148,7 +148,7 @@ async fn fetch_next(
 
 /// Records which objects a read requests, so that a denial can be found by object name in the
 /// audit.
-fn note_wanted<'a>(
+fn audit_requested<'a>(
     daemon: &Daemon,
     context: &RequestContext,
     class: Class,
@@ -167,7 +167,7 @@ async fn read_secrets(
 ) -> Result<Response<v1::ReadValuesResponse>, Status> {
     let context = request_context(&request, &[])?;
     let references = request.get_ref().values.iter().map(|one| one.reference.as_str());
-    note_wanted(daemon, &context, Class::Secret, references.take(READ_VALUES_MAX));
+    audit_requested(daemon, &context, Class::Secret, references.take(READ_VALUES_MAX));
     if let Some(Denied(status)) = request.extensions().get() {
         return Err(status.clone());
     }
@@ -227,7 +227,7 @@ pub(in crate::api) async fn inspect_secret(
     let (manager, view, rights) = daemon.view_for(&request).await?;
     let reference = request.get_ref().reference.as_str();
     if class == Class::Config {
-        note_wanted(daemon, &request_context(&request, &[])?, class, [reference].into_iter());
+        audit_requested(daemon, &request_context(&request, &[])?, class, [reference].into_iter());
     }
     let object = rights.find_value(&view.state, class, reference).or_status()?;
     let mut value = convert::value_with_versions(&view.state, &rights, class, object);
@@ -247,7 +247,9 @@ pub(in crate::api) async fn remove_secret(
 ) -> ChangeResult {
     let context = request_context(&request, &[])?;
     let manager = daemon.manager()?;
-    Ok(answer(manager.remove_secret(context, class, &request.into_inner().reference).await?))
+    Ok(change_response(
+        manager.remove_secret(context, class, &request.into_inner().reference).await?,
+    ))
 }
 
 pub(in crate::api) async fn rotate_secrets(
@@ -277,7 +279,7 @@ pub(in crate::api) async fn rotate_secrets(
         Ok::<_, RequestError>(NextVersion { reference: version.reference, value, expected })
     };
     let versions: Result<Vec<_>, _> = versions.into_iter().map(next).collect();
-    let label = (!label.is_empty()).then(|| VersionLabel::parse_own(&label)).transpose();
+    let label = (!label.is_empty()).then(|| VersionLabel::parse_custom(&label)).transpose();
     let (context, mut versions, label) =
         context.and_then(|context| Ok((context, versions?, label?)))?;
     let manager = daemon.manager()?;
@@ -325,7 +327,7 @@ pub(in crate::api) async fn activate_versions(
         .and_then(|values| values.into_iter().map(target).collect());
     let (context, targets) = context.and_then(|context| Ok((context, targets?)))?;
     let manager = daemon.manager()?;
-    Ok(answer(manager.activate_versions(context, class, targets).await?))
+    Ok(change_response(manager.activate_versions(context, class, targets).await?))
 }
 
 pub(in crate::api) async fn rollback_secrets(
@@ -352,7 +354,7 @@ pub(in crate::api) async fn destroy_version(
     let context = request_context(&request, &[])?;
     let manager = daemon.manager()?;
     let v1::DestroyVersionRequest { reference, number, force } = request.into_inner();
-    Ok(answer(manager.destroy_version(context, class, &reference, (number, force)).await?))
+    Ok(change_response(manager.destroy_version(context, class, &reference, (number, force)).await?))
 }
 
 pub(in crate::api) async fn update_secret(
@@ -387,7 +389,7 @@ pub(in crate::api) async fn update_secret(
     let manager = daemon.manager()?;
     let expected = Some(expected).filter(|index| *index != 0);
     let change = |id| UpdateObject { id, expected, labels, limit };
-    Ok(answer(manager.update_secret(context, class, &reference, change).await?))
+    Ok(change_response(manager.update_secret(context, class, &reference, change).await?))
 }
 
 /// Implements the gRPC service for one class.

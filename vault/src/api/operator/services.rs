@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 use std::sync::Arc;
 
-use coffer_core::access::{Kind, Need, Rights, Verb};
+use coffer_core::access::{Kind, RequiredRight, Rights, Verb};
 use coffer_core::service::task::Task;
 use coffer_core::state::State;
 use coffer_manager::{CallError, Changed};
@@ -18,18 +18,20 @@ use coffer_proto::v1::{
 use tonic::{Request, Response, Status};
 
 use super::{holders, logs, nodes, specs};
-use crate::api::admission::{Answers, Reader};
+use crate::api::admission::{Reader, ResponseStream};
 use crate::api::convert;
 use crate::api::errors::OrStatus as _;
 use crate::node::Daemon;
 
-fn changed_answer(changed: Result<Changed, CallError>) -> Result<Response<ChangeResponse>, Status> {
+fn change_response(
+    changed: Result<Changed, CallError>,
+) -> Result<Response<ChangeResponse>, Status> {
     let Changed { index, objects, .. } = changed?;
     Ok(convert::touching(ChangeResponse { index }, objects))
 }
 
 /// Converts tasks to messages, sorted by slot and then newest first.
-fn as_shown<'a>(
+fn task_messages<'a>(
     state: &State,
     rights: &Rights,
     tasks: impl Iterator<Item = &'a Arc<Task>>,
@@ -48,8 +50,8 @@ fn as_shown<'a>(
 
 #[tonic::async_trait]
 impl Services for Daemon {
-    type WatchStream = Answers<ServiceAndTasks>;
-    type LogsStream = Answers<LogsChunk>;
+    type WatchStream = ResponseStream<ServiceAndTasks>;
+    type LogsStream = ResponseStream<LogsChunk>;
 
     async fn create_service(
         &self,
@@ -120,7 +122,7 @@ impl Services for Daemon {
             rights.may(Verb::See, Kind::Service, &view.state.holder_name(task.service))
         };
         Ok(Response::new(ListTasksResponse {
-            tasks: as_shown(&view.state, &rights, tasks.filter(is_seen)),
+            tasks: task_messages(&view.state, &rights, tasks.filter(is_seen)),
             service_name: service.map_or_else(String::new, |one| one.spec.name.to_string()),
             index: view.state.index(),
         }))
@@ -136,7 +138,7 @@ impl Services for Daemon {
         let changes = Reader::of(self, &request)?.watch(Kind::Service, move |_, view, rights| {
             let state = &view.state;
             let service = rights.find_service(state, &id).or_status()?;
-            let tasks = as_shown(state, rights, state.tasks().of_service(service.id));
+            let tasks = task_messages(state, rights, state.tasks().of_service(service.id));
             Ok(ServiceAndTasks { service: Some(specs::service(state, rights, service)), tasks })
         });
         Ok(convert::showing(changes, found.id.object(), found.spec.name.as_str()))
@@ -154,7 +156,7 @@ impl Services for Daemon {
         let manager = self.manager()?;
         let expected = Some(expected).filter(|index| *index != 0);
         let changed = manager.update_service(context, &reference, expected, spec).await;
-        changed_answer(changed)
+        change_response(changed)
     }
 
     async fn rollback(
@@ -165,7 +167,7 @@ impl Services for Daemon {
         let RollbackServiceRequest { reference, expected } = request.into_inner();
         let manager = self.manager()?;
         let expected = Some(expected).filter(|index| *index != 0);
-        changed_answer(manager.rollback_service(context, &reference, expected).await)
+        change_response(manager.rollback_service(context, &reference, expected).await)
     }
 
     async fn remove(
@@ -197,12 +199,12 @@ impl Services for Daemon {
         let (manager, view, rights) = self.view_for(&request).await?;
         let (reader, asked) = (Reader::of(self, &request)?, request.get_ref());
         let service = rights.find_service(&view.state, &asked.reference).or_status()?;
-        let need = Need::new(Verb::Read, Kind::Service, service.spec.name.as_str());
-        let need = Need { id: Some(service.id.object()), ..need };
+        let need = RequiredRight::new(Verb::Read, Kind::Service, service.spec.name.as_str());
+        let need = RequiredRight { id: Some(service.id.object()), ..need };
         let require = move |rights: &Rights| rights.require(&need);
         require(&rights).or_status()?;
         let (lines, work) =
-            logs::everywhere(self.output(manager), service.id, logs::range_of(asked));
+            logs::from_all_nodes(self.output(manager), service.id, logs::range_of(asked));
         self.spawn_for(convert::payer(&request), work);
         let lines = reader.while_allowed(lines, require);
         Ok(convert::showing(lines, service.id.object(), service.spec.name.as_str()))

@@ -5,7 +5,7 @@ use coffer_agent::worker::Worker;
 use coffer_core::access::{Kind, Verb};
 use coffer_core::cluster::Cluster;
 use coffer_core::cluster::backups::Backups;
-use coffer_core::cluster::clocks::Difference;
+use coffer_core::cluster::clocks::ClockOffset;
 use coffer_core::health::{Warning, warnings};
 use coffer_core::state::State;
 use coffer_core::time::Timestamp;
@@ -17,7 +17,7 @@ use coffer_storage::watch::DiskState;
 
 use crate::api::admission::Reader;
 use crate::api::convert::HIDDEN;
-use crate::metrics::cluster_health::{ClusterHealth, Seen};
+use crate::metrics::cluster_health::{ClusterHealth, ManagerHealth};
 
 /// Returns the status of a locked manager, which cannot read its own identity from disk.
 pub(in crate::api) fn locked() -> v1::StatusResponse {
@@ -30,7 +30,7 @@ pub(in crate::api) fn locked() -> v1::StatusResponse {
 }
 
 /// Returns a worker's status, including the manager that it is connected to.
-pub(in crate::api) async fn working(worker: &Worker) -> v1::StatusResponse {
+pub(in crate::api) async fn worker_status(worker: &Worker) -> v1::StatusResponse {
     let has_read = worker.seen().through.is_some() && worker.can_read().await;
     let no_majority = v1::Warning {
         text: "the managers did not confirm in time that they have a majority".to_owned(),
@@ -53,13 +53,14 @@ pub(in crate::api) async fn working(worker: &Worker) -> v1::StatusResponse {
 
 /// Converts a warning to its API message.
 pub(in crate::api) fn warning(one: Warning) -> v1::Warning {
-    v1::Warning { text: one.text, cure: one.cure, urgent: one.is_urgent }
+    v1::Warning { text: one.text, cure: one.hint, urgent: one.is_urgent }
 }
 
 /// Returns the cluster status as seen from a serving manager.
-pub(in crate::api) async fn screen(reader: &Reader) -> v1::StatusResponse {
+pub(in crate::api) async fn manager_status(reader: &Reader) -> v1::StatusResponse {
     let manager = &*reader.manager;
-    let ClusterHealth { view, standing, managers, mut facts } = ClusterHealth::ask(manager).await;
+    let ClusterHealth { view, standing, managers, mut facts } =
+        ClusterHealth::collect(manager).await;
     let (state, rights) = (&view.state, reader.rights_in(&view.state));
     rights.hide_from(&mut facts);
     let mut controllers: Vec<_> = manager.controllers().all().into_iter().map(controller).collect();
@@ -161,14 +162,14 @@ fn backups(backups: &Backups) -> v1::BackupState {
 /// Returns how long this manager's disk has been unresponsive, or 0 if it is responding.
 pub(in crate::api) fn disk_hangs_ms(manager: &Manager) -> u64 {
     match manager.consensus().disk().state() {
-        DiskState::Answers => 0,
+        DiskState::Responsive => 0,
         DiskState::Hangs { since } => u64::try_from(since.elapsed().as_millis()).unwrap_or(0),
     }
 }
 
-fn manager_state(seen: Seen) -> v1::ManagerState {
-    let Seen { node_id, addr, is_leader, facts } = seen;
-    let within_ms = |one: Difference| one.within_ns.div_ceil(1_000_000);
+fn manager_state(seen: ManagerHealth) -> v1::ManagerState {
+    let ManagerHealth { node_id, addr, is_leader, facts } = seen;
+    let within_ms = |one: ClockOffset| one.within_ns.div_ceil(1_000_000);
     v1::ManagerState {
         node_id,
         hostname: facts.hostname,
@@ -178,7 +179,7 @@ fn manager_state(seen: Seen) -> v1::ManagerState {
         matched: facts.matched,
         silent_ms: facts.silent_ms,
         certificate_end: facts.certificate_end_secs,
-        clock_ahead_ms: facts.clock.map(Difference::ahead_ms),
+        clock_ahead_ms: facts.clock.map(ClockOffset::ahead_ms),
         clock_within_ms: facts.clock.map_or(0, within_ms),
     }
 }

@@ -3,8 +3,8 @@
 use std::fmt::Display;
 
 use coffer_core::access::{
-    Binding, FOREVER, IdentityChange, IssuerName, JwtLogin, Kind, Login, Names, Need, Rights, Role,
-    SubjectName, Token, TokenDigest, Verb,
+    Binding, FOREVER, IdentityChange, IssuerName, JwtLogin, Kind, Login, Names, RequiredRight,
+    Rights, Role, SubjectName, Token, TokenDigest, Verb,
 };
 use coffer_core::id::{NodeId, ObjectId};
 use coffer_core::limits::GROUP_CHANGE_MAX;
@@ -87,7 +87,7 @@ pub(super) fn binding_to(binding: &Binding) -> v1::Binding {
 }
 
 /// Parses a permission to check. An empty name means all names.
-pub(super) fn need_from(verb: &str, kind: &str, name: &str) -> Result<Need, Status> {
+pub(super) fn need_from(verb: &str, kind: &str, name: &str) -> Result<RequiredRight, Status> {
     let (verb, kind) = (Verb::parse(verb).map_err(invalid)?, Kind::parse(kind).map_err(invalid)?);
     if Role::with(verb, kind).next().is_none() {
         let verbs = Verb::ALL.iter().filter(|verb| Role::Admin.has(**verb, kind));
@@ -95,9 +95,9 @@ pub(super) fn need_from(verb: &str, kind: &str, name: &str) -> Result<Need, Stat
         return Err(invalid(format_args!("{kind} has no verb {verb}: expected one of {verbs}")));
     }
     if name.is_empty() || !kind.has_names() {
-        return Ok(Need::of_all(verb, kind));
+        return Ok(RequiredRight::of_all(verb, kind));
     }
-    Ok(Need::new(verb, kind, Names::parse(name).map_err(invalid)?.as_str()))
+    Ok(RequiredRight::new(verb, kind, Names::parse(name).map_err(invalid)?.as_str()))
 }
 
 /// Parses a local user given as `HOST:UID`.

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use coffer_agent::volumes::Volumes;
-use coffer_core::access::{Kind, Need, Verb};
+use coffer_core::access::{Kind, RequiredRight, Verb};
 use coffer_core::cluster::settings::SettingsChange;
 use coffer_core::node::Role;
 use coffer_core::state::command::{Action, ClusterAction};
@@ -23,11 +23,11 @@ use tonic::{Request, Response, Status};
 use zeroize::Zeroizing;
 
 use super::{nodes, status};
-use crate::api::admission::{Answers, Reader};
+use crate::api::admission::{Reader, ResponseStream};
 use crate::api::errors::{self, OrStatus as _};
 use crate::api::{convert, read_consistency};
 use crate::node::port::Addresses;
-use crate::node::{Asked, CallError, Daemon, Prospect};
+use crate::node::{CallError, Daemon, ForcePreview, ProbedManager};
 
 /// The message returned instead of the manager join token to callers other than root.
 const MANAGER_WITHHELD: &str =
@@ -62,7 +62,7 @@ fn enable(volumes: Option<&Arc<Volumes>>) {
 
 #[tonic::async_trait]
 impl Swarm for Daemon {
-    type WatchKeysStream = Answers<KeyStatusResponse>;
+    type WatchKeysStream = ResponseStream<KeyStatusResponse>;
 
     async fn init(&self, request: Request<InitRequest>) -> Result<Response<InitResponse>, Status> {
         let is_owner = convert::is_owner(&request);
@@ -82,7 +82,7 @@ impl Swarm for Daemon {
             return Err(Status::invalid_argument(KEEPS_SETTINGS));
         }
         if only_ask {
-            let prospect = self.prospect().await.map_err(|error| errors::of_force(&error))?;
+            let prospect = self.preview_force().await.map_err(|error| errors::of_force(&error))?;
             let found = Some(remains_of(prospect));
             return Ok(Response::new(InitResponse { found, ..InitResponse::default() }));
         }
@@ -181,12 +181,12 @@ impl Swarm for Daemon {
         request: Request<StatusRequest>,
     ) -> Result<Response<StatusResponse>, Status> {
         match self.manager() {
-            Ok(_) => Ok(Response::new(status::screen(&Reader::of(self, &request)?).await)),
+            Ok(_) => Ok(Response::new(status::manager_status(&Reader::of(self, &request)?).await)),
             Err(CallError::Locked) => Ok(Response::new(status::locked())),
             Err(CallError::Worker) => {
                 let changing = || Status::unavailable("this node is changing its role: try again");
                 let worker = self.worker().ok_or_else(changing)?;
-                Ok(Response::new(status::working(&worker).await))
+                Ok(Response::new(status::worker_status(&worker).await))
             }
             Err(error) => Err(error.into()),
         }
@@ -218,7 +218,10 @@ impl Swarm for Daemon {
         let context = convert::request_context(&request, &[])?;
         let (manager, view) = self.view().await?;
         let rights = manager.rights(&view.state, &context);
-        Need::to_add_workers().iter().try_for_each(|need| rights.require(need)).or_status()?;
+        RequiredRight::to_add_workers()
+            .iter()
+            .try_for_each(|need| rights.require(need))
+            .or_status()?;
         let tokens = self.join_tokens().await?;
         // This token lets any machine become a manager and obtain every secret.
         let is_shown = rights.may(Verb::Write, Kind::Cluster, "");
@@ -382,10 +385,10 @@ fn parse_settings(settings: Option<SwarmSettings>) -> Result<SettingsChange, Sta
         .map_err(|error| Status::invalid_argument(error.to_string()))
 }
 
-fn remains_of(prospect: Prospect) -> RemainsFound {
-    let Prospect { term, last_index, at, others } = prospect;
+fn remains_of(prospect: ForcePreview) -> RemainsFound {
+    let ForcePreview { term, last_index, at, others } = prospect;
     let asked = others.into_iter().map(|one| {
-        let Asked { node_id, hostname, addr, answers, is_stranger } = one;
+        let ProbedManager { node_id, hostname, addr, answers, is_stranger } = one;
         ManagerAsked { node_id, hostname, addr, answers, is_stranger }
     });
     RemainsFound {

@@ -1,9 +1,9 @@
 //! The `Tokens` service, which manages join tokens other than the two default ones.
 
-use coffer_core::cluster::join_token::{Standing, Token};
+use coffer_core::cluster::join_token::{JoinTokenStatus, Token};
 use coffer_core::node::Role;
 use coffer_core::time::Timestamp;
-use coffer_manager::{TokenRefused, TokenWanted};
+use coffer_manager::{JoinTokenOptions, TokenRefused};
 use coffer_proto::v1;
 use coffer_proto::v1::tokens_server::Tokens;
 use tonic::{Request, Response, Status};
@@ -25,7 +25,7 @@ impl Tokens for Daemon {
             v1::NodeRole::Manager => Role::Manager,
         };
         let (ttl_secs, uses_max) = (wire.ttl_secs, wire.uses);
-        let wanted = TokenWanted { role, ttl_secs, uses_max, returning: None };
+        let wanted = JoinTokenOptions { role, ttl_secs, uses_max, returning: None };
         let manager = self.manager()?;
         let created = manager.create_token(asked, wanted).await;
         let (id, token) = created.map_err(|error| of_token(&error))?;
@@ -70,11 +70,11 @@ fn listed(token: &Token, now: Timestamp) -> v1::Token {
         Role::Worker => v1::NodeRole::Worker,
         Role::Manager => v1::NodeRole::Manager,
     };
-    let standing = match token.standing(now) {
-        Standing::Good => v1::TokenStanding::Good,
-        Standing::Expired => v1::TokenStanding::Expired,
-        Standing::UsedUp => v1::TokenStanding::UsedUp,
-        Standing::Revoked => v1::TokenStanding::Revoked,
+    let standing = match token.status(now) {
+        JoinTokenStatus::Good => v1::TokenStanding::Good,
+        JoinTokenStatus::Expired => v1::TokenStanding::Expired,
+        JoinTokenStatus::UsedUp => v1::TokenStanding::UsedUp,
+        JoinTokenStatus::Revoked => v1::TokenStanding::Revoked,
     };
     v1::Token {
         id: token.id.to_string(),

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use coffer_core::access::{
-    IdentityChange, Issuer, IssuerKind, JwtLogin, Login, Network, OidcClient, Policy, Step, Token,
-    TokenDigest,
+    IdentityChange, Issuer, IssuerKind, JwtLogin, Login, Network, OidcClient, Policy, PolicyChange,
+    Token, TokenDigest,
 };
-use coffer_core::limits::{ACCESS_TOKEN_NS, ISSUER_ANSWER_BYTES_MAX, ISSUER_CA_BYTES_MAX};
+use coffer_core::limits::{ACCESS_TOKEN_NS, ISSUER_CA_BYTES_MAX, ISSUER_RESPONSE_BYTES_MAX};
 use coffer_core::state::command::Action;
 use coffer_core::time::Timestamp;
 use coffer_manager::{Manager, RequestContext};
@@ -26,8 +26,10 @@ use super::subjects::{binding_from, change_of, end_from, invalid, issuer_name_fr
 pub(super) fn issuer_from(request: v1::SetIssuerRequest) -> Result<Issuer, Status> {
     let v1::SetIssuerRequest { issuer, keys } = request;
     let issuer = issuer.unwrap_or_default();
-    if keys.as_ref().is_some_and(|keys| keys.len() > ISSUER_ANSWER_BYTES_MAX) {
-        return Err(invalid(format_args!("the key set must be at most {ISSUER_ANSWER_BYTES_MAX} bytes")));
+    if keys.as_ref().is_some_and(|keys| keys.len() > ISSUER_RESPONSE_BYTES_MAX) {
+        return Err(invalid(format_args!(
+            "the key set must be at most {ISSUER_RESPONSE_BYTES_MAX} bytes"
+        )));
     }
     let v1::Issuer { client_id: id, scopes, groups_claim, .. } = issuer;
     Ok(Issuer {
@@ -123,7 +125,7 @@ pub(super) async fn add_login(
         }
     }
     let token = change.add_token.as_ref().map(token_to);
-    let action = Action::Access(Step::Identity(Box::new(change)));
+    let action = Action::Access(PolicyChange::Identity(Box::new(change)));
     manager.judge(&context, &action).await?;
     let view = manager.read().await?;
     let line = login::line(manager, login::addr_of(manager, &view.state, addr)?, None).await?;

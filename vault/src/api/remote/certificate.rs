@@ -20,7 +20,7 @@ use crate::node::Daemon;
 /// This manager's server certificates.
 pub(super) struct Certificates {
     daemon: Arc<Daemon>,
-    brought: Mutex<Option<Arc<CertifiedKey>>>,
+    custom: Mutex<Option<Arc<CertifiedKey>>>,
     own: Mutex<Option<Issued>>,
 }
 
@@ -33,12 +33,12 @@ struct Issued {
 
 impl Certificates {
     pub(super) fn of(daemon: Arc<Daemon>) -> Self {
-        Self { daemon, brought: Mutex::default(), own: Mutex::default() }
+        Self { daemon, custom: Mutex::default(), own: Mutex::default() }
     }
 
     /// Sets the certificate presented to Docker's clients.
-    pub(super) fn bring(&self, pair: Arc<CertifiedKey>) {
-        *self.brought.lock() = Some(pair);
+    pub(super) fn set_custom(&self, pair: Arc<CertifiedKey>) {
+        *self.custom.lock() = Some(pair);
     }
 
     /// Returns the cluster-issued certificate. There is none on a worker, on a locked manager, or
@@ -83,8 +83,8 @@ fn issue(
 
 impl ResolvesServerCert for Certificates {
     fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        let brought = self.brought.lock().clone();
-        brought.filter(|_| hello.server_name() != Some(SERVER_NAME)).or_else(|| self.own())
+        let custom = self.custom.lock().clone();
+        custom.filter(|_| hello.server_name() != Some(SERVER_NAME)).or_else(|| self.own())
     }
 }
 

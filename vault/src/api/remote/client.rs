@@ -11,14 +11,14 @@ use rustls::pki_types::{CertificateDer, UnixTime};
 use tokio::sync::watch;
 use tokio::time::timeout;
 
-use super::files::Present;
+use super::files::ClientTrust;
 
 /// How often to check for changed files and expired certificates.
-pub(super) const LOOK_EVERY: Duration = Duration::from_millis(500);
+pub(super) const RECHECK_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The reason that a client is rejected or disconnected.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Refused {
+pub(super) enum ClientRejection {
     #[error("the client's certificate is missing or cannot be parsed")]
     Unreadable,
     #[error("--tls-ca has no usable certificates")]
@@ -37,7 +37,7 @@ pub(super) enum Refused {
 pub(super) struct Client {
     chain: Vec<CertificateDer<'static>>,
     pub(super) certificate: ClientCertificate,
-    present: watch::Receiver<Option<Arc<Present>>>,
+    present: watch::Receiver<Option<Arc<ClientTrust>>>,
     meters: Arc<Meters>,
     /// The earliest expiry time in the client's chain.
     good_until_secs: u64,
@@ -46,40 +46,41 @@ pub(super) struct Client {
 impl Client {
     pub(super) fn of(
         chain: &[CertificateDer<'_>],
-        present: watch::Receiver<Option<Arc<Present>>>,
+        present: watch::Receiver<Option<Arc<ClientTrust>>>,
         meters: Arc<Meters>,
-    ) -> Result<Self, Refused> {
+    ) -> Result<Self, ClientRejection> {
         let chain: Vec<_> = chain.iter().map(|one| one.clone().into_owned()).collect();
         let certificate = chain.first().and_then(|own| ClientCertificate::read(own));
-        let certificate = certificate.ok_or(Refused::Unreadable)?;
+        let certificate = certificate.ok_or(ClientRejection::Unreadable)?;
         Ok(Self { chain, certificate, present, meters, good_until_secs: 0 })
     }
 
     /// Checks the client, verifying its chain again if the files have changed or a certificate has
     /// expired.
-    pub(super) fn judge(&mut self) -> Result<(), Refused> {
+    pub(super) fn verify(&mut self) -> Result<(), ClientRejection> {
         let now_secs = clock::now().secs();
         // Verify the chain first. Anyone can present a certificate, and only those from the CA
         // deserve a warning.
         if now_secs > self.good_until_secs {
-            let present = self.present.borrow_and_update().clone().ok_or(Refused::Closed)?;
-            let (own, others) = self.chain.split_first().ok_or(Refused::Unreadable)?;
+            let present =
+                self.present.borrow_and_update().clone().ok_or(ClientRejection::Closed)?;
+            let (own, others) = self.chain.split_first().ok_or(ClientRejection::Unreadable)?;
             let now = UnixTime::since_unix_epoch(Duration::from_secs(now_secs));
             let judged = present.verifier.verify_client_cert(own, others, now);
-            judged.map_err(Refused::Certificate)?;
+            judged.map_err(ClientRejection::Certificate)?;
             self.good_until_secs = self.next_end_secs(now_secs);
         }
         let certificate = &self.certificate;
-        if self.meters.clients.is_servers(&certificate.key) {
-            return Err(Refused::Server);
+        if self.meters.clients.is_server_key(&certificate.key) {
+            return Err(ClientRejection::Server);
         }
         // Node certificates are valid for both server and client use, so a swarm root in `--tls-ca`
         // would otherwise admit every worker.
         if certificate.is_of_node {
-            return Err(Refused::Node);
+            return Err(ClientRejection::Node);
         }
         if !certificate.has_purpose {
-            self.meters.clients.came_without_purpose(&certificate.holder);
+            self.meters.clients.record_without_purpose(&certificate.holder);
         }
         Ok(())
     }
@@ -91,14 +92,14 @@ impl Client {
     }
 
     /// Completes when the client is no longer allowed.
-    pub(super) async fn refused(&mut self) -> Refused {
+    pub(super) async fn refused(&mut self) -> ClientRejection {
         loop {
-            if let Err(refused) = self.judge() {
+            if let Err(refused) = self.verify() {
                 return refused;
             }
-            match timeout(LOOK_EVERY, self.present.changed()).await {
+            match timeout(RECHECK_INTERVAL, self.present.changed()).await {
                 Ok(Ok(())) => self.good_until_secs = 0,
-                Ok(Err(_)) => return Refused::Ending,
+                Ok(Err(_)) => return ClientRejection::Ending,
                 Err(_) => {}
             }
         }

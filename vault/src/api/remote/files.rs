@@ -42,7 +42,7 @@ struct Ca {
 }
 
 /// The client verifier for the current CA file.
-pub(super) struct Present {
+pub(super) struct ClientTrust {
     pub(super) verifier: Arc<dyn ClientCertVerifier>,
 }
 
@@ -57,9 +57,9 @@ pub(super) struct Files {
 }
 
 /// The result of reading the files.
-pub(super) struct Found {
+pub(super) struct LoadedFiles {
     /// `None` while there is no usable CA.
-    pub(super) present: Option<Arc<Present>>,
+    pub(super) present: Option<Arc<ClientTrust>>,
     /// The problem with the files, if any.
     pub(super) trouble: Option<RemoteError>,
 }
@@ -82,7 +82,7 @@ impl TlsFiles {
             let root_end_secs =
                 ClientCertificate::read(&root).map_or(u64::MAX, |read| read.not_after_secs);
             if root_end_secs >= now_secs {
-                roots.add(root).map_err(|_| wrong(&self.ca, "CA certificates"))?;
+                roots.add(root).map_err(|_| invalid_file(&self.ca, "CA certificates"))?;
                 end_secs = end_secs.min(root_end_secs);
             }
         }
@@ -98,26 +98,27 @@ impl TlsFiles {
     /// Reads the certificate and key, and checks that they match.
     fn read_pair(&self) -> Result<Arc<CertifiedKey>, RemoteError> {
         let chain = certificates(&self.certificate)?;
-        let key = PrivateKeyDer::from_pem_file(&self.key).map_err(|_| wrong(&self.key, "a key"))?;
+        let key = PrivateKeyDer::from_pem_file(&self.key)
+            .map_err(|_| invalid_file(&self.key, "a key"))?;
         Ok(Arc::new(CertifiedKey::from_der(chain, key, &coffer_tls::provider())?))
     }
 }
 
-fn wrong(path: &Path, what: &'static str) -> RemoteError {
+fn invalid_file(path: &Path, what: &'static str) -> RemoteError {
     RemoteError::File { path: path.to_owned(), what }
 }
 
 fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, RemoteError> {
-    let wrong = || wrong(path, "certificates");
-    let all = CertificateDer::pem_file_iter(path).map_err(|_| wrong())?;
-    let all = all.collect::<Result<Vec<_>, _>>().map_err(|_| wrong())?;
-    if all.is_empty() { Err(wrong()) } else { Ok(all) }
+    let invalid_file = || invalid_file(path, "certificates");
+    let all = CertificateDer::pem_file_iter(path).map_err(|_| invalid_file())?;
+    let all = all.collect::<Result<Vec<_>, _>>().map_err(|_| invalid_file())?;
+    if all.is_empty() { Err(invalid_file()) } else { Ok(all) }
 }
 
 impl Files {
     /// Reads the files for the first time, so that problems are reported at startup. An expired CA
     /// does not prevent startup.
-    pub(super) fn open(paths: TlsFiles, now_secs: u64) -> Result<(Self, Found), RemoteError> {
+    pub(super) fn open(paths: TlsFiles, now_secs: u64) -> Result<(Self, LoadedFiles), RemoteError> {
         let stamps = paths.stamps();
         let read_again_at = Some(Instant::now() + TICK);
         let mut files =
@@ -130,7 +131,7 @@ impl Files {
     }
 
     /// Reloads the files if they may have changed.
-    pub(super) fn look(&mut self, now_secs: u64) -> Option<Found> {
+    pub(super) fn reload_if_changed(&mut self, now_secs: u64) -> Option<LoadedFiles> {
         let stamps = self.paths.stamps();
         let is_other = stamps != self.stamps;
         let is_due = self.read_again_at.is_some_and(|at| at <= Instant::now());
@@ -142,15 +143,16 @@ impl Files {
         Some(self.read(now_secs))
     }
 
-    fn read(&mut self, now_secs: u64) -> Found {
+    fn read(&mut self, now_secs: u64) -> LoadedFiles {
         let pair = self.paths.read_pair().map(|pair| self.pair = pair);
         let ca = self.paths.read_ca(now_secs);
         self.ca_end_secs = ca.as_ref().map_or(u64::MAX, |ca| ca.end_secs);
         match ca {
-            Ok(Ca { verifier, .. }) => {
-                Found { present: Some(Arc::new(Present { verifier })), trouble: pair.err() }
-            }
-            Err(trouble) => Found { present: None, trouble: Some(trouble) },
+            Ok(Ca { verifier, .. }) => LoadedFiles {
+                present: Some(Arc::new(ClientTrust { verifier })),
+                trouble: pair.err(),
+            },
+            Err(trouble) => LoadedFiles { present: None, trouble: Some(trouble) },
         }
     }
 

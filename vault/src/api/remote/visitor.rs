@@ -14,18 +14,18 @@ use rustls::pki_types::CertificateDer;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
-use super::client::{Client, LOOK_EVERY, Refused};
-use super::files::Present;
+use super::client::{Client, ClientRejection, RECHECK_INTERVAL};
+use super::files::ClientTrust;
 use crate::api::listener::Proof;
 use crate::node::Daemon;
 
 /// How long to wait for a session that was just created on another manager.
-const NEWS_PATIENCE: Duration = Duration::from_secs(2);
+const SESSION_SYNC_TIMEOUT: Duration = Duration::from_secs(2);
 /// The grace period after a session ends, so that the errors explaining why can be delivered.
-const LAST_WORDS: Duration = Duration::from_millis(500);
+const CLOSE_GRACE: Duration = Duration::from_millis(500);
 
 /// A peer that has proved possession of a key.
-pub(super) enum Visitor {
+pub(super) enum RemoteCaller {
     /// A client with a certificate issued by `--tls-ca`.
     Client(Box<Client>),
     Session(KeyDigest, LimitKey),
@@ -33,34 +33,34 @@ pub(super) enum Visitor {
     Stranger(KeyDigest),
 }
 
-impl Visitor {
+impl RemoteCaller {
     /// Identifies a peer from its certificates. Returns `None` if they cannot be parsed.
     pub(super) async fn of(
         shown: &[CertificateDer<'_>],
         from: SocketAddr,
         daemon: &Daemon,
-        present: watch::Receiver<Option<Arc<Present>>>,
+        present: watch::Receiver<Option<Arc<ClientTrust>>>,
     ) -> Option<Self> {
         let key = ClientCertificate::read(shown.first()?)?.key;
         if let Some(session) = Self::session(daemon, key, from.ip()) {
             return Some(session);
         }
         let mut client = Client::of(shown, present, Arc::clone(daemon.meters())).ok()?;
-        match client.judge() {
+        match client.verify() {
             Ok(()) => {
                 let holder = &client.certificate.holder;
                 let (name, serial) = (holder.name(), holder.serial_text());
                 tracing::info!(%from, name, serial, "a Docker API client connected");
                 return Some(Self::Client(Box::new(client)));
             }
-            Err(refused @ (Refused::Server | Refused::Node)) => {
+            Err(refused @ (ClientRejection::Server | ClientRejection::Node)) => {
                 tracing::warn!(%from, reason = chain(&refused), "a Docker API client was refused");
             }
             // Every login starts with an unknown key, so this is normal.
             Err(refused) => tracing::debug!(%from, reason = chain(&refused), "unknown client key"),
         }
         if let Ok(manager) = daemon.manager() {
-            timeout(NEWS_PATIENCE, manager.consensus().read()).await.ok();
+            timeout(SESSION_SYNC_TIMEOUT, manager.consensus().read()).await.ok();
         }
         Some(Self::session(daemon, key, from.ip()).unwrap_or(Self::Stranger(key)))
     }
@@ -92,7 +92,7 @@ impl Visitor {
     }
 
     /// Completes when the connection must close. An unknown key gets `login_timeout`.
-    pub(super) async fn ended(&mut self, daemon: &Daemon, patience: Duration) {
+    pub(super) async fn ended(&mut self, daemon: &Daemon, login_timeout: Duration) {
         match self {
             Self::Client(client) => {
                 let reason = chain(&client.refused().await);
@@ -102,11 +102,11 @@ impl Visitor {
             }
             Self::Session(key, _) => {
                 while rights_of(daemon, key).require_login().is_ok() {
-                    sleep(LOOK_EVERY).await;
+                    sleep(RECHECK_INTERVAL).await;
                 }
-                sleep(LAST_WORDS).await;
+                sleep(CLOSE_GRACE).await;
             }
-            Self::Stranger(_) => sleep(patience).await,
+            Self::Stranger(_) => sleep(login_timeout).await,
         }
     }
 }

@@ -89,7 +89,11 @@ fn new_keys_are_appended_and_old_ones_removable() {
     let key = DiskKey::filled(|bytes| bytes.fill(1)).unwrap();
     let fill = |bytes: &mut [u8]| bytes.fill(2);
     let change = key.change(Some((&unlock_key(9), 1)), Some(&fill), &mut nonces()).unwrap();
-    assert_eq!((key.expose(), key.is_locked()), (&[1; 32], false), "nothing changes until the change is applied");
+    assert_eq!(
+        (key.expose(), key.is_locked()),
+        (&[1; 32], false),
+        "nothing changes until the change is applied"
+    );
     let file = change.file.clone();
     key.take(change);
     let read = DiskKey::parse_locked(&file, &unlock_key(9)).ok().unwrap();

@@ -14,13 +14,17 @@ pub enum LogError {
     },
     #[error("log/{file}: offset {offset}: damaged, or belongs to another node")]
     Damaged { file: String, offset: usize },
-    #[error("log/{file}: offset 8: format version {found} is not supported; this program reads version 1")]
+    #[error(
+        "log/{file}: offset 8: format version {found} is not supported; this program reads version 1"
+    )]
     Version { file: String, found: u16 },
     #[error("log: segment {number} is missing")]
     SegmentMissing { number: u64 },
     #[error("log: entries before index {first} are missing")]
     EntriesMissing { first: u64 },
-    #[error("log/{file} is missing, or the log is an older copy: this should be the newest segment")]
+    #[error(
+        "log/{file} is missing, or the log is an older copy: this should be the newest segment"
+    )]
     NewestMissing { file: String },
     #[error("{file}: offset {offset}: damaged, or belongs to another node")]
     Mark { file: String, offset: usize },

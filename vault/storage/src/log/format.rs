@@ -70,7 +70,7 @@ impl LogKey {
 
 /// An error from parsing a segment header or a batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Broken {
+pub(super) enum FormatError {
     /// There is no header or batch at this position.
     Absent,
     /// The data is malformed or fails authentication.
@@ -109,14 +109,14 @@ pub(super) fn encode_segment(
 pub(super) fn parse_segment(
     key: &LogKey,
     file: &[u8],
-) -> Result<(SegmentHead, SegmentKey, usize), Broken> {
-    let block = file.get(..SEGMENT_HEAD).ok_or(Broken::Absent)?;
+) -> Result<(SegmentHead, SegmentKey, usize), FormatError> {
+    let block = file.get(..SEGMENT_HEAD).ok_or(FormatError::Absent)?;
     if block[..8] != *SEGMENT_MAGIC {
-        return Err(Broken::Absent);
+        return Err(FormatError::Absent);
     }
     let version = u16::from_le_bytes(array(block, 8));
     if version != VERSION {
-        return Err(Broken::Version(version));
+        return Err(FormatError::Version(version));
     }
     let head = SegmentHead {
         number: u64::from_le_bytes(array(block, 16)),
@@ -129,7 +129,7 @@ pub(super) fn parse_segment(
         let segment = key.segment(head.number, &head.salt, generation);
         segment.open(0, data, &mut tag.to_vec()).map(|()| (segment, generation))
     });
-    let (segment, generation) = opened.ok_or(Broken::Damaged)?;
+    let (segment, generation) = opened.ok_or(FormatError::Damaged)?;
     Ok((head, segment, generation))
 }
 
@@ -187,32 +187,32 @@ pub(super) fn batch_length(head: &[u8]) -> usize {
 }
 
 /// Parses and decrypts the batch at the start of `bytes`. The caller must check the chain.
-pub(super) fn parse_batch(key: &SegmentKey, bytes: &[u8]) -> Result<Batch, Broken> {
-    let head = bytes.get(..BATCH_HEAD).ok_or(Broken::Absent)?;
+pub(super) fn parse_batch(key: &SegmentKey, bytes: &[u8]) -> Result<Batch, FormatError> {
+    let head = bytes.get(..BATCH_HEAD).ok_or(FormatError::Absent)?;
     if head.iter().all(|byte| *byte == 0) {
-        return Err(Broken::Absent);
+        return Err(FormatError::Absent);
     }
     if u32::from_le_bytes(array(head, 0)) != BATCH_MAGIC || head[48..] != [0; 16] {
-        return Err(Broken::Damaged);
+        return Err(FormatError::Damaged);
     }
     let body_len = u32::from_le_bytes(array(head, 4));
-    let body_len = usize::try_from(body_len).map_err(|_| Broken::Damaged)?;
-    let end = BATCH_HEAD.checked_add(body_len).ok_or(Broken::Damaged)?;
-    let body = bytes.get(BATCH_HEAD..end).ok_or(Broken::Damaged)?;
+    let body_len = usize::try_from(body_len).map_err(|_| FormatError::Damaged)?;
+    let end = BATCH_HEAD.checked_add(body_len).ok_or(FormatError::Damaged)?;
+    let body = bytes.get(BATCH_HEAD..end).ok_or(FormatError::Damaged)?;
     let counter = u64::from_le_bytes(array(head, 8));
     let tag: [u8; TAG] = array(head, TAG_AT);
     if counter == 0 {
-        return Err(Broken::Damaged);
+        return Err(FormatError::Damaged);
     }
     let mut opened = Zeroizing::new(Vec::with_capacity(body_len + TAG));
     opened.extend_from_slice(body);
     opened.extend_from_slice(&tag);
-    key.open(counter, &head[..TAG_AT], &mut opened).ok_or(Broken::Damaged)?;
+    key.open(counter, &head[..TAG_AT], &mut opened).ok_or(FormatError::Damaged)?;
     opened.truncate(body_len);
     let length = end.next_multiple_of(BATCH_ALIGN);
     let padding = bytes.get(end..length.min(bytes.len())).unwrap_or_default();
     if padding != &[0; BATCH_ALIGN][..padding.len()] {
-        return Err(Broken::Damaged);
+        return Err(FormatError::Damaged);
     }
     Ok(Batch { counter, previous_tag: array(head, 16), tag, body: opened, length })
 }

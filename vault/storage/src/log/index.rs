@@ -10,14 +10,14 @@ use parking_lot::Mutex;
 use super::LogKey;
 use super::format::{BATCH_ALIGN, segment_name};
 use super::record::{Position, Record, decode};
-use super::window::{SINGLE, Window};
+use super::window::{BATCH_CHUNK_BYTES, Window};
 use crate::folder::Folder;
 
 /// The first entry of every batch, grouped by segment, oldest first.
 #[derive(Clone, Default)]
-pub(super) struct Index(Arc<Mutex<VecDeque<Stretch>>>);
+pub(super) struct Index(Arc<Mutex<VecDeque<IndexedSegment>>>);
 
-struct Stretch {
+struct IndexedSegment {
     number: u64,
     salt: [u8; 32],
     /// The segment's disk key generation.
@@ -31,7 +31,7 @@ struct Stretch {
 
 /// The location of the batch that holds an entry.
 #[derive(Clone, Copy, PartialEq, Eq)]
-struct Place {
+struct BatchLocation {
     number: u64,
     salt: [u8; 32],
     generation: usize,
@@ -43,7 +43,13 @@ struct Place {
 impl Index {
     /// Starts a new segment, which receives all subsequent entries.
     pub(super) fn segment(&self, number: u64, salt: [u8; 32], generation: usize, bytes: u64) {
-        self.0.lock().push_back(Stretch { number, salt, generation, bytes, batches: Vec::new() });
+        self.0.lock().push_back(IndexedSegment {
+            number,
+            salt,
+            generation,
+            bytes,
+            batches: Vec::new(),
+        });
     }
 
     /// Records the final size of the newest segment.
@@ -129,15 +135,15 @@ impl Index {
         None
     }
 
-    fn find(&self, index: u64) -> Option<Place> {
+    fn find(&self, index: u64) -> Option<BatchLocation> {
         let stretches = self.0.lock();
         let mut next = u64::MAX;
         for stretch in stretches.iter().rev() {
             let behind = stretch.batches.partition_point(|(first, _)| *first <= index);
             next = stretch.batches.get(behind).map_or(next, |(first, _)| *first);
-            let Stretch { number, salt, generation, .. } = *stretch;
+            let IndexedSegment { number, salt, generation, .. } = *stretch;
             if let Some((_, block)) = behind.checked_sub(1).and_then(|at| stretch.batches.get(at)) {
-                return Some(Place { number, salt, generation, block: *block, next });
+                return Some(BatchLocation { number, salt, generation, block: *block, next });
             }
         }
         None
@@ -154,7 +160,7 @@ impl Index {
         range: Range<u64>,
         bytes_max: usize,
     ) -> io::Result<Vec<(Position, Vec<u8>)>> {
-        let mut taken = Taken { entries: Vec::new(), bytes: 0, bytes_max };
+        let mut taken = BoundedEntries { entries: Vec::new(), bytes: 0, bytes_max };
         let mut next = range.start;
         while next < range.end {
             let Some(place) = self.find(next) else { break };
@@ -176,13 +182,13 @@ impl Index {
 }
 
 /// A size-limited collection of entries.
-struct Taken {
+struct BoundedEntries {
     entries: Vec<(Position, Vec<u8>)>,
     bytes: usize,
     bytes_max: usize,
 }
 
-impl Taken {
+impl BoundedEntries {
     /// Adds as many entries as fit. Returns the last index, or `None` if the batch was empty or did
     /// not fit completely.
     fn take(&mut self, batch: impl Iterator<Item = (Position, Vec<u8>)>) -> Option<u64> {
@@ -204,13 +210,13 @@ impl Taken {
 fn entries_at(
     folder: &dyn Folder,
     key: &LogKey,
-    place: &Place,
+    place: &BatchLocation,
 ) -> io::Result<Vec<(Position, Vec<u8>)>> {
     let name = segment_name(place.number);
     let key = key.segment(place.number, &place.salt, place.generation);
     let offset = usize::try_from(place.block).map_err(io::Error::other)? * BATCH_ALIGN;
     let damaged = || io::Error::other(format!("log/{name}: offset {offset}: damaged"));
-    let batch = Window::open(folder, &name, SINGLE)?.batch(&key, offset)?;
+    let batch = Window::open(folder, &name, BATCH_CHUNK_BYTES)?.batch(&key, offset)?;
     let batch = batch.map_err(|_| damaged())?;
     let mut entries: Vec<(Position, Vec<u8>)> = Vec::new();
     for record in decode(&batch.body).ok_or_else(damaged)? {

@@ -15,9 +15,9 @@ use super::LogKey;
 use super::error::{LogError, io_error};
 use super::format::segment_name;
 use crate::folder::{Folder, StoredFile, replace};
-use crate::seal::{FileError, Form, array, open_file, seal_file};
+use crate::seal::{FileError, FileFormat, array, open_file, seal_file};
 
-const FORM: Form = Form { magic: b"COFFMRK1", version: 1 };
+const FORM: FileFormat = FileFormat { magic: b"COFFMRK1", version: 1 };
 const SLOT: usize = 4096;
 /// The size of the sealed data: header, nonce, number and tag, as in every small sealed file.
 const SEALED: usize = 16 + 24 + 8 + 16;

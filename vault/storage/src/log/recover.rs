@@ -9,13 +9,13 @@ use std::collections::VecDeque;
 
 use super::error::{LogError, io_error};
 use super::format::{
-    BATCH_ALIGN, Batch, Broken, LogKey, SEGMENT_HEAD, SPARE, SegmentKey, TAG, parse_segment,
+    BATCH_ALIGN, Batch, FormatError, LogKey, SEGMENT_HEAD, SPARE, SegmentKey, TAG, parse_segment,
     segment_name,
 };
 use super::index::Index;
 use super::record::{Opening, Position, Record, Vote, decode};
-use super::window::{WHOLE, Window};
-use super::{Place, Visit};
+use super::window::{SCAN_CHUNK_BYTES, Window};
+use super::{EntryVisitor, LogLocation};
 use crate::folder::Folder;
 
 /// A partially written final batch, which was never acknowledged and has been discarded.
@@ -72,7 +72,7 @@ impl Tail {
 }
 
 /// A log that has been read and verified.
-pub(super) struct Read {
+pub(super) struct VerifiedLog {
     pub recovered: Recovered,
     tail: Tail,
     last_batch: LastBatch,
@@ -83,9 +83,9 @@ pub(super) fn read(
     folder: &dyn Folder,
     key: &LogKey,
     keep_bytes: usize,
-    visit: Visit<'_>,
+    visit: EntryVisitor<'_>,
     is_wanted: &dyn Fn() -> bool,
-) -> Result<Read, LogError> {
+) -> Result<VerifiedLog, LogError> {
     let names = folder.names().map_err(|source| io_error("listing", "log", source))?;
     let mut numbers: Vec<u64> = names.iter().filter_map(|name| number_of(name)).collect();
     numbers.sort_unstable();
@@ -93,7 +93,7 @@ pub(super) fn read(
     // those before a gap. If their entries are needed after all, that is detected below.
     let gap = numbers.windows(2).rposition(|pair| pair[0].checked_add(1) != Some(pair[1]));
     let (released, numbers) = numbers.split_at(gap.map_or(0, |at| at + 1));
-    let mut reading = Reading::new(keep_bytes, visit);
+    let mut reading = Replay::new(keep_bytes, visit);
     for number in numbers {
         if !is_wanted() {
             return Err(LogError::Cancelled);
@@ -110,20 +110,21 @@ pub(super) fn read(
     {
         recovered.entries = one_entry(folder, key, &tail.index, last)?.into_iter().collect();
     }
-    Ok(Read { recovered, tail, last_batch })
+    Ok(VerifiedLog { recovered, tail, last_batch })
 }
 
 /// Reads a log and prepares it for further writing.
 pub(super) fn recover(
-    place: &Place,
+    place: &LogLocation,
     key: &LogKey,
     keep_bytes: usize,
-    visit: Visit<'_>,
+    visit: EntryVisitor<'_>,
 ) -> Result<(Recovered, Tail), LogError> {
     let folder = place.folder.as_ref();
-    let Read { recovered, mut tail, last_batch } = read(folder, key, keep_bytes, visit, &|| true)?;
+    let VerifiedLog { recovered, mut tail, last_batch } =
+        read(folder, key, keep_bytes, visit, &|| true)?;
     place.mark.check(key, tail.last_number)?;
-    store(folder, tail.last_number, &last_batch)?;
+    make_durable(folder, tail.last_number, &last_batch)?;
     tail.replace_unused();
     Ok((recovered, tail))
 }
@@ -132,7 +133,7 @@ pub(super) fn recover(
 /// rewritten because, after a failed flush, the kernel treats pages as clean that never reached the
 /// disk. The directory is flushed too, so that a free file is not reused while it still has its old
 /// name on disk.
-fn store(folder: &dyn Folder, number: u64, last_batch: &LastBatch) -> Result<(), LogError> {
+fn make_durable(folder: &dyn Folder, number: u64, last_batch: &LastBatch) -> Result<(), LogError> {
     if number != 0 {
         let name = segment_name(number);
         let file = folder.open(&name).map_err(|source| io_error("opening", &name, source))?;
@@ -156,7 +157,7 @@ fn number_of(name: &str) -> Option<u64> {
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Stop {
+enum SegmentEnd {
     /// The segment ends cleanly.
     Clean,
     /// An invalid batch with no valid batch after it.
@@ -180,13 +181,13 @@ struct Segment<'a> {
 
 /// The previous batch, which the next one must chain to.
 #[derive(Clone, Copy)]
-struct Before {
+struct PreviousBatch {
     counter: u64,
     tag: [u8; TAG],
     is_seal: bool,
 }
 
-enum Following {
+enum NextBatch {
     Batch(Batch),
     /// There is no batch here, or it does not continue the chain.
     End {
@@ -197,21 +198,25 @@ enum Following {
 impl Segment<'_> {
     /// Reads the batch at `at`, if it chains to `before`. Returns the opening batch if `before` is
     /// `None`.
-    fn following(&mut self, at: usize, before: Option<Before>) -> Result<Following, LogError> {
+    fn following(
+        &mut self,
+        at: usize,
+        before: Option<PreviousBatch>,
+    ) -> Result<NextBatch, LogError> {
         let Some(before) = before else {
             let opening = std::mem::replace(&mut self.first, Batch::none());
-            return Ok(Following::Batch(opening));
+            return Ok(NextBatch::Batch(opening));
         };
         let batch = self.window.batch(&self.key, at);
         Ok(match batch.map_err(|source| io_error("reading", self.name, source))? {
             // A counter is skipped when a batch overwrites a seal.
             Ok(batch) if batch.counter > before.counter && batch.previous_tag == before.tag => {
-                Following::Batch(batch)
+                NextBatch::Batch(batch)
             }
-            Ok(_) | Err(Broken::Damaged | Broken::Version(_)) => {
-                Following::End { is_absent: false }
+            Ok(_) | Err(FormatError::Damaged | FormatError::Version(_)) => {
+                NextBatch::End { is_absent: false }
             }
-            Err(Broken::Absent) => Following::End { is_absent: true },
+            Err(FormatError::Absent) => NextBatch::End { is_absent: true },
         })
     }
 }
@@ -223,12 +228,12 @@ fn open_segment<'a>(
     name: &'a str,
 ) -> Result<Segment<'a>, LogError> {
     let io = |source| io_error("reading", name, source);
-    let mut window = Window::open(folder, name, WHOLE).map_err(io)?;
+    let mut window = Window::open(folder, name, SCAN_CHUNK_BYTES).map_err(io)?;
     let damaged = |offset| LogError::Damaged { file: name.to_owned(), offset };
     let parsed = parse_segment(key, window.at(0, SEGMENT_HEAD).map_err(io)?);
     let (head, segment_key, generation) = parsed.map_err(|broken| match broken {
-        Broken::Absent | Broken::Damaged => damaged(0),
-        Broken::Version(found) => LogError::Version { file: name.to_owned(), found },
+        FormatError::Absent | FormatError::Damaged => damaged(0),
+        FormatError::Version(found) => LogError::Version { file: name.to_owned(), found },
     })?;
     if head.number != number {
         return Err(damaged(16));
@@ -255,21 +260,26 @@ fn is_seal(batch: &Batch) -> bool {
 }
 
 /// Determines why the chain of batches stops at `end`.
-fn stop(segment: &mut Segment<'_>, end: usize, last: u64, is_end: bool) -> Result<Stop, LogError> {
+fn stop(
+    segment: &mut Segment<'_>,
+    end: usize,
+    last: u64,
+    is_end: bool,
+) -> Result<SegmentEnd, LogError> {
     #[cfg(debug_assertions)]
     if coffer_core::planted::on(coffer_core::planted::Bug::DamageTakenForTornTail) {
-        return Ok(if is_end { Stop::Clean } else { Stop::Torn });
+        return Ok(if is_end { SegmentEnd::Clean } else { SegmentEnd::Torn });
     }
     let mut at = end;
     while at < segment.window.length() {
         let batch = segment.window.batch(&segment.key, at);
         let batch = batch.map_err(|source| io_error("reading", segment.name, source))?;
         if batch.is_ok_and(|batch| batch.counter > last) {
-            return Ok(Stop::Damaged);
+            return Ok(SegmentEnd::Damaged);
         }
         at += BATCH_ALIGN;
     }
-    Ok(if is_end { Stop::Clean } else { Stop::Torn })
+    Ok(if is_end { SegmentEnd::Clean } else { SegmentEnd::Torn })
 }
 
 /// Reads a single entry by index.
@@ -284,8 +294,8 @@ fn one_entry(
     Ok(read.pop())
 }
 
-struct Reading<'a> {
-    visit: Visit<'a>,
+struct Replay<'a> {
+    visit: EntryVisitor<'a>,
     /// The limit on the size of the entries kept in memory, and their current size.
     keep_bytes: usize,
     kept_bytes: usize,
@@ -294,7 +304,7 @@ struct Reading<'a> {
     last_batch: LastBatch,
     /// The end offset of the most recently read segment.
     end: usize,
-    stop: Option<Stop>,
+    stop: Option<SegmentEnd>,
     /// The last entry in segments that no longer exist. All entries up to it must have been purged.
     gone: Option<u64>,
     last: Option<u64>,
@@ -302,8 +312,8 @@ struct Reading<'a> {
     last_entry: Option<u64>,
 }
 
-impl<'a> Reading<'a> {
-    fn new(keep_bytes: usize, visit: Visit<'a>) -> Self {
+impl<'a> Replay<'a> {
+    fn new(keep_bytes: usize, visit: EntryVisitor<'a>) -> Self {
         Self {
             visit,
             keep_bytes,
@@ -334,8 +344,8 @@ impl<'a> Reading<'a> {
         let mut before = None;
         let is_absent = loop {
             let batch = match segment.following(end, before)? {
-                Following::Batch(batch) => batch,
-                Following::End { is_absent } => break is_absent,
+                NextBatch::Batch(batch) => batch,
+                NextBatch::End { is_absent } => break is_absent,
             };
             let is_seal = is_seal(&batch);
             // Seals are optional, so nothing chains to them.
@@ -345,7 +355,7 @@ impl<'a> Reading<'a> {
             }
             let damaged = || LogError::Damaged { file: name.clone(), offset: end };
             self.records(&batch, end, &mut highest).ok_or_else(damaged)?;
-            before = Some(Before { counter: batch.counter, tag: batch.tag, is_seal });
+            before = Some(PreviousBatch { counter: batch.counter, tag: batch.tag, is_seal });
             end += batch.length;
         };
         if let Some(before) = before.filter(|_| is_newest) {
@@ -459,13 +469,13 @@ impl<'a> Reading<'a> {
     fn finish(mut self, released: Option<u64>) -> Result<(Recovered, Tail), LogError> {
         let file = || segment_name(self.tail.last_number);
         match self.stop {
-            Some(Stop::Damaged) => {
+            Some(SegmentEnd::Damaged) => {
                 return Err(LogError::Damaged { file: file(), offset: self.end });
             }
-            Some(Stop::Torn) => {
+            Some(SegmentEnd::Torn) => {
                 self.recovered.torn = Some(TornTail { file: file(), offset: self.end });
             }
-            Some(Stop::Clean) | None => {}
+            Some(SegmentEnd::Clean) | None => {}
         }
         let purged = self.recovered.purged.map(|position| position.index);
         let first = self.recovered.first;

@@ -294,7 +294,7 @@ fn renewed_log_opens_without_old_disk_key() {
     write(&writer, vec![entry(0, 10)]);
     let fill = |bytes: &mut [u8]| bytes.fill(2);
     disk_key.take(disk_key.change(None, Some(&fill), &mut || [3; 24]).unwrap());
-    writer.renewal().order();
+    writer.renewal().request();
     for record in [entry(1, 10), Record::Purge(at(0)), entry(2, 10)] {
         write(&writer, vec![record]);
     }

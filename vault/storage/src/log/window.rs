@@ -2,13 +2,13 @@
 
 use std::io;
 
-use super::format::{BATCH_HEAD, Batch, Broken, SegmentKey, batch_length, parse_batch};
+use super::format::{BATCH_HEAD, Batch, FormatError, SegmentKey, batch_length, parse_batch};
 use crate::folder::Folder;
 
 /// The read size when scanning a whole segment.
-pub(super) const WHOLE: usize = 1 << 20;
+pub(super) const SCAN_CHUNK_BYTES: usize = 1 << 20;
 /// The read size when fetching a single batch.
-pub(super) const SINGLE: usize = 16 << 10;
+pub(super) const BATCH_CHUNK_BYTES: usize = 16 << 10;
 
 /// A buffer for reading a file sequentially.
 pub(super) struct Window<'a> {
@@ -54,7 +54,7 @@ impl<'a> Window<'a> {
         &mut self,
         key: &SegmentKey,
         offset: usize,
-    ) -> io::Result<Result<Batch, Broken>> {
+    ) -> io::Result<Result<Batch, FormatError>> {
         let length = batch_length(self.at(offset, BATCH_HEAD)?);
         Ok(parse_batch(key, self.at(offset, length)?))
     }

@@ -1,5 +1,4 @@
-//! The log's writer thread. It seals all pending records as one batch, writes and flushes it, and
-//! only then acknowledges them.
+//! The log's writer thread, which seals, writes and flushes each batch before acknowledging it.
 
 mod simulated;
 
@@ -36,8 +35,7 @@ const IDLE: Duration = Duration::from_millis(10);
 const FREE_MAX: usize = 2;
 /// The size of each write when zeroing a file, so that zeroing never occupies the disk for long.
 const ZERO_CHUNK: usize = 1 << 20;
-/// The rate limit for zeroing. Even at the highest measured write rate, zeroing finishes before
-/// half a segment fills.
+/// The zeroing rate. At the highest measured write rate, it finishes before half a segment fills.
 const ZERO_BYTES_PER_SECOND: u64 = 400_000_000;
 
 /// A disk failure. The last write may or may not be durable, and no later write can fix that.
@@ -54,11 +52,10 @@ pub struct Fault {
 pub struct Submission {
     pub records: Vec<Record>,
     /// Called once the records are on disk or have failed. They must not be acknowledged earlier.
-    pub done: Option<Done>,
+    pub done: Option<FlushCallback>,
 }
 
-/// A handle to the writer thread. Dropping it stops the thread after all pending records are
-/// written.
+/// A handle to the writer thread. Dropping it writes all pending records and stops the thread.
 pub struct LogWriter {
     queue: Option<Queue>,
     reader: LogReader,
@@ -75,7 +72,7 @@ enum Queue {
 }
 
 /// A callback that runs once records are on disk or have failed.
-type Done = Box<dyn FnOnce(io::Result<()>) + Send>;
+type FlushCallback = Box<dyn FnOnce(io::Result<()>) + Send>;
 
 /// A handle that switches the writer to the newest disk key.
 #[derive(Clone, Default)]
@@ -83,13 +80,13 @@ pub struct Renewal(Arc<AtomicBool>);
 
 impl Renewal {
     /// Makes the next write start a new segment under the newest disk key.
-    pub fn order(&self) {
+    pub fn request(&self) {
         self.0.store(true, Ordering::Release);
     }
 }
 
 /// The parameters for starting the writer.
-pub(super) struct Start {
+pub(super) struct WriterSetup {
     pub folder: Arc<dyn Folder>,
     pub key: LogKey,
     pub options: Options,
@@ -101,8 +98,8 @@ pub(super) struct Start {
 }
 
 impl LogWriter {
-    pub(super) fn start(start: Start) -> Result<Self, LogError> {
-        let Start { folder, key, options, entropy, fault, tail, mark, pulse } = start;
+    pub(super) fn start(start: WriterSetup) -> Result<Self, LogError> {
+        let WriterSetup { folder, key, options, entropy, fault, tail, mark, pulse } = start;
         let reader = LogReader::new(Arc::clone(&folder), key.clone(), tail.index.clone());
         let segments = tail.segments.iter().copied().collect();
         let free = tail.free.clone().into();
@@ -133,8 +130,7 @@ impl LogWriter {
             pulse: pulse.clone(),
             buffer: Vec::new(),
         };
-        // Always start a new segment, because a torn batch from the previous run may have used the
-        // next nonce.
+        // Always start a new segment: a torn batch from the last run may have used the next nonce.
         let started = writer.forget_old_keys().and_then(|()| writer.next_segment());
         let started = started.and_then(|()| writer.free_unused_room());
         started.map_err(|Fault { call, file, source }| LogError::Io { call, file, source })?;
@@ -271,20 +267,23 @@ impl Writer {
             let first = match submissions.recv_timeout(IDLE) {
                 Ok(first) => first,
                 Err(RecvTimeoutError::Timeout) => {
-                    self.beating(Self::seal_when_idle)?;
+                    self.monitored(Self::seal_when_idle)?;
                     match submissions.recv() {
                         Ok(first) => first,
                         Err(mpsc::RecvError) => return Ok(()),
                     }
                 }
-                Err(RecvTimeoutError::Disconnected) => return self.beating(Self::seal_when_idle),
+                Err(RecvTimeoutError::Disconnected) => return self.monitored(Self::seal_when_idle),
             };
-            self.beating(|writer| writer.write_all_waiting(first, submissions))?;
+            self.monitored(|writer| writer.write_all_waiting(first, submissions))?;
         }
     }
 
     /// Runs a disk operation under the disk monitor.
-    fn beating(&mut self, work: impl FnOnce(&mut Self) -> Result<(), Fault>) -> Result<(), Fault> {
+    fn monitored(
+        &mut self,
+        work: impl FnOnce(&mut Self) -> Result<(), Fault>,
+    ) -> Result<(), Fault> {
         let pulse = self.pulse.clone();
         let _busy = pulse.begin();
         work(self)
@@ -299,16 +298,15 @@ impl Writer {
         let purged_before = self.state.purged;
         let (records, waiting) = self.gather(first, || submissions.try_recv().ok());
         let put = self.put(&records);
-        self.answer(put, waiting, purged_before)
+        self.flush_and_acknowledge(put, waiting, purged_before)
     }
 
-    /// Encodes pending submissions into the buffer, up to the size limit. Returns their records and
-    /// callbacks.
+    /// Encodes pending submissions up to the size limit, and returns their records and callbacks.
     fn gather(
         &mut self,
         first: Submission,
         mut next: impl FnMut() -> Option<Submission>,
-    ) -> (Vec<Record>, Vec<Done>) {
+    ) -> (Vec<Record>, Vec<FlushCallback>) {
         let (mut records, mut waiting) = (Vec::new(), Vec::new());
         let mut taken = Some(first);
         start_batch(&mut self.buffer);
@@ -328,13 +326,13 @@ impl Writer {
     }
 
     /// Flushes the written batch, and only then runs the callbacks.
-    fn answer(
+    fn flush_and_acknowledge(
         &mut self,
         put: Result<[u8; 16], Fault>,
-        waiting: Vec<Done>,
+        waiting: Vec<FlushCallback>,
         purged_before: Option<Position>,
     ) -> Result<(), Fault> {
-        match put.and_then(|tag| self.settle(tag)) {
+        match put.and_then(|tag| self.flush_batch(tag)) {
             Ok(()) => waiting.into_iter().for_each(|done| done(Ok(()))),
             Err(fault) => {
                 for done in waiting {
@@ -406,7 +404,7 @@ impl Writer {
     }
 
     /// Flushes the batch that was just written.
-    fn settle(&mut self, tag: [u8; 16]) -> Result<(), Fault> {
+    fn flush_batch(&mut self, tag: [u8; 16]) -> Result<(), Fault> {
         let current = self.current.as_mut().expect("there is a segment after start");
         let begun = Instant::now();
         let flushed = current.file.flush();
@@ -422,8 +420,7 @@ impl Writer {
 
     /// Writes a seal after the last batch, so that damage to that batch can be distinguished from a
     /// torn tail. The seal is not flushed, because losing it only loses that distinction. The next
-    /// batch overwrites the seal instead of chaining to it, so that a lost seal does not look like
-    /// a gap.
+    /// batch overwrites the seal instead of chaining to it, so a lost seal leaves no gap.
     fn seal_when_idle(&mut self) -> Result<(), Fault> {
         let current = self.current.as_mut().expect("there is a segment after start");
         let fits = current.offset + as_u64(BATCH_ALIGN) <= self.options.segment_bytes;
@@ -473,14 +470,13 @@ impl Writer {
         Ok(())
     }
 
-    /// Frees the unused space in segments from earlier starts. Otherwise, each start would occupy a
-    /// full-size segment.
+    /// Frees unused space in old segments, so that each restart does not cost a full segment.
     fn free_unused_room(&self) -> Result<(), Fault> {
         let sizes = self.index.sizes();
         for (number, bytes) in sizes.iter().take(sizes.len().saturating_sub(1)) {
             let name = segment_name(*number);
             let file = self.folder.open(&name).map_err(|source| fault("opening", &name, source))?;
-            file.free_behind(*bytes);
+            file.free_after(*bytes);
         }
         Ok(())
     }
@@ -499,8 +495,7 @@ impl Writer {
     /// Returns a file for the next segment: a free one, the spare, or a new one.
     fn draft(&mut self, number: u64) -> Result<String, Fault> {
         if let Some(free) = self.free.pop_front() {
-            // Extend the file to full size, because it may be partly zeroed or from a smaller
-            // segment size.
+            // Extend the file: it may be partly zeroed, or date from a smaller segment size.
             let end = self.options.segment_bytes.saturating_sub(as_u64(BATCH_ALIGN));
             let file = self.folder.open(&free).map_err(|source| fault("opening", &free, source))?;
             let written = file.write_at(end, &[0; BATCH_ALIGN]);
@@ -568,9 +563,7 @@ impl Writer {
 
 /// Creates a zero-filled file. Every block is written, so that later flushes never change metadata.
 /// Its name differs from that of a released segment with the same number.
-///
-/// In the background, `pace` is set and the file is flushed chunk by chunk, so that the log's own
-/// flushes do not wait behind the whole file.
+/// In the background, `pace` is set and each chunk is flushed, so log flushes do not wait long.
 fn zeroed(
     folder: &dyn Folder,
     number: u64,

@@ -21,12 +21,12 @@ const MEMORY_FILE_SYSTEMS: [u32; 2] = [0x0102_1994, 0x8584_58f6];
 
 /// Edits a secret and prints its new version number.
 pub(super) async fn edit(host: &Host, reference: &str) -> Result<(), Failure> {
-    let places = context::named_folder("XDG_RUNTIME_DIR").into_iter().chain([MEMORY.into()]);
+    let places = context::env_dir("XDG_RUNTIME_DIR").into_iter().chain([MEMORY.into()]);
     let memory: PathBuf = first_in_memory(places).ok_or(EditError::NoMemory)?;
     let before = Client::connect(host).await?.read_secret(reference).await?;
     let name = before.name.as_str();
     // Leave Ctrl-C to the editor. Otherwise it would kill this process and leave the file behind.
-    Signals::listen().map_err(Failure::to_start)?;
+    Signals::listen().map_err(Failure::startup)?;
     let draft = Draft::create(&memory, name, before.value.expose())?;
     run_editor(&draft, Class::Secret)?;
     let mut value = Plaintext::obtain(Class::Secret, name, Some(&draft.file))?;

@@ -5,20 +5,20 @@ use std::mem::take;
 
 /// One step of a guide.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) enum Step {
+pub(crate) enum GuideStep {
     /// A file listing, with the file name on its first line.
     File { name: String, text: String },
     /// Hidden setup that the guide assumes the reader has done.
-    Before(Typed),
+    Before(Script),
     /// A shell block, and whether the cluster should be healthy after it.
-    Block { typed: Typed, is_healthy: bool },
+    Block { typed: Script, is_healthy: bool },
     /// A block that is not run.
     NotRun { line: usize, why: String },
 }
 
 /// Shell commands for one host.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Typed {
+pub(crate) struct Script {
     pub(crate) host: usize,
     /// The line number in the guide.
     pub(crate) line: usize,
@@ -27,15 +27,15 @@ pub(crate) struct Typed {
 
 /// The directives that apply to the next block.
 #[derive(Default)]
-struct Marks {
+struct Directives {
     host: Option<usize>,
     not_run: Option<String>,
-    is_ill: bool,
+    is_unhealthy: bool,
 }
 
-impl Step {
+impl GuideStep {
     /// Returns the step's script, if it has one.
-    pub(crate) fn typed(&self) -> Option<&Typed> {
+    pub(crate) fn typed(&self) -> Option<&Script> {
         match self {
             Self::Before(typed) | Self::Block { typed, .. } => Some(typed),
             Self::File { .. } | Self::NotRun { .. } => None,
@@ -44,8 +44,8 @@ impl Step {
 }
 
 /// Parses a guide.
-pub(crate) fn read(text: &str) -> Vec<Step> {
-    let (mut steps, mut marks) = (Vec::new(), Marks::default());
+pub(crate) fn read(text: &str) -> Vec<GuideStep> {
+    let (mut steps, mut marks) = (Vec::new(), Directives::default());
     let mut lines = (1..).zip(text.lines());
     while let Some((line, first)) = lines.next() {
         let mut until = |end: &str| -> String {
@@ -59,8 +59,8 @@ pub(crate) fn read(text: &str) -> Vec<Step> {
                 Some(mark) => marks.add(mark),
                 None => {
                     let text = until("-->");
-                    let typed = |host| Typed { host, line, text: text.clone() };
-                    steps.extend(hosts(comment).into_iter().map(typed).map(Step::Before));
+                    let typed = |host| Script { host, line, text: text.clone() };
+                    steps.extend(hosts(comment).into_iter().map(typed).map(GuideStep::Before));
                 }
             }
         }
@@ -68,26 +68,26 @@ pub(crate) fn read(text: &str) -> Vec<Step> {
     steps
 }
 
-impl Marks {
+impl Directives {
     fn add(&mut self, mark: &str) {
         if let Some(why) = mark.strip_prefix("not run: ") {
             self.not_run = Some(why.to_owned());
         } else if mark.starts_with("not healthy: ") {
-            self.is_ill = true;
+            self.is_unhealthy = true;
         } else {
             self.host = hosts(mark).first().copied();
         }
     }
 
-    fn block(&mut self, kind: &str, line: usize, text: String) -> Option<Step> {
+    fn block(&mut self, kind: &str, line: usize, text: String) -> Option<GuideStep> {
         if kind != "sh" {
             let name = text.lines().next()?.strip_prefix("# ")?.to_owned();
-            return name.ends_with(".yml").then_some(Step::File { name, text });
+            return name.ends_with(".yml").then_some(GuideStep::File { name, text });
         }
-        let Self { host, not_run, is_ill } = take(self);
-        let typed = Typed { host: host.unwrap_or(1), line, text };
-        let block = Step::Block { typed, is_healthy: !is_ill };
-        Some(not_run.map_or(block, |why| Step::NotRun { line, why }))
+        let Self { host, not_run, is_unhealthy: is_ill } = take(self);
+        let typed = Script { host: host.unwrap_or(1), line, text };
+        let block = GuideStep::Block { typed, is_healthy: !is_ill };
+        Some(not_run.map_or(block, |why| GuideStep::NotRun { line, why }))
     }
 }
 
@@ -96,7 +96,9 @@ fn hosts(mark: &str) -> Vec<usize> {
     let names = mark.strip_prefix("on ").unwrap_or_default().split(' ');
     let numbers = names.map(|name| name.strip_prefix("host-")?.parse::<usize>().ok());
     numbers.collect::<Option<_>>().unwrap_or_else(|| {
-        panic!("expected 'on host-N', 'not run: WHY' or 'not healthy: WHY' in a comment, not '{mark}'")
+        panic!(
+            "expected 'on host-N', 'not run: WHY' or 'not healthy: WHY' in a comment, not '{mark}'"
+        )
     })
 }
 
@@ -105,14 +107,14 @@ fn guide_directives_are_parsed() {
     let guide = "<!-- on host-2 host-3\ncoffer a\n-->\n```sh\ncoffer b\n```\n```yaml\n# x.yml\na: 1\n```\n\
                  ```\nno shell\n```\n<!-- on host-2 -->\n<!-- not healthy: it is cut off -->\n```sh\ncoffer c\n```\n\
                  <!-- not run: it is the moon -->\n```sh\ncoffer d\n```\n";
-    let typed = |host, line, text: &str| Typed { host, line, text: text.to_owned() };
+    let typed = |host, line, text: &str| Script { host, line, text: text.to_owned() };
     let expected = [
-        Step::Before(typed(2, 1, "coffer a\n")),
-        Step::Before(typed(3, 1, "coffer a\n")),
-        Step::Block { typed: typed(1, 4, "coffer b\n"), is_healthy: true },
-        Step::File { name: "x.yml".to_owned(), text: "# x.yml\na: 1\n".to_owned() },
-        Step::Block { typed: typed(2, 16, "coffer c\n"), is_healthy: false },
-        Step::NotRun { line: 20, why: "it is the moon".to_owned() },
+        GuideStep::Before(typed(2, 1, "coffer a\n")),
+        GuideStep::Before(typed(3, 1, "coffer a\n")),
+        GuideStep::Block { typed: typed(1, 4, "coffer b\n"), is_healthy: true },
+        GuideStep::File { name: "x.yml".to_owned(), text: "# x.yml\na: 1\n".to_owned() },
+        GuideStep::Block { typed: typed(2, 16, "coffer c\n"), is_healthy: false },
+        GuideStep::NotRun { line: 20, why: "it is the moon".to_owned() },
     ];
     assert_eq!(read(guide), expected);
 }

@@ -15,8 +15,8 @@ use coffer_tests::cluster::id;
 use coffer_tests::wire::field;
 use coffer_tests::{Node, Wire, faketime, wait_until};
 
-use super::alone::with_clocks;
-use super::{Watched, cured, form, told};
+use super::small_clusters::with_clocks;
+use super::{WatchedNode, form, wait_for_warning, wait_until_cleared};
 
 const LOSS: &str = "the audit log '{log}' of manager";
 const SINK: &str = "the audit {sink} of manager";
@@ -37,14 +37,14 @@ fn copy(from: &Path, to: &Path) {
 }
 
 /// Restarts all managers with their clocks `day` days ahead.
-fn go_to_day(all: &[Watched<'_>], day: i64) {
-    all.iter().for_each(Watched::kill);
+fn go_to_day(all: &[WatchedNode<'_>], day: i64) {
+    all.iter().for_each(WatchedNode::kill);
     all.iter().for_each(|one| faketime::step(one.node, day * 86_400));
-    all.iter().for_each(|one| one.again(&[]));
+    all.iter().for_each(|one| one.restart(&[]));
 }
 
 /// Opens a stopped manager's audit log with its disk key.
-fn as_root(node: &Node, keep_secs: u64) -> Audit {
+fn open_audit(node: &Node, keep_secs: u64) -> Audit {
     let files = Files::read(&node.state_dir().join("cluster"), None).unwrap();
     let key = LogKey { context: files.membership.context(), disk_key: Arc::new(files.disk_key) };
     coffer_manager::audit::open(&files.folder, &key, Settings { keep_secs, ..Settings::default() })
@@ -55,7 +55,7 @@ fn as_root(node: &Node, keep_secs: u64) -> Audit {
 /// back the read log and deletes the log of other calls.
 fn tamper(node: &Node, older: &Path) {
     let span = Span { from: 0, is_backwards: false, limit: usize::MAX };
-    let page = as_root(node, 999 * DAY_SECS)
+    let page = open_audit(node, 999 * DAY_SECS)
         .chain(Log::Changes)
         .unwrap()
         .page(&Filter::default(), span)
@@ -70,7 +70,8 @@ fn tamper(node: &Node, older: &Path) {
         Record { index: record.index.max(1), ..record }
     };
     let filler = (1..page.first).map(|_| page.records[0].clone());
-    as_root(node, 999 * DAY_SECS).written(filler.chain(page.records.clone()).map(forge).collect());
+    open_audit(node, 999 * DAY_SECS)
+        .record_applied(filler.chain(page.records.clone()).map(forge).collect());
 }
 
 // Case 55.
@@ -81,38 +82,38 @@ fn audit_tampering_on_one_manager_is_detected_by_others() {
     let (cursor, older) = (honest.scratch().path("cursor"), taken.scratch().path("older"));
     let follow = format!("audit --changes --node self --cursor-file {}", cursor.display());
     // Use long-lived certificates, so that none needs renewal during the test.
-    coffer(honest, "swarm ca --rotate -q --cert-expiry 26280h").said();
-    coffer(honest, &follow).said();
+    coffer(honest, "swarm ca --rotate -q --cert-expiry 26280h").assert_ok();
+    coffer(honest, &follow).assert_ok();
     (0..3).for_each(|number| create(honest, &format!("first-{number}")));
     for day in [75, 200, 375] {
         go_to_day(&all, day);
         create(honest, &format!("day-{day}"));
         wait_until("the heads are published", || coffer(other, "audit checkpoint").code == Some(0));
     }
-    let verified = coffer(other, "audit verify").said();
+    let verified = coffer(other, "audit verify").assert_ok();
     assert!(verified.contains("were dropped") && !verified.contains("CHAIN BROKEN"), "{verified}");
     let late = coffer(honest, &follow);
     assert!(
         late.code == Some(1) && late.stderr.contains("dropped before they were read"),
         "{late:?}"
     );
-    coffer(honest, &follow).said();
+    coffer(honest, &follow).assert_ok();
 
     copy(&taken.state_dir().join("cluster/audit"), &older);
-    coffer(taken, "swarm join-token -q manager").said();
-    coffer(taken, "secret rm day-75").said();
+    coffer(taken, "swarm join-token -q manager").assert_ok();
+    coffer(taken, "secret rm day-75").assert_ok();
     let wire = Wire::of(taken);
     (0..500).for_each(|_| drop(wire.call("/coffer.v1.Secrets/Remove", field(1, b"missing"))));
-    let refused = coffer(honest, "audit --refused --call remove --format {{.Times}}").said();
+    let refused = coffer(honest, "audit --refused --call remove --format {{.Times}}").assert_ok();
     let times: Vec<u64> = refused.lines().map(|times| times.parse().unwrap()).collect();
     assert!(times.len() < 250 && times.iter().sum::<u64>() == 500, "{times:?}");
-    let checkpoint = coffer(other, "audit checkpoint").said();
-    other.coffer(&["audit", "verify", "--since", &checkpoint]).said();
+    let checkpoint = coffer(other, "audit checkpoint").assert_ok();
+    other.coffer(&["audit", "verify", "--since", &checkpoint]).assert_ok();
     all[2].end();
     tamper(taken, &older);
-    all[2].again(&[]);
+    all[2].restart(&[]);
 
-    told(LOSS, &[&all[0], &all[1], &all[2]]);
+    wait_for_warning(LOSS, &[&all[0], &all[1], &all[2]]);
     let verified = honest.coffer(&[
         "audit",
         "verify",
@@ -145,24 +146,27 @@ fn audit_tampering_on_one_manager_is_detected_by_others() {
 
     // The warning clears after a week, but a saved checkpoint still reveals the tampering.
     go_to_day(&all, 383);
-    cured(LOSS, &[&all[0]]);
+    wait_until_cleared(LOSS, &[&all[0]]);
     wait_until("all managers respond", || coffer(honest, "audit verify").code == Some(0));
     let verified = honest.coffer(&["audit", "verify", "--since", &checkpoint]);
-    let is_told =
+    let is_rewrite_report =
         |line: &str| line.starts_with("the audit log 'changes'") && line.contains("was rewritten");
-    assert!(verified.code == Some(1) && verified.stderr.lines().any(is_told), "{verified:?}");
+    assert!(
+        verified.code == Some(1) && verified.stderr.lines().any(is_rewrite_report),
+        "{verified:?}"
+    );
 }
 
 #[test]
 fn unwritable_audit_sink_is_reported_and_catches_up() {
     let Some(node) = Node::for_test() else { return };
     let file = node.scratch().path("later/audit.jsonl");
-    let one = Watched::start(&node, &["--audit-file", file.to_str().unwrap()]);
-    coffer(&node, "swarm init").said();
+    let one = WatchedNode::start(&node, &["--audit-file", file.to_str().unwrap()]);
+    coffer(&node, "swarm init").assert_ok();
     let secret = node.secret("db", b"value");
-    told(SINK, &[&one]);
+    wait_for_warning(SINK, &[&one]);
     fs::create_dir(file.parent().unwrap()).unwrap();
-    cured(SINK, &[&one]);
+    wait_until_cleared(SINK, &[&one]);
     let checkpoint = coffer(&node, "audit checkpoint").word();
     wait_until("the sink has the record and the checkpoint", || {
         fs::read_to_string(&file)
@@ -172,7 +176,7 @@ fn unwritable_audit_sink_is_reported_and_catches_up() {
     let copied = json(
         fs::read_to_string(&file).unwrap().lines().find(|line| line.contains(&secret)).unwrap(),
     );
-    let shown = json(&coffer(&node, "audit --object db --format json").said());
+    let shown = json(&coffer(&node, "audit --object db --format json").assert_ok());
     copied
         .as_object()
         .unwrap()

@@ -2,32 +2,32 @@
 
 use coffer_tests::{cluster, wait_until};
 
-use super::{Watched, told};
+use super::{WatchedNode, wait_for_warning};
 
 #[test]
 fn dead_worker_and_its_secret_holders_are_reported() {
     let Some([manager, worker]) = cluster::nodes() else { return };
-    let watched = Watched::start(&manager, &[]);
-    manager.coffer(&["swarm", "init"]).said();
+    let watched = WatchedNode::start(&manager, &[]);
+    manager.coffer(&["swarm", "init"]).assert_ok();
     let daemon = worker.start();
     cluster::add_worker(&worker, &manager);
     manager.secret("pw", b"one");
     let create = ["service", "create", "--name", "web", "--mode", "global", "--secret", "pw"];
-    manager.coffer(&[&create[..], &["--", "sleep", "1000"]].concat()).said();
+    manager.coffer(&[&create[..], &["--", "sleep", "1000"]].concat()).assert_ok();
     daemon.signal(rustix::process::Signal::STOP);
 
     let args = ["secret", "rotate", "--wait", "--timeout", "2s", "pw", "-"];
     let run = manager.coffer_reading(&args, b"two");
     assert_eq!(run.code, Some(1), "{run:?}");
     assert!(run.stderr.contains("task web on ") && run.stderr.contains("holds v1"), "{run:?}");
-    told("these workers are down", &[&watched]);
-    told("old versions are still in use", &[&watched]);
+    wait_for_warning("these workers are down", &[&watched]);
+    wait_for_warning("old versions are still in use", &[&watched]);
 
     daemon.signal(rustix::process::Signal::CONT);
     wait_until("both warnings clear", || {
         let warnings = watched.warnings();
         !warnings.iter().any(|(text, _)| text.contains("are down") || text.contains("old versions"))
     });
-    daemon.end();
+    daemon.stop();
     watched.end();
 }

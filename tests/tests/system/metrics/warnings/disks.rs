@@ -7,7 +7,7 @@ use std::process::Command;
 use coffer_tests::cluster::nodes;
 use coffer_tests::{BadDisk, wait_until};
 
-use super::{cured, form, told};
+use super::{form, wait_for_warning, wait_until_cleared};
 
 #[test]
 fn disk_problems_are_reported_by_all_managers() {
@@ -37,18 +37,18 @@ fn disk_problems_are_reported_by_all_managers() {
 
     disk.set(|trouble| trouble.hangs = true);
     nodes[0].secret("hangs", b"value");
-    told("the disk of manager {name} is not responding", &watched);
+    wait_for_warning("the disk of manager {name} is not responding", &watched);
     disk.set(|trouble| trouble.hangs = false);
-    cured("the disk of manager {name} is not responding", &watched);
+    wait_until_cleared("the disk of manager {name} is not responding", &watched);
 
     let ballast = nodes[1].state_dir().join("ballast");
     fs::write(&ballast, vec![1_u8; 180 << 20]).unwrap();
-    told("nearly full", &watched);
+    wait_for_warning("nearly full", &watched);
     fs::remove_file(&ballast).unwrap();
-    cured("nearly full", &watched);
+    wait_until_cleared("nearly full", &watched);
 
     // Unmount first, or the check for leftover mounts would blame the daemon for this one.
     assert!(Command::new("umount").args(["--lazy", small]).status().unwrap().success());
-    all.iter().for_each(super::Watched::kill);
+    all.iter().for_each(super::WatchedNode::kill);
     drop(disk);
 }

@@ -60,12 +60,12 @@ fn finds(coffer: &Path, node: &Node, text: &str, commands: &str) -> bool {
         command.args(["--listen-addr", node.address().expect("the node has an address")]);
     }
     command.env("D", node.scratch().path("machine")).env("S", node.state_dir()).env("U", AS_USER);
-    judged(&Run::of(&mut command, b""), text)
+    assert_finding(&Run::of(&mut command, b""), text)
 }
 
 /// Asserts that the doctor reported this finding. Returns whether it is graded as bad.
 #[track_caller]
-fn judged(run: &Run, text: &str) -> bool {
+fn assert_finding(run: &Run, text: &str) -> bool {
     let said: Value = serde_json::from_str(&run.stdout).unwrap_or_else(|_| panic!("{run:?}"));
     let of = |row: &Finding, found: &Value| {
         let is_text = found["Found"].as_str().is_some_and(|found| found.contains(text));
@@ -104,7 +104,10 @@ fn doctor_finds_machine_problems() {
     // This run sees all of the machine's processes, which may include other tests' daemons.
     let (state_dir, address) = (node.state_dir(), node.address().unwrap());
     let args = ["doctor", "--format", "json", "--state-dir", state_dir.to_str().unwrap()];
-    judged(&node.coffer(&[&args[..], &["--listen-addr", address]].concat()), "is in use by");
+    assert_finding(
+        &node.coffer(&[&args[..], &["--listen-addr", address]].concat()),
+        "is in use by",
+    );
     drop(taken);
     fs::create_dir(node.run_dir()).unwrap();
     drop(UnixListener::bind(node.socket()).unwrap());
@@ -125,7 +128,7 @@ fn doctor_finds_machine_problems() {
     disk.set(|trouble| trouble.hangs = true);
     let state_dir = node.state_dir();
     let args = ["doctor", "--format", "json", "--state-dir", state_dir.to_str().unwrap()];
-    judged(&node.coffer(&args), "the disk is not responding");
+    assert_finding(&node.coffer(&args), "the disk is not responding");
     disk.set(|trouble| trouble.hangs = false);
     let left: Vec<_> = fs::read_dir(node.state_dir()).unwrap().collect();
     assert!(left.is_empty(), "{left:?}");

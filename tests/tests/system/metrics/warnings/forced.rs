@@ -5,7 +5,7 @@ use coffer_tests::Run;
 use coffer_tests::cluster::{id, join, leader, nodes, token};
 use rustix::process::Signal;
 
-use super::{cured, form, told};
+use super::{form, wait_for_warning, wait_until_cleared};
 
 #[test]
 fn managers_left_behind_report_it_and_refuse_to_force() {
@@ -21,12 +21,12 @@ fn managers_left_behind_report_it_and_refuse_to_force() {
         assert!(run.code == Some(1) && run.stderr.contains("the cluster is not lost"), "{run:?}");
     }
     left.iter().for_each(|one| one.signal(Signal::STOP));
-    forced.node.coffer(&[&force[..], &["--yes"]].concat()).said();
+    forced.node.coffer(&[&force[..], &["--yes"]].concat()).assert_ok();
     left.iter().for_each(|one| one.signal(Signal::CONT));
-    told("there are two clusters with this ID", &left);
+    wait_for_warning("there are two clusters with this ID", &left);
 
     left[0].kill();
-    told("the other managers continued without this one", &[left[1]]);
+    wait_for_warning("the other managers continued without this one", &[left[1]]);
     let behind = left[1].node;
     let doctor = behind.coffer(&["doctor", "--format", "json"]).stdout;
     assert!(doctor.contains("the other managers continued without this one"), "{doctor}");
@@ -39,27 +39,27 @@ fn managers_left_behind_report_it_and_refuse_to_force() {
     refused(behind.coffer(&[&force[..], &["--yes"]].concat()));
 
     // The same holds after the manager's record is removed.
-    forced.node.coffer(&["node", "rm", &id(behind)]).said();
+    forced.node.coffer(&["node", "rm", &id(behind)]).assert_ok();
     left[1].kill();
-    left[1].again(&[]);
-    told("the other managers continued without this one", &[left[1]]);
+    left[1].restart(&[]);
+    wait_for_warning("the other managers continued without this one", &[left[1]]);
     refused(behind.coffer(&[&force[..], &["--yes"]].concat()));
     let log = left[1].daemon.borrow().as_ref().expect("the daemon is running").log();
     assert!(log.contains("this cluster was recovered without this manager"), "{log}");
 
     // The warning persists even when no other manager responds.
     forced.end();
-    told("the other managers continued without this one", &[left[1]]);
+    wait_for_warning("the other managers continued without this one", &[left[1]]);
     let alone = behind.coffer(&force);
     assert!(
         alone.stdout.contains("unreachable") && alone.stderr.contains("pass --yes"),
         "{alone:?}"
     );
-    forced.again(&[]);
+    forced.restart(&[]);
 
     // Apply the suggested fix.
-    behind.coffer(&["swarm", "leave", "--force"]).said();
-    join(behind, forced.node, &token(forced.node, "manager")).said();
-    cured("the other managers continued without this one", &[forced, left[1]]);
-    cured("changes fail", &[forced, left[1]]);
+    behind.coffer(&["swarm", "leave", "--force"]).assert_ok();
+    join(behind, forced.node, &token(forced.node, "manager")).assert_ok();
+    wait_until_cleared("the other managers continued without this one", &[forced, left[1]]);
+    wait_until_cleared("changes fail", &[forced, left[1]]);
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use coffer_tests::cluster::{join, leader, nodes, token};
 use coffer_tests::{faketime, skipped, wait_until};
 
-use super::{Watched, cured, form, told};
+use super::{WatchedNode, form, wait_for_warning, wait_until_cleared};
 
 #[test]
 fn lost_managers_are_reported_by_all_survivors() {
@@ -18,13 +18,13 @@ fn lost_managers_are_reported_by_all_survivors() {
     });
     let (managers, worker) = (&nodes[..3], &nodes[3]);
     let all = form(managers, &[]);
-    let worker = Watched::start(worker, &[]);
-    join(worker.node, &managers[0], &token(&managers[0], "worker")).said();
+    let worker = WatchedNode::start(worker, &[]);
+    join(worker.node, &managers[0], &token(&managers[0], "worker")).assert_ok();
     // There must be no false alarms. Every node reports healthy ten seconds after startup.
     let everybody: Vec<_> = all.iter().chain([&worker]).collect();
-    let is_calm = |one: &Watched<'_>| {
+    let is_calm = |one: &WatchedNode<'_>| {
         let is_urgent = one.warnings().iter().any(|(_, is_urgent)| *is_urgent);
-        !is_urgent && one.alerts_of_ours().is_empty()
+        !is_urgent && one.relevant_alerts().is_empty()
     };
     let is_over = || worker.since.elapsed() > Duration::from_secs(10);
     wait_until("all nodes are healthy after ten seconds", || {
@@ -38,9 +38,9 @@ fn lost_managers_are_reported_by_all_survivors() {
     let watched = [&all[0], &all[1], &all[2]];
     if has_clocks {
         faketime::step(&managers[1], -20);
-        told("the clock of manager {name}", &watched);
+        wait_for_warning("the clock of manager {name}", &watched);
         faketime::step(&managers[1], 0);
-        cured("the clock of manager {name}", &watched);
+        wait_until_cleared("the clock of manager {name}", &watched);
     } else {
         skipped("clocks need libfaketime");
     }
@@ -48,11 +48,11 @@ fn lost_managers_are_reported_by_all_survivors() {
     let leads = leader(&[&managers[0], &managers[1], &managers[2]]);
     let (gone, left) = (&all[(leads + 1) % 3], [&all[leads], &all[(leads + 2) % 3]]);
     gone.kill();
-    told("manager {name} is unreachable", &left);
+    wait_for_warning("manager {name} is unreachable", &left);
     assert!(gone.alerts().contains(&"CofferDown".to_owned()));
 
     left[0].kill();
-    told("changes fail", &[left[1]]);
+    wait_for_warning("changes fail", &[left[1]]);
     let said = left[1].node.coffer(&["status"]).stdout;
     assert!(said.contains(" are unreachable: changes fail"), "{said}");
     // A read on this manager eventually fails for the same reason.
@@ -60,8 +60,8 @@ fn lost_managers_are_reported_by_all_survivors() {
     assert!(read.code == Some(1) && read.stderr.contains("leader"), "{read:?}");
     assert!(left[1].alerts().contains(&"CofferReadsFail".to_owned()));
     wait_until("the worker reports a warning", || !worker.warnings().is_empty());
-    left[0].again(&[]);
-    cured("changes fail", &left);
+    left[0].restart(&[]);
+    wait_until_cleared("changes fail", &left);
     // A new leader must also report a manager that went down before its term.
-    told("manager {name} is unreachable", &left);
+    wait_for_warning("manager {name} is unreachable", &left);
 }

@@ -4,7 +4,7 @@
 use coffer_tests::cluster::{demote, id, join, nodes, token, voters, wait_listed};
 use coffer_tests::wait_until;
 
-use super::{Watched, cured, form, told};
+use super::{WatchedNode, form, wait_for_warning, wait_until_cleared};
 
 const UNFINISHED: &str = "the {change} of {name} has not finished";
 const OLD_KEY: &str = "manager {name} still uses its old peer key";
@@ -21,21 +21,21 @@ fn changes_blocked_by_an_offline_manager_are_reported() {
     down.kill();
     wait_listed(first, &down_id, "Down Unreachable");
     demote(first, &gone_id);
-    told(UNSEEN, &up);
+    wait_for_warning(UNSEEN, &up);
 
-    first.coffer(&["node", "renew", "self"]).said();
-    told(OLD_KEY, &up);
+    first.coffer(&["node", "renew", "self"]).assert_ok();
+    wait_for_warning(OLD_KEY, &up);
 
-    let _joining = Watched::start(joining, &[]);
+    let _joining = WatchedNode::start(joining, &[]);
     let joined = join(joining, first, &token(first, "manager"));
     assert_eq!(joined.code, Some(1), "{joined:?}");
-    told(UNFINISHED, &up);
+    wait_for_warning(UNFINISHED, &up);
     assert_eq!(voters(first), 3);
 
-    down.again(&[]);
+    down.restart(&[]);
     wait_until("the new manager votes", || voters(first) == 4);
     for warning in [UNSEEN, OLD_KEY, UNFINISHED] {
-        cured(warning, &up);
+        wait_until_cleared(warning, &up);
     }
 }
 
@@ -48,9 +48,9 @@ fn removal_reported_by_one_peer_warns_but_keeps_files() {
     gone.kill();
     wait_listed(&nodes[0], &gone_id, "Down Unreachable");
     demote(&nodes[0], &gone_id);
-    nodes[0].coffer(&["node", "rm", &gone_id]).said();
+    nodes[0].coffer(&["node", "rm", &gone_id]).assert_ok();
     all[1].end();
-    gone.again(&[]);
-    told(REMOVED, &[gone]);
+    gone.restart(&[]);
+    wait_for_warning(REMOVED, &[gone]);
     assert!(gone.node.state_dir().join("cluster/keyring").exists());
 }

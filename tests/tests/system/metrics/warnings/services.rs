@@ -2,8 +2,8 @@
 
 use coffer_tests::{faketime, wait_until};
 
-use super::alone::with_clocks;
-use super::{cured, form, told};
+use super::small_clusters::with_clocks;
+use super::{form, wait_for_warning, wait_until_cleared};
 
 const CRASHING: &str = "tasks of these services keep failing";
 const SHORT: &str = "these services have had too few running tasks";
@@ -13,7 +13,7 @@ fn crashing_and_underreplicated_services_are_reported() {
     let Some(nodes) = with_clocks::<3>() else { return };
     let all = form(&nodes, &[]);
     let watched = [&all[0], &all[1], &all[2]];
-    let coffer = |line: &str| nodes[0].coffer(&line.split(' ').collect::<Vec<_>>()).said();
+    let coffer = |line: &str| nodes[0].coffer(&line.split(' ').collect::<Vec<_>>()).assert_ok();
     coffer("service create -d --name steady -- sleep 1000");
     coffer("service create -d --name once --restart-condition none -- false");
     coffer("service create -d --name nowhere --constraint node.labels.tier==none -- sleep 1000");
@@ -23,15 +23,17 @@ fn crashing_and_underreplicated_services_are_reported() {
         let (found, _) = warnings.iter().find(|(given, _)| given.starts_with(text))?;
         Some(found.rsplit_once(": ")?.1.to_owned())
     };
-    told(CRASHING, &watched);
+    wait_for_warning(CRASHING, &watched);
     assert_eq!(names(CRASHING).as_deref(), Some("crashes"));
     assert!(!nodes[2].coffer(&["status"]).stdout.contains("Healthy"));
     coffer("service rm crashes");
-    cured(CRASHING, &watched);
+    wait_until_cleared(CRASHING, &watched);
 
     nodes.iter().for_each(|node| faketime::step(node, 70));
-    told(SHORT, &watched);
-    wait_until("only the unschedulable service is listed", || names(SHORT).as_deref() == Some("nowhere"));
+    wait_for_warning(SHORT, &watched);
+    wait_until("only the unschedulable service is listed", || {
+        names(SHORT).as_deref() == Some("nowhere")
+    });
     coffer("service update -d --constraint-rm node.labels.tier==none nowhere");
-    cured(SHORT, &watched);
+    wait_until_cleared(SHORT, &watched);
 }

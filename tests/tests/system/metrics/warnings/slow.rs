@@ -10,7 +10,7 @@ use coffer_tests::proxy::Proxies;
 use coffer_tests::{Node, Wire};
 use prost::Message;
 
-use super::{Watched, cured, told, unite};
+use super::{WatchedNode, join_all, wait_for_warning, wait_until_cleared};
 
 /// At this rate, catching up takes over a minute, and the lag stays above the warning threshold for
 /// most of it.
@@ -26,18 +26,18 @@ fn lagging_manager_is_reported_by_all_managers() {
     }
     let Some(nodes) = nodes::<3>() else { return };
     let nodes = nodes.map(|node| node.behind(&own_address()));
-    let door = |node: &Node| {
+    let route = |node: &Node| {
         let text = |address: Option<&str>| address.expect("the node has an address").to_owned();
         (text(node.advertised()), text(node.address()))
     };
-    let proxies = Proxies::start(&nodes.each_ref().map(door));
-    let all = nodes.each_ref().map(|node| Watched::start(node, &[]));
+    let proxies = Proxies::start(&nodes.each_ref().map(route));
+    let all = nodes.each_ref().map(|node| WatchedNode::start(node, &[]));
     let runs = |at: usize| {
         let pid = all[at].daemon.borrow().as_ref().map(coffer_tests::Daemon::pid);
-        proxies.runs(at, pid);
+        proxies.set_pid(at, pid);
     };
     (0..all.len()).for_each(runs);
-    unite(&nodes);
+    join_all(&nodes);
 
     let leads = leader(&nodes.each_ref());
     let slow = (leads + 1) % 3;
@@ -46,13 +46,13 @@ fn lagging_manager_is_reported_by_all_managers() {
     proxies.change(|rules| {
         rules.iter_mut().for_each(|from| from[slow].kib_per_sec = KIB_PER_SEC);
     });
-    all[slow].again(&[]);
+    all[slow].restart(&[]);
     runs(slow);
     let watched = all.each_ref();
-    told("manager {name} is {behind} entries behind", &watched);
-    told("this manager cannot serve reads", &[&all[slow]]);
+    wait_for_warning("manager {name} is {behind} entries behind", &watched);
+    wait_for_warning("this manager cannot serve reads", &[&all[slow]]);
     proxies.heal();
-    cured("manager {name} is {behind} entries behind", &watched);
+    wait_until_cleared("manager {name} is {behind} entries behind", &watched);
 }
 
 /// Creates many secrets from several threads.
@@ -62,7 +62,8 @@ fn write_many(node: &Node) {
         let spec = Some(ValueSpec { name: format!("s{number}") });
         let value = NewValue { spec, value: vec![b'v'; VALUE_BYTES], version_limit: 0 };
         let request = CreateValuesRequest { values: vec![value], request_id: Vec::new() };
-        wire.call("/coffer.v1.Secrets/Create", request.encode_to_vec()).expect("the secret is created");
+        wire.call("/coffer.v1.Secrets/Create", request.encode_to_vec())
+            .expect("the secret is created");
     };
     thread::scope(|scope| {
         for first in 0..8 {

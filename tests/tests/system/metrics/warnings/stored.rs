@@ -6,12 +6,12 @@ use std::time::Duration;
 use coffer_tests::cluster::nodes;
 use rcgen::{CertificateParams, KeyPair};
 
-use super::{cured, form, told};
+use super::{form, wait_for_warning, wait_until_cleared};
 
 const DAY: Duration = Duration::from_hours(24);
 
 /// Returns a PEM key followed by a one-year server certificate that expires after `left`.
-fn with_left(left: Duration) -> String {
+fn certificate_expiring_in(left: Duration) -> String {
     let now = Duration::from_secs(coffer_os::clock::now().secs());
     let moment = |after: Duration| rcgen::date_time_ymd(1970, 1, 1) + after;
     let mut params = CertificateParams::default();
@@ -26,12 +26,12 @@ fn expiring_stored_certificate_is_reported_until_replaced() {
     let Some(nodes) = nodes::<3>() else { return };
     let all = form(&nodes, &[]);
     let watched = [&all[0], &all[1], &all[2]];
-    nodes[0].secret("web-tls", with_left(20 * DAY).as_bytes());
-    nodes[0].secret("api-tls", with_left(100 * DAY).as_bytes());
-    told(TEXT, &watched);
+    nodes[0].secret("web-tls", certificate_expiring_in(20 * DAY).as_bytes());
+    nodes[0].secret("api-tls", certificate_expiring_in(100 * DAY).as_bytes());
+    wait_for_warning(TEXT, &watched);
     let said = nodes[1].coffer(&["status"]).stdout;
     assert!(said.contains("secret web-tls on ") && !said.contains("api-tls"), "{said}");
     let rotate = ["secret", "rotate", "web-tls", "-"];
-    nodes[1].coffer_reading(&rotate, with_left(300 * DAY).as_bytes()).said();
-    cured(TEXT, &watched);
+    nodes[1].coffer_reading(&rotate, certificate_expiring_in(300 * DAY).as_bytes()).assert_ok();
+    wait_until_cleared(TEXT, &watched);
 }

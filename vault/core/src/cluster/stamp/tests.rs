@@ -18,7 +18,7 @@ fn alone(steady_secs: u64, wall_secs: u64) -> Readings<'static> {
 /// Feeds pairs of monotonic and wall clock readings, in seconds, to a single manager's stamper.
 /// Returns each timestamp in seconds after noon, the clock status, and whether the clock was
 /// followed.
-fn run(readings: &[(u64, u64)]) -> Vec<(u64, Verdict, bool)> {
+fn run(readings: &[(u64, u64)]) -> Vec<(u64, ClockStatus, bool)> {
     let mut stamper = Stamper::default();
     let stamped = readings.iter().map(|(steady, wall)| {
         let Stamped { at, clock, is_followed } = stamper.stamp(alone(*steady, NOON + wall));
@@ -27,20 +27,26 @@ fn run(readings: &[(u64, u64)]) -> Vec<(u64, Verdict, bool)> {
     stamped.collect()
 }
 
-fn ahead(secs: u64) -> Verdict {
-    Verdict::Ahead { by_ns: secs * SEC }
+fn ahead(secs: u64) -> ClockStatus {
+    ClockStatus::Ahead { by_ns: secs * SEC }
 }
 
-fn behind(secs: u64) -> Verdict {
-    Verdict::Behind { by_ns: secs * SEC }
+fn behind(secs: u64) -> ClockStatus {
+    ClockStatus::Behind { by_ns: secs * SEC }
 }
 
 #[test]
 fn steady_clock_is_followed() {
     let readings = [(0, 0), (1, 1), (100, 100), (101, 104), (102, 102), (104, 104)];
     let stamps: Vec<_> = run(&readings).into_iter().map(|(at, ..)| at).collect();
-    assert_eq!(stamps, [0, 1, 100, 104, 104, 105], "timestamps slow to half speed instead of going backward");
-    assert!(run(&readings).iter().all(|(_, clock, followed)| *clock == Verdict::Fine && *followed));
+    assert_eq!(
+        stamps,
+        [0, 1, 100, 104, 104, 105],
+        "timestamps slow to half speed instead of going backward"
+    );
+    assert!(
+        run(&readings).iter().all(|(_, clock, followed)| *clock == ClockStatus::Fine && *followed)
+    );
 }
 
 #[test]
@@ -51,7 +57,7 @@ fn clock_off_by_exactly_the_limit_is_followed() {
         // If the clock stops, timestamps stop too rather than running ahead.
         ([(0, 0), (2, 0)], 0),
     ] {
-        assert_eq!(run(&readings)[1], (expected, Verdict::Fine, true), "{readings:?}");
+        assert_eq!(run(&readings)[1], (expected, ClockStatus::Fine, true), "{readings:?}");
     }
 }
 
@@ -75,11 +81,11 @@ fn forward_jump_is_followed_only_after_it_persists() {
     assert_eq!(
         run(&[(0, 0), (1, 3601), (5, 3605), (11, 3611), (12, 3612)]),
         [
-            (0, Verdict::Fine, true),
+            (0, ClockStatus::Fine, true),
             (1, ahead(3600), false),
             (5, ahead(3600), false),
             (3611, ahead(3600), true),
-            (3612, Verdict::Fine, true),
+            (3612, ClockStatus::Fine, true),
         ]
     );
 }
@@ -89,10 +95,10 @@ fn reverted_jump_has_no_effect() {
     assert_eq!(
         run(&[(0, 0), (1, 3601), (8, 8), (9, 9), (20, 3620)]),
         [
-            (0, Verdict::Fine, true),
+            (0, ClockStatus::Fine, true),
             (1, ahead(3600), false),
-            (8, Verdict::Fine, true),
-            (9, Verdict::Fine, true),
+            (8, ClockStatus::Fine, true),
+            (9, ClockStatus::Fine, true),
             (20, ahead(3600), false),
         ]
     );
@@ -103,13 +109,13 @@ fn stamps_slow_down_after_a_backward_jump() {
     assert_eq!(
         run(&[(1000, 1000), (1010, 410), (1020, 420), (1030, 430), (3000, 2400)]),
         [
-            (1000, Verdict::Fine, true),
+            (1000, ClockStatus::Fine, true),
             (1010, behind(600), false),
             // The jump has persisted, so timestamps advance at half speed until the clock catches
             // up.
             (1015, behind(600), true),
             (1020, behind(585), true),
-            (2400, Verdict::Fine, true),
+            (2400, ClockStatus::Fine, true),
         ]
     );
 }
@@ -118,11 +124,11 @@ fn stamps_slow_down_after_a_backward_jump() {
 fn startup_trusts_the_clock_but_reports_large_offsets() {
     let year = CLOCK_AWAY_NS / SEC;
     for (wall, expected, clock) in [
-        (NOON, NOON, Verdict::Fine),
-        (NOON + 86_400, NOON + 86_400, Verdict::Fine),
-        (NOON + year, NOON + year, Verdict::Fine),
+        (NOON, NOON, ClockStatus::Fine),
+        (NOON + 86_400, NOON + 86_400, ClockStatus::Fine),
+        (NOON + year, NOON + year, ClockStatus::Fine),
         (NOON + year + 1, NOON + year + 1, ahead(year + 1)),
-        (NOON - 5, NOON, Verdict::Fine),
+        (NOON - 5, NOON, ClockStatus::Fine),
         (NOON - 6, NOON, behind(6)),
         (NOON - 60, NOON, behind(60)),
     ] {
@@ -132,7 +138,11 @@ fn startup_trusts_the_clock_but_reports_large_offsets() {
         assert_eq!((stamped.at, stamped.clock), (at(expected), clock), "wall {wall}");
     }
     let first = Stamper::default().stamp(alone(7, NOON));
-    assert_eq!((first.at, first.clock), (at(NOON), Verdict::Fine), "the cluster has no earlier timestamp");
+    assert_eq!(
+        (first.at, first.clock),
+        (at(NOON), ClockStatus::Fine),
+        "the cluster has no earlier timestamp"
+    );
 }
 
 #[test]

@@ -44,7 +44,12 @@ fn managers_own_entry_takes_precedence() {
 fn single_manager_cannot_replace_the_trusted_list() {
     let cases: &[Case<[&[u8]; 2]>] = &[
         ("no manager responds", &[2, 3], &[], [&[2, 3], &[2, 3]]),
-        ("a manager joined", &[2, 3], &[(2, &[2, 3, 4]), (3, &[2, 3, 4])], [&[2, 3, 4], &[2, 3, 4]]),
+        (
+            "a manager joined",
+            &[2, 3],
+            &[(2, &[2, 3, 4]), (3, &[2, 3, 4])],
+            [&[2, 3, 4], &[2, 3, 4]],
+        ),
         ("the first manager lists the others", &[2], &[(2, &[2, 3, 4])], [&[2, 3, 4], &[2, 3, 4]]),
         ("a manager was removed", &[2, 3, 9], &[(2, &[2, 3]), (9, &[2, 3, 9])], [&[2, 3], &[2, 3]]),
         (
@@ -54,7 +59,12 @@ fn single_manager_cannot_replace_the_trusted_list() {
             [&[2, 3], &[2, 3]],
         ),
         // Nothing contradicts it for now, but the others remain electors and will be asked again.
-        ("only the removed manager responds", &[2, 3, 9], &[(9, &[9, 7, 8])], [&[7, 8, 9], &[2, 3, 9]]),
+        (
+            "only the removed manager responds",
+            &[2, 3, 9],
+            &[(9, &[9, 7, 8])],
+            [&[7, 8, 9], &[2, 3, 9]],
+        ),
         // One of them is lying, and there is no way to tell which.
         ("two contradict each other", &[2, 9], &[(2, &[2]), (9, &[9])], [&[], &[2, 9]]),
         // The worker follows the new cluster, but remembers the lost managers.
@@ -62,7 +72,7 @@ fn single_manager_cannot_replace_the_trusted_list() {
     ];
     for (case, known, said, [managers, electors]) in cases {
         let said: Vec<_> = said.iter().map(|(from, list)| says(*from, list)).collect();
-        let before = Remembered { managers: all(known), electors: all(known) };
+        let before = TrustedManagers { managers: all(known), electors: all(known) };
         let after = before.after(&said);
         assert_eq!(sorted(&after.managers), sorted(&all(managers)), "{case}");
         assert_eq!(sorted(&after.electors), sorted(&all(electors)), "{case}");
@@ -71,7 +81,7 @@ fn single_manager_cannot_replace_the_trusted_list() {
 
 #[test]
 fn fake_managers_are_dropped_once_honest_ones_return() {
-    let known = Remembered { managers: all(&[2, 3, 9]), electors: all(&[2, 3, 9]) };
+    let known = TrustedManagers { managers: all(&[2, 3, 9]), electors: all(&[2, 3, 9]) };
     let misled = known.after(&[says(9, &[9, 6, 7, 8])]);
     let friends = [6, 7, 8, 9].map(|from| says(from, &[9, 6, 7, 8]));
     let honest = [2, 3].map(|from| says(from, &[2, 3]));
@@ -87,9 +97,12 @@ fn removed_manager_cannot_supply_keys_for_others() {
     let lie = Statement { from: id(9), managers: [1, 2, 3].map(as_nine).to_vec() };
     let known = BTreeSet::from([1, 2, 3, 9].map(id));
     let confirmed = confirmed(&known, &[lie.clone(), says(3, &[1, 2, 3])]);
-    assert!(confirmed.contains(&listed(2)), "2 keeps its key even though it did not respond: {confirmed:?}");
+    assert!(
+        confirmed.contains(&listed(2)),
+        "2 keeps its key even though it did not respond: {confirmed:?}"
+    );
     // A worker that heard only the lie keeps querying the managers it knew before.
     let known = all(&[2, 3, 9]);
-    let misled = Remembered { managers: known.clone(), electors: known.clone() }.after(&[lie]);
+    let misled = TrustedManagers { managers: known.clone(), electors: known.clone() }.after(&[lie]);
     assert_eq!(misled.known()[..].iter().filter(|one| known.contains(one)).count(), 3);
 }

@@ -9,7 +9,7 @@ const LAST: u64 = 10_000;
 
 /// Returns a view with healthy voters numbered from 1. The first is the leader.
 fn view(voters: u8) -> MembershipView {
-    let record = |n: u8| Recorded {
+    let record = |n: u8| RecordedManager {
         raft_id: n.into(),
         id: NodeId::from_entropy([n; 17]),
         name: format!("m{n}"),
@@ -17,7 +17,7 @@ fn view(voters: u8) -> MembershipView {
         seat: Seat::with_key(KeyPin([n; 32])),
     };
     let records: Vec<_> = (1..=voters).map(record).collect();
-    let member = |record: &Recorded| Member {
+    let member = |record: &RecordedManager| Member {
         raft_id: record.raft_id,
         addr: record.addr.clone(),
         keys: record.seat.keys(),

@@ -57,9 +57,9 @@ fn offer_is_dropped_when_its_author_is_removed() {
     poisoned.report_removals(9, [1, 2].into());
     assert_eq!(accepted(&poisoned), [1, 2, 3, 8, 9]);
 
-    let mut told = poisoned.clone();
-    told.report_removals(1, [3].into());
-    assert_eq!(accepted(&told), [1, 2]);
+    let mut informed = poisoned.clone();
+    informed.report_removals(1, [3].into());
+    assert_eq!(accepted(&informed), [1, 2]);
     poisoned.set_logged(list(6, &[1, 2]), Vec::new());
     assert_eq!(accepted(&poisoned), [1, 2]);
 }

@@ -13,7 +13,7 @@ fn overlapping_updates_cause_no_gap_or_delay() {
     {
         let update = UpdateRules { order: Order::StartFirst, ..UpdateRules::default() };
         let mut bench = Bench::with(1, ServiceSpec { update, ..replicated(1) });
-        bench.calm(0);
+        bench.converge(0);
         bench.update(1, |spec| renamed(spec, "second"));
         bench.settle(1);
         let second = bench.state.tasks().iter().find(|task| task.spec_index > 0).unwrap().id;
@@ -61,10 +61,10 @@ fn task_start_time_is_preserved() {
 #[test]
 fn placement_prefers_the_least_loaded_node() {
     let mut bench = Bench::with(2, replicated(1));
-    bench.calm(0);
+    bench.converge(0);
     let other = ServiceId::from_entropy([8; 17]);
     bench.apply(1, Action::Service(ServiceAction::Create(other, Box::new(spec("api")))));
-    bench.calm(1);
+    bench.converge(1);
     assert_eq!(bench.spread(2), [1, 1]);
 }
 
@@ -77,7 +77,7 @@ fn switching_to_global_drops_replicated_tasks() {
     {
         bench.node(1, availability);
         bench.update(1, |spec| ServiceSpec { mode: Mode::of(is_global, false), ..spec });
-        bench.calm(1);
+        bench.converge(1);
         let slots: Vec<_> = bench.state.tasks().iter().map(|task| task.slot).collect();
         assert_eq!(slots.len(), expected, "{slots:?}");
         assert!(slots.iter().all(|slot| (*slot == 0) == is_global), "{slots:?}");
@@ -89,14 +89,14 @@ fn switching_to_global_drops_replicated_tasks() {
 #[test]
 fn monitoring_period_starts_when_the_task_does() {
     let mut bench = Bench::with(1, replicated(1));
-    bench.calm(0);
+    bench.converge(0);
     bench.update(SECOND, |spec| renamed(spec, "other"));
     bench.settle(SECOND);
     bench.turn(SECOND);
-    let watching = bench.calm(4 * SECOND);
+    let watching = bench.converge(4 * SECOND);
     assert_eq!(watching.wake_at, Some(Timestamp::from_nanos(9 * SECOND)));
-    for (secs, progress) in [(8, Progress::Going), (9, Progress::Done)] {
-        bench.calm(secs * SECOND);
+    for (secs, progress) in [(8, Progress::InProgress), (9, Progress::Done)] {
+        bench.converge(secs * SECOND);
         assert_eq!(bench.progress().0, progress, "{secs} s");
     }
 }
@@ -104,12 +104,14 @@ fn monitoring_period_starts_when_the_task_does() {
 #[test]
 fn early_completion_fails_an_update_with_restart_always() {
     use RestartCondition::{Always, Never, OnFailure};
-    for (condition, progress) in
-        [(Always, Progress::Paused), (OnFailure, Progress::Going), (Never, Progress::Going)]
-    {
+    for (condition, progress) in [
+        (Always, Progress::Paused),
+        (OnFailure, Progress::InProgress),
+        (Never, Progress::InProgress),
+    ] {
         let restart = RestartPolicy { condition, ..RestartPolicy::default() };
         let mut bench = Bench::with(1, ServiceSpec { restart, ..replicated(2) });
-        bench.calm(0);
+        bench.converge(0);
         bench.update(1, |spec| renamed(spec, "other"));
         bench.settle(1);
         bench.turn(2);
@@ -124,16 +126,20 @@ fn early_completion_fails_an_update_with_restart_always() {
 #[test]
 fn task_created_as_an_update_begins_is_not_monitored() {
     for (state, progress) in
-        [(TaskState::Failed, Progress::Going), (TaskState::Running, Progress::Done)]
+        [(TaskState::Failed, Progress::InProgress), (TaskState::Running, Progress::Done)]
     {
         let mut bench = Bench::with(1, replicated(2));
-        bench.calm(0);
+        bench.converge(0);
         let gone = bench.live()[0];
         let slot = bench.state.tasks().get(gone).unwrap().slot;
         bench.report(1, gone, TaskState::Failed);
         let (id, service, node) = (task_id(99), Bench::service(), node_id(0));
         let new = NewTask { id, service, slot, node, attempt: 0, beside: Vec::new() };
-        let begin = TaskChange::Turn(service, 0, crate::state::command::Turn::Begin);
+        let begin = TaskChange::UpdateTransition(
+            service,
+            0,
+            crate::state::command::UpdateTransition::Begin,
+        );
         bench.apply(
             1,
             Action::Service(ServiceAction::ChangeTasks(vec![begin, TaskChange::Create(new)])),

@@ -49,7 +49,7 @@ fn job_completes_every_slot_within_its_concurrency_limit() {
         assert_eq!((bench.running_slots(), bench.counts()), (slots.to_vec(), [5, completed, 0]));
         let now = Timestamp::from_nanos(LATER);
         assert_eq!(troubles(&bench.state, now), ServiceTroubles::default(), "{slots:?}");
-        bench.calm(SECOND);
+        bench.converge(SECOND);
         bench.end_all(SECOND, TaskState::Complete);
     }
     assert_eq!(bench.settle(LATER), Plan::default());
@@ -78,7 +78,7 @@ fn update_reruns_a_job_even_without_changes() {
     bench.update(SECOND, |spec| spec);
     bench.settle(SECOND);
     assert_eq!((bench.running(), bench.counts()), (before, [2, 0, 0]), "never two at once");
-    bench.calm(SECOND);
+    bench.converge(SECOND);
     assert_eq!((bench.running_slots(), bench.job().update.clone()), (vec![1], None));
 }
 
@@ -99,9 +99,9 @@ fn global_job_does_not_rerun_on_a_returning_node() {
 fn drained_job_task_moves_despite_restart_never() {
     let restart = RestartPolicy { condition: RestartCondition::Never, ..RestartPolicy::default() };
     let mut bench = Bench::with(2, ServiceSpec { restart, ..job(2, 0) });
-    bench.calm(0);
+    bench.converge(0);
     bench.node(1, Availability::Drain);
-    bench.calm(SECOND);
+    bench.converge(SECOND);
     assert_eq!((bench.running_slots(), bench.counts()), (vec![1, 2], [2, 0, 0]));
 }
 

@@ -20,8 +20,8 @@ impl Bench {
             Node::clone(self.state.node(node_id(n)).unwrap());
         let machine = Machine { runs_images: true, engine_silent_since, ..Machine::default() };
         let (level, machine) = (Level::known(), Some(machine));
-        let place = ManagerPlace { addr, hostname, engine_version, level, machine };
-        self.apply(0, Action::Node(NodeAction::PlaceManager(id, place)));
+        let place = ManagerDescription { addr, hostname, engine_version, level, machine };
+        self.apply(0, Action::Node(NodeAction::DescribeManager(id, place)));
     }
 
     /// Returns the service's newest task and the number of its node.
@@ -116,46 +116,50 @@ fn repeatedly_rejecting_node_is_temporarily_avoided() {
 fn unresponsive_engine_keeps_containers_but_gets_no_more() {
     let since = Some(Timestamp::from_nanos(SECOND));
     let mut bench = Bench::with_engines(2, ServiceSpec { replicas: 2, ..image() });
-    bench.calm(0);
+    bench.converge(0);
     assert_eq!(bench.spread(2), [1, 1]);
     bench.engine(0, since);
-    bench.calm(2 * SECOND);
-    assert_eq!((bench.spread(2), bench.obstacle()), (vec![1, 1], None), "existing containers are kept");
+    bench.converge(2 * SECOND);
+    assert_eq!(
+        (bench.spread(2), bench.obstacle()),
+        (vec![1, 1], None),
+        "existing containers are kept"
+    );
     bench.update(3 * SECOND, |spec| ServiceSpec { replicas: 4, ..spec });
-    bench.calm(3 * SECOND);
+    bench.converge(3 * SECOND);
     assert_eq!(bench.spread(2), [1, 3]);
     bench.engine(1, since);
     bench.update(4 * SECOND, |spec| ServiceSpec { replicas: 5, ..spec });
-    bench.calm(4 * SECOND);
+    bench.converge(4 * SECOND);
     let why = "no suitable node (the Docker Engine is not responding on 2 nodes)";
     assert_eq!(bench.obstacle().as_deref(), Some(why));
     // Commands need no engine.
     let id = ServiceId::from_entropy([8; 17]);
     let command = ServiceSpec { replicas: 2, ..spec("command") };
     bench.apply(5 * SECOND, Action::Service(ServiceAction::Create(id, Box::new(command))));
-    bench.calm(5 * SECOND);
+    bench.converge(5 * SECOND);
     assert_eq!(bench.spread(2), [2, 4]);
     bench.engine(0, None);
-    bench.calm(6 * SECOND);
+    bench.converge(6 * SECOND);
     assert_eq!((bench.spread(2), bench.obstacle()), (vec![3, 4], None));
 }
 
 #[test]
 fn global_service_reports_waiting_for_an_engine() {
     let mut bench = Bench::with_engines(NODES, ServiceSpec { mode: Mode::Global, ..image() });
-    bench.calm(0);
+    bench.converge(0);
     assert_eq!((bench.spread(NODES), bench.obstacle()), (vec![1, 1, 1], None));
     bench.engine(1, Some(Timestamp::from_nanos(SECOND)));
     assert_eq!(bench.obstacle(), None, "the existing task keeps running");
     let task = bench.state.tasks().on_node(node_id(1)).next().unwrap().id;
     bench.report(2 * SECOND, task, TaskState::Failed);
-    bench.calm(60 * SECOND);
+    bench.converge(60 * SECOND);
     assert_eq!(bench.spread(NODES), [1, 0, 1]);
     let service = bench.state.services().get(Bench::service().object()).unwrap();
     assert_eq!(wanted_tasks(&bench.state, service), 3);
     let why = "no suitable node (the Docker Engine is not responding on 1 node)";
     assert_eq!(bench.obstacle().as_deref(), Some(why));
     bench.engine(1, None);
-    bench.calm(61 * SECOND);
+    bench.converge(61 * SECOND);
     assert_eq!((bench.spread(NODES), bench.obstacle()), (vec![1, 1, 1], None));
 }

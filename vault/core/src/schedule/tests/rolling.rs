@@ -4,7 +4,7 @@ use super::*;
 use crate::id::ObjectId;
 use crate::node::{Engine, Role};
 use crate::secret::Class;
-use crate::service::task::Held;
+use crate::service::task::HeldVersion;
 use crate::service::tests::{grant, with};
 use crate::service::{FailureAction, Placement, Progress, UpdateRules};
 use crate::state::command::{
@@ -19,19 +19,19 @@ impl Bench {
             self.state.node(task.node).is_some_and(|node| node.status == NodeStatus::Ready)
         };
         let live = self.state.tasks().iter().filter(|task| !task.status.state.has_ended());
-        let told = live.filter(heard).filter_map(|task| {
+        let assigned = live.filter(heard).filter_map(|task| {
             let (state, desired) = (task.status.state, task.desired);
             let next = if desired > TaskState::Running { TaskState::Shutdown } else { desired };
             (state != next).then_some((task.id, next))
         });
-        for (task, next) in told.collect::<Vec<_>>() {
+        for (task, next) in assigned.collect::<Vec<_>>() {
             self.report(ns, task, next);
         }
         self.settle(ns)
     }
 
     /// Repeats `turn` without advancing time until the state stops changing.
-    pub(super) fn calm(&mut self, ns: u64) -> Plan {
+    pub(super) fn converge(&mut self, ns: u64) -> Plan {
         for _ in 0..200 {
             let before = self.index;
             let plan = self.turn(ns);
@@ -64,7 +64,7 @@ impl Bench {
         self.apply(0, Action::Node(NodeAction::Update(update)));
     }
 
-    pub(super) fn hears(&mut self, ns: u64, n: u8, status: NodeStatus) {
+    pub(super) fn set_node_status(&mut self, ns: u64, n: u8, status: NodeStatus) {
         self.apply(ns, Action::Node(NodeAction::Report(vec![(node_id(n), status)])));
     }
 
@@ -106,18 +106,18 @@ pub(super) fn renamed(spec: ServiceSpec, command: &str) -> ServiceSpec {
 #[test]
 fn tasks_spread_across_available_nodes() {
     let mut bench = Bench::with(3, replicated(6));
-    bench.calm(0);
+    bench.converge(0);
     assert_eq!(bench.spread(3), [2, 2, 2]);
     bench.node(0, Availability::Pause);
     bench.update(1, |spec| ServiceSpec { replicas: 8, ..spec });
-    bench.calm(1);
+    bench.converge(1);
     assert_eq!(bench.spread(3), [2, 3, 3], "a paused node keeps its tasks");
     bench.node(1, Availability::Drain);
-    bench.calm(2);
+    bench.converge(2);
     assert_eq!(bench.spread(3), [2, 0, 6], "a drained node loses all its tasks");
     bench.node(0, Availability::Active);
     bench.node(1, Availability::Active);
-    bench.calm(3);
+    bench.converge(3);
     assert_eq!(bench.spread(3), [2, 0, 6], "tasks are not moved unnecessarily");
 }
 
@@ -129,15 +129,15 @@ fn placement_follows_constraints_and_preferences() {
     }
     let preferred = placed(&[], &["spread=node.labels.rack"]);
     bench.update(0, |spec| ServiceSpec { replicas: 6, placement: preferred, ..spec });
-    bench.calm(0);
+    bench.converge(0);
     assert_eq!(bench.spread(4), [1, 1, 1, 3], "each rack has the same number of tasks");
     let constrained = placed(&["node.labels.rack!=b"], &[]);
     bench.update(1, |spec| ServiceSpec { placement: constrained, ..spec });
-    bench.calm(1);
+    bench.converge(1);
     assert_eq!(bench.spread(4), [2, 2, 2, 0], "a node that no longer matches loses its tasks");
     assert_eq!(bench.versions(), (6, 0), "the other tasks are untouched");
     bench.update(2, |spec| ServiceSpec { placement: placed(&["node.id==x"], &[]), ..spec });
-    bench.calm(2);
+    bench.converge(2);
     let left: usize = bench.spread(4).iter().sum();
     assert_eq!(left, 5, "with no suitable node, one slot waits and the others keep running");
 }
@@ -146,7 +146,7 @@ fn placement_follows_constraints_and_preferences() {
 fn max_replicas_per_node_is_enforced() {
     let placement = Placement { max_per_node: 1, ..Placement::default() };
     let mut bench = Bench::with(2, ServiceSpec { placement, ..replicated(3) });
-    bench.calm(0);
+    bench.converge(0);
     assert_eq!(bench.spread(2), [1, 1]);
     let service = bench.state.services().iter().next().unwrap();
     let why = obstacle(&bench.state, service);
@@ -160,23 +160,27 @@ fn max_replicas_per_node_is_enforced() {
 #[test]
 fn lost_nodes_tasks_are_replaced_and_later_stopped() {
     let mut bench = Bench::with(3, replicated(3));
-    bench.calm(0);
-    bench.hears(SECOND, 1, NodeStatus::Down);
-    bench.calm(SECOND);
-    assert_eq!(bench.spread(3).iter().sum::<usize>(), 4, "the lost node's task may still be running");
+    bench.converge(0);
+    bench.set_node_status(SECOND, 1, NodeStatus::Down);
+    bench.converge(SECOND);
+    assert_eq!(
+        bench.spread(3).iter().sum::<usize>(),
+        4,
+        "the lost node's task may still be running"
+    );
     assert_eq!(bench.live().len(), 3);
-    bench.hears(2 * SECOND, 1, NodeStatus::Ready);
-    bench.calm(2 * SECOND);
+    bench.set_node_status(2 * SECOND, 1, NodeStatus::Ready);
+    bench.converge(2 * SECOND);
     assert_eq!((bench.spread(3)[1], bench.live().len()), (0, 3));
     // A node that never comes back is abandoned after a day.
-    bench.hears(3 * SECOND, 0, NodeStatus::Down);
-    bench.calm(3 * SECOND);
+    bench.set_node_status(3 * SECOND, 0, NodeStatus::Down);
+    bench.converge(3 * SECOND);
     let lost = |bench: &Bench| {
         let tasks = bench.state.tasks().on_node(node_id(0));
         tasks.map(|task| task.status.state).collect::<Vec<_>>()
     };
     assert_eq!(lost(&bench)[0], TaskState::Running);
-    bench.calm((3 + 86_400) * SECOND);
+    bench.converge((3 + 86_400) * SECOND);
     assert_eq!(lost(&bench)[0], TaskState::Orphaned);
 }
 
@@ -184,22 +188,22 @@ fn lost_nodes_tasks_are_replaced_and_later_stopped() {
 fn global_service_runs_one_task_per_suitable_node() {
     let placement = placed(&["node.hostname!=host-2"], &[]);
     let mut bench = Bench::with(4, ServiceSpec { mode: Mode::Global, placement, ..replicated(0) });
-    bench.calm(0);
+    bench.converge(0);
     assert_eq!(bench.spread(4), [1, 1, 0, 1]);
     bench.node(3, Availability::Pause);
     bench.node(1, Availability::Drain);
-    bench.calm(1);
+    bench.converge(1);
     assert_eq!(bench.spread(4), [1, 0, 0, 1]);
     let service = bench.state.services().get(Bench::service().object()).unwrap();
     assert_eq!(wanted_tasks(&bench.state, service), 1);
     bench.node(1, Availability::Active);
     bench.update(2, |spec| renamed(spec, "other"));
-    bench.calm(2);
-    bench.calm(9 * SECOND);
-    assert_eq!((bench.spread(4), bench.progress().0), (vec![1, 1, 0, 0], Progress::Going));
+    bench.converge(2);
+    bench.converge(9 * SECOND);
+    assert_eq!((bench.spread(4), bench.progress().0), (vec![1, 1, 0, 0], Progress::InProgress));
     bench.node(3, Availability::Active);
-    bench.calm(9 * SECOND);
-    bench.calm(20 * SECOND);
+    bench.converge(9 * SECOND);
+    bench.converge(20 * SECOND);
     assert_eq!((bench.spread(4), bench.progress().0), (vec![1, 1, 0, 1], Progress::Done));
 }
 
@@ -227,14 +231,18 @@ fn update_respects_parallelism_and_order() {
     ] {
         let update = UpdateRules { parallelism, order, ..UpdateRules::default() };
         let mut bench = Bench::with(2, ServiceSpec { update, ..replicated(3) });
-        bench.calm(0);
+        bench.converge(0);
         bench.update(1, |spec| renamed(spec, "other"));
         bench.settle(1);
         let mut seen = turns(&mut bench, 2);
         seen.dedup();
         assert_eq!(seen, expected, "{parallelism} {order:?}");
-        assert_eq!(bench.progress().0, Progress::Going, "the last tasks are still being monitored");
-        bench.calm(10 * SECOND);
+        assert_eq!(
+            bench.progress().0,
+            Progress::InProgress,
+            "the last tasks are still being monitored"
+        );
+        bench.converge(10 * SECOND);
         assert_eq!(bench.progress(), (Progress::Done, "update completed".to_owned()));
     }
 }
@@ -243,12 +251,12 @@ fn update_respects_parallelism_and_order() {
 fn update_waits_for_its_delay_between_slots() {
     let update = UpdateRules { delay_ns: 10 * SECOND, ..UpdateRules::default() };
     let mut bench = Bench::with(1, ServiceSpec { update, ..replicated(2) });
-    bench.calm(0);
+    bench.converge(0);
     bench.update(1, |spec| renamed(spec, "other"));
-    let waiting = bench.calm(SECOND);
+    let waiting = bench.converge(SECOND);
     assert_eq!(bench.versions(), (1, 1));
     assert_eq!(waiting.wake_at, Some(Timestamp::from_nanos(11 * SECOND)));
-    bench.calm(11 * SECOND);
+    bench.converge(11 * SECOND);
     assert_eq!(bench.versions(), (2, 0));
 }
 
@@ -259,14 +267,14 @@ fn failed_task_triggers_the_update_failure_action() {
     let back = "update rolled back due to failure or early termination of task ";
     for (on_failure, permille, progress, message, versions) in [
         (Pause, 0, Progress::Paused, paused, (0, 3)),
-        (Rollback, 0, Progress::Going, back, (3, 0)),
-        (Continue, 0, Progress::Going, "", (0, 3)),
-        (Pause, 250, Progress::Going, "", (0, 3)),
+        (Rollback, 0, Progress::InProgress, back, (3, 0)),
+        (Continue, 0, Progress::InProgress, "", (0, 3)),
+        (Pause, 250, Progress::InProgress, "", (0, 3)),
     ] {
         let update =
             UpdateRules { on_failure, failures_permille: permille, ..UpdateRules::default() };
         let mut bench = Bench::with(1, ServiceSpec { update, ..replicated(4) });
-        bench.calm(0);
+        bench.converge(0);
         bench.update(1, |spec| renamed(spec, "broken"));
         bench.settle(1);
         bench.turn(2);
@@ -278,8 +286,8 @@ fn failed_task_triggers_the_update_failure_action() {
         assert!(said.1.starts_with(message), "{on_failure:?}: {said:?}");
         assert_eq!(bench.versions(), versions, "{on_failure:?} {permille}");
         if on_failure == Rollback {
-            bench.calm(10 * SECOND);
-            bench.calm(20 * SECOND);
+            bench.converge(10 * SECOND);
+            bench.converge(20 * SECOND);
             assert_eq!(bench.versions(), (4, 0));
             assert_eq!(bench.progress(), (Progress::Done, "rollback completed".to_owned()));
         }
@@ -293,11 +301,15 @@ fn update_stays_monitored_without_tasks_and_while_scaling() {
     let first = bench.live()[0];
     bench.report(SECOND, first, TaskState::Failed);
     bench.update(2 * SECOND, |spec| renamed(spec, "other"));
-    assert_eq!(bench.progress().0, Progress::Going);
-    bench.calm(2 * SECOND);
+    assert_eq!(bench.progress().0, Progress::InProgress);
+    bench.converge(2 * SECOND);
     bench.update(3 * SECOND, |spec| ServiceSpec { replicas: 2, ..spec });
-    assert_eq!(bench.progress().0, Progress::Going, "the last tasks are still being monitored");
-    bench.calm(3 * SECOND);
+    assert_eq!(
+        bench.progress().0,
+        Progress::InProgress,
+        "the last tasks are still being monitored"
+    );
+    bench.converge(3 * SECOND);
     let newest = bench.state.tasks().iter().max_by_key(|task| task.created_index).unwrap().id;
     bench.report(4 * SECOND, newest, TaskState::Failed);
     bench.settle(4 * SECOND);
@@ -316,15 +328,15 @@ fn new_secret_version_resumes_a_paused_update() {
     bench.update(0, |spec| {
         with(spec, |task| (task.grants, task.follow) = (vec![secret], Follow::Restart))
     });
-    bench.calm(0);
-    bench.calm(10 * SECOND);
+    bench.converge(0);
+    bench.converge(10 * SECOND);
     bench.apply(11 * SECOND, rotate(vec![new_version(5, 2)]));
     bench.settle(11 * SECOND);
     bench.turn(11 * SECOND);
     let newest = bench.state.tasks().iter().max_by_key(|task| task.created_index).unwrap().id;
     bench.report(11 * SECOND, newest, TaskState::Failed);
-    bench.calm(11 * SECOND);
-    bench.calm(20 * SECOND);
+    bench.converge(11 * SECOND);
+    bench.converge(20 * SECOND);
     let versions = |bench: &Bench| {
         let live = bench.live().into_iter().map(|id| bench.state.tasks().get(id).unwrap());
         let mut versions: Vec<_> = live.map(|task| task.held[0].version).collect();
@@ -333,15 +345,15 @@ fn new_secret_version_resumes_a_paused_update() {
     };
     assert_eq!((bench.progress().0, versions(&bench)), (Progress::Paused, vec![1, 2]));
     bench.apply(21 * SECOND, rotate(vec![new_version(5, 3)]));
-    bench.calm(21 * SECOND);
-    bench.calm(30 * SECOND);
+    bench.converge(21 * SECOND);
+    bench.converge(30 * SECOND);
     assert_eq!((bench.progress().0, versions(&bench)), (Progress::Done, vec![3, 3]));
 }
 
 #[test]
 fn manual_rollback_toggles_specs_without_needless_restarts() {
     let mut bench = Bench::with(1, replicated(2));
-    bench.calm(0);
+    bench.converge(0);
     let first = bench.live();
     let back = || Action::Service(ServiceAction::Rollback(Bench::service(), None));
     let refused = bench.apply(1, back());
@@ -349,15 +361,15 @@ fn manual_rollback_toggles_specs_without_needless_restarts() {
     assert_eq!(refused, Outcome::Refused(crate::state::command::Refusal::NoPreviousSpec { name }));
     bench.update(1, |spec| renamed(spec, "other"));
     assert_eq!(bench.apply(2, back()), Outcome::Done);
-    bench.calm(3);
+    bench.converge(3);
     assert_eq!(bench.live(), first, "the tasks already match the restored spec");
     bench.apply(4, back());
-    bench.calm(5);
-    bench.calm(20 * SECOND);
+    bench.converge(5);
+    bench.converge(20 * SECOND);
     let service = bench.state.services().get(Bench::service().object()).unwrap();
     assert_eq!((service.spec.task.command[0].as_str(), bench.versions()), ("other", (2, 0)));
     bench.update(21 * SECOND, |spec| ServiceSpec { replicas: 3, ..spec });
-    bench.calm(21 * SECOND);
+    bench.converge(21 * SECOND);
     assert_eq!(bench.versions(), (3, 0));
     let service = bench.state.services().get(Bench::service().object()).unwrap();
     assert_eq!(service.previous.as_ref().unwrap().replicas, 2);
@@ -397,8 +409,9 @@ fn rotation_replaces_only_tasks_on_stock_engines() {
     bench.apply(0, Action::Node(NodeAction::Report(vec![(node_id(7), NodeStatus::Ready)])));
     let Node { id, addr, hostname, engine_version, .. } = first;
     let machine = Some(Machine { runs_images: true, ..Machine::default() });
-    let place = ManagerPlace { addr, hostname, engine_version, level: Level::known(), machine };
-    bench.apply(0, Action::Node(NodeAction::PlaceManager(id, place)));
+    let place =
+        ManagerDescription { addr, hostname, engine_version, level: Level::known(), machine };
+    bench.apply(0, Action::Node(NodeAction::DescribeManager(id, place)));
     bench.apply(0, create_secret(5, "a"));
     let secret = grant(ObjectId::from_entropy([5; 17]), "a", "x");
     bench.update(0, |spec| {
@@ -406,8 +419,8 @@ fn rotation_replaces_only_tasks_on_stock_engines() {
         let spec = with(spec, |task| (task.grants, task.image) = (vec![secret], image));
         ServiceSpec { replicas: 2, ..spec }
     });
-    bench.calm(0);
-    bench.calm(10 * SECOND);
+    bench.converge(0);
+    bench.converge(10 * SECOND);
     let tasks = |bench: &Bench| {
         let live =
             bench.live().into_iter().map(|id| Arc::clone(bench.state.tasks().get(id).unwrap()));
@@ -416,13 +429,13 @@ fn rotation_replaces_only_tasks_on_stock_engines() {
         (on_engine, own, engines[0].held[0].version)
     };
     let before = tasks(&bench);
-    assert!(is_about_values(&bench.state), "the scheduler must react to new values");
+    assert!(depends_on_values(&bench.state), "the scheduler must react to new values");
     bench.apply(11 * SECOND, rotate(vec![new_version(5, 2)]));
     // The engine's existing task is still assigned the old version.
-    let told = &bench.state.assignments(node_id(7))[&before.0.0];
-    assert_eq!(told.versions, [Some(1)]);
-    bench.calm(11 * SECOND);
-    bench.calm(20 * SECOND);
+    let assigned = &bench.state.assignments(node_id(7))[&before.0.0];
+    assert_eq!(assigned.versions, [Some(1)]);
+    bench.converge(11 * SECOND);
+    bench.converge(20 * SECOND);
     let after = tasks(&bench);
     assert_eq!((before.2, after.2), (1, 2));
     assert_ne!(before.0, after.0, "the engine's task was replaced");
@@ -442,7 +455,7 @@ fn rotation_replaces_only_tasks_on_stock_engines() {
         exit_code: None,
         container: None,
     };
-    let held = Some(vec![Held { object, version: 2 }]);
+    let held = Some(vec![HeldVersion { object, version: 2 }]);
     let reports = vec![TaskReport { task: own, status, held, seen }];
     bench.apply(23 * SECOND, Action::Service(ServiceAction::ReportTasks(id, reports)));
     let gone = DestroyVersion { id: object, number: 3, is_forced: false };

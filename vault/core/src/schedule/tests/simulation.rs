@@ -16,7 +16,7 @@ enum Event {
     Scale(u8),
     Rules(u8, bool, u8),
     Availability(u8, u8),
-    Heard(u8, bool),
+    Reachable(u8, bool),
     /// A task exits on its own.
     End(u8, bool),
     Turn,
@@ -30,7 +30,7 @@ fn event() -> impl Strategy<Value = Event> {
         (0..6_u8).prop_map(Event::Scale),
         (0..3_u8, any::<bool>(), 0..3_u8).prop_map(|(p, first, on)| Event::Rules(p, first, on)),
         (0..NODES, 0..3_u8).prop_map(|(n, to)| Event::Availability(n, to)),
-        (0..NODES, any::<bool>()).prop_map(|(n, is_heard)| Event::Heard(n, is_heard)),
+        (0..NODES, any::<bool>()).prop_map(|(n, is_heard)| Event::Reachable(n, is_heard)),
         (any::<u8>(), any::<bool>()).prop_map(|(n, well)| Event::End(n, well)),
         Just(Event::Turn),
         Just(Event::Turn),
@@ -39,7 +39,7 @@ fn event() -> impl Strategy<Value = Event> {
     ]
 }
 
-fn happen(bench: &mut Bench, now: &mut u64, event: &Event) {
+fn apply_event(bench: &mut Bench, now: &mut u64, event: &Event) {
     match event {
         Event::Command(n) => bench
             .update(*now, |spec| with(spec, |task| task.command = vec![format!("command-{n}")])),
@@ -58,9 +58,9 @@ fn happen(bench: &mut Bench, now: &mut u64, event: &Event) {
             let all = [Availability::Active, Availability::Pause, Availability::Drain];
             bench.node(*n, all[usize::from(*to)]);
         }
-        Event::Heard(n, is_heard) => {
+        Event::Reachable(n, is_heard) => {
             let status = if *is_heard { NodeStatus::Ready } else { NodeStatus::Down };
-            bench.hears(*now, *n, status);
+            bench.set_node_status(*now, *n, status);
         }
         Event::End(n, well) => {
             let live = bench.state.tasks().iter().filter(|t| !t.status.state.has_ended());
@@ -78,7 +78,7 @@ fn happen(bench: &mut Bench, now: &mut u64, event: &Event) {
     }
 }
 
-fn invariant_a_slot_has_one_task_that_is_to_stay_or_two_while_it_changes(bench: &Bench) {
+fn invariant_at_most_two_live_tasks_per_slot(bench: &Bench) {
     let mut slots: BTreeMap<u64, usize> = BTreeMap::new();
     for task in bench.state.tasks().iter() {
         let stays = task.desired == TaskState::Running && !task.status.state.has_ended();
@@ -97,7 +97,7 @@ fn invariant_the_history_is_bounded(bench: &Bench) {
 
 /// Checks the converged state with all nodes up. There must be one running task per replica, each
 /// in its own slot, and all must use the current spec unless the update is paused.
-fn invariant_what_runs_is_what_was_asked_for(bench: &Bench) {
+fn invariant_running_tasks_match_the_spec(bench: &Bench) {
     let service = bench.state.services().get(Bench::service().object()).unwrap();
     let running = bench.state.tasks().iter().filter(|t| t.status.state == TaskState::Running);
     let running: Vec<_> = running.collect();
@@ -121,21 +121,21 @@ proptest! {
         let mut now = SECOND;
         for event in &events {
             now += 1;
-            happen(&mut bench, &mut now, event);
+            apply_event(&mut bench, &mut now, event);
             bench.settle(now);
-            invariant_a_slot_has_one_task_that_is_to_stay_or_two_while_it_changes(&bench);
+            invariant_at_most_two_live_tasks_per_slot(&bench);
             invariant_the_history_is_bounded(&bench);
         }
         for n in 0..NODES {
-            bench.hears(now, n, NodeStatus::Ready);
+            bench.set_node_status(now, n, NodeStatus::Ready);
             bench.node(n, Availability::Active);
         }
         // The restart delay and the update monitoring period are both 5 s.
         for _ in 0..20 {
             now += 6 * SECOND;
-            bench.calm(now);
+            bench.converge(now);
         }
-        invariant_what_runs_is_what_was_asked_for(&bench);
-        prop_assert_eq!(bench.calm(now).wake_at, None, "nothing is left to wait for");
+        invariant_running_tasks_match_the_spec(&bench);
+        prop_assert_eq!(bench.converge(now).wake_at, None, "nothing is left to wait for");
     }
 }

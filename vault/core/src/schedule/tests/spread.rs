@@ -21,8 +21,8 @@ fn bench(claimed: Machine, service: ServiceSpec) -> (Bench, NodeId) {
     let first = Node::clone(bench.state.nodes().next().unwrap());
     let Node { id, addr, hostname, engine_version, .. } = first.clone();
     let machine = Some(machine("b"));
-    let place = ManagerPlace { addr, hostname, engine_version, level: Level::FIRST, machine };
-    bench.apply(0, Action::Node(NodeAction::PlaceManager(id, place)));
+    let place = ManagerDescription { addr, hostname, engine_version, level: Level::FIRST, machine };
+    bench.apply(0, Action::Node(NodeAction::DescribeManager(id, place)));
     let (worker, pins, machine) = (node_id(1), vec![KeyPin([2; 32])], claimed);
     let (id, level) = (worker, Level::known());
     let node = Node { id, pins, role: Role::Worker, level, machine, ..first };
@@ -78,7 +78,7 @@ fn stuck_removed_task_does_not_block_its_node() {
         with(image(), |task| task.image.as_mut().unwrap().options.reserved.nano_cpus = 1);
     bench.apply(0, Action::Service(ServiceAction::Create(web(0), Box::new(reserving.clone()))));
     let node = bench.state.nodes().next().unwrap();
-    assert_eq!(Taken::of(&bench.state).lack(node, &reserving.task), None);
+    assert_eq!(Reservations::of(&bench.state).lack(node, &reserving.task), None);
 }
 
 /// Regression test: this took minutes when every grant of every task iterated over all tasks.

@@ -1,7 +1,7 @@
 //! The actions that a command can carry, by domain.
 
 use super::{
-    CreateCluster, DestroyVersion, Issued, ManagerPlace, NewObject, NewVersion, NodeUpdate,
+    CreateCluster, DestroyVersion, Issued, ManagerDescription, NewObject, NewVersion, NodeUpdate,
     RaiseLevel, Resealed, TaskChange, TaskReport, UpdateObject, UpdateService, UseEpoch,
 };
 use crate::cluster::join_token::NewToken;
@@ -10,7 +10,7 @@ use crate::cluster::{ApiRoot, VersionedUnlockKey, backups, root};
 use crate::id::{NodeId, ObjectId, ServiceId, TokenId};
 use crate::keys::seal::{Epoch, Sealed};
 use crate::node::seat::SeatChange;
-use crate::node::{Confirmed, Described, KeyPin, Node, NodeStatus, Role};
+use crate::node::{ConfirmedAttributes, KeyPin, Node, NodeStatus, Role, WorkerDescription};
 use crate::secret::canary::Decision;
 use crate::secret::{Class, VersionRef};
 use crate::service::ServiceSpec;
@@ -27,9 +27,9 @@ pub enum Action {
     Keys(KeysAction),
     Cluster(ClusterAction),
     /// Publishes a manager's audit heads, or sets the key that signs them.
-    Audit(audit::Step),
+    Audit(audit::AuditChange),
     /// A change to identities or their permissions.
-    Access(access::Step),
+    Access(access::PolicyChange),
 }
 
 /// A change to secrets or configs, or a read that is recorded in the log.
@@ -78,9 +78,9 @@ pub enum NodeAction {
     /// Records a renewed certificate and the key that the node authenticated with.
     Renew(NodeId, Issued, Option<KeyPin>),
     /// Records the description that a manager sends when it starts to participate.
-    PlaceManager(NodeId, ManagerPlace),
+    DescribeManager(NodeId, ManagerDescription),
     /// Records the description that a worker sends when it connects, and marks it as reachable.
-    Describe(NodeId, Box<Described>),
+    Describe(NodeId, Box<WorkerDescription>),
     /// Retires a node's older keys after it has authenticated with this one, its newest.
     EndFormerKeys(NodeId, KeyPin),
     /// Allows a node to return until this Unix time, however long ago its certificate expired.
@@ -91,7 +91,7 @@ pub enum NodeAction {
     ChangeSeat(NodeId, u64, SeatChange),
     Update(NodeUpdate),
     /// Records an operator's confirmation of a node's self-reported attributes.
-    Confirm(NodeId, Confirmed),
+    Confirm(NodeId, ConfirmedAttributes),
     /// Removes a node. Removing a reachable node must be forced.
     Remove(NodeId, bool),
     /// Records which nodes the leader can and cannot reach.
@@ -139,9 +139,9 @@ pub enum ClusterAction {
     /// Changes cluster settings.
     Configure(SettingsChange),
     /// Configures, requests or records a scheduled backup.
-    Backup(backups::Step),
+    Backup(backups::BackupChange),
     /// Advances a root CA rotation.
-    Root(root::Step),
+    Root(root::RotationStep),
     /// Sets the first API root, or replaces the current one if the flag is set.
     SetApiRoot(ApiRoot, bool),
 }
@@ -226,7 +226,7 @@ impl NodeAction {
             | Self::Reenroll(id, _)
             | Self::RequestRenewal(id)
             | Self::ChangeSeat(id, ..)
-            | Self::PlaceManager(id, _)
+            | Self::DescribeManager(id, _)
             | Self::Describe(id, _)
             | Self::Confirm(id, _)
             | Self::Remove(id, _) => Some(*id),

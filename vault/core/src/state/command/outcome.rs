@@ -2,7 +2,7 @@
 
 use crate::access::AccessRefusal;
 use crate::audit::attribution::Attribution;
-use crate::cluster::join_token::Standing;
+use crate::cluster::join_token::JoinTokenStatus;
 use crate::cluster::root::RootRefusal;
 use crate::id::{NodeId, ObjectId, TokenId};
 use crate::name::SecretName;
@@ -91,7 +91,7 @@ pub enum Refusal {
     VersionNeeded { kind: ObjectKind, name: SecretName, number: u32, why: String },
     #[error(
         "version {number} of {kind} '{name}' is held by {}. Wait until they have switched, or destroy it with --force (they keep their copy)",
-        holders_words(.holders, *.others)
+        format_holders(.holders, *.others)
     )]
     VersionHeld {
         kind: ObjectKind,
@@ -141,7 +141,7 @@ pub enum Refusal {
     KeyTaken,
     /// A caller that presents such a token gets the same response as for an unknown token.
     #[error("join token {id} is {standing}")]
-    TokenWorthless { id: TokenId, standing: Standing },
+    TokenWorthless { id: TokenId, standing: JoinTokenStatus },
     #[error("the swarm already has the maximum of {max} join tokens: revoke some first")]
     TokensTooMany { max: usize },
     #[error(
@@ -167,7 +167,7 @@ fn services_word(services: &[String]) -> &'static str {
 }
 
 /// Formats holders as, for example, `3 tasks: api (1), web (2)`.
-fn holders_words(holders: &[HolderName], others: u64) -> String {
+fn format_holders(holders: &[HolderName], others: u64) -> String {
     let tasks = holders.iter().map(|holder| holder.tasks).fold(0, u64::saturating_add);
     let named = holders.iter().map(|HolderName { service, tasks }| format!("{service} ({tasks})"));
     let named = named.collect::<Vec<_>>().join(", ");

@@ -126,9 +126,11 @@ fn every_certificate_is_recorded_starting_with_the_root() {
     assert_eq!(subjects, expected);
     assert_eq!(verified(state.issued()), Ok(Some(1)));
     assert!(state.issued().is_whole());
-    assert!(state.issued().knows(Facts::of(&again).certificate));
+    assert!(state.issued().knows(CertificateSummary::of(&again).certificate));
     assert!(
-        !state.issued().knows(Facts::of(&root.leaf(node_id(4), leaf::Role::Worker)).certificate)
+        !state
+            .issued()
+            .knows(CertificateSummary::of(&root.leaf(node_id(4), leaf::Role::Worker)).certificate)
     );
     // A repeated join returns the existing certificate. The newly signed one is never handed out.
     let count = state.issued().count();
@@ -147,8 +149,8 @@ fn chain_verifies_after_old_records_are_dropped() {
         (issued.count(), issued.kept.len(), issued.known.len()),
         (over, ISSUED_KEPT, ISSUED_KEPT)
     );
-    assert!(!issued.is_whole() && !issued.knows(Facts::of("4").certificate));
-    assert!(issued.knows(Facts::of("5").certificate));
+    assert!(!issued.is_whole() && !issued.knows(CertificateSummary::of("4").certificate));
+    assert!(issued.knows(CertificateSummary::of("5").certificate));
     assert_eq!(verified(&issued), Ok(Some(6)));
     assert_eq!(issued.since(over - 2).count(), 2);
 }
@@ -157,7 +159,7 @@ fn chain_verifies_after_old_records_are_dropped() {
 fn recent_unrecorded_certificate_is_detected() {
     let mut whole = Issued::default();
     let is_missed = |issued: &Issued, text: &str, made_secs| {
-        issued.misses(Facts::of(text).certificate, made_secs)
+        issued.misses(CertificateSummary::of(text).certificate, made_secs)
     };
     assert!(!is_missed(&whole, "other", NOW_SECS), "an empty log covers no time range");
     whole.push(Timestamp::from_nanos(1_000 * 1_000_000_000), "first");
@@ -180,7 +182,9 @@ fn certificates_are_revoked_on_removal_and_pruned_after_expiry() {
     let serials = |state: &State| {
         state.issued().revoked().map(|(serial, _)| serial.to_vec()).collect::<Vec<_>>()
     };
-    let of = |state: &State, n: u8| Facts::of(&state.node(node_id(n)).unwrap().certificate).serial;
+    let of = |state: &State, n: u8| {
+        CertificateSummary::of(&state.node(node_id(n)).unwrap().certificate).serial
+    };
     let (manager, worker) = (of(&state, 3), of(&state, 4));
     let heard = [2, 3].map(|n| (node_id(n), crate::node::NodeStatus::Ready)).to_vec();
     state.run(4, at_secs(NOW_SECS + 1, Action::Node(NodeAction::Report(heard))));
@@ -212,7 +216,7 @@ fn restoring_alone_revokes_the_other_nodes_certificates() {
     let certificate = root.leaf(node_id(2), leaf::Role::Manager);
     let alone = state.clone().alone(Node { certificate: certificate.clone(), ..Node::clone(own) });
     assert_eq!(alone.issued().revoked().count(), 2);
-    assert!(alone.issued().knows(Facts::of(&certificate).certificate));
+    assert!(alone.issued().knows(CertificateSummary::of(&certificate).certificate));
     assert_eq!(verified(alone.issued()), Ok(Some(1)));
 }
 

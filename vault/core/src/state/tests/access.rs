@@ -13,16 +13,16 @@ use coffer_pki::ssh::Fingerprint;
 
 use super::*;
 use crate::access::{
-    Binding, Caller, CodeDigest, FOREVER, IdentityChange, Kind as Of, Names, RefusalKind, Rights,
-    Role as Bound, Step, SubjectName, Verb,
+    Binding, Caller, CodeDigest, FOREVER, IdentityChange, Kind as Of, Names, PolicyChange,
+    RefusalKind, Rights, Role as Bound, SubjectName, Verb,
 };
 use crate::cluster::join_token::{NewToken, TokenDigest};
 use crate::id::TokenId;
 use crate::secret::driver::DriverName;
 use crate::service::tests::with;
 use crate::state::command::{
-    Actor, ClusterAction, KeysAction, NodeAction, NodeUpdate, SecretAction, ServiceAction, Turn,
-    UpdateService,
+    Actor, ClusterAction, KeysAction, NodeAction, NodeUpdate, SecretAction, ServiceAction,
+    UpdateService, UpdateTransition,
 };
 
 const SECOND: u64 = 1_000_000_000;
@@ -59,13 +59,13 @@ fn key_of(name: &str) -> SessionKey {
 }
 
 fn actor(session: &str) -> Actor {
-    Actor { caller: Some(Caller::Remote), key: Some(key_of(session)), ..Actor::NOBODY }
+    Actor { caller: Some(Caller::Remote), key: Some(key_of(session)), ..Actor::CLUSTER }
 }
 
 fn change(name: &str, fill: impl FnOnce(&mut IdentityChange)) -> Action {
     let mut change = IdentityChange::of(subject(name), id_of(name));
     fill(&mut change);
-    Action::Access(Step::Identity(Box::new(change)))
+    Action::Access(PolicyChange::Identity(Box::new(change)))
 }
 
 fn invite(name: &str, code: &str) -> Action {
@@ -74,19 +74,19 @@ fn invite(name: &str, code: &str) -> Action {
 
 fn log_in(session: &str, ssh_key: &str, code: Option<&str>) -> Action {
     let (by, code) = (Fingerprint(bytes_of(ssh_key)), code.map(|code| CodeDigest(bytes_of(code))));
-    Action::Access(Step::Login { session: key_of(session), by, code })
+    Action::Access(PolicyChange::Login { session: key_of(session), by, code })
 }
 
 fn give(text: &str, until: Timestamp) -> Action {
-    Action::Access(Step::Grant(binding(text, until)))
+    Action::Access(PolicyChange::Grant(binding(text, until)))
 }
 
 fn take(text: &str) -> Action {
-    Action::Access(Step::Revoke(binding(text, FOREVER)))
+    Action::Access(PolicyChange::Revoke(binding(text, FOREVER)))
 }
 
 fn join(group: &str, member: &str) -> Action {
-    Action::Access(Step::Group {
+    Action::Access(PolicyChange::Group {
         name: subject(group),
         add: vec![subject(member)],
         remove: Vec::new(),
@@ -150,7 +150,7 @@ impl World {
 
     /// Tries an action on a copy of the state. Returns the error message, or an empty string on
     /// success.
-    fn asked(&self, session: &str, action: Action) -> String {
+    fn error_for(&self, session: &str, action: Action) -> String {
         self.clone()
             .by(session, action)
             .err()
@@ -252,7 +252,8 @@ fn each_role_allows_exactly_its_actions() {
         (join("empty", "lead"), "boss"),
     ] {
         let all = ["lead", "dev", "ci", "app", "ops", "audit", "boss", "stranger"];
-        let passed = all.into_iter().filter(|name| world.asked(name, action.clone()).is_empty());
+        let passed =
+            all.into_iter().filter(|name| world.error_for(name, action.clone()).is_empty());
         assert_eq!(passed.collect::<Vec<_>>().join(" "), allowed, "{action:?}");
     }
 }
@@ -265,8 +266,8 @@ fn registry_credentials_and_plugin_labels_require_extra_rights() {
             task.grants[0].purpose = crate::service::Purpose::Registry
         })
     };
-    assert_eq!(world.asked("ci", create(pulling("shop-db"))), "");
-    assert!(world.asked("ci", create(pulling("bank-db"))).starts_with("ci may not use"));
+    assert_eq!(world.error_for("ci", create(pulling("shop-db"))), "");
+    assert!(world.error_for("ci", create(pulling("bank-db"))).starts_with("ci may not use"));
     let driver = Some(Driver { name: DriverName::parse("safe").unwrap(), refresh_secs: 0 });
     world.root([Action::Secret(SecretAction::Create(
         Class::Secret,
@@ -278,8 +279,8 @@ fn registry_credentials_and_plugin_labels_require_extra_rights() {
             UpdateObject { id, expected: None, labels: Some(Labels::default()), limit: None },
         ))
     };
-    assert_eq!(world.asked("dev", relabel(id_of("shop-db"))), "");
-    assert!(world.asked("dev", relabel(id(9))).contains("what is requested from a plugin"));
+    assert_eq!(world.error_for("dev", relabel(id_of("shop-db"))), "");
+    assert!(world.error_for("dev", relabel(id(9))).contains("what is requested from a plugin"));
 }
 
 #[test]
@@ -287,8 +288,8 @@ fn rollback_requires_use_of_restored_grants() {
     let mut world = shop();
     world.root([update(reading("shop-pay", &[]))]);
     let back = || Action::Service(ServiceAction::Rollback(id_of("shop-pay").into(), None));
-    assert!(world.asked("dev", back()).starts_with("dev may not use secret/bank-db"));
-    assert_eq!(world.asked("boss", back()), "");
+    assert!(world.error_for("dev", back()).starts_with("dev may not use secret/bank-db"));
+    assert_eq!(world.error_for("boss", back()), "");
 }
 
 #[test]
@@ -310,10 +311,15 @@ fn denial_names_missing_right_but_no_hidden_objects() {
         ),
         ("stranger", secret("a"), "you are not logged in, or your login was revoked: coffer login"),
     ] {
-        assert_eq!(world.asked(session, action), expected);
+        assert_eq!(world.error_for(session, action), expected);
     }
-    let granting = |name| world.asked("dev", create(reading("shop-x", &[name]))).replace(name, "");
-    assert_eq!(granting("bank-db"), granting("bank-none"), "hidden and missing objects must look the same");
+    let granting =
+        |name| world.error_for("dev", create(reading("shop-x", &[name]))).replace(name, "");
+    assert_eq!(
+        granting("bank-db"),
+        granting("bank-none"),
+        "hidden and missing objects must look the same"
+    );
 }
 
 #[test]
@@ -330,11 +336,11 @@ fn granted_rights_cannot_outlast_the_granters() {
         resume,
     ] {
         assert!(
-            world.asked("temp", action.clone()).contains("only until 1970-01-01T01:00:01Z"),
+            world.error_for("temp", action.clone()).contains("only until 1970-01-01T01:00:01Z"),
             "{action:?}"
         );
     }
-    assert_eq!(world.asked("temp", give("eve admin *", hour)), "");
+    assert_eq!(world.error_for("temp", give("eve admin *", hour)), "");
     world.now = hour;
     assert!(!world.rights("temp").may(Verb::See, Of::Node, ""));
 }
@@ -343,11 +349,11 @@ fn granted_rights_cannot_outlast_the_granters() {
 fn removing_a_subject_removes_its_bindings() {
     let mut world = World::of(&["bob developer *"]);
     world.root([join("team", "bob"), give("team admin *", FOREVER)]);
-    world.root(["team", "bob"].map(|name| Action::Access(Step::Remove(subject(name)))));
+    world.root(["team", "bob"].map(|name| Action::Access(PolicyChange::Remove(subject(name)))));
     let mut untouched = World::of(&[]).state.policy().clone();
     untouched.set_index(world.state.index());
     assert_eq!(world.state.policy(), &untouched);
-    assert!(world.asked("boss", give("bob admin *", FOREVER)).contains("not logged in"));
+    assert!(world.error_for("boss", give("bob admin *", FOREVER)).contains("not logged in"));
     assert!(
         world.apply(None, give("bob admin *", FOREVER)).is_err(),
         "no name can be claimed in advance"
@@ -380,7 +386,7 @@ fn default_policy_binds_only_the_socket_group() {
     let socket = ["local:coffer developer *", "local:coffer operator *"];
     let mut world = World::of(&[]);
     assert_eq!(bound(&world.state), socket);
-    let member = || Some(Actor { uid: 1000, caller: Some(Caller::Operator), ..Actor::NOBODY });
+    let member = || Some(Actor { uid: 1000, caller: Some(Caller::Operator), ..Actor::CLUSTER });
     assert_eq!(world.apply(member(), token(Role::Worker)), Ok(()));
     assert!(matches!(world.apply(member(), token(Role::Manager)), Err(Refusal::RootOnly { .. })));
     assert!(world.apply(member(), give("local:coffer admin *", FOREVER)).is_err());
@@ -392,11 +398,15 @@ fn default_policy_binds_only_the_socket_group() {
 fn attribution_includes_identity_login_and_binding() {
     let mut world = shop();
     world.root([join("bank", "dev"), give("bank admin bank-*", FOREVER)]);
-    let told =
+    let attribution =
         world.state.attribute(&world.rights("dev"), &give("ci reader bank-db", FOREVER)).unwrap();
-    assert!(told.login.starts_with("session 64657600 by SSH key SHA256:ZGV2"), "{}", told.login);
+    assert!(
+        attribution.login.starts_with("session 64657600 by SSH key SHA256:ZGV2"),
+        "{}",
+        attribution.login
+    );
     assert_eq!(
-        [told.identity, told.binding, told.detail],
+        [attribution.identity, attribution.binding, attribution.detail],
         ["dev", "bank admin bank-*", "grant ci reader bank-db"]
     );
 }
@@ -446,12 +456,12 @@ fn changing_a_template_requires_use_of_reachable_secrets() {
         Action::Secret(SecretAction::Activate(Class::Secret, vec![(id, VersionRef::Number(1))])),
         Action::Secret(SecretAction::Rollback(Class::Secret, vec![id])),
     ] {
-        let refused = world.asked("dev", action.clone());
+        let refused = world.error_for("dev", action.clone());
         assert!(
             refused.starts_with("dev may not change this template") && !refused.contains("bank"),
             "{refused}"
         );
-        assert_eq!(world.asked("boss", action), "");
+        assert_eq!(world.error_for("boss", action), "");
     }
 }
 
@@ -460,12 +470,10 @@ fn failing_task_cannot_regain_a_removed_secret() {
     for (after, expected) in [(&["shop-key"][..], "bank-db"), (&[], "")] {
         let (mut world, id) = (shop(), id_of("shop-pay"));
         world.root([update(reading("shop-pay", after))]);
-        let turn = Turn::GoBack(TaskId::from_entropy(entropy(9)));
-        world.root([Action::Service(ServiceAction::ChangeTasks(vec![TaskChange::Turn(
-            id.into(),
-            world.state.index(),
-            turn,
-        )]))]);
+        let turn = UpdateTransition::RollBack(TaskId::from_entropy(entropy(9)));
+        world.root([Action::Service(ServiceAction::ChangeTasks(vec![
+            TaskChange::UpdateTransition(id.into(), world.state.index(), turn),
+        ]))]);
         let grants = &world.state.services().get(id).unwrap().spec.task.grants;
         assert_eq!(grants.first().map_or("", |one| one.name.as_str()), expected);
     }
@@ -477,7 +485,7 @@ fn team_cannot_use_the_last_binding_slots() {
     let bound = (0..200)
         .take_while(|n| world.by("lead", give(&format!("app reader shop-{n}"), FOREVER)).is_ok());
     assert_eq!(bound.count(), 89, "in addition to its existing binding");
-    assert_eq!(world.asked("boss", give("app reader bank-db", FOREVER)), "");
+    assert_eq!(world.error_for("boss", give("app reader bank-db", FOREVER)), "");
 }
 
 #[test]
@@ -490,7 +498,7 @@ fn writer_can_see_which_services_read_a_value() {
         ("dev", Verb::Write, "bank-db", ""),
         ("dev", Verb::Read, "shop-db", ""),
     ] {
-        let need = crate::access::Need::new(verb, Of::Secret, name);
+        let need = crate::access::RequiredRight::new(verb, Of::Secret, name);
         let services = world.rights(session).services_changed_by(&world.state, &need);
         assert_eq!(services.join(" "), expected, "{session}: {need}");
     }
@@ -505,14 +513,14 @@ fn session_cannot_create_more_credentials_for_itself() {
         change("lead", |lead| lead.add_login = Some(ssh_key)),
         log_in("second", "another", None),
     ] {
-        assert_ne!(world.asked("lead", action.clone()), "", "{action:?}");
+        assert_ne!(world.error_for("lead", action.clone()), "", "{action:?}");
     }
 }
 
 #[test]
 fn events_flag_changes_made_by_root() {
     let mut state = shop().state;
-    let root = Actor { caller: Some(Caller::Root), ..Actor::NOBODY };
+    let root = Actor { caller: Some(Caller::Root), ..Actor::CLUSTER };
     for (name, actor, expected) in
         [("a", Some(root), true), ("b", Some(actor("boss")), false), ("c", None, false)]
     {

@@ -3,7 +3,7 @@
 use super::held::{held, node, service, task, with_tasks};
 use super::*;
 use crate::secret::canary::{CanaryResult, Decision};
-use crate::secret::rollout::{Watched, decide};
+use crate::secret::rollout::{CanaryTimers, decide};
 use crate::state::command::{RolledBack, SecretAction, ServiceAction};
 
 fn moment(ns: u64) -> Timestamp {
@@ -51,7 +51,7 @@ fn rollback(state: &mut State) -> Outcome {
 
 /// Applies the decision that is due, and returns the result.
 pub(super) fn end(state: &mut State) -> CanaryResult {
-    let decision = decide(state, moment(102), &mut Watched::default()).remove(0);
+    let decision = decide(state, moment(102), &mut CanaryTimers::default()).remove(0);
     state.run(
         state.index() + 1,
         at(110, Action::Secret(SecretAction::EndCanary(Box::new(decision)))),
@@ -68,7 +68,7 @@ fn healthy_canary_rolls_out_to_all_tasks() {
         state.run(6, at(100, Action::Secret(SecretAction::DestroyVersion(Class::Secret, destroy))));
     assert!(matches!(refused, Outcome::Refused(Refusal::VersionNeeded { .. })), "{refused:?}");
     let monitor = state.services().get(service(20).object()).unwrap().spec.update.monitor_ns;
-    let (mut watched, start) = (Watched::default(), moment(200));
+    let (mut watched, start) = (CanaryTimers::default(), moment(200));
     let end = start.plus(monitor);
     let mut decide = |state: &State, now| decide(state, now, &mut watched);
     report(&mut state, 30, TaskState::Running, 2);
@@ -134,7 +134,9 @@ fn a_rollback_after_a_failed_canary_is_refused() {
     let mut state = trying_a_third();
     report(&mut state, 32, TaskState::Failed, 3);
     end(&mut state);
-    let Outcome::Refused(refusal) = rollback(&mut state) else { panic!("unexpectedly rolled back to version 1") };
+    let Outcome::Refused(refusal) = rollback(&mut state) else {
+        panic!("unexpectedly rolled back to version 1")
+    };
     assert!(refusal.to_string().contains("version 3 was already rolled back"), "{refusal}");
 }
 
@@ -144,6 +146,8 @@ fn a_second_rollback_does_not_roll_forward() {
     state.run(5, at(90, rotate(vec![new_version(5, 2)])));
     let back = RolledBack { id: id(5), from: 2, to: 1, was_canary: false };
     assert_eq!(rollback(&mut state), Outcome::RolledBack(vec![back]));
-    let Outcome::Refused(refusal) = rollback(&mut state) else { panic!("unexpectedly rolled forward") };
+    let Outcome::Refused(refusal) = rollback(&mut state) else {
+        panic!("unexpectedly rolled forward")
+    };
     assert!(refusal.to_string().ends_with("@2"), "{refusal}");
 }

@@ -1,11 +1,11 @@
 //! Tests for root CA rotation while nodes join, leave and change roles, and for external signers.
 
-use coffer_pki::rotation::{Generation, Manner, Options, Phase, Step as Next};
+use coffer_pki::rotation::{Generation, Options, Phase, RotationAction as Next, RotationMode};
 use coffer_pki::url::HttpsUrl;
 
 use super::nodes::{admit_by, change, demote, managers, node_id};
 use super::*;
-use crate::cluster::root::{Begin, RootRefusal, Step};
+use crate::cluster::root::{Begin, RootRefusal, RotationStep};
 use crate::state::command::{ClusterAction, Issued, NodeAction};
 
 const PHASES: [Phase; 4] = [Phase::Prepared, Phase::Trusting, Phase::Reissuing, Phase::Retiring];
@@ -36,7 +36,7 @@ impl Drill {
         let begin = Begin {
             id: 1,
             to: Generation(2),
-            manner: Manner::Careful,
+            manner: RotationMode::Careful,
             options: Options { grace_secs: 30, is_for_all: false },
             certificate: "new".into(),
             key: Some(sealed()),
@@ -46,7 +46,7 @@ impl Drill {
             external: Vec::new(),
         };
         assert_eq!(
-            self.act(Action::Cluster(ClusterAction::Root(Step::Begin(Box::new(begin))))),
+            self.act(Action::Cluster(ClusterAction::Root(RotationStep::Begin(Box::new(begin))))),
             Outcome::Done
         );
     }
@@ -60,11 +60,11 @@ impl Drill {
     fn step(&mut self) {
         let nodes: Vec<_> = self.state.nodes().map(|node| (node.id, node.role)).collect();
         for (n, (id, role)) in (100..).zip(nodes) {
-            let told = self.state.told(id).unwrap();
-            if let Some(ack) = told.ack {
-                self.act(Action::Cluster(ClusterAction::Root(Step::Acknowledge(id, ack))));
+            let instructions = self.state.trust_update_for(id).unwrap();
+            if let Some(ack) = instructions.ack {
+                self.act(Action::Cluster(ClusterAction::Root(RotationStep::Acknowledge(id, ack))));
             }
-            if told.is_to_renew {
+            if instructions.is_to_renew {
                 let issued = Issued {
                     pin: KeyPin([n; 32]),
                     certificate: "renewed".into(),
@@ -85,11 +85,11 @@ impl Drill {
         let Some(outlook) = self.state.root_outlook(Some(node_id(2)), 0) else { return };
         let step = match outlook.step {
             Next::Wait => return,
-            Next::Enter(phase) => Step::Enter(1, phase),
-            Next::Renew(nodes) => Step::Ask(1, nodes),
+            Next::Enter(phase) => RotationStep::Enter(1, phase),
+            Next::Renew(nodes) => RotationStep::RequestRenewal(1, nodes),
             Next::Finish(finish) => {
                 assert_eq!(finish.signer, Generation(2));
-                Step::Finish(1, self.phase().unwrap(), Some(Box::new([sealed(), sealed()])))
+                RotationStep::Finish(1, self.phase().unwrap(), Some(Box::new([sealed(), sealed()])))
             }
         };
         assert_eq!(self.act(Action::Cluster(ClusterAction::Root(step))), Outcome::Done);
@@ -112,9 +112,9 @@ impl Drill {
     fn finish(&mut self) {
         self.reach(None);
         for node in self.state.nodes() {
-            let told = self.state.told(node.id).unwrap();
-            assert_eq!((node.trust.issuer, told.bundle.as_str()), (Generation(2), "new"));
-            assert!(!told.is_to_renew, "{:?}", node.id);
+            let instructions = self.state.trust_update_for(node.id).unwrap();
+            assert_eq!((node.trust.issuer, instructions.bundle.as_str()), (Generation(2), "new"));
+            assert!(!instructions.is_to_renew, "{:?}", node.id);
         }
     }
 }
@@ -158,7 +158,7 @@ fn roles_can_change_in_every_rotation_phase() {
 #[test]
 fn external_ca_works_with_or_without_local_root_key() {
     let mut drill = Drill::new();
-    let sign_by = |external| Action::Cluster(ClusterAction::Root(Step::SignBy(external)));
+    let sign_by = |external| Action::Cluster(ClusterAction::Root(RotationStep::SignBy(external)));
     assert_eq!(drill.act(sign_by(external())), Outcome::Done);
     assert_eq!(drill.state.cluster().unwrap().signer().external, external());
     assert_eq!(drill.act(sign_by(Vec::new())), Outcome::Done, "the managers have the key, too");
@@ -170,7 +170,7 @@ fn external_ca_works_with_or_without_local_root_key() {
     let change = Begin {
         id: 2,
         to: Generation(3),
-        manner: Manner::Compromised,
+        manner: RotationMode::Compromised,
         options: Options { grace_secs: 30, is_for_all: false },
         certificate: "outside".into(),
         key: None,
@@ -179,12 +179,16 @@ fn external_ca_works_with_or_without_local_root_key() {
         lifetime_secs: None,
         external: external(),
     };
-    drill.act(Action::Cluster(ClusterAction::Root(Step::Begin(Box::new(change)))));
+    drill.act(Action::Cluster(ClusterAction::Root(RotationStep::Begin(Box::new(change)))));
     for phase in [Phase::Trusting, Phase::Reissuing, Phase::Retiring] {
-        drill.act(Action::Cluster(ClusterAction::Root(Step::Enter(2, phase))));
+        drill.act(Action::Cluster(ClusterAction::Root(RotationStep::Enter(2, phase))));
     }
     let tokens = Some(Box::new([sealed(), sealed()]));
-    drill.act(Action::Cluster(ClusterAction::Root(Step::Finish(2, Phase::Retiring, tokens))));
+    drill.act(Action::Cluster(ClusterAction::Root(RotationStep::Finish(
+        2,
+        Phase::Retiring,
+        tokens,
+    ))));
     let cluster = Arc::clone(drill.state.cluster().unwrap());
     assert_eq!((cluster.root_certificate.as_str(), &cluster.root_key), ("outside", &None));
     assert!(

@@ -233,7 +233,7 @@ fn with_all() -> State {
 #[test]
 fn restored_state_equals_the_original() {
     let mut state = with_all();
-    let mut parts = Restoring::default();
+    let mut parts = StateBuilder::default();
     parts.clock(state.index(), state.clock(), state.epoch());
     parts.epochs(state.wanted_epoch(), state.oldest_epoch());
     parts.pending_actions(state.key_in_use().1, state.pending_actions());
@@ -313,25 +313,25 @@ fn competing_leaders_fill_a_slot_only_once() {
 
 #[test]
 fn backup_steps_emit_events_and_wake_watchers() {
-    use crate::cluster::backups::{Asked, Schedule, Step};
+    use crate::cluster::backups::{BackupChange, PendingBackup, Schedule};
     let schedule =
         Schedule { every_secs: 600, keep: 1, recipients: vec![], dir: "/backups".into() };
     let mut state = cluster();
-    let asked = |ns: u64| Asked { node: node(), at: Timestamp::from_nanos(10 + ns) };
+    let asked = |ns: u64| PendingBackup { node: node(), at: Timestamp::from_nanos(10 + ns) };
     for (index, step, event) in [
-        (2, Step::Ask(node()), None),
-        (3, Step::Set(Some(schedule)), Some("default")),
-        (4, Step::Ask(node()), None),
-        (5, Step::Report(asked(9), Ok((1, 1))), None),
-        (6, Step::Report(asked(4), Ok((1, 1))), Some("backup made")),
-        (7, Step::Ask(node()), None),
-        (8, Step::Report(asked(7), Err("no room".into())), Some("backup failed")),
+        (2, BackupChange::Request(node()), None),
+        (3, BackupChange::Set(Some(schedule)), Some("default")),
+        (4, BackupChange::Request(node()), None),
+        (5, BackupChange::Report(asked(9), Ok((1, 1))), None),
+        (6, BackupChange::Report(asked(4), Ok((1, 1))), Some("backup made")),
+        (7, BackupChange::Request(node()), None),
+        (8, BackupChange::Report(asked(7), Err("no room".into())), Some("backup failed")),
     ] {
         let applied =
             state.apply(index, at(10 + index, Action::Cluster(ClusterAction::Backup(step))));
         assert_eq!(applied.outcome, Outcome::Done, "{index}");
-        let told: Vec<_> = applied.events.iter().map(|event| event.name.as_ref()).collect();
-        assert_eq!(told, Vec::from_iter(event), "{index}");
+        let event_names: Vec<_> = applied.events.iter().map(|event| event.name.as_ref()).collect();
+        assert_eq!(event_names, Vec::from_iter(event), "{index}");
         assert_eq!(state.workload_index(), index);
     }
     assert_eq!(state.cluster().unwrap().backups.failed.as_ref().unwrap().reason, "no room");

@@ -2,7 +2,7 @@
 
 use super::*;
 use crate::node::Engine;
-use crate::service::task::Held;
+use crate::service::task::HeldVersion;
 use crate::state::command::{HolderName, NewTask, SecretAction, ServiceAction};
 
 pub(super) fn service(n: u8) -> ServiceId {
@@ -17,17 +17,17 @@ pub(super) fn node() -> NodeId {
     NodeId::from_entropy(entropy(2))
 }
 
-pub(super) fn held(n: u8, version: u32) -> Held {
-    Held { object: id(n), version }
+pub(super) fn held(n: u8, version: u32) -> HeldVersion {
+    HeldVersion { object: id(n), version }
 }
 
 /// Builds a report from a node that has seen no value changes.
-fn report(n: u8, state: TaskState, held: Option<Vec<Held>>) -> Action {
+fn report(n: u8, state: TaskState, held: Option<Vec<HeldVersion>>) -> Action {
     report_at(0, n, state, held)
 }
 
 /// Builds a report from a node that has seen all changes up to index `seen`.
-fn report_at(seen: u64, n: u8, state: TaskState, held: Option<Vec<Held>>) -> Action {
+fn report_at(seen: u64, n: u8, state: TaskState, held: Option<Vec<HeldVersion>>) -> Action {
     let at = Timestamp::default();
     let status = TaskStatus { state, at, error: String::new(), exit_code: None, container: None };
     Action::Service(ServiceAction::ReportTasks(
@@ -81,9 +81,17 @@ fn task_holds_assigned_version_until_its_node_reports() {
     state.run(8, at(30, report(32, TaskState::Running, Some(vec![held(5, 2)]))));
     assert_eq!(state.workload_index(), seen, "the scheduler is not woken");
     state.run(9, at(30, report(32, TaskState::Assigned, Some(vec![held(5, 1)]))));
-    assert_eq!(holders(&state)[1..], [held_by(2, "api", 1), held_by(2, "web", 1)], "a stale report is ignored");
+    assert_eq!(
+        holders(&state)[1..],
+        [held_by(2, "api", 1), held_by(2, "web", 1)],
+        "a stale report is ignored"
+    );
     state.run(10, at(30, report(31, TaskState::Rejected, Some(vec![held(5, 1)]))));
-    assert_eq!(holders(&state), [held_by(2, "api", 1), held_by(2, "web", 1)], "an exited task holds nothing");
+    assert_eq!(
+        holders(&state),
+        [held_by(2, "api", 1), held_by(2, "web", 1)],
+        "an exited task holds nothing"
+    );
     state.run(
         11,
         at(30, Action::Service(ServiceAction::ChangeTasks(vec![TaskChange::Forget(task(31))]))),
@@ -146,7 +154,11 @@ fn pruning_keeps_held_versions() {
         state.run(15, at(30, report_at(14, n, TaskState::Running, Some(vec![held(5, 9)]))));
     }
     state.run(16, at(30, rotate(vec![new_version(5, 10)])));
-    assert_eq!(numbers(&state, 5), [6, 7, 8, 9, 10], "released versions are dropped by the next rotation");
+    assert_eq!(
+        numbers(&state, 5),
+        [6, 7, 8, 9, 10],
+        "released versions are dropped by the next rotation"
+    );
 }
 
 #[test]
@@ -156,7 +168,11 @@ fn reports_of_ungranted_objects_or_foreign_tasks_are_ignored() {
     let claim = vec![held(6, 1), held(5, 1), held(5, 7), held(5, 8)];
     state.run(6, at(30, report(30, TaskState::Running, Some(claim))));
     assert_eq!(state.holders(id(6)).count(), 0);
-    assert_eq!(state.tasks().get(task(30)).unwrap().held, [held(5, 1)], "at most one version per grant");
+    assert_eq!(
+        state.tasks().get(task(30)).unwrap().held,
+        [held(5, 1)],
+        "at most one version per grant"
+    );
     let status = TaskStatus {
         state: TaskState::Running,
         at: Timestamp::default(),
@@ -182,7 +198,7 @@ fn report_that_changes_nothing_is_filtered_out() {
             unreachable!()
         };
         let own = state.tasks().get(task(30)).unwrap();
-        state.news_of(own, reports.remove(0)).map(|report| report.held)
+        state.filter_report(own, reports.remove(0)).map(|report| report.held)
     };
     let (granted, foreign) = (held(5, 1), held(6, 1));
     for (seen, task_state, says, expected) in [
@@ -202,14 +218,22 @@ fn report_that_changes_nothing_is_filtered_out() {
     let node = Node::clone(state.node(node()).unwrap());
     on_engine.nodes.insert(Node { engine: Some(Engine::default()), ..node });
     let says = Some(vec![held(5, 2)]);
-    assert_eq!(news(&on_engine, 0, TaskState::Running, says), None, "held versions reported by an engine are ignored");
+    assert_eq!(
+        news(&on_engine, 0, TaskState::Running, says),
+        None,
+        "held versions reported by an engine are ignored"
+    );
     state.run(6, at(30, rotate(vec![new_version(5, 2)])));
     let is_told = |state: &State| news(state, 6, TaskState::Running, Some(vec![granted])).is_some();
     assert!(is_told(&state), "the node has seen the change but still holds the old version");
     state.run(7, at(30, report_at(6, 30, TaskState::Running, Some(vec![granted]))));
     assert!(!is_told(&state));
     state.run(8, at(30, Action::Service(ServiceAction::Remove(service(20)))));
-    assert_eq!(news(&state, 9, TaskState::Running, Some(vec![held(5, 9)])), None, "the service was removed");
+    assert_eq!(
+        news(&state, 9, TaskState::Running, Some(vec![held(5, 9)])),
+        None,
+        "the service was removed"
+    );
 }
 
 /// Returns the possible holders of version 2, taken from the error when destroying it.
@@ -323,7 +347,11 @@ fn only_followed_labels_protect_a_version() {
     state.run(6, at(30, rotate(vec![new_version(5, 3)])));
     state.run(7, at(30, rotate(vec![label(4)])));
     state.run(8, at(30, rotate(vec![new_version(5, 5)])));
-    assert_eq!(state.clone().run(9, at(30, destroy(3))), Outcome::Done, "no followed label pointed to version 3");
+    assert_eq!(
+        state.clone().run(9, at(30, destroy(3))),
+        Outcome::Done,
+        "no followed label pointed to version 3"
+    );
     assert_eq!(holders_of_2(&state), [("blue".to_owned(), 1)]);
     // Once a service is removed, the labels that its tasks follow are unknown.
     state.run(9, at(30, Action::Service(ServiceAction::Remove(service(20)))));

@@ -11,9 +11,9 @@ use crate::keys::seal::KeyDigest;
 use crate::limits::{NODES_FOR_MANAGERS, NODES_MAX, REMOVED_KEPT_SECS};
 use crate::node::manager_list::ListedManager;
 use crate::node::seat::SeatChange;
-use crate::node::{Described, Engine, Machine, Node, NodeStatus};
+use crate::node::{Engine, Machine, Node, NodeStatus, WorkerDescription};
 use crate::state::command::{
-    ClusterAction, Issued, KeysAction, ManagerPlace, NodeAction, NodeUpdate, UseEpoch,
+    ClusterAction, Issued, KeysAction, ManagerDescription, NodeAction, NodeUpdate, UseEpoch,
 };
 
 pub(super) fn node_id(n: u8) -> NodeId {
@@ -93,7 +93,11 @@ fn a_node_is_admitted_once() {
     let mut state = cluster();
     state.run(7, at(20, admit(3, Role::Manager)));
     let again = state.run(8, at(20, admit(3, Role::Manager)));
-    assert_eq!(again, Outcome::Created(vec![node_id(3).object()]), "the same key identifies the same node");
+    assert_eq!(
+        again,
+        Outcome::Created(vec![node_id(3).object()]),
+        "the same key identifies the same node"
+    );
     let other = Node { pins: vec![KeyPin([9; 32])], ..node(3, Role::Manager) };
     let taken = state.run(9, at(20, Action::Node(NodeAction::Admit(Box::new(other)))));
     assert!(matches!(taken, Outcome::Refused(Refusal::NameTaken { .. })), "{taken:?}");
@@ -135,7 +139,11 @@ fn node_stays_a_manager_until_demotion_finishes() {
     let [start, finish] = [SeatChange::StartDemotion, SeatChange::FinishDemotion]
         .map(|step| at(30, seat_change(&state, id, step)));
     state.run(60, role(Role::Worker));
-    assert_eq!(state.run(61, role(Role::Manager)), Outcome::Done, "the demotion can still be canceled");
+    assert_eq!(
+        state.run(61, role(Role::Manager)),
+        Outcome::Done,
+        "the demotion can still be canceled"
+    );
     assert_eq!(state.run(62, start.clone()), Outcome::Refused(Refusal::OutOfSequence));
     state.run(63, role(Role::Worker));
     assert_eq!(state.run(64, start), Outcome::Done);
@@ -207,7 +215,7 @@ fn removed_nodes_are_pruned_after_their_certificates_expire() {
 #[test]
 fn pruning_many_removed_nodes_is_fast() {
     let removed = 20_000_u32;
-    let mut parts = Restoring::default();
+    let mut parts = StateBuilder::default();
     parts.cluster(Cluster::clone(cluster().cluster().unwrap()));
     for n in 0..removed {
         parts.removed_node(numbered(n), 2_000_000_000);
@@ -237,7 +245,7 @@ fn numbered(n: u32) -> NodeId {
 
 /// Returns a cluster of `count` workers that have never connected.
 fn crowded(count: usize) -> State {
-    let mut parts = Restoring::default();
+    let mut parts = StateBuilder::default();
     parts.cluster(Cluster::clone(cluster().cluster().unwrap()));
     for n in 1..=u32::try_from(count).unwrap() {
         parts.node(Node { id: numbered(n), pins: Vec::new(), ..node(3, Role::Worker) });
@@ -254,8 +262,8 @@ fn workers_cannot_use_slots_reserved_for_managers() {
         (NODES_MAX - 1, Err(Refusal::NodesTooMany { max: open }), Ok(())),
     ] {
         let state = crowded(count);
-        assert_eq!(state.refuse_without_place(Role::Worker), worker, "{count}");
-        assert_eq!(state.refuse_without_place(Role::Manager), manager, "{count}");
+        assert_eq!(state.check_node_limit(Role::Worker), worker, "{count}");
+        assert_eq!(state.check_node_limit(Role::Manager), manager, "{count}");
     }
 }
 
@@ -281,34 +289,34 @@ fn node_is_found_by_id_hostname_or_unique_prefix() {
 fn manager_description_is_recorded() {
     let mut state = managers(3);
     let machine = Machine { runs_images: true, ..Machine::default() };
-    let place = ManagerPlace {
+    let place = ManagerDescription {
         addr: "192.0.2.9:1".into(),
         hostname: "new".into(),
         engine_version: "9".into(),
         level: Level(2),
         machine: None,
     };
-    assert!(!place.is_known_of(state.node(node_id(3)).unwrap()));
-    state.run(60, at(30, Action::Node(NodeAction::PlaceManager(node_id(3), place.clone()))));
+    assert!(!place.is_recorded_in(state.node(node_id(3)).unwrap()));
+    state.run(60, at(30, Action::Node(NodeAction::DescribeManager(node_id(3), place.clone()))));
     let node = state.node(node_id(3)).unwrap();
-    assert!(place.is_known_of(node));
+    assert!(place.is_recorded_in(node));
     for other in [
-        ManagerPlace { addr: "192.0.2.9:2".into(), ..place.clone() },
-        ManagerPlace { hostname: "old".into(), ..place.clone() },
-        ManagerPlace { engine_version: "8".into(), ..place.clone() },
-        ManagerPlace { level: Level(1), ..place.clone() },
-        ManagerPlace { machine: Some(machine.clone()), ..place.clone() },
+        ManagerDescription { addr: "192.0.2.9:2".into(), ..place.clone() },
+        ManagerDescription { hostname: "old".into(), ..place.clone() },
+        ManagerDescription { engine_version: "8".into(), ..place.clone() },
+        ManagerDescription { level: Level(1), ..place.clone() },
+        ManagerDescription { machine: Some(machine.clone()), ..place.clone() },
     ] {
-        assert!(!other.is_known_of(node), "{other:?}");
+        assert!(!other.is_recorded_in(node), "{other:?}");
     }
     assert_eq!((node.addr.as_str(), node.hostname.as_str()), ("192.0.2.9:1", "new"));
     assert_eq!((node.engine_version.as_str(), node.level), ("9", Level(2)));
     // Automatic updates must not conflict with an operator's update.
     let index = node.meta.version_index;
-    let place = ManagerPlace { machine: Some(machine), ..place };
-    state.run(61, at(31, Action::Node(NodeAction::PlaceManager(node_id(3), place.clone()))));
+    let place = ManagerDescription { machine: Some(machine), ..place };
+    state.run(61, at(31, Action::Node(NodeAction::DescribeManager(node_id(3), place.clone()))));
     let node = state.node(node_id(3)).unwrap();
-    assert!(place.is_known_of(node) && node.machine.runs_images);
+    assert!(place.is_recorded_in(node) && node.machine.runs_images);
     assert_eq!(node.meta.version_index, index);
 }
 
@@ -415,7 +423,11 @@ fn rotations_stay_pending_after_a_demotion_until_done() {
     state.run(62, at(32, use_epoch(2, &[])));
     assert_eq!((state.pending_actions(), state.epoch()), (both, Epoch(2)));
     let refused = state.run(63, at(33, admit(9, Role::Manager)));
-    assert_eq!(refused, Outcome::Refused(Refusal::TokenChanges), "the former manager still knows the token");
+    assert_eq!(
+        refused,
+        Outcome::Refused(Refusal::TokenChanges),
+        "the former manager still knows the token"
+    );
     assert!(matches!(state.run(64, at(33, admit(8, Role::Worker))), Outcome::Created(_)));
     state.run(65, at(34, use_epoch(4, &[60])));
     assert_eq!(state.key_in_use().1, Some(KeyDigest([7; 32])));
@@ -496,8 +508,12 @@ fn description_marks_worker_ready_and_repeats_are_ignored() {
     let machine = Machine { os: "linux".into(), ..Machine::default() };
     let said = |version: &str| {
         let (hostname, engine_version) = ("worker".into(), version.into());
-        let said =
-            Described { hostname, engine_version, level: Level(2), machine: machine.clone() };
+        let said = WorkerDescription {
+            hostname,
+            engine_version,
+            level: Level(2),
+            machine: machine.clone(),
+        };
         Action::Node(NodeAction::Describe(node_id(5), Box::new(said)))
     };
     let index = state.node(node_id(5)).unwrap().meta.version_index;
@@ -505,12 +521,19 @@ fn description_marks_worker_ready_and_repeats_are_ignored() {
     let node = state.node(node_id(5)).unwrap();
     assert_eq!((node.hostname.as_str(), node.status), ("worker", NodeStatus::Ready));
     assert_eq!((&node.machine, node.level), (&machine, Level(2)));
-    assert_eq!(node.meta.version_index, index, "connecting must not make an operator's update stale");
+    assert_eq!(
+        node.meta.version_index, index,
+        "connecting must not make an operator's update stale"
+    );
     assert_eq!(state.apply(62, at(24, said("1"))).events, []);
     assert_eq!(state.apply(63, at(24, said("2"))).events.len(), 1);
     // Managers describe themselves with a different action.
-    let said =
-        Described { hostname: "x".into(), engine_version: "x".into(), level: Level(1), machine };
+    let said = WorkerDescription {
+        hostname: "x".into(),
+        engine_version: "x".into(),
+        level: Level(1),
+        machine,
+    };
     state.run(64, at(25, Action::Node(NodeAction::Describe(node_id(3), Box::new(said)))));
     assert_eq!(state.node(node_id(3)).unwrap().hostname, "host-3");
     assert_eq!(
@@ -520,7 +543,7 @@ fn description_marks_worker_ready_and_repeats_are_ignored() {
                 25,
                 Action::Node(NodeAction::Describe(
                     node_id(9),
-                    Box::new(Described {
+                    Box::new(WorkerDescription {
                         hostname: String::new(),
                         engine_version: String::new(),
                         level: Level(1),

@@ -46,7 +46,11 @@ fn reenrollment_token_restores_a_workers_identity() {
     };
     for index in [10, 11] {
         let joined = state.run(index, at(23, again()));
-        assert_eq!(joined, Outcome::Created(vec![node_id(3).object()]), "a retry returns the same node");
+        assert_eq!(
+            joined,
+            Outcome::Created(vec![node_id(3).object()]),
+            "a retry returns the same node"
+        );
     }
     let back = state.node(node_id(3)).unwrap();
     assert_eq!((&back.labels, back.pins.as_slice()), (&labels, &[KeyPin([99; 32])][..]));
@@ -80,7 +84,7 @@ fn reenrolled_worker_gets_its_new_credentials_recorded() {
     state.run(10, at(23, Action::Node(NodeAction::Admit(Box::new(brought.clone())))));
     let back = Node::clone(state.node(node_id(3)).unwrap());
     let (id, meta, hostname) = (node_id(3), back.meta, "host-3".to_owned());
-    let confirmed = Some(crate::node::Confirmed::default());
+    let confirmed = Some(crate::node::ConfirmedAttributes::default());
     assert_eq!(back, Node { id, meta, hostname, confirmed, status: NodeStatus::Down, ..brought });
 }
 

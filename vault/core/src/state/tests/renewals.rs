@@ -58,7 +58,11 @@ fn key_in_use_survives_unfinished_renewals() {
         assert_eq!(pins(&state), [KeyPin([3; 32]), KeyPin([n; 32])]);
     }
     let ended = Outcome::Refused(Refusal::KeyEnded { id: node_id(3) });
-    assert_eq!(state.run(9, at(20, renew(11, 13))), ended, "that key was replaced before it was used");
+    assert_eq!(
+        state.run(9, at(20, renew(11, 13))),
+        ended,
+        "that key was replaced before it was used"
+    );
     assert_eq!(state.run(9, at(20, renew(12, 14))), Outcome::Done);
     assert_eq!(
         pins(&state),

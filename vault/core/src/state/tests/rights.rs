@@ -6,16 +6,16 @@ use crate::access::Caller;
 use crate::cluster::join_token::{NewToken, TokenDigest};
 use crate::cluster::{backups, root};
 use crate::id::TokenId;
-use crate::node::{Confirmed, Described};
+use crate::node::{ConfirmedAttributes, WorkerDescription};
 use crate::service::RunAs;
 use crate::service::tests::with;
 use crate::state::command::{
-    Actor, ClusterAction, KeysAction, ManagerPlace, NodeAction, NodeUpdate, ServiceAction,
+    Actor, ClusterAction, KeysAction, ManagerDescription, NodeAction, NodeUpdate, ServiceAction,
     UpdateService,
 };
 
 fn by(caller: Caller, action: Action) -> Command {
-    let actor = Actor { uid: 1000, caller: Some(caller), ..Actor::NOBODY };
+    let actor = Actor { uid: 1000, caller: Some(caller), ..Actor::CLUSTER };
     Command { actor: Some(actor), ..at(30, action) }
 }
 
@@ -32,10 +32,10 @@ fn token(role: Role) -> Action {
     }))
 }
 
-fn place(state: &State, is_rootless: bool) -> ManagerPlace {
+fn place(state: &State, is_rootless: bool) -> ManagerDescription {
     let node = state.node(node_id(2)).unwrap();
     let machine = Machine { os: "linux".into(), is_rootless, ..Machine::default() };
-    ManagerPlace {
+    ManagerDescription {
         addr: node.addr.clone(),
         hostname: node.hostname.clone(),
         engine_version: node.engine_version.clone(),
@@ -46,7 +46,7 @@ fn place(state: &State, is_rootless: bool) -> ManagerPlace {
 
 /// Returns each action and whether it requires root. The cluster has managers 2 and 3, worker 4,
 /// service 8, which runs as a host user, and service 9, which does not.
-fn asked_for() -> Vec<(Action, bool)> {
+fn root_only_cases() -> Vec<(Action, bool)> {
     let id = |n| ServiceId::from_entropy(entropy(n));
     let as_user = || with(spec("api"), |task| task.user = Some(RunAs { uid: 0, gid: 0 }));
     let update = |n, spec: ServiceSpec| {
@@ -81,9 +81,9 @@ fn asked_for() -> Vec<(Action, bool)> {
             true,
         ),
         (Action::Cluster(ClusterAction::Configure(SettingsChange::default())), true),
-        (Action::Cluster(ClusterAction::Root(root::Step::Abort(1))), true),
-        (Action::Cluster(ClusterAction::Root(root::Step::SignBy(Vec::new()))), true),
-        (Action::Cluster(ClusterAction::Backup(backups::Step::Set(None))), true),
+        (Action::Cluster(ClusterAction::Root(root::RotationStep::Abort(1))), true),
+        (Action::Cluster(ClusterAction::Root(root::RotationStep::SignBy(Vec::new()))), true),
+        (Action::Cluster(ClusterAction::Backup(backups::BackupChange::Set(None))), true),
         (Action::Service(ServiceAction::Create(id(10), Box::new(as_user()))), true),
         (Action::Service(ServiceAction::Create(id(10), Box::new(spec("db")))), false),
         (update(9, as_user()), true),
@@ -92,7 +92,7 @@ fn asked_for() -> Vec<(Action, bool)> {
         (Action::Service(ServiceAction::Remove(id(8))), false),
         (create_secret(20, "a"), false),
         (Action::Keys(KeysAction::WantEpochAfter(Epoch(1))), false),
-        (Action::Node(NodeAction::Confirm(node_id(4), Confirmed::default())), false),
+        (Action::Node(NodeAction::Confirm(node_id(4), ConfirmedAttributes::default())), false),
         (Action::Node(NodeAction::Remove(node_id(4), true)), false),
     ]
 }
@@ -118,14 +118,14 @@ fn is_for_root(outcome: &Outcome) -> bool {
 #[test]
 fn root_only_actions_are_denied_to_operators_on_apply() {
     let state = with_services(managers(2));
-    for (action, is_roots) in asked_for() {
+    for (action, is_roots) in root_only_cases() {
         for (caller, expected) in [(Caller::Operator, is_roots), (Caller::Root, false)] {
             let outcome = state.clone().run(70, by(caller, action.clone()));
             assert_eq!(is_for_root(&outcome), expected, "{caller:?}: {action:?}: {outcome:?}");
         }
         let own = state.clone().run(70, at(30, action.clone()));
         assert!(!is_for_root(&own), "the cluster itself: {action:?}");
-        let unknown = Command { actor: Some(Actor::NOBODY), ..at(30, action.clone()) };
+        let unknown = Command { actor: Some(Actor::CLUSTER), ..at(30, action.clone()) };
         let unknown = state.clone().run(70, unknown);
         let is_refused =
             matches!(unknown, Outcome::Refused(Refusal::Access(_) | Refusal::RootOnly { .. }));
@@ -137,7 +137,7 @@ fn root_only_actions_are_denied_to_operators_on_apply() {
 fn rootless_owner_is_root_only_without_root_managers() {
     let place_as = |state: &mut State, index, n, is_rootless| {
         let place = place(state, is_rootless);
-        state.run(index, at(30, Action::Node(NodeAction::PlaceManager(node_id(n), place))));
+        state.run(index, at(30, Action::Node(NodeAction::DescribeManager(node_id(n), place))));
     };
     let mut state = managers(2);
     let is_root = |state: &State| state.is_root(Some(Caller::Owner));
@@ -156,7 +156,7 @@ fn described(hostname: &str, zone: Option<&str>) -> Action {
     let labels = zone.map(|zone| ("zone".to_owned(), zone.to_owned())).into_iter().collect();
     let machine = Machine { labels: Labels::parse(labels).unwrap(), ..Machine::default() };
     let (hostname, engine_version) = (hostname.to_owned(), "1".to_owned());
-    let said = Described { hostname, engine_version, level: Level::FIRST, machine };
+    let said = WorkerDescription { hostname, engine_version, level: Level::FIRST, machine };
     Action::Node(NodeAction::Describe(node_id(4), Box::new(said)))
 }
 
@@ -173,7 +173,7 @@ fn worker_hostname_stays_confirmed_only_while_unchanged() {
     assert_eq!(confirmed(&state), [false; 3], "the node has not described itself");
     state.run(61, at(31, described("db-1", None)));
     assert_eq!(confirmed(&state), [false; 3], "the name is only self-reported");
-    let seen = state.node(node_id(4)).unwrap().said();
+    let seen = state.node(node_id(4)).unwrap().reported();
     // The node renames itself while the operator is reviewing it.
     state.run(62, at(32, described("db-2", None)));
     state.run(63, by(Caller::Operator, Action::Node(NodeAction::Confirm(node_id(4), seen))));

@@ -3,12 +3,12 @@
 
 use coffer_pki::key::{KeyDocument, SigningKey};
 use coffer_pki::root::{RootPlan, issue_root, key_digest};
-use coffer_pki::rotation::{Ack, Generation, Manner, Options, Phase, Step as Next};
+use coffer_pki::rotation::{Ack, Generation, Options, Phase, RotationAction as Next, RotationMode};
 use ring::rand::SystemRandom;
 
 use super::nodes::{admit, managers, node_id};
 use super::*;
-use crate::cluster::root::{Begin, RootRefusal, Roots, Step, Told};
+use crate::cluster::root::{Begin, RootRefusal, Roots, RotationStep, TrustInstructions};
 use crate::state::command::{ClusterAction, Issued, KeysAction, NodeAction};
 
 const OLD: Generation = Generation(1);
@@ -19,15 +19,15 @@ fn key(n: u8) -> Sealed {
 }
 
 /// Builds the final step of a rotation that changed the root, with new join tokens.
-fn finish(id: u64, phase: Phase) -> Step {
-    Step::Finish(id, phase, Some(Box::new([key(5), key(6)])))
+fn finish(id: u64, phase: Phase) -> RotationStep {
+    RotationStep::Finish(id, phase, Some(Box::new([key(5), key(6)])))
 }
 
 fn begin(id: u64, to: u32) -> Begin {
     Begin {
         id,
         to: Generation(to),
-        manner: Manner::Careful,
+        manner: RotationMode::Careful,
         options: Options { grace_secs: 30, is_for_all: false },
         certificate: "new".into(),
         key: Some(key(9)),
@@ -38,12 +38,12 @@ fn begin(id: u64, to: u32) -> Begin {
     }
 }
 
-fn begun(id: u64, to: u32) -> Step {
-    Step::Begin(Box::new(begin(id, to)))
+fn begun(id: u64, to: u32) -> RotationStep {
+    RotationStep::Begin(Box::new(begin(id, to)))
 }
 
 /// Applies a step at time `secs`.
-fn take(state: &mut State, secs: u64, step: Step) -> Outcome {
+fn take(state: &mut State, secs: u64, step: RotationStep) -> Outcome {
     state.run(secs, at(secs * 1_000_000_000, Action::Cluster(ClusterAction::Root(step))))
 }
 
@@ -58,7 +58,7 @@ fn rotating(phase: Phase) -> State {
     assert_eq!(take(&mut state, 60, begun(1, 2)), Outcome::Done);
     for next in [Phase::Trusting, Phase::Reissuing, Phase::Retiring] {
         if next <= phase {
-            assert_eq!(take(&mut state, 61, Step::Enter(1, next)), Outcome::Done);
+            assert_eq!(take(&mut state, 61, RotationStep::Enter(1, next)), Outcome::Done);
         }
     }
     state
@@ -67,26 +67,26 @@ fn rotating(phase: Phase) -> State {
 #[test]
 fn out_of_order_rotation_step_changes_nothing() {
     use Phase::{Reissuing, Retiring, Trusting};
-    use RootRefusal::{Nothing, OutOfStep, Running, TooLate};
+    use RootRefusal::{NoRotation, OutOfStep, Running, TooLate};
     let mut state = managers(2);
     for (secs, (step, refusal)) in (60..).zip([
-        (Step::Enter(1, Trusting), Some(Nothing)),
+        (RotationStep::Enter(1, Trusting), Some(NoRotation)),
         (begun(2, 2), Some(OutOfStep)),
         (begun(1, 3), Some(OutOfStep)),
         (begun(1, 2), None),
         (begun(2, 3), Some(Running)),
-        (Step::Enter(2, Trusting), Some(OutOfStep)),
-        (Step::Enter(1, Reissuing), Some(OutOfStep)),
-        (Step::Enter(1, Trusting), None),
-        (Step::Ask(2, vec![]), Some(OutOfStep)),
+        (RotationStep::Enter(2, Trusting), Some(OutOfStep)),
+        (RotationStep::Enter(1, Reissuing), Some(OutOfStep)),
+        (RotationStep::Enter(1, Trusting), None),
+        (RotationStep::RequestRenewal(2, vec![]), Some(OutOfStep)),
         (finish(1, Trusting), Some(OutOfStep)),
-        (Step::Enter(1, Reissuing), None),
-        (Step::Enter(1, Retiring), None),
+        (RotationStep::Enter(1, Reissuing), None),
+        (RotationStep::Enter(1, Retiring), None),
         (finish(1, Reissuing), Some(OutOfStep)),
-        (Step::Finish(1, Retiring, None), Some(OutOfStep)),
-        (Step::Abort(1), Some(TooLate)),
+        (RotationStep::Finish(1, Retiring, None), Some(OutOfStep)),
+        (RotationStep::Abort(1), Some(TooLate)),
         (finish(1, Retiring), None),
-        (finish(1, Retiring), Some(Nothing)),
+        (finish(1, Retiring), Some(NoRotation)),
     ]) {
         let before = state.cluster().cloned();
         let outcome = take(&mut state, secs, step.clone());
@@ -100,7 +100,11 @@ fn out_of_order_rotation_step_changes_nothing() {
     assert_eq!(cluster.roots, roots);
     assert_eq!((cluster.root_certificate.as_str(), &cluster.root_key), ("new", &Some(key(9))));
     assert_eq!((&cluster.worker_token, &cluster.manager_token), (&key(5), &key(6)));
-    assert_eq!(state.wanted_epoch(), Epoch(2), "the data key that sealed the old root key is rotated");
+    assert_eq!(
+        state.wanted_epoch(),
+        Epoch(2),
+        "the data key that sealed the old root key is rotated"
+    );
 }
 
 #[test]
@@ -108,47 +112,68 @@ fn rotation_records_the_new_root_and_its_links() {
     let mut state = managers(2);
     let before = state.issued().count();
     let first = Begin { link: String::new(), lifetime_secs: Some(3_600), ..begin(1, 2) };
-    assert_eq!(take(&mut state, 60, Step::Begin(Box::new(first))), Outcome::Done);
+    assert_eq!(take(&mut state, 60, RotationStep::Begin(Box::new(first))), Outcome::Done);
     assert_eq!(state.issued().count(), before + 2, "the empty link is not recorded");
-    take(&mut state, 61, Step::Abort(1));
+    take(&mut state, 61, RotationStep::Abort(1));
     take(&mut state, 62, begun(2, 3));
-    assert_eq!(state.cluster().unwrap().roots.lifetime_secs, Some(3_600), "the last configured lifetime is kept");
+    assert_eq!(
+        state.cluster().unwrap().roots.lifetime_secs,
+        Some(3_600),
+        "the last configured lifetime is kept"
+    );
     state.run(63, at(63, Action::Keys(KeysAction::UseEpoch(Epoch(2).into()))));
-    take(&mut state, 64, Step::Abort(2));
+    take(&mut state, 64, RotationStep::Abort(2));
     assert_eq!(take(&mut state, 65, begun(3, 4)), Outcome::Refused(Refusal::OldKey));
 }
 
 #[test]
 fn nodes_are_asked_to_acknowledge_until_they_do() {
-    let told = |state: &State, n| state.told(node_id(n)).unwrap();
-    let quiet = |bundle: &str| Told { bundle: bundle.into(), ack: None, is_to_renew: false };
-    assert_eq!(told(&rotating(Phase::Prepared), 3), quiet("pem"));
+    let instructions = |state: &State, n| state.trust_update_for(node_id(n)).unwrap();
+    let quiet =
+        |bundle: &str| TrustInstructions { bundle: bundle.into(), ack: None, is_to_renew: false };
+    assert_eq!(instructions(&rotating(Phase::Prepared), 3), quiet("pem"));
     let mut state = rotating(Phase::Trusting);
     let ack = |rotation, turn| Ack { rotation, turn };
-    let asked = Told { ack: Some(ack(1, 1)), ..quiet("pemnew") };
-    assert_eq!((told(&state, 3), state.told(node_id(9))), (asked.clone(), None));
+    let asked = TrustInstructions { ack: Some(ack(1, 1)), ..quiet("pemnew") };
+    assert_eq!(
+        (instructions(&state, 3), state.trust_update_for(node_id(9))),
+        (asked.clone(), None)
+    );
     for wrong in [ack(1, 2), ack(2, 1)] {
-        let said = take(&mut state, 62, Step::Acknowledge(node_id(3), wrong));
-        assert_eq!((said, told(&state, 3)), (refused(RootRefusal::OutOfStep), asked.clone()));
+        let said = take(&mut state, 62, RotationStep::Acknowledge(node_id(3), wrong));
+        assert_eq!(
+            (said, instructions(&state, 3)),
+            (refused(RootRefusal::OutOfStep), asked.clone())
+        );
     }
-    take(&mut state, 63, Step::Acknowledge(node_id(3), ack(1, 1)));
-    assert_eq!((told(&state, 3), told(&state, 2)), (quiet("pemnew"), asked));
-    take(&mut state, 64, Step::Enter(1, Phase::Reissuing));
-    take(&mut state, 65, Step::Enter(1, Phase::Retiring));
-    assert_eq!(told(&state, 3).ack, Some(ack(1, 2)));
+    take(&mut state, 63, RotationStep::Acknowledge(node_id(3), ack(1, 1)));
+    assert_eq!((instructions(&state, 3), instructions(&state, 2)), (quiet("pemnew"), asked));
+    take(&mut state, 64, RotationStep::Enter(1, Phase::Reissuing));
+    take(&mut state, 65, RotationStep::Enter(1, Phase::Retiring));
+    assert_eq!(instructions(&state, 3).ack, Some(ack(1, 2)));
     for said in [ack(1, 2), ack(1, 1)] {
-        assert_eq!(take(&mut state, 66, Step::Acknowledge(node_id(3), said)), Outcome::Done);
-        assert_eq!(told(&state, 3).ack, None, "a late acknowledgment does not undo a newer one");
+        assert_eq!(
+            take(&mut state, 66, RotationStep::Acknowledge(node_id(3), said)),
+            Outcome::Done
+        );
+        assert_eq!(
+            instructions(&state, 3).ack,
+            None,
+            "a late acknowledgment does not undo a newer one"
+        );
     }
 }
 
 #[test]
 fn node_renews_when_asked_or_its_issuer_is_untrusted() {
-    let renews =
-        |state: &State| [2, 3].map(|n| state.told(node_id(n)).is_some_and(|told| told.is_to_renew));
+    let renews = |state: &State| {
+        [2, 3].map(|n| {
+            state.trust_update_for(node_id(n)).is_some_and(|instructions| instructions.is_to_renew)
+        })
+    };
     let mut state = rotating(Phase::Reissuing);
     assert_eq!(renews(&state), [false, false]);
-    take(&mut state, 62, Step::Ask(1, vec![node_id(3)]));
+    take(&mut state, 62, RotationStep::RequestRenewal(1, vec![node_id(3)]));
     assert_eq!(renews(&state), [false, true]);
     let renew = |issuer| {
         let (pin, certificate, request) = (KeyPin([33; 32]), "pem 3".into(), Vec::new());
@@ -160,7 +185,7 @@ fn node_renews_when_asked_or_its_issuer_is_untrusted() {
     assert_eq!(by_old, refused(RootRefusal::Signer), "the old root no longer signs");
     assert_eq!(state.run(64, at(64, renew(NEW))), Outcome::Done);
     assert_eq!(renews(&state), [false, false]);
-    take(&mut state, 65, Step::Enter(1, Phase::Retiring));
+    take(&mut state, 65, RotationStep::Enter(1, Phase::Retiring));
     assert_eq!(renews(&state), [true, false]);
 }
 
@@ -180,9 +205,17 @@ fn leader_renews_last_and_silent_nodes_are_skipped() {
     for n in [2, 5] {
         state.run(100, at(100 * 1_000_000_000, heard(n, NodeStatus::Down)));
     }
-    assert_eq!(next(&state, None, 130), (renew(&[2, 3, 5]), vec![]), "still within the grace period");
+    assert_eq!(
+        next(&state, None, 130),
+        (renew(&[2, 3, 5]), vec![]),
+        "still within the grace period"
+    );
     assert_eq!(next(&state, None, 131), (renew(&[3]), vec![node_id(2), node_id(5)]));
-    assert_eq!(next(&state, Some(2), 131), (renew(&[3]), vec![node_id(5)]), "the leader always counts as reachable");
+    assert_eq!(
+        next(&state, Some(2), 131),
+        (renew(&[3]), vec![node_id(5)]),
+        "the leader always counts as reachable"
+    );
     assert!(managers(2).root_outlook(None, 100).is_none());
 }
 
@@ -201,18 +234,20 @@ fn root(generation: u32) -> (String, KeyPin) {
 fn aborted_or_compromised_root_is_denied_permanently() {
     use Phase::{Reissuing, Retiring, Trusting, Withdrawing};
     let ((old, old_pin), (new, new_pin)) = (root(1), root(2));
-    let enter = Step::Enter;
+    let enter = RotationStep::Enter;
     let through = [enter(1, Trusting), enter(1, Reissuing), enter(1, Retiring)];
     let ended = [&through[..], &[finish(1, Retiring)]].concat();
-    let signing = [enter(1, Trusting), enter(1, Reissuing), Step::Abort(1)];
-    let reversed = [&signing[..], &[enter(2, Retiring), Step::Finish(2, Retiring, None)]].concat();
-    let trusted = [enter(1, Trusting), Step::Abort(1), Step::Finish(2, Withdrawing, None)];
+    let signing = [enter(1, Trusting), enter(1, Reissuing), RotationStep::Abort(1)];
+    let reversed =
+        [&signing[..], &[enter(2, Retiring), RotationStep::Finish(2, Retiring, None)]].concat();
+    let trusted =
+        [enter(1, Trusting), RotationStep::Abort(1), RotationStep::Finish(2, Withdrawing, None)];
     for (manner, steps, generation, last_rotation, denied) in [
-        (Manner::Careful, vec![Step::Abort(1)], OLD, 1, vec![new_pin]),
-        (Manner::Careful, trusted.to_vec(), OLD, 2, vec![new_pin]),
-        (Manner::Careful, reversed, OLD, 2, vec![new_pin]),
-        (Manner::Careful, ended.clone(), NEW, 1, vec![]),
-        (Manner::Compromised, ended, NEW, 1, vec![old_pin]),
+        (RotationMode::Careful, vec![RotationStep::Abort(1)], OLD, 1, vec![new_pin]),
+        (RotationMode::Careful, trusted.to_vec(), OLD, 2, vec![new_pin]),
+        (RotationMode::Careful, reversed, OLD, 2, vec![new_pin]),
+        (RotationMode::Careful, ended.clone(), NEW, 1, vec![]),
+        (RotationMode::Compromised, ended, NEW, 1, vec![old_pin]),
     ] {
         let Action::Cluster(ClusterAction::Create(mut first)) = create_cluster() else {
             unreachable!()
@@ -222,7 +257,7 @@ fn aborted_or_compromised_root_is_denied_permanently() {
         state.run(1, at(10, Action::Cluster(ClusterAction::Create(first))));
         let (certificate, link) = (new.clone(), String::new());
         let first = Begin { manner, certificate, link, ..begin(1, 2) };
-        assert_eq!(take(&mut state, 2, Step::Begin(Box::new(first))), Outcome::Done);
+        assert_eq!(take(&mut state, 2, RotationStep::Begin(Box::new(first))), Outcome::Done);
         for (secs, step) in (3..).zip(steps) {
             assert_eq!(take(&mut state, secs, step.clone()), Outcome::Done, "{step:?}");
         }
@@ -236,6 +271,6 @@ fn aborted_or_compromised_root_is_denied_permanently() {
 fn rotation_phases_keep_the_cluster_version() {
     let mut state = rotating(Phase::Prepared);
     let before = state.cluster().unwrap().meta.version_index;
-    assert_eq!(take(&mut state, 62, Step::Enter(1, Phase::Trusting)), Outcome::Done);
+    assert_eq!(take(&mut state, 62, RotationStep::Enter(1, Phase::Trusting)), Outcome::Done);
     assert_eq!(state.cluster().unwrap().meta.version_index, before);
 }

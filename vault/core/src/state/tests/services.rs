@@ -6,11 +6,11 @@ use super::*;
 use crate::id::TaskId;
 use crate::limits::FORMER_SPECS_MAX;
 use crate::service::assignment::{self, ValueKey};
-use crate::service::task::Held;
+use crate::service::task::HeldVersion;
 use crate::service::tests::with;
 use crate::service::{Follow, Service};
 use crate::state::command::{
-    NewTask, SecretAction, ServiceAction, TaskChange, Turn, UpdateService,
+    NewTask, SecretAction, ServiceAction, TaskChange, UpdateService, UpdateTransition,
 };
 
 fn service_id() -> ServiceId {
@@ -77,7 +77,7 @@ fn rollback_to_removed_secret_fails_without_blocking_updates() {
     let mut state = with_service(Follow::default());
     let bare = with(service(&state).spec.clone(), |task| task.grants.clear());
     state.run(5, at(40, update(None, bare.clone())));
-    let held = Held { object: id(5), version: 1 };
+    let held = HeldVersion { object: id(5), version: 1 };
     let task = state.tasks().iter().next().unwrap();
     assert_eq!(state.task_spec(task).unwrap().grants.len(), 1, "the task keeps its original spec");
     assert_eq!(task.held, [held]);
@@ -133,18 +133,21 @@ fn node_is_sent_only_its_own_tasks_and_values() {
     let (task, other) = (TaskId::from_entropy(entropy(30)), NodeId::from_entropy(entropy(9)));
     let node = state.tasks().get(task).unwrap().node;
     assert_eq!(state.assignments(other), BTreeMap::new());
-    let told = state.assignments(node);
+    let sent = state.assignments(node);
     let needed = ValueKey { class: Class::Secret, object: id(5), version: 1 };
-    assert_eq!(assignment::values(&told), BTreeSet::from([needed]));
+    assert_eq!(assignment::values(&sent), BTreeSet::from([needed]));
     state.run(4, at(40, running(task)));
     let now = state.assignments(node);
-    assert!(now != told && now[&task].is_told_by(&told[&task]), "only the node's own report changed");
+    assert!(
+        now != sent && now[&task].is_unchanged_from(&sent[&task]),
+        "only the node's own report changed"
+    );
     let status = TaskStatus { state: TaskState::Complete, ..TaskStatus::clone(&ran(&state, task)) };
     let ended = TaskReport { task, status, held: None, seen: 0 };
     state.run(5, at(40, Action::Service(ServiceAction::ReportTasks(node, vec![ended]))));
     let ended = &state.assignments(node)[&task];
     assert_eq!((&ended.spec, ended.values().count()), (&None, 0), "an exited task needs no values");
-    assert!(!ended.is_told_by(&told[&task]));
+    assert!(!ended.is_unchanged_from(&sent[&task]));
 }
 
 fn ran(state: &State, task: TaskId) -> TaskStatus {
@@ -166,7 +169,11 @@ fn update_that_predates_automatic_rollback_is_rejected() {
     let mut state = with_service(Follow::default());
     let broken = with(service(&state).spec.clone(), |task| task.command = vec!["false".into()]);
     state.run(5, at(40, update(None, broken.clone())));
-    let back = TaskChange::Turn(service_id(), 5, Turn::GoBack(TaskId::from_entropy(entropy(30))));
+    let back = TaskChange::UpdateTransition(
+        service_id(),
+        5,
+        UpdateTransition::RollBack(TaskId::from_entropy(entropy(30))),
+    );
     state.run(6, at(50, Action::Service(ServiceAction::ChangeTasks(vec![back]))));
     assert_eq!(service(&state).spec.task.command, ["true"]);
     assert_eq!(service(&state).previous, None, "an automatic rollback happens only once");

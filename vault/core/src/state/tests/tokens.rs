@@ -3,7 +3,7 @@
 use proptest::prelude::*;
 
 use super::*;
-use crate::cluster::join_token::{NewToken, Standing, Token, TokenDigest};
+use crate::cluster::join_token::{JoinTokenStatus, NewToken, Token, TokenDigest};
 use crate::id::TokenId;
 use crate::limits::{TOKENS_KEPT_SECS, TOKENS_MAX};
 use crate::node::Node;
@@ -58,7 +58,7 @@ fn joined(n: u16) -> Outcome {
     Outcome::Created(vec![node(n, Role::Worker).id.object()])
 }
 
-fn worthless(n: u16, standing: Standing) -> Outcome {
+fn worthless(n: u16, standing: JoinTokenStatus) -> Outcome {
     Outcome::Refused(Refusal::TokenWorthless { id: token_id(n), standing })
 }
 
@@ -80,10 +80,10 @@ fn token_expires_according_to_log_time() {
     assert_eq!(token(&state, 1).ends_at, Some(Timestamp::from_nanos(10 * SECOND + 20)));
     assert_eq!(state.run(3, at(10 * SECOND + 19, join(1, Role::Manager, 1))), joined(1));
     let late = state.run(4, at(10 * SECOND + 20, join(2, Role::Manager, 1)));
-    assert_eq!(late, worthless(1, Standing::Expired));
+    assert_eq!(late, worthless(1, JoinTokenStatus::Expired));
     // A leader with a slow clock stamps an earlier time, but cluster time never goes backward.
     let early = state.run(5, at(20, join(3, Role::Manager, 1)));
-    assert_eq!(early, worthless(1, Standing::Expired));
+    assert_eq!(early, worthless(1, JoinTokenStatus::Expired));
     assert_eq!((token(&state, 1).uses, state.nodes().count()), (1, 2));
 }
 
@@ -94,7 +94,7 @@ fn token_admits_no_more_nodes_than_its_use_limit() {
     let outcomes: Vec<_> =
         (0..1_000).map(|n| state.run(3, at(30, join(n, Role::Manager, 1)))).collect();
     for (n, outcome) in (0..).zip(&outcomes) {
-        let expected = if n < 10 { joined(n) } else { worthless(1, Standing::UsedUp) };
+        let expected = if n < 10 { joined(n) } else { worthless(1, JoinTokenStatus::UsedUp) };
         assert_eq!(*outcome, expected, "{n}");
     }
     assert_eq!((token(&state, 1).uses, state.nodes().count()), (10, 11));
@@ -165,7 +165,7 @@ fn revoking_a_token_blocks_joins_but_keeps_nodes() {
     assert_eq!((applied.outcome, applied.events.len()), (Outcome::Done, 1));
     assert_eq!(applied.events[0].name.as_ref(), "manager", "the event names the token's role");
     let refused = state.run(5, at(50, join(2, Role::Manager, 1)));
-    assert_eq!(refused, worthless(1, Standing::Revoked));
+    assert_eq!(refused, worthless(1, JoinTokenStatus::Revoked));
     assert!(state.node(node(1, Role::Manager).id).is_some());
     let applied = state.apply(6, at(60, Action::Cluster(ClusterAction::RevokeToken(token_id(1)))));
     assert_eq!((applied.outcome, applied.events.len()), (Outcome::Done, 0));
@@ -275,7 +275,7 @@ fn tokens_are_unique_and_found_by_id_or_prefix() {
 }
 
 #[derive(Clone, Debug)]
-enum Step {
+enum TokenCommand {
     Create(u16, bool, Option<u8>, Option<u8>),
     Revoke(u16),
     /// A node joins with a key, using the given token or a default one.
@@ -286,36 +286,36 @@ enum Step {
     Demote(u16),
 }
 
-fn step() -> impl Strategy<Value = Step> {
+fn step() -> impl Strategy<Value = TokenCommand> {
     let (token, node, key) = (0..3_u16, 0..6_u16, 0..6_u8);
     let least = prop::option::of(1..4_u8);
     prop_oneof![
         2 => (token.clone(), any::<bool>(), least.clone(), least)
-            .prop_map(|(n, manager, ttl, uses)| Step::Create(n, manager, ttl, uses)),
-        1 => token.clone().prop_map(Step::Revoke),
+            .prop_map(|(n, manager, ttl, uses)| TokenCommand::Create(n, manager, ttl, uses)),
+        1 => token.clone().prop_map(TokenCommand::Revoke),
         6 => (node.clone(), key.clone(), prop::option::of(token))
-            .prop_map(|(n, key, token)| Step::Join(n, key, token)),
-        3 => (node.clone(), key.clone(), key).prop_map(|(n, old, new)| Step::Renew(n, old, new)),
-        1 => node.clone().prop_map(Step::Remove),
-        1 => node.prop_map(Step::Demote),
+            .prop_map(|(n, key, token)| TokenCommand::Join(n, key, token)),
+        3 => (node.clone(), key.clone(), key).prop_map(|(n, old, new)| TokenCommand::Renew(n, old, new)),
+        1 => node.clone().prop_map(TokenCommand::Remove),
+        1 => node.prop_map(TokenCommand::Demote),
     ]
 }
 
-fn action(state: &State, step: &Step) -> Action {
+fn action(state: &State, step: &TokenCommand) -> Action {
     let pin = |key: u8| KeyPin([100 + key; 32]);
     match *step {
-        Step::Create(n, is_manager, ttl, uses) => {
+        TokenCommand::Create(n, is_manager, ttl, uses) => {
             let role = if is_manager { Role::Manager } else { Role::Worker };
             new(n, role, ttl.map(u64::from), uses.map(u32::from))
         }
-        Step::Revoke(n) => Action::Cluster(ClusterAction::RevokeToken(token_id(n))),
-        Step::Join(n, key, by) => {
+        TokenCommand::Revoke(n) => Action::Cluster(ClusterAction::RevokeToken(token_id(n))),
+        TokenCommand::Join(n, key, by) => {
             let role = by.and_then(|by| state.tokens().get(token_id(by))).map(|token| token.role);
             let node = node(n, role.unwrap_or(Role::Worker));
             let (token, pins) = (by.map(token_id), vec![pin(key)]);
             Action::Node(NodeAction::Admit(Box::new(Node { pins, token, ..node })))
         }
-        Step::Renew(n, old, new) => {
+        TokenCommand::Renew(n, old, new) => {
             let id = node(n, Role::Worker).id;
             let role = state.node(id).map_or(Role::Worker, |node| node.role);
             let (pin_new, certificate) = (pin(new), "pem".to_owned());
@@ -329,8 +329,8 @@ fn action(state: &State, step: &Step) -> Action {
             };
             Action::Node(NodeAction::Renew(id, issued, Some(pin(old))))
         }
-        Step::Remove(n) => Action::Node(NodeAction::Remove(node(n, Role::Worker).id, true)),
-        Step::Demote(n) => {
+        TokenCommand::Remove(n) => Action::Node(NodeAction::Remove(node(n, Role::Worker).id, true)),
+        TokenCommand::Demote(n) => {
             let (id, role) = (node(n, Role::Worker).id, Some(Role::Worker));
             let (expected, availability, labels) = (None, None, None);
             Action::Node(NodeAction::Update(NodeUpdate {
@@ -345,7 +345,7 @@ fn action(state: &State, step: &Step) -> Action {
 }
 
 /// Checks that each key belongs to exactly one node, and that the key index agrees.
-fn invariant_a_key_is_one_nodes(state: &State) {
+fn invariant_each_key_has_one_node(state: &State) {
     let mut seen = Vec::new();
     for node in state.nodes() {
         assert!(node.pins.len() <= 2, "{node:?}");
@@ -387,7 +387,7 @@ proptest! {
                 prop_assert_eq!(u32::try_from(uses).unwrap(), token.uses);
                 prop_assert!(token.uses_max.is_none_or(|max| token.uses <= max));
             }
-            invariant_a_key_is_one_nodes(&state);
+            invariant_each_key_has_one_node(&state);
         }
         prop_assert_eq!(format!("{state:?}"), format!("{again:?}"));
     }

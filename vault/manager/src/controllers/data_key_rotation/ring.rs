@@ -30,7 +30,7 @@ pub(super) async fn fetch(
     for peer in manager.peers() {
         let call = client::peers::keyring(manager.dialer(), peer.id.as_str());
         if let Ok(Ok(keys)) = timeout(Duration::from_millis(FORWARD_MS_MAX), call).await
-            && manager.keys().take_meant(&keys, meant)?
+            && manager.keys().import_matching(&keys, meant)?
         {
             return Ok(());
         }

@@ -60,7 +60,7 @@ pub enum FormatError {
     #[error("offset {offset}: {reason}")]
     Content { offset: u64, reason: &'static str },
     #[error("offset {offset}: the file is truncated")]
-    Cut { offset: u64 },
+    Truncated { offset: u64 },
     #[error("offset {offset}: the file is damaged or truncated")]
     Damaged {
         offset: u64,
@@ -218,7 +218,10 @@ impl<R: Read> Reader<R> {
                 }
                 let offset = self.bytes;
                 if self.take(1, &mut Zeroizing::new(Vec::new()))? {
-                    return Err(FormatError::Content { offset, reason: "unexpected data after the end marker" });
+                    return Err(FormatError::Content {
+                        offset,
+                        reason: "unexpected data after the end marker",
+                    });
                 }
                 Ok(None)
             }
@@ -235,13 +238,13 @@ impl<R: Read> Reader<R> {
         let offset = self.bytes;
         let mut head = Zeroizing::new(Vec::new());
         if !self.take(PART_HEAD, &mut head)? {
-            return Err(FormatError::Cut { offset });
+            return Err(FormatError::Truncated { offset });
         }
         let length = usize::try_from(u32::from_le_bytes(array(&head, 1)));
         let length = length.map_err(|_| FormatError::Order { offset })?;
         let mut bytes = Zeroizing::new(Vec::new());
         if !self.take(length, &mut bytes)? {
-            return Err(FormatError::Cut { offset });
+            return Err(FormatError::Truncated { offset });
         }
         Ok((head[0], bytes))
     }

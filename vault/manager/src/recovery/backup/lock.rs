@@ -22,7 +22,7 @@ const WORK_FACTOR_MAX: u8 = 20;
 const START_BYTES_MAX: u64 = 16 << 10;
 
 /// A reader that yields a file's plaintext.
-pub(super) type Opened<R> = age::stream::StreamReader<BufReader<Bounded<R>>>;
+pub(super) type DecryptingReader<R> = age::stream::StreamReader<BufReader<LimitedReader<R>>>;
 
 /// The recipients or passphrase that a backup is encrypted to. It deliberately has no `Debug`,
 /// `Clone` or comparison.
@@ -56,7 +56,7 @@ pub enum LockError {
     #[error("the passphrase is not UTF-8")]
     NotText,
     #[error("these recipients cannot be combined")]
-    Together,
+    Incompatible,
 }
 
 /// An error for an invalid identity or passphrase.
@@ -78,14 +78,12 @@ pub enum UnlockError {
     #[error("it is not an age file, or its header is damaged")]
     NotAge,
     #[error("wrong identity or passphrase")]
-    OtherKey,
+    WrongKey,
     #[error("it is encrypted with a passphrase, but an identity was given")]
     NeedsPassphrase,
     #[error("it is encrypted to recipients, but a passphrase was given")]
     NeedsIdentity,
-    #[error(
-        "its scrypt work factor is too high (2^{asked}, the limit is 2^{WORK_FACTOR_MAX})"
-    )]
+    #[error("its scrypt work factor is too high (2^{asked}, the limit is 2^{WORK_FACTOR_MAX})")]
     Work { asked: u8 },
     #[error("the backup cannot be read")]
     Io(#[source] io::Error),
@@ -138,7 +136,7 @@ impl Lock {
                 Encryptor::with_recipients(iter::once::<&dyn Recipient>(&recipient))
             }
         };
-        encryptor.map_err(|_| io::Error::other(LockError::Together))?.wrap_output(out)
+        encryptor.map_err(|_| io::Error::other(LockError::Incompatible))?.wrap_output(out)
     }
 }
 
@@ -167,9 +165,9 @@ impl Key {
     }
 
     /// Returns a reader that decrypts the file.
-    pub(super) fn open<R: Read>(self, file: R) -> Result<Opened<R>, UnlockError> {
+    pub(super) fn open<R: Read>(self, file: R) -> Result<DecryptingReader<R>, UnlockError> {
         let left = Rc::new(Cell::new(START_BYTES_MAX));
-        let file = BufReader::new(Bounded { file, left: Rc::clone(&left) });
+        let file = BufReader::new(LimitedReader { file, left: Rc::clone(&left) });
         let decryptor = Decryptor::new_buffered(file).map_err(|error| unlock_error(&error))?;
         left.set(u64::MAX);
         let opened = match self {
@@ -194,12 +192,12 @@ impl Key {
 }
 
 /// A reader with a byte limit.
-pub(super) struct Bounded<R> {
+pub(super) struct LimitedReader<R> {
     file: R,
     left: Rc<Cell<u64>>,
 }
 
-impl<R: Read> Read for Bounded<R> {
+impl<R: Read> Read for LimitedReader<R> {
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         let left = self.left.get();
         let read = self.file.by_ref().take(left).read(into)?;
@@ -216,7 +214,7 @@ fn unlock_error(error: &DecryptError) -> UnlockError {
     match error {
         DecryptError::NoMatchingKeys
         | DecryptError::KeyDecryptionFailed
-        | DecryptError::DecryptionFailed => UnlockError::OtherKey,
+        | DecryptError::DecryptionFailed => UnlockError::WrongKey,
         DecryptError::ExcessiveWork { required, .. } => UnlockError::Work { asked: *required },
         DecryptError::Io(error)
             if !matches!(

@@ -183,14 +183,17 @@ fn wrong_keys_and_foreign_files_give_specific_errors() {
     let file = sealed(&recipient, &plain(&[]));
     let opened = |key: Key, file: &[u8]| key.open(file).err();
     let with = |key: &Zeroizing<Vec<u8>>| Key::new(key, &none()).ok().unwrap();
-    assert!(matches!(opened(with(&other), &file), Some(UnlockError::OtherKey)));
+    assert!(matches!(opened(with(&other), &file), Some(UnlockError::WrongKey)));
     assert!(matches!(opened(with(&key), b"no such file"), Some(UnlockError::NotAge)));
     assert!(matches!(opened(with(&key), b""), Some(UnlockError::NotAge)));
     let typed = Zeroizing::new(b"a long passphrase".to_vec());
     let typed = Key::new(&none(), &typed).ok().unwrap();
     assert!(matches!(opened(typed, &file), Some(UnlockError::NeedsIdentity)));
     let foreign = sealed(&recipient, b"another text that was sealed for the same key");
-    assert_eq!(open(&key, &foreign), Err("the file decrypts, but it is not a Coffer backup".to_owned()));
+    assert_eq!(
+        open(&key, &foreign),
+        Err("the file decrypts, but it is not a Coffer backup".to_owned())
+    );
     let endless = [b"age-encryption.org/v1\n-> x ".as_slice(), &b"y".repeat(1 << 20)].concat();
     assert!(matches!(opened(with(&key), &endless), Some(UnlockError::NotAge)));
 }
@@ -204,7 +207,7 @@ fn only_the_matching_passphrase_opens_a_backup() {
     let file = out.finish().unwrap();
     let open = |text: &str| Key::new(&none(), &typed(text)).ok().unwrap().open(file.as_slice());
     read(open("a long passphrase").ok().unwrap()).unwrap();
-    assert!(matches!(open("another passphrase").err(), Some(UnlockError::OtherKey)));
+    assert!(matches!(open("another passphrase").err(), Some(UnlockError::WrongKey)));
     let (key, _) = identity();
     let identity = Key::new(&key, &none()).ok().unwrap();
     assert!(matches!(identity.open(file.as_slice()).err(), Some(UnlockError::NeedsPassphrase)));

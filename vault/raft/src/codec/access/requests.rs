@@ -1,6 +1,8 @@
 //! Encoding for access requests and changes to them.
 
-use coffer_core::access::{AccessRequest, Decision, Names, RequestStep, Role, Verdict, Wanted};
+use coffer_core::access::{
+    AccessRequest, Decision, Names, RequestChange, RequestedGrant, Role, Verdict,
+};
 use coffer_core::audit::attribution::Note;
 use coffer_core::id::ObjectId;
 use coffer_core::time::Timestamp;
@@ -13,22 +15,22 @@ use crate::codec::{CodecError, needed};
 const VERDICTS: [(Verdict, u32); 3] =
     [(Verdict::Approved, 1), (Verdict::Denied, 2), (Verdict::Withdrawn, 3)];
 
-pub(super) fn step_to(step: &RequestStep) -> stored::AccessRequestStep {
+pub(super) fn step_to(step: &RequestChange) -> stored::AccessRequestStep {
     let (id, step) = match step {
-        RequestStep::Open(id, wanted) => (id, access_request_step::Step::Open(wanted_to(wanted))),
-        RequestStep::Close(id, decision) => {
+        RequestChange::Open(id, wanted) => (id, access_request_step::Step::Open(wanted_to(wanted))),
+        RequestChange::Close(id, decision) => {
             (id, access_request_step::Step::Close(decision_to(decision)))
         }
     };
     stored::AccessRequestStep { id: id.to_string(), step: Some(step) }
 }
 
-pub(super) fn step_from(step: stored::AccessRequestStep) -> Result<RequestStep, CodecError> {
+pub(super) fn step_from(step: stored::AccessRequestStep) -> Result<RequestChange, CodecError> {
     let id = ObjectId::parse(&step.id)?;
     Ok(match step.step.ok_or(CodecError::UnknownAction)? {
-        access_request_step::Step::Open(wanted) => RequestStep::Open(id, wanted_from(wanted)?),
+        access_request_step::Step::Open(wanted) => RequestChange::Open(id, wanted_from(wanted)?),
         access_request_step::Step::Close(decision) => {
-            RequestStep::Close(id, decision_from(decision)?)
+            RequestChange::Close(id, decision_from(decision)?)
         }
     })
 }
@@ -55,7 +57,7 @@ pub(in crate::codec) fn request_from(
     })
 }
 
-fn wanted_to(wanted: &Wanted) -> stored::WantedRole {
+fn wanted_to(wanted: &RequestedGrant) -> stored::WantedRole {
     stored::WantedRole {
         subject: wanted.subject.to_string(),
         role: wanted.role.to_string(),
@@ -65,8 +67,8 @@ fn wanted_to(wanted: &Wanted) -> stored::WantedRole {
     }
 }
 
-fn wanted_from(wanted: stored::WantedRole) -> Result<Wanted, CodecError> {
-    Ok(Wanted {
+fn wanted_from(wanted: stored::WantedRole) -> Result<RequestedGrant, CodecError> {
+    Ok(RequestedGrant {
         subject: subject_from(&wanted.subject)?,
         role: Role::parse(&wanted.role).map_err(|_| CodecError::Range { field: "role" })?,
         names: Names::parse(&wanted.names).map_err(|_| CodecError::Range { field: "names" })?,

@@ -2,7 +2,8 @@
 
 use coffer_core::access::{
     AccessRequest, Batch, Binding, Caller, CodeDigest, Decision, FOREVER, IdentityChange, Login,
-    Names, Policy, RefusalKind, RequestStep, Role, Step, SubjectName, Verdict, Wanted,
+    Names, Policy, PolicyChange, RefusalKind, RequestChange, RequestedGrant, Role, SubjectName,
+    Verdict,
 };
 use coffer_core::audit::attribution::Note;
 use coffer_core::cluster::ApiRoot;
@@ -32,17 +33,24 @@ fn steps() -> Vec<(&'static str, Action)> {
         ..IdentityChange::of(alice.clone(), id)
     };
     let steps = [
-        ("access-invite", Step::Identity(Box::new(change(code)))),
-        ("access-login", Step::Login { session, by: Fingerprint([3; 32]), code: Some(code) }),
-        ("access-invite-again", Step::Identity(Box::new(change(CodeDigest([4; 32]))))),
+        ("access-invite", PolicyChange::Identity(Box::new(change(code)))),
+        (
+            "access-login",
+            PolicyChange::Login { session, by: Fingerprint([3; 32]), code: Some(code) },
+        ),
+        ("access-invite-again", PolicyChange::Identity(Box::new(change(CodeDigest([4; 32]))))),
         (
             "access-group",
-            Step::Group { name: team.clone(), add: vec![alice.clone()], remove: Vec::new() },
+            PolicyChange::Group {
+                name: team.clone(),
+                add: vec![alice.clone()],
+                remove: Vec::new(),
+            },
         ),
-        ("access-grant", Step::Grant(bound(&team, FOREVER))),
-        ("access-revoke", Step::Revoke(bound(&group, FOREVER))),
-        ("access-logout", Step::Logout(SessionKey::from_bytes([9; 32]))),
-        ("access-remove", Step::Remove(group)),
+        ("access-grant", PolicyChange::Grant(bound(&team, FOREVER))),
+        ("access-revoke", PolicyChange::Revoke(bound(&group, FOREVER))),
+        ("access-logout", PolicyChange::Logout(SessionKey::from_bytes([9; 32]))),
+        ("access-remove", PolicyChange::Remove(group)),
     ];
     let root = Action::Cluster(ClusterAction::SetApiRoot(
         ApiRoot { certificate: "pem".into(), key: sealed(7), is_known_to_former: true },
@@ -59,7 +67,7 @@ fn steps() -> Vec<(&'static str, Action)> {
 fn access_commands_round_trip_and_match_golden_bytes() {
     for (name, action) in steps() {
         let key = Some(SessionKey::from_bytes([5; 32]));
-        let actor = Some(Actor { caller: Some(Caller::Remote), key, ..Actor::NOBODY });
+        let actor = Some(Actor { caller: Some(Caller::Remote), key, ..Actor::CLUSTER });
         let command = Command { at: Timestamp::from_nanos(9), request: None, actor, action };
         let stored = command_to(&command);
         assert_golden(name, &stored.encode_to_vec());
@@ -81,7 +89,7 @@ fn policy_is_restored_from_snapshot() {
             index,
             Command { at: Timestamp::from_nanos(index), request: None, actor: None, action },
         );
-        let mut restoring = Restoring::default();
+        let mut restoring = StateBuilder::default();
         records_of(&state).for_each(|record| restore(record, &mut restoring).unwrap());
         let restored = restoring.finish();
         assert_eq!(
@@ -101,14 +109,16 @@ fn access_requests_and_batches_round_trip() {
     let [alice, bob] = ["alice", "bob"].map(|name| SubjectName::parse(name).unwrap());
     let [id, requester] = [1, 2].map(|byte| ObjectId::from_entropy([byte; 17]));
     let (role, names, reason) = (Role::Reader, Names::all(), Note::new("why"));
-    let wanted = Wanted { subject: alice.clone(), role, names, lasts_secs: 60, reason };
+    let wanted = RequestedGrant { subject: alice.clone(), role, names, lasts_secs: 60, reason };
     let decision = Decision { verdict: Verdict::Denied, by: Some(bob) };
-    let batch =
-        Batch { index: 7, steps: vec![Step::Grant(wanted.binding(FOREVER)), Step::Remove(alice)] };
+    let batch = Batch {
+        index: 7,
+        steps: vec![PolicyChange::Grant(wanted.binding(FOREVER)), PolicyChange::Remove(alice)],
+    };
     for (name, step) in [
-        ("access-request", Step::Request(RequestStep::Open(id, wanted.clone()))),
-        ("access-request-close", Step::Request(RequestStep::Close(id, decision.clone()))),
-        ("access-apply", Step::Apply(batch)),
+        ("access-request", PolicyChange::Request(RequestChange::Open(id, wanted.clone()))),
+        ("access-request-close", PolicyChange::Request(RequestChange::Close(id, decision.clone()))),
+        ("access-apply", PolicyChange::Apply(batch)),
     ] {
         let action = Action::Access(step);
         let command = Command { at: Timestamp::from_nanos(9), request: None, actor: None, action };
@@ -119,7 +129,7 @@ fn access_requests_and_batches_round_trip() {
     let (mut policy, until) = (Policy::empty(), Timestamp::from_nanos(9));
     policy.put_request(AccessRequest { id, requester, wanted, until, decision: Some(decision) });
     policy.set_index(7);
-    let (mut restoring, mut bytes) = (Restoring::default(), Vec::new());
+    let (mut restoring, mut bytes) = (StateBuilder::default(), Vec::new());
     for record in super::super::access::records_of(&policy) {
         bytes.extend(stored::SnapshotRecord { record: Some(record.clone()) }.encode_to_vec());
         restore(record, &mut restoring).unwrap();

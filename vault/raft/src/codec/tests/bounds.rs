@@ -13,7 +13,7 @@ fn entry_or_record_with_millions_of_fields_is_rejected() {
     };
     let many = |number: u8| field(number, b"").repeat(2 << 20);
     let refused = decode_payload(&field(2, &field(11, &many(2)))[..]).unwrap_err();
-    assert!(matches!(refused, CodecError::Bound(BoundError::TooMuch(_))), "{refused}");
+    assert!(matches!(refused, CodecError::Bound(BoundError::TooLarge(_))), "{refused}");
     let refused = record_of(&field(4, &many(5))).unwrap_err();
-    assert!(matches!(refused, CodecError::Bound(BoundError::TooMuch(_))), "{refused}");
+    assert!(matches!(refused, CodecError::Bound(BoundError::TooLarge(_))), "{refused}");
 }

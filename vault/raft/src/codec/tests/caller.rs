@@ -13,7 +13,7 @@ fn caller_kind_round_trips_or_decodes_as_none() {
         .map(|one| (one, one))
         .chain([(Some(Caller::Manager), None)])
     {
-        let actor = Actor { uid: 1000, pid: 77, call: 20, caller, ..Actor::NOBODY };
+        let actor = Actor { uid: 1000, pid: 77, call: 20, caller, ..Actor::CLUSTER };
         let (at, action) =
             (Timestamp::from_nanos(1), Action::Keys(KeysAction::UseEpoch(Epoch(2).into())));
         let command = Command { at, request: None, actor: Some(actor), action };

@@ -20,13 +20,13 @@ fn cluster_settings_round_trip() {
 
 #[test]
 fn backup_schedule_round_trips() {
-    let Asked { node, at } = asked();
-    let failed = Failed { node, at, reason: "no room".into(), in_a_row: 3 };
+    let PendingBackup { node, at } = asked();
+    let failed = FailedBackup { node, at, reason: "no room".into(), in_a_row: 3 };
     let backups = Backups {
         schedule: Some(schedule()),
         set_at: at,
         asked: Some(asked()),
-        made: Some(Made { node, at, index: 7, bytes: 900 }),
+        made: Some(CompletedBackup { node, at, index: 7, bytes: 900 }),
         failed: Some(failed),
     };
     let cluster = Cluster { backups, ..create_cluster().cluster };
@@ -49,7 +49,7 @@ fn locked_cluster_round_trips() {
 fn certificate_revocation_survives_snapshot() {
     let revoked = stored::Revoked { serial: vec![7; 20], at_secs: 5, end_secs: 9 };
     let record = stored::snapshot_record::Record::Revoked(revoked);
-    let mut restoring = Restoring::default();
+    let mut restoring = StateBuilder::default();
     restore(record.clone(), &mut restoring).unwrap();
     let state = restoring.finish();
     assert_eq!(records_of(&state).collect::<Vec<_>>(), std::slice::from_ref(&record));
@@ -79,7 +79,7 @@ fn pending_actions_and_active_key_are_restored() {
         root_rotation: Some(1),
     };
     assert_eq!(state.pending_actions(), pending);
-    let mut restoring = Restoring::default();
+    let mut restoring = StateBuilder::default();
     restore(stored::snapshot_record::Record::Start(start_of(&state)), &mut restoring).unwrap();
     let restored = restoring.finish();
     assert_eq!((restored.pending_actions(), restored.key_in_use()), (pending, state.key_in_use()));

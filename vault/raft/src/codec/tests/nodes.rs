@@ -36,10 +36,10 @@ pub(super) fn node_actions() -> Vec<(&'static str, Action)> {
         ("end-former-keys", Action::Node(NodeAction::EndFormerKeys(node, KeyPin([5; 32])))),
         ("request-renewal", Action::Node(NodeAction::RequestRenewal(node))),
         ("let-return", Action::Node(NodeAction::Reenroll(node, 1_900_000_000))),
-        ("place-manager", Action::Node(NodeAction::PlaceManager(node, workers::place()))),
+        ("place-manager", Action::Node(NodeAction::DescribeManager(node, workers::place()))),
         (
             "place-manager-machine",
-            Action::Node(NodeAction::PlaceManager(node, workers::place_of_machine())),
+            Action::Node(NodeAction::DescribeManager(node, workers::place_of_machine())),
         ),
         ("update-node", Action::Node(NodeAction::Update(node_update()))),
         ("confirm-node", Action::Node(NodeAction::Confirm(node, workers::confirmed()))),
@@ -61,16 +61,19 @@ pub(super) fn node_actions() -> Vec<(&'static str, Action)> {
                 key: sealed(13),
             })),
         ),
-        ("backups-on", Action::Cluster(ClusterAction::Backup(Step::Set(Some(schedule()))))),
-        ("backups-off", Action::Cluster(ClusterAction::Backup(Step::Set(None)))),
-        ("ask-backup", Action::Cluster(ClusterAction::Backup(Step::Ask(node)))),
+        ("backups-on", Action::Cluster(ClusterAction::Backup(BackupChange::Set(Some(schedule()))))),
+        ("backups-off", Action::Cluster(ClusterAction::Backup(BackupChange::Set(None)))),
+        ("ask-backup", Action::Cluster(ClusterAction::Backup(BackupChange::Request(node)))),
         (
             "backup-made",
-            Action::Cluster(ClusterAction::Backup(Step::Report(asked(), Ok((7, 900))))),
+            Action::Cluster(ClusterAction::Backup(BackupChange::Report(asked(), Ok((7, 900))))),
         ),
         (
             "backup-failed",
-            Action::Cluster(ClusterAction::Backup(Step::Report(asked(), Err("no room".into())))),
+            Action::Cluster(ClusterAction::Backup(BackupChange::Report(
+                asked(),
+                Err("no room".into()),
+            ))),
         ),
     ]
 }

@@ -1,8 +1,8 @@
 //! Tests the encoding of root CA rotation: its commands, and its state in cluster and node records.
 
-use coffer_core::cluster::root::{Begin, Change, RootRefusal, Step};
+use coffer_core::cluster::root::{Begin, Change, RootRefusal, RotationStep};
 use coffer_core::state::command::{ClusterAction, KeysAction, NodeAction};
-use coffer_pki::rotation::{Ack, Manner, Options, Phase, Rotation};
+use coffer_pki::rotation::{Ack, Options, Phase, Rotation, RotationMode};
 use coffer_pki::url::HttpsUrl;
 
 use super::*;
@@ -14,7 +14,7 @@ fn begin() -> Begin {
     Begin {
         id: 7,
         to: Generation(2),
-        manner: Manner::Careful,
+        manner: RotationMode::Careful,
         options: OPTIONS,
         certificate: "new".into(),
         key: Some(sealed(15)),
@@ -36,15 +36,15 @@ pub(super) fn actions() -> Vec<(&'static str, Action)> {
     let renewed = Issued { issuer: Generation(2), ..issued() };
     let outside = Begin { key: None, external: external(), ..begin() };
     let steps = [
-        ("begin-root", Step::Begin(Box::new(begin()))),
-        ("begin-root-external", Step::Begin(Box::new(outside))),
-        ("sign-by", Step::SignBy(external())),
-        ("enter-root", Step::Enter(7, Phase::Retiring)),
-        ("ask-root", Step::Ask(7, vec![node])),
-        ("acknowledge-root", Step::Acknowledge(node, ACK)),
-        ("abort-root", Step::Abort(7)),
-        ("finish-root", Step::Finish(7, Phase::Retiring, tokens)),
-        ("finish-root-back", Step::Finish(7, Phase::Withdrawing, None)),
+        ("begin-root", RotationStep::Begin(Box::new(begin()))),
+        ("begin-root-external", RotationStep::Begin(Box::new(outside))),
+        ("sign-by", RotationStep::SignBy(external())),
+        ("enter-root", RotationStep::Enter(7, Phase::Retiring)),
+        ("ask-root", RotationStep::RequestRenewal(7, vec![node])),
+        ("acknowledge-root", RotationStep::Acknowledge(node, ACK)),
+        ("abort-root", RotationStep::Abort(7)),
+        ("finish-root", RotationStep::Finish(7, Phase::Retiring, tokens)),
+        ("finish-root-back", RotationStep::Finish(7, Phase::Withdrawing, None)),
     ];
     let steps =
         steps.into_iter().map(|(name, step)| (name, Action::Cluster(ClusterAction::Root(step))));
@@ -59,8 +59,14 @@ pub(super) fn actions() -> Vec<(&'static str, Action)> {
 #[test]
 fn cluster_round_trips_during_root_rotation() {
     let (id, from, to) = (7, Generation(3), Generation(4));
-    let rotation =
-        Rotation { id, from, to, manner: Manner::Reversed, phase: Phase::Reissuing, since_secs: 9 };
+    let rotation = Rotation {
+        id,
+        from,
+        to,
+        manner: RotationMode::Reversed,
+        phase: Phase::Reissuing,
+        since_secs: 9,
+    };
     let Begin { certificate, key, link, back_link, external: none, .. } = begin();
     let (options, generation) = (OPTIONS, to);
     let change =
@@ -78,9 +84,15 @@ fn cluster_round_trips_during_root_rotation() {
     };
     let cluster = Cluster { roots, root_key: None, ..create_cluster().cluster };
     assert_eq!(object::cluster_from(object::cluster_to(&cluster)).unwrap(), cluster);
-    assert!(object::cluster_to(&create_cluster().cluster).roots.is_none(), "the default is not stored");
+    assert!(
+        object::cluster_to(&create_cluster().cluster).roots.is_none(),
+        "the default is not stored"
+    );
     let keyless = Cluster { root_key: None, ..create_cluster().cluster };
-    assert!(object::cluster_from(object::cluster_to(&keyless)).is_err(), "a root CA needs a key or an external CA");
+    assert!(
+        object::cluster_from(object::cluster_to(&keyless)).is_err(),
+        "a root CA needs a key or an external CA"
+    );
 }
 
 #[test]
@@ -96,10 +108,20 @@ fn node_trust_round_trips() {
 #[test]
 fn root_rotation_refusals_round_trip() {
     use RootRefusal::{
-        Compromised, Exhausted, NoKey, Nothing, OutOfStep, Running, Signer, TakenBack, TooLate,
+        AlreadyAborted, Compromised, Exhausted, NoKey, NoRotation, OutOfStep, Running, Signer,
+        TooLate,
     };
-    let all =
-        [Running, Exhausted, Nothing, OutOfStep, TooLate, TakenBack, Compromised, Signer, NoKey];
+    let all = [
+        Running,
+        Exhausted,
+        NoRotation,
+        OutOfStep,
+        TooLate,
+        AlreadyAborted,
+        Compromised,
+        Signer,
+        NoKey,
+    ];
     for refusal in all {
         let outcome = Outcome::Refused(Refusal::Root(refusal));
         assert_eq!(outcome_from(Some(outcome_to(&outcome))).unwrap(), outcome);

@@ -9,7 +9,7 @@ use coffer_core::service::{
     Privileges, Progress, Protocol, Purpose, Reserved, RestartCondition, RunAs, Service, Signal,
     Source, Stop, Ulimit, Update, Volume, Workdir,
 };
-use coffer_core::state::command::{ServiceAction, Turn, UpdateService};
+use coffer_core::state::command::{ServiceAction, UpdateService, UpdateTransition};
 
 use super::*;
 
@@ -174,9 +174,17 @@ pub(super) fn actions() -> Vec<(&'static str, Action)> {
     let container = Some(Arc::new(ContainerStatus { id: "c".repeat(64), ports }));
     let status = TaskStatus { container, ..status() };
     let report = TaskReport { task: id, status, held: None, seen: 0 };
-    let turn = |turn| TaskChange::Turn(service, 3, turn);
+    let turn = |turn| TaskChange::UpdateTransition(service, 3, turn);
     let mut turns = vec![TaskChange::Create(new), TaskChange::Orphan(id)];
-    turns.extend([Turn::Begin, Turn::Finish, Turn::Pause(id), Turn::GoBack(id)].map(turn));
+    turns.extend(
+        [
+            UpdateTransition::Begin,
+            UpdateTransition::Finish,
+            UpdateTransition::Pause(id),
+            UpdateTransition::RollBack(id),
+        ]
+        .map(turn),
+    );
     vec![
         (
             "create-service-whole",
@@ -271,7 +279,7 @@ fn largest_valid_service_round_trips() {
     };
     let record = stored::snapshot_record::Record::Service(service::service_to(&service));
     let record = stored::SnapshotRecord { record: Some(record) }.encode_to_vec();
-    let mut restoring = Restoring::default();
+    let mut restoring = StateBuilder::default();
     restore(record_of(&record).unwrap(), &mut restoring).unwrap();
     assert!(restoring.finish().services().get(service.id.object()).unwrap().as_ref() == &service);
 }
@@ -302,7 +310,7 @@ fn task_seen_index_is_restored() {
     for task in [task(9), task(12), stopping] {
         let record = stored::snapshot_record::Record::Task(object::task_to(&task));
         let record = stored::SnapshotRecord { record: Some(record) }.encode_to_vec();
-        let mut restoring = Restoring::default();
+        let mut restoring = StateBuilder::default();
         restore(record_of(&record).unwrap(), &mut restoring).unwrap();
         let state = restoring.finish();
         assert_eq!(state.tasks().iter().next().unwrap().as_ref(), &task);
@@ -317,7 +325,7 @@ fn canary_author_is_restored() {
     let (id, subject) = (ObjectId::from_entropy([7; 17]).to_string(), "alice".to_owned());
     let record =
         stored::snapshot_record::Record::CanaryAuthor(stored::CanaryAuthor { id, subject });
-    let mut restoring = Restoring::default();
+    let mut restoring = StateBuilder::default();
     restore(record.clone(), &mut restoring).unwrap();
     assert_eq!(records_of(&restoring.finish()).collect::<Vec<_>>(), [record]);
 }

@@ -3,7 +3,7 @@
 
 use coffer_core::access::{
     self, Binding, CodeDigest, FOREVER, IdentityChange, Issuer, IssuerKind, IssuerName, JwtEntry,
-    JwtLogin, Login, Names, Network, OidcClient, Policy, Role, Step, SubjectName,
+    JwtLogin, Login, Names, Network, OidcClient, Policy, PolicyChange, Role, SubjectName,
 };
 use coffer_pki::jwt::KeySet;
 use coffer_pki::public::KeyDigest as SessionKey;
@@ -26,9 +26,9 @@ fn issuer() -> Issuer {
 }
 
 /// The number of steps applied to build the policy in the golden snapshot.
-const KEPT: usize = 7;
+const SNAPSHOT_STEPS: usize = 7;
 
-fn steps() -> [(&'static str, Step); 9] {
+fn steps() -> [(&'static str, PolicyChange); 9] {
     let [ci, new, ops] = ["ci", "new", "corp:Ops"].map(|name| SubjectName::parse(name).unwrap());
     let [first, second, person] = [
         "github repository_id=1 environment=a",
@@ -46,7 +46,7 @@ fn steps() -> [(&'static str, Step); 9] {
             used_at: None,
         };
         let (add_login, add_token) = (Some(Login::Jwt(login.clone())), Some(token));
-        Step::Identity(Box::new(IdentityChange {
+        PolicyChange::Identity(Box::new(IdentityChange {
             add_login,
             add_token,
             ..IdentityChange::of(ci.clone(), id)
@@ -64,10 +64,10 @@ fn steps() -> [(&'static str, Step); 9] {
     let removal =
         IdentityChange { remove_token: Some(token), ..IdentityChange::of(ci.clone(), id) };
     [
-        ("access-set-issuer", Step::SetIssuer(issuer().into())),
+        ("access-set-issuer", PolicyChange::SetIssuer(issuer().into())),
         (
             "access-grant-told",
-            Step::Grant(Binding {
+            PolicyChange::Grant(Binding {
                 subject: ops,
                 role: Role::Reader,
                 names: Names::all(),
@@ -76,10 +76,10 @@ fn steps() -> [(&'static str, Step); 9] {
         ),
         ("access-add-login", change(&first, 1)),
         ("access-add-login-again", change(&second, 2)),
-        ("access-jwt-login", Step::JwtLogin(Box::new(job))),
+        ("access-jwt-login", PolicyChange::JwtLogin(Box::new(job))),
         (
             "access-oidc-login",
-            Step::JwtLogin(Box::new(JwtEntry {
+            PolicyChange::JwtLogin(Box::new(JwtEntry {
                 session: key(2),
                 login: person,
                 groups,
@@ -87,9 +87,9 @@ fn steps() -> [(&'static str, Step); 9] {
                 newcomer,
             })),
         ),
-        ("access-token-login", Step::TokenLogin { session: key(3), token, from }),
-        ("access-remove-token", Step::Identity(Box::new(removal))),
-        ("access-remove-issuer", Step::RemoveIssuer { name: issuer().name, force: true }),
+        ("access-token-login", PolicyChange::TokenLogin { session: key(3), token, from }),
+        ("access-remove-token", PolicyChange::Identity(Box::new(removal))),
+        ("access-remove-issuer", PolicyChange::RemoveIssuer { name: issuer().name, force: true }),
     ]
 }
 
@@ -103,10 +103,10 @@ fn trust_commands_round_trip_and_match_golden_bytes() {
         assert_golden(name, &stored.encode_to_vec());
         assert_eq!(command_from(stored, Level::known()).unwrap(), command, "{name}");
         let (records, mut restoring) =
-            (|| super::super::access::records_of(&policy), Restoring::default());
+            (|| super::super::access::records_of(&policy), StateBuilder::default());
         records().for_each(|record| restore(record, &mut restoring).unwrap());
         assert_eq!(*restoring.policy(), policy, "{name}");
-        if count == KEPT {
+        if count == SNAPSHOT_STEPS {
             let bytes = records()
                 .flat_map(|one| stored::SnapshotRecord { record: Some(one) }.encode_to_vec());
             assert_golden("snapshot-programs", &bytes.collect::<Vec<_>>());

@@ -5,9 +5,9 @@ use coffer_core::state::command::{ClusterAction, SecretAction};
 
 use super::*;
 
-pub(super) fn held() -> Vec<Held> {
+pub(super) fn held() -> Vec<HeldVersion> {
     [(4, 2), (4, 3), (9, 1)]
-        .map(|(n, version)| Held { object: ObjectId::from_entropy([n; 17]), version })
+        .map(|(n, version)| HeldVersion { object: ObjectId::from_entropy([n; 17]), version })
         .into()
 }
 
@@ -23,7 +23,7 @@ fn template() -> NewObject {
     }
 }
 
-fn tried() -> NewVersion {
+fn canary_version() -> NewVersion {
     NewVersion {
         id: template().id,
         number: 2,
@@ -56,7 +56,7 @@ fn driver_is_kept_until_its_secret_is_removed() {
     };
     apply(&mut state, 1, created);
     apply(&mut state, 2, create_by_driver());
-    let mut restoring = Restoring::default();
+    let mut restoring = StateBuilder::default();
     records_of(&state).for_each(|record| restore(record, &mut restoring).unwrap());
     let mut restored = restoring.finish();
     let driver = restored.driver(template().id).unwrap();
@@ -66,7 +66,7 @@ fn driver_is_kept_until_its_secret_is_removed() {
 }
 
 pub(super) fn rotate() -> Action {
-    Action::Secret(SecretAction::Rotate(Class::Config, vec![tried()]))
+    Action::Secret(SecretAction::Rotate(Class::Config, vec![canary_version()]))
 }
 
 #[test]
@@ -79,7 +79,7 @@ fn template_flag_and_running_canary_are_restored() {
     }
     let is_it = |record: &stored::snapshot_record::Record| matches!(record, stored::snapshot_record::Record::Value(value) if value.is_template);
     let record = records_of(&state).find(is_it).unwrap();
-    let mut restoring = Restoring::default();
+    let mut restoring = StateBuilder::default();
     restore(record.clone(), &mut restoring).unwrap();
     let restored = restoring.finish();
     let object = restored.of_class(Class::Config).get(template().id).unwrap();

@@ -1,8 +1,8 @@
 //! Sample node descriptions, as stored in the log.
 
 use coffer_core::feature::Level;
-use coffer_core::node::{Confirmed, Described, Engine, Machine, Node, Role};
-use coffer_core::state::command::{Issued, ManagerPlace};
+use coffer_core::node::{ConfirmedAttributes, Engine, Machine, Node, Role, WorkerDescription};
+use coffer_core::state::command::{Issued, ManagerDescription};
 use coffer_core::time::Timestamp;
 
 use super::{issued, labels, whole_node};
@@ -25,8 +25,8 @@ pub(super) fn engine() -> Node {
     Node { role: Role::Worker, raft_id: None, machine: machine(), engine, ..whole_node() }
 }
 
-pub(super) fn confirmed() -> Confirmed {
-    Confirmed { hostname: "host".into(), labels: labels() }
+pub(super) fn confirmed() -> ConfirmedAttributes {
+    ConfirmedAttributes { hostname: "host".into(), labels: labels() }
 }
 
 pub(super) fn confirmed_node() -> Node {
@@ -34,8 +34,8 @@ pub(super) fn confirmed_node() -> Node {
     Node { role: Role::Worker, machine, confirmed: Some(confirmed()), ..whole_node() }
 }
 
-pub(super) fn described() -> Described {
-    Described {
+pub(super) fn described() -> WorkerDescription {
+    WorkerDescription {
         hostname: "host".into(),
         engine_version: "20.10.24".into(),
         level: Level(2),
@@ -43,23 +43,23 @@ pub(super) fn described() -> Described {
     }
 }
 
-pub(super) fn described_without_engine() -> Described {
+pub(super) fn described_without_engine() -> WorkerDescription {
     let silent_since = Some(Timestamp::from_nanos(1_700_000_000_000_000_000));
     let machine = Machine { runs_images: true, engine_silent_since: silent_since, ..machine() };
-    Described { machine, ..described() }
+    WorkerDescription { machine, ..described() }
 }
 
 pub(super) fn issued_to_engine() -> Issued {
     Issued { request: b"csr".to_vec(), ..issued() }
 }
 
-pub(super) fn place_of_machine() -> ManagerPlace {
+pub(super) fn place_of_machine() -> ManagerDescription {
     let machine = Machine { runs_images: true, ..machine() };
-    ManagerPlace { machine: Some(machine), ..place() }
+    ManagerDescription { machine: Some(machine), ..place() }
 }
 
-pub(super) fn place() -> ManagerPlace {
-    ManagerPlace {
+pub(super) fn place() -> ManagerDescription {
+    ManagerDescription {
         addr: "192.0.2.2:2377".into(),
         hostname: "host".into(),
         engine_version: "0.2.0".into(),

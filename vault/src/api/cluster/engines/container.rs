@@ -78,32 +78,32 @@ pub(super) fn add_options(container: ContainerSpec, options: &ContainerOptions) 
 }
 
 fn mount(mount: &service::Mount) -> Mount {
-    let mut told =
+    let mut message =
         Mount { target: mount.target.clone(), readonly: mount.is_read_only, ..Mount::default() };
     match &mount.source {
         Source::Bind { path, propagation } => {
             let known = PROPAGATIONS.iter().position(|known| known == propagation);
             let propagation = known.and_then(|at| i32::try_from(at).ok());
-            told.source.clone_from(path);
-            told.bind_options = propagation.map(|propagation| BindOptions { propagation });
+            message.source.clone_from(path);
+            message.bind_options = propagation.map(|propagation| BindOptions { propagation });
         }
         Source::Volume(volume) => {
             let (name, options) = (volume.driver.clone(), volume.options.clone());
             let has_driver = !name.is_empty() || !options.is_empty();
-            told.r#type = 1;
-            told.source.clone_from(&volume.name);
-            told.volume_options = Some(VolumeOptions {
+            message.r#type = 1;
+            message.source.clone_from(&volume.name);
+            message.volume_options = Some(VolumeOptions {
                 nocopy: volume.skips_copy,
                 labels: volume.labels.as_map().clone(),
                 driver_config: has_driver.then_some(Driver { name, options }),
             });
         }
         Source::Tmpfs { bytes, mode } => {
-            told.r#type = 2;
-            told.tmpfs_options = Some(TmpfsOptions { size_bytes: number(*bytes), mode: *mode });
+            message.r#type = 2;
+            message.tmpfs_options = Some(TmpfsOptions { size_bytes: number(*bytes), mode: *mode });
         }
     }
-    told
+    message
 }
 
 /// Returns the task's resource limits and reservations.

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use coffer_agent::filling::{FillError, Filler, Here, Part, Recipient};
+use coffer_agent::filling::{FillError, Filler, GrantedValue, Recipient, TemplateNode};
 use coffer_agent::{Value, Values};
 use coffer_core::id::{NodeId, TaskId};
 use coffer_core::secret::Class;
@@ -20,7 +20,7 @@ use coffer_proto::swarmkit::{ContainerSpec, ValueReference};
 use crate::api::cluster::task_message::wire_id;
 
 /// A task's rendered secrets and configs, by class and ID.
-pub(in crate::api) type Filled = BTreeMap<(Class, String), Value>;
+pub(in crate::api) type RenderedValues = BTreeMap<(Class, String), Value>;
 
 /// Returns whether a value is a template, which must be rendered before it is sent to an engine.
 pub(in crate::api) fn is_template(manager: &Manager, key: ValueKey) -> bool {
@@ -37,7 +37,7 @@ pub(in crate::api) async fn fill(
     node: NodeId,
     task: &Assignment,
     container: &mut ContainerSpec,
-) -> Result<Filled, String> {
+) -> Result<RenderedValues, String> {
     let templates: Vec<_> = task.files().filter(|key| is_template(manager, *key)).collect();
     for key in &templates {
         let references =
@@ -49,10 +49,11 @@ pub(in crate::api) async fn fill(
     let is_variable: Vec<bool> = texts(container).map(|(_, is_variable)| is_variable).collect();
     let needs_values = !templates.is_empty() && task.reached < TaskState::Running;
     if !needs_values && !originals.iter().any(|text| text.contains("{{")) {
-        return Ok(Filled::new());
+        return Ok(RenderedValues::new());
     }
     texts(container).for_each(|(text, _)| text.clear());
-    let recipient = recipient(manager, id, node, task).ok_or("the task's node or service no longer exists")?;
+    let recipient =
+        recipient(manager, id, node, task).ok_or("the task's node or service no longer exists")?;
     let (values, task) = (open(manager, task.files().filter(|_| needs_values))?, task.clone());
     let filled = recipient.fill(move |filler| {
         let texts = originals
@@ -101,7 +102,7 @@ fn recipient(manager: &Manager, id: TaskId, node: NodeId, task: &Assignment) -> 
             task: id,
             spec: task.spec.clone()?,
             facts: task.facts.clone(),
-            here: Here { node_id: node.id.to_string(), hostname: node.hostname.clone() },
+            here: TemplateNode { node_id: node.id.to_string(), hostname: node.hostname.clone() },
             platform: Some((node.machine.os.clone(), node.machine.architecture.clone())),
         })
     })
@@ -126,12 +127,12 @@ fn fill_values(
     id: TaskId,
     task: &Assignment,
     values: &BTreeMap<ValueKey, Value>,
-) -> Result<Filled, FillError> {
+) -> Result<RenderedValues, FillError> {
     let grants = filler.spec().grants.iter().zip(&task.versions).enumerate();
     let parts = grants.filter_map(|(position, (grant, version))| {
         let key = ValueKey { class: grant.class, object: grant.object, version: (*version)? };
         let value = values.get(&key).filter(|_| grant.is_file())?;
-        Some(Part { position, grant, version: key.version, value })
+        Some(GrantedValue { position, grant, version: key.version, value })
     });
     let parts: Vec<_> = parts.collect();
     let templates = values.iter().filter(|(_, value)| value.is_template);

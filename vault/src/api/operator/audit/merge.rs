@@ -15,19 +15,19 @@ use futures_util::future::join_all;
 use prost::Message as _;
 use tokio::time::Instant;
 
-use super::nodes::{Holder, Nodes};
+use super::nodes::{AuditNode, Nodes};
 
 /// The total number of records buffered across all logs. It is exceeded if there are very many
 /// logs.
 const BUFFERED: u32 = 4_096;
-const PAGE_RECORDS_LEAST: u32 = 8;
+const PAGE_RECORDS_MIN: u32 = 8;
 /// The number of recent changes remembered for deduplication. A manager that lags further behind
 /// produces duplicates.
 const SEEN_MAX: usize = 16_384;
 
 /// One log on one node, and the read position in it.
 pub(super) struct Source {
-    pub holder: Holder,
+    pub holder: AuditNode,
     pub log: &'static str,
     filter: v1::AuditFilter,
     /// The next record number to request. `None` means the oldest, or the newest when reading
@@ -46,7 +46,7 @@ pub(super) struct Source {
 impl Source {
     /// Creates a source that starts after record `after`, if given.
     pub(super) fn new(
-        holder: Holder,
+        holder: AuditNode,
         log: &'static str,
         filter: v1::AuditFilter,
         after: Option<u64>,
@@ -70,7 +70,7 @@ impl Source {
         Self { has_answered: true, ..self }
     }
 
-    pub(super) fn key(holder: &Holder, log: &str) -> String {
+    pub(super) fn key(holder: &AuditNode, log: &str) -> String {
         format!("{}/{log}", holder.name())
     }
 
@@ -88,7 +88,7 @@ impl Source {
     /// Fetches pages until a record is buffered or the log is exhausted. Returns any notices for
     /// the reader.
     async fn fill(&mut self, nodes: &Nodes, backwards: bool, limit: u32) -> Vec<Answer> {
-        let mut told = Vec::new();
+        let mut notices = Vec::new();
         while self.buffer.is_empty() && !self.is_done {
             let from = self.next.unwrap_or(if backwards { u64::MAX } else { 0 });
             let (log, filter, sync) =
@@ -105,20 +105,20 @@ impl Source {
             let begun = Instant::now();
             match nodes.page(&self.holder, asked).await {
                 Ok(page) => {
-                    told.extend(self.gap(&page).filter(|_| !backwards));
+                    notices.extend(self.gap(&page).filter(|_| !backwards));
                     self.take(page, backwards);
                 }
                 Err(reason) => {
                     let text =
                         format!("records from {} are missing: {reason}", self.holder.hostname);
-                    told.extend(self.retry_at.is_none().then_some(Answer::Missing(text)));
+                    notices.extend(self.retry_at.is_none().then_some(Answer::Missing(text)));
                     // Back off so that a hung node delays the others at most a quarter of the time.
                     let pause = Duration::from_secs(1) + 3 * begun.elapsed();
                     (self.retry_at, self.is_done) = (Some(Instant::now() + pause), true);
                 }
             }
         }
-        told
+        notices
     }
 
     fn gap(&self, page: &v1::AuditPage) -> Option<Answer> {
@@ -167,7 +167,7 @@ pub(super) struct Merge {
     pub sources: Vec<Source>,
     pub is_backwards: bool,
     /// Notices that have not yet been sent to the reader.
-    pub told: Vec<Answer>,
+    pub notices: Vec<Answer>,
     hasher: RandomState,
     seen: BTreeSet<u64>,
     seen_in_order: VecDeque<u64>,
@@ -205,7 +205,7 @@ impl Merge {
             let (place, record) =
                 if self.is_backwards { heads.max_by_key(order) } else { heads.min_by_key(order) }?;
             let is_seen = self.digest(record).is_some_and(|digest| self.seen.contains(&digest));
-            if !is_seen && !self.is_anothers_refusal(place, record) {
+            if !is_seen && !self.is_refusal_from_other_manager(place, record) {
                 return Some(place);
             }
             self.sources.get_mut(place)?.buffer.pop_front();
@@ -221,7 +221,7 @@ impl Merge {
 
     /// Returns whether this is a copy of a rejected change that another manager handled. Managers
     /// aggregate rejections differently, so only the one that received the call reports them.
-    fn is_anothers_refusal(&self, place: usize, record: &v1::AuditRecord) -> bool {
+    fn is_refusal_from_other_manager(&self, place: usize, record: &v1::AuditRecord) -> bool {
         let is_taker = |source: &Source| {
             source.log == Log::Calls.name()
                 && source.holder.name() == record.node
@@ -236,7 +236,7 @@ impl Merge {
     async fn fill(&mut self, nodes: &Nodes) {
         let share = BUFFERED / u32::try_from(self.sources.len().max(1)).unwrap_or(u32::MAX);
         let (limit, backwards) =
-            (share.clamp(PAGE_RECORDS_LEAST, PAGE_RECORDS_MAX), self.is_backwards);
+            (share.clamp(PAGE_RECORDS_MIN, PAGE_RECORDS_MAX), self.is_backwards);
         let mut filling = Vec::new();
         for source in
             self.sources.iter_mut().filter(|source| source.buffer.is_empty() && !source.is_done)
@@ -245,15 +245,15 @@ impl Merge {
         }
         for answer in join_all(filling).await.into_iter().flatten() {
             // An unreachable node produces the same notice for each of its logs.
-            if !self.told.contains(&answer) {
-                self.told.push(answer);
+            if !self.notices.contains(&answer) {
+                self.notices.push(answer);
             }
         }
     }
 
     /// Switches from backward to forward reading at the current position. Sources that did not
     /// respond start at `since` instead.
-    pub(super) fn turn(&mut self, since: u64) {
+    pub(super) fn switch_to_forward(&mut self, since: u64) {
         for source in &mut self.sources {
             source.next = source.position().map(|number| number.saturating_add(1));
             if source.next.is_none() {

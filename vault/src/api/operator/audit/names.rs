@@ -12,10 +12,10 @@ use coffer_core::state::State;
 use coffer_proto::v1;
 
 use super::merge::{Merge, Source};
-use super::nodes::{Holder, Nodes};
+use super::nodes::{AuditNode, Nodes};
 
 /// The number of removed objects whose names are cached per query.
-const KNOWN_MAX: usize = 4_096;
+const CACHED_NAMES_MAX: usize = 4_096;
 /// The maximum number of removed objects that one name resolves to, newest first.
 const NAMESAKES_MAX: usize = 1_000;
 
@@ -24,7 +24,7 @@ pub(super) struct Names {
     /// Removed objects by ID. `None` caches a failed lookup.
     removed: BTreeMap<String, Option<v1::AuditObject>>,
     /// Managers that did not respond. They are not retried just to resolve a name.
-    silent: Vec<Holder>,
+    silent: Vec<AuditNode>,
 }
 
 pub(super) fn rights(nodes: &Nodes, state: &State) -> Rights {
@@ -35,7 +35,7 @@ fn may_see(rights: &Rights, object: &v1::AuditObject) -> bool {
     Kind::parse(&object.kind).is_ok_and(|kind| rights.may(Verb::See, kind, &object.name))
 }
 
-fn living(state: &State, text: &str) -> Option<v1::AuditObject> {
+fn existing_object(state: &State, text: &str) -> Option<v1::AuditObject> {
     let id = ObjectId::parse(text).ok()?;
     let (kind, name) = (state.secrets().get(id).map(|one| ("secret", one.name.to_string())))
         .or_else(|| state.configs().get(id).map(|one| ("config", one.name.to_string())))
@@ -55,7 +55,10 @@ impl Names {
         let services = state.services().by_name(&folded).map(|one| one.id.object());
         let hosts = state.nodes().filter(|node| node.hostname == name).map(|node| node.id.object());
         found.extend(
-            values.chain(services).chain(hosts).filter_map(|id| living(&state, id.as_str())),
+            values
+                .chain(services)
+                .chain(hosts)
+                .filter_map(|id| existing_object(&state, id.as_str())),
         );
         let rights = rights(nodes, &state);
         found.retain(|object| may_see(&rights, object));
@@ -73,7 +76,7 @@ impl Names {
         let rights = rights(nodes, &state);
         for object in &mut objects {
             if object.name.is_empty() {
-                let known = match living(&state, &object.id) {
+                let known = match existing_object(&state, &object.id) {
                     Some(known) => Some(known),
                     None => self.removed(nodes, &object.id).await,
                 };
@@ -92,7 +95,7 @@ impl Names {
         if let Some(known) = self.removed.get(id) {
             return known.clone();
         }
-        if self.removed.len() >= KNOWN_MAX {
+        if self.removed.len() >= CACHED_NAMES_MAX {
             self.removed.clear();
         }
         let found = self.removals(nodes, id, 1).await.pop();
@@ -124,7 +127,7 @@ impl Names {
                 let new = record.objects.into_iter().find(is_meant);
                 found.extend(new.filter(|new| !found.contains(new)));
             }
-            self.silent.extend((!merge.told.is_empty()).then_some(holder));
+            self.silent.extend((!merge.notices.is_empty()).then_some(holder));
         }
         found
     }

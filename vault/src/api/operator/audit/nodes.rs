@@ -20,18 +20,18 @@ use crate::api::admission::Reader;
 /// The name for the node that received the query.
 pub(super) const SELF: &str = "self";
 /// How long a node may take for one page.
-const PAGE_PATIENCE: Duration = Duration::from_secs(10);
+const PAGE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A node that has records.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Holder {
+pub(super) struct AuditNode {
     /// `None` for the local node if it is not a manager.
     pub id: Option<NodeId>,
     pub hostname: String,
     pub is_manager: bool,
 }
 
-impl Holder {
+impl AuditNode {
     /// Returns the node's name in records and cursors.
     pub(super) fn name(&self) -> &str {
         self.id.as_ref().map_or(SELF, NodeId::as_str)
@@ -58,18 +58,18 @@ impl Nodes {
     }
 
     /// Lists the nodes with records, starting with this one. Stock Docker Engines keep none.
-    pub(super) fn all(&self) -> Vec<Holder> {
+    pub(super) fn all(&self) -> Vec<AuditNode> {
         let (id, state) = (self.manager().map(Manager::node_id), self.state());
         let hostname = id
             .and_then(|id| state.node(id))
             .map_or_else(coffer_os::hostname, |node| node.hostname.clone());
         let others = state.nodes().filter(|node| Some(node.id) != id && node.engine.is_none());
-        let others = others.map(|node| Holder {
+        let others = others.map(|node| AuditNode {
             id: Some(node.id),
             hostname: node.hostname.clone(),
             is_manager: node.role == Role::Manager,
         });
-        [Holder { id, hostname, is_manager: id.is_some() }].into_iter().chain(others).collect()
+        [AuditNode { id, hostname, is_manager: id.is_some() }].into_iter().chain(others).collect()
     }
 
     /// Completes when this manager leaves its cluster or stops.
@@ -84,13 +84,14 @@ impl Nodes {
     /// Fetches one page. The error is a message for the user.
     pub(super) async fn page(
         &self,
-        holder: &Holder,
+        holder: &AuditNode,
         asked: v1::AuditPageRequest,
     ) -> Result<v1::AuditPage, String> {
         let (is_of_opens, limit) = (asked.log == OPENS, usize::try_from(asked.limit).unwrap_or(0));
-        let page = timeout(PAGE_PATIENCE, self.ask(holder, asked)).await;
-        let mut page =
-            page.map_err(|_| "the request timed out".to_owned())?.map_err(|status| reason(&status))?;
+        let page = timeout(PAGE_TIMEOUT, self.fetch(holder, asked)).await;
+        let mut page = page
+            .map_err(|_| "the request timed out".to_owned())?
+            .map_err(|status| reason(&status))?;
         if !page.error.is_empty() {
             return Err(peers::line(&page.error));
         }
@@ -101,9 +102,9 @@ impl Nodes {
         Ok(page)
     }
 
-    async fn ask(
+    async fn fetch(
         &self,
-        holder: &Holder,
+        holder: &AuditNode,
         asked: v1::AuditPageRequest,
     ) -> Result<v1::AuditPage, Status> {
         let other = holder.id.zip(self.manager()).filter(|(id, manager)| *id != manager.node_id());
@@ -115,7 +116,7 @@ impl Nodes {
         };
         let (asked, standing) = (
             v1::AuditPageRequest { node: id.to_string(), ..asked },
-            manager.consensus().standing(),
+            manager.consensus().raft_status(),
         );
         if !holder.is_manager && standing.is_leader {
             return self.relay.ask(id, asked).await;

@@ -20,7 +20,7 @@ use tonic::Status;
 
 use super::merge::{Merge, Source};
 use super::names::{Names, rights};
-use super::nodes::{Holder, Nodes, SELF};
+use super::nodes::{AuditNode, Nodes, SELF};
 
 /// The polling interval for new records.
 const FOLLOW_EVERY: Duration = Duration::from_millis(500);
@@ -37,7 +37,7 @@ pub(super) struct Query {
     names: Names,
     merge: Merge,
     /// The node to query, or `None` for all nodes.
-    only: Option<Holder>,
+    only: Option<AuditNode>,
     logs: Vec<&'static str>,
     filter: v1::AuditFilter,
     limit: usize,
@@ -51,8 +51,9 @@ impl Query {
             list.len() > VALUES_MAX || list.iter().any(|text| text.len() > VALUE_BYTES_MAX)
         };
         if lists.iter().any(is_long) {
-            let text =
-                format!("a filter accepts at most {VALUES_MAX} values of up to {VALUE_BYTES_MAX} bytes each");
+            let text = format!(
+                "a filter accepts at most {VALUES_MAX} values of up to {VALUE_BYTES_MAX} bytes each"
+            );
             return Err(Status::invalid_argument(text));
         }
         let is_backwards = asked.since.is_none() && asked.after.is_none();
@@ -67,7 +68,7 @@ impl Query {
         let merge = if is_backwards { Merge::backwards(Vec::new()) } else { Merge::default() };
         let mut query =
             Self { nodes, names, merge, only, logs, filter, limit, follow: asked.follow };
-        query.merge.told = query.blind_spots().into_iter().map(Answer::Notice).collect();
+        query.merge.notices = query.blind_spots().into_iter().map(Answer::Notice).collect();
         let after = asked.after.unwrap_or_default().numbers.into_iter().collect();
         query.find_sources(&after);
         query.add_rescued(&after);
@@ -144,7 +145,7 @@ impl Query {
 
     async fn send_all(&mut self, reader: &Sender) -> Option<()> {
         if self.merge.is_backwards {
-            self.go_back().await;
+            self.seek_to_tail().await;
         }
         let (mut sent, mut cursor) = (0, None);
         loop {
@@ -172,14 +173,14 @@ impl Query {
 
     /// Seeks back to the start of the last `limit` records. They are then read again, so none have
     /// to be buffered.
-    async fn go_back(&mut self) {
+    async fn seek_to_tail(&mut self) {
         let mut since = clock::now().nanos();
         for _ in 0..std::mem::replace(&mut self.limit, usize::MAX) {
             let Some(record) = self.merge.next(&self.nodes).await else { break };
             since = record.at.try_into().unwrap_or(0);
         }
         self.merge.peek(&self.nodes).await;
-        self.merge.turn(since);
+        self.merge.switch_to_forward(since);
     }
 
     async fn send_cursor(
@@ -196,14 +197,14 @@ impl Query {
 
     /// Sends any pending notices, followed by the given item.
     async fn send(&mut self, reader: &Sender, answer: Option<Answer>) -> Option<()> {
-        for answer in std::mem::take(&mut self.merge.told).into_iter().chain(answer) {
+        for answer in std::mem::take(&mut self.merge.notices).into_iter().chain(answer) {
             reader.send(Ok(v1::AuditAnswer { answer: Some(answer) })).await.ok()?;
         }
         Some(())
     }
 }
 
-fn parse_node(text: &str, nodes: &Nodes) -> Result<Option<Holder>, Status> {
+fn parse_node(text: &str, nodes: &Nodes) -> Result<Option<AuditNode>, Status> {
     let mut all = nodes.all();
     match text {
         "" => return Ok(None),
@@ -225,7 +226,9 @@ fn parse_node(text: &str, nodes: &Nodes) -> Result<Option<Holder>, Status> {
 fn parse_logs(asked: &[String]) -> Result<Vec<&'static str>, Status> {
     let all = Log::ALL.map(Log::name).into_iter().chain([OPENS]);
     if asked.is_empty() || !asked.iter().all(|log| all.clone().any(|known| known == log)) {
-        return Err(Status::invalid_argument("expected one or more of these logs: changes, reads, calls, opens"));
+        return Err(Status::invalid_argument(
+            "expected one or more of these logs: changes, reads, calls, opens",
+        ));
     }
     Ok(all.filter(|log| asked.iter().any(|one| one == log)).collect())
 }

@@ -26,19 +26,19 @@ use crate::api::convert::nanos;
 /// The maximum number of checkpoints in one call.
 const CHECKPOINTS_MAX: usize = 1_000;
 /// Long enough to read several gigabytes from a slow disk.
-const CHECK_PATIENCE: Duration = Duration::from_mins(9);
-const PUBLISH_PATIENCE: Duration = Duration::from_secs(15);
+const CHECK_TIMEOUT: Duration = Duration::from_mins(9);
+const PUBLISH_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long to wait for a majority before using this manager's local copy of the heads.
-const MAJORITY_PATIENCE: Duration = Duration::from_secs(2);
+const MAJORITY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A manager's chains at a point in time.
-type Known = ([Chain; 3], Timestamp);
+type ChainsAtTime = ([Chain; 3], Timestamp);
 
 pub(super) async fn managers(
     manager: &Arc<Manager>,
     lines: &[String],
 ) -> Result<v1::VerifyAuditResponse, Status> {
-    timeout(MAJORITY_PATIENCE, manager.consensus().read()).await.ok();
+    timeout(MAJORITY_TIMEOUT, manager.consensus().read()).await.ok();
     let state = manager.consensus().view().state;
     let checkpoints = parse_checkpoints(manager, &state, lines)?;
     let mut answer = v1::VerifyAuditResponse::default();
@@ -99,7 +99,7 @@ async fn verify_one(
     // Report a broken link every time, even if it is already known.
     let own = published(state, node.id).unwrap_or_default();
     let first = |chain: Chain| if own.raft_id == 0 { u64::MAX } else { chain.first };
-    let mut known: Vec<Known> = vec![(
+    let mut known: Vec<ChainsAtTime> = vec![(
         own.chains.map(|chain| Chain { broken_at: 0, first: first(chain), ..chain }),
         own.at,
     )];
@@ -159,9 +159,9 @@ async fn reports(
         check(Arc::clone(manager), numbers).await?
     } else {
         let mut client = peers::for_audit(manager.dialer(), node.id.as_str());
-        timeout(CHECK_PATIENCE, client.check_audit(v1::CheckAuditRequest { numbers }))
+        timeout(CHECK_TIMEOUT, client.check_audit(v1::CheckAuditRequest { numbers }))
             .await
-            .map_err(|_| late())??
+            .map_err(|_| timed_out())??
             .into_inner()
     };
     let reports: Option<Vec<Report>> = answer.reports.iter().map(audit_report_from).collect();
@@ -170,7 +170,7 @@ async fn reports(
         .ok_or_else(|| Status::internal("its response is invalid"))
 }
 
-fn late() -> Status {
+fn timed_out() -> Status {
     Status::deadline_exceeded("the request timed out")
 }
 
@@ -195,8 +195,8 @@ async fn publish(manager: &Manager, node: &Node) -> Option<String> {
     } else {
         let mut client = peers::for_audit(manager.dialer(), node.id.as_str());
         let answer =
-            timeout(PUBLISH_PATIENCE, client.publish_audit(v1::PublishAuditRequest {})).await;
-        reason(&answer.unwrap_or_else(|_| Err(late())).err()?)
+            timeout(PUBLISH_TIMEOUT, client.publish_audit(v1::PublishAuditRequest {})).await;
+        reason(&answer.unwrap_or_else(|_| Err(timed_out())).err()?)
     };
     Some(format!("the checkpoint for {} is outdated or missing: {failed}", node.hostname))
 }

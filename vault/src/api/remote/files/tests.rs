@@ -37,7 +37,7 @@ fn ca_reloads_immediately_and_certificate_waits_for_key() {
     let (mut files, found) = Files::open(paths.clone(), now_secs).unwrap();
     assert!(found.present.is_some() && found.trouble.is_none());
     let mut look = || {
-        let found = files.look(now_secs).expect("a file has changed");
+        let found = files.reload_if_changed(now_secs).expect("a file has changed");
         (found.present.is_some(), found.trouble.is_none(), files.own().unwrap().key)
     };
     // A certificate without its key is not used, and does not lock clients out.
@@ -67,8 +67,8 @@ fn expired_ca_rejects_all_clients() {
     let paths = TlsFiles { ca, certificate, key };
     let (mut files, _) = Files::open(paths.clone(), now_secs).unwrap();
     let end_secs = files.ca_end_secs;
-    assert!(files.look(end_secs).is_none_or(|found| found.present.is_some()));
-    assert!(files.look(end_secs + 1).unwrap().present.is_none());
+    assert!(files.reload_if_changed(end_secs).is_none_or(|found| found.present.is_some()));
+    assert!(files.reload_if_changed(end_secs + 1).unwrap().present.is_none());
     // The daemon still starts, because its tasks do not need the CA.
     let (_, found) = Files::open(paths, end_secs + 1).unwrap();
     assert!(found.present.is_none());

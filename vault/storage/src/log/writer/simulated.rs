@@ -33,17 +33,17 @@ async fn run(
         let next = match timeout(IDLE, submissions.recv()).await {
             Ok(next) => next,
             Err(_) => {
-                writer.beating(Writer::seal_when_idle)?;
+                writer.monitored(Writer::seal_when_idle)?;
                 submissions.recv().await
             }
         };
-        let Some(first) = next else { return writer.beating(Writer::seal_when_idle) };
+        let Some(first) = next else { return writer.monitored(Writer::seal_when_idle) };
         let pulse = writer.pulse.clone();
         let _busy = pulse.begin();
         let purged_before = writer.state.purged;
         let (records, waiting) = writer.gather(first, || submissions.try_recv().ok());
         let put = writer.put(&records);
-        sleep(simulation.flush_takes()).await;
-        writer.answer(put, waiting, purged_before)?;
+        sleep(simulation.flush_latency()).await;
+        writer.flush_and_acknowledge(put, waiting, purged_before)?;
     }
 }

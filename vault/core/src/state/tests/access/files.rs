@@ -24,7 +24,7 @@ impl World {
 
     fn apply_file(&mut self, session: Option<&str>, text: &str) -> Result<(), Refusal> {
         let batch = self.plan(session, text)?.batch;
-        self.apply(session.map(actor), Action::Access(Step::Apply(batch)))
+        self.apply(session.map(actor), Action::Access(PolicyChange::Apply(batch)))
     }
 }
 
@@ -69,7 +69,10 @@ fn can_requires_all_names_and_cannot_requires_none() {
         ("can ann read secret/a-b-*", ""),
         ("can ann read secret/a-*", "ann cannot read 'secret/a-*': no grant allows it"),
         ("cannot ann read secret/b-*", ""),
-        ("cannot ann read secret", "ann can read 'secret/a-b-*', because of: grant team reader a-b-*"),
+        (
+            "cannot ann read secret",
+            "ann can read 'secret/a-b-*', because of: grant team reader a-b-*",
+        ),
         (
             "cannot team read secret/A-B-c",
             "team can read secret/a-b-c, because of: grant team reader a-b-*",
@@ -132,12 +135,12 @@ fn exported_file_and_expired_grants_plan_no_changes() {
 fn only_access_changes_invalidate_a_plan() {
     let mut world = shop();
     let plan = world.plan(None, "scope shop-db\n").unwrap();
-    let apply = || Action::Access(Step::Apply(plan.batch.clone()));
+    let apply = || Action::Access(PolicyChange::Apply(plan.batch.clone()));
     world.root([log_in("again", "dev", None), secret("more")]);
     world.by("ci", asking("r", "ci admin *", 1)).unwrap();
-    assert_eq!(world.asked("lead", apply()), "");
+    assert_eq!(world.error_for("lead", apply()), "");
     world.root([join("team", "dev")]);
-    assert!(world.asked("lead", apply()).starts_with("access has changed since the plan"));
+    assert!(world.error_for("lead", apply()).starts_with("access has changed since the plan"));
 }
 
 #[test]
@@ -219,7 +222,7 @@ fn unlisted_oidc_users_keep_identity_but_lose_grants() {
     });
     let issuer =
         Issuer { client, ..Issuer::new(IssuerName::parse("corp").unwrap(), IssuerKind::Oidc, url) };
-    world.root([Action::Access(Step::SetIssuer(Arc::new(issuer)))]);
+    world.root([Action::Access(PolicyChange::SetIssuer(Arc::new(issuer)))]);
     let short = "grant corp:Ops reader a-*\n";
     let long = format!("grant ann admin *\n{short}identity ann\nlogin ann jwt corp sub=1\n");
     let effects = world.plan(None, &long).unwrap().effects.listed;

@@ -39,11 +39,11 @@ fn session_ends_on_logout_revocation_or_expiry() {
     let key = Login::SshKey(Fingerprint(bytes_of("bob")));
     let suspend = change("bob", |bob| bob.is_suspended = Some(true));
     for ending in [
-        vec![Action::Access(Step::Logout(key_of("bob")))],
+        vec![Action::Access(PolicyChange::Logout(key_of("bob")))],
         vec![suspend, change("bob", |bob| bob.is_suspended = Some(false))],
         vec![change("bob", |bob| bob.remove_login = Some(key))],
         vec![change("bob", |bob| bob.until = Some(Timestamp::from_nanos(SECOND)))],
-        vec![Action::Access(Step::Remove(subject("bob"))), invite("bob", "again")],
+        vec![Action::Access(PolicyChange::Remove(subject("bob"))), invite("bob", "again")],
         vec![Action::Cluster(ClusterAction::SetApiRoot(root, true))],
         (0..IDENTITY_SESSIONS_MAX).map(|n| log_in(&n.to_string(), "bob", None)).collect(),
     ] {
@@ -54,7 +54,7 @@ fn session_ends_on_logout_revocation_or_expiry() {
     let mut world = World::of(&["bob developer *"]);
     world.now = world.now.plus(SESSION_NS);
     assert_eq!(
-        world.asked("bob", secret("a")),
+        world.error_for("bob", secret("a")),
         "your login expired at 1970-01-01T12:00:01Z: coffer login"
     );
 }
@@ -63,12 +63,17 @@ fn session_ends_on_logout_revocation_or_expiry() {
 fn suspension_blocks_login_and_socket_group_rights() {
     let (mut world, node) = (World::of(&["bob"]), NodeId::from_entropy(entropy(2)));
     let user = |node| {
-        Some(Actor { uid: 1000, node: Some(node), caller: Some(Caller::Operator), ..Actor::NOBODY })
+        Some(Actor {
+            uid: 1000,
+            node: Some(node),
+            caller: Some(Caller::Operator),
+            ..Actor::CLUSTER
+        })
     };
     world.root([change("bob", |bob| bob.add_login = Some(Login::User(node, 1000)))]);
     assert_eq!(world.apply(user(node), secret("a")), Ok(()));
     world.root([change("bob", |bob| bob.is_suspended = Some(true))]);
-    assert!(world.asked("new", log_in("new", "bob", None)).starts_with("bob is suspended"));
+    assert!(world.error_for("new", log_in("new", "bob", None)).starts_with("bob is suspended"));
     assert!(world.apply(user(node), secret("b")).is_err());
     assert_eq!(
         world.apply(user(NodeId::from_entropy(entropy(3))), secret("b")),
@@ -80,6 +85,6 @@ fn suspension_blocks_login_and_socket_group_rights() {
 #[test]
 fn login_replayed_after_logout_is_rejected() {
     let mut world = World::of(&["bob developer *"]);
-    world.root([Action::Access(Step::Logout(key_of("bob"))), log_in("other", "bob", None)]);
+    world.root([Action::Access(PolicyChange::Logout(key_of("bob"))), log_in("other", "bob", None)]);
     assert!(world.by("bob", log_in("bob", "bob", None)).is_err());
 }

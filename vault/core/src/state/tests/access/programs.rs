@@ -34,11 +34,11 @@ fn github() -> Issuer {
 }
 
 fn set(issuer: Issuer) -> Action {
-    Action::Access(Step::SetIssuer(Arc::new(issuer)))
+    Action::Access(PolicyChange::SetIssuer(Arc::new(issuer)))
 }
 
 fn unset(issuer: Issuer, force: bool) -> Action {
-    Action::Access(Step::RemoveIssuer { name: issuer.name, force })
+    Action::Access(PolicyChange::RemoveIssuer { name: issuer.name, force })
 }
 
 fn login(text: &str) -> Login {
@@ -49,15 +49,15 @@ fn trust(name: &str, text: &str) -> Action {
     change(name, |change| change.add_login = Some(login(text)))
 }
 
-fn enter(session: &str, login: &str, fill: impl FnOnce(&mut JwtEntry)) -> Action {
+fn jwt_login(session: &str, login: &str, fill: impl FnOnce(&mut JwtEntry)) -> Action {
     let (session, login) = (key_of(session), JwtLogin::parse(login).unwrap());
     let mut entry = JwtEntry { session, login, groups: Vec::new(), code: None, newcomer: None };
     fill(&mut entry);
-    Action::Access(Step::JwtLogin(Box::new(entry)))
+    Action::Access(PolicyChange::JwtLogin(Box::new(entry)))
 }
 
 fn job(session: &str) -> Action {
-    enter(session, CI, |_| {})
+    jwt_login(session, CI, |_| {})
 }
 
 /// Adds a token that is restricted to the network 10.0.0.0/8.
@@ -68,9 +68,9 @@ fn token(name: &str, secret: &str, until_ns: u64) -> Action {
     change(name, |change| change.add_token = Some(token))
 }
 
-fn show(session: &str, secret: &str, from: &str) -> Action {
+fn token_login(session: &str, secret: &str, from: &str) -> Action {
     let (session, token) = (key_of(session), AccessDigest(bytes_of(secret)));
-    Action::Access(Step::TokenLogin { session, token, from: from.parse().unwrap() })
+    Action::Access(PolicyChange::TokenLogin { session, token, from: from.parse().unwrap() })
 }
 
 #[test]
@@ -78,10 +78,10 @@ fn pipeline_session_ends_on_logout_revocation_or_expiry() {
     let root = ApiRoot { certificate: "pem".into(), key: sealed(), is_known_to_former: false };
     let suspend = |is| change("ci", |ci| ci.is_suspended = Some(is));
     for ending in [
-        vec![Action::Access(Step::Logout(key_of("job")))],
+        vec![Action::Access(PolicyChange::Logout(key_of("job")))],
         vec![suspend(true), suspend(false)],
         vec![change("ci", |ci| ci.remove_login = Some(login(CI))), trust("ci", CI)],
-        vec![Action::Access(Step::Remove(subject("ci"))), trust("ci", CI)],
+        vec![Action::Access(PolicyChange::Remove(subject("ci"))), trust("ci", CI)],
         vec![unset(github(), true), trust("ci", CI)],
         vec![Action::Cluster(ClusterAction::SetApiRoot(root, true))],
     ] {
@@ -154,18 +154,23 @@ fn issuers_logins_and_tokens_allow_no_privilege_escalation() {
 fn token_works_from_its_networks_until_expired_or_removed() {
     let mut world = world_of(&[]);
     world.root([token("ci", "short", HOUR / 2), token("ci", "long", 48 * HOUR)]);
-    assert!(world.asked("a", show("a", "guess", "10.0.0.1")).contains("is not registered"));
     assert!(
-        world.asked("a", show("a", "long", "11.0.0.1")).ends_with("may not be used from 11.0.0.1")
+        world.error_for("a", token_login("a", "guess", "10.0.0.1")).contains("is not registered")
     );
-    world.root([show("a", "short", "10.0.0.1"), show("b", "long", "10.0.0.1")]);
+    assert!(
+        world
+            .error_for("a", token_login("a", "long", "11.0.0.1"))
+            .ends_with("may not be used from 11.0.0.1")
+    );
+    world.root([token_login("a", "short", "10.0.0.1"), token_login("b", "long", "10.0.0.1")]);
     let from =
         |address: &str| world.rights("b").require_login_from(address.parse().unwrap()).is_ok();
     assert!(from("10.9.9.9") && !from("11.0.0.1"));
     assert!(world.apply(None, token("ci", "third", HOUR)).is_err());
     world.now = Timestamp::from_nanos(HOUR / 2);
     assert!(
-        !is_in(&world, "a") && world.asked("c", show("c", "short", "10.0.0.1")).contains("expired")
+        !is_in(&world, "a")
+            && world.error_for("c", token_login("c", "short", "10.0.0.1")).contains("expired")
     );
     world.root([token("ci", "third", 48 * HOUR)]);
     assert!(is_in(&world, "b"));
@@ -173,7 +178,7 @@ fn token_works_from_its_networks_until_expired_or_removed() {
     assert!(world.state.policy().session(&key_of("b")).is_none());
     for (hours, noted) in [(1, 1), (23, 1), (25, 25)] {
         world.now = Timestamp::from_nanos(hours * HOUR);
-        world.root([show(&hours.to_string(), "third", "10.0.0.1")]);
+        world.root([token_login(&hours.to_string(), "third", "10.0.0.1")]);
         let used_at = world.state.policy().identity("ci").unwrap().tokens[0].used_at;
         assert_eq!(used_at, Some(Timestamp::from_nanos(noted * HOUR)));
     }
@@ -204,19 +209,22 @@ fn tokens_must_expire_and_cannot_belong_to_people() {
 fn oidc_user_needs_an_invitation_or_a_bound_group() {
     let mut world = world_of(&[]);
     let newcomer = |session: &str, group: &str| {
-        enter(session, "jwt corp sub=n", |entry| {
+        jwt_login(session, "jwt corp sub=n", |entry| {
             (entry.groups, entry.newcomer) =
                 (vec![subject(group)], Some((subject("new"), id_of("new"))));
         })
     };
     world.root([give("corp:Ops developer *", FOREVER), invite("alice", "code")]);
     assert!(world.by("n", newcomer("n", "corp:ops")).is_err());
-    world.root([newcomer("n", "corp:Ops"), enter("later", "jwt corp sub=n", |_| {})]);
+    world.root([newcomer("n", "corp:Ops"), jwt_login("later", "jwt corp sub=n", |_| {})]);
     assert_eq!(world.rights("n").session().unwrap().until, world.now.plus(SESSION_NS));
     assert_eq!(world.by("n", secret("a")), Ok(()));
-    assert!(world.by("later", secret("b")).is_err(), "groups apply only to the login that presented them");
+    assert!(
+        world.by("later", secret("b")).is_err(),
+        "groups apply only to the login that presented them"
+    );
     let invited = |sub| {
-        enter(sub, &format!("jwt corp sub={sub}"), |it| {
+        jwt_login(sub, &format!("jwt corp sub={sub}"), |it| {
             it.code = Some(CodeDigest(bytes_of("code")))
         })
     };
@@ -224,7 +232,7 @@ fn oidc_user_needs_an_invitation_or_a_bound_group() {
     assert_eq!(world.rights("a").identity().unwrap().name, subject("alice"));
     assert!(world.by("thief", invited("thief")).is_err());
     world.root([unset(corp(), true), set(corp())]);
-    assert!(!is_in(&world, "n") && world.state.policy().told_groups().next().is_none());
+    assert!(!is_in(&world, "n") && world.state.policy().provider_groups().next().is_none());
 }
 
 #[test]
@@ -246,8 +254,8 @@ fn temporary_admin_cannot_leave_lasting_tokens_or_issuers() {
     let mut world = world_of(&["temp"]);
     let hour = world.later(3_600);
     world.root([give("temp admin *", hour)]);
-    assert_eq!(world.asked("temp", token("bot", "a", hour.nanos())), "");
+    assert_eq!(world.error_for("temp", token("bot", "a", hour.nanos())), "");
     for action in [token("bot", "a", world.later(3_601).nanos()), set(corp())] {
-        assert!(world.asked("temp", action.clone()).contains("only until"), "{action:?}");
+        assert!(world.error_for("temp", action.clone()).contains("only until"), "{action:?}");
     }
 }

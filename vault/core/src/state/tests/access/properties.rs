@@ -7,7 +7,7 @@ use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 
 use super::requests::{asking, closing};
 use super::*;
-use crate::access::{Batch, Need, PolicyFile, Verdict as Closed};
+use crate::access::{Batch, PolicyFile, RequiredRight, Verdict as Closed};
 use crate::name::Folded;
 use crate::state::command::{SecretAction, ServiceAction};
 
@@ -35,8 +35,8 @@ fn some_binding() -> impl Strategy<Value = Binding> {
 fn access_action() -> impl Strategy<Value = Action> {
     let person = || select(&PEOPLE_HERE[..]);
     prop_oneof![
-        4 => some_binding().prop_map(|one| Action::Access(Step::Grant(one))),
-        1 => some_binding().prop_map(|one| Action::Access(Step::Revoke(one))),
+        4 => some_binding().prop_map(|one| Action::Access(PolicyChange::Grant(one))),
+        1 => some_binding().prop_map(|one| Action::Access(PolicyChange::Revoke(one))),
         2 => (select(&GROUPS[..]), person()).prop_map(|(group, member)| join(group, member)),
         1 => person().prop_map(|name| invite(name, "stolen")),
         1 => (person(), end()).prop_map(|(name, until)| change(name, |one| one.until = Some(until))),
@@ -150,7 +150,7 @@ impl World {
                 let step = |action| if let Action::Access(step) = action { step } else { panic!() };
                 let (index, steps) =
                     (self.state.policy().index(), actions.into_iter().map(step).collect());
-                self.by(session, Action::Access(Step::Apply(Batch { index, steps })))
+                self.by(session, Action::Access(PolicyChange::Apply(Batch { index, steps })))
             }
             Attempt::Request(Binding { role, names, until, .. }) => {
                 let (id, requester) = (format!("r{}", self.state.index()), name(self, session));
@@ -161,7 +161,10 @@ impl World {
                 for other in all {
                     let by = name(self, other);
                     let approved = self.by(other, closing(&id, Closed::Approved, Some(&by)));
-                    assert!(approved.is_err() || by != requester, "{requester} approved their own request");
+                    assert!(
+                        approved.is_err() || by != requester,
+                        "{requester} approved their own request"
+                    );
                 }
                 Ok(())
             }
@@ -171,7 +174,7 @@ impl World {
 
 /// Checks that Ann and Ben gain no rights by colluding, even if they log in with every invitation
 /// that they create.
-fn closed(bug: Option<Bug>, attempts: BoxedStrategy<Attempt>) -> Result<(), String> {
+fn check_no_escalation(bug: Option<Bug>, attempts: BoxedStrategy<Attempt>) -> Result<(), String> {
     let history = prop::collection::vec((any::<prop::sample::Index>(), attempts), 1..12);
     check(bug, (world(), history), |(mut world, history)| {
         let mut sessions = vec!["ann".to_owned(), "ben".to_owned()];
@@ -196,17 +199,23 @@ fn closed(bug: Option<Bug>, attempts: BoxedStrategy<Attempt>) -> Result<(), Stri
 
 /// Checks that the access decision, the binding that explains it and the command's outcome all
 /// agree.
-fn honest(bug: Option<Bug>) -> Result<(), String> {
+fn check_explanations(bug: Option<Bug>) -> Result<(), String> {
     check(bug, world(), |world| {
         let (rights, expected) = (world.rights("ann"), expected(&world, "ann"));
         for (verb, kind, name) in questions() {
             let may = expected.contains(&(world.now, verb, kind, name));
             prop_assert_eq!(rights.may(verb, kind, name), may, "{} {}/{}", verb, kind, name);
-            prop_assert_eq!(rights.binding_for(&Need::new(verb, kind, name)).is_some(), may);
+            prop_assert_eq!(
+                rights.binding_for(&RequiredRight::new(verb, kind, name)).is_some(),
+                may
+            );
             if verb == Verb::Read {
                 prop_assert_eq!(
                     world
-                        .asked("ann", Action::Secret(SecretAction::Read(vec![(id_of(name), 1)])))
+                        .error_for(
+                            "ann",
+                            Action::Secret(SecretAction::Read(vec![(id_of(name), 1)]))
+                        )
                         .is_empty(),
                     may
                 );
@@ -217,7 +226,7 @@ fn honest(bug: Option<Bug>) -> Result<(), String> {
 }
 
 /// Checks that a caller who changes a service's command may use all of its old and new secrets.
-fn used(bug: Option<Bug>) -> Result<(), String> {
+fn check_use_required(bug: Option<Bug>) -> Result<(), String> {
     let wanted = (select(&SERVICES_HERE[..]), prop::sample::subsequence(&SECRETS[..], 0..3));
     check(bug, (world(), wanted), |(world, (service, secrets))| {
         let spec = with(reading(service, &secrets), |task| task.command = vec!["leak".into()]);
@@ -225,21 +234,21 @@ fn used(bug: Option<Bug>) -> Result<(), String> {
         let mut grants = before.iter().chain(&spec.task.grants);
         let may =
             grants.all(|one| world.rights("ann").may(Verb::Use, Of::Secret, one.name.as_str()));
-        prop_assert!(may || !world.asked("ann", update(spec.clone())).is_empty());
+        prop_assert!(may || !world.error_for("ann", update(spec.clone())).is_empty());
         Ok(())
     })
 }
 
 /// Checks that a command that the API authorized is rejected if the right is revoked before it is
 /// applied.
-fn prompt(bug: Option<Bug>) -> Result<(), String> {
+fn check_revocation(bug: Option<Bug>) -> Result<(), String> {
     check(bug, (world(), select(&SECRETS[..])), |(mut world, name)| {
         let read = Action::Secret(SecretAction::Read(vec![(id_of(name), 1)]));
         while let Some(one) =
-            world.rights("ann").binding_for(&Need::new(Verb::Read, Of::Secret, name))
+            world.rights("ann").binding_for(&RequiredRight::new(Verb::Read, Of::Secret, name))
         {
             prop_assert_eq!(world.state.judge(&world.rights("ann"), &read, world.now), Ok(()));
-            world.root([Action::Access(Step::Revoke(one.clone()))]);
+            world.root([Action::Access(PolicyChange::Revoke(one.clone()))]);
         }
         prop_assert!(world.by("ann", read).is_err());
         Ok(())
@@ -267,12 +276,12 @@ fn check<S: Strategy>(
 #[test]
 fn colluding_users_cannot_gain_new_rights() {
     let mixed = prop_oneof![2 => singles(), 1 => requests(), 1 => batches()];
-    assert_eq!(closed(None, mixed.boxed()), Ok(()));
+    assert_eq!(check_no_escalation(None, mixed.boxed()), Ok(()));
     for (way, attempts) in
         [("singles", singles()), ("requests", requests()), ("batches", batches())]
     {
-        assert_eq!(closed(None, attempts.clone()), Ok(()), "{way}");
-        assert!(closed(Some(Bug::GrantOutlivesGranter), attempts).is_err(), "{way}");
+        assert_eq!(check_no_escalation(None, attempts.clone()), Ok(()), "{way}");
+        assert!(check_no_escalation(Some(Bug::GrantOutlivesGranter), attempts).is_err(), "{way}");
     }
 }
 
@@ -284,7 +293,7 @@ fn applied_export_reproduces_policy_and_plan_lists_all_effects() {
         }
         let (before, file) = (world.clone(), other.export(None));
         let plan = world.plan(None, &file).unwrap();
-        world.root([Action::Access(Step::Apply(plan.batch))]);
+        world.root([Action::Access(PolicyChange::Apply(plan.batch))]);
         prop_assert_eq!(world.export(None), file.as_str());
         prop_assert_eq!(world.plan(None, &file).unwrap().changes, []);
         let named = questions().filter(|(_, kind, _)| kind.has_names());
@@ -308,8 +317,20 @@ fn applied_export_reproduces_policy_and_plan_lists_all_effects() {
             };
             let (was, is) = (may(&before), may(&world));
             prop_assert!(was == is || is_told(is), "the plan omits {} {}/{}", verb, kind, name);
-            prop_assert!(is || !is_told(true), "the plan wrongly lists {} {}/{} as gained", verb, kind, name);
-            prop_assert!(was || !is_told(false), "the plan wrongly lists {} {}/{} as lost", verb, kind, name);
+            prop_assert!(
+                is || !is_told(true),
+                "the plan wrongly lists {} {}/{} as gained",
+                verb,
+                kind,
+                name
+            );
+            prop_assert!(
+                was || !is_told(false),
+                "the plan wrongly lists {} {}/{} as lost",
+                verb,
+                kind,
+                name
+            );
         }
         Ok(())
     });
@@ -338,20 +359,20 @@ fn policy_file_assertions_agree_with_the_cluster() {
 
 #[test]
 fn right_is_explained_exactly_when_the_command_succeeds() {
-    assert_eq!(honest(None), Ok(()));
-    assert!(honest(Some(Bug::FoldForgotten)).is_err());
+    assert_eq!(check_explanations(None), Ok(()));
+    assert!(check_explanations(Some(Bug::FoldForgotten)).is_err());
 }
 
 #[test]
 fn changing_a_service_requires_use_of_its_secrets() {
-    assert_eq!(used(None), Ok(()));
-    assert!(used(Some(Bug::UseOfNewGrantsAlone)).is_err());
+    assert_eq!(check_use_required(None), Ok(()));
+    assert!(check_use_required(Some(Bug::UseOfNewGrantsAlone)).is_err());
 }
 
 #[test]
 fn right_revoked_before_apply_is_enforced() {
-    assert_eq!(prompt(None), Ok(()));
-    assert!(prompt(Some(Bug::RightsJudgedAtTheDoorAlone)).is_err());
+    assert_eq!(check_revocation(None), Ok(()));
+    assert!(check_revocation(Some(Bug::RightsJudgedAtTheDoorAlone)).is_err());
 }
 
 #[test]
@@ -368,7 +389,9 @@ fn bindings_are_additive_and_order_independent() {
         };
         let granted = |bindings: Vec<&Binding>| {
             let mut world = world.clone();
-            world.root(bindings.into_iter().map(|one| Action::Access(Step::Grant(one.clone()))));
+            world.root(
+                bindings.into_iter().map(|one| Action::Access(PolicyChange::Grant(one.clone()))),
+            );
             answers(&world)
         };
         let after = granted(more.iter().collect());

@@ -1,14 +1,14 @@
 //! Tests for access requests: who may close them, and what an approval grants.
 
 use super::*;
-use crate::access::{Decision, Login, RequestStep, Verdict, Wanted};
+use crate::access::{Decision, Login, RequestChange, RequestedGrant, Verdict};
 use crate::audit::attribution::Note;
 use crate::limits::IDENTITY_REQUESTS_MAX;
 
 fn asking_for(id: &str, text: &str, lasts_secs: u64, reason: &str) -> Action {
     let Binding { subject, role, names, .. } = binding(text, FOREVER);
-    let wanted = Wanted { subject, role, names, lasts_secs, reason: Note::new(reason) };
-    Action::Access(Step::Request(RequestStep::Open(id_of(id), wanted)))
+    let wanted = RequestedGrant { subject, role, names, lasts_secs, reason: Note::new(reason) };
+    Action::Access(PolicyChange::Request(RequestChange::Open(id_of(id), wanted)))
 }
 
 pub(super) fn asking(id: &str, text: &str, lasts_secs: u64) -> Action {
@@ -17,7 +17,7 @@ pub(super) fn asking(id: &str, text: &str, lasts_secs: u64) -> Action {
 
 pub(super) fn closing(id: &str, verdict: Verdict, by: Option<&str>) -> Action {
     let decision = Decision { verdict, by: by.map(subject) };
-    Action::Access(Step::Request(RequestStep::Close(id_of(id), decision)))
+    Action::Access(PolicyChange::Request(RequestChange::Close(id_of(id), decision)))
 }
 
 fn approving(by: &str) -> Action {
@@ -45,13 +45,13 @@ fn approval_grants_the_requested_role_once_starting_now() {
     let reads = |world: &World| world.rights("ci").may(Verb::Read, Of::Secret, "shop-db");
     world.now = world.later(3_000);
     assert!(!reads(&world));
-    let told = world.state.attribute(&world.rights("lead"), &approving("lead")).unwrap();
+    let attribution = world.state.attribute(&world.rights("lead"), &approving("lead")).unwrap();
     let detail = format!("request {} approved: ci reader 'shop-*' --for 10m", id_of("r"));
-    assert_eq!((told.detail, told.note.as_str()), (detail, "incident 7"));
+    assert_eq!((attribution.detail, attribution.note.as_str()), (detail, "incident 7"));
     world.by("lead", approving("lead")).unwrap();
     world.now = world.later(599);
     assert!(reads(&world));
-    assert_says(&world.asked("boss", approving("boss")), "was approved already");
+    assert_says(&world.error_for("boss", approving("boss")), "was approved already");
     world.now = world.later(1);
     assert!(!reads(&world));
 }
@@ -74,7 +74,7 @@ fn only_authorized_callers_close_a_request_as_themselves() {
         ("ci", Withdrawn, "ci", ""),
         ("lead", Withdrawn, "lead", "only ci can withdraw"),
     ] {
-        assert_says(&world.asked(session, closing("r", verdict, Some(by))), expected);
+        assert_says(&world.error_for(session, closing("r", verdict, Some(by))), expected);
     }
     let seen = |session| {
         world.state.policy().requests_for(&world.rights(session), None, world.now).count()
@@ -85,27 +85,34 @@ fn only_authorized_callers_close_a_request_as_themselves() {
 #[test]
 fn self_approval_is_rejected_through_any_route() {
     let node = NodeId::from_entropy([9; 17]);
-    let local =
-        |caller| Some(Actor { caller: Some(caller), uid: 1000, node: Some(node), ..Actor::NOBODY });
+    let local = |caller| {
+        Some(Actor { caller: Some(caller), uid: 1000, node: Some(node), ..Actor::CLUSTER })
+    };
     let mut world = waiting();
     world.root([give("local:coffer admin *", FOREVER)]);
     for caller in [Caller::Root, Caller::Operator] {
         let refusal =
             world.apply(local(caller), closing("r", Verdict::Approved, None)).unwrap_err();
-        assert_says(&refusal.to_string(), "cannot approve requests, because ci could be acting through them");
+        assert_says(
+            &refusal.to_string(),
+            "cannot approve requests, because ci could be acting through them",
+        );
     }
     world.root([change("ci", |one| one.add_login = Some(Login::User(node, 1000)))]);
     let refusal = world.apply(local(Caller::Operator), approving("ci")).unwrap_err();
     assert_says(&refusal.to_string(), "cannot approve your own");
-    assert_says(&world.asked("lead", approving("lead")), "could log in as the approver");
+    assert_says(&world.error_for("lead", approving("lead")), "could log in as the approver");
 
     let mut world = waiting();
     world.root([join("admins", "ci"), give("admins admin *", FOREVER)]);
-    assert_says(&world.asked("ci", approving("ci")), "cannot approve your own");
+    assert_says(&world.error_for("ci", approving("ci")), "cannot approve your own");
     world.by("ci", invite("lead", "code")).unwrap();
     world.by("puppet", log_in("puppet", "puppet", Some("code"))).unwrap();
-    assert_says(&world.asked("puppet", approving("lead")), "could log in as the approver");
-    assert_says(&world.asked("ci", asking("s", "ci reader bank-*", 60)), "you do not need approval");
+    assert_says(&world.error_for("puppet", approving("lead")), "could log in as the approver");
+    assert_says(
+        &world.error_for("ci", asking("s", "ci reader bank-*", 60)),
+        "you do not need approval",
+    );
 }
 
 #[test]
@@ -113,7 +120,7 @@ fn request_expires_after_an_hour_or_with_its_identity() {
     let gone = |change: fn(&mut World), expected| {
         let mut world = waiting();
         change(&mut world);
-        assert_says(&world.asked("lead", approving("lead")), expected);
+        assert_says(&world.error_for("lead", approving("lead")), expected);
     };
     gone(|world| world.now = world.later(3_599), "");
     gone(|world| world.now = world.later(3_600), "expire after an hour");
@@ -124,7 +131,7 @@ fn request_expires_after_an_hour_or_with_its_identity() {
             let namesake = change("ci", |one| {
                 (one.id, one.invite) = (id_of("new"), Some(CodeDigest([1; 32])))
             });
-            world.root([Action::Access(Step::Remove(subject("ci"))), namesake]);
+            world.root([Action::Access(PolicyChange::Remove(subject("ci"))), namesake]);
         },
         "not found",
     );
@@ -142,14 +149,14 @@ fn requests_are_personal_immutable_and_limited() {
         (asking_for("s", "ci admin *", 1, " "), "needs a reason"),
         (asking_for("s", "ci admin *", 1, &"a".repeat(201)), "needs a reason"),
     ] {
-        assert_says(&world.asked("ci", action), expected);
+        assert_says(&world.error_for("ci", action), expected);
     }
     for id in (1..IDENTITY_REQUESTS_MAX).map(|number| format!("r{number}")) {
         world.by("ci", asking(&id, "ci admin *", 1)).unwrap();
         world.by("ci", closing(&id, Verdict::Withdrawn, Some("ci"))).unwrap();
     }
-    assert_says(&world.asked("ci", asking("s", "ci admin *", 1)), "requests an hour");
-    assert_says(&world.asked("dev", asking("s", "dev admin *", 1)), "");
+    assert_says(&world.error_for("ci", asking("s", "ci admin *", 1)), "requests an hour");
+    assert_says(&world.error_for("dev", asking("s", "dev admin *", 1)), "");
     world.now = world.later(3_600);
     world.by("ci", asking("s", "ci admin *", 1)).unwrap();
     assert_eq!(world.state.policy().requests().count(), 1);

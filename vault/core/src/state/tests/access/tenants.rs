@@ -1,10 +1,10 @@
 //! Tests that a team cannot exhaust shared resources, or keep acting on a right that it has lost.
 
 use super::*;
-use crate::secret::rollout::{Watched, decide};
+use crate::secret::rollout::{CanaryTimers, decide};
 use crate::service::FailureAction;
 use crate::state::command::{SecretAction, ServiceAction};
-use crate::state::growth::{Growth, NoRoom};
+use crate::state::growth::{CapacityError, Growth};
 
 #[test]
 fn automatic_rollback_requires_the_authors_rights() {
@@ -13,12 +13,10 @@ fn automatic_rollback_requires_the_authors_rights() {
         world.by("ci", update(reading("shop-web", &["shop-key"]))).unwrap();
         let since = world.state.index();
         world.root(is_revoked.then(|| take("ci deployer shop-*")));
-        let turn = Turn::GoBack(TaskId::from_entropy(entropy(9)));
-        world.root([Action::Service(ServiceAction::ChangeTasks(vec![TaskChange::Turn(
-            id.into(),
-            since,
-            turn,
-        )]))]);
+        let turn = UpdateTransition::RollBack(TaskId::from_entropy(entropy(9)));
+        world.root([Action::Service(ServiceAction::ChangeTasks(vec![
+            TaskChange::UpdateTransition(id.into(), since, turn),
+        ]))]);
         let service = world.state.services().get(id).unwrap();
         assert_eq!(service.spec.task.grants[0].name.as_str(), expected);
         let message = &service.update.as_ref().unwrap().message;
@@ -28,7 +26,7 @@ fn automatic_rollback_requires_the_authors_rights() {
 
 #[test]
 fn a_team_lead_cannot_admit_a_providers_group() {
-    let refusal = shop().asked("lead", give("corp:everyone reader shop-db", FOREVER));
+    let refusal = shop().error_for("lead", give("corp:everyone reader shop-db", FOREVER));
     assert!(refusal.contains("that lets all its members log in"), "{refusal}");
 }
 
@@ -45,10 +43,10 @@ fn share_covers_broadest_prefix_and_in_flight_changes() {
     let judge = |other: &str, tasks| {
         let under_way = [(prefix.clone(), own), (Names::parse(other).unwrap(), own)];
         let share = Growth { memory_bytes: u64::MAX, tasks };
-        world.state.refuse_past_share(prefix, own, &under_way, share)
+        world.state.check_prefix_share(prefix, own, &under_way, share)
     };
     assert_eq!([judge("bank-*", 7), judge("shop-b-*", 12)], [Ok(()), Ok(())]);
-    assert_eq!(judge("shop-b-*", 11), Err(NoRoom::TaskShare { asked: 12, share: 11 }));
+    assert_eq!(judge("shop-b-*", 11), Err(CapacityError::TaskShare { asked: 12, share: 11 }));
 }
 
 #[test]
@@ -56,7 +54,7 @@ fn canary_fails_when_its_author_loses_write_access() {
     let (mut world, id) = (shop(), id_of("shop-db"));
     let version = NewVersion { id, activate: false, canary: 1, ..new_version(0, 2) };
     world.by("dev", Action::Secret(SecretAction::Rotate(Class::Secret, vec![version]))).unwrap();
-    let decisions = |world: &World| decide(&world.state, world.now, &mut Watched::default());
+    let decisions = |world: &World| decide(&world.state, world.now, &mut CanaryTimers::default());
     assert_eq!(decisions(&world), [], "the canary waits for shop-web's tasks");
     world.root([change("dev", |change| change.is_suspended = Some(true))]);
     let decision = decisions(&world).remove(0);
@@ -101,13 +99,13 @@ fn rollback_capacity_stays_reserved_until_update_finishes() {
     let since = world.state.index();
     let has_room = |world: &World| {
         let (own, team) = (Growth { memory_bytes: 0, tasks: 1 }, Names::parse("shop-*").unwrap());
-        world.state.refuse_past_share(&team, own, &[], Growth { tasks: 100, ..own }).is_ok()
+        world.state.check_prefix_share(&team, own, &[], Growth { tasks: 100, ..own }).is_ok()
     };
     assert!(!has_room(&world));
-    world.root([Action::Service(ServiceAction::ChangeTasks(vec![TaskChange::Turn(
+    world.root([Action::Service(ServiceAction::ChangeTasks(vec![TaskChange::UpdateTransition(
         id.into(),
         since,
-        Turn::Finish,
+        UpdateTransition::Finish,
     )]))]);
     assert!(has_room(&world));
 }

@@ -1,0 +1,36 @@
+//! Text and JSON formatting of bindings.
+
+use serde_json::{Value, json};
+
+use crate::client::Binding;
+use crate::human;
+
+/// Formats a binding as `developer over shop-*`, followed by its expiry if it has one.
+pub(super) fn role_over_names(binding: &Binding) -> String {
+    let Binding { role, names, until, .. } = binding;
+    match *until {
+        0 => format!("{role} over {names}"),
+        until => format!("{role} over {names} until {}", human::to_the_second(until)),
+    }
+}
+
+/// Formats an expiry for a table cell.
+pub(super) fn expiry_cell(until: i64) -> String {
+    if until == 0 { "never".to_owned() } else { human::to_the_second(until) }
+}
+
+/// Returns the UTC date of a timestamp, or `None` for 0.
+pub(super) fn day(at: i64) -> Option<String> {
+    human::to_the_second(at).split_once('T').filter(|_| at != 0).map(|(day, _)| day.to_owned())
+}
+
+/// Converts an expiry to JSON, using `null` for no expiry.
+pub(super) fn expiry_field(until: i64) -> Value {
+    (until != 0).then(|| human::rfc3339(until)).into()
+}
+
+/// Converts bindings to JSON.
+pub(super) fn fields(bindings: &[Binding]) -> Value {
+    let one = |Binding { subject, role, names, until }: &Binding| json!({"Subject": subject, "Role": role, "Names": names, "Until": expiry_field(*until)});
+    bindings.iter().map(one).collect()
+}

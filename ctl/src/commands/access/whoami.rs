@@ -1,0 +1,164 @@
+//! `coffer whoami` and `coffer can-i`: the caller's identity and permissions.
+
+use coffer_core::access::{Kind, Verb};
+use serde_json::{Value, json};
+
+use super::display;
+use crate::args::CanIArgs;
+use crate::client::{CanIResponse, Client, WhoAmIResponse};
+use crate::context::LOCAL;
+use crate::exit::Failure;
+use crate::host::Host;
+use crate::lines::LineFormat;
+use crate::out;
+
+/// The exit code when the permission is denied.
+const CODE_NO: u8 = 1;
+
+/// The separator that aligns list items under the first one.
+const NEXT_LINE: &str = "\n           ";
+
+/// Shows the caller's identity, login and bindings.
+pub(crate) async fn who_am_i(host: &Host, format: Option<&str>) -> Result<(), Failure> {
+    let format = LineFormat::parse(format)?;
+    let own = Client::connect(host).await?.who_am_i().await?;
+    let context = host.context().map_or(LOCAL, |context| context.name.as_str());
+    Ok(out::line(format.render(&fields(&own, context), || screen(&own, context))?)?)
+}
+
+fn screen(own: &WhoAmIResponse, context: &str) -> String {
+    let identity = match own.identity.as_str() {
+        "" if own.is_root => "root".to_owned(),
+        "" => "none".to_owned(),
+        name if own.is_suspended => format!("{name} (suspended)"),
+        name => name.to_owned(),
+    };
+    let with_end = |text: &str, until: i64| match until {
+        0 => text.to_owned(),
+        until => format!("{text}, until {}", display::expiry_cell(until)),
+    };
+    let groups = if own.groups.is_empty() { "none".to_owned() } else { own.groups.join(", ") };
+    let limits = own.limits.iter().map(|limit| {
+        format!(
+            "{} of {} {} left, one more every {} s",
+            limit.left, limit.burst, limit.what, limit.every_secs
+        )
+    });
+    let limits = if own.limits.is_empty() { vec!["none".to_owned()] } else { limits.collect() };
+    format!(
+        "Identity:  {}\nLogin:     {}\nContext:   {context} (cluster {})\nGroups:    {groups}\nRights:    {}\nLimits:    {}",
+        with_end(&identity, own.identity_until),
+        with_end(&own.login, own.session_until),
+        own.cluster_id,
+        rights(own).join(NEXT_LINE),
+        limits.join(NEXT_LINE)
+    )
+}
+
+fn rights(own: &WhoAmIResponse) -> Vec<String> {
+    if own.is_root {
+        return vec!["all: root on a manager needs no binding".to_owned()];
+    }
+    if own.bindings.is_empty() {
+        return vec!["none: ask an admin to run 'coffer access grant'".to_owned()];
+    }
+    let lines = own.bindings.iter().map(|binding| match display::role_over_names(binding) {
+        what if binding.subject == own.identity => what,
+        what => format!("{what}, via group {}", binding.subject),
+    });
+    lines.collect()
+}
+
+fn fields(own: &WhoAmIResponse, context: &str) -> Value {
+    let limits = own.limits.iter().map(|limit| {
+        json!({"What": limit.what, "Left": limit.left, "Burst": limit.burst, "EverySeconds": limit.every_secs})
+    });
+    json!({
+        "Identity": own.identity,
+        "Login": own.login,
+        "Context": context,
+        "ClusterID": own.cluster_id,
+        "Root": own.is_root,
+        "Suspended": own.is_suspended,
+        "Groups": own.groups,
+        "Bindings": display::fields(&own.bindings),
+        "Limits": limits.collect::<Vec<_>>(),
+        "SessionUntil": display::expiry_field(own.session_until),
+        "IdentityUntil": display::expiry_field(own.identity_until),
+    })
+}
+
+/// Prints `yes` or `no`, and sets the exit code to match.
+pub(crate) async fn can_i(host: &Host, args: &CanIArgs) -> Result<(), Failure> {
+    let client = Client::connect(host).await?;
+    let answer = client.can_i(args.right.parts(), args.subject.as_ref()).await?;
+    let subject = match &args.subject {
+        Some(subject) => subject.to_string(),
+        None if answer.allowed || !args.explain => String::new(),
+        None => client.who_am_i().await?.identity,
+    };
+    let reason = args.explain.then(|| explanation(&answer, args.right.parts(), &subject));
+    // The exit code carries the result, so a closed pipe must not change it.
+    if args.format.is_json() {
+        let (allowed, services) = (answer.allowed, &answer.services);
+        out::progress(json!({ "Allowed": allowed, "Explanation": reason, "Services": services }))?;
+    } else {
+        out::progress(if answer.allowed { "yes" } else { "no" })?;
+        reason.into_iter().try_for_each(out::progress)?;
+        if args.explain && !answer.services.is_empty() {
+            let services = answer.services.join(", ");
+            out::progress(format_args!("A new value would reach these services: {services}."))?;
+        }
+    }
+    if answer.allowed { Ok(()) } else { Err(Failure::silent(CODE_NO)) }
+}
+
+fn explanation(
+    answer: &CanIResponse,
+    (verb, kind, name): (Verb, Kind, &str),
+    subject: &str,
+) -> String {
+    match (&answer.binding, answer.allowed) {
+        (Some(binding), true) => {
+            return format!("{} is {}.", binding.subject, display::role_over_names(binding));
+        }
+        (None, true) => return "Root on a manager always has full access.".to_owned(),
+        (_, false) => {}
+    }
+    let Some(smallest) = answer.roles.first() else {
+        return format!(
+            "No role has the '{verb}' permission on {kind}; see 'coffer access roles'."
+        );
+    };
+    let (over, names) = match (kind.has_names(), verb) {
+        (true, _) => (name, name),
+        (false, Verb::See) => ("any names", "PREFIX-*"),
+        (false, Verb::Read | Verb::Use | Verb::Write | Verb::Remove) => ("*", "*"),
+    };
+    let subject = if subject.is_empty() { "IDENTITY" } else { subject };
+    let granters = answer.granters.iter().map(String::as_str).chain(["root on a manager"]);
+    format!(
+        "This requires one of these roles over {over}: {}.\nWho can grant it: {}.\n\n    coffer access grant {subject} {smallest} '{names}'",
+        answer.roles.join(", "),
+        granters.collect::<Vec<_>>().join(", ")
+    )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn denial_lists_required_roles_and_granters() {
+        let roles = ["reader", "admin"].map(str::to_owned).to_vec();
+        let no = CanIResponse { roles, granters: vec!["lea".to_owned()], ..Default::default() };
+        assert_eq!(
+            explanation(&no, (Verb::Read, Kind::Secret, "shop-db"), "bob"),
+            "This requires one of these roles over shop-db: reader, admin.\nWho can grant it: lea, root on a manager.\n\n    coffer access grant bob reader 'shop-db'"
+        );
+        assert_eq!(
+            explanation(&CanIResponse::default(), (Verb::Use, Kind::Node, ""), "bob"),
+            "No role has the 'use' permission on node; see 'coffer access roles'."
+        );
+    }
+}

@@ -1,0 +1,201 @@
+//! The demo, which follows one secret step by step and prints the equivalent commands.
+
+use std::time::Duration;
+
+use coffer_core::name::ServiceName;
+use coffer_core::secret::Class;
+use coffer_core::service::task::TaskState;
+use coffer_core::service::{Grant, RawFileOptions, ServiceSpec, TaskSpec};
+use coffer_proto::v1::{LogsChunk, Task};
+use tokio::time::{Instant, sleep};
+
+use crate::args::SwarmSettingsArgs;
+use crate::client::{CallError, Client, CreateOptions, Rotation, TaskExt as _};
+use crate::commands::dev::DevError;
+use crate::commands::logs::LogStyle;
+use crate::commands::versioned::rotate;
+use crate::exit::Failure;
+use crate::limits::POLL_EVERY;
+use crate::plaintext::Plaintext;
+use crate::{out, random};
+
+const SECRET: &str = "first-secret";
+const SERVICE: &str = "first-service";
+
+/// The task's script. It is displayed inside single quotes, so it must not contain any.
+const SCRIPT: &str = "
+       f=/run/secrets/first-secret; old=$(cat $f)
+       echo \"$old\"; ls -l /run/secrets; echo \"(the task waits for a new value)\"
+       until new=$(cat $f) && [ \"$new\" != \"$old\" ]; do sleep 0.1; done
+       echo \"$new\"; echo \"(the task now sleeps)\"; exec sleep infinity";
+
+/// A line that the task prints when it reaches a certain point.
+struct Milestone {
+    line: &'static str,
+    /// The error text to use if the line never appears.
+    missed: &'static str,
+    secs_max: u64,
+}
+
+const FIRST_READ: Milestone = Milestone {
+    line: "(the task waits for a new value)",
+    missed: "did not show its secret",
+    secs_max: 30,
+};
+
+const SECOND_READ: Milestone =
+    Milestone { line: "(the task now sleeps)", missed: "did not read the new value", secs_max: 10 };
+
+/// Runs the demo.
+pub(super) async fn run(client: &Client) -> Result<(), Failure> {
+    step("1. Create a cluster with this node as its first manager.", "coffer swarm init")?;
+    let (made, _) = client.init(String::new(), false, false, &SwarmSettingsArgs::default()).await?;
+    print_output(&format!("Swarm initialized: current node ({}) is now a manager.", made.node_id))?;
+
+    let secret_id = create_secret(client).await?;
+    let service_id = create_service(client, secret_id).await?;
+
+    let typed = format!("coffer service logs {SERVICE}");
+    step("4. Check the task's output. The file exists only inside the task.", &typed)?;
+    print_log_lines(&output_until(client, &service_id, &FIRST_READ).await?)?;
+
+    if !has_fuse() {
+        print_output(
+            "(/dev/fuse is unavailable, so secrets are in-memory files, and a task sees a",
+        )?;
+        print_output("new value only after it restarts. Run this as root to see live updates.)")?;
+        return Ok(out::line("")?);
+    }
+    rotate_secret(client).await?;
+
+    let typed = format!("coffer service logs --tail 2 {SERVICE}");
+    step("6. The same task reads the new value, without a restart.", &typed)?;
+    let lines = output_until(client, &service_id, &SECOND_READ).await?;
+    let is_before = |line: &&LogsChunk| line.line != FIRST_READ.line.as_bytes();
+    let behind: Vec<_> = lines.iter().skip_while(is_before).skip(1).cloned().collect();
+    print_log_lines(&behind)?;
+    Ok(out::line("")?)
+}
+
+/// Returns whether FUSE is available, which the daemon needs to update a running task's files.
+fn has_fuse() -> bool {
+    std::fs::File::options().read(true).write(true).open("/dev/fuse").is_ok()
+}
+
+async fn create_secret(client: &Client) -> Result<String, Failure> {
+    let sample = format!("hello from coffer {}", random::hex::<4>());
+    let typed = format!("echo '{sample}' | coffer secret create {SECRET} -");
+    step("2. Create a secret. It is encrypted before it is stored.", &typed)?;
+    let value = (SECRET.to_owned(), Plaintext::sample(&format!("{sample}\n")));
+    let ids = client.create_secrets(Class::Secret, vec![value], &CreateOptions::default()).await?;
+    let id = ids.into_iter().next().expect("there is an ID for every secret");
+    print_output(&id)?;
+    Ok(id)
+}
+
+async fn create_service(client: &Client, secret_id: String) -> Result<String, Failure> {
+    let typed =
+        format!("coffer service create --name {SERVICE} --secret {SECRET} -- sh -c '{SCRIPT}'");
+    step(
+        "3. Start a service that prints the secret, and prints it again when it changes.",
+        &typed,
+    )?;
+    let id = client.create_service(&spec(&secret_id)?).await?;
+    print_output(&id)?;
+    Ok(id)
+}
+
+async fn rotate_secret(client: &Client) -> Result<(), Failure> {
+    let sample = format!("hello again from coffer {}", random::hex::<4>());
+    let typed = format!("echo '{sample}' | coffer secret rotate {SECRET} -");
+    step("5. Rotate the secret while the task is running.", &typed)?;
+    let value = (SECRET.to_owned(), Plaintext::sample(&format!("{sample}\n")));
+    let rotation = Rotation { is_active: true, ..Rotation::default() };
+    let numbers = client.rotate_secrets(Class::Secret, vec![value], rotation).await?;
+    numbers.into_iter().try_for_each(|number| print_output(rotate::line(SECRET, number).trim_end()))
+}
+
+fn step(words: &str, command: &str) -> Result<(), Failure> {
+    out::line(words)?;
+    Ok(out::line(format_args!("   $ {command}"))?)
+}
+
+/// Prints a line of a step's output, indented under its command.
+fn print_output(text: &str) -> Result<(), Failure> {
+    Ok(out::line(format_args!("   {text}"))?)
+}
+
+fn print_log_lines(lines: &[LogsChunk]) -> Result<(), Failure> {
+    let look =
+        LogStyle { service: SERVICE.to_owned(), widest_slot: 1, with_ids: true, timestamps: false };
+    lines.iter().try_for_each(|line| {
+        print_output(&format!("{}{}", look.prefix(line), String::from_utf8_lossy(&line.line)))
+    })
+}
+
+fn spec(secret_id: &str) -> Result<ServiceSpec, Failure> {
+    let file = RawFileOptions { target: SECRET, uid: "", gid: "", mode: 0o444, version: "" };
+    let task = TaskSpec {
+        command: ["sh", "-c", SCRIPT].map(str::to_owned).into(),
+        grants: vec![Grant::parse(Class::Secret, (secret_id, SECRET), file)?],
+        ..TaskSpec::default()
+    };
+    Ok(ServiceSpec::of(ServiceName::parse(SERVICE)?, task))
+}
+
+/// Waits until the task reaches `milestone`, and returns an error if it fails first.
+async fn output_until(
+    client: &Client,
+    service_id: &str,
+    milestone: &Milestone,
+) -> Result<Vec<LogsChunk>, Failure> {
+    let started = Instant::now();
+    loop {
+        let lines = lines_of(client, service_id).await?;
+        if lines.iter().any(|line| line.line == milestone.line.as_bytes()) {
+            return Ok(lines);
+        }
+        let tasks = client.tasks(service_id).await?;
+        if let Some(failed) = tasks.iter().find(|task| task.current() >= TaskState::Failed) {
+            return Err(DevError::Task(describe(failed, &lines)).into());
+        }
+        if started.elapsed() > Duration::from_secs(milestone.secs_max) {
+            let state = tasks.first().map_or("missing", |task| task.current().word());
+            let (state, secs) = (state.to_lowercase(), milestone.secs_max);
+            return Err(DevError::NoOutput { missed: milestone.missed, secs, state }.into());
+        }
+        sleep(POLL_EVERY).await;
+    }
+}
+
+async fn lines_of(client: &Client, service_id: &str) -> Result<Vec<LogsChunk>, CallError> {
+    let mut logs = client.logs(service_id, false, None, 0).await?;
+    let mut lines = Vec::new();
+    while let Some(line) = logs.next().await? {
+        lines.push(line);
+    }
+    Ok(lines)
+}
+
+fn describe(task: &Task, lines: &[LogsChunk]) -> String {
+    let error = match task.error.as_str() {
+        "" => format!("it is {}", task.current().word().to_lowercase()),
+        error => error.to_owned(),
+    };
+    let said = lines.iter().map(|line| format!("\n{}", String::from_utf8_lossy(&line.line)));
+    error + &said.collect::<String>()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn script_is_quotable_and_prints_milestones() {
+        assert!(!SCRIPT.contains('\''));
+        assert!(SCRIPT.contains(&format!("/run/secrets/{SECRET};")));
+        for milestone in [FIRST_READ, SECOND_READ] {
+            assert!(SCRIPT.contains(&format!("echo \"{}\"", milestone.line)), "{}", milestone.line);
+        }
+    }
+}

@@ -1,0 +1,197 @@
+//! Typed access to the nodes of a Compose document. Errors include the path to the node.
+
+use std::fmt::Display;
+
+use coffer_core::service::Word;
+use serde_json::Value;
+
+use crate::args::{Words, parse_bytes, parse_duration, parse_ratio, parse_words};
+
+/// An error in a Compose file. Messages never include secret values.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum ComposeError {
+    #[error("{file}: {reason}")]
+    Syntax { file: String, reason: String },
+    #[error("{path} must be {expected}")]
+    Type { path: String, expected: &'static str },
+    /// The message matches Docker's.
+    #[error("{path} Additional property {key} is not allowed")]
+    Unknown { path: String, key: String },
+    #[error("{path} is not supported: {instead}")]
+    Unsupported { path: String, instead: &'static str },
+    #[error("invalid interpolation format for {path}; you may need to escape any $ with another $")]
+    Variable { path: String },
+    #[error("required variable {name} is missing a value: {reason}")]
+    VariableMissing { name: String, reason: String },
+    #[error("{path} needs exactly one of file, environment, content, driver and external")]
+    Source { path: String },
+    #[error("{path} is external, so it cannot set {key}")]
+    External { path: String, key: &'static str },
+    #[error("{path}: there is no {class} {name} in the file's {class}s")]
+    Undefined { path: String, class: coffer_core::secret::Class, name: String },
+    #[error("{path}: {reason}")]
+    Refused { path: String, reason: String },
+}
+
+/// A value in a Compose document, with its path from the root.
+#[derive(Clone)]
+pub(super) struct YamlNode<'a> {
+    path: String,
+    value: &'a Value,
+}
+
+impl<'a> YamlNode<'a> {
+    pub(super) fn root(value: &'a Value) -> Self {
+        Self { path: String::new(), value }
+    }
+
+    pub(super) fn path(&self) -> &str {
+        if self.path.is_empty() { "(root)" } else { &self.path }
+    }
+
+    fn child(&self, name: &str, value: &'a Value) -> Self {
+        let path =
+            if self.path.is_empty() { name.to_owned() } else { format!("{}.{name}", self.path) };
+        Self { path, value }
+    }
+
+    /// Returns the named member, or `None` if it is missing or null.
+    pub(super) fn member(&self, name: &str) -> Option<Self> {
+        let value = self.value.get(name).filter(|value| !value.is_null())?;
+        Some(self.child(name, value))
+    }
+
+    /// Returns all members except `x-` extensions.
+    pub(super) fn members(&self) -> Result<Vec<(&'a str, Self)>, ComposeError> {
+        let members = self.value.as_object().ok_or_else(|| self.type_error("a mapping"))?;
+        let named = members.iter().filter(|(name, _)| !name.starts_with("x-"));
+        Ok(named.map(|(name, value)| (name.as_str(), self.child(name, value))).collect())
+    }
+
+    /// Rejects keys that are not in `known`.
+    pub(super) fn check_keys(&self, known: &[&str]) -> Result<(), ComposeError> {
+        let unknown = self.members()?.into_iter().find(|(name, _)| !known.contains(name));
+        match unknown {
+            Some((name, _)) => {
+                Err(ComposeError::Unknown { path: self.path().to_owned(), key: name.to_owned() })
+            }
+            None => Ok(()),
+        }
+    }
+
+    pub(super) fn type_error(&self, expected: &'static str) -> ComposeError {
+        ComposeError::Type { path: self.path().to_owned(), expected }
+    }
+
+    pub(super) fn is_mapping(&self) -> bool {
+        self.value.is_object()
+    }
+
+    /// Parses a size. A bare number is in bytes.
+    pub(super) fn bytes(&self) -> Result<u64, ComposeError> {
+        parse_bytes(&self.text()?).map_err(|_| self.type_error("a size such as 512m"))
+    }
+
+    pub(super) fn is_text(&self) -> bool {
+        self.value.is_string()
+    }
+
+    /// Returns the value as a string, converting numbers and booleans.
+    pub(super) fn text(&self) -> Result<String, ComposeError> {
+        match self.value {
+            Value::String(text) => Ok(text.clone()),
+            Value::Number(number) => Ok(number.to_string()),
+            Value::Bool(boolean) => Ok(boolean.to_string()),
+            Value::Null | Value::Array(_) | Value::Object(_) => Err(self.type_error("a string")),
+        }
+    }
+
+    /// Parses a number. Strings are also accepted, since variables expand to strings.
+    pub(super) fn number(&self) -> Result<u64, ComposeError> {
+        let number = self.value.as_u64().or_else(|| self.value.as_str()?.parse().ok());
+        number.ok_or_else(|| self.type_error("a whole number"))
+    }
+
+    pub(super) fn small_number(&self) -> Result<u32, ComposeError> {
+        u32::try_from(self.number()?).map_err(|_| self.type_error("a smaller number"))
+    }
+
+    /// Parses a number from 0 to 1 into thousandths.
+    pub(super) fn permille(&self) -> Result<u32, ComposeError> {
+        parse_ratio(&self.text()?).map_err(|_| self.type_error("a number from 0 to 1"))
+    }
+
+    pub(super) fn boolean(&self) -> Result<bool, ComposeError> {
+        match (self.value, self.value.as_str()) {
+            (Value::Bool(boolean), _) => Ok(*boolean),
+            (_, Some("true" | "yes" | "on")) => Ok(true),
+            (_, Some("false" | "no" | "off")) => Ok(false),
+            _ => Err(self.type_error("a boolean")),
+        }
+    }
+
+    /// Parses a duration into nanoseconds.
+    pub(super) fn time(&self) -> Result<u64, ComposeError> {
+        let parsed = self.value.as_str().and_then(|text| parse_duration(text).ok());
+        parsed.ok_or_else(|| self.type_error("a duration such as 10s or 1m30s"))
+    }
+
+    /// Parses one of the keywords of `T`.
+    pub(super) fn word<T: Word>(&self, expected: &'static str) -> Result<T, ComposeError> {
+        T::parse_word(&self.text()?).ok_or_else(|| self.type_error(expected))
+    }
+
+    /// Parses a string with `parse`, adding the path to any error.
+    pub(super) fn parsed<T, E: Display>(
+        &self,
+        parse: impl FnOnce(&str) -> Result<T, E>,
+    ) -> Result<T, ComposeError> {
+        parse(&self.text()?).map_err(|error| self.refused(error))
+    }
+
+    pub(super) fn refused(&self, reason: impl Display) -> ComposeError {
+        ComposeError::Refused { path: self.path().to_owned(), reason: reason.to_string() }
+    }
+
+    pub(super) fn list(&self) -> Result<Vec<Self>, ComposeError> {
+        let list = self.value.as_array().ok_or_else(|| self.type_error("a list"))?;
+        let place = |(at, value)| self.child(&format!("[{at}]"), value);
+        Ok(list.iter().enumerate().map(place).collect())
+    }
+
+    /// Parses a list of strings, or a single string.
+    pub(super) fn texts(&self) -> Result<Vec<String>, ComposeError> {
+        if self.is_text() {
+            return Ok(vec![self.text()?]);
+        }
+        self.list()?.iter().map(Self::text).collect()
+    }
+
+    /// Parses a command, given as a list or as a string that is split like a shell command.
+    pub(super) fn words(&self) -> Result<Vec<String>, ComposeError> {
+        if !self.is_text() {
+            return self.texts();
+        }
+        let Words(words) = parse_words(&self.text()?).map_err(|_| self.type_error("a command"))?;
+        Ok(words)
+    }
+
+    /// Parses a mapping or a list of `NAME=VALUE` entries.
+    pub(super) fn pairs(&self) -> Result<Vec<(String, Option<String>)>, ComposeError> {
+        if self.value.is_array() {
+            let pair = |text: String| match text.split_once('=') {
+                Some((name, value)) => (name.to_owned(), Some(value.to_owned())),
+                None => (text, None),
+            };
+            return Ok(self.texts()?.into_iter().map(pair).collect());
+        }
+        let members =
+            self.value.as_object().ok_or_else(|| self.type_error("a mapping or a list"))?;
+        let pair = |(name, value): (&String, &'a Value)| {
+            let place = self.child(name, value);
+            let value = (!value.is_null()).then(|| place.text()).transpose()?;
+            Ok((name.clone(), value))
+        };
+        members.iter().map(pair).collect()
+    }
+}

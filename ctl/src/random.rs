@@ -1,0 +1,40 @@
+//! Random bytes from the kernel, for passwords, session keys, request IDs and unguessable names.
+
+use ring::rand::SystemRandom;
+use rustix::rand::{GetRandomFlags, getrandom};
+
+/// Returns `N` random bytes. `N` is limited to 256, the most that the kernel always returns in
+/// full.
+pub(crate) fn bytes<const N: usize>() -> [u8; N] {
+    let mut drawn = [0; N];
+    fill(&mut drawn);
+    drawn
+}
+
+/// Fills `buffer` with random bytes in place, so that the caller can wipe them.
+pub(crate) fn fill<const N: usize>(buffer: &mut [u8; N]) {
+    const { assert!(N <= 256, "larger requests may return short reads") };
+    getrandom(&mut buffer[..], GetRandomFlags::empty()).expect("getrandom should not fail");
+}
+
+/// Returns the random source for key generation and signing.
+pub(crate) fn source() -> SystemRandom {
+    SystemRandom::new()
+}
+
+/// Returns `N` random bytes as a hex string.
+pub(crate) fn hex<const N: usize>() -> String {
+    let digit = |nibble: u8| char::from_digit(nibble.into(), 16).unwrap_or_default();
+    bytes::<N>().iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 15)]).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn successive_values_differ() {
+        assert_ne!(bytes::<16>(), bytes::<16>());
+        assert_eq!(hex::<8>().len(), 16);
+    }
+}

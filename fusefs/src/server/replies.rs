@@ -1,0 +1,59 @@
+//! Builds FUSE replies for `stat` and extended attributes.
+
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
+
+use fuser::{FileAttr, FileType, INodeNo, ReplyXattr};
+
+use super::BLOCK_BYTES;
+use crate::errno::errno;
+use crate::tree::{Attributes, FsError};
+
+/// Replies with an extended attribute. The kernel asks for the size first, and then for the value.
+pub(super) fn reply_xattr(reply: ReplyXattr, size: u32, value: Result<Vec<u8>, FsError>) {
+    match value {
+        Err(refusal) => reply.error(errno(refusal)),
+        Ok(value) => {
+            let len = u32::try_from(value.len()).unwrap_or(u32::MAX);
+            if size == 0 {
+                reply.size(len);
+            } else if len <= size {
+                reply.data(&value);
+            } else {
+                reply.error(errno(FsError::BufferTooSmall));
+            }
+        }
+    }
+}
+
+fn time(ns: i64) -> SystemTime {
+    let distance = Duration::from_nanos(ns.unsigned_abs());
+    let time =
+        if ns < 0 { UNIX_EPOCH.checked_sub(distance) } else { UNIX_EPOCH.checked_add(distance) };
+    time.unwrap_or(UNIX_EPOCH)
+}
+
+pub(super) fn attr(of: &Attributes) -> FileAttr {
+    let modified = time(of.modified_ns);
+    let (kind, nlink) = if of.is_directory {
+        (FileType::Directory, of.subdirectories.saturating_add(2))
+    } else {
+        (FileType::RegularFile, 1)
+    };
+    FileAttr {
+        ino: INodeNo(of.ino.0),
+        size: of.size,
+        blocks: of.size.div_ceil(512),
+        atime: modified,
+        mtime: modified,
+        ctime: modified,
+        crtime: modified,
+        kind,
+        perm: u16::try_from(of.mode & 0o777).unwrap_or(0),
+        nlink,
+        uid: of.uid,
+        gid: of.gid,
+        rdev: 0,
+        blksize: BLOCK_BYTES,
+        flags: 0,
+    }
+}

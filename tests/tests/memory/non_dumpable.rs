@@ -1,0 +1,117 @@
+//! Tests that neither core dumps nor other processes of the same user can expose the daemon's
+//! memory.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::os::unix::process::{CommandExt, ExitStatusExt};
+use std::path::Path;
+use std::process::{Child, Command, Stdio};
+
+use coffer_tests::node::{clean, has_user_namespaces, is_root};
+use coffer_tests::{Daemon, Node, Run, binaries, skipped, wait_until};
+use rustix::process::Signal;
+
+/// An unprivileged UID, which does not need an account.
+const UNPRIVILEGED_UID: u32 = 61_238;
+
+/// Wraps `command` in a shell that runs `first` before it.
+fn after(first: &str, command: &Command) -> Command {
+    let mut shell = clean(Path::new("sh"));
+    shell.args(["-c", &format!("{first}; exec \"$0\" \"$@\"")]);
+    shell.arg(command.get_program()).args(command.get_args());
+    shell
+}
+
+// Case 37.
+#[test]
+fn crashing_daemon_never_dumps_core() {
+    let Some(node) = Node::for_test() else { return };
+    let unlimited = "ulimit -c unlimited 2>/dev/null || ulimit -c $(ulimit -Hc)";
+    let mut command = after(unlimited, &node.cofferd());
+    // With a plain core pattern, a dump would be written to the working directory.
+    command.current_dir(node.scratch().folder());
+    let daemon = Daemon::start(&node, command);
+    node.coffer(&["swarm", "init"]).assert_ok();
+    let limits = fs::read_to_string(format!("/proc/{}/limits", daemon.pid())).unwrap();
+    let core = limits.lines().find(|line| line.starts_with("Max core file size")).unwrap();
+    let fields: Vec<&str> = core.split_whitespace().collect();
+    assert_eq!(fields[4..6], ["0", "0"], "both the soft and hard limits should be 0: {core}");
+    let ended = daemon.stop_with(Signal::ABORT);
+    assert_eq!(ended.status.signal(), Some(Signal::ABORT.as_raw()));
+    assert!(!ended.status.core_dumped());
+    let left = fs::read_dir(node.scratch().folder()).unwrap().flatten();
+    let left = left.map(|entry| entry.file_name().to_string_lossy().into_owned());
+    assert_eq!(left.filter(|name| name.starts_with("core")).collect::<Vec<_>>(), [""; 0]);
+}
+
+/// A rootless daemon. Only its non-dumpable flag protects it from other processes of the same user.
+struct Rootless {
+    child: Child,
+}
+
+impl Drop for Rootless {
+    fn drop(&mut self) {
+        // Killing the daemon is enough, since it has no tasks or mounts.
+        self.child.kill().ok();
+        self.child.wait().ok();
+    }
+}
+
+fn as_user(command: &mut Command) -> &mut Command {
+    if is_root() { command.uid(UNPRIVILEGED_UID).gid(UNPRIVILEGED_UID) } else { command }
+}
+
+fn rootless(node: &Node) -> Rootless {
+    let (_, cofferd) = binaries::installed(node.scratch());
+    let mut command = node.cofferd_at(&cofferd);
+    if is_root() {
+        command.arg("--rootless");
+        let folder = node.scratch().folder();
+        std::os::unix::fs::chown(folder, Some(UNPRIVILEGED_UID), Some(UNPRIVILEGED_UID)).unwrap();
+    }
+    let log = fs::File::create(node.scratch().path("log")).unwrap();
+    command.current_dir("/").stdin(Stdio::null()).stdout(Stdio::null()).stderr(log);
+    let child = as_user(&mut command).spawn().unwrap();
+    let daemon = Rootless { child };
+    wait_until("the daemon is ready", || {
+        fs::read_to_string(node.scratch().path("log")).unwrap().contains("serving")
+    });
+    daemon
+}
+
+/// Tries to read one of a process's `/proc` files as the same user.
+fn reading(pid: u32, file: &str) -> Run {
+    let mut command = clean(Path::new("head"));
+    command.args(["-c", "1", &format!("/proc/{pid}/{file}")]).env("LC_ALL", "C");
+    Run::of(as_user(&mut command), b"")
+}
+
+// Case 37.
+#[test]
+fn same_user_cannot_read_daemon_memory() {
+    let Some(node) = Node::for_test() else { return };
+    if !has_user_namespaces(|command| {
+        as_user(command);
+    }) {
+        return skipped("needs user namespaces to run a rootless daemon");
+    }
+    let daemon = rootless(&node);
+    for file in ["mem", "maps", "environ", "auxv", "io", "syscall", "stack"] {
+        let run = reading(daemon.child.id(), file);
+        assert!(run.code == Some(1) && run.stdout.is_empty(), "{file}: {run:?}");
+        let is_refused = ["Permission denied", "Operation not permitted"];
+        assert!(is_refused.iter().any(|text| run.stderr.contains(text)), "{file}: {run:?}");
+    }
+    let descriptors = reading(daemon.child.id(), "fd/0");
+    assert_eq!(descriptors.code, Some(1), "{descriptors:?}");
+    // As a control, check that an ordinary dumpable process can be read in the same way.
+    let mut other = clean(Path::new("sleep"));
+    let mut other = as_user(other.arg("1000")).spawn().unwrap();
+    wait_until("an ordinary process of the same user is readable", || {
+        reading(other.id(), "maps").code == Some(0)
+    });
+    other.kill().unwrap();
+    other.wait().unwrap();
+    let mode = fs::metadata(node.state_dir()).unwrap().permissions().mode();
+    assert_eq!(mode & 0o7777, 0o700);
+}

@@ -1,0 +1,106 @@
+//! Checks that wire messages, unsafe code, the clock and randomness are confined to specific files.
+
+use crate::tree::{FOLDERS, File, assert_none, rust_files};
+
+/// The paths that convert between wire messages and validated types. No other code may use wire
+/// messages.
+const EDGES: &[&str] = &[
+    "ctl/",
+    "proto/",
+    "tests/bench/",
+    "tests/fuzz/",
+    "tests/tests/system/access/calls.rs",
+    "tests/tests/system/access/noisy_neighbor.rs",
+    "vault/agent/src/assignments.rs",
+    "vault/agent/src/handed_over_task.rs",
+    "vault/agent/src/log_output.rs",
+    "vault/agent/src/session.rs",
+    "vault/compat/",
+    "vault/manager/src/client/",
+    "vault/raft/src/codec.rs",
+    "vault/raft/src/codec/",
+    "vault/raft/src/machine.rs",
+    "vault/raft/src/network.rs",
+    "vault/raft/src/network/",
+    "vault/runner/",
+    "vault/service-spec/",
+    "vault/src/api.rs",
+    "vault/src/api/",
+];
+
+/// These tests are exempt, because they have to mention what they search for.
+const RULES: &[&str] = &["tests/tests/structure/"];
+
+/// Returns the lines outside `places` that match `is_named`.
+fn named_outside(places: &[&str], is_named: impl Fn(&File, &str) -> bool) -> Vec<String> {
+    let files = rust_files();
+    let outside = files.iter().filter(|file| !file.is_at(places) && !file.is_at(RULES));
+    let lines =
+        outside.flat_map(|file| file.code_lines().map(move |(number, line)| (file, number, line)));
+    let named = lines.filter(|(file, _, line)| is_named(file, line));
+    named.map(|(file, number, line)| format!("{}:{number}: {}", file.path, line.trim())).collect()
+}
+
+/// Like `named_outside`, but ignores test code.
+fn named_by_product_outside(places: &[&str], is_named: impl Fn(&str) -> bool) -> Vec<String> {
+    let files = rust_files();
+    let outside = files.iter().filter(|file| !file.is_at(places) && !file.is_test());
+    let lines = outside
+        .flat_map(|file| file.product_lines().map(move |(number, line)| (file, number, line)));
+    let named = lines.filter(|(_, _, line)| !line.trim_start().starts_with("//") && is_named(line));
+    named.map(|(file, number, line)| format!("{}:{number}: {}", file.path, line.trim())).collect()
+}
+
+#[test]
+fn top_level_directories_are_known() {
+    let entries = std::fs::read_dir(coffer_tests::binaries::source_tree()).unwrap().flatten();
+    let folders = entries.filter(|entry| entry.path().is_dir());
+    let names = folders.map(|entry| entry.file_name().to_string_lossy().into_owned());
+    let unknown = names.filter(|name| !FOLDERS.contains(&name.as_str()));
+    assert_none("unknown top-level directories", unknown.collect());
+}
+
+#[test]
+fn wire_messages_are_used_only_at_the_edges() {
+    let is_crate = |line: &str| line.contains("coffer_proto");
+    assert_none(
+        "only the paths in EDGES may use the proto crate",
+        named_outside(EDGES, |_, line| is_crate(line)),
+    );
+}
+
+#[test]
+fn unsafe_code_is_confined_to_one_product_package() {
+    let forms =
+        ["{", "fn ", "impl", "trait ", "extern "].map(|form| format!("{} {form}", "unsafe"));
+    let attribute = format!("#[{}(", "unsafe");
+    let is_unsafe = |_: &File, line: &str| {
+        forms.iter().any(|form| line.contains(form)) || line.contains(&attribute)
+    };
+    // `tests/fate` is for tests only. No product package may depend on it.
+    let places = ["vault/memory/", "tests/fate/"];
+    assert_none("unsafe code belongs in vault/memory", named_outside(&places, is_unsafe));
+}
+
+#[test]
+fn each_program_reads_the_clock_in_one_place() {
+    let call = ["SystemTime", "now"].join("::");
+    let places = ["vault/os/src/clock.rs", "ctl/src/clock.rs"];
+    assert_none("clocks", named_outside(&places, |_, line| line.contains(&call)));
+}
+
+#[test]
+fn randomness_is_drawn_in_one_place() {
+    let call = ["SystemRandom", "new"].join("::");
+    let places = ["vault/os/src/entropy.rs", "ctl/src/random.rs"];
+    let drawn = named_by_product_outside(&places, |line| line.contains(&call));
+    assert_none("each program draws randomness in one file", drawn);
+}
+
+#[test]
+fn nix_is_used_only_where_rustix_has_no_call() {
+    let allowed = ["vault/os/src/address.rs", "vault/agent/src/volumes/observer.rs"];
+    let named = named_by_product_outside(&allowed, |line| line.contains("nix::"));
+    let named = named.into_iter().filter(|line| !line.contains("unix::"));
+    assert_none("nix is only for interface addresses and fanotify", named.collect());
+}

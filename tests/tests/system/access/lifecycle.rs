@@ -1,0 +1,117 @@
+//! Tests permissions and logins across restarts, key rotations, a restore and quorum loss. Also
+//! covers local users on a manager.
+
+use coffer_tests::node::{clean, is_root};
+use coffer_tests::{Node, Operator, Run, binaries, cluster, skipped};
+
+use crate::access::people::{Person, as_root, refused, serving_nodes};
+
+#[test]
+fn access_state_survives_rotation_restart_and_restore() {
+    let Some([old, new]) = serving_nodes() else { return };
+    let daemon = old.start_cluster();
+    old.secret("db", b"value");
+    let alice = Person::new("alice").invited(&old, "--role reader --names db");
+    as_root(&old, "access revoke local:coffer developer *");
+    let bindings = as_root(&old, "access ls");
+    for line in [&["swarm", "rotate-keys"][..], &["swarm", "ca", "--rotate", "-q"]] {
+        assert_eq!(old.coffer(line).code, Some(0), "{line:?}");
+    }
+    daemon.kill();
+    let daemon = old.start();
+    assert_eq!(alice.coffer("secret read db").assert_ok(), "value");
+    assert_eq!(as_root(&old, "access ls"), bindings);
+
+    let [key, backup] =
+        ["key", "backup"].map(|name| old.scratch().path(name).display().to_string());
+    let said = old.coffer(&["backup", "keygen", &key]).stdout;
+    let recipient = said.split_whitespace().find(|word| word.starts_with("age1")).unwrap();
+    assert_eq!(old.coffer(&["backup", "save", "-r", recipient, &backup]).code, Some(0));
+    daemon.stop();
+    let _daemon = new.start();
+    let restored = new.coffer(&["backup", "restore", "-i", &key, &backup]).assert_ok();
+    assert!(restored.contains("Permissions were restored too"), "{restored}");
+    assert_eq!(as_root(&new, "access ls"), bindings);
+    assert_eq!(as_root(&new, "access inspect alice --format {{.Sessions}}"), "0");
+    let is_warned = || new.coffer(&["status"]).stdout.contains("login-line --rotate");
+    assert!(is_warned(), "the old manager's disk has the API root's key");
+    let line = as_root(&new, "access login-line --rotate --yes");
+    assert!(!is_warned());
+    alice.coffer(&format!("login {line} --name work")).assert_ok();
+    assert_eq!(alice.coffer("secret read db").assert_ok(), "value");
+}
+
+#[test]
+fn remote_user_without_quorum_gets_status_but_no_stale_data() {
+    let Some(nodes) = serving_nodes::<2>() else { return };
+    let mut daemons = cluster::form(&nodes);
+    nodes[0].secret("db", b"value");
+    let alice = Person::new("alice").invited(&nodes[0], "--role developer --names *");
+    daemons.pop().unwrap().kill();
+    coffer_tests::wait_until("status reports the missing leader", || {
+        alice.coffer("status").stdout.contains("no leader")
+    });
+    let listed = alice.coffer("secret ls --stale");
+    assert!(listed.code == Some(1) && listed.stdout.is_empty(), "{listed:?}");
+}
+
+#[test]
+fn local_group_member_can_be_revoked_or_given_an_identity() {
+    if !is_root() {
+        return skipped("needs root to call as another user");
+    }
+    let Some(node) = Node::for_test() else { return };
+    let _daemon = node.start_cluster();
+    node.secret("shop-db", b"shop");
+    node.secret("bank-db", b"bank");
+    let member = Operator::of(&node);
+    assert_eq!(member.coffer(&["secret", "read", "bank-db"]).assert_ok(), "bank");
+    refused(
+        member.coffer(&["access", "grant", "local:coffer", "admin", "*"]),
+        "may not change rights",
+    );
+    for role in ["developer", "operator"] {
+        as_root(&node, &format!("access revoke local:coffer {role} *"));
+    }
+    refused(
+        member.coffer(&["secret", "ls", "--stale"]),
+        "the group local:coffer may not see any secret",
+    );
+    let said = member.coffer(&["whoami"]).assert_ok();
+    let uid = said.split_whitespace().skip_while(|word| *word != "user").nth(1).unwrap();
+    as_root(&node, &format!("access update sam --add-user {}:{uid}", cluster::id(&node)));
+    as_root(&node, "access grant sam reader shop-*");
+    assert_eq!(member.coffer(&["secret", "ls", "--format", "{{.Name}}"]).word(), "shop-db");
+    refused(
+        node.coffer(&[
+            "access",
+            "update",
+            "sam",
+            "--add-user",
+            &format!("{}:0", cluster::id(&node)),
+        ]),
+        "is root",
+    );
+}
+
+#[test]
+fn container_root_counts_as_root_without_a_user_namespace() {
+    if !is_root() {
+        return skipped("needs root to call as another user");
+    }
+    let Some(node) = Node::for_test() else { return };
+    let _daemon = node.start_cluster();
+    let _opens_the_socket = Operator::of(&node);
+    let coffer = binaries::installed(node.scratch()).0;
+    for (inside, expected) in [
+        ("unshare --mount --pid --net --fork", "true"),
+        ("setpriv --reuid 61239 --regid 61239 --clear-groups unshare --map-root-user", "false"),
+    ] {
+        let script = format!(r#"exec {inside} "$0" whoami --format '{{{{.Root}}}}'"#);
+        let mut shell = clean("sh".as_ref());
+        shell
+            .args(["-c", &script])
+            .env("COFFER_HOST", format!("unix://{}", node.socket().display()));
+        assert_eq!(Run::of(shell.arg(&coffer), b"").word(), expected, "{inside}");
+    }
+}

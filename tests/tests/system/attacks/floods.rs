@@ -1,0 +1,145 @@
+//! Unauthenticated clients that try to exhaust the node port's connection slots, memory and time.
+
+use std::fs;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use coffer_core::limits::{STRANGER_BYTES_MAX, STRANGER_CONNECTION_TTL, STRANGERS_MAX};
+use coffer_tests::cluster::{form, id, join, leader, nodes, token, wait_listed};
+use coffer_tests::http2::{calls, flood_with_data};
+use coffer_tests::stranger::{
+    ISSUE, Stranger, UNAUTHENTICATED_CALLS, port, raise_descriptor_limit,
+};
+use coffer_tests::{Daemon, wait_until};
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+
+use super::listeners::kib;
+use super::wait_settled;
+
+/// The maximum growth of a manager's memory during all the attacks.
+const GROWTH_KIB: u64 = 32 << 10;
+/// The number of silent connections to keep open.
+const HALF_OPEN: usize = 3_000;
+/// The calls per connection and their total bytes, which a manager without limits would buffer.
+const LARGE: (usize, usize) = (16, 64 << 20);
+
+fn descriptors(daemon: &Daemon) -> usize {
+    fs::read_dir(format!("/proc/{}/fd", daemon.pid())).map_or(0, Iterator::count)
+}
+
+/// Returns a manager's resident memory and descriptor count, and resets its peak memory counter.
+fn baseline_usage(daemon: &Daemon) -> (u64, usize) {
+    fs::write(format!("/proc/{}/clear_refs", daemon.pid()), "5")
+        .expect("the test owns the process");
+    (kib(daemon, "VmRSS"), descriptors(daemon))
+}
+
+/// Opens three connections, each with many concurrent calls as large as a manager may send.
+async fn send_large_calls(addr: SocketAddr) {
+    let pouring = async |number| {
+        let stream = Stranger::new(number)
+            .handshake(addr)
+            .await
+            .expect("unauthenticated clients may connect");
+        flood_with_data(stream, ISSUE, LARGE.0, 16 << 20, LARGE.1).await
+    };
+    let taken = tokio::join!(pouring(1), pouring(2), pouring(3));
+    println!("bytes accepted from the largest calls: {taken:?}");
+}
+
+/// Opens more idle unauthenticated connections than there are slots, and checks that the oldest is
+/// closed.
+async fn open_idle_connections(addr: SocketAddr) {
+    let mut silent = Vec::new();
+    for _ in 0..STRANGERS_MAX + 64 {
+        silent.push(
+            Stranger::new(4).handshake(addr).await.expect("unauthenticated clients may connect"),
+        );
+    }
+    let mut first = silent.swap_remove(0);
+    let heard = timeout(Duration::from_secs(10), first.read_u8()).await;
+    assert!(heard.expect("the oldest connection is evicted").is_err());
+}
+
+/// Fills every slot and sends requests up to the unauthenticated byte limit, without reading any
+/// response until the server hangs up.
+async fn ask_and_never_read(addr: SocketAddr) {
+    let questions = calls(2_000, UNAUTHENTICATED_CALLS[0]);
+    assert!(questions.len() > STRANGER_BYTES_MAX);
+    let mut deaf = Vec::new();
+    for _ in 0..STRANGERS_MAX {
+        let mut stream =
+            Stranger::new(6).handshake(addr).await.expect("unauthenticated clients may connect");
+        // The server may hang up before everything is sent.
+        stream.write_all(&questions).await.ok();
+        deaf.push(stream);
+    }
+    for mut stream in deaf {
+        let heard = timeout(2 * STRANGER_CONNECTION_TTL, stream.read_to_end(&mut Vec::new())).await;
+        assert!(heard.is_ok(), "the server should close the connection");
+    }
+}
+
+/// Keeps thousands of silent connections open from one address, and reopens any that are closed.
+async fn storm(addr: SocketAddr) {
+    let mut knocking = JoinSet::new();
+    for _ in 0..HALF_OPEN {
+        knocking.spawn(reconnect_forever(addr));
+    }
+    knocking.join_all().await;
+}
+
+async fn reconnect_forever(addr: SocketAddr) {
+    loop {
+        if let Ok(mut stream) = Stranger::new(5).connect(addr).await {
+            stream.read_u8().await.ok();
+        }
+        sleep(Duration::from_secs(2)).await;
+    }
+}
+
+// Cases 22, 50, 52.
+#[test]
+fn unauthenticated_floods_neither_exhaust_memory_nor_block_joins() {
+    if !crate::can_inspect_daemons() {
+        return;
+    }
+    let Some(nodes) = nodes::<4>() else { return };
+    raise_descriptor_limit(u64::try_from(2 * HALF_OPEN).unwrap());
+    let mut daemons = form(&nodes[..3]);
+    wait_settled(&nodes[..3]);
+    let leader = leader(&[&nodes[0], &nodes[1], &nodes[2]]);
+    let follower = (leader + 1) % 3;
+    let both = [leader, follower];
+    let before = both.map(|at| baseline_usage(&daemons[at]));
+    let runtime =
+        tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build();
+    let runtime = runtime.expect("the runtime starts");
+    for at in both {
+        runtime.block_on(send_large_calls(port(&nodes[at])));
+        runtime.block_on(ask_and_never_read(port(&nodes[at])));
+        runtime.block_on(open_idle_connections(port(&nodes[at])));
+    }
+    // When the leader closes a connection, so does the follower that forwarded it.
+    wait_until("the follower hangs up", || {
+        descriptors(&daemons[follower]) < before[1].1 + 2 * STRANGERS_MAX
+    });
+    let storming = runtime.spawn(storm(port(&nodes[leader])));
+    wait_until("the flood is under way", || descriptors(&daemons[leader]) > before[0].1 + 200);
+    let _fourth = nodes[3].start();
+    let token = token(&nodes[leader], "manager");
+    let joined = join(&nodes[3], &nodes[leader], &token);
+    assert_eq!(joined.code, Some(0), "the first join attempt should succeed: {joined:?}");
+    let grown = [0, 1].map(|at| kib(&daemons[both[at]], "VmHWM").saturating_sub(before[at].0));
+    println!("leader and follower grew by {grown:?} KiB");
+    assert!(grown.into_iter().all(|grown| grown < GROWTH_KIB), "{grown:?} KiB");
+    // A restarted manager can also reconnect.
+    let own = id(&nodes[follower]);
+    daemons.remove(follower).kill();
+    wait_listed(&nodes[leader], &own, "Down Unreachable");
+    let _again = nodes[follower].start();
+    wait_listed(&nodes[leader], &own, "Ready Reachable");
+    storming.abort();
+}

@@ -1,0 +1,99 @@
+//! Tests connections that are open while their node's record changes.
+
+use std::time::{Duration, Instant};
+
+use coffer_pki::Credentials;
+use coffer_tests::cluster::{form, id, nodes, wait_listed};
+use coffer_tests::wait::WAIT_TIMEOUT;
+use coffer_tests::{Node, impostor, wait_until};
+use coffer_tls::{PEER_LINK, Tls};
+use tokio::io::AsyncReadExt;
+use tokio::net::TcpStream;
+use tokio::runtime::Runtime;
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+use tokio_rustls::rustls::pki_types::ServerName;
+
+use super::wait_settled;
+
+/// How quickly managers must close the connections. On a busy machine, the test may notice one of
+/// the two closes late.
+const CLOSED_WITHIN: Duration = Duration::from_secs(1);
+
+/// Connects to each node in `to` with a node certificate.
+fn connected(runtime: &Runtime, own: &Credentials, to: &[&Node]) -> Vec<TlsStream<TcpStream>> {
+    let tls = Tls::new(own).expect("the credentials are valid");
+    let connect = async |node: &Node| {
+        let stream =
+            TcpStream::connect(node.address().expect("the node has an address")).await.unwrap();
+        let name = ServerName::try_from(id(node)).unwrap();
+        TlsConnector::from(tls.client()).connect(name, stream).await.unwrap()
+    };
+    to.iter().map(|node| runtime.block_on(connect(node))).collect()
+}
+
+/// Opens a peer link from a manager to each node in `to`.
+fn linked(runtime: &Runtime, from: &Node, to: &[&Node]) -> Vec<TlsStream<TcpStream>> {
+    let tls = Tls::new(&impostor::credentials(from)).unwrap();
+    tls.use_peer_key(impostor::peer_keys(from).unwrap().current.expose()).unwrap();
+    let connect = async |node: &Node| {
+        let stream = TcpStream::connect(node.address().unwrap()).await.unwrap();
+        let name = ServerName::try_from(PEER_LINK).unwrap();
+        TlsConnector::from(tls.peer_client().unwrap()).connect(name, stream).await.unwrap()
+    };
+    to.iter().map(|node| runtime.block_on(connect(node))).collect()
+}
+
+/// Waits until all streams are closed, and asserts that this happened promptly.
+#[track_caller]
+fn closed(runtime: &Runtime, streams: &mut [TlsStream<TcpStream>], since: Instant) {
+    let took = streams.iter_mut().map(|stream| {
+        assert!(is_closed(runtime, stream, WAIT_TIMEOUT), "the connection stayed open");
+        since.elapsed()
+    });
+    let took: Vec<_> = took.collect();
+    println!("closed after {took:?}");
+    assert!(took.iter().any(|took| *took < CLOSED_WITHIN), "closed after {took:?}");
+}
+
+/// Returns whether the peer closes the stream within the given time.
+fn is_closed(runtime: &Runtime, stream: &mut TlsStream<TcpStream>, within: Duration) -> bool {
+    let hung_up = async {
+        let mut bytes = [0; 1024];
+        while stream.read(&mut bytes).await.is_ok_and(|count| count > 0) {}
+    };
+    runtime.block_on(async { tokio::time::timeout(within, hung_up).await.is_ok() })
+}
+
+// Cases 14, 15, C26.
+#[test]
+fn demotion_and_removal_close_connections_on_every_manager() {
+    let Some(nodes) = nodes::<3>() else { return };
+    let mut daemons = form(&nodes);
+    wait_settled(&nodes);
+    let runtime = Runtime::new().unwrap();
+    let left = [&nodes[0], &nodes[1]];
+    let gone = id(&nodes[2]);
+    let mut as_manager = linked(&runtime, &nodes[2], &left);
+    let mut stays = linked(&runtime, &nodes[1], &[&nodes[0]]);
+    nodes[0].coffer(&["node", "demote", &gone]).assert_ok();
+    let demoted = Instant::now();
+    closed(&runtime, &mut as_manager, demoted);
+    assert!(
+        !is_closed(&runtime, &mut stays[0], Duration::from_millis(300)),
+        "another node's link was closed"
+    );
+    // From here on, the node connects as a worker.
+    let mut as_worker = connected(&runtime, &impostor::credentials(&nodes[2]), &left);
+    for stream in &mut as_worker {
+        assert!(
+            !is_closed(&runtime, stream, Duration::from_millis(300)),
+            "the worker's connection was closed"
+        );
+    }
+    daemons.pop().expect("three daemons were started").kill();
+    wait_listed(left[0], &gone, "Down");
+    wait_until("the node is removed", || left[0].coffer(&["node", "rm", &gone]).code == Some(0));
+    let removed = Instant::now();
+    closed(&runtime, &mut as_worker, removed);
+}

@@ -1,0 +1,302 @@
+//! Checks a manager with GnuTLS, NSS, Python's cryptography, pkilint, sslyze, testssl.sh and CFSSL.
+//! Any finding fails the test unless it is listed here with a reason for accepting it.
+
+use std::ffi::OsString;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Output, Stdio};
+
+use coffer_tests::impostor::credentials;
+use coffer_tests::packages::{debian, python};
+use coffer_tests::{Node, wait_until};
+use serde_json::Value;
+
+const PROGRAMS: [&str; 10] = [
+    "gnutls-bin",
+    "golang-cfssl",
+    "libevent-2.1-7",
+    "libgnutls-dane0",
+    "libnspr4",
+    "libnss3",
+    "libnss3-tools",
+    "libopts25",
+    "libunbound8",
+    "testssl.sh",
+];
+/// The versions are pinned because findings change between releases.
+const MODULES: [&str; 2] = ["pkilint==0.13.3", "sslyze==6.3.1"];
+/// Accepted pkilint findings, with reasons.
+const ACCEPTED: [(&str, &str); 3] = [
+    (
+        "pkix.subject_key_identifier_rfc7093_method_1_identified",
+        "only reports which standard the identifier follows",
+    ),
+    ("pkix.invalid_domain_name_syntax", "Docker Engines connect using Swarm's single-label names"),
+    ("pkix.invalid_uri_syntax", "the checker does not recognize the spiffe scheme"),
+];
+/// The default testssl.sh checks. Protocol versions alone take half a minute, so the full scan runs
+/// only with `COFFER_TESTSSL=1`.
+const QUICK: &[&str] = &["-p"];
+const FULL: &[&str] = &["-p", "-S", "-P", "-g"];
+/// Accepted testssl.sh findings, with reasons.
+const ACCEPTED_BY_SCAN: [(&str, &str); 2] = [
+    ("engine_problem", "concerns the machine's own OpenSSL"),
+    (
+        "cert_revocation",
+        "nodes check revocation against node records; other clients use `coffer swarm ca crl`",
+    ),
+];
+
+/// The third-party tools, and a directory with the files that they check.
+struct TlsTools<'a> {
+    programs: PathBuf,
+    modules: PathBuf,
+    node: &'a Node,
+    at: PathBuf,
+}
+
+impl TlsTools<'_> {
+    fn command(&self, program: &str) -> Command {
+        let mut libraries = OsString::new();
+        for folder in fs::read_dir(self.programs.join("usr/lib"))
+            .expect("the library directory exists")
+            .flatten()
+        {
+            for part in [folder.path(), folder.path().join("nss")] {
+                libraries.push(part);
+                libraries.push(":");
+            }
+        }
+        let mut command = Command::new(self.programs.join("usr/bin").join(program));
+        command.env("LD_LIBRARY_PATH", libraries).current_dir(&self.at).stdin(Stdio::null());
+        command
+    }
+
+    fn ask(&self, program: &str, args: &[&str]) -> (bool, String) {
+        combined_output(self.command(program).args(args).output().expect("the program starts"))
+    }
+
+    fn python(&self, script: &str, args: &[&str]) -> (bool, String) {
+        let mut python = Command::new("python3");
+        python.args(["-c", script]).args(args).env("PYTHONPATH", &self.modules);
+        combined_output(python.current_dir(&self.at).output().expect("python3 starts"))
+    }
+
+    /// Returns the manager's IP address and port.
+    fn address(&self) -> (&str, &str) {
+        self.node
+            .address()
+            .expect("the node has an address")
+            .split_once(':')
+            .expect("the address has a port")
+    }
+}
+
+fn combined_output(output: Output) -> (bool, String) {
+    let text = [output.stdout, output.stderr].concat();
+    (output.status.success(), String::from_utf8_lossy(&text).into_owned())
+}
+
+#[test]
+fn third_party_tools_accept_manager_certificates_and_tls() {
+    let Some(node) = Node::for_test().map(Node::with_address) else { return };
+    let Some((programs, modules)) = debian("judges", &PROGRAMS).zip(python("linters", &MODULES))
+    else {
+        return coffer_tests::skipped("needs Debian and Python packages that cannot be downloaded");
+    };
+    let _daemon = node.start_cluster();
+    let at = node.scratch().path("judged");
+    fs::create_dir(&at).expect("the directory can be created");
+    let judges = TlsTools { programs, modules, node: &node, at };
+    let write =
+        |name, text: String| fs::write(judges.at.join(name), text).expect("the file is writable");
+    write("root.pem", node.coffer(&["swarm", "ca"]).assert_ok());
+    write("crl.pem", node.coffer(&["swarm", "ca", "crl"]).assert_ok());
+    write("leaf.pem", credentials(&node).chain);
+    let scan = begin_scan(&judges);
+    check_with_gnutls(&judges);
+    check_with_nss(&judges);
+    check_with_python(&judges);
+    sslyze_finds_nothing(&judges);
+    end_scan(&judges, scan);
+    cfssl_signs(&judges);
+}
+
+fn check_with_gnutls(judges: &TlsTools<'_>) {
+    for (name, is_trusted) in [("swarm-manager", true), ("swarm-ca", true), ("swarm-worker", false)]
+    {
+        let args = ["--verify", "--load-ca-certificate", "root.pem", "--infile", "leaf.pem"];
+        let verdict = judges.ask("certtool", &[&args[..], &["--verify-hostname", name]].concat());
+        assert_eq!(verdict.0, is_trusted, "{name}: {}", verdict.1);
+    }
+    let (ip, port) = judges.address();
+    let args = ["--x509cafile", "root.pem", "--verify-hostname=swarm-manager", "--alpn=h2"];
+    let shake = |more: &[&str]| {
+        judges.ask("gnutls-cli", &[&args[..], &["-p", port], more, &[ip]].concat()).1
+    };
+    let shaken = shake(&[]);
+    for part in ["The certificate is trusted", "(TLS1.3-X.509)", "Application protocol: h2"] {
+        assert!(shaken.contains(part), "{shaken}");
+    }
+    let older = shake(&["--priority", "NORMAL:-VERS-TLS1.3"]);
+    assert!(!older.contains("Handshake was completed"), "{older}");
+}
+
+fn check_with_nss(judges: &TlsTools<'_>) {
+    let store = ["-d", "sql:."];
+    for args in [
+        &["-N", "--empty-password"][..],
+        &["-A", "-n", "root", "-t", "CT,C,C", "-i", "root.pem"],
+        &["-A", "-n", "leaf", "-t", ",,", "-i", "leaf.pem"],
+    ] {
+        let done = judges.ask("certutil", &[args, &store].concat());
+        assert!(done.0, "{done:?}");
+    }
+    for (purpose, is_trusted) in [("V", true), ("C", true), ("L", false)] {
+        let args = ["-V", "-e", "-n", "leaf", "-u", purpose];
+        let verdict = judges.ask("certutil", &[&args[..], &store].concat());
+        assert_eq!(verdict.0, is_trusted, "as {purpose}: {}", verdict.1);
+    }
+}
+
+fn check_with_python(judges: &TlsTools<'_>) {
+    let (is_done, text) = judges.python(include_str!("judge.py"), &[]);
+    assert!(is_done && text.contains("pkilint is done"), "{text}");
+    let found = text.lines().filter_map(|line| line.strip_prefix("finding "));
+    let new: Vec<_> =
+        found.filter(|found| ACCEPTED.iter().all(|(known, _)| known != found)).collect();
+    assert!(new.is_empty(), "{new:?}\n{text}");
+}
+
+fn sslyze_finds_nothing(judges: &TlsTools<'_>) {
+    let versions = ["--sslv2", "--sslv3", "--tlsv1", "--tlsv1_1", "--tlsv1_2", "--tlsv1_3"];
+    let others = ["--certinfo", "--certinfo_ca_file", "root.pem", "--resum", "--reneg"];
+    let whom = ["--compression", "--sni", "swarm-manager", "--json_out", "sslyze.json"];
+    let address = judges.node.address().expect("the node has an address");
+    let args = [&versions[..], &others, &whom, &[address]].concat();
+    let (_, text) = judges.python(include_str!("scan.py"), &args);
+    let report = read(&judges.at.join("sslyze.json"));
+    let found = &report["server_scan_results"][0]["scan_result"];
+    for older in ["ssl_2_0", "ssl_3_0", "tls_1_0", "tls_1_1", "tls_1_2"] {
+        let version = &found[format!("{older}_cipher_suites")]["result"];
+        assert_eq!(version["is_tls_version_supported"], false, "{older}: {text}");
+    }
+    assert_eq!(found["tls_1_3_cipher_suites"]["result"]["is_tls_version_supported"], true);
+    assert_eq!(found["tls_compression"]["result"]["supports_compression"], false);
+    let renegotiation = &found["session_renegotiation"]["result"];
+    assert_eq!(renegotiation["is_vulnerable_to_client_renegotiation_dos"], false);
+    let served = &found["certificate_info"]["result"]["certificate_deployments"][0];
+    assert_eq!(served["received_chain_has_valid_order"], true);
+    let paths = served["path_validation_results"].as_array().expect("the results are a list");
+    let own = paths.iter().find(|path| path["trust_store"]["name"] == "Supplied CA file");
+    assert_eq!(
+        own.expect("the supplied CA has a result")["was_validation_successful"],
+        true,
+        "{text}"
+    );
+}
+
+fn read(path: &Path) -> Value {
+    let text = fs::read_to_string(path).expect("the report exists");
+    serde_json::from_str(&text).expect("the report is valid JSON")
+}
+
+/// Starts testssl.sh in the background, because it spends most of its time waiting.
+fn begin_scan(judges: &TlsTools<'_>) -> Child {
+    // testssl.sh refuses to run without a DNS lookup tool, even though it will not use one.
+    let tools = judges.at.join("tools");
+    fs::create_dir(&tools).expect("the directory can be created");
+    std::os::unix::fs::symlink("/bin/false", tools.join("host"))
+        .expect("the symlink can be created");
+    let mut path = tools.into_os_string();
+    path.push(":");
+    path.push(std::env::var_os("PATH").unwrap_or_default());
+    let (ip, port) = judges.address();
+    let is_whole = std::env::var_os("COFFER_TESTSSL").is_some();
+    let mut testssl = judges.command("testssl");
+    testssl.env_remove("LD_LIBRARY_PATH").env("PATH", path);
+    testssl.env("TESTSSL_INSTALL_DIR", judges.programs.join("etc/testssl"));
+    testssl.args(if is_whole { FULL } else { QUICK });
+    testssl.args(["--quiet", "--warnings", "off", "--color", "0", "--add-ca", "root.pem"]);
+    testssl.args(["--ip", ip, "--nodns", "none", "--jsonfile", "testssl.json"]);
+    testssl.arg(format!("https://swarm-manager:{port}"));
+    testssl.stdout(Stdio::null()).stderr(Stdio::null()).spawn().expect("testssl.sh starts")
+}
+
+fn end_scan(judges: &TlsTools<'_>, mut scan: Child) {
+    scan.wait().expect("testssl.sh exits");
+    let report = read(&judges.at.join("testssl.json"));
+    let found = report.as_array().expect("the report is a list");
+    let text = |one: &Value, field: &str| one[field].as_str().unwrap_or_default().to_owned();
+    for (version, expected) in [
+        ("SSLv2", "not offered"),
+        ("SSLv3", "not offered"),
+        ("TLS1", "not offered"),
+        ("TLS1_1", "not offered"),
+        ("TLS1_2", "not offered"),
+        ("TLS1_3", "offered with final"),
+        ("ALPN_HTTP2", "h2"),
+    ] {
+        let one = found.iter().find(|one| one["id"] == version).expect(version);
+        assert_eq!(text(one, "finding"), expected, "{version}");
+    }
+    let is_fine = |one: &&Value| {
+        let is_accepted = ACCEPTED_BY_SCAN.iter().any(|(id, _)| one["id"] == *id);
+        is_accepted || ["OK", "INFO", "DEBUG"].contains(&text(one, "severity").as_str())
+    };
+    let new: Vec<_> = found.iter().filter(|one| !is_fine(one)).collect();
+    assert!(new.is_empty(), "{new:#?}");
+}
+
+/// A server process that is killed on drop.
+struct ServerProcess(Child);
+
+impl Drop for ServerProcess {
+    fn drop(&mut self) {
+        self.0.kill().ok();
+        self.0.wait().ok();
+    }
+}
+
+/// Uses the real CFSSL server as an external CA.
+fn cfssl_signs(judges: &TlsTools<'_>) {
+    const MAKE: &str = r#"set -e
+        openssl ecparam -name prime256v1 -genkey -noout -out ca.key
+        openssl req -x509 -new -key ca.key -days 3650 -subj /CN=external -out ca.pem \
+            -addext keyUsage=critical,keyCertSign,cRLSign
+        echo '{"CN":"CA","key":{"algo":"ecdsa","size":256},"hosts":["'$1'"]}' > server.json
+        echo '{"signing":{"default":{"expiry":"2160h","usages":["signing","server auth","client auth"]},
+            "profiles":{"CA":{"expiry":"8760h","usages":["cert sign","crl sign"],
+            "ca_constraint":{"is_ca":true}}}}}' > config.json
+        "$0" gencert -ca ca.pem -ca-key ca.key server.json | "$0"json -bare server"#;
+    let mut make = judges.command("cfssl");
+    let cfssl = make.get_program().to_owned();
+    make = Command::new("sh");
+    let (ip, _) = judges.address();
+    make.args(["-c", MAKE]).arg(cfssl).arg(ip).current_dir(&judges.at);
+    let made = combined_output(make.output().expect("the shell starts"));
+    assert!(made.0, "{}", made.1);
+    // The port is free because no other test uses this address.
+    let port = "8888";
+    let mut server = judges.command("cfssl");
+    server.args(["serve", "-address", ip, "-port", port, "-ca", "ca.pem", "-ca-key", "ca.key"]);
+    server.args(["-tls-cert", "server.pem", "-tls-key", "server-key.pem"]);
+    server.args(["-config", "config.json"]);
+    let log = fs::File::create(judges.at.join("cfssl.log")).expect("the log file can be created");
+    let _served =
+        ServerProcess(server.stdout(Stdio::null()).stderr(log).spawn().expect("cfssl starts"));
+    wait_until("cfssl is listening", || {
+        std::net::TcpStream::connect(format!("{ip}:{port}")).is_ok()
+    });
+    let root = judges.at.join("ca.pem");
+    let root = root.to_str().expect("test paths are UTF-8");
+    let url = format!("protocol=cfssl,url=https://{ip}:{port}/api/v1/cfssl/sign");
+    let run =
+        judges.node.coffer(&["swarm", "ca", "--rotate", "--ca-cert", root, "--external-ca", &url]);
+    assert_eq!(run.code, Some(0), "{run:?}");
+    let shown = judges.node.coffer(&["swarm", "ca", "bundle"]).assert_ok();
+    assert_eq!(shown, fs::read_to_string(root).expect("ca.pem exists"));
+    let left = judges.node.coffer(&["swarm", "ca", "--rotate"]);
+    let is_vouched = !left.stdout.contains("cannot be cross-signed");
+    assert!(left.code == Some(0) && is_vouched, "CFSSL should cross-sign the new root: {left:?}");
+}

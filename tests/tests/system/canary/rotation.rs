@@ -1,0 +1,102 @@
+//! Leak checks for rotated values, rejected values, tokens and keys.
+
+use std::sync::atomic::AtomicBool;
+use std::{fs, thread};
+
+use coffer_tests::{KeyFiles, Node, Scratch, wait_until};
+
+use super::search::{self, Marker};
+use super::{StopWatcher, assert_no_leaks, start_with_trace_logs};
+
+// Case 57.
+#[test]
+fn rotated_and_rejected_values_do_not_leak() {
+    let Some(node) = Node::for_test() else { return };
+    let markers: Vec<Marker> = (0..6).map(|_| Marker::new()).collect();
+    let is_over = AtomicBool::new(false);
+    thread::scope(|scope| {
+        let watch = scope.spawn(|| search::watch_processes(&markers, &is_over));
+        let passed = StopWatcher(&is_over);
+        rotate_and_refuse(&node, &markers);
+        drop(passed);
+        assert_eq!(watch.join().unwrap(), Vec::<String>::new());
+    });
+}
+
+fn rotate_and_refuse(node: &Node, markers: &[Marker]) {
+    let daemon = start_with_trace_logs(node, "text");
+    node.coffer(&["swarm", "init"]).assert_ok();
+    let value = |at: usize| markers[at].text().as_bytes();
+    let mut said = Vec::new();
+    let mut run = |args: &[&str], at: usize| {
+        let run = node.coffer_reading(args, value(at));
+        said.push(run.stdout);
+        said.push(run.stderr);
+        run.code
+    };
+    assert_eq!(run(&["secret", "create", "db", "-"], 0), Some(0));
+    assert_eq!(run(&["secret", "rotate", "db", "-"], 1), Some(0));
+    assert_eq!(run(&["secret", "rotate", "--activate=false", "db", "-"], 2), Some(0));
+    for refused in [
+        &["secret", "create", "DB", "-"][..],
+        &["secret", "create", "no/name", "-"],
+        &["secret", "rotate", "missing", "-"],
+        &["secret", "rotate", "--label", "current", "db", "-"],
+    ] {
+        assert_eq!(run(refused, 3), Some(1), "{refused:?}");
+    }
+    // The user's own copy goes in a separate directory, which is not searched.
+    let own = Scratch::new();
+    let file = format!("db={}", own.file("value", value(4)).display());
+    assert_eq!(run(&["secret", "rotate", &file], 4), Some(0));
+    // A value passed as an argument is treated as a file name and echoed in the error, but only to
+    // the user who typed it.
+    assert_eq!(run(&["secret", "rotate", "db", "no-such-file"], 5), Some(1));
+    for read in [&["secret", "inspect", "db"][..], &["secret", "versions", "db"], &["secret", "ls"]]
+    {
+        assert_eq!(run(read, 5), Some(0));
+    }
+    let audit = node.coffer(&["audit", "tail", "--format", "json"]).assert_ok();
+    let all = format!("{audit}{}{}", said.concat(), daemon.log());
+    assert!(audit.contains("Secrets/Rotate"), "the audit log should not be empty");
+    assert!(markers.iter().all(|marker| !marker.is_in(all.as_bytes())));
+    assert_no_leaks(node, markers, "after rotating");
+    node.coffer(&["swarm", "rotate-keys", "-d"]).assert_ok();
+    let keyring = || KeyFiles::of(node).keyring;
+    wait_until("one epoch is left", || keyring().epochs().map(|epoch| epoch.0).eq([2]));
+    node.coffer(&["secret", "destroy", "-f", "--version", "1", "db"]).assert_ok();
+    assert_no_leaks(node, markers, "after all values were re-encrypted");
+    daemon.kill();
+    assert_no_leaks(node, markers, "after a kill");
+}
+
+// Case 57.
+#[test]
+fn tokens_and_keys_do_not_leak() {
+    let Some(node) = Node::for_test() else { return };
+    let daemon = start_with_trace_logs(&node, "json");
+    node.coffer(&["swarm", "init"]).assert_ok();
+    let token = |role| node.coffer(&["swarm", "join-token", "-q", role]).word();
+    let secret = |token: &str| token.rsplit('-').next().map(str::as_bytes).map(Marker::of).unwrap();
+    let mut markers = vec![secret(&token("worker")), secret(&token("manager"))];
+    let before = KeyFiles::of(&node);
+    markers.push(Marker::of(before.keyring.newest().bytes));
+    node.coffer(&["swarm", "rotate-keys", "-d"]).assert_ok();
+    wait_until("one epoch is left", || {
+        KeyFiles::of(&node).keyring.epochs().map(|epoch| epoch.0).eq([2])
+    });
+    markers.push(Marker::of(KeyFiles::of(&node).keyring.newest().bytes));
+    let audit = node.coffer(&["audit", "tail", "--format", "json"]).assert_ok();
+    assert!(audit.contains("Swarm/JoinTokens"), "the audit log should not be empty");
+    assert!(markers.iter().all(|marker| !marker.is_in(audit.as_bytes())));
+    assert_no_leaks(&node, &markers, "after tokens were shown and the data key rotated");
+    // The disk key is stored unencrypted in exactly one file.
+    let disk_key = [Marker::of(before.disk_key.expose())];
+    let (files, _) = search::files_with(&disk_key, node.scratch().folder());
+    let kept = node.state_dir().join("cluster/disk.key");
+    assert_eq!(files, [kept.display().to_string()]);
+    assert!(disk_key[0].is_in(&fs::read(kept).unwrap()));
+    assert!(!disk_key[0].is_in(daemon.log().as_bytes()));
+    daemon.stop();
+    assert_no_leaks(&node, &markers, "after shutdown");
+}

@@ -1,0 +1,202 @@
+//! Injects random faults, one after another and sometimes overlapping.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::{self, sleep};
+use std::time::{Duration, Instant};
+
+use coffer_tests::cluster::{status, text};
+use coffer_tests::disk::random::SeededRng;
+use coffer_tests::wait::StopOnDrop;
+use coffer_tests::{faketime, wait_for};
+use rustix::process::Signal;
+
+use super::ring::FaultyCluster;
+
+/// The duration of a fault, which spans several elections.
+const LASTS_MS: usize = 2_500;
+const KINDS: usize = 19;
+/// The clock steps: an hour and a year, in both directions.
+const STEPS_SECS: [i64; 4] = [3_600, -3_600, 31_536_000, -31_536_000];
+
+/// Injects faults for `length`, and then heals everything.
+pub fn inject_faults(ring: &FaultyCluster, rng: &mut SeededRng, length: Duration) {
+    let (start, is_over) = (Instant::now(), AtomicBool::new(false));
+    thread::scope(|scope| {
+        let guest = scope.spawn(|| cycle_guest(ring, &is_over, start));
+        let over = StopOnDrop(&is_over);
+        run_fault_rounds(ring, rng, start, length);
+        drop(over);
+        println!(
+            "the guest joined {} times",
+            guest.join().expect("the guest thread does not panic")
+        );
+    });
+    ring.wait_until_recovered();
+}
+
+fn run_fault_rounds(ring: &FaultyCluster, rng: &mut SeededRng, start: Instant, length: Duration) {
+    let mut round = 0;
+    // Each kind of fault occurs once every `KINDS` rounds, in random order.
+    let mut kinds: Vec<usize> = Vec::new();
+    while start.elapsed() < length {
+        if kinds.is_empty() {
+            kinds = (0..KINDS).collect();
+        }
+        let kind = kinds.swap_remove(rng.below(kinds.len()));
+        let victim = victim(ring, rng);
+        let word = one(ring, rng, kind, victim);
+        println!("{:>6} ms: {word}", start.elapsed().as_millis());
+        sleep(Duration::from_millis(u64::try_from(500 + rng.below(LASTS_MS)).expect("short")));
+        round += 1;
+        // Sometimes skip healing, so that the next fault overlaps this one.
+        if round % 3 != 0 {
+            ring.heal();
+            sleep(Duration::from_millis(300));
+        }
+    }
+    ring.heal();
+}
+
+/// Picks the leader half of the time, and a random manager otherwise.
+fn victim(ring: &FaultyCluster, rng: &mut SeededRng) -> usize {
+    let any = rng.below(ring.nodes.len());
+    if rng.toss() { ring.leader().unwrap_or(any) } else { any }
+}
+
+fn one(ring: &FaultyCluster, rng: &mut SeededRng, kind: usize, victim: usize) -> String {
+    let count = ring.nodes.len();
+    let others = || (0..count).filter(move |other| *other != victim);
+    match kind {
+        0 | 1 => {
+            ring.kill(victim);
+            if rng.toss() {
+                ring.start(victim);
+            }
+            format!("{victim} is killed")
+        }
+        2 => {
+            ring.end(victim);
+            ring.start(victim);
+            format!("{victim} is stopped and started")
+        }
+        3 => {
+            ring.signal(victim, Signal::STOP);
+            format!("{victim} is frozen")
+        }
+        4 => {
+            for other in others() {
+                ring.rule(victim, other, |rule| rule.is_held = true);
+                ring.rule(other, victim, |rule| rule.is_held = true);
+            }
+            format!("{victim} is cut off")
+        }
+        5 => {
+            others().for_each(|other| ring.rule(victim, other, |rule| rule.is_held = true));
+            format!("traffic from {victim} is blocked")
+        }
+        6 => {
+            others().for_each(|other| ring.rule(other, victim, |rule| rule.is_held = true));
+            format!("traffic to {victim} is blocked")
+        }
+        7 => {
+            let other = (victim + 1) % count;
+            ring.rule(victim, other, |rule| rule.is_held = true);
+            ring.rule(other, victim, |rule| rule.is_held = true);
+            format!("{victim} and {other} are cut off from each other")
+        }
+        8 => {
+            let delay = u64::try_from(10 + rng.below(150)).expect("short");
+            for (from, to) in pairs(count) {
+                ring.rule(from, to, |rule| rule.delay_ms = delay);
+            }
+            format!("all traffic is delayed by {delay} ms and reordered")
+        }
+        9 => {
+            for (from, to) in pairs(count) {
+                ring.rule(from, to, |rule| rule.breaks += 1);
+            }
+            "every connection breaks".to_owned()
+        }
+        10 => {
+            (0..count).for_each(|at| ring.kill(at));
+            (0..count).for_each(|at| ring.start(at));
+            "all managers are killed and restarted".to_owned()
+        }
+        11 => {
+            for (from, to) in pairs(count) {
+                ring.rule(from, to, |rule| rule.lost_percent = 5);
+            }
+            "5% of packets are lost and retransmitted".to_owned()
+        }
+        12 | 13 if ring.has_clocks => {
+            let seconds = STEPS_SECS[rng.below(STEPS_SECS.len())];
+            faketime::step(&ring.nodes[victim], seconds);
+            format!("the clock of {victim} steps by {seconds} s")
+        }
+        _ => disk(ring, rng, kind),
+    }
+}
+
+/// Injects a fault into the faulty disk.
+fn disk(ring: &FaultyCluster, rng: &mut SeededRng, kind: usize) -> String {
+    let Some((at, disk)) = ring.disk() else { return "nothing".to_owned() };
+    let what = match kind {
+        12 | 14 => {
+            disk.set(|trouble| trouble.is_full = true);
+            "is full"
+        }
+        13 | 15 => {
+            disk.set(|trouble| trouble.fails_writes = true);
+            "fails all writes"
+        }
+        16 => {
+            disk.set(|trouble| trouble.fails_flushes = 1);
+            "fails one flush"
+        }
+        17 => {
+            disk.set(|trouble| trouble.hangs = true);
+            "hangs"
+        }
+        _ => {
+            disk.set(|trouble| trouble.flush_ms = 50);
+            sleep(Duration::from_millis(u64::try_from(200 + rng.below(500)).expect("short")));
+            ring.kill(at);
+            "loses power while it is slow"
+        }
+    };
+    format!("the disk of {at} {what}")
+}
+
+/// Makes the guest join as a voter and leave again until `is_over` is set. Steps that fail because
+/// of other faults are retried. The guest never rejoins while its previous identity is still a
+/// member.
+pub fn cycle_guest(ring: &FaultyCluster, is_over: &AtomicBool, start: Instant) -> usize {
+    let goes_on = || !is_over.load(Ordering::Relaxed);
+    let mut visits = 0;
+    while goes_on() {
+        if !ring.join(ring.guest) {
+            ring.guest.coffer(&["swarm", "leave", "--force"]);
+            continue;
+        }
+        visits += 1;
+        let id = wait_for("the guest reports its node ID", || status(ring.guest));
+        let id = text(&id, "NodeID");
+        println!("{:>6} ms: the guest joined as {id}", start.elapsed().as_millis());
+        sleep(Duration::from_millis(1_500));
+        let by = &ring.nodes[visits % ring.nodes.len()];
+        if visits % 2 == 0 {
+            by.coffer(&["node", "demote", &id]);
+        }
+        ring.guest.coffer(&["swarm", "leave", "--force"]);
+        // The guest leaves even without a majority, and then remains a member until it is removed.
+        while goes_on() && by.coffer(&["node", "rm", "--force", &id]).code != Some(0) {
+            by.coffer(&["node", "demote", &id]);
+            sleep(Duration::from_millis(100));
+        }
+    }
+    visits
+}
+
+fn pairs(count: usize) -> impl Iterator<Item = (usize, usize)> {
+    (0..count).flat_map(move |from| (0..count).map(move |to| (from, to)))
+}

@@ -1,0 +1,135 @@
+//! Tests the warnings of clusters with one or two managers. A shifted clock stands in for
+//! conditions that take weeks to arise.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::process::Command;
+
+use coffer_pki::key::{KeyDocument, SigningKey};
+use coffer_pki::root::{RootPlan, issue_root};
+use coffer_tests::cluster::nodes;
+use coffer_tests::{Node, faketime, skipped, wait_until};
+
+use super::{WatchedNode, form, wait_for_warning, wait_until_cleared};
+
+const DAY: i64 = 86_400;
+
+/// Returns nodes whose clocks the test can set. Reports a skip and returns `None` if that is not
+/// possible.
+pub(super) fn with_clocks<const COUNT: usize>() -> Option<[Node; COUNT]> {
+    let nodes = nodes::<COUNT>()?;
+    if faketime::library().is_none() {
+        skipped("needs libfaketime");
+        return None;
+    }
+    Some(nodes.map(|node| {
+        let environment = faketime::environment(&node).expect("libfaketime is installed");
+        node.with_environment(environment)
+    }))
+}
+
+#[test]
+fn two_managers_warn_about_their_count_and_clock_skew() {
+    let Some(nodes) = with_clocks::<2>() else { return };
+    let all = form(&nodes, &[]);
+    let watched = [&all[0], &all[1]];
+    wait_for_warning("two managers are no safer than one", &watched);
+    faketime::step(&nodes[1], 20);
+    wait_for_warning("the clocks of managers", &watched);
+    // Managers check their certificate's age only once an hour.
+    nodes.iter().for_each(|node| faketime::step(node, 80 * DAY));
+    wait_until_cleared("the clocks of managers", &watched);
+    wait_for_warning("the certificate of manager {name} expires in {}", &watched);
+}
+
+#[test]
+fn single_manager_warns_about_memory_and_key_rotation() {
+    let Some([node]) = nodes::<1>() else { return };
+    let one = WatchedNode::start(&node, &["--memory-budget", "100000"]);
+    node.coffer(&["swarm", "init"]).assert_ok();
+
+    node.secret("large", &[b'v'; 90_000]);
+    wait_for_warning("secrets, configs and services use {}% of the memory budget", &[&one]);
+    one.end();
+    one.restart(&["--memory-budget", "50000"]);
+    wait_for_warning("secrets, configs and services fill the memory budget", &[&one]);
+    node.coffer(&["secret", "rm", "large"]).assert_ok();
+    wait_until_cleared("secrets, configs and services fill the memory budget", &[&one]);
+
+    // A directory in place of the temporary file keeps the new key from being stored.
+    let in_the_way = node.state_dir().join("cluster/keyring.new");
+    fs::create_dir(&in_the_way).unwrap();
+    node.secret("small", b"value");
+    node.coffer(&["swarm", "rotate-keys", "--detach"]).assert_ok();
+    wait_for_warning("values are being re-encrypted under a new data key", &[&one]);
+    fs::remove_dir(&in_the_way).unwrap();
+    wait_until_cleared("values are being re-encrypted under a new data key", &[&one]);
+}
+
+#[test]
+fn single_manager_warns_about_backups_and_root_expiry() {
+    let Some([node]) = with_clocks::<1>() else { return };
+    let one = WatchedNode::start(&node, &[]);
+    node.coffer(&["swarm", "init"]).assert_ok();
+    faketime::step(&node, DAY + 60);
+    wait_for_warning("no backups are scheduled", &[&one]);
+    let dir = node.scratch().path("backups");
+    fs::create_dir(&dir).unwrap();
+    fs::set_permissions(&dir, fs::Permissions::from_mode(0o777)).unwrap();
+    let recipient = "age1zwlyl6h27gzv0lfntr7fcqrjrzqazap8sy5zylkxwneh7llf0dksu37mwt";
+    let schedule = ["swarm", "update", "--backup-every", "2s", "--backup-recipient", recipient];
+    node.coffer(&[&schedule[..], &["--backup-dir", dir.to_str().unwrap()]].concat()).assert_ok();
+    wait_for_warning("the last backup failed on {host}", &[&one]);
+    wait_until_cleared("no backups are scheduled", &[&one]);
+    faketime::step(&node, DAY + 3_600);
+    wait_for_warning("the next backup is {} minutes late", &[&one]);
+    fs::set_permissions(&dir, fs::Permissions::from_mode(0o700)).unwrap();
+    wait_until_cleared("the next backup is {} minutes late", &[&one]);
+    wait_until_cleared("the last backup failed on {host}", &[&one]);
+
+    // A root CA that expires within a year would be rejected.
+    install_root_expiring_in(&node, 400);
+    faketime::step(&node, 100 * DAY);
+    wait_for_warning("the root certificate expires in {}", &[&one]);
+    faketime::step(&node, 450 * DAY);
+    wait_for_warning("the root certificate has expired", &[&one]);
+    wait_for_warning("the certificate of manager {name} has expired", &[&one]);
+}
+
+/// Rotates the cluster to a test root CA that expires in `days`.
+#[track_caller]
+fn install_root_expiring_in(node: &Node, days: u64) {
+    let random = coffer_os::entropy::source();
+    let document = KeyDocument::generate(&random).unwrap();
+    let key = SigningKey::parse(document.expose(), &random).unwrap();
+    let now_secs = coffer_os::clock::now().secs() - (3_650 - days) * 86_400;
+    let plan = RootPlan { cluster: "ours", generation: 1, now_secs, serial: [7; 20] };
+    let (certificate, secret) = (node.scratch().path("root.pem"), node.scratch().path("root.key"));
+    fs::write(&certificate, issue_root(&plan, &key).unwrap()).unwrap();
+    let base64 = coffer_tests::Run::of(Command::new("base64").arg("-w0"), document.expose()).stdout;
+    let pem = format!("-----BEGIN PRIVATE KEY-----\n{base64}\n-----END PRIVATE KEY-----\n");
+    fs::write(&secret, pem).unwrap();
+    let [certificate, secret] = [&certificate, &secret].map(|path| path.to_str().unwrap());
+    let brought = ["swarm", "ca", "--rotate", "--ca-cert", certificate, "--ca-key", secret];
+    let run = node.coffer(&brought);
+    assert_eq!(run.code, Some(0), "{run:?}");
+}
+
+#[test]
+fn crash_looping_and_locked_managers_raise_alerts() {
+    let Some([node]) = nodes::<1>() else { return };
+    let one = WatchedNode::start(&node, &[]);
+    node.coffer(&["swarm", "init"]).assert_ok();
+    for _ in 0..6 {
+        assert_eq!(one.relevant_alerts(), Vec::<String>::new());
+        one.kill();
+        one.restart(&[]);
+    }
+    wait_until("the election alert fires", || one.alerts().contains(&"CofferElections".to_owned()));
+    // Check only the exit code, because the daemon's notes go to stderr.
+    assert_eq!(node.coffer(&["swarm", "update", "--autolock=true"]).code, Some(0));
+    one.end();
+    one.restart(&[]);
+    assert!(one.alerts().contains(&"CofferLocked".to_owned()));
+    assert_eq!(one.warnings(), [("this manager is locked".to_owned(), true)]);
+}

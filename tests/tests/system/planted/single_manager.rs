@@ -1,0 +1,171 @@
+//! Checks that need only one manager.
+
+use std::fs;
+
+use coffer_tests::messages::{
+    CreateValuesRequest, CreateValuesResponse, InspectValueRequest, InspectValueResponse, NewValue,
+    Value, ValueSpec,
+};
+use coffer_tests::{Daemon, Node, Wire};
+use prost::Message;
+
+use super::assert_check_finds;
+
+fn lines(node: &Node, args: &[&str]) -> Result<String, String> {
+    let run = node.coffer(args);
+    if run.code == Some(0) { Ok(run.stdout) } else { Err(run.stderr) }
+}
+
+fn create(node: &Node, name: &str, value: &[u8]) -> bool {
+    node.coffer_reading(&["config", "create", name, "-"], value).code == Some(0)
+}
+
+fn inspect(node: &Node, name: &str) -> Result<Value, String> {
+    let request = InspectValueRequest { reference: name.to_owned() };
+    let answer = Wire::of(node).call("/coffer.v1.Configs/Inspect", request.encode_to_vec());
+    let answer = answer.map_err(|status| status.to_string())?;
+    let answer = InspectValueResponse::decode(&answer[..]).map_err(|error| error.to_string())?;
+    answer.value.ok_or_else(|| "no config".to_owned())
+}
+
+fn current(node: &Node, name: &str) -> Result<u32, String> {
+    inspect(node, name).map(|config| config.current)
+}
+
+#[test]
+fn retried_request_is_applied_once() {
+    assert_check_finds("retried_request_is_applied_once", &["retry-applied-twice"], |planted| {
+        let node = planted.node();
+        let _daemon = node.start_cluster();
+        let spec = Some(ValueSpec { name: "c".to_owned() });
+        let value = NewValue { spec, value: b"one".to_vec(), version_limit: 5 };
+        let request = CreateValuesRequest { values: vec![value], request_id: vec![7; 16] };
+        let wire = Wire::of(&node);
+        let send = || wire.call("/coffer.v1.Configs/Create", request.encode_to_vec());
+        let first = send().map_err(|status| status.to_string())?;
+        // If the request were applied again, it would fail with a name conflict.
+        let again = send().map_err(|status| status.message().to_owned())?;
+        let id = |answer: Vec<u8>| CreateValuesResponse::decode(&answer[..]).map(|made| made.ids);
+        if id(first) == id(again) { Ok(()) } else { Err("two configs".to_owned()) }
+    });
+}
+
+#[test]
+fn no_version_number_is_used_twice() {
+    assert_check_finds(
+        "no_version_number_is_used_twice",
+        &["version-number-used-again"],
+        |planted| {
+            let node = planted.node();
+            let _daemon = node.start_cluster();
+            create(&node, "c", b"one");
+            node.coffer_reading(&["config", "rotate", "c", "-"], b"two").assert_ok();
+            node.coffer(&["config", "rollback", "c"]).assert_ok();
+            node.coffer_reading(&["config", "rotate", "c", "-"], b"three").assert_ok();
+            match current(&node, "c")? {
+                3 => Ok(()),
+                other => Err(format!("the third version has the number {other}")),
+            }
+        },
+    );
+}
+
+#[test]
+fn duplicate_config_name_is_rejected() {
+    assert_check_finds("duplicate_config_name_is_rejected", &["name-not-looked-at"], |planted| {
+        let node = planted.node();
+        let _daemon = node.start_cluster();
+        create(&node, "c", b"one");
+        match create(&node, "c", b"two") {
+            false => Ok(()),
+            true => Err("two configs have the same name".to_owned()),
+        }
+    });
+}
+
+#[test]
+fn snapshot_preserves_all_objects() {
+    assert_check_finds("snapshot_preserves_all_objects", &["snapshot-without-newest"], |planted| {
+        let node = planted.node().with_log_segments_of(64 << 10);
+        let daemon = node.start_cluster();
+        create(&node, "before", b"one");
+        create(&node, "newest", b"two");
+        // This writes a full snapshot and purges all older log entries.
+        node.coffer(&["swarm", "rotate-keys"]).assert_ok();
+        daemon.kill();
+        let _daemon = restarted(&node)?;
+        let names = lines(&node, &["config", "ls", "--format", "{{.Name}}"])?;
+        if names == "before\nnewest\n" { Ok(()) } else { Err(format!("left: {names:?}")) }
+    });
+}
+
+#[test]
+fn values_open_after_key_rotation_and_restart() {
+    let check = "values_open_after_key_rotation_and_restart";
+    assert_check_finds(check, &["epoch-lost-at-restart"], |planted| {
+        let node = planted.node();
+        let daemon = node.start_cluster();
+        create(&node, "c", b"one");
+        node.coffer(&["swarm", "rotate-keys"]).assert_ok();
+        daemon.kill();
+        let _daemon = restarted(&node)?;
+        inspect(&node, "c").map(|_| ())
+    });
+}
+
+/// Corrupts a byte in the middle of the acknowledged entries. The manager must not start without
+/// them.
+#[test]
+fn damaged_log_prevents_startup() {
+    assert_check_finds(
+        "damaged_log_prevents_startup",
+        &["damage-taken-for-torn-tail"],
+        |planted| {
+            let node = planted.node();
+            let daemon = node.start_cluster();
+            for name in ["a", "b", "c", "d"] {
+                create(&node, name, b"value");
+            }
+            daemon.kill();
+            let log = node.state_dir().join("cluster/log");
+            let names = fs::read_dir(&log)
+                .expect("the log directory exists")
+                .flatten()
+                .map(|entry| entry.path());
+            let newest =
+                names.filter(|path| path.extension().is_some_and(|end| end == "seg")).max();
+            let newest = newest.expect("there is a segment");
+            let mut bytes = fs::read(&newest).expect("the segment is readable");
+            let used = bytes.iter().rposition(|byte| *byte != 0).expect("the segment is not empty");
+            bytes[used / 2 / 4096 * 4096 + 100] ^= 1;
+            fs::write(&newest, bytes).expect("the segment is writable");
+            match Daemon::try_start(&node, node.cofferd()) {
+                Err(ended) if ended.log.contains("damaged") => Ok(()),
+                Err(ended) => Err(format!("the daemon exited for another reason: {}", ended.log)),
+                Ok(_) => Err("the daemon started despite losing acknowledged writes".to_owned()),
+            }
+        },
+    );
+}
+
+/// Uses the state directory from `golden.rs`.
+#[test]
+fn values_sealed_by_an_older_version_still_open() {
+    assert_check_finds(
+        "values_sealed_by_an_older_version_still_open",
+        &["sealed-without-its-place"],
+        |planted| {
+            let node = planted.node().with_log_segments_of(64 << 10);
+            coffer_tests::golden::copy("format-1", &node.state_dir());
+            let _daemon = restarted(&node)?;
+            match inspect(&node, "motd")?.data.as_slice() {
+                b"hello" => Ok(()),
+                other => Err(format!("the value decrypts to {other:?}")),
+            }
+        },
+    );
+}
+
+fn restarted(node: &Node) -> Result<Daemon<'_>, String> {
+    Daemon::try_start(node, node.cofferd()).map_err(|ended| ended.log)
+}

@@ -1,0 +1,92 @@
+//! Tests calls that are retried after a lost response, and concurrent calls.
+
+use std::time::Duration;
+
+use coffer_tests::messages::{
+    CreateValuesRequest, NewValue, NewVersion, RotateValuesRequest, RotateValuesResponse, ValueSpec,
+};
+use coffer_tests::{Node, Wire};
+use prost::Message;
+
+use super::{pair, versions_of};
+
+/// The number of clients that rotate one secret at the same time.
+const CONCURRENCY: usize = 5;
+
+fn rotation(request: u8, value: &[u8]) -> Vec<u8> {
+    let one = NewVersion { reference: "db".to_owned(), value: value.to_vec(), expected: 0 };
+    let request_id = vec![request; 16];
+    RotateValuesRequest { versions: vec![one], request_id, ..Default::default() }.encode_to_vec()
+}
+
+fn rotate(wire: &Wire, request: u8, value: &[u8]) -> Vec<u32> {
+    let answer = wire.call("/coffer.v1.Secrets/Rotate", rotation(request, value));
+    RotateValuesResponse::decode(&answer.expect("the rotation succeeds")[..]).unwrap().numbers
+}
+
+#[test]
+fn retried_rotation_returns_its_original_version() {
+    let Some(node) = Node::for_test() else { return };
+    let daemon = node.start_cluster();
+    node.secret("db", b"one");
+    let wire = Wire::of(&node);
+    assert_eq!(rotate(&wire, 1, b"two"), [2]);
+    assert_eq!(rotate(&wire, 2, b"three"), [3]);
+    assert_eq!(rotate(&wire, 1, b"two"), [2], "the retry should get the original response");
+    let expected = [pair("3", "current"), pair("2", "previous"), pair("1", "")];
+    assert_eq!(versions_of(&node, "db"), expected);
+    // This still holds after the secret is removed, and after a restart.
+    node.coffer(&["secret", "rm", "db"]).assert_ok();
+    assert_eq!(rotate(&wire, 2, b"three"), [3]);
+    daemon.kill();
+    let daemon = node.start();
+    assert_eq!(rotate(&Wire::of(&node), 1, b"two"), [2]);
+    daemon.stop();
+}
+
+#[test]
+fn concurrent_rotations_all_succeed() {
+    let Some(node) = Node::for_test() else { return };
+    let daemon = node.start_cluster();
+    node.secret("db", b"one");
+    for round in 0..4 {
+        let mut numbers: Vec<u32> = std::thread::scope(|scope| {
+            let all = (0..CONCURRENCY).map(|one| {
+                let request = u8::try_from(1 + round * CONCURRENCY + one).unwrap();
+                let node = &node;
+                scope.spawn(move || rotate(&Wire::of(node), request, b"next"))
+            });
+            let all: Vec<_> = all.collect();
+            all.into_iter().flat_map(|one| one.join().unwrap()).collect()
+        });
+        numbers.sort_unstable();
+        let first = u32::try_from(2 + round * CONCURRENCY).unwrap();
+        let last = first + u32::try_from(CONCURRENCY).unwrap();
+        assert_eq!(numbers, (first..last).collect::<Vec<_>>());
+    }
+    daemon.stop();
+}
+
+#[test]
+fn concurrent_calls_do_not_hang_a_multithreaded_manager() {
+    let Some(node) = Node::for_test() else { return };
+    let node = node.with_environment(vec![("TOKIO_WORKER_THREADS".into(), "8".into())]);
+    let daemon = node.start_cluster();
+    let create_many = |client: usize| {
+        let wire = Wire::of(&node);
+        for number in 0..100 {
+            let spec = ValueSpec { name: format!("s-{client}-{number}") };
+            let values = vec![NewValue { spec: Some(spec), value: vec![1], version_limit: 0 }];
+            let request = CreateValuesRequest { values, request_id: Vec::new() };
+            let path = "/coffer.v1.Secrets/Create";
+            let answer = wire.call_within(Duration::from_mins(1), path, request.encode_to_vec());
+            answer.expect("the manager does not hang").expect("the secret is created");
+        }
+    };
+    std::thread::scope(|scope| {
+        for client in 0..16 {
+            scope.spawn(move || create_many(client));
+        }
+    });
+    daemon.stop();
+}

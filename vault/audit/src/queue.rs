@@ -1,0 +1,159 @@
+//! The queue of records waiting to be written. Callers add records under a lock, and the writer
+//! thread is woken once per batch.
+
+use std::io;
+use std::sync::mpsc::{self, Sender};
+use std::time::Duration;
+
+use coffer_os::clock;
+use parking_lot::{Condvar, Mutex};
+
+use super::aggregate::Aggregator;
+use super::{Record, RecordedCall};
+
+/// The longest that the record of a read-only call is buffered, which bounds how much a crash can
+/// lose.
+const FLUSH_INTERVAL: Duration = Duration::from_secs(1);
+/// A batch is written early once it has this many records.
+const BATCH_RECORDS: usize = 1_000;
+/// The queue's capacity. Callers block when it is full.
+const QUEUE_MAX: usize = 65_536;
+/// How many recently queued records are searched for a duplicate of a new call.
+const REPEATS_WITHIN: usize = 32;
+
+/// A flush request: the channel to notify, and whether to include rate-limited counts.
+pub(super) type Flush = (Sender<()>, bool);
+
+/// The error returned once the writer thread has exited.
+pub(super) struct QueueClosed;
+
+/// The queue shared by callers and the writer thread.
+#[derive(Default)]
+pub(super) struct RecordQueue {
+    pending: Mutex<QueueState>,
+    /// Wakes the writer thread when there is work.
+    work: Condvar,
+    /// Wakes callers when the queue has room or is closed.
+    room: Condvar,
+}
+
+#[derive(Default)]
+struct QueueState {
+    /// Records that the writer has not picked up yet.
+    records: Vec<Record>,
+    /// For each log, the last Raft index that was on disk at startup.
+    exported: Option<[u64; 3]>,
+    /// Calls that arrived before `exported` was known.
+    early: Vec<RecordedCall>,
+    aggregator: Aggregator,
+    flushes: Vec<Flush>,
+    is_ending: bool,
+    has_ended: bool,
+}
+
+impl RecordQueue {
+    /// Queues records for the writer thread.
+    pub(super) fn push(
+        &self,
+        calls: impl IntoIterator<Item = RecordedCall>,
+    ) -> Result<(), QueueClosed> {
+        let mut pending = self.pending.lock();
+        self.room.wait_while(&mut pending, |p| {
+            p.records.len() + p.early.len() >= QUEUE_MAX && !p.has_ended
+        });
+        if pending.has_ended {
+            return Err(QueueClosed);
+        }
+        let (was_idle, now_secs) = (pending.is_idle(), clock::now().secs());
+        calls.into_iter().for_each(|called| pending.take(now_secs, called));
+        if was_idle && !pending.is_idle() || pending.is_urgent() {
+            self.work.notify_one();
+        }
+        Ok(())
+    }
+
+    /// Waits until everything recorded so far is on disk.
+    pub(super) fn flush(&self, with_counts: bool) -> io::Result<()> {
+        let (sender, flushed) = mpsc::channel();
+        let mut pending = self.pending.lock();
+        if pending.has_ended {
+            drop(sender);
+        } else {
+            pending.flushes.push((sender, with_counts));
+            self.work.notify_one();
+        }
+        drop(pending);
+        flushed.recv().map_err(|_| io::Error::other("the audit log has shut down"))
+    }
+
+    /// Sets the last Raft index that each log has on disk, and processes the calls that arrived
+    /// earlier.
+    pub(super) fn begin(&self, exported: [u64; 3]) {
+        let mut pending = self.pending.lock();
+        pending.exported = Some(exported);
+        let now_secs = clock::now().secs();
+        for called in std::mem::take(&mut pending.early) {
+            pending.take(now_secs, called);
+        }
+        self.room.notify_all();
+    }
+
+    /// Waits for work, gives a batch time to accumulate, and returns it.
+    pub(super) fn next_round(&self, idle_max: Duration) -> (Vec<Record>, Vec<Flush>, bool) {
+        let Self { pending, work, room } = self;
+        let mut pending = pending.lock();
+        work.wait_while_for(&mut pending, |p| p.is_idle(), idle_max);
+        work.wait_while_for(&mut pending, |p| !p.is_urgent(), FLUSH_INTERVAL);
+        let all = pending.is_ending || pending.flushes.iter().any(|(_, with_counts)| *with_counts);
+        // Preallocate for a batch of similar size, because a growing vector is copied and wiped on
+        // each reallocation.
+        let next = Vec::with_capacity(pending.records.len().min(2 * BATCH_RECORDS));
+        let mut records = std::mem::replace(&mut pending.records, next);
+        records.extend(pending.aggregator.take(clock::now().secs(), all));
+        let (flushes, is_ending) = (std::mem::take(&mut pending.flushes), pending.is_ending);
+        drop(pending);
+        room.notify_all();
+        (records, flushes, is_ending)
+    }
+
+    /// Wakes all waiters after the writer thread has exited.
+    pub(super) fn close(&self) {
+        let mut pending = self.pending.lock();
+        pending.has_ended = true;
+        pending.flushes.clear();
+        self.room.notify_all();
+    }
+
+    /// Asks the writer thread to drain the queue and exit.
+    pub(super) fn end(&self) {
+        self.pending.lock().is_ending = true;
+        self.work.notify_one();
+    }
+}
+
+impl QueueState {
+    fn take(&mut self, now_secs: u64, RecordedCall { record, key }: RecordedCall) {
+        let record = record.cut();
+        let Some(exported) = &self.exported else {
+            return self.early.push(RecordedCall { record, key });
+        };
+        // Skip entries that are replayed after a restart.
+        if (1..=*record.log().of(exported)).contains(&record.index) {
+            return;
+        }
+        let recent =
+            self.records.iter_mut().rev().take(if record.index == 0 { REPEATS_WITHIN } else { 0 });
+        match { recent }.find(|earlier| record.repeats(earlier)) {
+            Some(earlier) => earlier.times = earlier.times.saturating_add(record.times),
+            None => self.records.extend(self.aggregator.admit(now_secs, key, record)),
+        }
+    }
+
+    fn is_urgent(&self) -> bool {
+        self.is_ending || !self.flushes.is_empty() || self.records.len() >= BATCH_RECORDS
+    }
+
+    fn is_idle(&self) -> bool {
+        self.records.is_empty() && !self.is_urgent() && self.aggregator.is_empty()
+    }
+}

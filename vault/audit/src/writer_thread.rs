@@ -1,0 +1,161 @@
+//! The writer thread, which loads the logs at startup, writes queued records and drops expired
+//! ones.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::io;
+use std::ops::RangeInclusive;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+
+use coffer_core::audit::{DAY_SECS, Log};
+use coffer_os::clock;
+use coffer_storage::log::LogError;
+
+use super::chain::Writer;
+use super::files::{AuditDirectory, Files, FilesCell, failed};
+use super::queue::RecordQueue;
+use super::rescue::Rescue;
+use super::sink::{self, Source};
+use super::{Record, Settings};
+
+/// How often an idle writer checks for expired records. Records are also kept this much longer, to
+/// allow for clock skew.
+const EXPIRE_EVERY: Duration = Duration::from_hours(1);
+/// The size limit of the calls log is that of the changes log divided by this.
+const CALLS_SHARE: u64 = 4;
+
+/// A guard that wakes all waiters when the writer thread exits, even on a panic.
+pub(super) struct WriterGuard {
+    pub waiting: Arc<RecordQueue>,
+    pub opened: Arc<FilesCell>,
+}
+
+impl Drop for WriterGuard {
+    fn drop(&mut self) {
+        self.opened.set(None);
+        self.waiting.close();
+    }
+}
+
+/// The state of the writer thread.
+pub(super) struct WriterThread {
+    writers: [Writer; 3],
+    /// The rescued records of each log that has ever filled up.
+    rescues: BTreeMap<Log, Rescue>,
+    home: AuditDirectory,
+    settings: Settings,
+    running: WriterGuard,
+}
+
+impl WriterThread {
+    /// Loads all logs, starts the sinks and unblocks readers.
+    pub(super) fn open(
+        home: AuditDirectory,
+        settings: Settings,
+        running: WriterGuard,
+    ) -> Result<Self, LogError> {
+        let mut exported = [0; 3];
+        let mut note = |record: &Record| {
+            let own =
+                Log::ALL.into_iter().zip(&mut exported).filter(|(log, _)| *log == record.log());
+            own.for_each(|(_, index)| *index = record.index.max(*index));
+        };
+        let mut open = |log| home.open(log, &mut note);
+        let writers = [open(Log::Changes)?, open(Log::Reads)?, open(Log::Calls)?];
+        let (mut rescues, rescued) = (BTreeMap::new(), <[OnceLock<_>; 3]>::default());
+        for log in Log::ALL {
+            if home.has_rescued(log)? {
+                let rescue = Rescue::open(&home, log, size_limit(log, &settings))?;
+                log.of(&rescued).get_or_init(|| Arc::clone(&rescue.writer.chain));
+                rescues.insert(log, rescue);
+            }
+        }
+        let chains = writers.each_ref().map(|writer| Arc::clone(&writer.chain));
+        let (waiting, folder) = (Arc::clone(&running.waiting), Arc::clone(&home.place.folder));
+        let source = Source { chains: chains.clone(), waiting, folder };
+        let sinks = sink::start(source, &settings.sinks, &|text| notice(&writers, text));
+        let sinks = sinks.map_err(failed("starting the sinks of"))?;
+        running.waiting.begin(exported);
+        running.opened.set(Some(Files { chains, rescued, sinks }));
+        Ok(Self { writers, rescues, home, settings, running })
+    }
+
+    pub(super) fn run(mut self) {
+        loop {
+            let (records, flushes, is_ending) = self.running.waiting.next_round(EXPIRE_EVERY);
+            for log in Log::ALL {
+                let own: Vec<_> = records.iter().filter(|record| record.log() == log).collect();
+                log.of(&self.writers).append(&own);
+                self.expire(log);
+            }
+            for (done, _) in flushes {
+                // The requester may have stopped waiting.
+                done.send(()).ok();
+            }
+            if is_ending {
+                return;
+            }
+        }
+    }
+
+    fn expire(&mut self, log: Log) {
+        let (keep_secs, bytes) = (self.settings.keep_secs, size_limit(log, &self.settings));
+        let oldest_secs = clock::now().secs().saturating_sub(keep_secs + EXPIRE_EVERY.as_secs());
+        self.drop_records(log, log.of(&self.writers).older_than(oldest_secs), || {
+            format!("older than {} days", keep_secs / DAY_SECS)
+        });
+        let surplus = log.of(&self.writers).beyond(bytes);
+        if let Err(error) = self.rescue(log, surplus.clone(), oldest_secs) {
+            // Continue anyway, because the log must stay within its size limit.
+            tracing::error!(log = log.name(), %error, "cannot rescue audit records from a full log");
+        }
+        self.drop_records(log, surplus, || format!("more than {} MiB", bytes >> 20));
+    }
+
+    fn rescue(
+        &mut self,
+        log: Log,
+        surplus: RangeInclusive<u64>,
+        oldest_secs: u64,
+    ) -> io::Result<()> {
+        let rescue = match self.rescues.entry(log) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(_) if surplus.is_empty() => return Ok(()),
+            Entry::Vacant(place) => {
+                let opened = Rescue::open(&self.home, log, size_limit(log, &self.settings));
+                place.insert(opened.map_err(io::Error::other)?)
+            }
+        };
+        if let Some(files) = self.running.opened.get() {
+            log.of(&files.rescued).get_or_init(|| Arc::clone(&rescue.writer.chain));
+        }
+        if !surplus.is_empty() {
+            rescue.save(&log.of(&self.writers).chain, surplus)?;
+        }
+        rescue.expire(oldest_secs)
+    }
+
+    /// Drops a range of records. For the changes and reads logs, it first writes a notice of the
+    /// drop to disk.
+    fn drop_records(&self, log: Log, numbers: RangeInclusive<u64>, why: impl FnOnce() -> String) {
+        let (first, last) = numbers.into_inner();
+        if first > last {
+            return;
+        }
+        if log != Log::Calls {
+            let text = format!("dropped records {first} to {last} of {}: {}", log.name(), why());
+            notice(&self.writers, text);
+        }
+        log.of(&self.writers).drop_up_to(last);
+    }
+}
+
+/// Writes a record about the audit log itself, and waits until it is on disk.
+fn notice(writers: &[Writer; 3], text: String) {
+    Log::Changes.of(writers).append(&[&Record::notice(clock::now(), text)]);
+}
+
+fn size_limit(log: Log, settings: &Settings) -> u64 {
+    if log == Log::Calls { settings.max_bytes / CALLS_SHARE } else { settings.max_bytes }
+}

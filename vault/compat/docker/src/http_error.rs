@@ -1,0 +1,154 @@
+//! Error responses. This is the only place where gRPC status codes are mapped to HTTP.
+
+use coffer_service_spec::request_json::RequestJsonError;
+use hyper::StatusCode;
+use tonic::{Code, Status};
+
+/// An HTTP error status, and the message that `docker` displays.
+#[derive(Debug, PartialEq, Eq)]
+pub(crate) struct HttpError {
+    pub status: StatusCode,
+    pub message: String,
+}
+
+impl HttpError {
+    pub(crate) fn new(status: StatusCode, message: impl Into<String>) -> Self {
+        Self { status, message: message.into() }
+    }
+
+    pub(crate) fn bad(message: impl Into<String>) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, message)
+    }
+
+    /// Returns the error for an object that was modified concurrently.
+    pub(crate) fn out_of_sequence() -> Self {
+        Status::unknown("update out of sequence").into()
+    }
+
+    /// Returns the error for a Docker feature that Coffer does not support.
+    pub(crate) fn unsupported(what: &str) -> Self {
+        Self::new(StatusCode::NOT_IMPLEMENTED, format!("{what} is not supported by this swarm"))
+    }
+
+    /// Returns the error for a request that needs an engine when none is available to the caller.
+    pub(crate) fn no_engine() -> Self {
+        Self::new(
+            StatusCode::NOT_IMPLEMENTED,
+            "images, containers, networks and volumes are not supported without a Docker Engine, and none is available to you on this node: start cofferd with --runner docker, and run this command as root",
+        )
+    }
+
+    /// Strips the gRPC prefix, to match the lookup errors that Docker generates itself before
+    /// calling a manager.
+    pub(crate) fn without_rpc_prefix(self) -> Self {
+        let (_, text) = self.message.split_once(DESC).unwrap_or(("", &self.message));
+        Self { message: text.to_owned(), ..self }
+    }
+}
+
+const DESC: &str = " desc = ";
+
+/// The metadata key that carries this node's cluster state when that state is why a call was
+/// rejected.
+const NODE_STATE_KEY: &str = "coffer-standing";
+const NO_CLUSTER: &str = "This node is not a swarm manager. Use \"docker swarm init\" or \"docker swarm join\" to connect this node to swarm and try again.";
+const LOCKED: &str = "Swarm is encrypted and needs to be unlocked before it can be used. Please use \"docker swarm unlock\" to unlock it.";
+
+const NO_LEADER: &str = "The swarm does not have a leader.";
+
+impl From<RequestJsonError> for HttpError {
+    fn from(error: RequestJsonError) -> Self {
+        match error {
+            RequestJsonError::Bad(text) => Self::bad(text),
+            RequestJsonError::Unsupported(what) => Self::unsupported(&what),
+        }
+    }
+}
+
+impl From<Status> for HttpError {
+    fn from(status: Status) -> Self {
+        let standing = status.metadata().get(NODE_STATE_KEY).and_then(|value| value.to_str().ok());
+        let text = match standing {
+            Some("none") => NO_CLUSTER,
+            Some("locked") => LOCKED,
+            Some(_) => status.message(),
+            None => return Self::of_manager(&status),
+        };
+        Self::new(StatusCode::SERVICE_UNAVAILABLE, text)
+    }
+}
+
+impl HttpError {
+    /// Formats a manager's error as Docker does, because scripts match on the text.
+    fn of_manager(status: &Status) -> Self {
+        let (name, code) = match status.code() {
+            // Swarm has no specific code for this error.
+            Code::Unavailable if status.message().starts_with(NO_LEADER) => {
+                ("Unknown", StatusCode::INTERNAL_SERVER_ERROR)
+            }
+            Code::Ok => ("OK", StatusCode::INTERNAL_SERVER_ERROR),
+            Code::Cancelled => ("Canceled", StatusCode::INTERNAL_SERVER_ERROR),
+            Code::Unknown => ("Unknown", StatusCode::INTERNAL_SERVER_ERROR),
+            Code::InvalidArgument => ("InvalidArgument", StatusCode::BAD_REQUEST),
+            Code::DeadlineExceeded => ("DeadlineExceeded", StatusCode::INTERNAL_SERVER_ERROR),
+            Code::NotFound => ("NotFound", StatusCode::NOT_FOUND),
+            Code::AlreadyExists => ("AlreadyExists", StatusCode::CONFLICT),
+            Code::PermissionDenied => ("PermissionDenied", StatusCode::FORBIDDEN),
+            Code::ResourceExhausted => ("ResourceExhausted", StatusCode::INTERNAL_SERVER_ERROR),
+            Code::FailedPrecondition => ("FailedPrecondition", StatusCode::BAD_REQUEST),
+            Code::Aborted => ("Aborted", StatusCode::INTERNAL_SERVER_ERROR),
+            Code::OutOfRange => ("OutOfRange", StatusCode::BAD_REQUEST),
+            Code::Unimplemented => ("Unimplemented", StatusCode::NOT_IMPLEMENTED),
+            Code::Internal => ("Internal", StatusCode::INTERNAL_SERVER_ERROR),
+            Code::Unavailable => ("Unavailable", StatusCode::SERVICE_UNAVAILABLE),
+            Code::DataLoss => ("DataLoss", StatusCode::INTERNAL_SERVER_ERROR),
+            Code::Unauthenticated => ("Unauthenticated", StatusCode::UNAUTHORIZED),
+        };
+        Self::new(code, format!("rpc error: code = {name}{DESC}{}", status.message()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn grpc_errors_keep_dockers_format() {
+        for (status, code, message) in [
+            (
+                Status::already_exists("secret N already exists"),
+                409,
+                "rpc error: code = AlreadyExists desc = secret N already exists",
+            ),
+            (
+                Status::unknown("update out of sequence"),
+                500,
+                "rpc error: code = Unknown desc = update out of sequence",
+            ),
+            (
+                Status::unavailable("The swarm does not have a leader. Look"),
+                500,
+                "rpc error: code = Unknown desc = The swarm does not have a leader. Look",
+            ),
+        ] {
+            let refused = HttpError::from(status);
+            assert_eq!((refused.status.as_u16(), refused.message.as_str()), (code, message));
+        }
+    }
+
+    #[test]
+    fn lookup_errors_omit_the_grpc_prefix() {
+        let refused = HttpError::from(Status::not_found("secret x not found")).without_rpc_prefix();
+        assert_eq!(refused, HttpError::new(StatusCode::NOT_FOUND, "secret x not found"));
+    }
+
+    #[test]
+    fn locked_node_error_suggests_dockers_command() {
+        let mut status = Status::failed_precondition("in other words");
+        status.metadata_mut().insert(NODE_STATE_KEY, "locked".parse().unwrap());
+        assert_eq!(
+            HttpError::from(status),
+            HttpError::new(StatusCode::SERVICE_UNAVAILABLE, LOCKED)
+        );
+    }
+}

@@ -1,0 +1,80 @@
+//! Detects running tasks that cannot reach another service on their network, because networks do
+//! not span nodes. The warning goes in the error column, the only free text in `docker service ps`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use coffer_core::service::ACROSS_NODES;
+use coffer_proto::v1;
+
+/// Sets a warning as the error of each affected task. `networks` maps service IDs to their
+/// networks. `engines` lists the nodes that are stock Docker Engines, which have no service
+/// networks.
+pub(crate) fn warn(
+    tasks: &mut [v1::Task],
+    networks: &BTreeMap<String, Vec<String>>,
+    engines: &BTreeSet<String>,
+) {
+    let networks_of = |task: &v1::Task| {
+        networks
+            .get(&task.service_id)
+            .filter(|_| task.state() == v1::TaskState::Running)
+            .into_iter()
+            .flatten()
+    };
+    // The nodes on which each service is reachable, by network and service.
+    let mut found: BTreeMap<&String, BTreeMap<String, BTreeSet<String>>> = BTreeMap::new();
+    for task in tasks.iter() {
+        for network in networks_of(task) {
+            let nodes = found.entry(network).or_default().entry(task.service_name.clone());
+            nodes
+                .or_default()
+                .extend(Some(task.node_id.clone()).filter(|id| !engines.contains(id)));
+        }
+    }
+    for task in tasks.iter_mut().filter(|task| task.error.is_empty()) {
+        let others = networks_of(task).filter_map(|network| found.get(network)).flatten();
+        let mut others = others.filter(|(name, _)| **name != task.service_name);
+        let Some((name, _)) = others.find(|(_, nodes)| !nodes.contains(&task.node_id)) else {
+            continue;
+        };
+        let why = if engines.contains(&task.node_id) {
+            "a Docker Engine that joined as a worker does not support service networks"
+        } else {
+            "it has no task on this node, and networks do not span nodes"
+        };
+        task.error = format!("cannot reach {name}: {why}. If they must talk, {ACROSS_NODES}");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn task_is_warned_about_services_only_on_other_nodes() {
+        let services = [("web", "shop"), ("db", "shop"), ("blog", "other")];
+        let services =
+            services.map(|(id, network)| (id.to_owned(), vec![network.to_owned()])).into();
+        let places = [
+            ("web", "a"),
+            ("db", "a"),
+            ("web", "b"),
+            ("blog", "b"),
+            ("web", "engine"),
+            ("db", "engine"),
+        ];
+        let mut tasks = places.map(|(service, node)| v1::Task {
+            service_id: service.to_owned(),
+            service_name: service.to_owned(),
+            node_id: node.to_owned(),
+            state: v1::TaskState::Running.into(),
+            ..v1::Task::default()
+        });
+        warn(&mut tasks, &services, &["engine".to_owned()].into());
+        let warnings = tasks.each_ref().map(|task| task.error.split(':').next().unwrap());
+        assert_eq!(
+            warnings,
+            ["", "", "cannot reach db", "", "cannot reach db", "cannot reach web"]
+        );
+    }
+}

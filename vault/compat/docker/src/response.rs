@@ -1,0 +1,200 @@
+//! Builds JSON, text and streaming responses with the headers that Docker clients expect.
+
+use std::error::Error;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use http_body_util::combinators::UnsyncBoxBody;
+use http_body_util::{BodyExt, Full, StreamBody};
+use hyper::body::{Body as _, Bytes, Frame, SizeHint};
+use hyper::header::{CONTENT_TYPE, HeaderName, HeaderValue, SERVER};
+use hyper::{Response, StatusCode};
+use serde_json::{Value, json};
+use tokio::sync::OwnedSemaphorePermit;
+use tokio::time::timeout;
+use tokio_stream::{Stream, StreamExt as _};
+
+use crate::Backend;
+use crate::http_error::HttpError;
+use crate::version::Versions;
+
+/// The header that tells clients which API version to use.
+const API_VERSION: HeaderName = HeaderName::from_static("api-version");
+
+pub(crate) type Body = UnsyncBoxBody<Bytes, Box<dyn Error + Send + Sync>>;
+pub(crate) type HttpResult = Result<Response<Body>, HttpError>;
+
+pub(crate) fn full_body(bytes: impl Into<Bytes>) -> Body {
+    Full::new(bytes.into()).map_err(|never| match never {}).boxed_unsync()
+}
+
+pub(crate) fn too_many() -> HttpError {
+    let text = "too many large requests in progress: wait for some of them to finish";
+    HttpError::new(StatusCode::TOO_MANY_REQUESTS, text)
+}
+
+/// The size of each chunk sent to a client.
+const CHUNK_BYTES: usize = 64 << 10;
+
+/// Charges a response to the caller's memory quota until the client has read nearly all of it.
+/// Streams are exempt, because they are generated on demand.
+pub(crate) fn reserved(backend: &Backend, response: Response<Body>) -> HttpResult {
+    let Some(bytes) = response.body().size_hint().exact() else { return Ok(response) };
+    let kib = u32::try_from(bytes.div_ceil(1 << 10)).unwrap_or(u32::MAX);
+    let reserved =
+        Arc::clone(&backend.quota).try_acquire_many_owned(kib).map_err(|_| too_many())?;
+    Ok(holding(response, reserved))
+}
+
+fn holding(response: Response<Body>, reserved: OwnedSemaphorePermit) -> Response<Body> {
+    response
+        .map(|body| ChunkedBody { body, rest: Bytes::new(), _reserved: reserved }.boxed_unsync())
+}
+
+/// The memory reserved for one list request, in KiB. It covers a page, its JSON, and data kept from
+/// earlier pages.
+const LIST_KIB: u32 = 16 << 10;
+/// How long a list request waits for the caller's other list requests.
+const LIST_QUOTA_TIMEOUT: Duration = Duration::from_secs(20);
+
+/// Builds a list response once the caller's quota allows it, and holds the reservation until the
+/// response is sent.
+pub(crate) async fn list_within_quota(
+    backend: &Backend,
+    list: impl Future<Output = HttpResult>,
+) -> HttpResult {
+    let (response, room) = with_list_quota(backend, list).await?;
+    Ok(holding(response, room))
+}
+
+/// Runs `work` after reserving one list's worth of the caller's quota.
+pub(crate) async fn with_list_quota<T>(
+    backend: &Backend,
+    work: impl Future<Output = Result<T, HttpError>>,
+) -> Result<(T, OwnedSemaphorePermit), HttpError> {
+    let room =
+        timeout(LIST_QUOTA_TIMEOUT, Arc::clone(&backend.lists).acquire_many_owned(LIST_KIB)).await;
+    let room = room.ok().and_then(Result::ok).ok_or_else(too_many)?;
+    Ok((work.await?, room))
+}
+
+/// A body that is sent in chunks. The next chunk is polled once the previous one is almost sent.
+struct ChunkedBody {
+    body: Body,
+    rest: Bytes,
+    _reserved: OwnedSemaphorePermit,
+}
+
+impl hyper::body::Body for ChunkedBody {
+    type Data = Bytes;
+    type Error = Box<dyn Error + Send + Sync>;
+
+    fn poll_frame(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+    ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
+        if self.rest.is_empty() {
+            match ready!(Pin::new(&mut self.body).poll_frame(context)) {
+                Some(Ok(frame)) => match frame.into_data() {
+                    Ok(data) => self.rest = data,
+                    Err(frame) => return Poll::Ready(Some(Ok(frame))),
+                },
+                other => return Poll::Ready(other),
+            }
+        }
+        let length = self.rest.len().min(CHUNK_BYTES);
+        Poll::Ready(Some(Ok(Frame::data(self.rest.split_to(length)))))
+    }
+
+    fn is_end_stream(&self) -> bool {
+        self.rest.is_empty() && self.body.is_end_stream()
+    }
+
+    fn size_hint(&self) -> SizeHint {
+        let rest = u64::try_from(self.rest.len()).unwrap_or(u64::MAX);
+        let body = self.body.size_hint();
+        let mut hint = SizeHint::new();
+        hint.set_lower(body.lower().saturating_add(rest));
+        if let Some(upper) = body.upper() {
+            hint.set_upper(upper.saturating_add(rest));
+        }
+        hint
+    }
+}
+
+/// Builds a response with the given status and content type.
+pub(crate) fn plain(status: StatusCode, kind: &'static str, body: Body) -> Response<Body> {
+    let mut response = Response::new(body);
+    *response.status_mut() = status;
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(kind));
+    response
+}
+
+/// Builds a JSON response with a trailing newline, as Go does.
+pub(crate) fn json_of(status: StatusCode, value: &Value) -> Response<Body> {
+    let mut text = value.to_string();
+    text.push('\n');
+    plain(status, "application/json", full_body(text))
+}
+
+#[expect(clippy::unnecessary_wraps, reason = "handlers return this value directly")]
+pub(crate) fn ok(value: &Value) -> HttpResult {
+    Ok(json_of(StatusCode::OK, value))
+}
+
+#[expect(clippy::unnecessary_wraps, reason = "handlers return this value directly")]
+pub(crate) fn created(value: &Value) -> HttpResult {
+    Ok(json_of(StatusCode::CREATED, value))
+}
+
+/// Streams a JSON array, which may be too large to hold in memory. Each part is the JSON text of
+/// some of its elements.
+#[expect(clippy::unnecessary_wraps, reason = "handlers return this value directly")]
+pub(crate) fn list(
+    parts: impl Stream<Item = Result<Vec<u8>, HttpError>> + Send + 'static,
+) -> HttpResult {
+    let mut is_first = true;
+    let members = parts.map(move |part| {
+        let mut text = part.map_err(|refused| refused.message)?;
+        if !text.is_empty() && !std::mem::take(&mut is_first) {
+            text.insert(0, b',');
+        }
+        Ok(Frame::data(Bytes::from(text)))
+    });
+    let mark = |text: &'static str| {
+        tokio_stream::once(Ok(Frame::data(Bytes::from_static(text.as_bytes()))))
+    };
+    let all = mark("[").chain(members).chain(mark("]\n"));
+    Ok(plain(StatusCode::OK, "application/json", StreamBody::new(all).boxed_unsync()))
+}
+
+/// Returns a response with an empty body.
+#[expect(clippy::unnecessary_wraps, reason = "handlers return this value directly")]
+pub(crate) fn done(status: StatusCode) -> HttpResult {
+    let mut response = Response::new(full_body(Bytes::new()));
+    *response.status_mut() = status;
+    Ok(response)
+}
+
+pub(crate) fn refused(refused: &HttpError) -> Response<Body> {
+    json_of(refused.status, &json!({ "message": refused.message }))
+}
+
+/// Adds the server headers that every response carries. A response from the engine keeps its own
+/// API version.
+pub(crate) fn add_server_headers(response: &mut Response<Body>, versions: Versions) {
+    if let Ok(newest) = HeaderValue::from_str(&format!("1.{}", versions.newest)) {
+        response.headers_mut().entry(API_VERSION).or_insert(newest);
+    }
+    let of_server = [
+        (HeaderName::from_static("docker-experimental"), HeaderValue::from_static("false")),
+        (HeaderName::from_static("ostype"), HeaderValue::from_static("linux")),
+        (
+            SERVER,
+            HeaderValue::from_static(concat!("Coffer/", env!("CARGO_PKG_VERSION"), " (linux)")),
+        ),
+    ];
+    response.headers_mut().extend(of_server);
+}

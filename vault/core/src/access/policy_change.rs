@@ -1,0 +1,577 @@
+//! Changes to the access policy: the rights that each requires, and its effect.
+
+use std::fmt;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use coffer_pki::public::KeyDigest;
+use coffer_pki::ssh::Fingerprint;
+
+use super::identity::{
+    Binding, CodeDigest, FOREVER, Identity, Invitation, Login, Session, Voucher,
+};
+use super::issuer::Issuer;
+use super::names::{IssuerName, SubjectName};
+use super::policy::{Credential, Policy};
+use super::program_sessions::ProgramSessions;
+use super::refusal::{AccessRefusal, RefusalKind};
+use super::request::RequestChange;
+use super::rights::RequiredRight;
+use super::role::{Kind, Verb};
+use super::token::{Token, TokenDigest};
+use super::trust::JwtEntry;
+use crate::id::ObjectId;
+use crate::limits::{
+    BINDINGS_MAX, CHALLENGE_SECS, GROUPS_MAX, IDENTITIES_MAX, IDENTITY_GROUPS_MAX,
+    IDENTITY_LOGINS_MAX, IDENTITY_SESSIONS_MAX, INVITATION_NS, SESSION_NS, SESSIONS_MAX,
+    SUBJECT_BINDINGS_MAX,
+};
+use crate::time::Timestamp;
+
+/// An atomic change to the access policy.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum PolicyChange {
+    Grant(Binding),
+    Revoke(Binding),
+    Identity(Box<IdentityChange>),
+    /// Changes a group's members. Adding a member creates the group if necessary.
+    Group {
+        name: SubjectName,
+        add: Vec<SubjectName>,
+        remove: Vec<SubjectName>,
+    },
+    /// Removes an identity or a group, along with its bindings.
+    Remove(SubjectName),
+    Request(RequestChange),
+    Apply(Batch),
+    /// Logs in with an SSH key. The manager has already verified its signature over the session
+    /// key.
+    Login {
+        session: KeyDigest,
+        by: Fingerprint,
+        code: Option<CodeDigest>,
+    },
+    Logout(KeyDigest),
+    /// Adds an issuer, or replaces the one with the same name.
+    SetIssuer(Arc<Issuer>),
+    /// Removes an issuer. If it is in use, `force` is required.
+    RemoveIssuer {
+        name: IssuerName,
+        force: bool,
+    },
+    JwtLogin(Box<JwtEntry>),
+    /// Logs in with a token that was presented to the manager from this address.
+    TokenLogin {
+        session: KeyDigest,
+        token: TokenDigest,
+        from: IpAddr,
+    },
+}
+
+/// A list of changes that are applied atomically.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Batch {
+    /// The policy index that the changes were planned against.
+    pub index: u64,
+    pub steps: Vec<PolicyChange>,
+}
+
+/// A change to an identity. An identity is created by its first invitation, login or token.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct IdentityChange {
+    pub name: SubjectName,
+    /// The ID to assign if the identity is new.
+    pub id: ObjectId,
+    pub invite: Option<CodeDigest>,
+    /// A binding to grant along with an invitation.
+    pub grant: Option<Binding>,
+    pub is_suspended: Option<bool>,
+    pub until: Option<Timestamp>,
+    pub add_login: Option<Login>,
+    pub remove_login: Option<Login>,
+    pub add_token: Option<Token>,
+    pub remove_token: Option<TokenDigest>,
+}
+
+impl IdentityChange {
+    /// Creates an empty change.
+    pub fn of(name: SubjectName, id: ObjectId) -> Self {
+        let (invite, grant, is_suspended, until) = (None, None, None, None);
+        let (add_login, remove_login, add_token, remove_token) = (None, None, None, None);
+        Self {
+            name,
+            id,
+            invite,
+            grant,
+            is_suspended,
+            until,
+            add_login,
+            remove_login,
+            add_token,
+            remove_token,
+        }
+    }
+}
+
+impl Policy {
+    /// Returns the rights that a change requires. Managing identities and groups requires admin
+    /// over `*`, while managing a binding requires admin over its names. Any change that lets
+    /// someone act as a subject counts as granting all of that subject's bindings.
+    pub fn needs(&self, step: &PolicyChange, now: Timestamp) -> Vec<RequiredRight> {
+        let everybody = RequiredRight::of_all(Verb::Write, Kind::Access);
+        let lasting =
+            |until| RequiredRight { until, ..RequiredRight::of_all(Verb::Write, Kind::Access) };
+        let all_of = |subject: &SubjectName| {
+            let bindings = self.bindings_of(subject.as_str()).iter();
+            bindings.filter(|one| now < one.until).map(RequiredRight::to_grant)
+        };
+        match step {
+            PolicyChange::Grant(binding) => {
+                let room = everybody.to("add a binding here: the limit is almost reached, and the remainder is reserved for admins over '*'");
+                let is_full = self.is_nearly_full(binding, now);
+                // Granting a role to a provider's group also lets its members log in.
+                let admits = binding.subject.issuer().map(|_| lasting(binding.until).to("grant to a provider's group: that lets all its members log in, so it needs an admin over '*'"));
+                [RequiredRight::to_grant(binding)]
+                    .into_iter()
+                    .chain(is_full.then_some(room))
+                    .chain(admits)
+                    .collect()
+            }
+            PolicyChange::Revoke(binding) => {
+                vec![RequiredRight::new(Verb::Write, Kind::Access, binding.names.as_str())]
+            }
+            PolicyChange::Identity(change) => {
+                let known = self.identity(change.name.as_str());
+                let is_longer =
+                    change.until.zip(known).is_some_and(|(until, one)| until > one.until);
+                let opens = change.invite.is_some()
+                    || change.add_login.is_some()
+                    || change.add_token.is_some()
+                    || change.is_suspended == Some(false)
+                    || is_longer;
+                let subjects =
+                    known.iter().flat_map(|one| [&one.name].into_iter().chain(&one.groups));
+                let given = subjects.filter(|_| opens).flat_map(all_of);
+                // Tokens do not appear in policy files, and they gain any rights that their
+                // identity is granted later.
+                let token = change.add_token.iter().map(|token| lasting(token.until));
+                let given =
+                    given.chain(change.grant.iter().map(RequiredRight::to_grant)).chain(token);
+                [everybody].into_iter().chain(given).collect()
+            }
+            PolicyChange::Group { name, add, .. } => {
+                [everybody].into_iter().chain(all_of(name).filter(|_| !add.is_empty())).collect()
+            }
+            PolicyChange::Remove(_) => vec![everybody],
+            // Anyone who controls an issuer's keys can log in as any of its current or future
+            // users.
+            PolicyChange::SetIssuer(_) => {
+                vec![RequiredRight::of_all(Verb::Write, Kind::Cluster), lasting(FOREVER)]
+            }
+            PolicyChange::RemoveIssuer { .. } => {
+                vec![RequiredRight::of_all(Verb::Write, Kind::Cluster), everybody]
+            }
+            PolicyChange::Request(step) => self.needs_of_request(step, now),
+            PolicyChange::Apply(batch) => self.needs_of_batch(batch, now),
+            // Holding the credential is all the authorization that these need.
+            PolicyChange::Login { .. }
+            | PolicyChange::Logout(_)
+            | PolicyChange::JwtLogin(_)
+            | PolicyChange::TokenLogin { .. } => Vec::new(),
+        }
+    }
+
+    /// Returns whether a binding limit is almost reached. The remainder is reserved, so that a team
+    /// lead cannot block root from granting.
+    fn is_nearly_full(&self, binding: &Binding, now: Timestamp) -> bool {
+        let is_near = |count: usize, max: usize| count >= max.saturating_sub(max / 10);
+        let is_other = |one: &&Binding| now < one.until && !one.is(binding);
+        let own = self.bindings_of(binding.subject.as_str()).iter().filter(is_other).count();
+        is_near(own, SUBJECT_BINDINGS_MAX)
+            || is_near(self.binding_count(), BINDINGS_MAX)
+                && is_near(self.bindings().filter(is_other).count(), BINDINGS_MAX)
+    }
+
+    /// Returns the policy that results from a change. The caller's rights must already have been
+    /// checked.
+    pub fn after(&self, step: &PolicyChange, now: Timestamp) -> Result<Self, AccessRefusal> {
+        let mut next = self.clone();
+        match step {
+            PolicyChange::Grant(binding) => next.grant(binding, now)?,
+            PolicyChange::Revoke(binding) => next.revoke(binding)?,
+            PolicyChange::Identity(change) => next.change_identity(change, now)?,
+            PolicyChange::Group { name, add, remove } => next.change_group(name, add, remove)?,
+            PolicyChange::Remove(name) => next.remove(name)?,
+            PolicyChange::Request(step) => next.change_request(step, now)?,
+            PolicyChange::Apply(batch) => next.apply_batch(batch, now)?,
+            PolicyChange::Login { session, by, code } => next.log_in(*session, *by, *code, now)?,
+            PolicyChange::Logout(key) => next.log_out(key, now),
+            PolicyChange::SetIssuer(issuer) => next.set_issuer(issuer)?,
+            PolicyChange::RemoveIssuer { name, force } => next.remove_issuer(name, *force)?,
+            PolicyChange::JwtLogin(entry) => next.log_in_with_jwt(entry, now)?,
+            PolicyChange::TokenLogin { session, token, from } => {
+                next.log_in_with_token(*session, *token, *from, now)?;
+            }
+        }
+        Ok(next)
+    }
+
+    pub(super) fn grant(&mut self, binding: &Binding, now: Timestamp) -> Result<(), AccessRefusal> {
+        let subject = self.subject(&binding.subject)?;
+        if binding.until <= now {
+            return Err(RefusalKind::Invalid.because("a binding's expiry must be in the future"));
+        }
+        self.retain_bindings(subject, |other| now < other.until && !other.is(binding));
+        if self.binding_count() >= BINDINGS_MAX {
+            let ended =
+                self.bindings().filter(|one| one.until <= now).map(|one| one.subject.clone());
+            for subject in ended.collect::<Vec<_>>() {
+                self.retain_bindings(&subject, |one| now < one.until);
+            }
+        }
+        let own = self.bindings_of(subject.as_str()).len();
+        AccessRefusal::require_room(own, SUBJECT_BINDINGS_MAX, "bindings per identity or group")?;
+        AccessRefusal::require_room(self.binding_count(), BINDINGS_MAX, "bindings")?;
+        self.put_binding(binding.clone());
+        Ok(())
+    }
+
+    fn revoke(&mut self, binding: &Binding) -> Result<(), AccessRefusal> {
+        let Binding { subject, role, names, .. } = binding;
+        if !self.bindings_of(subject.as_str()).iter().any(|one| one.is(binding)) {
+            let mut groups =
+                self.identity(subject.as_str()).into_iter().flat_map(|one| &one.groups);
+            let is_bound = |group: &&SubjectName| {
+                self.bindings_of(group.as_str())
+                    .iter()
+                    .any(|one| (one.role, &one.names) == (*role, names))
+            };
+            let hint = groups.find(is_bound).map_or_else(
+                || ". See: coffer access ls".to_owned(),
+                |group| format!(", but the group {group} does. To remove {subject} from it, run: coffer access group rm {group} {subject}"),
+            );
+            return Err(RefusalKind::NotFound
+                .because(format!("{subject} has no binding as {role} over '{names}'{hint}")));
+        }
+        self.retain_bindings(subject, |one| !one.is(binding));
+        Ok(())
+    }
+
+    fn change_identity(
+        &mut self,
+        change: &IdentityChange,
+        now: Timestamp,
+    ) -> Result<(), AccessRefusal> {
+        let IdentityChange { name, id, invite, grant, is_suspended, until, .. } = change;
+        let is_let_in =
+            invite.is_some() || change.add_login.is_some() || change.add_token.is_some();
+        let mut identity = match self.identity(name.as_str()) {
+            Some(known) => Identity::clone(known),
+            None if self.has_subject(name) => return Err(is_not(name, "an identity")),
+            None if !is_let_in || name.issuer().is_some() => {
+                return Err(AccessRefusal::no_subject(name));
+            }
+            None => {
+                AccessRefusal::require_room(self.identities().len(), IDENTITIES_MAX, "identities")?;
+                Identity::new(*id, name.clone())
+            }
+        };
+        identity.until = until.unwrap_or(identity.until);
+        identity.is_suspended = is_suspended.unwrap_or(identity.is_suspended);
+        if identity.is_suspended {
+            (identity.sessions, identity.invitation) = (Vec::new(), None);
+            self.programs.remove_of(name, |_| true);
+        }
+        self.change_logins(&mut identity, change, now)?;
+        if let Some(code) = invite {
+            if !identity.is_active(now) {
+                return Err(AccessRefusal { kind: RefusalKind::Invalid, ..identity.inactive() });
+            }
+            identity.invitation = Some(Invitation { code: *code, until: now.plus(INVITATION_NS) });
+        }
+        self.require_no_person_with_token(&identity)?;
+        self.put_identity(identity);
+        grant.as_ref().map_or(Ok(()), |binding| self.grant(binding, now))
+    }
+
+    fn change_logins(
+        &mut self,
+        identity: &mut Identity,
+        change: &IdentityChange,
+        now: Timestamp,
+    ) -> Result<(), AccessRefusal> {
+        let IdentityChange { name, add_login, remove_login, add_token, remove_token, .. } = change;
+        let missing = |what| {
+            RefusalKind::NotFound
+                .because(format!("{name} has no such {what}. See: coffer access inspect {name}"))
+        };
+        if let Some(login) = remove_login {
+            identity.logins.take(login).ok_or_else(|| missing("login"))?;
+            identity.sessions.retain(|session| !session.by.is(login));
+            self.programs.remove_of(name, |session| session.by.is(login));
+        }
+        if let Some(digest) = *remove_token {
+            identity.token(digest).ok_or_else(|| missing("token"))?;
+            identity.tokens.retain(|token| token.digest != digest);
+            self.programs.remove_of(name, |session| session.by == Voucher::Token(digest));
+        }
+        add_login.iter().try_for_each(|login| self.add_login(identity, login))?;
+        add_token.iter().try_for_each(|token| self.add_token(identity, token, now))
+    }
+
+    pub(super) fn add_login(
+        &mut self,
+        identity: &mut Identity,
+        login: &Login,
+    ) -> Result<(), AccessRefusal> {
+        if let Login::Jwt(login) = login {
+            self.admit_login(login)?;
+        }
+        match self.owner(&Credential::Login(login.clone())) {
+            Some(owner) if owner.name == identity.name => Ok(()),
+            Some(_) => Err(RefusalKind::Invalid.because(format!(
+                "{login} already belongs to another identity: use a different key, user or claim"
+            ))),
+            None => {
+                let count = identity.logins.len();
+                AccessRefusal::require_room(count, IDENTITY_LOGINS_MAX, "logins per identity")?;
+                identity.logins.insert(login.clone());
+                Ok(())
+            }
+        }
+    }
+
+    fn change_group(
+        &mut self,
+        name: &SubjectName,
+        add: &[SubjectName],
+        remove: &[SubjectName],
+    ) -> Result<(), AccessRefusal> {
+        if !self.has_group(name) {
+            if self.has_subject(name) || name.issuer().is_some() || add.is_empty() {
+                return Err(is_not(name, "a group whose members can be changed"));
+            }
+            AccessRefusal::require_room(self.groups().len(), GROUPS_MAX, "groups")?;
+            self.put_group(name.clone());
+        }
+        for member in remove {
+            let mut identity = self.member(member)?;
+            if !identity.groups.remove(name) {
+                return Err(is_not(member, &format!("in the group {name}")));
+            }
+            self.put_identity(identity);
+        }
+        for member in add {
+            let mut identity = self.member(member)?;
+            let others = identity.groups.iter().filter(|group| *group != name).count();
+            AccessRefusal::require_room(others, IDENTITY_GROUPS_MAX, "groups per identity")?;
+            identity.groups.insert(name.clone());
+            self.put_identity(identity);
+        }
+        Ok(())
+    }
+
+    /// Looks up a group member. Only identities can be members, because groups do not nest.
+    fn member(&self, name: &SubjectName) -> Result<Identity, AccessRefusal> {
+        match self.identity(name.as_str()) {
+            Some(identity) => Ok(Identity::clone(identity)),
+            None if self.has_subject(name) => Err(is_not(name, "an identity")),
+            None => Err(AccessRefusal::no_subject(name)),
+        }
+    }
+
+    fn remove(&mut self, name: &SubjectName) -> Result<(), AccessRefusal> {
+        if name.is_built_in() {
+            return Err(RefusalKind::Invalid.because(format!(
+                "{name} is built in. Revoke its rights instead: coffer access revoke {name} ROLE NAMES"
+            )));
+        }
+        if !self.has_subject(name) {
+            return Err(
+                RefusalKind::NotFound.because(format!("there is no identity or group {name}"))
+            );
+        }
+        self.retain_bindings(name, |_| false);
+        self.programs.remove_of(name, |_| true);
+        self.remove_identity(name);
+        if self.has_group(name) {
+            self.remove_group(name);
+            self.change_identities(
+                |one| one.groups.contains(name),
+                |one| one.groups.retain(|group| group != name),
+            );
+        }
+        Ok(())
+    }
+
+    /// Returns the identity that an SSH key logs in as: the one invited with `code`, or else the
+    /// key's owner.
+    pub fn identity_for_ssh_key(
+        &self,
+        by: Fingerprint,
+        code: Option<CodeDigest>,
+        now: Timestamp,
+    ) -> Result<&Identity, AccessRefusal> {
+        let invited = self.invited(code, now);
+        match (invited.or_else(|| self.owner(&Credential::Login(Login::SshKey(by)))), code) {
+            (Some(identity), _) if identity.is_active(now) => Ok(identity),
+            (Some(identity), _) => Err(identity.inactive()),
+            (None, Some(_)) => Err(AccessRefusal::no_invitation()),
+            (None, None) => Err(RefusalKind::Denied.because(format!(
+                "the SSH key {by} is not registered. Choose another with --key, or ask for an invitation: coffer access invite NAME"
+            ))),
+        }
+    }
+
+    pub(super) fn invited(
+        &self,
+        code: Option<CodeDigest>,
+        now: Timestamp,
+    ) -> Option<&Arc<Identity>> {
+        let invited = self.owner(&Credential::Invitation(code?));
+        invited.filter(|one| one.invitation.is_some_and(|open| now < open.until))
+    }
+
+    fn log_in(
+        &mut self,
+        key: KeyDigest,
+        by: Fingerprint,
+        code: Option<CodeDigest>,
+        now: Timestamp,
+    ) -> Result<(), AccessRefusal> {
+        self.drop_expired_sessions(now);
+        let mut identity = self.identity_for_ssh_key(by, code, now)?.clone();
+        self.add_login(&mut identity, &Login::SshKey(by))?;
+        let session = Session::new(key, Voucher::SshKey(by), identity.until);
+        self.open_session(identity, session, code, now)
+    }
+
+    /// Removes expired sessions once the session limit is reached.
+    pub(super) fn drop_expired_sessions(&mut self, now: Timestamp) {
+        if self.session_count() >= SESSIONS_MAX {
+            self.change_identities(
+                |one| !one.sessions.iter().all(|session| is_kept(session, now)),
+                |one| one.sessions.retain(|session| is_kept(session, now)),
+            );
+        }
+    }
+
+    /// Opens a person's session, which lasts at most one working day. Consumes the invitation if
+    /// one was used.
+    pub(super) fn open_session(
+        &mut self,
+        mut identity: Identity,
+        session: Session,
+        code: Option<CodeDigest>,
+        now: Timestamp,
+    ) -> Result<(), AccessRefusal> {
+        self.require_new_key(&session.key)?;
+        identity.invitation = identity.invitation.filter(|open| Some(open.code) != code);
+        identity.sessions.retain(|session| is_kept(session, now));
+        if identity.sessions.len() >= IDENTITY_SESSIONS_MAX {
+            identity.sessions.sort_by_key(|session| session.until);
+            identity.sessions.remove(0);
+        } else {
+            AccessRefusal::require_room(self.session_count(), SESSIONS_MAX, "sessions")?;
+        }
+        identity
+            .sessions
+            .push(Session { until: now.plus(SESSION_NS).min(session.until), ..session });
+        self.put_identity(identity);
+        Ok(())
+    }
+
+    pub(super) fn require_new_key(&self, key: &KeyDigest) -> Result<(), AccessRefusal> {
+        let used = || {
+            RefusalKind::Invalid
+                .because("this key was already used for a session: generate a new one")
+        };
+        self.session(key).map_or(Ok(()), |_| Err(used()))
+    }
+
+    fn log_out(&mut self, key: &KeyDigest, now: Timestamp) {
+        self.programs.remove(key);
+        let Some(identity) = self.owner(&Credential::Session(*key)) else { return };
+        let mut identity = Identity::clone(identity);
+        for session in identity.sessions.iter_mut().filter(|session| session.key == *key) {
+            session.until = session.until.min(now);
+        }
+        self.put_identity(identity);
+    }
+
+    /// Revokes all sessions and invitations.
+    pub(crate) fn log_all_out(&mut self) {
+        self.programs = ProgramSessions::default();
+        self.change_identities(|_| true, |one| (one.sessions, one.invitation) = (Vec::new(), None));
+    }
+}
+
+/// Returns whether to keep a session. An expired one is kept for as long as its login request could
+/// be replayed.
+fn is_kept(session: &Session, now: Timestamp) -> bool {
+    now < session.until.plus(CHALLENGE_SECS * 1_000_000_000)
+}
+
+fn is_not(name: &SubjectName, what: &str) -> AccessRefusal {
+    RefusalKind::Invalid.because(format!("{name} is not {what}"))
+}
+
+/// Formats the change for the audit log.
+impl fmt::Display for PolicyChange {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Grant(binding) => write!(out, "grant {binding}"),
+            Self::Revoke(Binding { subject, role, names, .. }) => {
+                write!(out, "revoke {subject} {role} {names}")
+            }
+            Self::Identity(change) => change.fmt(out),
+            Self::Group { name, add, remove } => {
+                write!(out, "group {name}")?;
+                add.iter().try_for_each(|member| write!(out, " +{member}"))?;
+                remove.iter().try_for_each(|member| write!(out, " -{member}"))
+            }
+            Self::Remove(name) => write!(out, "remove {name}"),
+            Self::Request(step) => step.fmt(out),
+            Self::Apply(batch) => batch.fmt(out),
+            Self::Login { code: Some(_), .. } => out.write_str("login by invitation"),
+            Self::Logout(_) => out.write_str("logout"),
+            Self::SetIssuer(issuer) => issuer.fmt(out),
+            Self::RemoveIssuer { name, .. } => write!(out, "remove issuer {name}"),
+            Self::JwtLogin(entry) if entry.code.is_some() => out.write_str("login by invitation"),
+            Self::Login { code: None, .. } | Self::JwtLogin(_) | Self::TokenLogin { .. } => {
+                out.write_str("login")
+            }
+        }
+    }
+}
+
+impl fmt::Display for IdentityChange {
+    fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self {
+            name,
+            id: _,
+            invite,
+            grant,
+            is_suspended,
+            until,
+            add_login,
+            remove_login,
+            add_token,
+            remove_token,
+        } = self;
+        let parts = [
+            invite.map(|_| format!("invite {name}")),
+            grant.as_ref().map(|binding| format!("grant {binding}")),
+            is_suspended.map(|is| format!("{} {name}", if is { "suspend" } else { "resume" })),
+            until.map(|until| match until {
+                FOREVER => format!("{name} never expires"),
+                until => format!("{name} expires at {}", until.to_second()),
+            }),
+            add_login.as_ref().map(|login| format!("{name} logs in with {login}")),
+            remove_login.as_ref().map(|login| format!("{name} no longer logs in with {login}")),
+            add_token.as_ref().map(|token| format!("{name} logs in with {token}")),
+            remove_token.map(|token| format!("{name} no longer logs in with token {token}")),
+        ];
+        out.write_str(&parts.into_iter().flatten().collect::<Vec<_>>().join(", "))
+    }
+}

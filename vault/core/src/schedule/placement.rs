@@ -1,0 +1,295 @@
+//! Task placement: which nodes can run a service's tasks, and which one gets the next task.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use super::rejected::{RejectingNodes, RejectionStreak};
+use super::resources::{Reservations, Shortage, has_claim};
+use crate::id::NodeId;
+use crate::limits::NODE_LOST_SECS;
+use crate::node::{Availability, Node, NodeStatus, Role};
+use crate::service::{Order, Service, ServiceSpec};
+use crate::state::State;
+use crate::time::Timestamp;
+
+/// Returns whether a node runs tasks at all. A Docker Engine does so only as a worker.
+pub fn runs_tasks(node: &Node) -> bool {
+    node.engine.is_none() || node.role == Role::Worker
+}
+
+/// A node's eligibility to run a service's tasks.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum NodeEligibility {
+    /// The node accepts new tasks.
+    Accepts,
+    /// The node keeps its existing tasks, but accepts no new ones.
+    Keeps,
+    /// The node no longer meets the service's requirements. Its tasks are replaced according to the
+    /// update policy.
+    Unsuitable,
+    /// The node is draining and must stop its tasks.
+    Draining,
+    /// The node is unreachable, but its tasks may still be running.
+    Lost,
+    /// The node will never report how its tasks exited.
+    Gone,
+}
+
+/// Returns a node's eligibility for a service's tasks. `service` is `None` if it has been removed.
+pub(super) fn eligibility(
+    node: Option<&Node>,
+    service: Option<&ServiceSpec>,
+    now: Timestamp,
+) -> NodeEligibility {
+    let Some(node) = node else { return NodeEligibility::Gone };
+    match (node.status, node.availability) {
+        (NodeStatus::Down | NodeStatus::Unknown, _) => {
+            let heard_secs = node.trust.heard_secs;
+            let is_given_up =
+                heard_secs > 0 && heard_secs.saturating_add(NODE_LOST_SECS) <= now.secs();
+            if is_given_up { NodeEligibility::Gone } else { NodeEligibility::Lost }
+        }
+        // The node is reachable, but no longer runs tasks.
+        (NodeStatus::Ready, _) if !runs_tasks(node) => NodeEligibility::Gone,
+        (NodeStatus::Ready, Availability::Drain) => NodeEligibility::Draining,
+        (NodeStatus::Ready, _) if service.is_some_and(|spec| !spec.admits(node)) => {
+            NodeEligibility::Unsuitable
+        }
+        (NodeStatus::Ready, Availability::Pause) => NodeEligibility::Keeps,
+        (NodeStatus::Ready, Availability::Active) => NodeEligibility::Accepts,
+    }
+}
+
+/// Returns how many tasks a service should have.
+pub fn wanted_tasks(state: &State, service: &Service) -> u64 {
+    if !service.spec.is_global() {
+        return service.spec.replicas;
+    }
+    let (spec, now) = (Some(&service.spec), state.clock());
+    let takes = |node: &&Arc<Node>| eligibility(Some(node), spec, now) == NodeEligibility::Accepts;
+    u64::try_from(state.nodes().filter(takes).count()).unwrap_or(u64::MAX)
+}
+
+/// A reason that a node cannot accept another task. Reasons are reported in this order.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+enum Obstacle {
+    Closed,
+    Unsuitable,
+    Platform,
+    Unconfirmed,
+    Resources,
+    Port,
+    Full,
+    NoEngine,
+    SilentEngine,
+}
+
+impl Obstacle {
+    /// Returns whether this blocks only additional tasks, not existing ones.
+    fn is_for_next_task(self) -> bool {
+        match self {
+            Self::Resources | Self::Port | Self::Full | Self::SilentEngine => true,
+            Self::Closed
+            | Self::Unsuitable
+            | Self::Platform
+            | Self::Unconfirmed
+            | Self::NoEngine => false,
+        }
+    }
+
+    /// Describes the obstacle, using Swarm's wording where there is one.
+    fn describe(self, count: usize) -> String {
+        let nodes = if count == 1 { "1 node".to_owned() } else { format!("{count} nodes") };
+        match self {
+            Self::Closed => format!("{nodes} not available for new tasks"),
+            Self::Unsuitable => format!("scheduling constraints not satisfied on {nodes}"),
+            Self::Platform => format!("unsupported platform on {nodes}"),
+            Self::Unconfirmed => format!("host name or engine labels not confirmed on {nodes}"),
+            Self::Resources => format!("insufficient resources on {nodes}"),
+            Self::Port => format!("host-mode port already in use on {nodes}"),
+            Self::Full => format!("max replicas per node limit exceed on {nodes}"),
+            Self::NoEngine => {
+                format!("no engine for images on {nodes}: set COFFERD_RUNNER=docker for cofferd")
+            }
+            Self::SilentEngine => format!("the Docker Engine is not responding on {nodes}"),
+        }
+    }
+}
+
+/// Returns why no node can accept another task of a service, or `None` if one can or the service
+/// has all its tasks.
+pub(super) fn obstacle(state: &State, service: &Service, wanted: u64) -> Option<String> {
+    let (spec, now) = (Some(&service.spec), state.clock());
+    let taken = if has_claim(&service.spec.task) {
+        Reservations::of(state)
+    } else {
+        Reservations::default()
+    };
+    let tasks = state.tasks().of_service(service.id);
+    let own = Load::of(tasks.filter(|task| !task.status.state.has_ended()).map(|task| task.node));
+    let mut counts: BTreeMap<Obstacle, usize> = BTreeMap::new();
+    let mut is_taken = false;
+    let mut unconfirmed = None;
+    for node in state.nodes() {
+        let is_full = own.is_full(node.id, service.spec.placement.max_per_node);
+        let why = match eligibility(Some(node), spec, now) {
+            NodeEligibility::Accepts if is_full => Obstacle::Full,
+            NodeEligibility::Accepts => match taken.lack(node, &service.spec.task) {
+                None if service.spec.is_global() => {
+                    is_taken = true;
+                    continue;
+                }
+                None => return None,
+                Some(Shortage::Resources) => Obstacle::Resources,
+                Some(Shortage::Port) => Obstacle::Port,
+                Some(Shortage::Engine) => Obstacle::SilentEngine,
+            },
+            NodeEligibility::Unsuitable if !service.spec.has_runner_on(node) => Obstacle::NoEngine,
+            NodeEligibility::Unsuitable
+                if service.spec.placement.admits(node) && !service.spec.trusts(node) =>
+            {
+                unconfirmed = unconfirmed.or(Some(node.id));
+                Obstacle::Unconfirmed
+            }
+            NodeEligibility::Unsuitable if !service.spec.placement.admits_platform(node) => {
+                Obstacle::Platform
+            }
+            NodeEligibility::Unsuitable => Obstacle::Unsuitable,
+            NodeEligibility::Keeps
+            | NodeEligibility::Draining
+            | NodeEligibility::Lost
+            | NodeEligibility::Gone => Obstacle::Closed,
+        };
+        let count = counts.entry(why).or_default();
+        *count = count.saturating_add(1);
+    }
+    if is_taken {
+        // A global service's task cannot move to another node, so it waits for its own node's
+        // engine.
+        counts.retain(|why, _| *why == Obstacle::SilentEngine);
+        unconfirmed = None;
+    }
+    // With start-first updates, new tasks run alongside the old ones, so the old ones do not count.
+    let is_beside = service.spec.update.order == Order::StartFirst;
+    let live = state.tasks().of_service(service.id).filter(|task| {
+        !task.status.state.has_ended() && (!is_beside || task.spec_index == service.spec_index)
+    });
+    let has_all = u64::try_from(live.count()).unwrap_or(u64::MAX) >= wanted;
+    // The service's own tasks may be using up the resources, and tasks that are already running do
+    // not need the engine.
+    if counts.is_empty() || has_all && counts.keys().any(|why| why.is_for_next_task()) {
+        return None;
+    }
+    let why: Vec<_> = counts.into_iter().map(|(why, count)| why.describe(count)).collect();
+    let why = format!("no suitable node ({})", why.join("; "));
+    Some(match unconfirmed {
+        Some(id) => format!(
+            "{why}. This service's tasks read secrets. If you have verified the node's hostname and labels, run: coffer node confirm {id}"
+        ),
+        None => why,
+    })
+}
+
+/// The number of running or pending tasks on each node.
+#[derive(Default)]
+pub(super) struct Load(BTreeMap<NodeId, usize>);
+
+impl Load {
+    /// Counts tasks, given the node of each.
+    pub(super) fn of(nodes: impl Iterator<Item = NodeId>) -> Self {
+        let mut load = Self::default();
+        nodes.for_each(|node| load.add(node));
+        load
+    }
+
+    pub(super) fn add(&mut self, node: NodeId) {
+        let count = self.0.entry(node).or_default();
+        *count = count.saturating_add(1);
+    }
+
+    /// Returns whether a node has at least `most` tasks. 0 means no limit.
+    fn is_full(&self, node: NodeId, most: u64) -> bool {
+        most > 0 && u64::try_from(self.on(node)).unwrap_or(u64::MAX) >= most
+    }
+
+    fn on(&self, node: NodeId) -> usize {
+        self.0.get(&node).copied().unwrap_or(0)
+    }
+}
+
+/// Chooses the node for the next task. Each preference in turn narrows the candidates to the group
+/// with the fewest of the service's tasks. The node with the fewest of those tasks then wins, with
+/// total load as the tie-breaker.
+///
+/// If the tasks read secrets, a node's unconfirmed self-reported group is ignored, and the node
+/// competes in every group.
+pub(super) fn choose(
+    nodes: &[&Arc<Node>],
+    service: &ServiceSpec,
+    own: &Load,
+    all: &Load,
+    taken: &Reservations,
+    (row, rejecting): (&RejectionStreak, &RejectingNodes),
+) -> Option<NodeId> {
+    let takes = |node: &&&Arc<Node>| {
+        service.admits(node)
+            && !own.is_full(node.id, service.placement.max_per_node)
+            && taken.lack(node, &service.task).is_none()
+    };
+    let mut left: Vec<_> = nodes.iter().filter(takes).collect();
+    row.narrow(rejecting, &mut left);
+    for preference in &service.placement.preferences {
+        let has_group =
+            |node: &Node| !service.task.reads_secrets() || preference.is_confirmed_for(node);
+        let mut groups: BTreeMap<&str, usize> = BTreeMap::new();
+        for node in left.iter().filter(|node| has_group(node)) {
+            let count = groups.entry(preference.group(node)).or_default();
+            *count = count.saturating_add(own.on(node.id));
+        }
+        let least = groups.into_iter().min_by_key(|(group, count)| (*count, *group));
+        let Some((least, _)) = least else { continue };
+        left.retain(|node| !has_group(node) || preference.group(node) == least);
+    }
+    let busy = |node: &&&&Arc<Node>| (own.on(node.id), all.on(node.id), node.id);
+    left.iter().min_by_key(busy).map(|node| node.id)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::node::Engine;
+    use crate::state::tests::cluster;
+
+    fn node() -> Node {
+        Node::clone(cluster().nodes().next().unwrap())
+    }
+
+    fn standing_at(node: &Node, secs: u64) -> NodeEligibility {
+        let now = Timestamp::from_nanos(secs * 1_000_000_000);
+        eligibility(Some(node), None, now)
+    }
+
+    #[test]
+    fn all_nodes_run_tasks_except_engine_managers() {
+        let engine = Some(Engine::default());
+        for (role, engine, expected) in [
+            (Role::Manager, None, NodeEligibility::Accepts),
+            (Role::Worker, None, NodeEligibility::Accepts),
+            (Role::Worker, engine.clone(), NodeEligibility::Accepts),
+            (Role::Manager, engine, NodeEligibility::Gone),
+        ] {
+            assert_eq!(standing_at(&Node { role, engine, ..node() }, 0), expected, "{role:?}");
+        }
+    }
+
+    #[test]
+    fn node_is_abandoned_after_a_day_of_silence() {
+        for (heard_secs, expected) in
+            [(10, NodeEligibility::Gone), (11, NodeEligibility::Lost), (0, NodeEligibility::Lost)]
+        {
+            let mut node = Node { status: NodeStatus::Down, ..node() };
+            node.trust.heard_secs = heard_secs;
+            assert_eq!(standing_at(&node, 10 + NODE_LOST_SECS), expected, "{heard_secs}");
+        }
+    }
+}

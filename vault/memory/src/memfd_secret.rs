@@ -1,0 +1,95 @@
+//! Secret memory files (`memfd_secret`), which are only reachable through a descriptor. The kernel
+//! does not map them and never swaps them. A process can keep the bytes alive by holding the
+//! descriptor, without having to read them.
+
+use std::io;
+use std::os::fd::{AsRawFd, BorrowedFd, FromRawFd, OwnedFd};
+
+/// Creates a secret memory file containing `bytes`, which must not be empty.
+pub fn make(bytes: &[u8]) -> io::Result<OwnedFd> {
+    // SAFETY: the call takes no pointers.
+    let made = unsafe { libc::syscall(libc::SYS_memfd_secret, libc::O_CLOEXEC) };
+    let made = libc::c_int::try_from(made).unwrap_or(-1);
+    if made < 0 {
+        return Err(io::Error::last_os_error());
+    }
+    // SAFETY: the kernel just created this descriptor, and nothing else owns it.
+    let file = unsafe { OwnedFd::from_raw_fd(made) };
+    let len = libc::off_t::try_from(bytes.len()).map_err(|_| io::ErrorKind::FileTooLarge)?;
+    // SAFETY: the descriptor is open for the whole call.
+    if unsafe { libc::ftruncate(file.as_raw_fd(), len) } != 0 {
+        return Err(io::Error::last_os_error());
+    }
+    let map = Map::of(&file, bytes.len(), libc::PROT_READ | libc::PROT_WRITE)?;
+    // SAFETY: the mapping is writable, has the same length as `bytes` and does not overlap it.
+    unsafe { std::ptr::copy_nonoverlapping(bytes.as_ptr(), map.start.cast(), map.len) };
+    Ok(file)
+}
+
+/// Calls `look` with a secret memory file's contents. The file must not be written concurrently,
+/// and nothing writes to it after `make`.
+pub fn read<T>(file: BorrowedFd<'_>, look: impl FnOnce(&[u8]) -> T) -> io::Result<T> {
+    // SAFETY: the struct only contains integers, so all zeros is a valid value.
+    let mut file_stat: libc::stat = unsafe { std::mem::zeroed() };
+    // SAFETY: the descriptor is open and the struct lives for the whole call.
+    if unsafe { libc::fstat(file.as_raw_fd(), &raw mut file_stat) } != 0 {
+        return Err(io::Error::last_os_error());
+    }
+    let len = usize::try_from(file_stat.st_size).map_err(|_| io::ErrorKind::InvalidData)?;
+    let map = Map::of(&file, len, libc::PROT_READ)?;
+    // SAFETY: the mapping has `len` readable bytes and lives until `look` returns.
+    Ok(look(unsafe { std::slice::from_raw_parts(map.start.cast(), map.len) }))
+}
+
+struct Map {
+    start: *mut libc::c_void,
+    len: usize,
+}
+
+impl Map {
+    fn of(file: &impl AsRawFd, len: usize, rights: libc::c_int) -> io::Result<Self> {
+        let (nowhere, file) = (std::ptr::null_mut(), file.as_raw_fd());
+        // SAFETY: this creates a new mapping at an address that the kernel chooses. The kernel
+        // rejects a zero length.
+        let start = unsafe { libc::mmap(nowhere, len, rights, libc::MAP_SHARED, file, 0) };
+        if start == libc::MAP_FAILED {
+            Err(io::Error::last_os_error())
+        } else {
+            Ok(Self { start, len })
+        }
+    }
+}
+
+impl Drop for Map {
+    fn drop(&mut self) {
+        // SAFETY: the map was made with this length, and nothing refers to it any more.
+        unsafe { libc::munmap(self.start, self.len) };
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::fd::AsFd;
+
+    use super::*;
+
+    #[test]
+    fn contents_are_readable_through_a_duplicated_descriptor() {
+        for len in [1, 4_096, 100_000] {
+            let bytes = vec![0x5a; len];
+            let file = match make(&bytes) {
+                Err(error) if error.raw_os_error() == Some(libc::ENOSYS) => {
+                    eprintln!(
+                        "SKIPPED: contents_are_readable_through_a_duplicated_descriptor: memfd_secret is not available"
+                    );
+                    return;
+                }
+                made => made.unwrap(),
+            };
+            let again = file.try_clone().unwrap();
+            drop(file);
+            assert!(read(again.as_fd(), |found| found == bytes).unwrap(), "{len}");
+        }
+        assert!(make(&[]).is_err());
+    }
+}

@@ -1,0 +1,87 @@
+//! Submits concurrent proposals to Raft in batches, so that its core wakes once and writes them
+//! together. A single proposal is not delayed.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
+use openraft::Raft;
+use openraft::impls::ProgressResponder;
+use openraft::raft::ClientWriteResult;
+use tokio::sync::mpsc;
+use tokio::task::yield_now;
+
+use super::machine::Machine;
+use super::types::{Proposal, Types};
+
+/// The capacity of the proposal queue. Callers wait when it is full.
+const QUEUE_MAX: usize = 4_096;
+/// The maximum number of proposals taken from the queue at once.
+const BATCH_MAX: usize = 1_024;
+
+/// An error indicating that Raft has stopped.
+pub(super) struct RaftStopped;
+
+type WriteResult = ClientWriteResult<Types>;
+
+struct QueuedProposal {
+    proposal: Proposal,
+    responder: ProgressResponder<Types, WriteResult>,
+}
+
+/// A queue that collects proposals into batches.
+pub(super) struct ProposalBatcher {
+    queue: mpsc::Sender<QueuedProposal>,
+    /// The number of proposals awaiting a response.
+    open: Arc<AtomicUsize>,
+}
+
+/// A guard that decrements the in-flight count on drop, even if the caller is canceled.
+struct InFlightGuard<'a>(&'a AtomicUsize);
+
+impl Drop for InFlightGuard<'_> {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+impl ProposalBatcher {
+    /// Starts the batching task, which runs until Raft stops.
+    pub(super) fn start(raft: Raft<Types, Machine>) -> Self {
+        let (queue, asks) = mpsc::channel(QUEUE_MAX);
+        let open = Arc::new(AtomicUsize::new(0));
+        tokio::spawn(submit_batches(raft, asks, Arc::clone(&open)));
+        Self { queue, open }
+    }
+
+    /// Submits a proposal and waits until it is applied or rejected.
+    pub(super) async fn write(&self, proposal: Proposal) -> Result<WriteResult, RaftStopped> {
+        self.open.fetch_add(1, Ordering::Relaxed);
+        let _open = InFlightGuard(&self.open);
+        let (responder, written) = ProgressResponder::complete_only();
+        self.queue.send(QueuedProposal { proposal, responder }).await.map_err(|_| RaftStopped)?;
+        written.await.map_err(|_| RaftStopped)
+    }
+}
+
+async fn submit_batches(
+    raft: Raft<Types, Machine>,
+    mut asks: mpsc::Receiver<QueuedProposal>,
+    open: Arc<AtomicUsize>,
+) {
+    let mut together = Vec::new();
+    while asks.recv_many(&mut together, BATCH_MAX).await > 0 {
+        if open.load(Ordering::Relaxed) > together.len() {
+            // Let callers that are about to propose join this batch.
+            yield_now().await;
+            while let Ok(ask) = asks.try_recv() {
+                together.push(ask);
+            }
+        }
+        for QueuedProposal { proposal, responder } in together.drain(..) {
+            // Returning drops the responders, which tells waiting callers that Raft has stopped.
+            if raft.client_write_ff(proposal, Some(responder)).await.is_err() {
+                return;
+            }
+        }
+    }
+}

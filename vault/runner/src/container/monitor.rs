@@ -1,0 +1,64 @@
+//! Pings the local Docker Engine continuously, so that the managers can schedule containers
+//! elsewhere while it is unresponsive.
+
+use std::time::Duration;
+
+use coffer_core::limits::{ENGINE_POLL_INTERVAL, ENGINE_SILENT};
+use coffer_core::time::Timestamp;
+use coffer_os::clock;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+
+use super::Engine;
+
+/// Returns a receiver for the time since which the engine has been unresponsive. The value is
+/// always `None` if there is no engine. Pinging stops when all receivers are dropped.
+pub fn monitor_engine(engine: Option<Engine>) -> watch::Receiver<Option<Timestamp>> {
+    let (silent, heard) = watch::channel(None);
+    if let Some(engine) = engine {
+        tokio::spawn(ping_loop(engine, silent));
+    }
+    heard
+}
+
+async fn ping_loop(engine: Engine, silent: watch::Sender<Option<Timestamp>>) {
+    let mut answered = None::<Instant>;
+    loop {
+        let error = engine.ping().await.err();
+        if error.is_none() {
+            answered = Some(Instant::now());
+        }
+        let passed = answered.map(|at| at.elapsed());
+        let was_silent = silent.borrow().is_some();
+        match error {
+            None if was_silent => {
+                tracing::info!(
+                    "the Docker Engine is responding: this node accepts containers again"
+                );
+                silent.send_replace(None);
+            }
+            Some(error) if !was_silent && is_silent(passed) => {
+                let error = coffer_os::error_chain::chain(&error);
+                tracing::warn!(
+                    error,
+                    "the Docker Engine is not responding: this node accepts no containers until it recovers"
+                );
+                let passed = passed.unwrap_or_default().as_nanos();
+                let passed_ns = u64::try_from(passed).unwrap_or(u64::MAX);
+                let since = clock::now().nanos().saturating_sub(passed_ns);
+                silent.send_replace(Some(Timestamp::from_nanos(since)));
+            }
+            None | Some(_) => {}
+        }
+        tokio::select! {
+            () = sleep(ENGINE_POLL_INTERVAL) => {}
+            () = silent.closed() => return,
+        }
+    }
+}
+
+/// Returns whether the engine counts as unresponsive, given the time since its last response. An
+/// engine that has never responded gets no grace period.
+fn is_silent(passed: Option<Duration>) -> bool {
+    passed.is_none_or(|passed| passed >= ENGINE_SILENT)
+}

@@ -1,0 +1,67 @@
+//! A signal for closing a connection.
+
+use std::io;
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use tokio::sync::oneshot;
+
+/// A signal that tells a connection to close.
+pub(super) enum CloseSignal {
+    Never,
+    Awaited(oneshot::Receiver<()>),
+    Fired,
+}
+
+impl CloseSignal {
+    /// Creates a signal that never fires.
+    pub(super) fn never() -> Self {
+        Self::Never
+    }
+
+    /// Creates a signal that fires when the channel receives a value.
+    pub(super) fn awaited(end: oneshot::Receiver<()>) -> Self {
+        Self::Awaited(end)
+    }
+
+    /// Returns an error if the signal has fired. Otherwise, registers the waker.
+    pub(super) fn poll(&mut self, context: &mut Context<'_>) -> io::Result<()> {
+        if let Self::Awaited(end) = self {
+            match Pin::new(end).poll(context) {
+                Poll::Pending => {}
+                Poll::Ready(Ok(())) => *self = Self::Fired,
+                // The sender was dropped because this manager is stopping.
+                Poll::Ready(Err(_)) => *self = Self::Never,
+            }
+        }
+        match self {
+            Self::Never | Self::Awaited(_) => Ok(()),
+            Self::Fired => Err(io::ErrorKind::ConnectionAborted.into()),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::task::Waker;
+
+    use super::*;
+
+    /// HTTP/2 polls again after an error, and during server shutdown.
+    #[test]
+    fn close_signal_can_be_polled_repeatedly() {
+        let mut context = Context::from_waker(Waker::noop());
+        let mut asked = |end: &mut CloseSignal| end.poll(&mut context).is_err();
+        let (sender, over) = oneshot::channel();
+        let mut end = CloseSignal::Awaited(over);
+        assert!(!asked(&mut end));
+        sender.send(()).unwrap();
+        assert!(asked(&mut end) && asked(&mut end));
+        let (gone, over) = oneshot::channel();
+        let mut end = CloseSignal::Awaited(over);
+        drop(gone);
+        assert!(!asked(&mut end) && !asked(&mut end));
+        let mut never = CloseSignal::never();
+        assert!(!asked(&mut never) && !asked(&mut never));
+    }
+}

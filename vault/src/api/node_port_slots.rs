@@ -1,0 +1,163 @@
+//! Connection slots on the node port. Connections are grouped by address during the handshake, and
+//! by authenticated identity afterward.
+
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use coffer_core::access::Caller;
+use coffer_core::id::NodeId;
+use coffer_core::limits::{
+    MANAGER_CONNECTIONS_MAX, MANAGER_HANDSHAKES_MAX, NODE_CONNECTIONS_MAX,
+    NODE_HANDSHAKES_EACH_MAX, NODE_HANDSHAKES_MAX, STRANGER_HANDSHAKES_MAX, STRANGERS_MAX,
+};
+use coffer_core::node::addresses::{KnownAddresses, Origin, Rank, Route};
+use coffer_core::node::connection_slots::{LimitKey, Share};
+use coffer_core::state::State;
+use parking_lot::Mutex;
+
+use super::connection_slots::{ConnectionSlot, ConnectionSlots};
+
+/// Up to this many connections are served on the main runtime, because switching threads would cost
+/// more than the load they add.
+const FEW_CONNECTIONS: usize = 256;
+/// The corresponding threshold for handshakes.
+const FEW_HANDSHAKES: usize = 16;
+
+/// All handshake and connection slots on the node port.
+pub(super) struct NodePortSlots {
+    known: Mutex<KnownAddresses>,
+    handshakes: ByRank,
+    connections: ByRank,
+}
+
+/// Returns the rank and limit key that a connection counts against, based on its peer.
+pub(super) fn limit_class(caller: Caller, node: Option<NodeId>, from: IpAddr) -> (Rank, LimitKey) {
+    let node = node.map_or_else(|| from.into(), LimitKey::Node);
+    match caller {
+        Caller::Manager => (Rank::Manager, node),
+        Caller::Worker => (Rank::Node, node),
+        // The record of a manager that is joining may not have arrived here yet.
+        Caller::Certified => (Rank::Node, LimitKey::Certified),
+        Caller::Stranger | Caller::Root | Caller::Owner | Caller::Operator | Caller::Remote => {
+            (Rank::Stranger, from.into())
+        }
+    }
+}
+
+struct ByRank {
+    strangers: Arc<ConnectionSlots>,
+    nodes: Arc<ConnectionSlots>,
+    managers: Arc<ConnectionSlots>,
+}
+
+impl ByRank {
+    fn of(&self, rank: Rank) -> &Arc<ConnectionSlots> {
+        match rank {
+            Rank::Stranger => &self.strangers,
+            Rank::Node => &self.nodes,
+            Rank::Manager => &self.managers,
+        }
+    }
+
+    fn taken(&self) -> usize {
+        self.strangers.taken() + self.nodes.taken() + self.managers.taken()
+    }
+}
+
+impl Default for NodePortSlots {
+    fn default() -> Self {
+        let places = |total| ConnectionSlots::new(Share { total, each: total });
+        let of_nodes = Share { total: NODE_HANDSHAKES_MAX, each: NODE_HANDSHAKES_EACH_MAX };
+        Self {
+            known: Mutex::default(),
+            handshakes: ByRank {
+                strangers: places(STRANGER_HANDSHAKES_MAX),
+                nodes: ConnectionSlots::new(of_nodes),
+                managers: places(MANAGER_HANDSHAKES_MAX),
+            },
+            connections: ByRank {
+                strangers: places(STRANGERS_MAX),
+                nodes: places(NODE_CONNECTIONS_MAX),
+                managers: places(MANAGER_CONNECTIONS_MAX),
+            },
+        }
+    }
+}
+
+impl NodePortSlots {
+    /// Updates the managers' addresses from their node records.
+    pub(super) fn record(&self, state: &State) {
+        self.known.lock().record(state.managers().map(|node| node.addr.as_str()));
+    }
+
+    /// Classifies a connection before its handshake.
+    pub(super) fn origin(&self, peer: IpAddr, route: Route) -> Origin {
+        self.known.lock().origin(peer, route)
+    }
+
+    /// Takes a slot for a handshake.
+    pub(super) fn handshake_slot(&self, origin: Origin) -> ConnectionSlot {
+        self.handshakes.of(origin.rank).take(origin.address)
+    }
+
+    /// Takes a slot for a connection, from the share for its authenticated rank and key.
+    pub(super) fn connection_slot(
+        &self,
+        from: IpAddr,
+        (proven, key): (Rank, LimitKey),
+    ) -> ConnectionSlot {
+        if matches!(key, LimitKey::Node(_)) {
+            self.mark_authenticated(from);
+        }
+        self.connections.of(proven).take(key)
+    }
+
+    /// Takes a slot for a forwarded connection, whose authentication is not visible to this node.
+    pub(super) fn forwarded_slot(&self, from: IpAddr) -> ConnectionSlot {
+        self.connections.nodes.take(from)
+    }
+
+    /// Records that a node has authenticated from this address.
+    pub(super) fn mark_authenticated(&self, from: IpAddr) {
+        self.known.lock().prove(from);
+    }
+
+    /// Returns whether there are enough connections or handshakes to slow down other work.
+    pub(super) fn is_busy(&self) -> bool {
+        self.connections.taken() > FEW_CONNECTIONS || self.handshakes.taken() > FEW_HANDSHAKES
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::net::Ipv4Addr;
+    use std::task::{Context, Waker};
+
+    use coffer_core::id::ENTROPY_BYTES;
+
+    use super::*;
+
+    // Case 52.
+    #[test]
+    fn forged_certificates_cannot_evict_node_connections() {
+        let arrivals = NodePortSlots::default();
+        // Each host has its own address and node ID.
+        let arrive = |caller, host: u16| {
+            let [high, low] = host.to_be_bytes();
+            let from = Ipv4Addr::new(10, 0, high, low).into();
+            let mut entropy = [0; ENTROPY_BYTES];
+            entropy[..2].copy_from_slice(&[high, low]);
+            let node = NodeId::from_entropy(entropy);
+            arrivals.connection_slot(from, limit_class(caller, Some(node), from))
+        };
+        let mut of_worker = [0; 2].map(|host| arrive(Caller::Worker, host));
+        let forged = (1_u16..).take(NODE_CONNECTIONS_MAX);
+        let forged: Vec<_> = forged.map(|host| arrive(Caller::Certified, host)).collect();
+        let mut context = Context::from_waker(Waker::noop());
+        for place in &mut of_worker {
+            place.poll(&mut context).unwrap();
+        }
+        assert_eq!(arrivals.connections.taken(), NODE_CONNECTIONS_MAX);
+        drop((of_worker, forged));
+    }
+}

@@ -1,0 +1,174 @@
+//! The worker role, from joining with a worker token until the node leaves or is promoted.
+
+use std::pin::Pin;
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use coffer_agent::RoleHandle;
+use coffer_agent::worker::{
+    LoopExit, Worker, WorkerControl, WorkerInfo, keep_certificate, keep_managers, keep_session,
+};
+use coffer_manager::Manager;
+use coffer_manager::controllers::peer_watch;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use tokio::time::{sleep, timeout};
+
+use super::join::{self, JoinError};
+use super::{CallError, Daemon, InitError, JOIN_TIMEOUT, Tasks};
+
+/// The delay before retrying a failed role change.
+const RETRY: Duration = Duration::from_secs(1);
+
+/// The background task that runs while this node is a worker.
+pub(super) struct WorkerTask {
+    words: watch::Sender<WorkerControl>,
+    task: JoinHandle<()>,
+}
+
+impl Daemon {
+    /// Returns this node's worker, if it is in that role.
+    pub fn worker(&self) -> Option<Arc<Worker>> {
+        self.worker.read().clone()
+    }
+
+    /// Starts the worker role.
+    pub(super) async fn start_worker(&self, worker: Worker) -> Arc<Worker> {
+        let worker = Arc::new(worker.with_hints(self.config.managers.clone()));
+        let (words, heard) = watch::channel(WorkerControl::Continue);
+        *self.worker.write() = Some(Arc::clone(&worker));
+        let working = run_worker(Weak::clone(&self.own), Arc::clone(&worker), heard);
+        let task = tokio::spawn(working);
+        self.seat_agent(RoleHandle::Worker(Arc::clone(&worker)));
+        *self.working.lock().await = Some(WorkerTask { words, task });
+        worker
+    }
+
+    /// Starts the worker role after a join, and returns whether it got a session before the
+    /// timeout.
+    pub(super) async fn start_worker_and_wait(&self, worker: Worker) -> bool {
+        let worker = self.start_worker(worker).await;
+        timeout(JOIN_TIMEOUT, worker.in_session()).await.is_ok()
+    }
+
+    /// Stops the worker role. The managers are notified if the node is leaving.
+    pub(super) async fn stop_worker(&self, word: WorkerControl) {
+        let Some(working) = self.working.lock().await.take() else { return };
+        self.release_agent(Tasks::Stop).await;
+        working.words.send_replace(word);
+        // A panic in that task has already been reported.
+        working.task.await.ok();
+        *self.worker.write() = None;
+    }
+
+    /// Switches a promoted worker to the manager role. Nothing changes on failure.
+    async fn become_manager(&self, worker: &Worker) -> Result<(), InitError> {
+        // Do not wait for the lock. An init, leave or unlock has priority, and may be waiting for
+        // this task.
+        let Ok(_alone) = self.founding.try_lock() else { return Err(InitError::Exists) };
+        // The flag is newer than the address that the node joined with.
+        let joined_at =
+            if self.config.advertise.is_some() { String::new() } else { worker.known().own };
+        let (port, addr) = self.node_port(&joined_at).await?;
+        let limits = self.config.limits.clone();
+        let place = self.manager_description(addr);
+        let manager = join::promoted(&self.config.state_dir, worker, &place, limits).await?;
+        tracing::info!(node = %manager.node_id(), "this worker is now a manager");
+        *self.worker.write() = None;
+        // The worker's session ran in this same task, and has already ended.
+        *self.working.lock().await = None;
+        self.start_manager(Arc::new(manager), port).await;
+        Ok(())
+    }
+
+    /// Erases this manager's copy of the store, and continues as a worker.
+    async fn become_worker(&self, demoted: &Weak<Manager>) -> Result<(), InitError> {
+        let _alone = self.founding.lock().await;
+        // In the meantime, this node may have left or joined another cluster.
+        let manager = self.manager().ok().filter(|now| Arc::downgrade(now).ptr_eq(demoted));
+        let Some(manager) = manager else { return Ok(()) };
+        // The worker replaces this certificate as soon as it has a session.
+        let credentials = manager.locking().read_identity().map_err(JoinError::from)?;
+        let files = join::demoted(&self.config.state_dir, &manager, credentials)?;
+        let node = manager.node_id();
+        // The manager's files are closed only when the last reference is dropped.
+        drop(manager);
+        self.stop_managing(Tasks::Keep).await;
+        let settled = join::commit_draft(&self.config.state_dir).map_err(JoinError::from);
+        match settled.and_then(|()| Ok(Worker::of(files)?)) {
+            Ok(worker) => drop(self.start_worker(worker).await),
+            // This process now has neither role. After a restart, it finds one of them on disk.
+            Err(error) => coffer_os::fail_stop::between_roles(&error),
+        }
+        tracing::info!(%node, "this manager is now a worker");
+        Ok(())
+    }
+
+    /// Returns the error for a manager-only call on this node.
+    pub(super) fn no_manager(&self) -> CallError {
+        if self.locked.is_locked() {
+            CallError::Locked
+        } else if self.worker().is_some() {
+            CallError::Worker
+        } else {
+            CallError::NotInACluster
+        }
+    }
+}
+
+/// Watches the other managers until this one stops or is demoted. The future is boxed because it is
+/// recursive: a worker can become a manager again.
+pub(super) fn run_manager(
+    daemon: Weak<Daemon>,
+    manager: Arc<Manager>,
+) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+    Box::pin(watch_for_demotion(daemon, manager))
+}
+
+async fn watch_for_demotion(daemon: Weak<Daemon>, manager: Arc<Manager>) {
+    if !peer_watch::until_removed(&manager).await {
+        return;
+    }
+    // The manager's files are closed only when nothing holds it.
+    let demoted = Arc::downgrade(&manager);
+    drop(manager);
+    while let Some(daemon) = daemon.upgrade()
+        && let Err(error) = daemon.become_worker(&demoted).await
+    {
+        let error = coffer_os::error_chain::chain(&error);
+        tracing::warn!(error, "this manager could not become a worker yet; retrying");
+        drop(daemon);
+        sleep(RETRY).await;
+    }
+}
+
+async fn run_worker(
+    daemon: Weak<Daemon>,
+    worker: Arc<Worker>,
+    mut words: watch::Receiver<WorkerControl>,
+) {
+    let said = daemon.upgrade().map(|daemon| WorkerInfo {
+        opens: daemon.config.state_dir.join(coffer_audit::secret_access::DIRECTORY),
+        logs: daemon.logs.clone(),
+        described: daemon.description(),
+        engine_silent_since: daemon.engine_silent_since.clone(),
+    });
+    let Some(mut said) = said else { return };
+    loop {
+        let ended = tokio::select! {
+            ended = keep_session(&worker, &mut said, &mut words) => ended,
+            () = keep_certificate(&worker) => return,
+            () = keep_managers(&worker) => return,
+        };
+        let Some(daemon) = daemon.upgrade().filter(|_| ended == LoopExit::Promoted) else { return };
+        match daemon.become_manager(&worker).await {
+            Ok(()) => return,
+            Err(error) => {
+                let error = coffer_os::error_chain::chain(&error);
+                tracing::warn!(error, "this worker could not be promoted yet; retrying");
+            }
+        }
+        drop(daemon);
+        sleep(RETRY).await;
+    }
+}
