@@ -111,10 +111,11 @@ impl Listing {
             pairs.filter(|(_, column)| column.is_shown).map(|(cell, _)| cell).collect()
         };
         let header = self.columns.iter().map(|column| column.header.to_owned()).collect();
+        let shown_id = |id: &str| if short_ids { short_id(id) } else { id.to_owned() };
         let rows = self.rows.iter().map(|row| {
             let mut cells = row.cells.clone();
             if let Some(id) = cells.first_mut() {
-                *id = if short_ids { short_id(id) } else { id.clone() } + row.mark;
+                *id = shown_id(id) + row.mark;
             }
             visible(cells)
         });

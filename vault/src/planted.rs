@@ -16,5 +16,5 @@ pub(crate) fn choose() {
     let Some(name) = std::env::var_os("COFFER_PLANTED") else { return };
     let bug = name.to_str().and_then(Bug::parse).expect("COFFER_PLANTED names a bug");
     plant(bug);
-    tracing::warn!(?bug, "THIS PROGRAM HAS A BUG ON PURPOSE: use it only to validate the tests");
+    tracing::warn!(?bug, "THIS BUILD HAS A DELIBERATE BUG: use it only to validate the tests");
 }

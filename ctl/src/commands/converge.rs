@@ -115,7 +115,7 @@ impl Progress {
     fn observe(&mut self, service: &Service, tasks: &[Task]) -> Vec<String> {
         let mut lines = Vec::new();
         let rollback = service.update.as_ref().filter(|update| {
-            let goes_back = (update.cause, update.progress) == (Cause::Rollback, Stage::InProgress);
+            let goes_back = (update.cause, update.progress) == (Cause::Rollback, Stage::Running);
             goes_back && update.message != self.rollback
         });
         if let Some(update) = rollback {
@@ -280,7 +280,7 @@ mod tests {
 
     #[test]
     fn rollback_is_reported_and_pause_stops_waiting() {
-        let back = service(1, Some(Stage::InProgress));
+        let back = service(1, Some(Stage::Running));
         let lines = Progress::default().observe(&back, &[]);
         assert_eq!(lines, ["rollback: task x", "overall progress: 0 out of 1 tasks"]);
         assert_eq!(paused(&back), None);

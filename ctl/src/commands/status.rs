@@ -309,7 +309,7 @@ mod tests {
     }
 
     #[test]
-    fn short_lived_certificate_expires_in_minutes() {
+    fn imminent_certificate_expiry_is_shown_in_minutes() {
         let text = screen(&status(vec![]), 10 * DAY_SECS - 3_540);
         assert!(text.contains("expires in 59 minutes") && !text.contains("0 days"), "{text}");
     }

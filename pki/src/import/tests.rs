@@ -70,10 +70,10 @@ fn each_root_defect_has_a_specific_error() {
         ("not marked as a CA", |params| params.is_ca = IsCa::ExplicitNoCa),
         ("not marked as a CA", |params| params.is_ca = IsCa::NoCa),
         ("path length constraint of 0", |params| {
-            params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0))
+            params.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         }),
         ("cannot sign other certificates", |params| {
-            params.key_usages = vec![KeyUsagePurpose::CrlSign]
+            params.key_usages = vec![KeyUsagePurpose::CrlSign];
         }),
         ("cannot sign other certificates", |params| params.key_usages.clear()),
         ("has name constraints", |params| {

@@ -143,23 +143,10 @@ fn issuance_fails_with_unusable_root_or_key() {
     let both = [root.pem.as_str(), other.pem.as_str()].concat();
     let leaf = root.leaf(&worker(), &public);
     let leaf = fixture::to_pem(&leaf);
+    let mismatch = "signing key does not match the root certificate";
     for (name, plan, root_pem, key, public, expected) in [
-        (
-            "other key",
-            worker(),
-            &root.pem,
-            &other.key,
-            public,
-            "signing key does not match the root certificate",
-        ),
-        (
-            "other root",
-            worker(),
-            &other.pem,
-            &root.key,
-            public,
-            "signing key does not match the root certificate",
-        ),
+        ("other key", worker(), &root.pem, &other.key, public, mismatch),
+        ("other root", worker(), &other.pem, &root.key, public, mismatch),
         (
             "root's key",
             worker(),

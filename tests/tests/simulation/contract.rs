@@ -9,7 +9,7 @@ use crate::run::World;
 use crate::stage::{below, lock, now_ms, once_in, shuffled, stage};
 use crate::{clients, node, task};
 
-/// The contract's 10 s, and half a second to transfer a small log or snapshot.
+/// The 10 s that the contract allows, plus 0.5 s to transfer a small log or snapshot.
 const WRITE_WITHIN_MS: u64 = 10_500;
 /// The time between two attempts to write. The managers take turns.
 const PROBE_EVERY: Duration = Duration::from_millis(250);

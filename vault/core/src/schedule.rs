@@ -269,7 +269,7 @@ impl<'a> Planner<'a> {
                     is_ending = true;
                 }
                 NodeEligibility::Accepts | NodeEligibility::Keeps | NodeEligibility::Unsuitable => {
-                    staying.push(task)
+                    staying.push(task);
                 }
             }
         }

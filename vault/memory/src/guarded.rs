@@ -145,7 +145,7 @@ impl Drop for Guarded {
         match room {
             Allocation::Own(pages) => pages.give_back(),
             Allocation::Shared(slot) => {
-                free_slots().entry(slot_bytes(self.len)).or_default().push(slot)
+                free_slots().entry(slot_bytes(self.len)).or_default().push(slot);
             }
         }
     }

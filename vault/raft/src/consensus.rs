@@ -142,12 +142,8 @@ impl Consensus {
     /// Opens the log and snapshots, and starts Raft.
     pub async fn start(start: ConsensusOptions) -> Result<Self, StartError> {
         let (own, keys) = (start.envelope(), start.keys);
-        let shelf = SnapshotContext {
-            folder: start.snapshot_folder,
-            keys: Arc::clone(&keys),
-            audit: start.audit.clone(),
-            cluster: start.cluster,
-        };
+        let (folder, audit, cluster) = (start.snapshot_folder, start.audit.clone(), start.cluster);
+        let shelf = SnapshotContext { folder, keys: Arc::clone(&keys), audit, cluster };
         let mut watched: Vec<_> = start.audit.pulses();
         let snapshots = Arc::clone(&shelf.folder);
         let machine = Machine::restore(shelf)?;
@@ -164,27 +160,22 @@ impl Consensus {
         let disk = DiskWatch::start(watched, start.disk_timeouts, start.lost);
         let disk = disk.map_err(StartError::Watch)?;
         let config = Arc::new(config(&start.cluster).map_err(StartError::Raft)?);
-        let peers = Peers {
-            own,
-            dialer: start.dialer,
-            keys: Arc::clone(&keys),
-            late: LateResponses::default(),
-        };
+        let (dialer, late) = (start.dialer, LateResponses::default());
+        let peers = Peers { own, dialer, keys: Arc::clone(&keys), late };
         let network = Network(peers.clone());
         let raft = Raft::new(start.raft_id, config, network, log.clone(), machine).await;
         let raft = raft.map_err(|fatal| StartError::Raft(fatal.to_string()))?;
-        members::wait_for_membership_metrics(&raft)
-            .await
-            .map_err(|fatal| StartError::Raft(fatal.to_string()))?;
+        let ready = members::wait_for_membership_metrics(&raft).await;
+        ready.map_err(|fatal| StartError::Raft(fatal.to_string()))?;
         members::publish_peers(&raft, Arc::clone(&peers.dialer));
-        let house = Housekeeping {
+        let job = Housekeeping {
             raft: raft.clone(),
             log,
             segment_bytes,
             unapplied,
             views: views.clone(),
         };
-        tokio::spawn(run_housekeeping(house));
+        tokio::spawn(run_housekeeping(job));
         coffer_memory::sys::release_free_memory();
         let batcher = ProposalBatcher::start(raft.clone());
         let stamps = Arc::new(Stamps::default());

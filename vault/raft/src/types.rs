@@ -53,7 +53,7 @@ pub(super) fn sole_voter(own: ListedManager) -> Membership {
     Membership::new(voters, members).expect("the only voter is a member")
 }
 
-/// Returns the members of a membership.
+/// Converts Raft's stored membership to a member list.
 pub(super) fn member_list(stored: &StoredMembership) -> MemberList {
     let members = stored.membership().nodes().filter_map(|(raft_id, member)| {
         let Member { node_id, addr, keys } = member.clone();

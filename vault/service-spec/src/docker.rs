@@ -63,10 +63,10 @@ pub fn service(service: &Service, with_tasks: bool) -> Value {
 /// Returns Swarm's name for the state of an update.
 pub(crate) fn update_state(update: &Update) -> &'static str {
     match (update.cause, update.progress) {
-        (Cause::Rollback, Progress::InProgress) => "rollback_started",
+        (Cause::Rollback, Progress::Running) => "rollback_started",
         (Cause::Rollback, Progress::Paused) => "rollback_paused",
         (Cause::Rollback, Progress::Done) => "rollback_completed",
-        (Cause::Spec | Cause::Values, Progress::InProgress) => "updating",
+        (Cause::Spec | Cause::Values, Progress::Running) => "updating",
         (Cause::Spec | Cause::Values, Progress::Paused) => "paused",
         (Cause::Spec | Cause::Values, Progress::Done) => "completed",
     }

@@ -21,7 +21,7 @@ pub use crate::message_error::MessageError;
 use crate::message_error::word;
 
 const CAUSES: [Cause; 3] = [Cause::Spec, Cause::Rollback, Cause::Values];
-const PROGRESS: [Progress; 3] = [Progress::InProgress, Progress::Paused, Progress::Done];
+const PROGRESS: [Progress; 3] = [Progress::Running, Progress::Paused, Progress::Done];
 
 fn number_of<T: PartialEq>(known: &[T], word: &T) -> u32 {
     let at = known.iter().position(|known| known == word);

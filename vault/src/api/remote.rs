@@ -274,7 +274,7 @@ async fn relay(
             (Some(true), Some(_)) => drop(servers.logins.send(Ok(connection)).await),
             (Some(false), None) => (servers.docker)(connection),
             (Some(false), Some(why)) => {
-                connection.send_final_response(unauthorized(&why).as_bytes()).await
+                connection.send_final_response(unauthorized(&why).as_bytes()).await;
             }
             (Some(true), None) | (None, _) => {}
         }

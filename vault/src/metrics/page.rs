@@ -296,17 +296,9 @@ fn state_gauges(text: &mut MetricsWriter, picture: &ClusterHealth) {
         number(facts.memory_budget),
     );
     for (name, help, value) in [
-        (
-            "coffer_secrets",
-            "Number of secrets in the cluster.",
-            count(state.of_class(Class::Secret).len()),
-        ),
-        (
-            "coffer_configs",
-            "Number of configs in the cluster.",
-            count(state.of_class(Class::Config).len()),
-        ),
-        ("coffer_services", "Number of services in the cluster.", count(state.services().len())),
+        ("coffer_secrets", "Number of secrets.", count(state.of_class(Class::Secret).len())),
+        ("coffer_configs", "Number of configs.", count(state.of_class(Class::Config).len())),
+        ("coffer_services", "Number of services.", count(state.services().len())),
         (
             "coffer_key_epoch",
             "The epoch of the data key that new values are sealed under.",

@@ -56,7 +56,7 @@ pub(super) fn fuse(opened: Result<(), ProbeError>) -> Finding {
         Err(ProbeError::NotAllowed) => Finding::poor(
             what,
             "this user cannot open /dev/fuse",
-            "root should be able to; for a rootless daemon, run: chmod 0666 /dev/fuse",
+            "a daemon running as root should be unaffected; for a rootless daemon, run: chmod 0666 /dev/fuse",
         ),
         Err(ProbeError::NotFound) => Finding::poor(
             what,

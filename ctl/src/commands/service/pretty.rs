@@ -101,10 +101,10 @@ fn update_text(update: &Update, now_ns: i64) -> String {
         (Cause::Rollback, Progress::Done) => {
             format!("rolled back {age}; the previous spec is running")
         }
-        (Cause::Rollback, Progress::InProgress) => format!("rolling back, started {age}: {why}"),
+        (Cause::Rollback, Progress::Running) => format!("rolling back, started {age}: {why}"),
         (Cause::Rollback, Progress::Paused) => format!("rollback paused {age}: {why}"),
         (Cause::Spec | Cause::Values, Progress::Done) => format!("completed {age}"),
-        (Cause::Spec | Cause::Values, Progress::InProgress) => {
+        (Cause::Spec | Cause::Values, Progress::Running) => {
             format!("in progress, started {age}")
         }
         (Cause::Spec | Cause::Values, Progress::Paused) => format!("paused {age}: {why}"),

@@ -42,7 +42,8 @@ pub(crate) fn warn(
         } else {
             "it has no task on this node, and networks do not span nodes"
         };
-        task.error = format!("cannot reach {name}: {why}. If they must talk, {ACROSS_NODES}");
+        task.error =
+            format!("cannot reach {name}: {why}. If they need to communicate, {ACROSS_NODES}");
     }
 }
 

@@ -44,7 +44,7 @@ pub fn unready(standing: ProbeState) -> Vec<String> {
             );
         }
         ProbeState::Locked => {
-            reasons.push("this manager is locked: coffer swarm unlock".to_owned())
+            reasons.push("this manager is locked: coffer swarm unlock".to_owned());
         }
         ProbeState::Manager(ServingStatus { has_leader: false, .. }) => {
             reasons.push("no leader is known".to_owned());

@@ -65,7 +65,7 @@ pub enum Cause {
 /// The progress of an update.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Progress {
-    InProgress,
+    Running,
     /// Paused until the service is updated again.
     Paused,
     Done,
@@ -88,22 +88,22 @@ pub struct Update {
 impl Update {
     /// Creates an update that has just started.
     pub fn started(since: u64, at: Timestamp, cause: Cause, message: String) -> Self {
-        let progress = Progress::InProgress;
+        let progress = Progress::Running;
         Self { since, cause, progress, started_at: at, ended_at: None, message }
     }
 
     /// Returns whether tasks are still being replaced.
     pub fn is_in_progress(&self) -> bool {
-        self.progress == Progress::InProgress
+        self.progress == Progress::Running
     }
 
     /// Returns Swarm's name for the update's state.
     pub fn state_word(&self) -> &'static str {
         match (self.cause, self.progress) {
-            (Cause::Rollback, Progress::InProgress) => "rollback_started",
+            (Cause::Rollback, Progress::Running) => "rollback_started",
             (Cause::Rollback, Progress::Paused) => "rollback_paused",
             (Cause::Rollback, Progress::Done) => "rollback_completed",
-            (Cause::Spec | Cause::Values, Progress::InProgress) => "updating",
+            (Cause::Spec | Cause::Values, Progress::Running) => "updating",
             (Cause::Spec | Cause::Values, Progress::Paused) => "paused",
             (Cause::Spec | Cause::Values, Progress::Done) => "completed",
         }

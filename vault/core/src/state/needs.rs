@@ -109,7 +109,7 @@ impl State {
     }
 
     /// Returns the rights required to change these objects' values. A template is a program that
-    /// sees a task's environment and secrets, and can leak them through whether it fails. Writing
+    /// sees a task's environment and secrets, and can reveal them through whether it fails. Writing
     /// one therefore requires the same rights as choosing the command of every service that uses
     /// it.
     fn needs_to_switch(

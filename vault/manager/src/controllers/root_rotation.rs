@@ -153,7 +153,7 @@ async fn drive(manager: &Manager) -> Result<(), FollowError> {
             step(manager, RotationStep::Enter(rotation.id, phase)).await?;
         }
         RotationAction::Renew(nodes) => {
-            step(manager, RotationStep::RequestRenewal(rotation.id, nodes)).await?
+            step(manager, RotationStep::RequestRenewal(rotation.id, nodes)).await?;
         }
         RotationAction::Finish(finish) => {
             ignore_stale_step(manager.finish_root(rotation.id, rotation.phase, finish).await)?;

@@ -53,7 +53,7 @@ impl SupervisorClient {
                     return Ok((Self(Some(Arc::new(connection))), kept));
                 }
                 SupervisorMessage::Keep { key, note } => {
-                    kept.push(SavedDescriptors { key, note, files })
+                    kept.push(SavedDescriptors { key, note, files });
                 }
                 SupervisorMessage::Forget { .. } | SupervisorMessage::Serving => {}
             }

@@ -86,7 +86,7 @@ pub(in crate::api) fn from_this_manager(
     let work = async move {
         let local = stream_local(output, service, range, chunks.clone());
         tokio::select! {
-            missing = stream_local => report_missing(missing, &chunks).await,
+            missing = local => report_missing(missing, &chunks).await,
             () = chunks.closed() => {}
         }
     };

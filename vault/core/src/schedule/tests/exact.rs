@@ -95,7 +95,7 @@ fn monitoring_period_starts_when_the_task_does() {
     bench.turn(SECOND);
     let watching = bench.converge(4 * SECOND);
     assert_eq!(watching.wake_at, Some(Timestamp::from_nanos(9 * SECOND)));
-    for (secs, progress) in [(8, Progress::InProgress), (9, Progress::Done)] {
+    for (secs, progress) in [(8, Progress::Running), (9, Progress::Done)] {
         bench.converge(secs * SECOND);
         assert_eq!(bench.progress().0, progress, "{secs} s");
     }
@@ -104,11 +104,9 @@ fn monitoring_period_starts_when_the_task_does() {
 #[test]
 fn early_completion_fails_an_update_with_restart_always() {
     use RestartCondition::{Always, Never, OnFailure};
-    for (condition, progress) in [
-        (Always, Progress::Paused),
-        (OnFailure, Progress::InProgress),
-        (Never, Progress::InProgress),
-    ] {
+    for (condition, progress) in
+        [(Always, Progress::Paused), (OnFailure, Progress::Running), (Never, Progress::Running)]
+    {
         let restart = RestartPolicy { condition, ..RestartPolicy::default() };
         let mut bench = Bench::with(1, ServiceSpec { restart, ..replicated(2) });
         bench.converge(0);
@@ -126,7 +124,7 @@ fn early_completion_fails_an_update_with_restart_always() {
 #[test]
 fn task_created_as_an_update_begins_is_not_monitored() {
     for (state, progress) in
-        [(TaskState::Failed, Progress::InProgress), (TaskState::Running, Progress::Done)]
+        [(TaskState::Failed, Progress::Running), (TaskState::Running, Progress::Done)]
     {
         let mut bench = Bench::with(1, replicated(2));
         bench.converge(0);

@@ -200,7 +200,7 @@ fn global_service_runs_one_task_per_suitable_node() {
     bench.update(2, |spec| renamed(spec, "other"));
     bench.converge(2);
     bench.converge(9 * SECOND);
-    assert_eq!((bench.spread(4), bench.progress().0), (vec![1, 1, 0, 0], Progress::InProgress));
+    assert_eq!((bench.spread(4), bench.progress().0), (vec![1, 1, 0, 0], Progress::Running));
     bench.node(3, Availability::Active);
     bench.converge(9 * SECOND);
     bench.converge(20 * SECOND);
@@ -239,7 +239,7 @@ fn update_respects_parallelism_and_order() {
         assert_eq!(seen, expected, "{parallelism} {order:?}");
         assert_eq!(
             bench.progress().0,
-            Progress::InProgress,
+            Progress::Running,
             "the last tasks are still being monitored"
         );
         bench.converge(10 * SECOND);
@@ -267,9 +267,9 @@ fn failed_task_triggers_the_update_failure_action() {
     let back = "update rolled back due to failure or early termination of task ";
     for (on_failure, permille, progress, message, versions) in [
         (Pause, 0, Progress::Paused, paused, (0, 3)),
-        (Rollback, 0, Progress::InProgress, back, (3, 0)),
-        (Continue, 0, Progress::InProgress, "", (0, 3)),
-        (Pause, 250, Progress::InProgress, "", (0, 3)),
+        (Rollback, 0, Progress::Running, back, (3, 0)),
+        (Continue, 0, Progress::Running, "", (0, 3)),
+        (Pause, 250, Progress::Running, "", (0, 3)),
     ] {
         let update =
             UpdateRules { on_failure, failures_permille: permille, ..UpdateRules::default() };
@@ -301,14 +301,10 @@ fn update_stays_monitored_without_tasks_and_while_scaling() {
     let first = bench.live()[0];
     bench.report(SECOND, first, TaskState::Failed);
     bench.update(2 * SECOND, |spec| renamed(spec, "other"));
-    assert_eq!(bench.progress().0, Progress::InProgress);
+    assert_eq!(bench.progress().0, Progress::Running);
     bench.converge(2 * SECOND);
     bench.update(3 * SECOND, |spec| ServiceSpec { replicas: 2, ..spec });
-    assert_eq!(
-        bench.progress().0,
-        Progress::InProgress,
-        "the last tasks are still being monitored"
-    );
+    assert_eq!(bench.progress().0, Progress::Running, "the last tasks are still being monitored");
     bench.converge(3 * SECOND);
     let newest = bench.state.tasks().iter().max_by_key(|task| task.created_index).unwrap().id;
     bench.report(4 * SECOND, newest, TaskState::Failed);

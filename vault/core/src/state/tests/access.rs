@@ -263,7 +263,7 @@ fn registry_credentials_and_plugin_labels_require_extra_rights() {
     let mut world = shop();
     let pulling = |name| {
         with(reading("shop-x", &[name]), |task| {
-            task.grants[0].purpose = crate::service::Purpose::Registry
+            task.grants[0].purpose = crate::service::Purpose::Registry;
         })
     };
     assert_eq!(world.error_for("ci", create(pulling("shop-db"))), "");

@@ -5,24 +5,15 @@ use super::*;
 /// Returns the actions that were added for clusters with several managers.
 pub(super) fn node_actions() -> Vec<(&'static str, Action)> {
     let node = NodeId::from_entropy([2; 17]);
+    let pin = Some(KeyPin([5; 32]));
     vec![
         ("want-epoch-after", Action::Keys(KeysAction::WantEpochAfter(Epoch(1)))),
         ("use-key", Action::Keys(KeysAction::UseEpoch(use_key()))),
         ("drop-epochs-before", Action::Keys(KeysAction::DropEpochsBefore(Epoch(2)))),
         ("admit-node", Action::Node(NodeAction::Admit(Box::new(whole_node())))),
         ("renew-node", Action::Node(NodeAction::Renew(node, issued(), None))),
-        (
-            "renew-node-proven",
-            Action::Node(NodeAction::Renew(node, issued(), Some(KeyPin([5; 32])))),
-        ),
-        (
-            "renew-engine",
-            Action::Node(NodeAction::Renew(
-                node,
-                workers::issued_to_engine(),
-                Some(KeyPin([5; 32])),
-            )),
-        ),
+        ("renew-node-proven", Action::Node(NodeAction::Renew(node, issued(), pin))),
+        ("renew-engine", Action::Node(NodeAction::Renew(node, workers::issued_to_engine(), pin))),
         ("admit-engine", Action::Node(NodeAction::Admit(Box::new(workers::engine())))),
         ("describe-node", Action::Node(NodeAction::Describe(node, Box::new(workers::described())))),
         (

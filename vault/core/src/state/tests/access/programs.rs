@@ -225,7 +225,7 @@ fn oidc_user_needs_an_invitation_or_a_bound_group() {
     );
     let invited = |sub| {
         jwt_login(sub, &format!("jwt corp sub={sub}"), |it| {
-            it.code = Some(CodeDigest(bytes_of("code")))
+            it.code = Some(CodeDigest(bytes_of("code")));
         })
     };
     world.root([invited("a")]);

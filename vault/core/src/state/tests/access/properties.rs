@@ -305,16 +305,17 @@ fn applied_export_reproduces_policy_and_plan_lists_all_effects() {
                     .rights_of_subject(&subject("ann"), world.now)
                     .may(verb, kind, name)
             };
-            let is_told = |is_gain| {
-                plan.effects.listed.iter().any(|effect| {
-                    let it = &effect.change;
-                    (it.is_gain, it.kind, it.from) == (is_gain, kind, None)
-                        && it.verbs.contains(&verb)
-                        && it.names.covers(name)
-                        && !it.except.iter().any(|names| names.covers(name))
-                        && effect.subjects.first.iter().any(|one| one == "ann")
-                })
+            let matches = |is_gain, index: usize| {
+                let effect = &plan.effects.listed[index];
+                let it = &effect.change;
+                (it.is_gain, it.kind, it.from) == (is_gain, kind, None)
+                    && it.verbs.contains(&verb)
+                    && it.names.covers(name)
+                    && !it.except.iter().any(|names| names.covers(name))
+                    && effect.subjects.first.iter().any(|one| one == "ann")
             };
+            let is_told =
+                |is_gain| (0..plan.effects.listed.len()).any(|index| matches(is_gain, index));
             let (was, is) = (may(&before), may(&world));
             prop_assert!(was == is || is_told(is), "the plan omits {} {}/{}", verb, kind, name);
             prop_assert!(
@@ -342,12 +343,13 @@ fn policy_file_assertions_agree_with_the_cluster() {
     let checked = check(None, world(), |mut world| {
         world.root([change("ann", |one| one.is_suspended = Some(false))]);
         let rights = world.state.policy().rights_of_subject(&subject("ann"), world.now);
+        let line = |is_true: bool, (verb, kind, name): (Verb, Of, &str)| {
+            let word = if rights.may(verb, kind, name) == is_true { "can" } else { "cannot" };
+            format!("{word} ann {verb} {}", format!("{kind}/{name}").trim_end_matches('/'))
+        };
         let lines = |is_true: bool| {
-            let line = |(verb, kind, name): (Verb, Of, &str)| {
-                let word = if rights.may(verb, kind, name) == is_true { "can" } else { "cannot" };
-                format!("{word} ann {verb} {}", format!("{kind}/{name}").trim_end_matches('/'))
-            };
-            PolicyFile::parse(&questions().map(line).collect::<Vec<_>>().join("\n")).unwrap()
+            let lines = questions().map(|question| line(is_true, question));
+            PolicyFile::parse(&lines.collect::<Vec<_>>().join("\n")).unwrap()
         };
         let file = PolicyFile::parse(&world.export(None)).unwrap();
         prop_assert_eq!(file.failures(&lines(true), world.now), []);

@@ -129,7 +129,7 @@ fn request_expires_after_an_hour_or_with_its_identity() {
     gone(
         |world| {
             let namesake = change("ci", |one| {
-                (one.id, one.invite) = (id_of("new"), Some(CodeDigest([1; 32])))
+                (one.id, one.invite) = (id_of("new"), Some(CodeDigest([1; 32])));
             });
             world.root([Action::Access(PolicyChange::Remove(subject("ci"))), namesake]);
         },
