@@ -50,6 +50,7 @@ fn read_to_terminal_requires_show() {
         let (coffer, socket) = (env!("CARGO_BIN_EXE_coffer"), fake.socket());
         let line = format!("'{coffer}' -H 'unix://{}' secret read a {flag}", socket.display());
         let mut script = Command::new("script");
+        script.env("NO_COLOR", "1");
         script.args(["-qec", &line, "/dev/null"]);
         run(script, b"").stdout
     };

@@ -40,6 +40,7 @@ const TWICE: &[(&str, &str)] = &[
     ("thiserror", "used by age's localization settings parser; build time only"),
     ("thiserror-impl", "used by age's localization settings parser; build time only"),
     ("universal-hash", "age uses the previous generation of cipher crates"),
+    ("windows-link", "not built on Linux"),
     ("windows-sys", "not built on Linux"),
 ];
 

@@ -51,7 +51,7 @@ fn approval_grants_the_requested_role_once_starting_now() {
     world.by("lead", approving("lead")).unwrap();
     world.now = world.later(599);
     assert!(reads(&world));
-    assert_says(&world.error_for("boss", approving("boss")), "was approved already");
+    assert_says(&world.error_for("boss", approving("boss")), "was already approved");
     world.now = world.later(1);
     assert!(!reads(&world));
 }
@@ -125,7 +125,7 @@ fn request_expires_after_an_hour_or_with_its_identity() {
     gone(|world| world.now = world.later(3_599), "");
     gone(|world| world.now = world.later(3_600), "expire after an hour");
     gone(|world| world.root([change("ci", |one| one.is_suspended = Some(true))]), "is suspended");
-    gone(|world| world.root([closing("r", Verdict::Denied, None)]), "was denied already");
+    gone(|world| world.root([closing("r", Verdict::Denied, None)]), "was already denied");
     gone(
         |world| {
             let namesake = change("ci", |one| {
