@@ -133,7 +133,7 @@ fn gitlab_jobs_and_pods_log_in_with_static_issuer_keys() {
     let screen =
         as_root(&node, &format!("access trust second {another} --role deployer --names a-*"));
     assert!(
-        screen.contains("second existed already") && screen.contains("project_id=42"),
+        screen.contains("second already exists") && screen.contains("project_id=42"),
         "{screen}"
     );
     assert!(!screen.contains("coffer exec"), "a deployer cannot read values: {screen}");

@@ -81,7 +81,7 @@ fn a_stack_is_deployed_changed_in_place_and_removed() {
     write("stack.yml", &text.replace("word: { content: x }", ""));
     let typed = ["stack", "deploy", "--prune=secrets", "-c", file.to_str().unwrap(), "shop"];
     let kept = node.coffer(&typed);
-    assert!(kept.code == Some(0) && kept.stderr.contains("secret shop_word stays"), "{kept:?}");
+    assert!(kept.code == Some(0) && kept.stderr.contains("keeping secret shop_word"), "{kept:?}");
     let gone = node.coffer(&["stack", "rm", "shop"]).assert_ok();
     assert_eq!(
         gone,

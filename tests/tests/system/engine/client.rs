@@ -321,7 +321,7 @@ for (status, text), expected, words in [
     (odd(EndpointSpec={"Mode": "bogus"}), 400, "invalid resolution mode"),
     (odd(EndpointSpec={"Mode": "dnsrr"}), 201, "dnsrr is shown as vip"),
     (odd(EndpointSpec={"Ports": [{"TargetPort": 1, "PublishMode": "bogus"}]}), 400, "PublishMode"),
-    (odd(EndpointSpec={"Ports": [{"TargetPort": 1, "PublishedPort": 81, "Name": "n"}]}), 201, "Name is not kept"),
+    (odd(EndpointSpec={"Ports": [{"TargetPort": 1, "PublishedPort": 81, "Name": "n"}]}), 201, "the Name field is ignored"),
     (odd(UpdateConfig={"MaxFailureRatio": -1}), 400, "less than 0"),
     (odd({"Healthcheck": {"Retries": 9}}), 201, "Healthcheck has no Test"),
     (odd({"Mounts": [{"Target": "/t", "TmpfsOptions": {"Mode": 1}}]}), 501, "TmpfsOptions"),
