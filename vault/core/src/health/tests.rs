@@ -141,7 +141,7 @@ fn each_problem_has_a_warning_and_a_hint() {
         (|facts| facts.backups = never_made(), true, "is 50 minutes late"),
         (|facts| facts.backups = just_failed(), false, "(1 in a row): no room"),
         (one_other_ahead, true, "managers a and b are 20.0 s apart"),
-        (|facts| facts.api.trouble = Some("no PEM".into()), false, "--tls-key: no PEM"),
+        (|facts| facts.api.trouble = Some("no PEM".into()), false, "--tls-key files: no PEM"),
         (
             |facts| facts.api.without_purpose = ["w", "x", "y", "z"].map(str::to_owned).into(),
             false,
